@@ -194,7 +194,13 @@ def refuse_memory_that_is_older_than_the_disks(storage, a, b):
     b.require_failure("virsh start vm1", "running or saved")
     b.sh("qbd libvirt take-over vm1 && virsh destroy vm1")
     a.require_failure("virsh start vm1", "virsh managedsave-remove vm1")
+    a.sh(" && ".join(f"qbd attach {volume} --guest" for volume in VOLUMES))
+    a.require_failure("virsh start vm1", "virsh managedsave-remove vm1")
     a.sh("virsh managedsave-remove vm1")
+    a.sh("dd if=/dev/qbd/data of=/first bs=4k count=1")
+    a.sh("busybox mkswap /dev/qbd/data && busybox swapon /dev/qbd/data")
+    a.require_failure("virsh start vm1", "data is mounted on this host")
+    a.sh("busybox swapoff /dev/qbd/data && dd if=/first of=/dev/qbd/data conv=fsync")
     start(storage, a, b)
 
 

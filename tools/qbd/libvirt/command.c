@@ -25,11 +25,10 @@
 
 static int open_guest(struct invocation *in, struct guest *g)
 {
-    char path[PATH_MAX];
     g->name = g->domain.name;
     g->cluster = &in->cluster;
-    snprintf(path, sizeof path, SAVED_MEMORY_PATH, g->name);
-    g->is_saved = access(path, F_OK) == 0;
+    snprintf(g->memory_path, sizeof g->memory_path, SAVED_MEMORY_PATH, g->name);
+    g->is_saved = access(g->memory_path, F_OK) == 0;
     if (mkdir(GUEST_STATE_DIR, 0700) < 0 && errno != EEXIST)
         return why_set(&in->why, "cannot create " GUEST_STATE_DIR ": %s", strerror(errno));
     return cluster_open(&in->cluster, &in->where, &in->why);

@@ -8,6 +8,7 @@
 #include <inttypes.h>
 #include <signal.h>
 #include <sys/file.h>
+#include <sys/xattr.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -119,6 +120,63 @@ static int check_unused(const struct guest_volume *v, struct why *why)
     return 0;
 }
 
+/* A mounted file system or a loop device uses the volume without a process. */
+static int check_unmounted(const struct guest_volume *v, struct why *why)
+{
+    struct device_path device = attachment_device(&v->record);
+    char stacked[PATH_MAX];
+    if (!v->has_device)
+        return 0;
+    FILE_FD fd = open(device.s, O_RDONLY | O_EXCL | O_CLOEXEC);
+    if ((fd < 0 && errno == EBUSY) || disk_stacked_find(device.s, stacked))
+        return why_set(why,
+                       "volume %s is mounted on this host, or another device uses it; see lsblk %s "
+                       "and losetup",
+                       v->name, device.s);
+    return 0;
+}
+
+static int check_free(struct guest_volume *v, struct why *why)
+{
+    return !v->is_shared && (check_unused(v, why) < 0 || check_unmounted(v, why) < 0) ? -1 : 0;
+}
+
+/* ---- saved memory ---- */
+
+/* The file of the memory has this extended attribute for each volume. It contains the token. */
+#define TOKEN_ATTRIBUTE "trusted.qbd.%s"
+
+/* libvirt also releases a guest whose start was refused, and that must not renew the attribute. */
+static int bind_memory_to_token(struct guest_volume *v, struct why *why)
+{
+    char name[XATTR_NAME_MAX];
+    snprintf(name, sizeof name, TOKEN_ATTRIBUTE, v->name);
+    if (v->has_record && !v->is_shared)
+        setxattr(v->guest->memory_path, name, &v->record.token, sizeof v->record.token,
+                 XATTR_CREATE);
+    return 0;
+}
+
+/* The volume may have been on another host between the two attachments. */
+static bool was_attached_again(const struct guest_volume *v)
+{
+    char name[XATTR_NAME_MAX];
+    uint64_t token;
+    snprintf(name, sizeof name, TOKEN_ATTRIBUTE, v->name);
+    return v->has_record &&
+           getxattr(v->guest->memory_path, name, &token, sizeof token) == sizeof token &&
+           token != v->record.token;
+}
+
+static int refuse_memory(const struct guest_volume *v, struct why *why)
+{
+    return why_set(
+        why,
+        "volume %s has left this host since the memory of %s was saved, and that memory would "
+        "damage newer data; discard it with virsh managedsave-remove %s",
+        v->name, v->guest->name, v->guest->name);
+}
+
 /* ---- attaching ---- */
 
 /* Returns a new array of the hosts that have a token for a volume, or NULL. */
@@ -164,11 +222,7 @@ static int check_start(const struct guest_volume *v, const json_t *hosts, struct
     const struct guest *g = v->guest;
     const char *other = find_other_host(hosts, g->cluster->host);
     if (g->is_saved && !json_has_text(hosts, g->cluster->host))
-        return why_set(
-            why,
-            "volume %s has left this host since the memory of %s was saved, and that memory would "
-            "damage newer data; discard it with virsh managedsave-remove %s",
-            v->name, g->name, g->name);
+        return refuse_memory(v, why);
     if (other)
         return why_set(why,
                        "volume %s is attached to %s, where %s may be running or saved. If it is "
@@ -230,9 +284,11 @@ static int attach_volume(struct guest_volume *v, struct why *why)
 {
     struct guest *g = v->guest;
     const char *options[OPTIONS_MAX] = {"--guest"};
+    if (was_attached_again(v))
+        return refuse_memory(v, why);
     if (is_managed_by_hand(v))
         return check_device_by_hand(v, why);
-    if (!v->is_shared && check_unused(v, why) < 0)
+    if (check_free(v, why) < 0)
         return -1;
     json_auto_t *hosts = fetch_hosts(g->cluster, v->name, why);
     if (!hosts)
@@ -270,7 +326,7 @@ int guest_detach(struct guest *g, struct why *why)
     int err = 0;
     /* The tokens keep other hosts from changing the disks under the saved memory. */
     for (size_t i = 0; i < g->domain.n_volumes; i++)
-        err |= visit(g, i, g->is_saved ? keep_volume : detach_volume, err ? &later : why);
+        err |= visit(g, i, g->is_saved ? bind_memory_to_token : detach_volume, err ? &later : why);
     return err;
 }
 
@@ -305,11 +361,6 @@ static int fence_from_shared(struct guest *g, const char *name, const json_t *fo
                           (const char *[OPTIONS_MAX]){"--force", "--host", host}, why);
     }
     return err;
-}
-
-static int check_free(struct guest_volume *v, struct why *why)
-{
-    return v->is_shared ? 0 : check_unused(v, why);
 }
 
 static int take_volume(struct guest_volume *v, struct why *why)

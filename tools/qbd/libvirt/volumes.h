@@ -14,8 +14,8 @@ struct guest {
     const char *name;
     struct domain domain;
     struct cluster_handle *cluster;
-    bool
-        is_saved; /* libvirt has saved its memory on this host, and resumes it at the next start. */
+    char memory_path[PATH_MAX];
+    bool is_saved;               /* libvirt has saved its memory there, for the next start. */
     bool is_incoming;            /* It is migrating to this host. */
     char source[NAME_MAX_BYTES]; /* The host that it comes from, or "" if that is not known. */
 };
