@@ -410,8 +410,9 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
     uint64_t lag_s = synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000
                                : (now_ns - s->active_ns) / NS_PER_S;
+    bool is_starting = !synced_ms || json_flag(record, "has_new_volumes");
     /* Rounds that always fail make progress too, but must not count as a start forever. */
-    bool keeps_failing = !synced_ms && json_count(record, "failures") >= FAILURES_MAX;
+    bool keeps_failing = is_starting && json_count(record, "failures") >= FAILURES_MAX;
     bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*json_text(record, "site");
     bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
                    now_ns - s->peer_ns < PEER_ROLE_NS;
@@ -419,10 +420,10 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     json_object_set_new(o, "id", json_text_or_null(json_text(record, "key")));
     json_object_set_new(o, "site", json_text_or_null(json_text(record, "site")));
     json_put_text(o, "state",
-                  has_two                                              ? "two_primaries"
-                  : is_behind                                          ? "behind"
-                  : synced_ms && !json_flag(record, "has_new_volumes") ? "ok"
-                                                                       : "starting");
+                  has_two       ? "two_primaries"
+                  : is_behind   ? "behind"
+                  : is_starting ? "starting"
+                                : "ok");
     json_object_set_new(o, "lag_seconds",
                         synced_ms ? json_integer((json_int_t)lag_s) : json_null());
     json_put_count(o, "every_seconds", every_s);

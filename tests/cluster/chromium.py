@@ -75,6 +75,7 @@ class Chromium:
             options.add_argument(flag)
         options.add_argument(f"--user-data-dir={t.path('chromium')}")
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+        options.accept_insecure_certs = True  # Each cluster has its own CA.
         options.ignore_local_proxy_environment_variables()
         self.driver = webdriver.Remote(f"http://127.0.0.1:{start_driver(t)}", options=options)
         self.driver.set_script_timeout(60 * SCALE)

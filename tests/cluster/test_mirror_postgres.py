@@ -48,6 +48,7 @@ def run_until_the_disaster(a, b, stack):
     wait_until("the round has begun", lambda: b.mirror()["received_bytes"] > before, 300, 0.1)
     a.kill()
     require(newest_round(b) == complete, "the round has ended before the site was killed")
+    b.qbd("mirror", "add", "db,wal", "--site", "a", "--every", "5s", "--rate", 0)
     return drill, (mirrored, last - 1), (last, last + CLIENTS)
 
 

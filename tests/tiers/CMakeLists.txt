@@ -97,7 +97,7 @@ set(rows
   "cluster/health               full     -        -     45"
   "cluster/wiped                full     -        -     35"
   "cluster/mirror               full     nightly  -     45"
-  "cluster/mirror_postgres      nightly  -        -     120"
+  "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
   "cluster/late_host            nightly  -        -     60"
   "cluster/lost_managers        nightly  -        -     90"

@@ -1,0 +1,52 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A real Chromium pairs a site, and adds, switches and removes a mirror on the web page."""
+import subprocess
+import sys
+
+from chromium import Chromium, why_no_chromium
+from qbdtest import QBD, SKIPPED, main, require
+from sites import Site
+
+PASSWORD = "correct horse"
+
+
+def submit(browser, button, confirm, result, fields={}):
+    browser.press(button)
+    for label, text in fields.items():
+        browser.fill(label, text)
+    browser.press(confirm)
+    browser.see(result)
+
+
+def scenario(t):
+    a, b = Site(t, "a", 1), Site(t, "b", 1)
+    token = a.hosts[0].token("--role", "site", "--name", "b")
+    a.qbd("volume", "create", "db", "4M", "--replicas", 1)
+    a.qbd("mirror", "add", "db", "--site", "b")
+    add_user = [QBD, "user", "add", "ann", "--root", b.hosts[0].dir]
+    subprocess.run(add_user, input=PASSWORD, text=True, check=True)
+    with Chromium(t) as browser:
+        browser.driver.get(f"https://{b.hosts[0].node('manager')['client_address']}/#/backups")
+        browser.fill("Name", "ann")
+        browser.fill("Password", PASSWORD)
+        browser.press("Log in")
+        browser.press("Mirrors")
+        submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
+        fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
+        submit(browser, "Add mirror", "Save", "Secondary", fields)
+        submit(browser, "Promote db", "Promote", "site a is not demoted")
+        browser.driver.save_screenshot("/tmp/t/mirror.png")
+        a.qbd("mirror", "demote", "db")
+        submit(browser, "Promote db", "Promote", "Primary")
+        submit(browser, "Demote db", "Demote", "Demoted")
+        submit(browser, "Remove a", "Remove", "no token of another site")
+        submit(browser, "Remove db", "Remove", "a secondary without a mirror")
+        require(b.mirror()["site"] is None, "the mirror remains")
+        browser.require_quiet_console("/v1/session .* 401")
+
+
+if why_no_chromium():
+    print(f"SKIP: {why_no_chromium()}")
+    sys.exit(SKIPPED)
+main(scenario)
