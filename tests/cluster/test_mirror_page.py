@@ -35,13 +35,12 @@ def scenario(t):
         submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
         fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
         submit(browser, "Add mirror", "Save", "Secondary", fields)
-        submit(browser, "Promote db", "Promote", "site a is not demoted")
-        browser.driver.save_screenshot("/tmp/t/mirror.png")
+        submit(browser, "Promote: db", "Promote", "site a is not demoted")
         a.qbd("mirror", "demote", "db")
-        submit(browser, "Promote db", "Promote", "Primary")
-        submit(browser, "Demote db", "Demote", "Demoted")
-        submit(browser, "Remove a", "Remove", "no token of another site")
-        submit(browser, "Remove db", "Remove", "a secondary without a mirror")
+        submit(browser, "Promote: db", "Promote", "Primary")
+        submit(browser, "Demote: db", "Demote", "Demoted")
+        submit(browser, "Remove: a", "Remove", "no token of another site")
+        submit(browser, "Remove: db", "Remove", "a secondary without a mirror")
         require(b.mirror()["site"] is None, "the mirror remains")
         browser.require_quiet_console("/v1/session .* 401")
 

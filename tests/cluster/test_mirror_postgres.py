@@ -72,6 +72,7 @@ def scenario(t):
     for site in a, b:
         wait_until("two primaries", lambda: "mirror_two_primaries" in site.problems(), 120, 1)
     follow_guide("When the first site returns", a, b)
+    a.qbd("mirror", "add", "db,wal", "--site", "b", "--every", "5s")
     a.catch_up()
     b.qbd("snapshot", "create", "db,wal@last")
     follow_guide("Switch without a loss", a, b)
