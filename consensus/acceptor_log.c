@@ -266,6 +266,8 @@ static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e
         return true;
     if (e->kind == ENTRY_EMPTY && !member_is_witness(&a->identity))
         return false;
+    if (e->nblocks > 0 && !(e->flags & ENTRY_CODED) == label_is_coded(&a->committed.label))
+        return false;
     if (!pending_fits(a, e->slot, place == PLACE_OTHER)) {
         MARK("acceptor: table of pending records full");
         return false;

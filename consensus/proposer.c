@@ -80,7 +80,7 @@ void proposer_beat(struct step *x)
         e.msg.u.beat.t_ns = x->now_ns;
         e.msg.u.beat.lease_ns = lease_ns;
         e.msg.u.beat.commit = commit;
-        e.msg.u.beat.stable = p->stable;
+        e.msg.u.beat.stable = proposer_stable_of(p, i);
         e.is_periodic = x->is_tick;
         proposer_send(x, &e);
     }

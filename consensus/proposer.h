@@ -160,7 +160,9 @@ struct witness_stream {
     uint64_t lag_slot, lag_since_ns;
     bool is_late;                 /* The witness stands in for a data voter that lags. */
     uint64_t catches_up_until_ns; /* Until then, a copy that is behind may have enough space. */
-    uint64_t growing_since_ns;    /* Since when a copy without credit has expected space, or 0. */
+    uint64_t least_acked, advanced_ns; /* The slowest data voter's last acknowledgement. */
+    bool paces;                        /* In a coded group: writes wait for that voter. */
+    uint64_t growing_since_ns; /* Since when a copy without credit has expected space, or 0. */
 };
 
 struct proposer {
@@ -200,6 +202,9 @@ struct proposer {
      * time since which it waits. */
     uint64_t waiting_slot, waiting_ns;
     uint64_t stable; /* T1: all data voters have durably recorded this commit. */
+    /* In a coded group, by position: the voters at the other positions have recorded this commit.
+     */
+    uint64_t stable_at[POSITION_PARITY + 1];
     struct witness_stream witness;
     uint64_t size_blocks; /* the group's size at creation */
     uint64_t attempt_deadline_ns, retry_at_ns, next_beat_ns;
@@ -368,7 +373,7 @@ uint64_t proposer_size_blocks(const struct proposer *p);
  * none. */
 uint64_t proposer_due_ns(const struct proposer *p);
 
-/* Returns true if the group has a witness, and a beat will probably raise the stable slot. */
+/* Returns true if the group has a stable slot, and a beat will probably raise it. */
 bool proposer_expects_stable(const struct proposer *p);
 
 /* P9: returns 0 if a membership with these voters can be proposed now. Otherwise sets *why to a

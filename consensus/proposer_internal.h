@@ -166,6 +166,10 @@ bool proposer_copy_lags(const struct proposer *p, uint32_t i, uint64_t now_ns);
 bool proposer_growth_is_overdue(const struct proposer *p, uint64_t now_ns);
 /* Returns when proposer_serve_witness() must run again, or UINT64_MAX. */
 uint64_t proposer_witness_due_ns(const struct proposer *p);
+/* Returns the stable slot that a beat announces to this replica. */
+uint64_t proposer_stable_of(const struct proposer *p, uint32_t i);
+/* Returns true if the group is coded, and a voter will not record new writes soon. */
+bool proposer_keeps_fragments(const struct proposer *p, uint64_t now_ns);
 /* T8: returns false if a witness of `m` may have freed blocks that a data voter of `m` needs. */
 bool proposer_witness_covers(const struct proposer *p, const struct membership *m);
 

@@ -489,6 +489,9 @@ static int check_copy_credit(const struct proposer *p, uint32_t i, uint64_t now_
     uint64_t blocks = offered_blocks(r, kind);
     if (!proposer_is_current_copy(p, i, now_ns) || blocks >= unacked_charge(p, r) + charge)
         return 0;
+    /* E7: borrowed blocks return only when all three members have the write. */
+    if (kind == CREDIT_RESERVE && label_is_coded(&p->committed.label))
+        return -EAGAIN;
     if (blocks >= charge)
         return proposer_copy_lags(p, i, now_ns) ? 0 : -EAGAIN;
     if (r->credits.blocks >= CHARGE_MAX_BLOCKS)
@@ -502,6 +505,9 @@ static int check_copy_credit(const struct proposer *p, uint32_t i, uint64_t now_
 int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum proposer_credit kind,
                           uint32_t charge)
 {
+    /* E7: while a member is away, even an overwrite takes space for its temporary fragment. */
+    if ((kind == CREDIT_RESERVE || kind == CREDIT_EMERGENCY) && proposer_keeps_fragments(p, now_ns))
+        kind = CREDIT_ORDINARY;
     int rc = check_quorum_credit(p, now_ns, kind, charge);
     for (uint32_t i = 0; i < p->params.n_replicas && rc != -ENOSPC && charge > 0; i++) {
         int own = check_copy_credit(p, i, now_ns, kind, charge);
@@ -652,6 +658,8 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
         MARK("proposer: too many bytes in flight");
         return -EAGAIN;
     }
+    if (e->kind == ENTRY_WRITE && p->witness.paces)
+        return -EAGAIN;
     const char *why;
     int rc = e->kind == ENTRY_MEMBER ? proposer_may_change(p, &e->u[0].membership, &why) : 0;
     enum proposer_credit kind = e->flags & ENTRY_FROM_RESERVE ? CREDIT_RESERVE : CREDIT_ORDINARY;

@@ -4,7 +4,10 @@
  *
  * A stable entry goes to the witness without its contents, so the proposer holds entries back until
  * they are stable. That affects only speed and space. The contents are left out by the stable slot
- * alone. */
+ * alone.
+ *
+ * In a coded group, each member is a data voter and also the witness of the other two (E4, E6 and
+ * E7 in docs/internals/erasure.md). */
 #include "consensus/proposer_internal.h"
 
 #include "base/util/mark.h"
@@ -16,6 +19,8 @@
 /* After a pause in the writes, a beat makes the data voters record the last commit. */
 #define ANNOUNCE_NS (100 * NS_PER_MS)
 #define HOLD_MAX_NS (2 * NS_PER_S)
+/* A slow voter of a coded group sets the pace while it acknowledges at least this often. */
+#define PACE_NS (100 * NS_PER_MS)
 /* A write that exceeds the credit of one copy waits this long for its acknowledgements, and this
  * long for space that it expects. The second time includes a purge of the trash. */
 #define CREDIT_LAG_NS (250 * NS_PER_MS)
@@ -62,7 +67,32 @@ static struct data_voters survey(const struct proposer *p)
 
 static bool serves_with_witness(const struct proposer *p)
 {
-    return p->state == PROPOSER_SERVING && membership_lists_witness(&p->committed);
+    return p->state == PROPOSER_SERVING && membership_has_stable_slot(&p->committed);
+}
+
+static bool has_voting_witness(const struct membership *m)
+{
+    return membership_count_witnesses(m) > 0 || label_is_coded(&m->label);
+}
+
+uint64_t proposer_stable_of(const struct proposer *p, uint32_t i)
+{
+    unsigned position = member_position(&p->params.identity[i]);
+    if (!label_is_coded(&p->committed.label))
+        return p->stable;
+    return position < ARRAY_LEN(p->stable_at) ? p->stable_at[position] : 0;
+}
+
+bool proposer_keeps_fragments(const struct proposer *p, uint64_t now_ns)
+{
+    const struct witness_stream *w = &p->witness;
+    unsigned n_current = 0;
+    if (!label_is_coded(&p->committed.label))
+        return false;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        n_current += proposer_is_current_copy(p, i, now_ns);
+    return n_current < p->committed.n_voters ||
+           (w->lag_slot != 0 && now_ns >= w->lag_since_ns + CREDIT_GROWTH_NS);
 }
 
 bool proposer_witness_is_idle(const struct proposer *p)
@@ -85,7 +115,7 @@ bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t qu
 bool proposer_is_current_copy(const struct proposer *p, uint32_t i, uint64_t now_ns)
 {
     const struct proposer_replica *r = &p->replica[i];
-    return membership_count_witnesses(&p->committed) > 0 && proposer_is_voter(p, i) &&
+    return has_voting_witness(&p->committed) && proposer_is_voter(p, i) &&
            !proposer_is_witness(p, i) && r->stream == STREAM_OPEN && !r->needs_resync &&
            now_ns < r->lease_until_ns;
 }
@@ -128,10 +158,9 @@ static void watch_lag(struct witness_stream *w, const struct data_voters *d, uin
     }
 }
 
-/* Returns true if the entries that are held back exceed this part of the retention limits. */
-static bool holds_more_than(const struct proposer *p, unsigned divisor)
+/* Returns true if the entries from slot `first` on exceed this part of the retention limits. */
+static bool exceeds_retention(const struct proposer *p, uint64_t first, unsigned divisor)
 {
-    uint64_t first = p->witness.released + 1;
     return proposer_bytes_from(p, first) > p->params.retain_bytes / divisor ||
            p->next - first > p->params.ring_slots / 2 / divisor;
 }
@@ -152,13 +181,43 @@ static void release_due_entries(struct step *x, const struct data_voters *d)
     if (!w->is_holding)
         w->held_since_ns = x->now_ns;
     if (x->now_ns >= w->held_since_ns + BATCH_NS || p->stable == p->next - 1 ||
-        holds_more_than(p, 8))
+        exceeds_retention(p, w->released + 1, 8))
         release(x, p->stable);
     /* A data voter that lacks space acknowledges nothing more, so it becomes late too. */
-    if (!d->all_stream || w->is_late || holds_more_than(p, 2) ||
+    if (!d->all_stream || w->is_late || exceeds_retention(p, w->released + 1, 2) ||
         x->now_ns >= w->held_since_ns + HOLD_MAX_NS)
         release(x, p->next - 1);
     w->is_holding = w->released < p->next - 1;
+}
+
+/* E4: a member needs its temporary fragments until both other positions have their own ones. */
+static uint64_t recorded_elsewhere(const struct proposer *p, unsigned position)
+{
+    uint64_t slot = p->chosen;
+    for (unsigned which = 0; which < 1u + p->has_uncommitted; which++) {
+        const struct membership *m = which ? &p->uncommitted : &p->committed;
+        for (unsigned v = 0; v < m->n_voters; v++) {
+            uint32_t link = p->voter_link[which][v];
+            if (member_position(&m->voter[v]) != position)
+                slot = min_u64(slot, link == PROPOSER_NOBODY ? 0 : p->replica[link].recorded);
+        }
+    }
+    return slot;
+}
+
+/* E6: a voter that is merely slow must not be cut off, because the other two would then keep
+ * temporary fragments of all further writes. */
+static void serve_coded_group(struct proposer *p, const struct data_voters *d, uint64_t now_ns)
+{
+    struct witness_stream *w = &p->witness;
+    for (unsigned position = POSITION_FIRST_BLOCK; position <= POSITION_PARITY; position++)
+        p->stable_at[position] = max_u64(p->stable_at[position], recorded_elsewhere(p, position));
+    if (d->least_acked != w->least_acked)
+        w->advanced_ns = now_ns;
+    w->least_acked = d->least_acked;
+    w->paces = d->all_stream && d->least_acked < p->chosen && now_ns < w->advanced_ns + PACE_NS &&
+               exceeds_retention(p, d->least_acked + 1, 2);
+    MARK_IF(w->paces, "erasure: writes wait for a slow voter");
 }
 
 void proposer_serve_witness(struct step *x)
@@ -178,7 +237,10 @@ void proposer_serve_witness(struct step *x)
             w->catches_up_until_ns = x->now_ns + CREDIT_GROWTH_NS;
         if (!d.awaits_growth || w->growing_since_ns == 0)
             w->growing_since_ns = d.awaits_growth ? x->now_ns : 0;
-        release_due_entries(x, &d);
+        if (label_is_coded(&p->committed.label))
+            serve_coded_group(p, &d, x->now_ns);
+        else
+            release_due_entries(x, &d);
     } else { /* A former witness must learn that it has left. */
         *w = (struct witness_stream){.released = p->next - 1};
     }
@@ -193,7 +255,7 @@ uint64_t proposer_witness_due_ns(const struct proposer *p)
 {
     const struct witness_stream *w = &p->witness;
     if (!w->is_holding)
-        return UINT64_MAX;
+        return w->paces ? w->advanced_ns + PACE_NS : UINT64_MAX;
     uint64_t due_ns = w->held_since_ns + (p->stable > w->released    ? BATCH_NS
                                           : w->announced < p->chosen ? ANNOUNCE_NS
                                                                      : HOLD_MAX_NS);
@@ -210,14 +272,17 @@ bool proposer_expects_stable(const struct proposer *p)
  * witness joins. */
 bool proposer_witness_covers(const struct proposer *p, const struct membership *m)
 {
-    if (membership_count_witnesses(m) == 0)
+    if (!has_voting_witness(m))
         return true;
-    bool had_witness = membership_count_witnesses(&p->committed) > 0;
+    bool had_witness = has_voting_witness(&p->committed);
+    uint64_t stable = p->stable;
+    for (size_t i = 0; i < ARRAY_LEN(p->stable_at); i++)
+        stable = max_u64(stable, p->stable_at[i]);
     for (const struct uuid *v = m->voter; v < m->voter + m->n_voters; v++) {
         if (member_is_witness(v) || (had_witness && membership_has_voter(&p->committed, v)))
             continue;
         const struct proposer_replica *r = proposer_find_replica(p, v);
-        if (!r || r->recorded < max_u64(p->stable, p->session_slot))
+        if (!r || r->recorded < max_u64(stable, p->session_slot))
             return false;
     }
     return true;

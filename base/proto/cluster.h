@@ -128,8 +128,8 @@ enum member_flag {
     MEMBER_CLIENTS_WAIT = 1 << 9,
     /* A front end with clients has stopped reporting. That is harmless if it has restarted. */
     MEMBER_FRONTEND_SILENT = 1 << 10,
-    /* A witness has applied entries that it does not know to be stable. It keeps their blocks until
-       a holder announces a higher stable slot (T11). */
+    /* A witness or a member of a coded group keeps blocks for its peers until
+     * a holder announces a higher stable slot (T11). */
     MEMBER_AWAITS_STABLE = 1 << 11,
     /* It cannot read some blocks, and no member that it could ask has supplied them. */
     MEMBER_LACKS_BLOCKS = 1 << 12,
@@ -152,7 +152,10 @@ struct member_row {
     uint64_t resync_done_bytes, resync_left_bytes;
     /* The front end that has its lease, or that had it last and did not release it. Else "". */
     char holder[NAME_MAX_BYTES];
-    uint32_t leased; /* 1 if that lease has not expired. */
+    uint32_t leased : 1; /* That lease has not expired. */
+    /* In a coded group: the temporary fragments, rounded up. used_bytes and snapshot_bytes count
+     * the member's own fragments, which are half of the data. */
+    uint32_t temporary_mib : 31;
     /* Bit i is set if the holder has recently heard membership.voter[i]. */
     uint32_t voters_heard;
     struct membership membership; /* Committed. size_blocks is never 0. */

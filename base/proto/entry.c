@@ -83,14 +83,37 @@ static bool label_is_valid(const struct label *l)
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MAX ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
-            l->n_data_fragments == 0 &&
             l->mirror_role <= (l->level >= MIRROR_LEVEL ? MIRROR_COMPLETE : MIRROR_PRIMARY));
+}
+
+static bool has_fragment_position(const struct uuid *member)
+{
+    return member_position(member) >= POSITION_FIRST_BLOCK &&
+           member_position(member) <= POSITION_PARITY;
+}
+
+/* E1: the voters of a coded group have different positions, and are enough to decode it. */
+static bool code_is_valid(const struct membership *m)
+{
+    const struct label *l = &m->label;
+    if (!label_is_coded(l) || l->level > LEVEL_MAX)
+        return true;
+    for (const struct uuid *v = m->voter; v < m->voter + m->n_voters; v++)
+        if (!has_fragment_position(v) || membership_voter_at(m, member_position(v)) != v)
+            return false;
+    for (unsigned i = 0; i < m->n_learners; i++)
+        if (!has_fragment_position(&m->learner[i]))
+            return false;
+    return l->n_data_fragments == STRIPE_BLOCKS && l->n_replicas == ERASURE_MEMBERS &&
+           l->level >= ERASURE_LEVEL && !(l->flags & LABEL_CATALOG) &&
+           m->n_voters >= STRIPE_BLOCKS && m->size_blocks % STRIPE_BLOCKS == 0;
 }
 
 bool membership_is_valid(const struct membership *m)
 {
     if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX ||
-        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label) || !layout_is_valid(m))
+        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label) || !layout_is_valid(m) ||
+        !code_is_valid(m))
         return false;
     const struct uuid *seen[2 * MEMBERS_MAX];
     unsigned n = 0;
@@ -193,6 +216,9 @@ static bool format_is_valid(const struct entry_format *f)
     struct uuid proposer;
     memcpy(proposer.b, f->e_proposer, sizeof proposer.b);
     unsigned known_flags = f->kind == ENTRY_WRITE ? ENTRY_FROM_RESERVE : 0;
+    if (f->nblocks > 0 && f->block % STRIPE_BLOCKS == 0 && f->nblocks % STRIPE_BLOCKS == 0 &&
+        (f->kind != ENTRY_WRITE || f->block % CHUNK_BLOCKS + f->nblocks <= CHUNK_BLOCKS))
+        known_flags |= ENTRY_CODED;
     /* Slots and rounds start at 1, and no proposer has the zero ID. */
     return !(f->flags & ~known_flags) && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
            f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&

@@ -27,6 +27,9 @@ enum entry_flag {
      * block holds data already, so the write needs space only until the next checkpoint, or the
      * write is within the emergency credits. */
     ENTRY_FROM_RESERVE = 1,
+    /* Each WRITE, TRIM and ZERO of a coded group has it, and covers whole stripes. Such a WRITE
+     * lies within one chunk. */
+    ENTRY_CODED = 2,
 };
 
 struct entry {
@@ -108,7 +111,8 @@ static inline uint32_t entry_zeroing_charge(uint64_t block, uint32_t nblocks)
 
 static inline uint32_t entry_charge(const struct entry *e)
 {
-    return e->kind == ENTRY_WRITE ? entry_write_charge(e->block, e->nblocks) : 0;
+    uint32_t temporary_pages = e->flags & ENTRY_CODED ? CHARGE_MAP_PAGES : 0;
+    return e->kind == ENTRY_WRITE ? entry_write_charge(e->block, e->nblocks) + temporary_pages : 0;
 }
 
 /* Verifies the payload against the CRCs. Returns the index of the first bad block, or -1. */

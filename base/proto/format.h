@@ -321,7 +321,7 @@ struct wire_beat {
     /* The highest chosen slot and its ballot. A replica that is behind must catch up to
      * this position. */
     struct log_pos commit;
-    uint64_t stable; /* T1: all data voters have durably recorded this commit */
+    uint64_t stable; /* The receiver need not keep the writes through this slot for others. */
 };
 static_assert(sizeof(struct wire_beat) == 56, "wire_beat has no padding");
 
@@ -381,7 +381,8 @@ struct wire_table {
 };
 static_assert(sizeof(struct wire_table) == 40, "wire_table has no padding");
 
-/* Followed by nblocks uint32_t CRCs if the status is DATA_OK. */
+/* Followed by nblocks uint32_t CRCs if the status is DATA_OK, and then by the uint64_t newest_birth
+ * unless that is 0. */
 struct wire_data {
     uint32_t status;
     uint32_t nblocks;

@@ -96,6 +96,7 @@ struct membership layout_found_secondary(const struct label *lead, uint32_t inde
                                      .root_table_version = lead->table_version,
                                      .flags = lead->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
                                      .n_replicas = lead->n_replicas,
+                                     .n_data_fragments = lead->n_data_fragments,
                                      .level = lead->level}};
     assert(index > 0);
     m.label.base = lead->base;

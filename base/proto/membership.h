@@ -47,10 +47,14 @@ struct log_pos {
 #define MEMBER_DISK_BYTES 11
 #define MEMBER_POSITION_BYTE 15
 
-/* Says which part of the group's data a member stores. The other values are reserved for the
- * fragments of an erasure code. While label.n_data_fragments is 0, they mean a full copy. */
+/* Says which part of the group's data a member stores. Unless the group is coded, all values
+ * below POSITION_SECOND_WITNESS mean a full copy. */
 enum member_position {
     POSITION_COPY = 0,
+    /* In a coded group: one fragment of each stripe (base/proto/erasure.h). */
+    POSITION_FIRST_BLOCK = 1,
+    POSITION_SECOND_BLOCK = 2,
+    POSITION_PARITY = 3,
     /* From format level 2 on: the same roles, for a member that has begun beside another one. */
     POSITION_SECOND_COPY = 253,
     POSITION_SECOND_WITNESS = 254,
@@ -64,6 +68,11 @@ static inline struct uuid member_identity(const struct uuid *disk, uint32_t rand
     memcpy(member.b + MEMBER_DISK_BYTES, &random, sizeof random);
     member.b[MEMBER_POSITION_BYTE] = (uint8_t)position;
     return member;
+}
+
+static inline unsigned member_position(const struct uuid *member)
+{
+    return member->b[MEMBER_POSITION_BYTE];
 }
 
 /* The argument must be the identity of a member, and not that of a disk. */
@@ -220,7 +229,7 @@ struct label {
     uint32_t table_version;   /* Counts the changes of the group's table (base/proto/table.h). */
     uint8_t job;              /* The rewrite: enum label_job. */
     uint8_t rollback_state;   /* enum rollback_state */
-    uint8_t n_data_fragments; /* Reserved for an erasure code. It is 0 at the first format level. */
+    uint8_t n_data_fragments; /* STRIPE_BLOCKS in a coded group, or else 0. It never changes. */
     uint8_t mirror_role;      /* enum mirror_role (base/proto/mirror.h) */
     union {
         uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
@@ -249,6 +258,23 @@ struct label {
     char clients[LABEL_CLIENTS_BYTES];
 };
 static_assert(sizeof(struct label) == 2720, "label has no padding");
+
+/* The erasure code (docs/internals/erasure.md). */
+#define ERASURE_LEVEL 2u
+#define ERASURE_MEMBERS 3u
+#define STRIPE_BLOCKS 2u
+
+static inline bool label_is_coded(const struct label *l)
+{
+    return l->n_data_fragments != 0;
+}
+
+/* Returns the number of blocks of which the group's size and entries are multiples. A member keeps
+ * one block for so many blocks of data. */
+static inline uint32_t label_unit_blocks(const struct label *l)
+{
+    return label_is_coded(l) ? STRIPE_BLOCKS : 1;
+}
 
 static inline bool label_is_secondary(const struct label *l)
 {
@@ -410,6 +436,22 @@ static inline bool membership_lists_witness(const struct membership *m)
             (i < m->n_learners && member_is_witness(&m->learner[i])))
             return true;
     return false;
+}
+
+/* Returns true if some member keeps blocks only until the stable slot passes them. */
+static inline bool membership_has_stable_slot(const struct membership *m)
+{
+    return label_is_coded(&m->label) || membership_lists_witness(m);
+}
+
+/* Returns the voter at a position of a coded group. Only a recovery leaves a position without a
+ * voter, and the result is then NULL. */
+static inline const struct uuid *membership_voter_at(const struct membership *m, unsigned position)
+{
+    for (unsigned i = 0; i < m->n_voters && i < MEMBERS_MAX; i++)
+        if (member_position(&m->voter[i]) == position)
+            return &m->voter[i];
+    return NULL;
 }
 
 /* Returns true if `a` supersedes `b`. Both are committed memberships of one group. */

@@ -206,6 +206,8 @@ struct msg {
             /* A subset of `zero`, as STATUS_EXTENT_NEVER. A sender may leave it NULL. */
             const uint64_t *never;
             uint32_t payload_len; /* in bytes; the payload has the other blocks, in order */
+            /* Only in a coded group: the highest birth of the blocks in the payload. */
+            uint64_t newest_birth;
         } data;
         /* The extents start at the first requested block and have no gaps. They may end before the
          * end of the requested range, but never after it. */

@@ -75,7 +75,7 @@ static const struct codec codecs[] = {
     [MSG_CHECKED] = {"CHECKED", FIXED(wire_checked)},
     [MSG_STAMPS] = {"STAMPS", POINTER(peer_stamps)},
     [MSG_READ] = {"READ", FIXED(wire_read), .decode = wire_decode_read},
-    [MSG_DATA] = {"DATA", WITH_POINTERS(data, data.crc), .tail_max = CRCS_BYTES,
+    [MSG_DATA] = {"DATA", WITH_POINTERS(data, data.crc), .tail_max = CRCS_BYTES + sizeof(uint64_t),
                   .has_payload = true},
     [MSG_CACHE] = {"CACHE", FIXED(wire_read), .decode = wire_decode_read},
     [MSG_BLOCK_STATUS] = {"BLOCK_STATUS", FIXED(wire_read), .decode = wire_decode_read},

@@ -56,7 +56,9 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
     if (m->u.data.never)
         memcpy(w->never, m->u.data.never, sizeof w->never);
     assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
-    return sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
+    size_t len = sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
+    return len + wire_put(to + len, &m->u.data.newest_birth,
+                          m->u.data.newest_birth ? sizeof(uint64_t) : 0);
 }
 
 const char *wire_decode_data(const struct body *b, struct msg *m)
@@ -67,7 +69,11 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     if (w->status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
         return "a DATA with an invalid range or status";
-    if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
+    size_t len = sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0);
+    m->u.data.newest_birth = 0;
+    if (ok && b->len == len + sizeof(uint64_t))
+        memcpy(&m->u.data.newest_birth, b->p + len, sizeof(uint64_t));
+    if (b->len != len + (m->u.data.newest_birth ? sizeof(uint64_t) : 0))
         return "a DATA whose length does not match its checksums";
     m->u.data.payload_len = b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;

@@ -289,13 +289,14 @@ static void worker_read(struct worker *w, uint64_t now)
     snapshot_read_start(w->rewrite->source, &w->source);
 }
 
-/* Returns the entry that block i of the chunk needs, or 0. */
+/* Returns the entry that block i of the chunk needs, or 0. The blocks of a stripe need the same. */
 static enum entry_kind needed_entry(const struct worker *w, uint32_t i)
 {
     const struct buf *buf = w->source.contents.buf;
+    size_t unit = volume_unit_blocks(w->rewrite->volume);
     if (!bit_get(w->wanted, i))
         return 0;
-    if (buf && !bytes_are_zero(buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
+    if (buf && !bytes_are_zero(buf->data + (i - i % unit) * BLOCK_SIZE, unit * BLOCK_SIZE))
         return ENTRY_WRITE;
     return w->rewrite->flattens ? 0 : ENTRY_TRIM; /* Without a base, NEVER reads as zeroes. */
 }
@@ -322,6 +323,7 @@ static void worker_write(struct worker *w)
     /* Several entries must fit into the limit for the bytes in flight. */
     uint64_t most =
         min_u64(v->lead->proposer->params.inflight_bytes / 8 / BLOCK_SIZE, EXPORT_PIECE_BLOCKS);
+    uint32_t unit = volume_unit_blocks(v);
     w->state = WORKER_WRITING;
     w->waits = true;
     w->write = (struct export_request){.op = EXPORT_WRITE,
@@ -333,7 +335,8 @@ static void worker_write(struct worker *w)
     request_state(&w->write)->is_rewrite = true;
     for (uint32_t i = 0, n; i < w->chunk.nblocks; i += n) {
         enum entry_kind kind = needed_entry(w, i);
-        for (n = 1; i + n < w->chunk.nblocks && n < most && needed_entry(w, i + n) == kind;)
+        for (n = 1; i + n < w->chunk.nblocks && (n < most || n % unit != 0) &&
+                    needed_entry(w, i + n) == kind;)
             n++;
         if (kind != 0)
             write_blocks(w, kind, i, n);
@@ -389,6 +392,7 @@ static void worker_begin(struct worker *w, uint64_t now)
     if (w->state == WORKER_IDLE) {
         if ((w != j->worker && has_clients(j, now)) || !scan_advance(j, now))
             return;
+        s->next -= s->next % volume_unit_blocks(j->volume); /* The base may not be coded. */
         uint64_t n = min_u64(CHUNK_BLOCKS - s->next % CHUNK_BLOCKS, s->end - s->next);
         w->chunk = (struct block_range){s->next, (uint32_t)n};
         s->next += n;
@@ -425,8 +429,9 @@ static void on_timer(struct timer *t)
 
 static uint64_t rewrite_end_block(const struct membership *m)
 {
-    return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, m->label.base.size_blocks)
-                                             : m->size_blocks;
+    uint64_t base_end = m->label.base.size_blocks;
+    base_end += base_end % label_unit_blocks(&m->label);
+    return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, base_end) : m->size_blocks;
 }
 
 static bool is_checking(const struct label *l)

@@ -57,7 +57,7 @@ struct volume_op {
     struct group_range to; /* The blocks that it writes. */
     bool only_if_never;    /* It fails with EAGAIN if one of its blocks was ever written. */
     bool sub_block;
-    uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the block that change. */
+    uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the unit that change. */
     const uint8_t *sub_data; /* Their new value, within the request's payload. NULL means zeroes. */
     struct block_lock lock;
     struct volume_read read;
@@ -194,6 +194,12 @@ struct volume {
     void (*close_done)(void *user);
     void *close_user;
 };
+
+/* Returns the number of blocks of which each entry is a multiple. */
+static inline uint32_t volume_unit_blocks(const struct volume *v)
+{
+    return label_unit_blocks(&v->lead->membership.label);
+}
 
 /* Has the pump act on a recorded event, in the way in which a group session does. */
 static inline void volume_wake(struct volume *v)

@@ -9,6 +9,8 @@
  * on that block. All earlier writes of the block are chosen before it is read, so the read's
  * watermark includes them. No later write gets a slot before the merged block is in the queue. From
  * then on, the order of slots is sufficient, so the lock becomes shared.
+ *
+ * In a coded volume, the unit of all this is a stripe of two blocks.
  */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -47,6 +49,44 @@ static void op_ask_status(struct volume_op *op, uint64_t block,
     volume_read_own_status(op->volume, &op->read, q, done);
 }
 
+/* Returns the blocks of which a sub-block op keeps some bytes. A damaged block that it overwrites
+ * as a whole must not fail it. */
+static struct read_query kept_blocks(const struct volume_op *op)
+{
+    uint32_t bytes = op->to.nblocks * BLOCK_SIZE;
+    uint32_t from = op->sub_off == 0 ? op->sub_len : 0;
+    uint32_t end = op->sub_off + op->sub_len == bytes ? op->sub_off : bytes;
+    return (struct read_query){.ask = MSG_READ,
+                               .block = op->block + from / BLOCK_SIZE,
+                               .nblocks = (end - 1) / BLOCK_SIZE - from / BLOCK_SIZE + 1};
+}
+
+/* Returns a buffer for the op's unit with the blocks that it has read. Nothing else uses it. */
+static struct buf *take_old_unit(struct volume_op *op)
+{
+    const struct read_query *q = &op->read.query;
+    struct buf *old = op->read.part.buf;
+    op->read.part.buf = NULL;
+    if (old && q->nblocks == op->to.nblocks)
+        return old;
+    struct buf *unit = buf_alloc_must(op->volume->reactor->arena, op->to.nblocks * BLOCK_SIZE);
+    uint8_t *to = unit->data + (q->block - op->block) * BLOCK_SIZE;
+    if (old)
+        memcpy(to, old->data, (size_t)q->nblocks * BLOCK_SIZE);
+    else
+        memset(to, 0, (size_t)q->nblocks * BLOCK_SIZE);
+    buf_unref(old);
+    return unit;
+}
+
+/* Zeroes of whole blocks take no space in a volume with copies. They must not fill the holes of a
+ * coded volume either. */
+static bool leaves_hole(const struct volume_op *op, const struct buf *unit)
+{
+    return !op->sub_data && op->sub_len >= BLOCK_SIZE && !(op->request->flags & EXPORT_NO_HOLE) &&
+           bytes_are_zero(unit->data, (size_t)op->to.nblocks * BLOCK_SIZE);
+}
+
 static void sub_block_read_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
@@ -55,19 +95,17 @@ static void sub_block_read_done(struct volume_read *read, int error)
         return;
     }
     MARK("volume: part of a block written");
-    /* Only this read uses the block's buffer, so merging in place is safe. */
-    struct buf *block = read->part.buf;
-    read->part.buf = NULL;
-    if (!block) {
-        block = buf_alloc_must(op->volume->reactor->arena, BLOCK_SIZE);
-        memset(block->data, 0, BLOCK_SIZE);
-    }
+    struct buf *block = take_old_unit(op);
     if (op->sub_data)
         memcpy(block->data + op->sub_off, op->sub_data, op->sub_len);
     else
         memset(block->data + op->sub_off, 0, op->sub_len);
-    op->write.payload = block;
-    op->write.payload_off = 0;
+    if (leaves_hole(op, block)) {
+        op->write.kind = ENTRY_TRIM;
+        buf_unref(block);
+    } else {
+        op->write.payload = block;
+    }
     op_enqueue(op);
 }
 
@@ -91,8 +129,7 @@ static void never_status_done(struct volume_read *read, int error)
 static void op_locked(struct volume_op *op)
 {
     if (op->sub_block) {
-        struct read_query q = {.ask = MSG_READ, .block = op->block, .nblocks = 1};
-        volume_read_begin(op->volume, &op->read, q, sub_block_read_done);
+        volume_read_begin(op->volume, &op->read, kept_blocks(op), sub_block_read_done);
     } else if (op->only_if_never) {
         op_ask_status(op, op->block, never_status_done);
     } else {
@@ -137,16 +174,17 @@ static struct volume_op *op_for(struct volume *v, struct export_request *r, enum
     return op;
 }
 
-/* Creates an op for the bytes [at, end) of one block. If data is NULL, it writes zeroes. */
+/* Creates an op for the bytes [at, end) of one unit. If data is NULL, it writes zeroes. */
 static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t at, uint64_t end,
                           const uint8_t *data)
 {
-    struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, 1);
+    uint32_t n = volume_unit_blocks(v), unit = n * BLOCK_SIZE;
+    struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / unit * n, n);
     op->sub_block = true;
-    op->sub_off = at % BLOCK_SIZE;
+    op->sub_off = (uint32_t)(at % unit);
     op->sub_len = (uint32_t)(end - at);
     op->sub_data = data;
-    assert(op->sub_off + op->sub_len <= BLOCK_SIZE && op->sub_len < BLOCK_SIZE);
+    assert(op->sub_off + op->sub_len <= unit && op->sub_len < unit);
     op_begin(op);
 }
 
@@ -284,10 +322,11 @@ static void cut_range(struct volume *v, struct export_request *r, enum entry_kin
 static void cut_zeroes(struct volume *v, struct export_request *r)
 {
     uint64_t at = r->offset, end = r->offset + r->length;
-    uint64_t first = (at + BLOCK_SIZE - 1) / BLOCK_SIZE,
-             last = end / BLOCK_SIZE; /* whole blocks: [first, last) */
+    uint64_t n = volume_unit_blocks(v), unit = n * BLOCK_SIZE;
+    /* The whole units are the blocks [first, last). */
+    uint64_t first = (at + unit - 1) / unit * n, last = end / unit * n;
     if (r->op == EXPORT_TRIM) {
-        /* TRIM is a hint, so the partial blocks at its ends keep their bytes. */
+        /* TRIM is a hint, so the partial units at its ends keep their bytes. */
         if (first < last)
             cut_range(v, r, ENTRY_TRIM, first, last - first);
         return;
@@ -307,14 +346,15 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
     uint64_t end = at + r->data_len[piece];
     struct buf *buf = r->data[piece];
     const uint8_t *data = buf->data + r->data_off[piece];
-    if (at % BLOCK_SIZE != 0) {
-        uint64_t head_end = (at / BLOCK_SIZE + 1) * BLOCK_SIZE;
+    uint32_t n = volume_unit_blocks(v), unit = n * BLOCK_SIZE;
+    if (at % unit != 0) {
+        uint64_t head_end = (at / unit + 1) * unit;
         head_end = head_end < end ? head_end : end;
         cut_sub_block(v, r, at, head_end, data);
         data += head_end - at;
         at = head_end;
     }
-    uint32_t whole = (uint32_t)((end - at) / BLOCK_SIZE);
+    uint32_t whole = (uint32_t)((end - at) / unit) * n;
     if (whole > 0) {
         /* See the rules for pieces in export.h. */
         assert(whole <= ENTRY_MAX_BLOCKS && (uintptr_t)data % BLOCK_SIZE == 0);

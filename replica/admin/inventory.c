@@ -75,6 +75,7 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
         .last = paxos_log_last(&a->log).slot,
         .used_bytes = store_used_bytes(store, g->id),
         .snapshot_bytes = store_snapshot_bytes(store, g->id),
+        .temporary_mib = (store_temporary_bytes(store, g->id) + (1u << 20) - 1) >> 20,
         .n_snapshots = table_count_snapshots(store_table(store, g->id)),
         .n_pins = table_n_pins(store_table(store, g->id)),
         .leased = now_ns < a->in_use_until_ns,

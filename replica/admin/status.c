@@ -302,6 +302,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
     json_object_set_new(o, "recoveries", json_integer(a->committed.label.recoveries));
     json_put_flag(o, "witness", replica_is_witness(g));
+    json_put_count(o, "temporary_bytes", store_temporary_bytes(g->replica->store, g->id));
     json_put_count(o, "stable_slot", store_stable(g->replica->store, g->id));
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));

@@ -86,6 +86,8 @@ bool contact_votes(const struct replica_group *g, const struct contact *c)
 bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t stable)
 {
     struct contact *c = contact_of(g, p);
+    if (replica_is_coded(g)) /* E4: each position has its own stable slot. */
+        return false;
     c->omits_through = member_is_witness(&c->member) ? stable : 0;
     g->stable = max_u64(g->stable, stable);
     store_raise_stable(g->replica->store, g->id, g->stable);
@@ -100,7 +102,7 @@ bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c
     return c->omits_through > st.exact_through;
 }
 
-static bool may_help(const struct replica_group *g, const struct contact *c)
+bool contact_may_help(const struct replica_group *g, const struct contact *c)
 {
     if (!c->first->node.address[0] || c->recoveries != g->acceptor.committed.label.recoveries ||
         divergence_excludes(g, &c->member))
@@ -113,14 +115,14 @@ unsigned contacts_count_peers(struct replica_group *g)
     unsigned n = 0;
     contacts_update(g);
     contacts_for_each(c, g)
-        n += may_help(g, c);
+        n += contact_may_help(g, c);
     return n;
 }
 
 struct peer *contacts_peer(struct replica_group *g, unsigned i)
 {
     contacts_for_each(c, g) {
-        if (may_help(g, c) && i-- == 0)
+        if (contact_may_help(g, c) && i-- == 0)
             return peer_at(c->first, g->id);
     }
     return NULL;

@@ -21,6 +21,7 @@ struct contact {
     bool asked, too_old, behind;
     uint64_t omits_through; /* For a witness, the last stable slot that it has reported. */
     bool absent;            /* Its disk has answered that it does not have the member. */
+    bool incomplete;        /* Its last reply to BLOCKS has said that it needs a resync. */
     bool owes_history;      /* Its HISTORY is still to come. */
     const char *obstacle;   /* Why its last reply did not help, or NULL. */
     /* The member as a source of the running resync. */
@@ -73,6 +74,8 @@ void contacts_on_found(struct replica *r, const struct find_reply *reply);
 /* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
  * They are the committed voters, or all contacts if contacts.asks_all is set. */
 unsigned contacts_count_peers(struct replica_group *g);
+/* Returns true if the contact is one of those peers. */
+bool contact_may_help(const struct replica_group *g, const struct contact *c);
 /* Returns the i-th of those peers, or NULL. */
 struct peer *contacts_peer(struct replica_group *g, unsigned i);
 /* Returns true if n members are a quorum of this member's own or of the latest found membership.

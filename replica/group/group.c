@@ -10,6 +10,7 @@
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
+#include "base/proto/erasure.h"
 
 #define EFFECTS_MAX (CATCHUP_PIECE_ENTRIES + 16u)
 
@@ -65,6 +66,9 @@ unsigned long long group_volume_block(const struct replica_group *g, uint64_t bl
 {
     struct layout layout = layout_of(group_of_key(g->id), &g->acceptor.committed.label);
     uint32_t index = layout_index(&layout, group_of_key(g->id));
+    if (replica_is_coded(g))
+        block = block % TEMPORARY_BLOCK * STRIPE_BLOCKS +
+                (member_position(&g->acceptor.identity) == POSITION_SECOND_BLOCK);
     if (index == LAYOUT_NO_INDEX)
         return block;
     struct stripe_set set = layout_stripe_set_of(&layout, index);
@@ -247,7 +251,7 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     credits_before_step(g, ev);
     acceptor_step(&g->acceptor, ev, &g->replica->groups->effects);
     replica_run_effects(g);
-    if (g->life == GROUP_LIVE && membership_lists_witness(&g->acceptor.committed))
+    if (g->life == GROUP_LIVE && membership_has_stable_slot(&g->acceptor.committed))
         follow_stable_slot(g, ev);
     credits_after_step(g);
 }

@@ -67,6 +67,11 @@ static inline uint64_t group_flow(const struct replica_group *g)
     return label->flags & LABEL_CATALOG ? FAIR_URGENT : label_volume(label, group_of_key(g->id));
 }
 
+static inline bool replica_is_coded(const struct replica_group *g)
+{
+    return label_is_coded(&g->acceptor.committed.label);
+}
+
 static inline bool replica_is_witness(const struct replica_group *g)
 {
     return member_is_witness(&g->acceptor.identity);

@@ -82,6 +82,7 @@ void obstacles_note_reply(struct replica_group *g, const struct peer *p, const s
         note_obstacle(g, p, source_obstacle(m->u.chunks_reply.status));
         break;
     case MSG_BLOCKS_REPLY:
+        contact_of(g, p)->incomplete = m->u.blocks_reply.status == SOURCE_INCOMPLETE;
         note_obstacle(g, p,
                       blocks_obstacle(m, member_is_witness(&contact_of(g, p)->member) &&
                                              !g->acceptor.needs_resync));

@@ -330,9 +330,9 @@ static bool is_history_doubtful(const struct replica_group *g, const struct stor
 {
     const struct membership *own = &g->acceptor.committed, *now = &j->membership;
     /* The others rely on the data of a voter, even if that voter has missed its promotion. */
-    bool is_relied_on =
-        membership_has_voter(now, &g->acceptor.identity) &&
-        (membership_count_witnesses(now) > 0 || own->label.recoveries == now->label.recoveries);
+    bool is_relied_on = membership_has_voter(now, &g->acceptor.identity) &&
+                        (membership_count_witnesses(now) > 0 || replica_is_coded(g) ||
+                         own->label.recoveries == now->label.recoveries);
     if (replica_is_witness(g) || j->is_partial || is_relied_on)
         return false;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
@@ -354,6 +354,8 @@ static void begin_resync(struct replica_group *g)
         cancel_attempt(g, RESYNC_REFUSED_NS);
         return;
     }
+    if (replica_is_coded(g)) /* E4: the source's stable slot is that of another position. */
+        j.stable = min_u64(max_u64(g->stable, store_stable(r->store, g->id)), j.to.slot);
     j.keep_log = paxos_log_holds(&g->acceptor.log, &j.to);
     j.anew = !j.keep_log && is_history_doubtful(g, &j);
     MARK_IF(j.anew, "resync: of what may be another history nothing is kept");

@@ -24,6 +24,8 @@ static_assert(RESYNC_UNAVAILABLE_NS >= EXHAUSTED_NS + PEER_ANSWER_NS,
               "a failed source must stay excluded until blocks are declared unrecoverable");
 /* A source whose writes hang still answers, but it stays behind for ever. */
 #define BEHIND_MAX_NS (30 * NS_PER_S)
+/* A source is avoided for this long after it has sent fragments that have no pair yet. */
+#define UNPAIRED_NS (500 * NS_PER_MS)
 
 /* ---- beginning and ending ---- */
 
@@ -69,6 +71,7 @@ static void end_round(struct resync_request *rq)
     rq->fill->n_rounds--;
     rq->state = RESYNC_TO_ASK;
     peer_request_end(&rq->request);
+    pairing_cancel(&rq->pairing);
     rq->request.peer = NULL;
 }
 
@@ -139,6 +142,7 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
          * its own blocks once the copies are complete. */
         available |= member_is_witness(&c->member) && contact_votes(g, c) &&
                      !replica_is_witness(g) && !c->absent;
+        available |= pairing_awaits(g, c);
         available |= peer_is_up(p) && now >= resync_source(f, p)->unavailable_until_ns;
         if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns ||
             resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
@@ -297,6 +301,7 @@ static bool ask(struct resync_request *rq, struct peer *p)
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
         resync_confirm(g, &m.u.blocks.at);
+    pairing_prepare(&rq->pairing, g, &m.u.blocks);
     peer_request_send(&rq->request, p, &m);
     return true;
 }
@@ -334,6 +339,8 @@ static void note_damage_at_source(struct resync_request *rq)
 {
     const struct store_resync *c = &rq->c;
     for (uint32_t i = rq->first; i < rq->first + rq->nblocks; i++) {
+        if (bit_get(c->want, i) && bit_get(rq->pairing.postponed, i - rq->first))
+            resync_avoid(rq->fill, rq->request.peer, UNPAIRED_NS);
         if (!bit_get(c->want, i) || !bit_get(c->bad, i))
             continue;
         const struct uuid *member = &contact_of(rq->fill->group, rq->request.peer)->member;
@@ -449,8 +456,9 @@ static void copy_reply(struct resync_request *rq, const struct msg *m, struct bu
         expect_blocks(rq->fill, changed);
 }
 
-static void take(struct resync_request *rq, const struct msg *m, struct buf *payload)
+static void take(struct pairing *p, const struct msg *m, struct buf *payload)
 {
+    struct resync_request *rq = container_of(p, struct resync_request, pairing);
     struct resync_fill *f = rq->fill;
     struct replica_group *g = f->group;
     struct replica *r = g->replica;
@@ -467,7 +475,7 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
     resync_source(f, rq->request.peer)->asked_bytes -= round_bytes(rq->c.most);
     resync_source(f, rq->request.peer)->refuses_since_ns = 0;
-    peer_request_end(&rq->request);
+    resync_fill_soon(f);
     rq->state = RESYNC_INSTALLING;
     copy_reply(rq, m, payload);
     store_resync_install(r->store, &rq->c); /* This may free rq. */
@@ -501,12 +509,13 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
         MARK("resync: a source that can't give a block range");
         note_refusal(resync_source(f, q->peer), status, io_now(f->group->replica->reactor));
         resync_blocks_failed(rq, resync_avoid_ns(status));
-    } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||
+    } else if (m->u.blocks_reply.block != pairing_peer_block(f->group, rq->c.block + rq->first) ||
                m->u.blocks_reply.nblocks != rq->nblocks ||
                m->u.blocks_reply.payload_len > rq->c.most * BLOCK_SIZE) {
         dialer_close(&rq->request.peer->dialer); /* on_down() follows */
     } else {
-        take(rq, m, payload);
+        peer_request_end(q);
+        pairing_start(&rq->pairing, q->peer, m, payload);
     }
 }
 
@@ -524,6 +533,7 @@ void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
     rq->fill = f;
     rq->request = (struct peer_request){.on_reply = on_reply, .on_down = on_down};
     rq->state = RESYNC_TO_ASK;
+    rq->pairing.done = take;
     rq->since = u->since;
     rq->c.group = u->group;
     rq->c.block = u->block;

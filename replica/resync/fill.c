@@ -110,6 +110,13 @@ static struct peer *delta_source(struct resync_fill *f)
     return found;
 }
 
+static uint32_t delta_region_at_peer(const struct resync_fill *f)
+{
+    return (
+        uint32_t)(pairing_peer_block(f->group, (uint64_t)f->delta.chunks.region * REGION_BLOCKS) /
+                  REGION_BLOCKS);
+}
+
 static void ask_delta(struct resync_fill *f)
 {
     struct replica_group *g = f->group;
@@ -120,7 +127,7 @@ static void ask_delta(struct resync_fill *f)
     struct msg m = {.type = MSG_CHUNKS,
                     .group = g->id,
                     .target = contact_of(g, p)->member,
-                    .u.chunks.region = f->delta.chunks.region};
+                    .u.chunks.region = delta_region_at_peer(f)};
     resync_confirm(g, &m.u.chunks.at);
     peer_request_send(&f->delta.request, p, &m);
 }
@@ -156,7 +163,7 @@ static void on_delta(struct peer_request *q, const struct msg *m, struct buf *pa
     assert(f->delta.state == DELTA_ASKED);
     peer_request_end(q);
     struct store_chunks *c = &f->delta.chunks;
-    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.region != c->region) {
+    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.region != delta_region_at_peer(f)) {
         delta_failed(f, RESYNC_INCOMPLETE_NS);
         return;
     }
@@ -327,6 +334,10 @@ static void count(struct resync_fill *f, uint64_t now)
 static void tick_request(struct resync_request *rq, uint64_t now)
 {
     struct replica_group *g = rq->fill->group;
+    if (pairing_is_running(&rq->pairing)) {
+        pairing_tick(&rq->pairing); /* This may free rq. */
+        return;
+    }
     if (rq->state == RESYNC_ASKED && peer_request_is_overdue(&rq->request)) {
         MARK("resync: a source did not answer in time");
         peer_timed_out(rq->request.peer);
@@ -424,6 +435,7 @@ void resync_fill_free(struct resync_fill *f)
 {
     for (struct list *l; f && (l = list_pop_front(&f->requests));) {
         struct resync_request *rq = container_of(l, struct resync_request, link);
+        pairing_cancel(&rq->pairing);
         free(rq->damage);
         free(rq);
     }

@@ -5,6 +5,7 @@
 #define QBD_REPLICA_RESYNC_FILL_H
 
 #include "replica/resync/behind.h"
+#include "replica/group/pairing.h"
 
 #define RESYNC_REQUESTS_MAX 64u /* The limit on the chunks that are fetched at the same time. */
 /* The limit on the bytes requested from one source and not yet received. */
@@ -47,6 +48,7 @@ struct resync_request {
     uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */
     /* The current round. Its peer is NULL if it records blocks that no source has. */
     struct peer_request request;
+    struct pairing pairing; /* It runs in the state RESYNC_ASKED. */
     uint64_t asked_ns;
     uint32_t first, nblocks; /* The part of the chunk that was requested. */
 };

@@ -14,6 +14,7 @@
 #include "base/util/mark.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
+#include "base/proto/erasure.h"
 
 static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uint64_t applied_b)
 {
@@ -38,7 +39,7 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
         m.u.crcs.view = sc->view;
     }
     /* Data that differs because the logs differ must not be repaired (D2). */
-    if (sc->state == SCRUB_CRCS)
+    if (sc->state == SCRUB_CRCS && !replica_is_coded(g))
         divergence_ask(g, a->request.peer);
     peer_request_send(&a->request, a->request.peer, &m);
 }
@@ -101,6 +102,16 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
     scrub_schedule(sc, scrub_now_ns(sc));
 }
 
+static bool is_comparable(const struct scrub *sc, const struct replica_group *g,
+                          const struct contact *c)
+{
+    if (replica_is_coded(g) &&
+        (sc->region >= TEMPORARY_REGION ||
+         member_position(&c->member) == member_position(&g->acceptor.identity)))
+        return false;
+    return contact_votes(g, c) && !replica_is_witness(g) && !member_is_witness(&c->member);
+}
+
 static void ask_all(struct scrub *sc)
 {
     struct replica_group *g = scrub_group(sc);
@@ -109,8 +120,7 @@ static void ask_all(struct scrub *sc)
     sc->asks++;
     for (unsigned i = 0; g && i < contacts_count_peers(g) && sc->n_answers < MEMBERS_MAX; i++) {
         struct peer *p = contacts_peer(g, i);
-        if (!contact_votes(g, contact_of(g, p)) || replica_is_witness(g) ||
-            member_is_witness(&contact_of(g, p)->member))
+        if (!is_comparable(sc, g, contact_of(g, p)))
             continue;
         struct scrub_answer *a = &sc->answer[sc->n_answers++];
         assert(!a->request.active);
@@ -276,6 +286,21 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
     scrub_list_add(&sc->now.undecided, sc->group, sc->view, block, false);
 }
 
+/* E12: the parity shows that one of three fragments is wrong, but not which one. */
+static void check_stripe(struct scrub *sc, struct replica_group *g, uint32_t i)
+{
+    const struct scrub_answer *a = sc->answer;
+    if (sc->n_answers != STRIPE_BLOCKS || !a[0].here || !a[1].here ||
+        erasure_third_crc(a[0].crc[i], a[1].crc[i]) == sc->crcs.crc[i])
+        return;
+    unsigned long long first =
+        group_volume_block(g, sc->crcs.block + i) / STRIPE_BLOCKS * STRIPE_BLOCKS;
+    log_error("%s: blocks %llu and %llu do not match their parity, so one of them may be wrong; "
+              "overwrite both, and check the hosts' disks and memory",
+              g->label, first, first + 1);
+    scrub_list_add(&sc->now.undecided, sc->group, sc->view, sc->crcs.block + i, false);
+}
+
 static bool all_meet(const struct scrub *sc)
 {
     uint64_t from = sc->crcs.changed_at, to = sc->crcs.applied;
@@ -305,7 +330,7 @@ static void on_own_crcs(struct store_crcs *c)
         sc->now.skipped_chunks++;
     } else if (g && !c->err) {
         for (uint32_t i = 0; i < CHUNK_BLOCKS; i++)
-            check_block(sc, g, i);
+            (replica_is_coded(g) ? check_stripe : check_block)(sc, g, i);
     }
     next_chunk(sc);
 }

@@ -7,6 +7,7 @@
 
 #include "base/util/bits.h"
 #include "base/util/mark.h"
+#include "base/proto/erasure.h"
 
 static struct former_repair *repair_of(struct inquiry *q)
 {
@@ -113,6 +114,15 @@ static void send_request(struct inquiry *q)
     inquiry_send(q, &m);
 }
 
+/* Such a member repairs the voter at its own position, which can then help this one. */
+static bool has_other_fragments(const struct former_repair *f, const struct uuid *former)
+{
+    const struct replica_group *g = replica_find_member(f->replica, f->step->group);
+    return replica_is_coded(g) &&
+           (member_position(former) != member_position(&g->acceptor.identity) ||
+            f->step->chunk_block >= TEMPORARY_BLOCK);
+}
+
 /* Selects the next range of blocks. A member is asked for all ranges before the next one is. */
 static struct peer *next_peer(struct inquiry *q)
 {
@@ -126,6 +136,10 @@ static struct peer *next_peer(struct inquiry *q)
         if (f->first == f->end || (f->silent >> f->source & 1))
             continue;
         const struct uuid *former = &f->order->former[f->source];
+        if (has_other_fragments(f, former)) {
+            f->needed |= 1u << f->source;
+            continue;
+        }
         struct peer *disk =
             peer_of_disk(&f->replica->peers, former, member_is_second(former), DIALER_CONTROL);
         struct peer *p = peer_at(disk, c->group);

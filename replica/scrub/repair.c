@@ -26,12 +26,14 @@
 #define REPAIR_TRIES_MAX 64u
 
 static void on_up(struct peer_request *q);
+static void install(struct pairing *p, const struct msg *m, struct buf *payload);
 static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload);
 
 static void repair_free(struct repair *rp)
 {
     assert(rp->open == 0 && rp->group->n_repairs > 0);
     peer_request_end(&rp->request);
+    pairing_cancel(&rp->pairing);
     rp->group->replica->repairs->n--;
     rp->group->n_repairs--;
     list_remove(&rp->link);
@@ -82,6 +84,7 @@ static struct repair *repair_new(struct replica_group *g, uint64_t view, uint64_
         return NULL;
     rp->group = g;
     rp->request = (struct peer_request){.on_up = on_up, .on_reply = on_reply};
+    rp->pairing.done = install;
     rp->view = view;
     rp->found_at = store_applied(r->store, g->id);
     rp->since_ns = io_now(r->reactor);
@@ -103,7 +106,7 @@ void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint3
         if (!join(g->replica, g, view, block, n) && repair_new(g, view, block, n))
             log_error("%s: blocks %llu..%llu%s are damaged on this disk; repairing them from a "
                       "peer; replace the disk if this happens often",
-                      g->label, (unsigned long long)block, (unsigned long long)(block + n - 1),
+                      g->label, group_volume_block(g, block), group_volume_block(g, block + n - 1),
                       view_text(g, view, text, sizeof text));
     }
 }
@@ -130,8 +133,10 @@ static void ask(struct repair *rp, struct peer *p)
     for (uint32_t i = 0; i < rp->nblocks; i++)
         bit_set(m.u.blocks.want, i);
     /* If the log no longer has the applied position, the timer asks again. */
-    if (replica_applied_pos(rp->group, &m.u.blocks.at))
-        peer_request_send(&rp->request, p, &m);
+    if (!replica_applied_pos(rp->group, &m.u.blocks.at))
+        return;
+    pairing_prepare(&rp->pairing, rp->group, &m.u.blocks);
+    peer_request_send(&rp->request, p, &m);
 }
 
 /*
@@ -152,8 +157,12 @@ static void on_timer(struct timer *t)
     struct replica *r = container_of(t, struct shard_repairs, timer)->replica;
     if (r->closing)
         return;
-    list_for_each(l, &r->repairs->list) {
+    list_for_each_safe(l, &r->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
+        if (pairing_is_running(&rp->pairing)) {
+            pairing_tick(&rp->pairing); /* This may free rp. */
+            continue;
+        }
         unsigned n = contacts_count_peers(rp->group);
         if (rp->request.cookie && peer_request_is_overdue(&rp->request)) {
             peer_timed_out(rp->request.peer);
@@ -331,8 +340,9 @@ static void on_installed(void *user, int err)
     install_over(rp);
 }
 
-static void install(struct repair *rp, const struct msg *m, const struct buf *payload)
+static void install(struct pairing *p, const struct msg *m, struct buf *payload)
 {
+    struct repair *rp = container_of(p, struct repair, pairing);
     struct replica *r = rp->group->replica;
     const uint8_t *next = payload ? payload->data : NULL;
     rp->open = 1; /* Keeps rp alive until all blocks are passed to the store. */
@@ -340,6 +350,10 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     repair_denied(rp, rp->request.peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
         bool zero = bit_get(m->u.blocks_reply.zero, i);
+        if (bit_get(p->postponed, i)) {
+            rp->unfinished |= !bit_get(rp->done, i);
+            continue;
+        }
         if (peer_lacks(rp, m, i)) {
             MARK("repair: damaged at the peer as well");
             if (!bit_get(rp->done, i))
@@ -385,11 +399,12 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
     assert(rp->open == 0);
     peer_request_end(q);
     bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
-                 m->u.blocks_reply.block == rp->block && m->u.blocks_reply.nblocks == rp->nblocks &&
+                 m->u.blocks_reply.block == pairing_peer_block(rp->group, rp->block) &&
+                 m->u.blocks_reply.nblocks == rp->nblocks &&
                  !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
     MARK_IF(!helps, "repair: the peer can't help");
     if (helps) /* Otherwise the timer asks another peer. */
-        install(rp, m, payload);
+        pairing_start(&rp->pairing, q->peer, m, payload);
 }
 
 /* The list is in the order of creation. */
@@ -418,7 +433,10 @@ void repair_stop(struct replica *r)
 
 void repair_forget_all(struct replica *r)
 {
-    for (struct list *l; (l = list_pop_front(&r->repairs->list));)
-        free(container_of(l, struct repair, link));
+    for (struct list *l; (l = list_pop_front(&r->repairs->list));) {
+        struct repair *rp = container_of(l, struct repair, link);
+        pairing_cancel(&rp->pairing);
+        free(rp);
+    }
     free(r->repairs);
 }

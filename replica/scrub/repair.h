@@ -4,6 +4,7 @@
 #define QBD_REPLICA_SCRUB_REPAIR_H
 
 #include "replica/group/group.h"
+#include "replica/group/pairing.h"
 
 /* The limit on open repairs. A group may use at most as many as it leaves free. */
 #define REPAIRS_MAX 512u
@@ -31,6 +32,7 @@ struct repair {
     uint32_t right_crc;
     uint64_t since_ns;
     struct peer_request request;
+    struct pairing pairing;
     unsigned tries;
     uint32_t open;     /* The number of blocks passed to the store and not yet installed. */
     struct log_pos at; /* The position as of which the peer read those blocks. */

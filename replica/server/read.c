@@ -121,7 +121,8 @@ static void answer_data(struct connection *s, struct pending_read *p)
                                .crc = r->crc,
                                .zero = r->zero,
                                .never = r->never,
-                               .payload_len = bytes}};
+                               .payload_len = bytes,
+                               .newest_birth = replica_is_coded(p->group) ? r->newest_birth : 0}};
     caller_send_blocks(&s->caller, &m, segs, n);
 }
 

@@ -169,7 +169,7 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
  * Applied MEMBER entries determine the membership that the next checkpoint records. */
 void store_commit(struct store *s, uint64_t group, uint64_t slot);
 
-/* ---- Groups with a witness (docs/internals/witness.md). The group must exist. ---- */
+/* ---- Groups with a stable slot (docs/internals/witness.md). The group must exist. ---- */
 
 /* Records the applied slot as committed, if this is a complete data member beside a witness and has
  * not begun to record `wanted` or a later slot. The witness may free an entry's blocks only after
@@ -182,7 +182,7 @@ void store_raise_stable(struct store *s, uint64_t group, uint64_t slot);
 uint64_t store_stable(const struct store *s, uint64_t group);
 /* Returns true if the stable slot is above 0, or will be when the rest of the log is applied. */
 bool store_has_stable_entries(const struct store *s, uint64_t group);
-/* Returns true if this is a witness that keeps blocks or trims until the stable slot rises. */
+/* Returns true if the member keeps blocks or trims until the stable slot rises. */
 bool store_awaits_stable(const struct store *s, uint64_t group);
 
 /* ---- Room and space ----
@@ -353,6 +353,8 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
 /* Returns the space that the volume's present data takes in the extents, without the overlay and
  * the map. */
 uint64_t store_used_bytes(const struct store *s, uint64_t group);
+/* Returns the space of a coded group's temporary fragments, which the other figures leave out. */
+uint64_t store_temporary_bytes(const struct store *s, uint64_t group);
 /* Returns false if no applied entry after this slot has changed a block. The group must exist. */
 bool store_has_changed_after(const struct store *s, uint64_t group, uint64_t slot);
 /* Returns the rows of the region table that the group takes. */

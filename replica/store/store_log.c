@@ -228,10 +228,11 @@ void store_reserve_entry(struct store *s, const struct group *g, struct slot_inf
 {
     const struct entry *e = i->entry;
     groups_reserve(&s->groups, i, budget_charge(g, e) - (i->large ? e->nblocks : 0));
-    if (!group_needs_regions(g, e))
-        return;
-    map_make_region(&s->map, g->page, e->block / REGION_BLOCKS);
-    map_make_region(&s->map, g->page, (e->block + e->nblocks - 1) / REGION_BLOCKS);
+    struct entry_ranges to = entry_ranges_of(e);
+    for (unsigned k = 0; k < to.n && group_needs_regions(g, e, to.block[k]); k++) {
+        map_make_region(&s->map, g->page, to.block[k] / REGION_BLOCKS);
+        map_make_region(&s->map, g->page, (to.block[k] + to.nblocks - 1) / REGION_BLOCKS);
+    }
 }
 
 static void append_commit(struct store *s, struct group *g)
@@ -240,13 +241,16 @@ static void append_commit(struct store *s, struct group *g)
     wal_append_commit(s->wal, env_next_token(&s->env), g->id, group_commit(g));
 }
 
-static struct slot_info *set_value(struct group *g, struct entry *e)
+/* The slot gets the entry in the form in which this member stores it. */
+static struct slot_info *set_value(struct store *s, struct group *g, struct entry *e)
 {
     /* Appends wait until the beginning of a resync is durable
      * (docs/internals/resync.md#3-beginning-a-resync). */
     assert(g->resync.starting == RESYNC_START_NONE && e->slot <= BIRTH_MAX);
     struct slot_info *i = slot_at(&g->log, e->slot);
-    *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
+    *i = (struct slot_info){
+        .state = SLOT_VALUE,
+        .entry = erasure_split(s->env.reactor->arena, e, member_position(&g->identity))};
     if (e->kind == ENTRY_MEMBER)
         groups_set_uncommitted(g, &e->u[0].membership, e->slot);
     return i;
@@ -266,7 +270,8 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
         append_commit(s, g);
     slot_index_extend(&g->log, e->slot);
     slot_index_add_ballot(&g->log, e->slot, &e->e);
-    struct slot_info *i = set_value(g, e);
+    struct slot_info *i = set_value(s, g, e);
+    e = i->entry;
     uint64_t token = await_record(s, g, seq);
     if (e->kind == ENTRY_WRITE && budget_note_write(&s->budget, g, e))
         i->large = large_append(&s->large, e, token);
@@ -288,7 +293,8 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
     assert(e->slot > g->applied && ballot_equal(&named.e, &e->e) &&
            slot_at(&g->log, e->slot)->state == SLOT_LOST);
     g->n_lost--;
-    struct slot_info *i = set_value(g, e);
+    struct slot_info *i = set_value(s, g, e);
+    e = i->entry;
     wal_append_entry(s->wal, await_record(s, g, seq), e, true);
     store_reserve_entry(s, g, i);
 }
@@ -453,7 +459,7 @@ void store_record_commit(struct store *s, uint64_t group, uint64_t wanted)
     if (s->env.dead)
         return;
     struct group *g = store_existing_group(s, group);
-    if (!membership_lists_witness(&g->committed) || group_is_witness(g) || g->resync.needed ||
+    if (!membership_has_stable_slot(&g->committed) || group_is_witness(g) || g->resync.needed ||
         g->recording >= min_u64(wanted, g->applied) || !store_can_promise(s))
         return;
     g->recording = g->logged_commit = g->applied;
@@ -495,7 +501,7 @@ bool store_has_stable_entries(const struct store *s, uint64_t group)
 bool store_awaits_stable(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);
-    return g && group_is_witness(g) && g->stable < g->applied && s->map.group[g->page].n > 0;
+    return g && g->stable < g->applied && stable_has_regions(&s->map, g);
 }
 
 /* ---- room and credits ---- */
@@ -602,6 +608,12 @@ static const struct slot_info *slot_of_read(const struct value_read *v)
     return same ? slot_at(log, v->pos.slot) : NULL;
 }
 
+/* Returns a new reference to a stored entry as it was proposed. */
+static struct entry *value_of(const struct store *s, const struct group *g, struct entry *stored)
+{
+    return erasure_join(s->env.reactor->arena, stored, member_position(&g->identity));
+}
+
 static void end_value_read(void *user, int err)
 {
     struct value_read v = *(struct value_read *)user;
@@ -610,10 +622,10 @@ static void end_value_read(void *user, int err)
         MARK("large: a value was overwritten where it stood");
         large_mark_gone(&v.store->large, i->large);
     }
+    struct entry *value = err ? NULL : value_of(v.store, v.op.group, v.entry);
     blocks_op_free(user);
-    if (err)
-        entry_unref(v.entry);
-    v.fn(v.user, err ? NULL : v.entry, err == -ESTALE && !i ? -ENOENT : err);
+    entry_unref(v.entry);
+    v.fn(v.user, value, err == -ESTALE && !i ? -ENOENT : err);
 }
 
 static void on_record(void *user, struct entry *e, int err)
@@ -652,7 +664,7 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
         /* A witness got this entry without its contents, so it is useless to a peer (T5). */
         fn(user, NULL, -ESTALE);
     } else if (i->entry && (i->entry->payload || !i->large)) {
-        fn(user, entry_ref(i->entry), 0);
+        fn(user, value_of(s, g, i->entry), 0);
     } else if (i->large && !large_is_intact(&s->large, i->large)) {
         MARK("large: a value is gone");
         fn(user, NULL, -ESTALE);

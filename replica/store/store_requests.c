@@ -220,6 +220,12 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
         env_note_change(&s->env);
 }
 
+uint64_t store_temporary_bytes(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? s->map.group[g->page].temporary_blocks * BLOCK_SIZE : 0;
+}
+
 uint64_t store_used_bytes(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);

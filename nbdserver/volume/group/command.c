@@ -220,6 +220,10 @@ static const char *illegal_step(const struct membership *from, const struct memb
             return "a voter cannot become a learner";
     if (membership_count_witnesses(to) > (membership_count_copies(to) >= 2))
         return "a group can have only one witness, and only beside two copies";
+    if (a->n_data_fragments != b->n_data_fragments)
+        return "the erasure code of a volume cannot change";
+    if (label_is_coded(a) && to->n_voters < from->n_voters)
+        return "a voter of a coded group can only be replaced";
     if (to->size_blocks < from->size_blocks && !membership_same_voters(from, to))
         return "one command cannot both shrink the volume and change its voters";
     if (a->state != LABEL_CREATING && b->state == LABEL_CREATING)
@@ -322,7 +326,7 @@ bool commands_propose_change(struct group_session *g)
     if (rc == 0)
         return true;
     /* T8: a voter joins beside a witness when beats have made it record the last commit. */
-    bool needs_beats = rc == -EAGAIN && membership_lists_witness(&g->membership) &&
+    bool needs_beats = rc == -EAGAIN && membership_has_stable_slot(&g->membership) &&
                        !membership_same_voters(&g->membership, &c->command.membership);
     if (needs_beats && c->blocking_since_ns == 0)
         g->commands.asked_slot = UINT64_MAX;

@@ -46,6 +46,7 @@ static bool link_targets(const struct group_read *r, uint64_t now, struct read_t
     if (g->proposer->state != PROPOSER_SERVING ||
         !proposer_can_read(g->proposer, now, &ret->watermark) || !session_may(g, SESSION_READ))
         return false;
+    ret->is_coded = label_is_coded(&g->proposer->committed.label);
     if (!g->attempts.free && g->attempts.n_touched == READ_ATTEMPTS_MAX)
         return true;
     for (uint32_t i = 0; i < g->n_links; i++) {
@@ -53,6 +54,8 @@ static bool link_targets(const struct group_read *r, uint64_t now, struct read_t
         if (pr->stream != STREAM_OPEN || pr->needs_resync ||
             member_is_witness(&g->link[i].member) || !replica_link_is_up(&g->link[i]) ||
             g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
+            continue;
+        if (ret->is_coded && !membership_has_voter(&g->proposer->committed, &g->link[i].member))
             continue;
         ret->usable |= 1u << i;
         ret->local |= (uint32_t)replica_link_is_local(&g->link[i]) << i;
@@ -159,7 +162,7 @@ struct buf *session_read_payload_buf(struct group_session *g, uint32_t replica, 
     struct link_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a || !a->attempt.read || a->attempt.read->query.ask != MSG_READ)
         return NULL;
-    uint32_t want = group_read_range(a->attempt.read).nblocks * BLOCK_SIZE;
+    uint32_t want = group_read_member_range(a->attempt.read).nblocks * BLOCK_SIZE;
     return len <= want ? buf_alloc_must(g->reactor->arena, want) : NULL;
 }
 

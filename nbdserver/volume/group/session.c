@@ -210,7 +210,8 @@ static bool a_member_lacks_entries(const struct group_session *g)
     for (uint32_t i = 0; i < g->n_links && p->state == PROPOSER_SERVING; i++)
         if (p->replica[i].stream == STREAM_OPEN && g->link[i].n_beats < UNANSWERED_MAX &&
             (p->replica[i].received < p->chosen ||
-             (member_is_witness(&g->link[i].member) && proposer_expects_stable(p))))
+             ((member_is_witness(&g->link[i].member) || label_is_coded(&p->committed.label)) &&
+              proposer_expects_stable(p))))
             return true;
     return false;
 }

@@ -76,6 +76,13 @@ static void on_status(struct group_read *read, int error)
     w->group->env->pump_again = true;
 }
 
+/* A member of a coded group changes the maps of two fragments. */
+static uint32_t zeroing_charge(const struct session_write *w)
+{
+    uint32_t unit = label_unit_blocks(&w->group->membership.label);
+    return unit * entry_zeroing_charge(w->block / unit, w->nblocks / unit);
+}
+
 /* A TRIM also takes no lasting space if it frees as many blocks as its map pages can take. */
 static void on_trim_status(struct group_read *read, int error)
 {
@@ -84,7 +91,7 @@ static void on_trim_status(struct group_read *read, int error)
         w->n_held += read->extent[i].nblocks;
         w->n_freed += read->extent[i].flags == 0 ? read->extent[i].nblocks : 0;
     }
-    if (w->n_freed >= min_u64(w->nblocks, entry_zeroing_charge(w->block, w->nblocks)))
+    if (w->n_freed >= min_u64(w->nblocks, zeroing_charge(w)))
         w->n_held = w->nblocks;
     else
         w->needs_space = error || w->n_held == w->nblocks;
@@ -168,8 +175,8 @@ static int check_zeroing(struct session_write *w)
     uint32_t in_flight = 0;
     list_for_each(l, &g->writes.inflight)
         if (write_of(l)->kind != ENTRY_WRITE)
-            in_flight += entry_zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
-    uint32_t charge = in_flight + entry_zeroing_charge(w->block, w->nblocks);
+            in_flight += zeroing_charge(write_of(l));
+    uint32_t charge = in_flight + zeroing_charge(w);
     uint64_t now = io_iteration_now(g->reactor);
     int rc = proposer_check_credit(g->proposer, now, CREDIT_ZEROING, charge);
     if (rc == 0)

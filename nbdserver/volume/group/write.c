@@ -34,6 +34,7 @@ static bool write_make_entry(struct session_write *w)
         return false;
     w->payload = NULL; /* The entry owns it now. */
     e->group = w->group->id;
+    e->flags = label_is_coded(&w->group->proposer->committed.label) ? ENTRY_CODED : 0;
     if (w->kind == ENTRY_WRITE) {
         uint32_t *crc = entry_crcs(e);
         uint64_t began_ns = trace_clock(w->group);
@@ -51,7 +52,9 @@ static bool write_place(struct group_session *g, struct session_write *w)
 {
     if (!g->env->cb->keeps_write(w))
         return true;
-    if (exceeds_volume_bound(g, w) || (!w->entry && !write_make_entry(w)))
+    if (exceeds_volume_bound(g, w) ||
+        read_engine_delays_write(&g->reads, (struct block_range){w->block, w->nblocks}) ||
+        (!w->entry && !write_make_entry(w)))
         return false;
     switch (space_propose(w)) {
     case 0:

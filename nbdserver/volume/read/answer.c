@@ -13,7 +13,7 @@ uint32_t answer_data_status(const struct msg *m)
 
 const char *answer_check(const struct msg *m, const struct group_read *r)
 {
-    struct block_range asked = group_read_range(r);
+    struct block_range asked = group_read_member_range(r);
     uint32_t status = answer_data_status(m), ask = r->query.ask;
     if (status != DATA_OK && status != DATA_CACHED)
         return NULL;

@@ -16,6 +16,33 @@
 #include "base/util/mark.h"
 #include "nbdserver/volume/read/answer.h"
 #include "nbdserver/volume/read/engine.h"
+#include "nbdserver/volume/read/coded.h"
+
+/* ---- reads that compete with writes ---- */
+
+#define MISMATCHES_MAX 2u
+
+static void set_mismatches(struct group_read *r, uint32_t n)
+{
+    r->engine->n_contended -= r->n_mismatches >= MISMATCHES_MAX;
+    r->n_mismatches = n;
+    r->engine->n_contended += r->n_mismatches >= MISMATCHES_MAX;
+}
+
+bool read_engine_delays_write(const struct read_engine *e, struct block_range blocks)
+{
+    if (e->n_contended == 0)
+        return false;
+    list_for_each(p, &e->active) {
+        const struct group_read *r = container_of(p, struct group_read, link);
+        struct block_range own = group_read_range(r);
+        if (r->n_mismatches >= MISMATCHES_MAX && own.block < blocks.block + blocks.nblocks &&
+            blocks.block < own.block + own.nblocks &&
+            io_now(e->reactor) < r->asked_ns + READ_OVERTAKEN_NS)
+            return true;
+    }
+    return false;
+}
 
 /* ---- attempts ---- */
 
@@ -72,6 +99,7 @@ static void read_retry_later(struct read_engine *e, struct group_read *r, uint64
      * answer BAD in the same round of attempts.
      */
     r->tried = r->bad = 0;
+    coded_forget(r);
     MARK("volume: read retried later, all were tried");
     r->retry_at_ns = now + e->transport->pause(r, delay);
     read_move(r, &e->retry);
@@ -93,7 +121,8 @@ static uint64_t hung_after_ns(const struct group_read *r, uint32_t replica,
                               const struct read_targets *targets)
 {
     uint32_t remote = targets->usable & ~targets->local;
-    if (r->n_attempts > 0 || !(targets->local >> replica & 1) || !remote)
+    if (r->n_attempts > 0 || coded_needs_fragments(r) || !(targets->local >> replica & 1) ||
+        !remote)
         return 0;
     uint64_t ns = hedge_delay_ns(r, replica);
     for (; remote; remote &= remote - 1)
@@ -117,8 +146,8 @@ static void read_send(struct read_engine *e, struct group_read *r, uint32_t repl
 
     struct msg m = {.type = r->query.ask, .group = e->group};
     if (m.type != MSG_TABLE) {
-        m.u.read.block = group_read_range(r).block;
-        m.u.read.nblocks = group_read_range(r).nblocks;
+        m.u.read.block = group_read_member_range(r).block;
+        m.u.read.nblocks = group_read_member_range(r).nblocks;
         m.u.read.most = r->query.most;
         m.u.read.watermark = targets->watermark;
     }
@@ -151,21 +180,24 @@ static void read_ask_later(struct read_engine *e, struct group_read *r, uint64_t
     read_timer_at(e, r->hedge_at_ns);
 }
 
-/* Sends the read to one more replica. If none is available, schedules a later attempt. */
-static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
+/* Sends the read to one more replica. If none is available, schedules a later attempt and returns
+ * false. */
+static bool read_try_one(struct read_engine *e, struct group_read *r, uint64_t now)
 {
     struct read_targets targets = {0};
     if (!e->transport->targets(r, now, &targets)) {
         if (r->n_attempts == 0) {
             r->tried = r->bad = 0;
+            coded_forget(r);
             MARK("volume: read waits for a lease");
             read_move(r, &e->waiting);
         } else {
             read_ask_later(e, r, now);
         }
-        return;
+        return false;
     }
-    uint32_t replica = route_choose(r, &targets, now);
+    e->is_coded = targets.is_coded;
+    uint32_t replica = (coded_needs_fragments(r) ? coded_choose : route_choose)(r, &targets, now);
     if (replica < READ_REPLICAS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &e->active);
@@ -175,6 +207,13 @@ static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
     } else {
         read_ask_later(e, r, now);
     }
+    return replica < READ_REPLICAS_MAX;
+}
+
+static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
+{
+    while (read_try_one(e, r, now) && coded_needs_fragments(r) && !coded_has_asked_enough(r))
+        continue;
 }
 
 void group_read_begin(struct read_engine *e, struct group_read *r, struct read_query query,
@@ -210,6 +249,8 @@ static void read_detach_all(struct group_read *r)
 {
     while (r->n_attempts > 0)
         attempt_detach(r->attempt[0]);
+    coded_forget(r);
+    set_mismatches(r, 0);
 }
 
 void group_read_cancel(struct group_read *r)
@@ -266,7 +307,8 @@ static void read_bad(struct read_engine *e, struct group_read *r, uint32_t repli
 {
     r->bad |= 1u << replica;
     e->replica[replica].bad++;
-    if (e->transport->has_all_copies(r, r->bad)) {
+    if (coded_needs_fragments(r) ? coded_is_unreadable(r)
+                                 : e->transport->has_all_copies(r, r->bad)) {
         if (r->query.ask == MSG_CACHE || group_read_range(r).nblocks <= 1) {
             MARK("volume: block damaged on every replica");
             e->transport->note(r, READ_UNREADABLE, replica, group_read_range(r));
@@ -281,6 +323,26 @@ static void read_bad(struct read_engine *e, struct group_read *r, uint32_t repli
     read_try(e, r, io_now(e->reactor));
 }
 
+/* Continues a read of a coded group that an answer has not completed. */
+static void read_more_fragments(struct read_engine *e, struct group_read *r, uint32_t replica,
+                                enum coded_result result)
+{
+    if (result == CODED_UNPAIRED) {
+        coded_forget(r);
+        read_bad(e, r, replica);
+        return;
+    }
+    if (result == CODED_OUTDATED) {
+        MARK("erasure: a write comes between the two answers of a read");
+        uint32_t n = r->n_mismatches + 1;
+        read_detach_all(r);
+        set_mismatches(r, n);
+        r->tried = r->bad = 0;
+    }
+    if (!coded_has_asked_enough(r))
+        read_try(e, r, io_now(e->reactor));
+}
+
 static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replica,
                     const struct msg *m, struct buf *payload)
 {
@@ -288,16 +350,24 @@ static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replic
     if (bad >= 0) {
         MARK("volume: block does not match its checksum");
         e->transport->note(r, READ_MISMATCHED, replica,
-                           (struct block_range){m->u.data.block + (unsigned)bad, 1});
+                           (struct block_range){(m->u.data.block + (unsigned)bad) *
+                                                    (e->is_coded ? STRIPE_BLOCKS : 1),
+                                                1});
         read_bad(e, r, replica);
         return;
     }
     struct buf *blocks = answer_expand(e->reactor->arena, m, payload);
-    if (r->by_block) {
-        bit_assign(r->never, r->at, bit_get(m->u.data.never, 0));
+    uint64_t never[ENTRY_MAX_BLOCKS / 64];
+    memcpy(never, m->u.data.never, sizeof never);
+    enum coded_result result =
+        e->is_coded ? coded_take(r, replica, m, &blocks, never) : CODED_COMPLETE;
+    if (result != CODED_COMPLETE) {
+        read_more_fragments(e, r, replica, result);
+    } else if (r->by_block) {
+        bit_assign(r->never, r->at, bit_get(never, 0));
         read_block_done(e, r, blocks);
     } else {
-        memcpy(r->never, m->u.data.never, sizeof r->never);
+        memcpy(r->never, never, sizeof r->never);
         r->buf = blocks;
         read_end(r, 0);
     }
@@ -310,11 +380,14 @@ static void answer_ok(struct read_engine *e, struct group_read *r, uint32_t repl
         data_ok(e, r, replica, m, payload);
         return;
     }
+    struct status_extent *decoded = NULL;
     if (r->query.ask == MSG_BLOCK_STATUS) {
-        r->extent = m->u.block_status.extent;
+        decoded = e->is_coded ? coded_extents(r, m) : NULL;
+        r->extent = decoded ? decoded : m->u.block_status.extent;
         r->n_status_extents = m->u.block_status.n;
     }
     read_end(r, 0);
+    free(decoded);
 }
 
 void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t status,
@@ -392,7 +465,9 @@ static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now
 {
     uint32_t before = r->n_attempts;
     r->hung_after_ns = 0;
-    read_try(e, r, now);
+    /* It may take two members to stand in for the late one. */
+    if (read_try_one(e, r, now) && coded_needs_fragments(r))
+        read_try_one(e, r, now);
     if (r->n_attempts > before) {
         e->hedge_credit -= e->hedge_credit < READ_HEDGE_EVERY ? e->hedge_credit : READ_HEDGE_EVERY;
         e->transport->note(r, READ_HEDGED, r->attempt[0]->replica, group_read_range(r));

@@ -126,9 +126,12 @@ struct group_read {
      */
     bool by_block;
     uint32_t at; /* With by_block: the index of the block that is being read. */
+    struct read_fragments *fragments; /* In a coded group: the first of two answers, or NULL. */
+    uint32_t n_mismatches;            /* So many pairs of answers in a row had different births. */
 };
 
 struct read_targets {
+    bool is_coded; /* The usable replicas must then be voters. */
     uint32_t usable;
     uint32_t preferred; /* These usable replicas are asked before the others. */
     uint32_t local;     /* These usable replicas are on this host. */
@@ -177,6 +180,8 @@ struct read_engine {
     uint32_t hedge_credit; /* One hedge costs READ_HEDGE_EVERY units. */
     uint64_t answered_ns;  /* The time of the last good answer. */
     uint64_t count;
+    bool is_coded;
+    uint32_t n_contended; /* The reads that delay the writes of their stripes. */
 };
 
 /* SplitMix64's finaliser: each bit of the result depends on all of z. */
@@ -205,6 +210,19 @@ static inline struct block_range group_read_range(const struct group_read *r)
     return (struct block_range){r->query.block + r->at, r->by_block ? 1 : r->query.nblocks};
 }
 
+/* Returns the same blocks in the addresses of a member, which has one block for each stripe if the
+ * group is coded. */
+static inline struct block_range group_read_member_range(const struct group_read *r)
+{
+    struct block_range b = group_read_range(r);
+    uint64_t first = b.block / STRIPE_BLOCKS, last = (b.block + b.nblocks - 1) / STRIPE_BLOCKS;
+    return r->engine->is_coded ? (struct block_range){first, (uint32_t)(last - first + 1)} : b;
+}
+
+/* Returns true if a write of these blocks must not get a slot now. Writes have repeatedly come
+ * between the two answers of a read, which might otherwise never end. */
+bool read_engine_delays_write(const struct read_engine *e, struct block_range blocks);
+
 /* `spread` must outlive the engine. */
 void read_engine_init(struct read_engine *e, struct reactor *r, uint64_t group,
                       const struct read_transport *transport, struct spread *spread);
@@ -228,6 +246,8 @@ uint64_t route_oldest_age_ns(const struct read_replica *rr, uint64_t now);
 enum read_class route_class(const struct group_read *r);
 /* Returns the untried replica to ask next, or READ_REPLICAS_MAX if there is none. */
 uint32_t route_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now);
+/* Returns true if the replica has reads, and has not advanced for a while. */
+bool route_is_hung(const struct read_replica *rr, uint64_t now);
 void route_sample(struct read_latency *l, const struct read_attempt *a, uint64_t now);
 
 #endif

@@ -192,7 +192,7 @@ static uint64_t queued_ns(const struct read_replica *rr, enum read_class class, 
                    age_ns > READ_HEDGE_MIN_NS ? age_ns / 2 : 0);
 }
 
-static bool is_hung(const struct read_replica *rr, uint64_t now)
+bool route_is_hung(const struct read_replica *rr, uint64_t now)
 {
     if (rr->n_outstanding == 0)
         return false;
@@ -204,7 +204,8 @@ static bool is_hung(const struct read_replica *rr, uint64_t now)
 static bool stays_local(const struct read_engine *e, const struct read_replica *local,
                         const struct read_replica *remote, enum read_class class, uint64_t now)
 {
-    if (is_hung(local, now) && route_oldest_age_ns(local, now) > route_oldest_age_ns(remote, now))
+    if (route_is_hung(local, now) &&
+        route_oldest_age_ns(local, now) > route_oldest_age_ns(remote, now))
         return false;
     bool is_unmeasured = local->latency[class].turn_ns != 0 && remote->latency[class].turn_ns == 0;
     /* Only a read can show that an unused replica has become the faster one. */

@@ -47,7 +47,8 @@ struct store_read {
     /* Also -EBADMSG if a block is damaged or stale (see `bad`); -EIO if a block is lost; -EINVAL
      * for an invalid range; -ESTALE if no snapshot with data has the slot `view`; or -ENOMEM. */
     int err;
-    uint64_t applied; /* The data is as of this slot. */
+    uint64_t applied;      /* The data is as of this slot. */
+    uint64_t newest_birth; /* Of the blocks that have data, or 0. */
     /* nblocks blocks. The bytes of zero, bad, lost and omitted blocks are undefined. The receiver
      * owns the reference. NULL if the read could not begin. */
     struct buf *buf;
@@ -167,7 +168,7 @@ struct store_resync_start {
     /* The source's whole listing as of C: n regions in strictly ascending order. */
     const struct listed_region *listing;
     uint32_t n;
-    uint64_t stable; /* The source's stable slot. */
+    uint64_t stable; /* The stable slot, as far as it is known. It is not above C. */
     /* T6: the source is a witness, and what it lacks has not changed since `exact_through` of
      * struct store_resync_state. */
     bool is_partial;

@@ -15,6 +15,7 @@
 #include "replica/store/log/large.h"
 #include "replica/store/log/slot_index.h"
 #include "replica/store/map/snapshots.h"
+#include "base/proto/erasure.h"
 
 #define STORE_SLOTS_MAX (1u << 18) /* The limit on the length of a group's log. */
 
@@ -104,7 +105,7 @@ struct group {
         struct clients_page *clients; /* It belongs to the image. NULL stands for zeroes. */
         bool releasing;               /* The checkpoint frees this dropped group's page. */
         uint64_t frozen_applied, next_floor;
-        uint64_t stable;     /* Only for a witness: the stable slot at the last freeze. */
+        uint64_t stable;     /* The stable slot at the last freeze. */
         uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
         uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */
     } checkpoint;
@@ -169,22 +170,42 @@ static inline bool group_is_witness(const struct group *g)
     return member_is_witness(&g->identity);
 }
 
-/* The member does not keep the blocks that were born at or before this slot. */
-static inline uint64_t group_omits_through(const struct group *g)
+static inline bool group_is_coded(const struct group *g)
 {
-    return group_is_witness(g) ? g->stable : 0;
+    return label_is_coded(&g->committed.label);
 }
 
-/* Returns true if a block that was never written here may have data elsewhere (T3). */
-static inline bool group_records_zeroes(const struct group *g)
+/* From this region on, the member keeps blocks only until they are stable. A copy has no such
+ * region. */
+static inline uint32_t group_first_temporary_region(const struct group *g)
 {
-    return group_is_clone(g) || group_is_witness(g);
+    return group_is_witness(g) ? 0 : group_is_coded(g) ? TEMPORARY_REGION : UINT32_MAX;
 }
 
-/* Returns true if the entry is recorded even where the group has never been written. */
-static inline bool group_needs_regions(const struct group *g, const struct entry *e)
+static inline bool group_is_temporary(const struct group *g, uint64_t region)
 {
-    return e->kind == ENTRY_WRITE || (e->nblocks > 0 && group_records_zeroes(g));
+    return region >= group_first_temporary_region(g);
+}
+
+/* The member does not keep the region's blocks that were born at or before this slot. */
+static inline uint64_t group_omits_through(const struct group *g, uint64_t region)
+{
+    return group_is_temporary(g, region) ? g->stable : 0;
+}
+
+/* Returns true if a block that was never written here may have data elsewhere (T3). A temporary
+ * fragment only completes an own one, which tells the holes. */
+static inline bool group_records_zeroes(const struct group *g, uint64_t block)
+{
+    return group_is_witness(g) ||
+           (group_is_clone(g) && !group_is_temporary(g, block / REGION_BLOCKS));
+}
+
+/* Returns true if the entry's range that begins at `block` is recorded even where the group has
+ * never been written. */
+static inline bool group_needs_regions(const struct group *g, const struct entry *e, uint64_t block)
+{
+    return e->kind == ENTRY_WRITE || group_records_zeroes(g, block);
 }
 
 /* Replaces the table of snapshots, and takes ownership of `table`, which may be NULL. The next

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "base/proto/erasure.h"
 
 /* The number of reads that one hold has in flight. */
 #define HOLD_READS_MAX 16u
@@ -60,6 +61,11 @@ void map_free(struct map *m)
 
 /* ---- regions ---- */
 
+static uint64_t *total_for(struct map_group *group, const struct region_row *row, uint64_t *usual)
+{
+    return row->region >= TEMPORARY_REGION ? &group->temporary_blocks : usual;
+}
+
 static struct region *insert(struct map *m, const struct region_row *row, uint32_t index,
                              uint32_t at)
 {
@@ -69,8 +75,8 @@ static struct region *insert(struct map *m, const struct region_row *row, uint32
     group->ref = store_reserve(group->ref, &group->cap, group->n + 1, sizeof *group->ref);
     memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
     group->ref[at] = (struct region_ref){row->region, r};
-    group->used_blocks += row->used_blocks;
-    group->snapshot_blocks += row->snapshot_blocks;
+    *total_for(group, row, &group->used_blocks) += row->used_blocks;
+    *total_for(group, row, &group->snapshot_blocks) += row->snapshot_blocks;
     group->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
     m->table[index] = r;
     m->n_used++;
@@ -168,8 +174,8 @@ void map_remove_region(struct map *m, struct region *r)
     uint32_t at = map_lower_bound(group, r->row.region);
     assert(map_region_is_empty(r) && group->ref[at].region == r);
     memmove(group->ref + at, group->ref + at + 1, (--group->n - at) * sizeof *group->ref);
-    group->used_blocks -= r->row.used_blocks;
-    group->snapshot_blocks -= r->row.snapshot_blocks;
+    *total_for(group, &r->row, &group->used_blocks) -= r->row.used_blocks;
+    *total_for(group, &r->row, &group->snapshot_blocks) -= r->row.snapshot_blocks;
     if (group->n == 0) {
         free(group->ref);
         *group = (struct map_group){0};
@@ -217,12 +223,14 @@ static void add_count(uint32_t *of_row, uint64_t *of_group, int64_t blocks)
 
 void map_add_used(struct map *m, struct region *r, int64_t blocks)
 {
-    add_count(&r->row.used_blocks, &m->group[r->row.group_page].used_blocks, blocks);
+    struct map_group *group = &m->group[r->row.group_page];
+    add_count(&r->row.used_blocks, total_for(group, &r->row, &group->used_blocks), blocks);
 }
 
 void map_add_snapshot_blocks(struct map *m, struct region *r, int64_t blocks)
 {
-    add_count(&r->row.snapshot_blocks, &m->group[r->row.group_page].snapshot_blocks, blocks);
+    struct map_group *group = &m->group[r->row.group_page];
+    add_count(&r->row.snapshot_blocks, total_for(group, &r->row, &group->snapshot_blocks), blocks);
 }
 
 /* ---- pointers ---- */

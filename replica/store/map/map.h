@@ -35,7 +35,8 @@ struct map_group {
     struct region_ref *ref; /* In ascending order. */
     uint32_t n, cap;
     uint64_t used_blocks, snapshot_blocks, stale_chunks; /* Totals of the rows. */
-    uint64_t settled_chunks; /* The stale chunks that are settled in the overlay. */
+    uint64_t temporary_blocks; /* The blocks from TEMPORARY_REGION on count only here. */
+    uint64_t settled_chunks;   /* The stale chunks that are settled in the overlay. */
 };
 
 struct map_callbacks {

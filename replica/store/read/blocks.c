@@ -22,7 +22,7 @@ void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
                                .older = overlay_find_chunk(&b->overlay->frozen, g->page, chunk),
                                .damage = damage_find(b->damage, g->page, chunk),
                                .resync_start = g->resync.start,
-                               .omits_through = group_omits_through(g)};
+                               .omits_through = group_omits_through(g, chunk / REGION_CHUNKS)};
     const struct region *r = b->map->group[g->page].stale_chunks ? region_of(b, g, chunk) : NULL;
     ret->stale = r && bit_get(r->row.stale, chunk % REGION_CHUNKS) &&
                  !(ret->newer && ret->newer->settled) && !(ret->older && ret->older->settled);
@@ -132,16 +132,16 @@ static struct overlay_chunk *entry_chunk(struct blocks *b, const struct group *g
     return c;
 }
 
-/* This function and apply_zeroes() apply n blocks from `block` on, within one chunk. */
+/* This function and apply_zeroes() apply n blocks from `block` on, within one chunk. `index` is the
+ * first of them in the payload. */
 static void apply_data(struct blocks *b, const struct group *g, const struct entry *e,
-                       const struct large_value *large, uint64_t block, unsigned n)
+                       const struct large_value *large, uint32_t index, uint64_t block, unsigned n)
 {
     /* Indexing e->u[0].crc directly would let the compiler assume a shorter array. */
     const uint32_t *crc = e->u[0].crc;
     struct overlay_chunk *c = entry_chunk(b, g, e, block / CHUNK_BLOCKS);
     c->essential = true;
-    for (unsigned k = 0; k < n; k++) {
-        uint32_t index = (uint32_t)(block - e->block) + k;
+    for (unsigned k = 0; k < n; k++, index++) {
         unsigned i = block % CHUNK_BLOCKS + k;
         struct pointer to = {.state = POINTER_DATA, .birth = e->slot, .crc = crc[index]};
         if (large) {
@@ -160,7 +160,7 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     uint64_t chunk = block / CHUNK_BLOCKS;
     struct chunk_view v;
     blocks_view(b, g, chunk, &v);
-    bool essential = v.stale || group_records_zeroes(g);
+    bool essential = v.stale || group_records_zeroes(g, block);
     if (!essential && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
         return false;
     struct overlay_chunk *c = entry_chunk(b, g, e, chunk);
@@ -175,11 +175,12 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     return true;
 }
 
-void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
-                  const struct large_value *large)
+static void apply_range(struct blocks *b, struct group *g, const struct entry *e,
+                        const struct large_value *large, unsigned k)
 {
-    bool write = e->kind == ENTRY_WRITE, needs_region = group_needs_regions(g, e);
-    for (uint64_t block = e->block, end = block + e->nblocks, n; block < end; block += n) {
+    struct entry_ranges to = entry_ranges_of(e);
+    bool write = e->kind == ENTRY_WRITE, needs_region = group_needs_regions(g, e, to.block[k]);
+    for (uint64_t block = to.block[k], end = block + to.nblocks, n; block < end; block += n) {
         uint64_t number = block / REGION_BLOCKS;
         struct region *r = needs_region ? map_make_region(b->map, g->page, number)
                                         : map_find_region(b->map, g->page, number);
@@ -191,17 +192,26 @@ void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
             return;
         }
         if (write)
-            apply_data(b, g, e, large, block, (unsigned)n);
+            apply_data(b, g, e, large, k * to.nblocks + (uint32_t)(block - to.block[k]), block,
+                       (unsigned)n);
         if (write || (r && apply_zeroes(b, g, e, r, block, (unsigned)n)))
             r->changed_at = max_u64(r->changed_at, e->slot);
         damage_clear(b->damage, g->page, block, (unsigned)n);
     }
 }
 
+void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
+                  const struct large_value *large)
+{
+    for (unsigned k = 0; k < entry_ranges_of(e).n; k++)
+        apply_range(b, g, e, large, k);
+}
+
 struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uint64_t chunk)
 {
     assert(region_of(b, g, chunk));
-    if (group_is_witness(g)) /* A checkpoint frees the empty regions only of active groups (T4). */
+    /* A checkpoint frees the empty regions only of active groups (T4). */
+    if (group_is_temporary(g, chunk / REGION_CHUNKS))
         groups_touch(b->groups, b->groups->by_page[g->page]);
     env_note_change(b->env);
     return overlay_change(b->overlay, g->page, chunk);

@@ -262,12 +262,15 @@ static void take(struct reading *rd, const struct chunk_view view[2])
 {
     struct store_read *r = rd->r;
     r->applied = rd->op.group->applied;
+    r->newest_birth = 0;
     if (r->filter)
         r->filter->exact_through = min_u64(r->applied, view_of(r));
     for (uint32_t i = 0, at = r->block % CHUNK_BLOCKS; i < r->nblocks; i++, at++) {
         struct block_state s = blocks_view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
         if (r->filter)
             note_birth(rd, i, &view[at / CHUNK_BLOCKS], &s);
+        if (s.pointer.state == POINTER_DATA)
+            r->newest_birth = max_u64(r->newest_birth, s.pointer.birth);
         take_block(rd, i, &s);
     }
     map_release(&rd->op.hold);

@@ -101,7 +101,8 @@ static bool find_region(struct count *c)
 {
     const struct map_group *regions = &c->op.blocks->map->group[c->op.group->page];
     for (uint32_t i = map_lower_bound(regions, c->chunk / REGION_CHUNKS); i < regions->n; i++) {
-        if (regions->ref[i].region->changed_at > c->slot[0]) {
+        if (regions->ref[i].region->changed_at > c->slot[0] &&
+            !group_is_temporary(c->op.group, regions->ref[i].number)) {
             c->chunk = max_u64(c->chunk, (uint64_t)regions->ref[i].number * REGION_CHUNKS);
             return true;
         }

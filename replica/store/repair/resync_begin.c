@@ -106,16 +106,27 @@ static bool may_have_changed(const struct group *g, const struct store_resync_st
     return j->anew || listed->changed_at > needs_none_through(g, j);
 }
 
+/* E11: a member of a coded group also needs the temporary fragments above its stable slot. */
+static bool needs_temporary_region(const struct group *g, const struct store_resync_start *j,
+                                   const struct listed_region *listed)
+{
+    return group_is_coded(g) && may_have_changed(g, j, listed) && listed->changed_at > j->stable;
+}
+
 static int check_listing(const struct resyncs *r, const struct group *g,
                          const struct store_resync_start *j)
 {
     uint64_t more = 0;
     for (uint32_t i = 0; i < j->n; i++) {
         const struct listed_region *l = &j->listing[i];
-        if ((i > 0 && l->region <= l[-1].region) || l->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS ||
+        if ((i > 0 && l->region <= l[-1].region) ||
+            l->region >=
+                GROUP_BLOCKS_MAX / label_unit_blocks(&g->committed.label) / REGION_BLOCKS ||
             l->changed_at > j->to.slot)
             return -EINVAL;
         more += may_have_changed(g, j, l) && !map_find_region(r->blocks->map, g->page, l->region);
+        more += needs_temporary_region(g, j, l) &&
+                !map_find_region(r->blocks->map, g->page, TEMPORARY_REGION + l->region);
     }
     bool fits = budget_has_rows(r->budget, more);
     MARK_IF(!fits, "resync start: the region table is too small");
@@ -158,6 +169,8 @@ static void mark(struct resyncs *r, const struct group *g, const struct store_re
     struct map *map = r->blocks->map;
     const struct map_group *own = regions_of(r, g);
     for (uint32_t i = 0, k = 0; i < own->n && !j->is_partial && !group_is_witness(g); i++) {
+        if (group_is_temporary(g, own->ref[i].number) && !j->anew)
+            break;
         while (k < j->n && j->listing[k].region < own->ref[i].number)
             k++;
         if (k < j->n && j->listing[k].region == own->ref[i].number)
@@ -169,6 +182,9 @@ static void mark(struct resyncs *r, const struct group *g, const struct store_re
         const struct listed_region *l = &j->listing[i];
         if (may_have_changed(g, j, l))
             mark_region(map, map_make_region(map, g->page, l->region), l->present, l->changed_at);
+        if (needs_temporary_region(g, j, l))
+            mark_region(map, map_make_region(map, g->page, TEMPORARY_REGION + l->region),
+                        l->present, l->changed_at);
     }
 }
 
@@ -200,7 +216,7 @@ void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync
     s->anew |= j->anew;
     g->stable = max_u64(g->stable, j->stable);
     s->since = j->anew ? 0 : min_u64(s->since, g->applied);
-    s->since = max_u64(s->since, group_omits_through(g));
+    s->since = max_u64(s->since, group_omits_through(g, 0));
     s->start = j->to.slot;
     move_log(r, g, j);
     if (j->anew && snapshots_have_histories(&g->snapshots))

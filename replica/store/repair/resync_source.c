@@ -22,6 +22,8 @@ uint32_t resyncs_list_regions(const struct blocks *b, const struct group *g, uin
     uint32_t n = 0;
     for (uint32_t i = map_lower_bound(regions, from); i < regions->n && n < cap; i++) {
         const struct region *r = regions->ref[i].region;
+        if (group_is_coded(g) && group_is_temporary(g, r->row.region))
+            break;
         struct listed_region *l = &array[n];
         *l = (struct listed_region){.region = r->row.region, .changed_at = r->changed_at};
         memcpy(l->present, r->row.present, sizeof l->present);

@@ -84,7 +84,10 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
         return false;
     struct region *region = map_find_region(b->map, g->page, d->c->region);
     bool is_unchanged = (changed_at > 0 || d->c->is_partial) && changed_at <= g->resync.since;
-    if (is_unchanged && !is_damaged(b, &v)) {
+    bool is_stable = group_is_coded(g) && v.omits_through > 0 && changed_at <= v.omits_through;
+    if (is_stable) /* A checkpoint frees the empty regions only of active groups. */
+        groups_touch(b->groups, g);
+    if ((is_unchanged || is_stable) && !is_damaged(b, &v)) {
         map_set_stale(b->map, region, i, false);
         env_note_change(b->env);
         return true;
@@ -185,7 +188,7 @@ static bool scan_chunk(struct scan *s)
     }
     blocks_view_map(s->op.blocks, g, s->chunk, false, &v);
     bool has_snapshots = view_from(g, 0) != VIEW_HEAD;
-    u->since = group_omits_through(g);
+    u->since = v.omits_through;
     u->from_view = g->resync.since + 1;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state b = blocks_view_block(&v, i);
@@ -417,6 +420,12 @@ static enum outcome decide_block(const struct round *round, const struct chunk_v
     /* The snapshot was deleted in the meantime, and the next view has a later version. */
     if (c->snapshot && min_u64(own.birth, round->view) > c->snapshot)
         return BLOCK_KEPT;
+    /* A temporary fragment is needless if it is stable, even if the source cannot supply it. */
+    if (group_is_coded(g) && c->birth[i] > 0 && c->birth[i] <= v->omits_through &&
+        own.state == POINTER_NEVER)
+        return BLOCK_KEPT;
+    if (group_is_coded(g) && same && own.state == POINTER_DATA && !has_data(c, i))
+        return BLOCK_KEPT; /* The source's checksum may be that of another fragment. */
     if (bit_get(c->bad, i) && !bit_get(c->unrecoverable, i))
         return BLOCK_STILL_WANTED;
     if (!c->snapshot && !bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))

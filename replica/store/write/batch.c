@@ -7,6 +7,7 @@
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/write/merge.h"
+#include "base/proto/erasure.h"
 
 static const struct overlay_chunk *changes_of(const struct batch_chunk *c)
 {
@@ -53,6 +54,16 @@ bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c)
            map_head(b->map, region_of(b, c), c->index).birth <= through;
 }
 
+/* Only a written chunk has reserved a new leaf, and only for its head. The versions of stable
+ * snapshots become empty, so they need none. */
+bool batch_erases_blocks(const struct batch_chunk *c)
+{
+    const struct overlay_region *r = c->changes;
+    return r->omits_through > 0 && r->number >= TEMPORARY_REGION && changes_of(c)->essential &&
+           bits_any(changes_of(c)->set, CHUNK_BLOCKS) &&
+           views_next(r->views, r->omits_through + 1) == VIEW_HEAD;
+}
+
 /* Returns true if the version may lack a block that both the previous and a later version hold.
  * Only a later birth proves that an entry has replaced the block. A repair, in contrast, turns a
  * ZERO with a place into a HOLE with the same birth. `dropped` is the previous version, or NULL if
@@ -79,7 +90,7 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
     struct history h;
     if (c->hold.versions == VERSIONS_ALL)
         return false;
-    if (batch_erases_chunk(b, c))
+    if (batch_erases_chunk(b, c) || batch_erases_blocks(c))
         return true;
     map_history(b->map, region_of(b, c), c->index, &h);
     for (uint32_t k = map_history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {

@@ -70,7 +70,8 @@ int64_t budget_surplus(const struct budget *b)
 
 static uint64_t count_spanned(const struct entry *e, uint64_t unit_blocks)
 {
-    return (e->block + e->nblocks - 1) / unit_blocks - e->block / unit_blocks + 1;
+    struct entry_ranges to = entry_ranges_of(e);
+    return (to.block[0] + to.nblocks - 1) / unit_blocks - to.block[0] / unit_blocks + 1;
 }
 
 static bool is_zeroing(const struct entry *e)
@@ -94,9 +95,10 @@ uint32_t budget_charge(const struct group *g, const struct entry *e)
         return TABLE_COPIES * (table_pages_count(g ? g->snapshots.table : NULL) + 1);
     if (!is_zeroing(e))
         return entry_charge(e);
-    if (g &&
-        (snapshots_have_histories(&g->snapshots) || table_will_change(g) || group_is_witness(g)))
-        return entry_zeroing_charge(e->block, e->nblocks);
+    struct entry_ranges to = entry_ranges_of(e);
+    if (g && (snapshots_have_histories(&g->snapshots) || table_will_change(g) ||
+              group_is_witness(g) || group_is_coded(g)))
+        return to.n * entry_zeroing_charge(to.block[0], to.nblocks);
     uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
     return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
                       count_spanned(e, REGION_BLOCKS));
@@ -120,9 +122,11 @@ static enum budget_level level_of(const struct budget *b, const struct entry *e)
         return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? LEVEL_TRIM : LEVEL_FREEING;
     }
     if (e->kind != ENTRY_WRITE) {
-        bool lasting = (g && (g->snapshots.views || group_records_zeroes(g))) ||
-                       is_inside_stale_chunk(b, g, e->block) ||
-                       is_inside_stale_chunk(b, g, e->block + e->nblocks);
+        struct entry_ranges to = entry_ranges_of(e);
+        bool lasting = g && (g->snapshots.views || group_records_zeroes(g, 0));
+        for (unsigned k = 0; k < to.n; k++)
+            lasting |= is_inside_stale_chunk(b, g, to.block[k]) ||
+                       is_inside_stale_chunk(b, g, to.block[k] + to.nblocks);
         return lasting ? LEVEL_LASTING : LEVEL_TRIM;
     }
     /* T9: an overwrite at a data member is a new block at a witness. */
@@ -134,8 +138,10 @@ static uint32_t count_new_regions(const struct budget *b, const struct entry *e)
 {
     const struct group *g = groups_find(b->groups, e->group);
     uint32_t n = 0;
-    for (uint64_t i = 0; g && group_needs_regions(g, e) && i < count_spanned(e, REGION_BLOCKS); i++)
-        n += !map_find_region(b->map, g->page, e->block / REGION_BLOCKS + i);
+    struct entry_ranges to = entry_ranges_of(e);
+    for (unsigned k = 0; g && k < to.n && group_needs_regions(g, e, to.block[k]); k++)
+        for (uint64_t i = 0; i < count_spanned(e, REGION_BLOCKS); i++)
+            n += !map_find_region(b->map, g->page, to.block[k] / REGION_BLOCKS + i);
     return n;
 }
 
@@ -180,7 +186,7 @@ bool budget_note_write(struct budget *b, struct group *g, const struct entry *e)
     b->n_earlier_writers -= g->written_second + 1 == b->second;
     b->n_writers += g->written_second != b->second;
     g->written_second = b->second;
-    if (e->nblocks < SLAB_BLOCKS)
+    if (entry_ranges_of(e).nblocks < SLAB_BLOCKS)
         return false;
     b->slabs_wanted_until_ns = now_of(b) + EXTENTS_IDLE_NS;
     return budget_spare(b, LEVEL_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
@@ -224,15 +230,29 @@ bool budget_has_rows(const struct budget *b, uint64_t n)
     return n <= spare_rows(b);
 }
 
+/* Returns the temporary fragments that are stable, or so new that they probably will be soon. */
+static uint64_t count_passing_fragments(const struct budget *b)
+{
+    uint64_t n = 0;
+    if (!budget_is_low(b))
+        return 0;
+    list_for_each(l, &b->groups->active) {
+        const struct group *g = container_of(l, struct group, active_link);
+        if (g->checkpoint.stable != g->stable || g->written_second > now_of(b) / NS_PER_S)
+            n += b->map->group[g->page].temporary_blocks;
+    }
+    return n;
+}
+
 /* Returns budget_spare() after the next checkpoint headers, if all writes in the overlay are
  * overwrites. */
 static uint64_t best_spare(const struct budget *b, enum budget_level level)
 {
     const struct allocator *a = allocator_of(b);
     uint64_t replaced = (uint64_t)(b->large->active.n + b->large->frozen.n) * SLAB_BLOCKS;
-    return minus_u64(allocator_available(a) + a->pending_blocks + replaced,
-                     budget_reserved(b) - overlay_need(b) +
-                         budget_reserve(b) * level / LEVEL_CREDIT);
+    return minus_u64(
+        allocator_available(a) + a->pending_blocks + replaced + count_passing_fragments(b),
+        budget_reserved(b) - overlay_need(b) + budget_reserve(b) * level / LEVEL_CREDIT);
 }
 
 bool budget_expects_space(const struct budget *b)

@@ -181,7 +181,7 @@ static void freeze_overlay(struct checkpoint *c)
         const struct group *g = groups_of(c)->by_page[w->region[i]->group_page];
         w->region[i]->views = g->snapshots.frozen_views;
         w->region[i]->anew = g->resync.anew;
-        w->region[i]->omits_through = group_omits_through(g);
+        w->region[i]->omits_through = group_omits_through(g, w->region[i]->number);
     }
 }
 

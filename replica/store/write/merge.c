@@ -28,7 +28,8 @@ struct merge {
     struct page_id id;
     struct merge_version *version; /* Oldest first. The last one is the head. */
     uint32_t n;
-    uint64_t older_until; /* Of the last version before `version`, or 0. Those do not change. */
+    uint64_t older_until;    /* Of the last version before `version`, or 0. Those do not change. */
+    uint64_t erases_through; /* If not 0, the blocks without a later birth are erased. */
     bool history_changed;
     int64_t blocks, head_blocks; /* The changes in the number of places. */
 };
@@ -306,6 +307,8 @@ static void merge_block(struct merge *m, unsigned i)
         v->now = (struct overlay_state){.pointer = v->old};
         if (is_merged(v))
             overlay_resolve(m->changes, i, v->v.until, m->views, &v->now);
+        if (is_merged(v) && m->erases_through > 0 && v->now.pointer.birth <= m->erases_through)
+            v->now = (struct overlay_state){0};
     }
     for_each_version(v, m)
     {
@@ -334,7 +337,7 @@ static void merge_block(struct merge *m, unsigned i)
 static void merge_blocks(struct merge *m)
 {
     uint64_t touched[CHUNK_BLOCKS / 64] = {0};
-    bool all = m->changes && m->changes->facts;
+    bool all = m->erases_through > 0 || (m->changes && m->changes->facts);
     for_each_version(v, m) all |= v->unseen;
     for (const struct overlay_chunk *layer = m->changes; layer; layer = layer->earlier) {
         all |= layer->filled;
@@ -474,6 +477,8 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r)
         MARK_IF(h.n > 1, "witness: a stable chunk is erased with its history");
         m.changes = &erasure;
         m.views = NULL;
+    } else if (c->hold.versions == VERSIONS_ALL && batch_erases_blocks(c)) {
+        m.erases_through = c->changes->omits_through;
     }
     c->first_version = b->n_versions;
     load_versions(&m, &h);

@@ -30,7 +30,7 @@ static bool advance_pass(struct blocks *b, struct group *g, uint64_t *visits)
     for (uint32_t k = map_lower_bound(regions, pass->chunk / REGION_CHUNKS); k < regions->n; k++) {
         const struct region_row *row = &regions->ref[k].region->row;
         uint64_t first = (uint64_t)row->region * REGION_CHUNKS;
-        if (row->histories.birth < pass->slot && !group_is_witness(g))
+        if (row->histories.birth < pass->slot && !group_is_temporary(g, row->region))
             continue;
         bits_for_each(i, row->present, REGION_CHUNKS) {
             if (first + i < pass->chunk)

@@ -45,6 +45,7 @@ static struct label derive_label(const struct inventory *inv, uint64_t volume)
     assert(newest);
     struct label lead = {.flags = newest->flags,
                          .n_replicas = newest->n_replicas,
+                         .n_data_fragments = newest->n_data_fragments,
                          .level = newest->level,
                          .base = newest->base,
                          .epoch = newest->epoch,
