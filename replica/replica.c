@@ -286,6 +286,6 @@ void replica_free(struct replica *r)
     free(r->backlogs);
     free(r->transfers);
     free(r->stamps);
-    free(r->level);
+    level_free(r);
     free(r);
 }

@@ -36,7 +36,14 @@ static unsigned count_voters(const struct allocation *a)
 
 static bool needs_all_copies(const struct allocation *a)
 {
-    return count_voters(a) > a->lead.label.n_replicas;
+    return count_voters(a) > a->lead.label.n_replicas || label_is_coded(&a->lead.label);
+}
+
+static enum member_position position_of_voter(const struct allocation *a, unsigned k)
+{
+    if (label_is_coded(&a->lead.label))
+        return POSITION_FIRST_BLOCK + k;
+    return k == a->lead.label.n_replicas ? POSITION_WITNESS : POSITION_COPY;
 }
 
 static int place(struct allocation *a, const struct move_survey *s)
@@ -50,9 +57,8 @@ static int place(struct allocation *a, const struct move_survey *s)
         g->allocation = a;
         for (unsigned k = 0; k < count_voters(a); k++) {
             const struct plan_disk *d = &s->disks[disks[i][k]];
-            g->voter[k] =
-                member_draw_identity(m, &m->inventory->disks.at[disks[i][k]]->node.identity,
-                                     k == a->lead.label.n_replicas);
+            g->voter[k] = member_draw_identity(
+                m, &m->inventory->disks.at[disks[i][k]]->node.identity, position_of_voter(a, k));
             g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
             a->is_degraded |= g->is_skipped[k];
             if (g->is_skipped[k] && founder_reserve(m, &g->voter[k]) < 0)

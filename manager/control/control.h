@@ -515,7 +515,8 @@ void change_end_doubt(struct managed_group *g);
 /* These functions return random values that are never 0. */
 uint64_t manager_draw_group_id(struct manager *m);
 uint64_t manager_draw_token(struct manager *m);
-struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness);
+struct uuid member_draw_identity(struct manager *m, const struct uuid *disk,
+                                 enum member_position position);
 void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */

@@ -78,7 +78,8 @@ static bool is_uncreated(const struct managed_group *g, const struct uuid *voter
 /* A disk counts as unreliable for a day. Meanwhile, a witness would fill up for an absent copy. */
 static bool needs_every_voter(const struct managed_group *g)
 {
-    return membership_count_witnesses(&g->membership) > 0 || !rule_has_majority(g, 0);
+    return membership_count_witnesses(&g->membership) > 0 || label_is_coded(&g->membership.label) ||
+           !rule_has_majority(g, 0);
 }
 
 bool founder_is_due(const struct managed_group *g, const struct uuid *voter)
@@ -113,6 +114,7 @@ static struct membership first_membership(const struct managed_group *g)
                                      .state = LABEL_CREATING,
                                      .flags = now->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
                                      .n_replicas = now->n_replicas,
+                                     .n_data_fragments = now->n_data_fragments,
                                      .level = now->level,
                                      .base = now->base}};
     TEXT_SET(m.label.name, now->name);

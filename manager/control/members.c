@@ -14,11 +14,12 @@ uint64_t manager_draw_token(struct manager *m)
 }
 
 /* M5: an identity is random and never returns, so a delayed drop cannot hit a later member. */
-struct uuid member_draw_identity(struct manager *m, const struct uuid *disk, bool is_witness)
+struct uuid member_draw_identity(struct manager *m, const struct uuid *disk,
+                                 enum member_position position)
 {
     uint32_t random;
     io_random(m->reactor, &random, sizeof random);
-    return member_identity(disk, random, is_witness ? POSITION_WITNESS : POSITION_COPY);
+    return member_identity(disk, random, position);
 }
 
 int member_result(const struct rpc_result *result)

@@ -301,7 +301,8 @@ static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member
 static struct uuid draw_learner(const struct managed_group *g, const struct inventory_node *disk,
                                 bool is_witness)
 {
-    struct uuid id = member_draw_identity(g->manager, &disk->node.identity, is_witness);
+    struct uuid id = member_draw_identity(g->manager, &disk->node.identity,
+                                          is_witness ? POSITION_WITNESS : POSITION_COPY);
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m->disk == disk && !member_is_second(&m->row.identity) &&
             book_settings(g->manager->book).level >= SECOND_MEMBER_LEVEL)

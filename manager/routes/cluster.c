@@ -59,7 +59,7 @@ static void on_catalog_created(void *user, const struct rpc_result *result)
 static void create_catalog(struct founding *f, const struct inventory_node *disk)
 {
     struct manager *m = f->op.manager;
-    f->member = member_draw_identity(m, &disk->node.identity, false);
+    f->member = member_draw_identity(m, &disk->node.identity, POSITION_COPY);
     struct membership first = {.n_voters = 1,
                                .size_blocks = CATALOG_BLOCKS,
                                .voter = {f->member},

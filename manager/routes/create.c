@@ -317,12 +317,13 @@ void route_create_volume(struct api_request *rq)
     bool has_replicas = json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = 0;
-    if (!request_unpack(
-            rq,
-            from ? "{ss s?I s?I s?I so s?o s?I s?I s?s}" : "{ss sI s?I s?I s?o s?o s?I s?I s?s}",
-            "name", &name, "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
-            &sector_bytes, "from", &from, "clients", &clients, "iops_limit", &(json_int_t){0},
-            "bandwidth_limit_bytes", &(json_int_t){0}, "class", &(const char *){0}) ||
+    if (!request_unpack(rq,
+                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s}"
+                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s}",
+                        "name", &name, "size_bytes", &size_bytes, "replicas", &replicas,
+                        "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients,
+                        "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
+                        "class", &(const char *){0}, "erasure", &(const char *){0}) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
@@ -340,6 +341,11 @@ void route_create_volume(struct api_request *rq)
     if (rq->route->handle == route_run_step) {
         c->first.label.mirror_role = MIRROR_RECEIVING;
         c->first.label.level = MIRROR_LEVEL;
+    }
+    if (json_text_is(rq->body, "erasure", "2+1")) {
+        c->first.label.n_data_fragments = STRIPE_BLOCKS;
+        c->first.label.n_replicas = ERASURE_MEMBERS;
+        c->first.label.level = ERASURE_LEVEL;
     }
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)

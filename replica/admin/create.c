@@ -99,6 +99,8 @@ void replica_create_group(struct caller *c, const struct msg *m)
     struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     int err = refuse_create(s, g, m);
+    if (!err && level_delays_create(s->replica, c, m, replica_create_group))
+        return;
     struct msg answer = {
         .type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
     if (err)

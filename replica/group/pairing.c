@@ -9,6 +9,8 @@
  *   and the parity of equal blocks consists of zeroes. */
 #include "replica/group/pairing.h"
 
+#include <stdlib.h>
+
 #include "base/util/mark.h"
 #include "base/util/must.h"
 

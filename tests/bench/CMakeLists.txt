@@ -12,6 +12,6 @@ endfunction()
 
 bench_test(peers --systems qbd qemu-nbd --chart ${CMAKE_CURRENT_BINARY_DIR}/compare.svg)
 foreach(row witness wide forwarding io-threads slow-replica snapshots backups sustained huge
-    many-volumes mirror)
+    many-volumes mirror erasure)
   bench_test(${row} --rows ${row})
 endforeach()

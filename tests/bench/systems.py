@@ -119,7 +119,8 @@ class Qbd(System):
         return call(self.program, *args, "--root", f"{self.dir}/{host}").strip()
 
     def create(self, name, size_mib, replicas=3, host="host1"):
-        self.qbd("volume", "create", name, f"{size_mib}M", "--replicas", replicas)
+        option = "--erasure" if replicas == "2+1" else "--replicas"
+        self.qbd("volume", "create", name, f"{size_mib}M", option, replicas)
         self.qbd("volume", "set", name, "clients", host)
         socket = self.qbd("attach", name, "--socket", "--shared", host=host)
         # Like a device, this connection keeps the volume open between the rounds.

@@ -3,6 +3,9 @@
 #include "nbdserver/volume/read/coded.h"
 
 #include "base/proto/erasure.h"
+#include <stdlib.h>
+
+#include "base/util/bits.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 

@@ -13,6 +13,8 @@
  * Every block is checked against the CRC that the front end computed when the block was written.
  * The check happens here, after the last hop, so it catches corruption anywhere on the way.
  */
+#include <stdlib.h>
+
 #include "base/util/mark.h"
 #include "nbdserver/volume/read/answer.h"
 #include "nbdserver/volume/read/engine.h"

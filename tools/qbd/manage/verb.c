@@ -26,6 +26,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                                "2 with two hosts for data)"},
     [VERB_CLIENTS] = {"clients", "LIST",
                       .help = "Admit these clients (see qbd volume allow --help)"},
+    [VERB_ERASURE] = {"erasure", "CODE", .help = "Use the erasure code 2+1 instead of copies"},
     [VERB_SECTOR_SIZE] = {"sector-size", "BYTES",
                           .help = "Give the volume's devices sectors of 512 or 4096 bytes"},
     [VERB_SHRINK] = {"shrink",

@@ -14,6 +14,7 @@ enum verb_option {
     VERB_FORCE,
     VERB_REPLICAS,
     VERB_CLIENTS,
+    VERB_ERASURE,
     VERB_SECTOR_SIZE,
     VERB_SIZE,
     VERB_SHRINK,
