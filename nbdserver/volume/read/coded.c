@@ -73,8 +73,11 @@ uint32_t coded_choose(const struct group_read *r, const struct read_targets *tar
     for (uint32_t left = targets->usable & ~r->tried; left; left &= left - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(left);
         unsigned position = positions_of(r, 1u << i);
-        int rank = 4 * !route_is_hung(&r->engine->replica[i], now) +
-                   2 * (int)(targets->preferred >> i & 1) + ((position & owners_of(r)) != 0);
+        /* If two answers are needed anyway, an XOR costs less than the network does. */
+        bool saves_network = (targets->local >> i & 1) && owners_of(r) == DATA_POSITIONS;
+        int rank = 8 * !route_is_hung(&r->engine->replica[i], now) +
+                   4 * (int)(targets->preferred >> i & 1) + 2 * saves_network +
+                   ((position & owners_of(r)) != 0);
         if (!(position & asked_positions(r)) && rank > best_rank) {
             best = i;
             best_rank = rank;
