@@ -597,7 +597,7 @@ static void make_book(struct cluster *c)
     c->book = book_new(&c->id);
     struct cluster_settings settings = {
         .version = 1,
-        .level = c->seed % 11 >= 9 ? LEVEL_MIN : LEVEL_MAX,
+        .level = c->seed % 11 >= 9 && !c->sizes.codes_others ? LEVEL_MIN : LEVEL_MAX,
         .lease_ms = c->lease_ms,
         .resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s,
         .resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16};
@@ -732,11 +732,13 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     struct cluster *c =
         cluster_new_empty(w, seed, sizes, sizes->spares ? SIM_NODES : SIM_REPLICAS, SIM_PROPOSERS);
     c->n_services = SIM_FRONTENDS;
-    c->members = (struct membership){.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
-                                     .label = {.name = "vol0",
-                                               .token = 1,
-                                               .n_replicas = SIM_REPLICAS - sizes->has_witness,
-                                               .level = 1}};
+    c->members =
+        (struct membership){.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
+                            .label = {.name = "vol0",
+                                      .token = 1,
+                                      .n_replicas = SIM_REPLICAS - sizes->has_witness,
+                                      .n_data_fragments = sizes->is_coded ? STRIPE_BLOCKS : 0,
+                                      .level = sizes->is_coded ? ERASURE_LEVEL : 1}};
     span_plan_apply(&sizes->plan, &c->members);
     unsigned n_disks = sizes_are_wide(sizes) ? c->n_nodes : SIM_REPLICAS;
     for (struct machine *n = c->node; n < c->node + n_disks; n++) {
@@ -744,6 +746,8 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         n->replaced = false;
         if (sizes->has_witness && n->index == sizes->witness)
             n->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+        if (sizes->is_coded)
+            n->member.b[MEMBER_POSITION_BYTE] = POSITION_FIRST_BLOCK + n->index % ERASURE_MEMBERS;
         if (n->index < SIM_REPLICAS)
             c->members.voter[c->members.n_voters++] = n->member;
         sim_run_until(w, is_formatted, n, 60 * NS_PER_S);

@@ -62,8 +62,16 @@ struct cluster_sizes {
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
     bool has_witness;
-    unsigned witness; /* The index of the founder that is then the witness. */
+    unsigned witness;  /* The index of the founder that is then the witness. */
+    bool is_coded;     /* The first volume. */
+    bool codes_others; /* Most further volumes are coded. */
 };
+
+/* The first volume's size and trims are multiples of this. */
+static inline uint64_t sizes_unit_bytes(const struct cluster_sizes *z)
+{
+    return z->is_coded ? STRIPE_BLOCKS * BLOCK_SIZE : BLOCK_SIZE;
+}
 
 static inline bool sizes_are_wide(const struct cluster_sizes *z)
 {

@@ -130,6 +130,18 @@ static bool differs(const struct store_read *a, const struct store_read *b, uint
     return *crc_a != *crc_b;
 }
 
+static const char *compare_parity(const struct store_read *const read[ERASURE_MEMBERS])
+{
+    for (uint32_t k = 0; k < read[0]->nblocks; k++) {
+        uint32_t sum = 0;
+        for (unsigned i = 0; i < ERASURE_MEMBERS; i++)
+            sum ^= read[i]->zero[k / 64] >> (k % 64) & 1 ? CRC32C_ZERO_BLOCK : read[i]->crc[k];
+        if (sum != CRC32C_ZERO_BLOCK)
+            return "a stripe does not match its parity";
+    }
+    return NULL;
+}
+
 /* Compares one range of all replicas with the first. Sets *ret_moved if a session began meanwhile,
  * so that they were read at different slots. */
 static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, bool *ret_moved)
@@ -137,6 +149,8 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
     static char text[160];
     static struct range_read im[SIM_NODES];
     const char *wrong = NULL;
+    const struct store_read *read[SIM_NODES];
+    unsigned n_read = 0;
     int first = -1;
     for (unsigned i = 0; i < c->n_nodes && !wrong; i++) {
         if (!takes_part(&c->node[i]) || member_is_witness(&c->node[i].member))
@@ -146,6 +160,7 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
                            &im[i]);
         if (wrong)
             break;
+        read[n_read++] = &im[i].read;
         if (first < 0) {
             first = (int)i;
             continue;
@@ -153,7 +168,9 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
         const struct store_read *a = &im[first].read, *b = &im[i].read;
         uint32_t crc_a, crc_b;
         *ret_moved |= a->applied != b->applied;
-        for (uint32_t k = 0; k < n && !wrong && !*ret_moved; k++)
+        if (c->sizes.is_coded && n_read == ERASURE_MEMBERS && !*ret_moved)
+            wrong = compare_parity(read);
+        for (uint32_t k = 0; k < n && !c->sizes.is_coded && !wrong && !*ret_moved; k++)
             if (differs(a, b, k, &crc_a, &crc_b)) {
                 snprintf(text, sizeof text,
                          "block %llu: replica %d has %08x at slot %llu, replica %u has %08x at "
@@ -179,10 +196,11 @@ static bool stays_level(void *user)
 
 const char *cluster_compare_replicas(struct cluster *c)
 {
-    uint64_t n_blocks = c->sizes.volume_bytes / BLOCK_SIZE;
+    uint64_t n_blocks = c->sizes.volume_bytes / sizes_unit_bytes(&c->sizes);
     const char *wrong = NULL;
     unsigned tries = 0;
-    for (uint64_t block = c->sizes.unused_bytes / BLOCK_SIZE; block < n_blocks && !wrong;) {
+    for (uint64_t block = c->sizes.unused_bytes / sizes_unit_bytes(&c->sizes);
+         block < n_blocks && !wrong;) {
         bool moved = false;
         wrong = compare_range(c, block,
                               n_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(n_blocks - block)

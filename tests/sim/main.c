@@ -39,6 +39,7 @@ enum {
     KEY_SNAPSHOTS,
     KEY_WIDE,
     KEY_WITNESS,
+    KEY_ERASURE,
     KEY_COMMIT,
     KEY_FRESH,
     KEY_HASH,
@@ -97,6 +98,8 @@ static const struct argp_option options[] = {
      "Every run has a volume of several groups, instead of a third of the runs", 3},
     {"witness", KEY_WITNESS, NULL, 0,
      "Every run has two copies and a witness, instead of a quarter of the runs", 3},
+    {"erasure", KEY_ERASURE, NULL, 0,
+     "Every run has coded volumes, instead of an eighth of the runs", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
      "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots, "
@@ -193,6 +196,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         {KEY_STORMS, &run->storms},
         {KEY_WIDE, &run->wide},
         {KEY_WITNESS, &run->witness},
+        {KEY_ERASURE, &run->erasure},
         {KEY_SNAPSHOTS, &run->snapshots},
         {KEY_THREADS, &run->threads},
     };

@@ -91,7 +91,8 @@ static void on_trim_status(struct group_read *read, int error)
         w->n_held += read->extent[i].nblocks;
         w->n_freed += read->extent[i].flags == 0 ? read->extent[i].nblocks : 0;
     }
-    if (w->n_freed >= min_u64(w->nblocks, zeroing_charge(w)))
+    uint32_t unit = label_unit_blocks(&w->group->membership.label);
+    if (w->n_freed / unit >= min_u64(w->nblocks / unit, zeroing_charge(w)))
         w->n_held = w->nblocks;
     else
         w->needs_space = error || w->n_held == w->nblocks;

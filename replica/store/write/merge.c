@@ -243,6 +243,14 @@ static void share_place(struct merge *m, struct merge_version *v, uint64_t place
             w->now.pointer.place = place;
 }
 
+/* After a crash, the older checkpoint header has a lower stable slot, and shows the block in that
+ * snapshot again. The WAL could not restore it there. */
+static bool is_erased_from_snapshot(const struct merge *m, const struct merge_version *v,
+                                    const struct merge_version *heir)
+{
+    return m->erases_through > 0 && views_see(m->views, v->old.birth, heir->now.pointer.birth);
+}
+
 /* Overwrites or releases the old places that no version holds any more. */
 static void reuse_places(struct merge *m)
 {
@@ -257,7 +265,7 @@ static void reuse_places(struct merge *m)
             continue;
         while (heir <= head_of(m) && !(is_buffered(heir) && heir->now.pointer.place == NO_PLACE))
             heir++;
-        if (heir <= head_of(m)) {
+        if (heir <= head_of(m) && !is_erased_from_snapshot(m, v, heir)) {
             share_place(m, heir, last);
             continue;
         }

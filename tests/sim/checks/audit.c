@@ -98,17 +98,35 @@ static uint64_t omits_through(const struct group_page *g)
     return member_is_witness(&g->identity) ? g->stable : 0;
 }
 
+static struct model_fragment fragment_of(const struct audit *a, const struct image_item *item)
+{
+    return model_fragment(a->model, &a->group->identity, item->block);
+}
+
+/* E11: a complete member has the temporary fragments of all data above its stable slot. */
+static bool needs_temporary(const struct group_page *g, const struct model_version *v)
+{
+    return v && v->has_data && v->slot > g->stable;
+}
+
 static void audit_in_view(struct audit *a, const struct image_item *item, uint64_t slot)
 {
     const struct pointer *p = item->pointer;
-    const struct model_version *v = model_version_at(a->model, item->block, slot);
+    struct model_fragment f = fragment_of(a, item);
+    const struct model_version *v = model_version_at(a->model, f.block, slot);
+    if (f.is_temporary && !needs_temporary(a->group, v)) {
+        if (p->state != POINTER_DATA)
+            return;
+        slot = p->birth; /* It may be outdated, but it must be what its birth says. */
+        v = model_version_at(a->model, f.block, slot);
+    }
     uint32_t crc = pointer_reads_zero(p) ? CRC32C_ZERO_BLOCK : p->crc,
-             want = v ? v->crc : CRC32C_ZERO_BLOCK;
+             want = model_fragment_crc(a->model, f, slot);
     if (crc != want)
         AUDIT_FAIL(a,
                    "block %llu of %s has checksum %08x at slot %llu, and the front end's is %08x",
                    LLU(item->block), a->model->membership.label.name, crc, LLU(slot), want);
-    if ((v || model_in_range(a->model, item->block)) &&
+    if ((v || model_in_range(a->model, f.block)) &&
         (p->birth < (v ? v->lowest_birth : 0) || p->birth > (v ? v->slot : 0) ||
          (v && v->has_data) != (p->state == POINTER_DATA)))
         AUDIT_FAIL(a, "block %llu of %s has the birth %llu at slot %llu, and slot %llu has set it",
@@ -120,14 +138,14 @@ static void audit_data(struct audit *a, const struct image_item *item)
 {
     const struct ck_disk *disk = a->disk;
     const struct model *m = a->model;
-    uint64_t birth = item->pointer->birth;
+    uint64_t birth = item->pointer->birth, block = fragment_of(a, item).block;
     if (disk->damaged ||
         (!a->thorough && (item->block + a->header->checkpoint * 7) % DATA_SAMPLE != 0))
         return;
     /* The place may hold the data of a newer entry, or a torn write of it. */
-    const struct model_version *newest = model_version_at(m, item->block, m->chosen);
+    const struct model_version *newest = model_version_at(m, block, m->chosen);
     if (newest && newest->slot > a->group->applied.slot &&
-        !model_version_is_held(m, item->block, birth, m->chosen))
+        !model_version_is_held(m, block, birth, m->chosen))
         return;
     const void *data = image_block(disk->shard, item->pointer->place);
     if (!data || crc32c(data, BLOCK_SIZE) != item->pointer->crc)
@@ -147,7 +165,7 @@ static void audit_block(struct audit *a, const struct image_item *item)
         model_lowest_birth(a->model, item->block, a->last_view) <= stable)
         return;
     audit_in_view(a, item, a->last_view);
-    if (p->birth > a->first_view)
+    if (p->birth > a->first_view || fragment_of(a, item).is_temporary)
         audit_in_view(a, item, a->first_view);
     if (p->state != POINTER_DATA)
         return;
@@ -181,13 +199,15 @@ static void find_views(struct audit *a, const struct image_item *item)
 
 /* The walk leaves out the chunks that the map lacks. No chosen entry may have put data there. */
 static void audit_absent_chunks(struct audit *a, const struct group_page *g,
-                                const struct ck_view *v)
+                                const struct ck_view *v, bool temporary)
 {
     const struct model *m = v->group->model;
+    uint64_t n = CHUNK_BLOCKS << model_is_coded(m);
     for (uint64_t block = m->first_block; block < m->end_block; block++) {
-        if (bit_get(v->audited_chunks, block / CHUNK_BLOCKS - m->first_block / CHUNK_BLOCKS))
-            block += CHUNK_BLOCKS - 1 - block % CHUNK_BLOCKS;
-        else if (model_lowest_birth(m, block, g->applied.slot) > omits_through(g))
+        if (bit_get(v->audited_chunks[temporary], (uint32_t)(block / n - m->first_block / n)))
+            block += n - 1 - block % n;
+        else if (temporary ? needs_temporary(g, model_version_at(m, block, g->applied.slot))
+                           : model_lowest_birth(m, block, g->applied.slot) > omits_through(g))
             AUDIT_FAIL(a, "block %llu of %s is set at slot %llu, and the map lacks its chunk",
                        LLU(block), m->membership.label.name, LLU(g->applied.slot));
     }
@@ -198,13 +218,14 @@ static void audit_absent_chunks(struct audit *a, const struct group_page *g,
 static void note_chunks(struct audit *a, const struct region_row *row)
 {
     const struct model *m = a->model;
-    uint64_t first = m->first_block / CHUNK_BLOCKS;
-    for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < m->end_block; chunk++) {
+    struct model_fragment f =
+        model_fragment(m, &a->group->identity, (uint64_t)row->region * REGION_BLOCKS);
+    uint64_t n = CHUNK_BLOCKS << model_is_coded(m), first = m->first_block / n;
+    for (uint64_t chunk = first; chunk * n < m->end_block; chunk++) {
         unsigned i = chunk % REGION_CHUNKS;
         assert(chunk - first < REGION_CHUNKS);
-        if (chunk / REGION_CHUNKS == row->region &&
-            (bit_get(row->present, i) || bit_get(row->stale, i)))
-            bit_set(a->member->audited_chunks, chunk - first);
+        if (chunk - i == f.block / n && (bit_get(row->present, i) || bit_get(row->stale, i)))
+            bit_set(a->member->audited_chunks[f.is_temporary], chunk - first);
     }
 }
 
@@ -318,7 +339,9 @@ static void audit_group(struct audit *a, const struct group_page *g, const struc
                    needs_resync ? "" : ", complete");
     if (v->group->model->all->stale)
         return;
-    audit_absent_chunks(a, g, v);
+    audit_absent_chunks(a, g, v, false);
+    if (model_is_coded(v->group->model))
+        audit_absent_chunks(a, g, v, true);
     audit_table(a, g, v->group->model);
 }
 

@@ -55,6 +55,16 @@ static void stream_reserve(struct ck_stream *s, uint32_t need)
     s->buf = must_realloc(s->buf, s->cap);
 }
 
+static void note_parity(struct checks *ck, const uint32_t *crc, const uint8_t *stripe)
+{
+    uint64_t parity[BLOCK_SIZE / 8], second[BLOCK_SIZE / 8];
+    memcpy(parity, stripe, BLOCK_SIZE);
+    memcpy(second, stripe + BLOCK_SIZE, BLOCK_SIZE);
+    for (size_t i = 0; i < ARRAY_LEN(parity); i++)
+        parity[i] ^= second[i];
+    ck_note_block(ck, model_xor_crc(crc[0], crc[1]), (const uint8_t *)parity);
+}
+
 /* Takes the next `len` bytes of the payload of the frame in s->buf. */
 static void take_payload(struct checks *ck, const struct ck_stream *s, const uint8_t *p,
                          uint32_t len)
@@ -63,11 +73,13 @@ static void take_payload(struct checks *ck, const struct ck_stream *s, const uin
     if (h->type != MSG_ACCEPT)
         return;
     assert(len % BLOCK_SIZE == 0);
-    const uint32_t *crc = (const void *)(s->buf + sizeof *h + sizeof(struct wire_accept) +
-                                         sizeof(struct entry_format));
+    const struct entry_format *f = (const void *)(s->buf + sizeof *h + sizeof(struct wire_accept));
+    const uint32_t *crc = (const void *)(f + 1);
     crc += (h->payload_len - s->skip) / BLOCK_SIZE;
     for (uint32_t i = 0; i < len / BLOCK_SIZE; i++)
         ck_note_block(ck, crc[i], p + (size_t)i * BLOCK_SIZE);
+    for (size_t i = 0; (f->flags & ENTRY_CODED) && i + 1 < len / BLOCK_SIZE; i += 2)
+        note_parity(ck, crc + i, p + i * BLOCK_SIZE);
 }
 
 /* Cuts a connection's bytes into frames. A connection without the magic number has another
@@ -191,7 +203,9 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
     for (uint64_t block = max_u64(q->offset / BLOCK_SIZE, ck->models.first_block);
          block * BLOCK_SIZE < end && block < ck->models.end_block; block++) {
         bool whole = block * BLOCK_SIZE >= q->offset && (block + 1) * BLOCK_SIZE <= end;
-        if (!whole && q->op == EXPORT_TRIM)
+        uint64_t unit = sizes_unit_bytes(&ck->cluster->sizes),
+                 from = block * BLOCK_SIZE / unit * unit;
+        if (q->op == EXPORT_TRIM && (from < q->offset || from + unit > end))
             continue;
         const uint8_t *data =
             whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
@@ -224,8 +238,10 @@ static void sample(void *user)
     if (ck->cluster->broken || ck->over)
         return;
     ck_sample_memory(ck);
-    for (struct ck_group *grp = ck->volumes; grp; grp = grp->next)
+    for (struct ck_group *grp = ck->volumes; grp; grp = grp->next) {
         ck_sample_leases(grp);
+        ck_sample_fragments(grp);
+    }
     uint64_t ns = ck->cluster->sizes.managed ? MANAGED_SAMPLE_NS : SAMPLE_NS;
     sim_at(ck->cluster->world, sim_now(ck->cluster->world) + ns, sample, ck);
 }

@@ -4,19 +4,12 @@
  * Each durable checkpoint header is compared with the disk's previous one, so it does not matter
  * which code has removed a block: a drop, a resync, a repair or the erasing of a witness. If the
  * block was readable there, and the volume or a snapshot still has that version, some disk must
- * still supply it. */
+ * still supply it. Two other fragments of a stripe also supply the third. */
 #include <stdlib.h>
 
 #include "base/util/mark.h"
 #include "tests/sim/checks/internal.h"
 #include "tests/sim/exemptions.h"
-
-struct ck_holding {
-    struct ck_view *member;
-    uint64_t block;
-    struct pointer data, page[3]; /* A read of the data needs these pages of the map. */
-    bool is_supplied;
-};
 
 /* Returns true, and fills in *ret, if the item is a block with data. */
 static bool follow_path(struct pointer *path, const struct image_item *item, struct ck_holding *ret)
@@ -27,7 +20,7 @@ static bool follow_path(struct pointer *path, const struct image_item *item, str
     if (item->level != IMAGE_BLOCK || item->pointer->state != POINTER_DATA)
         return false;
     *ret = (struct ck_holding){
-        .block = item->block,
+
         .data = *item->pointer,
         .page = {path[item->until == IMAGE_HEAD ? IMAGE_HEADS : IMAGE_HISTORIES],
                  path[IMAGE_HISTORY], path[IMAGE_LEAF]}};
@@ -42,9 +35,9 @@ static bool is_readable(const struct sim_shard *shard, const struct ck_holding *
     return image_is_readable(shard, &h->data);
 }
 
-static struct model_version *version_of(const struct ck_holding *h)
+struct model_version *ck_version_of(const struct ck_holding *h)
 {
-    return (void *)model_version_at(h->member->group->model, h->block, h->data.birth);
+    return (void *)model_version_at(h->member->group->model, h->fragment.block, h->data.birth);
 }
 
 static void note_map_damage(struct ck_group *grp, const struct image_item *item, bool is_bad_page)
@@ -69,10 +62,11 @@ void ck_note_holding(struct ck_holdings *all, struct ck_view *member, const stru
     if (!follow_path(all->path, item, &h) || !member)
         return;
     h.member = member;
+    h.fragment = model_fragment(member->group->model, &member->identity, item->block);
     if (all->n == all->cap)
         all->at = store_reserve(all->at, &all->cap, all->n + 1, sizeof h);
     all->at[all->n++] = h;
-    struct model_version *v = version_of(&h);
+    struct model_version *v = ck_version_of(&h);
     if (v)
         v->stored_by |= UINT64_C(1) << member->index;
 }
@@ -105,9 +99,9 @@ static bool is_needed(const struct ck_holding *h)
     const struct ck_group *grp = h->member->group;
     const struct cluster *c = grp->cluster;
     const struct model *m = grp->model;
-    const struct model_version *newest = model_version_at(m, h->block, m->chosen);
+    const struct model_version *newest = model_version_at(m, h->fragment.block, m->chosen);
     if (!newest || (newest->slot != h->data.birth &&
-                    !model_version_is_held(m, h->block, h->data.birth, m->chosen)))
+                    !model_version_is_held(m, h->fragment.block, h->data.birth, m->chosen)))
         return false;
     if (!ck_is_followed(h->member) || m->all->stale || model_is_deleted(m))
         return false;
@@ -136,7 +130,12 @@ struct search {
 static int compare_blocks(const void *a, const void *b)
 {
     const struct ck_holding *x = a, *y = b;
-    return (x->block > y->block) - (x->block < y->block);
+    return (x->fragment.block > y->fragment.block) - (x->fragment.block < y->fragment.block);
+}
+
+static bool is_supplied(const struct ck_holding *h)
+{
+    return (h->supplied >> h->fragment.position & 1) || __builtin_popcount(h->supplied) >= 2;
 }
 
 static void on_item(void *user, const struct image_item *item)
@@ -153,13 +152,17 @@ static void on_item(void *user, const struct image_item *item)
     if (!follow_path(s->removed->path, item, &found) || !s->group ||
         (s->group->flags & GROUP_FLAG_DROPPED))
         return;
+    found.fragment = s->known ? model_fragment(s->known->model, &s->group->identity, item->block)
+                              : (struct model_fragment){.block = item->block};
     h = bsearch(&found, first, s->removed->n, sizeof found, compare_blocks);
-    while (h && h > first && h[-1].block == found.block)
+    while (h && h > first && h[-1].fragment.block == found.fragment.block)
         h--;
-    for (; h && h < first + s->removed->n && h->block == found.block; h++)
-        if (!h->is_supplied && h->member->group->id == group_of_key(s->group->group) &&
-            h->data.birth == found.data.birth && h->data.crc == found.data.crc)
-            h->is_supplied = is_readable(s->shard, &found);
+    for (; h && h < first + s->removed->n && h->fragment.block == found.fragment.block; h++)
+        if (!is_supplied(h) && h->member->group->id == group_of_key(s->group->group) &&
+            h->data.birth == found.data.birth &&
+            (h->data.crc == found.data.crc || h->fragment.position != found.fragment.position) &&
+            is_readable(s->shard, &found))
+            h->supplied |= 1u << found.fragment.position;
 }
 
 /* Returns false if damage to some disk's meta hides what that disk has. */
@@ -190,7 +193,8 @@ static bool is_in_a_log(const struct ck_holding *h)
     const struct ck_group *grp = h->member->group;
     for (unsigned i = 0; i < grp->n_views; i++) {
         const struct ck_view *v = grp->view[i];
-        bool is_empty = member_is_witness(&v->identity) && h->data.birth <= grp->stable;
+        bool is_empty =
+            member_is_witness(&v->identity) && h->data.birth <= grp->stable[POSITION_COPY];
         if (!ck_is_gone(v) && !v->dropped && !is_empty && v->checkpoint_applied < h->data.birth &&
             h->data.birth <= v->last)
             return true;
@@ -203,8 +207,8 @@ static bool all_copies_have_stored(const struct ck_holding *h)
     const struct ck_group *grp = h->member->group;
     unsigned n = 0;
     for (unsigned i = 0; i < grp->n_views; i++)
-        n += !member_is_witness(&grp->view[i]->identity) &&
-             ((version_of(h)->stored_by >> i & 1) || ck_view_hash(grp->view[i], h->data.birth));
+        n += grp->view[i] != h->member && !member_is_witness(&grp->view[i]->identity) &&
+             ((ck_version_of(h)->stored_by >> i & 1) || ck_view_hash(grp->view[i], h->data.birth));
     return n >= 2;
 }
 
@@ -212,8 +216,10 @@ static void judge_loss(struct checks *ck, const struct ck_holding *h)
 {
     const struct ck_view *v = h->member;
     uint64_t damaged_ns = max_u64(ck->damaged_ns, sim_damaged_ns(ck->cluster->world));
-    bool is_erased = member_is_witness(&v->identity) && h->data.birth <= v->group->stable;
-    bool lacks_proof = bit_get(v->group->damaged_maps, h->block / CHUNK_BLOCKS % REGION_CHUNKS);
+    bool is_erased = (member_is_witness(&v->identity) || h->fragment.is_temporary) &&
+                     h->data.birth <= v->group->stable[ck_position(v->group, &v->identity)];
+    uint64_t chunk = h->fragment.block / (CHUNK_BLOCKS << model_is_coded(v->group->model));
+    bool lacks_proof = bit_get(v->group->damaged_maps, chunk % REGION_CHUNKS);
     if (EXEMPT(damage_after_the_evidence, is_dropped(v) && damaged_ns >= v->evidence_ns) ||
         EXEMPT(damage_on_both_copies, is_erased && all_copies_have_stored(h)) ||
         EXEMPT(block_without_proof, !is_dropped(v) && lacks_proof))
@@ -222,7 +228,7 @@ static void judge_loss(struct checks *ck, const struct ck_holding *h)
               is_dropped(v) ? "its drop destroys"
               : is_erased   ? "this witness erases"
                             : "it discards",
-              LLU(h->block), LLU(h->data.birth));
+              LLU(h->fragment.block), LLU(h->data.birth));
 }
 
 void ck_check_deletions(struct ck_disk *disk)
@@ -236,7 +242,7 @@ void ck_check_deletions(struct ck_disk *disk)
     }
     if (removed.n > 0 && !EXEMPT(damaged_disk, !search_disks(disk->ck, &removed)))
         for (const struct ck_holding *h = removed.at; h < removed.at + removed.n; h++)
-            if (!h->is_supplied && !is_in_a_log(h))
+            if (!is_supplied(h) && !is_in_a_log(h))
                 judge_loss(disk->ck, h);
     removed.n = 0;
     disk->held = disk->audited;

@@ -46,19 +46,26 @@ static void grow_crcs(struct checks *ck)
     free(old);
 }
 
+static void note_crc(struct checks *ck, const struct ck_entry *e, uint32_t crc)
+{
+    if (2 * (ck->n_by_crc + 1) > ck->cap_by_crc)
+        grow_crcs(ck);
+    struct ck_crc *c = crc_place(ck, crc);
+    ck->n_by_crc += !crc_is_noted(c);
+    c->crc = crc;
+    c->group = c->slot == 0 || c->group == e->f.group ? e->f.group : 0;
+    if (c->slot == 0 || e->f.slot < c->slot)
+        c->slot = e->f.slot & (INT32_MAX >> 1);
+}
+
 void ck_note_crcs(struct checks *ck, const struct ck_entry *e)
 {
+    uint32_t crc[2];
     for (uint32_t i = 0; e->f.kind == ENTRY_WRITE && i < e->f.nblocks; i++) {
-        uint32_t crc;
-        memcpy(&crc, e->data + sizeof e->f + i * sizeof crc, sizeof crc);
-        if (2 * (ck->n_by_crc + 1) > ck->cap_by_crc)
-            grow_crcs(ck);
-        struct ck_crc *c = crc_place(ck, crc);
-        ck->n_by_crc += !crc_is_noted(c);
-        c->crc = crc;
-        c->group = c->slot == 0 || c->group == e->f.group ? e->f.group : 0;
-        if (c->slot == 0 || e->f.slot < c->slot)
-            c->slot = e->f.slot & (INT32_MAX >> 1);
+        memcpy(&crc[i % 2], e->data + sizeof e->f + i * sizeof *crc, sizeof *crc);
+        note_crc(ck, e, crc[i % 2]);
+        if (i % 2 == 1 && (e->f.flags & ENTRY_CODED))
+            note_crc(ck, e, model_xor_crc(crc[0], crc[1]));
     }
 }
 
@@ -83,12 +90,12 @@ struct ck_owner *ck_owner(struct ck_disk *disk, uint64_t place)
     return &disk->owner[place];
 }
 
-void ck_refer(struct ck_view *v, uint32_t slab, uint64_t slot, uint64_t hash, uint64_t block)
+void ck_refer(struct ck_view *v, uint32_t slab, const struct ck_entry *e, uint32_t index)
 {
     v->disk->reference = store_reserve(v->disk->reference, &v->disk->n_references, slab + 1,
                                        sizeof *v->disk->reference);
     v->disk->reference[slab] =
-        (struct ck_reference){.member = v, .slot = slot, .hash = hash, .block = block};
+        (struct ck_reference){v, e->f.slot, e->hash, {e->f.block, e->f.nblocks}, index};
 }
 
 void ck_refer_no_more(struct ck_view *v, uint64_t slot)
@@ -127,11 +134,29 @@ static bool is_version_of(const struct ck_view *v, uint64_t block, const struct 
         return false;
     if (!ck_is_followed(v))
         return true;
-    const struct model_block *b = model_block(v->group->model, block);
+    const struct model *m = v->group->model;
+    struct model_fragment f = model_fragment(m, &v->identity, block);
+    const struct model_block *b = model_block(m, f.block);
     for (uint32_t i = b ? b->n : 0; i-- > 0;)
-        if (b->version[i].crc == w->crc)
+        if (model_fragment_crc(m, f, b->version[i].slot) == w->crc)
             return true;
     return v->group->model->all->stale;
+}
+
+/* Returns the member's block that a large write has at this place. */
+static uint64_t referred_block(const struct ck_reference *r, uint64_t place)
+{
+    uint64_t i = r->index + place % SLAB_BLOCKS, n = r->blocks.nblocks / 2;
+    if (!model_is_coded(r->member->group->model))
+        return r->blocks.block + i;
+    return r->blocks.block / 2 + (i < n ? i : MODEL_TEMPORARY + i - n);
+}
+
+static bool is_held(const struct ck_owner *o)
+{
+    const struct model *m = o->member->group->model;
+    return model_version_is_held(m, model_fragment(m, &o->member->identity, o->block).block,
+                                 o->pointer.birth, o->member->commit);
 }
 
 /* Write-back may still be busy with a dropped predecessor of the member. v may be NULL. */
@@ -153,11 +178,9 @@ static const char *check_write(struct ck_disk *disk, const struct written *w)
     if (used && !is_version_of(o->member, o->block, w))
         return "over another block's data of the durable checkpoint header";
     if (used && ck_is_followed(o->member) && o->pointer.state == POINTER_DATA &&
-        o->pointer.crc != w->crc && !disk->ck->models.stale &&
-        model_version_is_held(o->member->group->model, o->block, o->pointer.birth,
-                              o->member->commit))
+        o->pointer.crc != w->crc && !disk->ck->models.stale && is_held(o))
         return "over a block that a snapshot holds (N4)";
-    if (r && !is_version_of(r->member, r->block + w->place % SLAB_BLOCKS, w))
+    if (r && !is_version_of(r->member, referred_block(r, w->place), w))
         return "over a large write that its log refers to";
     const struct ck_view *first = ck_view_on(disk, w->sent.group),
                          *second = ck_view_on(disk, member_sibling_key(w->sent.group));

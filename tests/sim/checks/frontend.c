@@ -21,7 +21,7 @@ static uint64_t charge_of(const struct entry_format *f)
     if (f->kind != ENTRY_WRITE || f->nblocks == 0)
         return 0;
     uint64_t chunks = (f->block + f->nblocks - 1) / CHUNK_BLOCKS - f->block / CHUNK_BLOCKS + 1;
-    return f->nblocks + CHARGE_MAP_PAGES * chunks;
+    return f->nblocks + CHARGE_MAP_PAGES * (f->flags & ENTRY_CODED ? 2 : chunks);
 }
 
 /* Returns the charge of the entry that ballot b has sent for this slot. */
@@ -166,7 +166,8 @@ void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host
     case MSG_BEAT:
         if (h->body_len < sizeof(struct wire_beat))
             break;
-        ck_note_stable(grp, ((const struct wire_beat *)body)->stable, "a BEAT");
+        ck_note_stable(grp, (const struct uuid *)h->target,
+                       ((const struct wire_beat *)body)->stable, "a BEAT");
         announced_is_chosen(grp, host, ((const struct wire_beat *)body)->commit.slot, "BEAT");
         break;
     case MSG_OPEN:

@@ -7,6 +7,7 @@
 
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
+#include "tests/sim/checks/model.h"
 #include "tests/sim/world/disk.h"
 
 /* ---- meta ---- */
@@ -198,6 +199,7 @@ struct walk {
     const struct sim_shard *shard;
     void (*fn)(void *user, const struct image_item *item);
     void *user;
+    bool is_coded; /* The group of the current row. */
 };
 
 /* Returns the item's page, or NULL. */
@@ -227,7 +229,8 @@ static const struct map_page *visit_version(const struct walk *w, struct image_i
 {
     const struct cluster_sizes *z = &w->shard->cluster->sizes;
     const struct map_page *leaf = visit(w, item);
-    bool unused = item.block + CHUNK_BLOCKS <= z->unused_bytes / BLOCK_SIZE;
+    uint64_t end = (item.block % MODEL_TEMPORARY + CHUNK_BLOCKS) << w->is_coded;
+    bool unused = end <= z->unused_bytes / BLOCK_SIZE;
     if (!leaf && (unused || pointer_has_page(item.pointer)))
         return NULL;
     item.level = IMAGE_BLOCK;
@@ -291,7 +294,7 @@ void image_walk(const struct sim_shard *shard, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user)
 {
     const struct meta_geometry *g = &shard->cluster->geometry;
-    const struct walk w = {shard, fn, user};
+    struct walk w = {shard, fn, user, false};
     for (uint32_t page = 0; page < g->group_pages; page++) {
         const struct group_page *group = next_stored(shard, r, &page, g->group_pages);
         visit_table(&w, group ? group->table : NULL);
@@ -300,8 +303,11 @@ void image_walk(const struct sim_shard *shard, const struct root *r,
         const struct regions_page *rows = next_stored(shard, r, &page, end);
         for (unsigned i = 0; rows && i < ROWS_PER_PAGE; i++) {
             const struct region_row *row = &rows->row[i];
-            if (bits_any(row->present, REGION_CHUNKS) || bits_any(row->stale, REGION_CHUNKS))
-                visit_region(&w, row);
+            if (!bits_any(row->present, REGION_CHUNKS) && !bits_any(row->stale, REGION_CHUNKS))
+                continue;
+            const struct group_page *group = image_meta_page(shard, r, row->group_page);
+            w.is_coded = group && membership_from_head(&group->committed).label.n_data_fragments;
+            visit_region(&w, row);
         }
     }
 }

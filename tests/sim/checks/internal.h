@@ -91,8 +91,9 @@ struct ck_owner {
 /* Whose value a slab holds that a record in the WAL refers to (docs/internals/large-writes.md). */
 struct ck_reference {
     const struct ck_view *member;
-    uint64_t slot, hash; /* of the entry; 0: none */
-    uint64_t block;      /* The first block of the slab. */
+    uint64_t slot, hash;       /* of the entry; 0: none */
+    struct block_range blocks; /* Of the entry. */
+    uint32_t index;            /* Of the slab's first block in the entry's payload. */
 };
 
 /* A request to a member. */
@@ -100,6 +101,13 @@ struct ck_request {
     uint32_t conn; /* On which the reply is sent. */
     uint64_t cookie;
     uint64_t open_until; /* The count of messages at the reply, or UINT64_MAX before it. */
+};
+
+struct ck_holding {
+    struct ck_view *member;
+    struct model_fragment fragment;
+    struct pointer data, page[3]; /* A read of the data needs these pages of the map. */
+    unsigned supplied;            /* One bit for each position that some disk can still read. */
 };
 
 /* The data blocks of one durable checkpoint header (deletions.c). */
@@ -166,7 +174,8 @@ struct ck_view {
     /* A resync has begun, and the blocks are exact only through checkpoint_since. */
     bool checkpoint_resyncs;
     uint64_t checkpoint_since;
-    uint64_t audited_chunks[REGION_CHUNKS / 64]; /* Present or stale in the last audit. */
+    /* Present or stale in the last audit. The second bitmap is of the temporary fragments. */
+    uint64_t audited_chunks[2][REGION_CHUNKS / 64];
 
     /* The state according to the messages. */
     struct ballot answered; /* The highest ballot of its promises and acknowledgements. */
@@ -239,8 +248,10 @@ struct ck_group {
     struct ck_slot *slot;
     uint64_t cap_slots;
     uint64_t chosen_through, names_floor;
-    uint64_t stable;       /* The highest slot that any process has treated as stable. */
-    struct ballot serving; /* The highest ballot whose session start is chosen. */
+    /* The highest slot that any process has treated as stable, by ck_position(). */
+    uint64_t stable[POSITION_PARITY + 1];
+    bool has_new_fragments; /* A checkpoint or the voters have changed since the last sample. */
+    struct ballot serving;  /* The highest ballot whose session start is chosen. */
     uint64_t forced_until_ns;
     struct ck_open *open;
     uint32_t n_open, cap_open;
@@ -280,6 +291,12 @@ struct checks {
 static inline bool ck_is_gone(const struct ck_view *v)
 {
     return v->replaced || v->disk->gone;
+}
+
+/* Returns POSITION_COPY for all members of a group that is not coded. */
+static inline unsigned ck_position(const struct ck_group *grp, const struct uuid *member)
+{
+    return model_fragment(grp->model, member, 0).position;
 }
 
 /* Returns true if the rules of consensus apply. A private group has no replica to survive damage.
@@ -331,7 +348,7 @@ struct ck_name *ck_seen(struct ck_group *grp, const struct ck_entry *e, const ch
 /* Slot chosen_through + 1 is chosen. */
 void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ballot);
 /* The block's checksum at an applied slot. */
-enum ck_known ck_block_at(const struct ck_group *grp, uint64_t block, uint64_t slot,
+enum ck_known ck_block_at(const struct ck_group *grp, struct model_fragment f, uint64_t slot,
                           uint32_t *ret_crc);
 
 /* ---- members.c ---- */
@@ -424,11 +441,21 @@ void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struc
 /* ---- witness.c ---- */
 /* Checks that every data voter beside a witness is durably exact through the stable slot. */
 void ck_check_copies(struct ck_group *grp, const char *when);
-void ck_note_stable(struct ck_group *grp, uint64_t slot, const char *when);
+void ck_note_stable(struct ck_group *grp, const struct uuid *member, uint64_t slot,
+                    const char *when);
 /* Checks a member's empty entry, and gives it the hash of the entry that it stands for. */
 void ck_resolve_empty(struct ck_group *grp, const struct uuid *member, struct ck_entry *e);
 /* Checks the membership that has just been chosen. */
 void ck_check_roles(struct ck_group *grp);
+
+/* ---- fragments.c ---- */
+
+/* Gives an entry from a coded member's WAL the hash of the entry that it decodes to. */
+void ck_resolve_split(const struct ck_view *v, struct ck_entry *e);
+/* Checks the membership that has just been chosen. */
+void ck_check_positions(struct ck_group *grp);
+/* Checks that any two voters can decode each view from their durable state. */
+void ck_sample_fragments(struct ck_group *grp);
 
 /* ---- audit.c ---- */
 /* Checks a durable checkpoint header and notes what it uses each place for. It reads a sample of
@@ -441,6 +468,8 @@ void ck_audit_disk(struct ck_disk *disk);
  * with the previous one. `member` is NULL for a dropped member, and for one that the checkers do
  * not follow. */
 void ck_note_holding(struct ck_holdings *h, struct ck_view *member, const struct image_item *item);
+/* Returns the version that the block had at its birth, or NULL. */
+struct model_version *ck_version_of(const struct ck_holding *h);
 void ck_check_deletions(struct ck_disk *disk);
 void ck_note_verify(struct ck_group *grp, const struct verify_request *order);
 
@@ -451,7 +480,7 @@ void ck_note_block(struct checks *ck, uint32_t crc, const uint8_t *data);
 /* The pointer is valid until the next call. */
 struct ck_owner *ck_owner(struct ck_disk *disk, uint64_t place);
 /* A durable record refers to the slab. */
-void ck_refer(struct ck_view *v, uint32_t slab, uint64_t slot, uint64_t hash, uint64_t block);
+void ck_refer(struct ck_view *v, uint32_t slab, const struct ck_entry *e, uint32_t index);
 void ck_refer_no_more(struct ck_view *v, uint64_t slot);
 void ck_extent_written(struct ck_disk *disk, const struct sim_disk *d, uint64_t off,
                        const uint8_t *data, uint64_t len, unsigned flags);

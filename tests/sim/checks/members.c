@@ -189,6 +189,7 @@ void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, 
     if (grp == grp->checks->first)
         grp->cluster->members = m->m;
     ck_check_roles(grp);
+    ck_check_positions(grp);
     check_beyond(grp, slot);
 }
 

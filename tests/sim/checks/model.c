@@ -125,9 +125,11 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
         b->cap = b->cap ? 2 * b->cap : 4;
         b->version = must_realloc(b->version, b->cap * sizeof *b->version);
     }
+    /* A write to a part of a stripe repeats the other block. */
+    bool is_repeated = model_is_coded(m) && model_own_crc(m, block, v.slot) == v.crc;
     b->version[b->n++] = v;
     const struct model *lead = m->index ? models_find(m->all, m->membership.label.root) : m;
-    if (lead && lead->on_version)
+    if (lead && lead->on_version && !is_repeated)
         lead->on_version(m->all->cluster->user, model_volume_block(m, block), v.crc);
 }
 
@@ -142,6 +144,9 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
     const struct label *l = &m->membership.label;
     if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING)
         MODEL_FAIL(m, "block %llu changes during the check of a rollback",
+                   (unsigned long long)f->block);
+    if (model_is_coded(m) && (f->block | f->nblocks) % 2 != 0)
+        MODEL_FAIL(m, "E3: the entry of block %llu covers a part of a stripe",
                    (unsigned long long)f->block);
     if (v.has_data) {
         for (uint32_t i = 0; i < f->nblocks; i++) {
@@ -158,6 +163,33 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
         for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
             if (c->block[i].n > 0 && c->first_block + i - f->block < f->nblocks)
                 add_version(m, c->first_block + i, v);
+}
+
+/* ---- fragments ---- */
+
+struct model_fragment model_fragment(const struct model *m, const struct uuid *member,
+                                     uint64_t block)
+{
+    unsigned own = member_position(member);
+    if (!model_is_coded(m))
+        return (struct model_fragment){block, POSITION_COPY, false};
+    if (block < MODEL_TEMPORARY)
+        return (struct model_fragment){2 * block, own, false};
+    return (struct model_fragment){
+        2 * (block - MODEL_TEMPORARY),
+        own == POSITION_FIRST_BLOCK ? POSITION_SECOND_BLOCK : POSITION_FIRST_BLOCK, true};
+}
+
+uint32_t model_xor_crc(uint32_t a, uint32_t b)
+{
+    return a ^ b ^ CRC32C_ZERO_BLOCK;
+}
+
+uint32_t model_fragment_crc(const struct model *m, struct model_fragment f, uint64_t slot)
+{
+    uint32_t crc = model_own_crc(m, f.block + (f.position == POSITION_SECOND_BLOCK), slot);
+    return f.position == POSITION_PARITY ? model_xor_crc(crc, model_own_crc(m, f.block + 1, slot))
+                                         : crc;
 }
 
 /* ---- volumes ---- */

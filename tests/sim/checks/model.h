@@ -26,6 +26,8 @@ struct model_version {
     uint64_t stored_by; /* For deletions.c: the members whose checkpoints have had it, as a mask. */
     uint32_t crc;
     bool has_data; /* It comes from a WRITE. */
+    /* For fragments.c: the positions of the fragments that the voter at each position has. */
+    uint8_t fragments_at[POSITION_PARITY + 1];
 };
 
 struct model_block {
@@ -121,6 +123,29 @@ uint32_t model_own_crc(const struct model *m, uint64_t block, uint64_t slot);
 uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot);
 /* Returns the volume's address of the block. */
 uint64_t model_volume_block(const struct model *m, uint64_t block);
+
+/* ---- blocks, in the addresses of a member ---- */
+
+#define MODEL_TEMPORARY (UINT64_C(1) << 45) /* The first temporary fragment of a coded member. */
+
+/* The meaning of a member's block. Both blocks of a stripe have versions from the same slots. */
+struct model_fragment {
+    uint64_t block;    /* The group's block, or the first one of the stripe. */
+    unsigned position; /* POSITION_COPY unless the group is coded. */
+    bool is_temporary;
+};
+
+static inline bool model_is_coded(const struct model *m)
+{
+    return label_is_coded(&m->membership.label);
+}
+
+struct model_fragment model_fragment(const struct model *m, const struct uuid *member,
+                                     uint64_t block);
+/* Like model_own_crc(). */
+uint32_t model_fragment_crc(const struct model *m, struct model_fragment f, uint64_t slot);
+/* Returns the checksum of the XOR of two blocks. */
+uint32_t model_xor_crc(uint32_t a, uint32_t b);
 
 /* ---- blocks, in the addresses of a volume ---- */
 

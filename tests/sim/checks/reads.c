@@ -99,14 +99,15 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
     if (!check_reply(v, m, conn, h, d->status, d->applied, &slot))
         return;
     for (uint32_t i = 0; i < d->nblocks && !v->group->cluster->broken; i++) {
-        uint32_t want = model_own_crc(m, d->block + i, slot);
+        struct model_fragment f = model_fragment(m, &v->identity, d->block + i);
+        uint32_t want = model_fragment_crc(m, f, slot);
         if (crc[i] != want)
             VIEW_FAIL(v,
                       "applied state: block %llu has checksum %08x at slot %llu, and the chosen "
                       "log makes it %08x",
                       LLU(d->block + i), crc[i], LLU(slot), want);
         if (m->base && m->membership.label.base.group != 0)
-            check_never(v, m, d->block + i, slot, bit_get(d->never, i));
+            check_never(v, m, f.block, slot, bit_get(d->never, i));
     }
 }
 

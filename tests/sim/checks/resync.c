@@ -47,6 +47,18 @@ static bool is_of_former(const struct wire_blocks_reply *r)
     return r->flags & BLOCKS_OF_FORMER;
 }
 
+/* A peer uses a temporary fragment only for the entry that its birth names. */
+static void gives_temporary(struct ck_view *v, const struct wire_blocks_reply *r, uint32_t i,
+                            uint64_t birth, uint32_t crc)
+{
+    struct model_fragment f = model_fragment(v->group->model, &v->identity, r->block + i);
+    uint32_t want;
+    if (!((r->bad[i / 64] | r->lost[i / 64] | r->zero[i / 64]) >> (i % 64) & 1) && birth > 0 &&
+        ck_block_at(v->group, f, birth, &want) == CK_KNOWN && crc != want)
+        VIEW_FAIL(v, "resync: its temporary fragment of block %llu is not that of slot %llu",
+                  LLU(f.block), LLU(birth));
+}
+
 static void gives_blocks(struct ck_view *v, const struct wire_header *h,
                          const struct wire_blocks_reply *r)
 {
@@ -57,13 +69,18 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
     if (!is_of_former(r))
-        ck_note_stable(grp, r->stable, "a BLOCKS_REPLY");
+        ck_note_stable(grp, &v->identity, r->stable, "a BLOCKS_REPLY");
     uint64_t slot = r->snapshot ? r->snapshot : r->at.slot;
     for (uint32_t i = 0; i < r->nblocks && !grp->cluster->broken; i++) {
+        struct model_fragment f = model_fragment(grp->model, &v->identity, r->block + i);
         uint32_t want;
+        if (f.is_temporary && !is_of_former(r)) {
+            gives_temporary(v, r, i, birth[i], crc[i]);
+            continue;
+        }
         if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1) {
             if (birth[i] && !grp->model->all->stale &&
-                model_lowest_birth(grp->model, r->block + i, slot) > birth[i])
+                model_lowest_birth(grp->model, f.block, slot) > birth[i])
                 VIEW_FAIL(v, "resync: the damaged block %llu has changed after its bound %llu",
                           LLU(r->block + i), LLU(birth[i]));
             continue;
@@ -71,13 +88,13 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
         if (is_of_former(r)) /* The field then says through which slot the blocks are exact. */
             slot = max_u64(r->stable, birth[i]);
         if (member_is_witness(&v->identity) && birth[i] == 0) {
-            if (model_lowest_birth(grp->model, r->block + i, slot) > r->stable)
+            if (model_lowest_birth(grp->model, f.block, slot) > r->stable)
                 VIEW_FAIL(v, "witness: it lacks block %llu at slot %llu, and %llu is stable",
                           LLU(r->block + i), LLU(slot), LLU(r->stable));
             continue;
         }
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
-        if (ck_block_at(grp, r->block + i, slot, &want) == CK_KNOWN && is != want)
+        if (ck_block_at(grp, f, slot, &want) == CK_KNOWN && is != want)
             VIEW_FAIL(v,
                       "resync: its data of block %llu has checksum %08x at slot %llu, and the "
                       "chosen log makes it %08x",

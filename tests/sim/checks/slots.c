@@ -219,8 +219,8 @@ static void check_written_once(struct ck_group *grp, const struct ck_name *n, ui
 {
     struct entry_format f;
     memcpy(&f, n->data, sizeof f);
-    if (f.kind != ENTRY_WRITE || f.nblocks < 2 || !grp->checks->first ||
-        label_volume(&grp->model->membership.label, grp->id) != SIM_GROUP)
+    if (f.kind != ENTRY_WRITE || f.nblocks <= label_unit_blocks(&grp->model->membership.label) ||
+        !grp->checks->first || label_volume(&grp->model->membership.label, grp->id) != SIM_GROUP)
         return;
     uint64_t write = hash_bytes(n->data + sizeof f, f.nblocks * 4) ^
                      (f.block + 1) * UINT64_C(0x9e3779b97f4a7c15);
@@ -283,9 +283,9 @@ void ck_choose(struct ck_group *grp, uint64_t slot, uint64_t hash, uint32_t ball
         forget_names(grp);
 }
 
-enum ck_known ck_block_at(const struct ck_group *grp, uint64_t block, uint64_t slot,
+enum ck_known ck_block_at(const struct ck_group *grp, struct model_fragment f, uint64_t slot,
                           uint32_t *ret_crc)
 {
-    *ret_crc = model_own_crc(grp->model, block, slot);
-    return grp->model->all->stale && model_block(grp->model, block) ? CK_UNKNOWN : CK_KNOWN;
+    *ret_crc = model_fragment_crc(grp->model, f, slot);
+    return grp->model->all->stale && model_block(grp->model, f.block) ? CK_UNKNOWN : CK_KNOWN;
 }

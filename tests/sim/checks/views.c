@@ -41,6 +41,11 @@ static void read_blocks(const struct model *m, struct machine *n, uint64_t view,
                         uint32_t nblocks)
 {
     const struct store_read *r;
+    const struct uuid member = voter_on(m, n)->acceptor.identity;
+    if (model_is_coded(m)) {
+        nblocks = (uint32_t)((block + nblocks + 1) / 2 - block / 2);
+        block /= 2;
+    }
     const char *wrong = cluster_read(
         n,
         &(struct store_read){.group = m->group, .view = view, .block = block, .nblocks = nblocks},
@@ -51,7 +56,7 @@ static void read_blocks(const struct model *m, struct machine *n, uint64_t view,
     }
     for (uint32_t i = 0; i < nblocks; i++)
         if ((bit_get(r->zero, i) ? CRC32C_ZERO_BLOCK : r->crc[i]) !=
-            model_own_crc(m, block + i, view ? view : r->applied))
+            model_fragment_crc(m, model_fragment(m, &member, block + i), view ? view : r->applied))
             VOTER_FAIL(m, n, "N1: block %llu of view %llu differs from the chosen log",
                        LLU(block + i), LLU(view));
 }
@@ -60,7 +65,8 @@ static void read_blocks(const struct model *m, struct machine *n, uint64_t view,
  * any case, so that every leaf is needed. */
 static void read_view(const struct model *m, struct machine *n, uint64_t view, uint64_t next)
 {
-    for (uint64_t block = m->first_block; block < m->end_block && !n->cluster->broken;) {
+    for (uint64_t block = m->first_block;
+         block < m->end_block && !n->cluster->broken && voter_on(m, n);) {
         uint64_t end = min_u64(block - block % CHUNK_BLOCKS + CHUNK_BLOCKS, m->end_block);
         uint64_t first = end - 1, last = block;
         for (; block < end; block++) {
@@ -153,9 +159,13 @@ bool views_witness_is_empty(const struct model *m)
     unsigned n_running = 0, n_regions = 0;
     for (const struct machine *n = c->node; n < c->node + c->n_nodes; n++) {
         const struct replica_group *g = voter_on(m, n);
-        const struct store *s = g && replica_is_witness(g) ? g->replica->store : NULL;
+        const struct store *s = g ? g->replica->store : NULL;
+        const struct map_group *own =
+            s ? &s->map.group[groups_find(&s->groups, g->id)->page] : NULL;
         n_running += g != NULL;
-        n_regions += s ? s->map.group[groups_find(&s->groups, m->group)->page].n : 0;
+        for (uint32_t i = 0; own && i < own->n; i++)
+            n_regions +=
+                replica_is_witness(g) || own->ref[i].number >= MODEL_TEMPORARY / REGION_BLOCKS;
     }
     return n_regions == 0 || n_running < m->membership.n_voters;
 }

@@ -14,7 +14,8 @@ void views_read_all(const struct model *m);
 /* Returns NULL if the voters' durable checkpoint headers keep nothing that no view needs, and
  * otherwise a description of what they keep. */
 const char *views_find_garbage(const struct model *m);
-/* Returns false if a witness has a region of the group, although all voters are running. */
+/* Returns false if a witness has a region of the group, or a coded member has a region of temporary
+ * fragments, although all voters are running. */
 bool views_witness_is_empty(const struct model *m);
 
 #endif

@@ -187,6 +187,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
     }
     uint64_t slot = e.f.slot;
     ck_resolve_empty(grp, &v->identity, &e);
+    ck_resolve_split(v, &e);
     struct ck_name *n = ck_seen(grp, &e, v->node->host, "logs");
     if (n)
         n->durable |= UINT64_C(1) << v->index;
@@ -209,8 +210,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
     if (refill && r->type == WAL_ENTRY)
         ck_refer_no_more(v, slot); /* The WAL has the value now, so a restart frees the slab. */
     for (uint32_t i = 0; r->type == WAL_WRITE_REF && e.hash && i < slabs_of(&e); i++)
-        ck_refer(v, number_at(e.data + e.bytes, i), slot, e.hash,
-                 e.f.block + (uint64_t)i * SLAB_BLOCKS);
+        ck_refer(v, number_at(e.data + e.bytes, i), &e, i * SLAB_BLOCKS);
     if (v->slot[slot].hash != e.hash && v->agreed >= slot)
         v->agreed = slot - 1;
     for (uint64_t s = v->last + 1; s < slot; s++)
@@ -415,8 +415,10 @@ static void take_values_again(struct ck_view *v)
             struct ck_entry e;
             if (r->type == WAL_WRITE_REF &&
                 ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) && e.key == v->key &&
-                e.f.slot == s && slabs_are_durable(v->disk, &e))
+                e.f.slot == s && slabs_are_durable(v->disk, &e)) {
+                ck_resolve_split(v, &e);
                 v->slot[s].hash = e.hash;
+            }
         }
     }
 }
@@ -491,7 +493,8 @@ static void check_header(struct ck_view *v, const struct root *r)
         v->checkpoint_applied = g->applied.slot;
         v->checkpoint_resyncs = g->since != GROUP_SINCE_NONE;
         v->checkpoint_since = g->since;
-        ck_note_stable(v->group, g->stable, "a checkpoint");
+        v->group->has_new_fragments = true;
+        ck_note_stable(v->group, &v->identity, g->stable, "a checkpoint");
         ck_check_copies(v->group, "a checkpoint");
     }
     if (v->dropped || v->disk->damaged || v->group->cluster->broken)

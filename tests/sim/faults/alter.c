@@ -2,7 +2,7 @@
 /* At the end of a run with scrubs, one replica's block changes together with its checksum, as
  * bad memory could cause. The scrub must find it by comparison with the peers, and repair it
  * (docs/internals/resync.md section 9). No client reads meanwhile, because it could get the
- * wrong data. */
+ * wrong data. In a coded group, the scrub must report the stripe instead. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/scrub/scrub_internal.h"
@@ -90,7 +90,7 @@ static bool alter_any(struct altered *a)
     const struct group *g = group_of(a->node);
     if (!g || g->resync.needed || store_of(a->node)->checkpoint.state != CHECKPOINT_IDLE)
         return false;
-    for (uint64_t b = z->unused_bytes / BLOCK_SIZE; b < z->volume_bytes / BLOCK_SIZE; b++)
+    for (uint64_t b = z->unused_bytes / sizes_unit_bytes(z); b < z->volume_bytes / BLOCK_SIZE; b++)
         if (alter_block(a, b))
             return true;
     return false;
@@ -122,6 +122,13 @@ static const char *await_repair(struct altered *a)
             return "a replica has ended";
         if (a->run->managed && !peek_by_key(a->node, what.group))
             return NULL; /* The manager has moved the member to balance the disks. */
+        if (group_is_coded(group_of(a->node)) &&
+            replica_of(a->node)->scrub->last.undecided.blocks > 0) {
+            MARK("operator: a scrub reports a stripe");
+            sim_run_until(c->world, is_not_reading, a, HEAL_NS);
+            alter_block(a, a->block); /* This restores it for the remaining checks. */
+            return NULL;
+        }
         wrong = cluster_read(a->node, &what, &read);
         crc = read->crc[0];
     }

@@ -536,6 +536,10 @@ static void draw_position(struct faults *f)
     if (shape == 2 && f->scenario_kind != SCENARIO_RESTORE)
         z->unused_bytes =
             (fault_draw(&g, 1, 3) * REGION_BLOCKS - fault_draw_log(&g, 1, blocks - 1)) * BLOCK_SIZE;
+    if (z->codes_others) /* A region of a member has twice as many of the volume's blocks. */
+        z->unused_bytes = (z->unused_bytes +
+                           (z->unused_bytes > SIM_MIB && shape == 2) * REGION_BLOCKS * BLOCK_SIZE) &
+                          ~(uint64_t)BLOCK_SIZE;
     z->volume_bytes += z->unused_bytes;
 }
 

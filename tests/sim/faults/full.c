@@ -40,7 +40,7 @@ void full_draw(struct faults *f, struct fault_rng *g)
             fault_draw(g, 0, UNIT_BLOCKS - 1) * BLOCK_SIZE;
     }
     z->extent_bytes = EXTENT_BYTES;
-    z->volume_bytes = 18 * SIM_MIB;
+    z->volume_bytes = (z->is_coded ? 36 : 18) * SIM_MIB;
     z->wal_bytes = SIM_MIB << fault_draw(g, 2, 3);
     z->inflight_bytes = z->wal_bytes >> fault_draw(g, 2, 4);
     z->overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 5);
@@ -58,14 +58,14 @@ static bool is_limited(const struct cluster_sizes *z, unsigned node)
     return z->capacity_bytes[node] || z->host_bytes[node];
 }
 
-/* T9: beside a witness, one full copy makes the volume full. */
+/* T9, E7: beside a witness and in a coded group, one full data voter makes the volume full. */
 static bool volume_can_fill(const struct trial *r)
 {
     const struct cluster_sizes *z = &r->cluster->sizes;
     unsigned n = 0;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
         n += is_limited(z, i) && !(z->has_witness && i == z->witness);
-    return n > (z->has_witness ? 0 : SIM_REPLICAS / 2);
+    return n > (z->has_witness || z->is_coded ? 0 : SIM_REPLICAS / 2);
 }
 
 static const struct cell_area *area_of(const struct trial *r)
@@ -197,7 +197,10 @@ static void move(struct trial *r, struct mover_goal goal)
 static void take_way_out(struct trial *r, struct machine *away)
 {
     struct mover_goal goal = {.leaving = away->member};
-    uint64_t way = draw(r, 0, sizes_are_wide(&r->scale.sizes) ? 1 : 3);
+    uint64_t way = draw(r, 0,
+                        r->scale.sizes.is_coded           ? 0
+                        : sizes_are_wide(&r->scale.sizes) ? 1
+                                                          : 3);
     if (way == 0) {
         MARK("full: the copy returns to a full witness");
         cluster_start_node(away);
@@ -222,7 +225,8 @@ static void fill_witness(struct trial *r)
     while (block < all && !c->broken &&
            workload_run_request(r, NBD_CMD_WRITE, block, piece_at(r, block)) != ENOSPC)
         block += piece_at(r, block);
-    MARK_IF(block < all, "full: the witness is full");
+    MARK_IF(block < all && c->sizes.has_witness, "full: the witness is full");
+    MARK_IF(block < all && c->sizes.is_coded, "full: a coded volume fills while a member is away");
     for (uint64_t i = draw(r, 1, 60); i > 0 && !c->broken; i--) { /* Each gets an answer. */
         block = (uint32_t)draw(r, 0, all - 1);
         uint32_t n = (uint32_t)draw(r, 1, piece_at(r, block));
@@ -253,6 +257,12 @@ void full_play(struct trial *r)
     const struct cluster_sizes *z = &r->cluster->sizes;
     if (z->has_witness)
         (volume_can_fill(r) ? level_copies : fill_witness)(r);
+    if (z->is_coded)
+        level_copies(r);
+    if (z->is_coded && draw(r, 0, 1)) {
+        fill_witness(r);
+        level_copies(r);
+    }
     uint32_t written = fill(r), all = area_of(r)->n_blocks;
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)

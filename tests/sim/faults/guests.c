@@ -402,6 +402,7 @@ void guests_start(struct trial *r, const char *name, uint64_t first_block)
                             .first_block = first_block + (uint64_t)i * GUEST_BLOCKS,
                             .trim_bytes =
                                 i == 0 && c->sizes.unused_bytes ? LONG_TRIM_BYTES : BLOCK_SIZE,
+                            .may_be_coded = c->sizes.codes_others,
                             .lease_ns = c->lease_ms * NS_PER_MS,
                             .rng = fault_stream(r->faults, UINT64_MAX - 81 - i)};
         TEXT_SET(g->export_name, name);

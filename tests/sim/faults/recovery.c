@@ -371,7 +371,7 @@ void recovery_play(struct trial *r)
                          .layout = &c->models->volume[0]->layout,
                          .deadline_ns = sim_now(r->world) + TIMEOUT_NS,
                          .lead = c->members};
-    if (c->broken || s.layout->n_groups == 1 || r->guests || r->may_be_full ||
+    if (c->broken || s.layout->n_groups == 1 || r->guests || c->sizes.is_coded || r->may_be_full ||
         !fault_chance(&s.g, r->faults->scenario_kind == SCENARIO_WIDE ? 2 : 6) ||
         !choose_survivor(&s))
         return;

@@ -43,7 +43,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
         return SCENARIO_GUESTS;
     if (!plain && !any && fault_chance(&own, 8))
         return SCENARIO_WIDE;
-    if (!plain && !any && r->scale.sizes.has_witness && fault_chance(&own, 5))
+    if (!plain && !any && (r->scale.sizes.has_witness || r->scale.sizes.is_coded) &&
+        fault_chance(&own, 5))
         return SCENARIO_WITNESS;
     return any && !plain ? drawn : SCENARIO_NONE;
 }

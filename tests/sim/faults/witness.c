@@ -16,6 +16,11 @@ void witness_draw(struct faults *f)
     struct cluster_sizes *z = &f->run->scale.sizes;
     z->has_witness = fault_chance(&g, 4) || o->witness || o->scenario_kind == SCENARIO_WITNESS;
     z->witness = (unsigned)fault_draw(&g, 0, SIM_REPLICAS - 1);
+    z->has_witness &= !o->erasure;
+    z->codes_others = (fault_chance(&g, 6) && !z->has_witness) || o->erasure;
+    /* These scenarios have many clones, which should also have a base with copies. */
+    bool has_clones = o->scenario_kind == SCENARIO_SNAPSHOTS || o->scenario_kind == SCENARIO_WIDE;
+    z->is_coded = z->codes_others && !(has_clones && fault_chance(&g, 4));
 }
 
 /* ---- the scene: the victim is away, and other[0] is destroyed ---- */
@@ -67,7 +72,10 @@ static void watch_logs(struct fault_action *a)
         fault_later(f, next_ns, stall, 0, 0, 0);
         return;
     }
-    MARK_IF(is_outrun && s->other[1] == f->run->scale.sizes.witness,
+    MARK_IF(is_outrun && f->run->scale.sizes.is_coded,
+            "operator: only one member has the stripes that another lacks");
+    MARK_IF(is_outrun && f->run->scale.sizes.has_witness &&
+                s->other[1] == f->run->scale.sizes.witness,
             "operator: only the witness has the blocks that a copy lacks");
     fault_later(f, fault_chance(&s->g, 3) ? next_ns : back_ns - 1, destroy, 0, 0, 0);
 }
@@ -119,7 +127,8 @@ void witness_finish(struct trial *r)
     for (uint64_t ns = 0; !c->broken && !views_witness_is_empty(c->models->volume[0]);
          ns += LOOK_NS) {
         if (ns > QUIET_NS)
-            cluster_fail(c, "space: the witness keeps blocks a minute after the last write");
+            cluster_fail(c,
+                         "space: a member keeps blocks for others a minute after the last write");
         sim_run_for(r->world, LOOK_NS);
     }
 }

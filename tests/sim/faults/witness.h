@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Runs whose groups have two copies and a witness (docs/internals/witness.md).
+/* Runs whose groups have two copies and a witness (docs/internals/witness.md), and runs with
+ * coded groups, in which each member is the witness of the other two.
  *
  * In the scenario `witness`, one member is away, usually for longer than the logs reach. Another
  * disk is then destroyed, whatever the state of the remaining two is. They must serve all data.
@@ -9,7 +10,8 @@
 
 #include "tests/sim/faults/internal.h"
 
-/* Decides whether a founder is a witness. Call it before the scenario is drawn. */
+/* Decides whether a founder is a witness, or volumes are coded. Call it before the scenario is
+ * drawn. */
 void witness_draw(struct faults *f);
 void witness_start(struct faults *f);
 /* After the faults: runs the world until the first lead group's witness has freed all its blocks.

@@ -191,6 +191,9 @@ static void make_request(struct clone_client *cc)
             break;
     if (n == 0)
         return;
+    if (type == NBD_CMD_TRIM && model_is_coded(cc->volume->model) &&
+        (range.offset / BLOCK_SIZE | n) % STRIPE_BLOCKS != 0)
+        type = NBD_CMD_WRITE_ZEROES; /* A trim would ignore the partial stripes. */
     struct clone_request *q = request_new(type, range.offset / BLOCK_SIZE, n);
     q->precedes_patch = patches;
     if (type == NBD_CMD_WRITE_ZEROES && fault_chance(&all->g, 2))

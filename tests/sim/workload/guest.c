@@ -80,7 +80,7 @@ static void begin_write(struct guest *g, struct guest_block *b)
     if (!b->is_busy)
         b->replaced_crc = b->crc;
     b->is_verified = false;
-    begin(g, b, trims ? NBD_CMD_TRIM : NBD_CMD_WRITE);
+    begin(g, b, !trims ? NBD_CMD_WRITE : g->may_be_coded ? NBD_CMD_WRITE_ZEROES : NBD_CMD_TRIM);
     if (trims) {
         b->io.offset -= g->trim_bytes - BLOCK_SIZE;
         b->io.length = g->trim_bytes;

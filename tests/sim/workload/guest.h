@@ -56,6 +56,7 @@ struct guest {
     unsigned n_frontends;
     uint64_t first_block;
     uint32_t trim_bytes; /* The length of the trims that end with its first block. */
+    bool may_be_coded;   /* It then writes zeroes instead, because a trim needs whole stripes. */
     uint64_t think_ns;   /* The longest pause between two steps. */
     uint64_t lease_ns;
     struct fault_rng rng;

@@ -253,7 +253,7 @@ static void target_loses_power(struct fault_action *a)
 static bool copy_joins_witness(const struct members *m)
 {
     return !m->over && m->target && !m->as_witness &&
-           membership_lists_witness(&m->run->cluster->members);
+           membership_has_stable_slot(&m->run->cluster->members);
 }
 
 static void on_voters_proposed(void *user, const char *host)
@@ -401,7 +401,7 @@ static bool rejoin_at_once(struct members *m)
     m->move = MOVE_ADD;
     m->target = n;
     m->former = m->leaving;
-    m->leaving = (struct uuid){0};
+    m->leaving = m->run->scale.sizes.is_coded ? find_voter(m)->member : (struct uuid){0};
     draw_role(m);
     try_again(m, NS_PER_MS);
     return true;
@@ -610,6 +610,8 @@ static bool begin(struct members *m)
 {
     uint64_t x = fault_draw(&m->g, 0, 9);
     m->attempts = 0;
+    if (m->run->scale.sizes.is_coded)
+        return begin_replace(m);
     switch (m->run->cluster->members.n_voters) {
     case 1:
         return begin_add_two(m);

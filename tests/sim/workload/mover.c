@@ -24,7 +24,7 @@ struct mover {
     struct rpc *rpc;
     struct timer timer;
     unsigned frontend; /* The index of the front end that gets the next command. */
-    bool has_tried_lone_witness;
+    bool has_tried_lone_witness, has_tried_removal;
     char error[DONE_TEXT_BYTES];
 };
 
@@ -199,6 +199,8 @@ static void next_step(struct mover *m, const struct membership *now)
         n->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
     if (witness)
         witness->member.b[MEMBER_POSITION_BYTE] = POSITION_WITNESS;
+    if (n && label_is_coded(&now->label) && !uuid_equal(&n->member, &m->goal.former))
+        n->member.b[MEMBER_POSITION_BYTE] = m->goal.leaving.b[MEMBER_POSITION_BYTE];
     struct membership want = wanted_voters(m, now);
     drop_lone_witness(m, &want);
     if (n && uuid_equal(&n->member, &m->goal.former)) {
@@ -214,9 +216,13 @@ static void next_step(struct mover *m, const struct membership *now)
     } else if (lacks_learner(n, now) || lacks_learner(witness, now)) {
         create(m, lacks_learner(n, now) ? n : witness, now);
     } else if (!membership_same_voters(now, &want) || now->n_learners > 0) {
-        if (membership_lists_witness(&want) &&
+        if (membership_has_stable_slot(&want) &&
             !m->run->faults_over) /* The stable slot then moves. */
             workload_hurry(m->run, 0);
+        /* The holder must refuse to remove a coded voter without its successor (E1). */
+        if (label_is_coded(&now->label) && !m->has_tried_removal)
+            want.voter[--want.n_voters] = (struct uuid){0};
+        m->has_tried_removal = true;
         give_command(m, COMMAND_CHANGE, &want);
     } else if (m->goal.drops && cluster_node_of(m->run->cluster, &m->goal.leaving)) {
         m->goal.drops = false;

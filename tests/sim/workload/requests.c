@@ -277,8 +277,10 @@ static void record(struct request *q)
         cells_fill(&w->cells, io->data, io->offset, q->first, q->n, q->write);
     } else if (io->type == NBD_CMD_WRITE_ZEROES) {
         q->write = history_write(h, q->began, q->session, q->first, q->n, true);
-    } else if (io->type == NBD_CMD_TRIM) { /* whole blocks only: the ends stay as they are */
-        uint32_t first, n = cells_in_whole_blocks(&w->cells, io->offset, end, &first);
+    } else if (io->type == NBD_CMD_TRIM) { /* whole units only: the ends stay as they are */
+        uint64_t unit = sizes_unit_bytes(&w->run->scale.sizes);
+        uint32_t first, n = cells_in_whole_blocks(&w->cells, (io->offset + unit - 1) / unit * unit,
+                                                  end / unit * unit, &first);
         if (n > 0)
             q->write = history_write(h, q->began, q->session, first, n, true);
     }

@@ -123,8 +123,9 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 static uint64_t draw_size(struct resizes *z)
 {
     const struct cluster_sizes *sizes = &z->run->scale.sizes;
-    uint64_t least = fault_chance(&z->g, 8) ? 0 : sizes->unused_bytes / BLOCK_SIZE;
-    return fault_draw(&z->g, least + 1, sizes->volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
+    uint64_t unit = sizes_unit_bytes(sizes);
+    uint64_t least = fault_chance(&z->g, 8) ? 0 : sizes->unused_bytes / unit;
+    return fault_draw(&z->g, least + 1, sizes->volume_bytes / unit) * unit;
 }
 
 static uint64_t choose_size(struct resizes *z)

@@ -33,8 +33,8 @@ struct tended {
     char error[DONE_TEXT_BYTES];
     /* For a further volume or a secondary group. */
     struct membership founders;
-    unsigned disks[SIM_NODES];  /* The number of each machine's disk that got a member, or 0. */
-    bool is_witness[SIM_NODES]; /* The role of that member. */
+    unsigned disks[SIM_NODES];   /* The number of each machine's disk that got a member, or 0. */
+    uint8_t position[SIM_NODES]; /* Of that member. */
     bool wants_flatten, wants_move;
     bool is_unpinned;
 };

@@ -156,7 +156,7 @@ static struct uuid member_on(const struct tended *t, const struct machine *n)
 {
     struct uuid member = n->identity;
     member.b[MEMBER_DISK_BYTES + 1] ^= (uint8_t)t->model->group;
-    member.b[MEMBER_POSITION_BYTE] = t->is_witness[n->index] ? POSITION_WITNESS : POSITION_COPY;
+    member.b[MEMBER_POSITION_BYTE] = t->position[n->index];
     return member;
 }
 
@@ -230,8 +230,9 @@ static bool plan_move(struct tended *t, struct membership *m)
     for (unsigned i = 0; i < m->n_voters; i++)
         leaves = machine_of(t, &m->voter[i]) ? leaves : i;
     if (m->n_learners > 0) {
-        for (unsigned i = 0; i < m->n_voters && member_is_witness(&m->learner[0]); i++)
-            leaves = member_is_witness(&m->voter[i]) ? i : leaves;
+        unsigned position = member_position(&m->learner[0]);
+        for (unsigned i = 0; i < m->n_voters && position != POSITION_COPY; i++)
+            leaves = member_position(&m->voter[i]) == position ? i : leaves;
         if (machine_of(t, &m->learner[0]))
             m->voter[leaves < m->n_voters ? leaves : 0] = m->learner[0];
         m->learner[0] = (struct uuid){0};
@@ -242,10 +243,13 @@ static bool plan_move(struct tended *t, struct membership *m)
     const struct machine *n = leaves < m->n_voters || t->wants_move ? find_free_disk(t) : NULL;
     if (!n)
         return false;
-    t->is_witness[n->index] =
-        leaves < m->n_voters
-            ? member_is_witness(&m->voter[leaves])
-            : cluster_of(t)->sizes.has_witness && m->n_voters == SIM_REPLICAS && m->slot % 2 == 0;
+    bool converts =
+        cluster_of(t)->sizes.has_witness && m->n_voters == SIM_REPLICAS && m->slot % 2 == 0;
+    if (leaves == m->n_voters && label_is_coded(&m->label))
+        leaves = (unsigned)(m->slot % m->n_voters);
+    t->position[n->index] = leaves < m->n_voters ? m->voter[leaves].b[MEMBER_POSITION_BYTE]
+                            : converts           ? POSITION_WITNESS
+                                                 : POSITION_COPY;
     m->learner[m->n_learners++] = member_on(t, n);
     return true;
 }
@@ -259,7 +263,7 @@ static void choose_witness(struct tended *t)
     for (unsigned i = 0; i < SIM_REPLICAS && follows_lead; i++)
         k = machine_of(t, &voter[i])->index == cluster_of(t)->sizes.witness ? i : k;
     const struct machine *n = machine_of(t, &voter[k]);
-    t->is_witness[n->index] = true;
+    t->position[n->index] = POSITION_WITNESS;
     voter[k] = member_on(t, n);
     t->founders.label.n_replicas = SIM_REPLICAS - 1;
 }
@@ -271,6 +275,8 @@ static bool place_founders(struct tended *t, unsigned first)
     struct membership *m = &t->founders;
     for (unsigned i = 0; i < c->n_nodes && m->n_voters < SIM_REPLICAS; i++) {
         const struct machine *x = &c->node[(first + i) % c->n_nodes];
+        if (label_is_coded(&m->label))
+            t->position[x->index] = (uint8_t)(POSITION_FIRST_BLOCK + m->n_voters);
         if (!x->absent && !x->formatting && !x->refused)
             m->voter[m->n_voters++] = place_member(t, x);
     }
@@ -434,6 +440,10 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
         .size_blocks = all->models->end_block,
         .label = {.token = 1, .state = LABEL_CREATING, .n_replicas = SIM_REPLICAS, .level = 1}};
     snprintf(m->label.name, sizeof m->label.name, "vol%u", n);
+    if (c->sizes.codes_others && !fault_chance(&all->g, 3)) {
+        m->label.n_data_fragments = STRIPE_BLOCKS;
+        m->label.level = ERASURE_LEVEL;
+    }
     if (!place_founders(&t, first))
         return;
     if (base) {
@@ -443,6 +453,10 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
         if (base->size_blocks > all->models->first_block && fault_chance(&all->g, 2))
             m->size_blocks = base->size_blocks;
         MARK_IF(clone_depth(base->volume) > 0, "operator: a clone is cloned");
+        MARK_IF(label_is_coded(&m->label) && !model_is_coded(base->volume),
+                "operator: a coded clone has a base with copies");
+        MARK_IF(!label_is_coded(&m->label) && model_is_coded(base->volume),
+                "operator: a clone with copies has a coded base");
     }
     if (sizes_are_wide(&c->sizes)) {
         t.plan = wide_draw_spans(&c->sizes, &all->g, group, (unsigned)fault_draw(&all->g, 1, 5));
@@ -450,6 +464,7 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
             m->size_blocks = all->models->first_block + fault_draw(&all->g, 1, 2 * CHUNK_BLOCKS);
         span_plan_apply(&t.plan, m);
     }
+    m->size_blocks += m->size_blocks % label_unit_blocks(&m->label);
     fault_tell(all->run, "operator: %s (group %llu) is created, with the base %s at slot %llu",
                m->label.name, LLU(group), base ? base->volume->membership.label.name : "none",
                LLU(base ? base->slot : 0));
