@@ -63,4 +63,6 @@ static inline struct entry_ranges entry_ranges_of(const struct entry *e)
     return (struct entry_ranges){e->nblocks > 0, e->nblocks, {e->block}};
 }
 
+#define ERASURE_NAME "2+1" /* In the API and on the command line. */
+
 #endif

@@ -5,7 +5,8 @@
  * - No secondary group is created before a majority of its lead group exists.
  * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
  *   a failed operation leaves behind.
- * - Beside a witness, each copy exists or can still be created (T13). */
+ * - Beside a witness or in a coded group, each voter with data exists or can still be created
+ * (T13). */
 #include <stdlib.h>
 
 #include "base/util/must.h"
@@ -133,6 +134,11 @@ void allocation_refuse(struct operation *op, int err)
                        units_size(plan_size_max_blocks(label) * BLOCK_SIZE).s);
     else if (err == -EDQUOT)
         operation_fail(op, 507, "no_space", "the catalog is full; delete unused volumes");
+    else if (err == -ENODEV && label_is_coded(label))
+        operation_fail(op, 409, "too_few_hosts",
+                       "there are too few hosts: erasure coding needs disks for data%s%s on three "
+                       "hosts, two of them usable; add or start hosts",
+                       *label->disk_class ? " of the class " : "", label->disk_class);
     else if (err == -ENODEV && n == 2)
         allocation_refuse_two_copies(op, label->disk_class);
     else if (err == -ENODEV && label->disk_class[0])

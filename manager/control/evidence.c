@@ -58,7 +58,8 @@ static const struct inventory_member *find_copy(const struct managed_group *g, u
 
 /* ---- the result ---- */
 
-/* V1: two copies must have read all that the member has, or one if no other copy can verify. */
+/* V1: two copies must have read all that the member has, or one if no other copy can verify. A
+ * coded group always needs two voters, because one has only half of the data. */
 enum evidence_state evidence_for(const struct managed_group *g, const struct inventory_member *m)
 {
     const struct evidence *e = g->evidence;
@@ -75,7 +76,9 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
         if (reply->has_result && uuid_equal(&e->copy[i].identity, &copy->row.identity))
             *(reply->needed & mask ? &n_needing : &n_independent) += 1;
     }
-    if ((e->waived & mask) || (n_asked > 0 && n_independent >= min_u64(n_asked, COPIES_NEEDED)))
+    uint64_t n_needed =
+        max_u64(min_u64(n_asked, COPIES_NEEDED), label_unit_blocks(&g->membership.label));
+    if ((e->waived & mask) || n_independent >= n_needed)
         return EVIDENCE_SUFFICIENT;
     if (n_needing > 0)
         return node_verifies(&m->disk->node) ? EVIDENCE_MEMBER_NEEDED : EVIDENCE_NEEDS_UPGRADE;

@@ -76,7 +76,8 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
 {
     const struct inventory_member *member = reports ? inventory_find_member(reports, id) : NULL;
     struct plan_member p = {disk_index(g->manager, *id), PLAN_MEMBER_INCOMPLETE,
-                            member_is_witness(id)};
+                            member_is_witness(id),
+                            label_is_coded(&g->membership.label) ? member_position(id) : 0};
     bool votes = membership_has_voter(&g->membership, id);
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
     if (inventory_member_works(member)) {
@@ -326,7 +327,10 @@ static struct membership apply_step(const struct managed_group *g, const struct 
             append(m.learner, &m.n_learners, old->learner[i]);
     for (unsigned i = 0; i < step->n_add; i++) {
         const struct inventory_node *disk = g->manager->inventory->disks.at[step->add[i]];
-        append(m.learner, &m.n_learners, draw_learner(g, disk, plan_adds_witness(step, i)));
+        append(m.learner, &m.n_learners,
+               step->position
+                   ? member_draw_identity(g->manager, &disk->node.identity, step->position)
+                   : draw_learner(g, disk, plan_adds_witness(step, i)));
     }
     m.label.n_replicas =
         m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;

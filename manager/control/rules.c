@@ -188,12 +188,18 @@ static bool secondary_has_no_volume(const struct managed_group *g)
     return true;
 }
 
+/* One fragment is no copy, so both voters of a coded group's majority must be complete. */
+static bool has_usable_majority(const struct managed_group *g)
+{
+    return rule_has_majority(g, label_is_coded(&g->membership.label) ? MEMBER_COMPLETE : 0);
+}
+
 static bool cannot_move(const struct managed_group *g)
 {
     if (g->volume->orphan || managed_is_missing(g->volume))
         return true;
     return managed_is_wanted(g->volume) &&
-           (g->index == LAYOUT_NO_INDEX ? was_opened(g) : !rule_has_majority(g, 0));
+           (g->index == LAYOUT_NO_INDEX ? was_opened(g) : !has_usable_majority(g));
 }
 
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk)
@@ -308,16 +314,20 @@ static bool member_was_voted_out(const struct managed_group *g, const struct mem
  * member's old data. */
 static bool works_without_former_members(const struct managed_group *g)
 {
-    return rule_has_majority(g, 0) &&
+    return has_usable_majority(g) &&
            (membership_count_witnesses(&g->membership) == 0 || rule_count_copies(g) > 0);
 }
 
 /* M11: quarantined data may go once a majority of other voters is complete. A majority with a
- * witness has a single copy, so a second one goes only for its successor. */
+ * witness has a single copy, so a second one goes only for its successor. The majority of a coded
+ * group has no redundancy either. */
 static bool quarantined_data_is_spare(const struct managed_group *g, const struct member_row *row)
 {
     if (membership_count_witnesses(&g->membership) > 0 && !member_is_witness(&row->identity) &&
         rule_count_copies(g) < 2 && !g->unplaced)
+        return false;
+    if (label_is_coded(&g->membership.label) && rule_count_copies(g) < ERASURE_MEMBERS &&
+        !g->unplaced)
         return false;
     return !membership_is_later(&row->membership, &g->membership) &&
            membership_has_quorum(&g->membership, count_voters(g, MEMBER_COMPLETE, &row->identity));

@@ -8,7 +8,8 @@
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
 bool rule_has_majority(const struct managed_group *g, uint32_t flags);
-/* Returns true for a voter that is a complete copy and has a fresh report. */
+/* Returns true for a voter that is a complete copy and has a fresh report. A complete voter of a
+ * coded group also counts, although only two of them have all data. */
 bool rule_is_working_copy(const struct managed_group *g, const struct inventory_member *member);
 /* Counts such voters. */
 unsigned rule_count_copies(const struct managed_group *g);

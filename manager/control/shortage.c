@@ -103,10 +103,10 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
     for_each_group(g, v) {
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             if (m->shard != need->shard) {
-                sum->bytes_of_other_shards += m->disk == need->disk ? stored_bytes(m) : 0;
+                sum->bytes_of_other_shards += m->disk == need->disk ? inventory_member_bytes(m) : 0;
                 continue;
             }
-            sum->bytes += stored_bytes(m) + (need->is_for_writes ? 0 : lacking_bytes(m));
+            sum->bytes += inventory_member_bytes(m) + (need->is_for_writes ? 0 : lacking_bytes(m));
             sum->least_rows += (m->row.used_bytes + REGION_BYTES - 1) / REGION_BYTES;
             sum->most_rows += most_rows(m);
             sum->parts++;
@@ -182,9 +182,9 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
         n_relieved += v != NULL;
         if (v && (!found.entry || by_age(&v, &found.entry) < 0))
             found = (struct shortage){v, m->disk, .stops_writes = true};
-        /* T9: beside a witness, each copy that is up to date needs room. */
-        if (membership_count_witnesses(voters) == 0 || member_is_witness(&m->row.identity) ||
-            !is_current(m))
+        /* T9, E7: beside a witness or in a coded group, each copy that is up to date needs room. */
+        if ((membership_count_witnesses(voters) == 0 && !label_is_coded(&voters->label)) ||
+            member_is_witness(&m->row.identity) || !is_current(m))
             continue;
         of_copy = (struct shortage){v, m->disk, .stops_writes = v != NULL};
         if (!v)

@@ -53,6 +53,8 @@ const char *user_locality_state(const struct managed_volume *v)
 {
     if (!user_wants_locality(v))
         return "off";
+    if (label_is_coded(managed_label(v)))
+        return "erasure";
     for_each_group(g, v)
         if (g->memory.localizes)
             return "moving";

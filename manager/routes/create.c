@@ -22,6 +22,13 @@ struct creation {
     struct change pin; /* Its outcome does not matter to the caller if the creation fails. */
 };
 
+static void use_code(struct label *label)
+{
+    label->n_data_fragments = STRIPE_BLOCKS;
+    label->n_replicas = ERASURE_MEMBERS;
+    label->level = (uint8_t)max_u64(label->level, ERASURE_LEVEL);
+}
+
 static void reply(struct operation *op, const struct managed_volume *v, unsigned status)
 {
     struct view view;
@@ -39,6 +46,11 @@ static void reply(struct operation *op, const struct managed_volume *v, unsigned
             texts, json_string("the volume starts degraded, without one of its two replicas or its "
                                "witness; each write still reaches two disks, and the volume heals "
                                "when the third disk works; see `qbd status`"));
+    else if (n_created > 0 && n_created < n_voters && label_is_coded(managed_label(v)))
+        json_array_append_new(
+            texts,
+            json_string("the volume starts degraded, on two of its three disks; each of them "
+                        "stores all writes until the third disk works; see `qbd status`"));
     else if (n_created > 0 && n_created < n_voters)
         json_array_append_new(
             texts, json_sprintf(
@@ -184,6 +196,11 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
+    else if (ms->label.n_data_fragments != c->first.label.n_data_fragments)
+        operation_fail(
+            &c->op, 409, "name_taken",
+            "a volume with this name already exists, %s erasure coding; choose another name",
+            label_is_coded(&ms->label) ? "with" : "without");
     else if (ms->size_blocks == c->first.size_blocks &&
              ms->label.n_replicas == c->first.label.n_replicas &&
              label_sector_bytes(&ms->label) == label_sector_bytes(&c->first.label))
@@ -204,6 +221,12 @@ static void begin(struct operation *op)
     const struct managed_volume *existing = managed_name_user(m, c->first.label.name);
     if (c->first.label.n_replicas == 0)
         c->first.label.n_replicas = moves_default_copies(m, c->first.label.disk_class);
+    unsigned n_lacking = c->first.size_blocks % label_unit_blocks(&c->first.label);
+    if (n_lacking > 0 && c->first.label.mirror_role != MIRROR_PRIMARY) {
+        operation_fail(op, 400, "invalid", SECONDARY_SIZE_RULE);
+        return;
+    }
+    c->first.size_blocks += n_lacking;
     if (existing) {
         meet_existing(c, existing);
         return;
@@ -246,7 +269,9 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     volumes_set_properties(c->op.rq, label);
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
-    if (label->n_replicas == 0)
+    if (label->n_replicas == 0 && label_is_coded(from))
+        use_code(label);
+    else if (label->n_replicas == 0)
         label->n_replicas = from->n_replicas;
 }
 
@@ -327,7 +352,7 @@ void route_create_volume(struct api_request *rq)
         !request_check_name(rq, "volume", name) ||
         (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
-        (has_replicas && !volumes_check_replicas(rq, replicas)))
+        (has_replicas && !volumes_check_replicas(rq, replicas)) || !volumes_check_erasure(rq))
         return;
     struct creation *c = operation_start(rq, sizeof *c, "create volume %s", name);
     c->first = (struct membership){.size_blocks = (uint64_t)size_bytes / BLOCK_SIZE,
@@ -342,11 +367,8 @@ void route_create_volume(struct api_request *rq)
         c->first.label.mirror_role = MIRROR_RECEIVING;
         c->first.label.level = MIRROR_LEVEL;
     }
-    if (json_text_is(rq->body, "erasure", "2+1")) {
-        c->first.label.n_data_fragments = STRIPE_BLOCKS;
-        c->first.label.n_replicas = ERASURE_MEMBERS;
-        c->first.label.level = ERASURE_LEVEL;
-    }
+    if (json_object_get(rq->body, "erasure"))
+        use_code(&c->first.label);
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));

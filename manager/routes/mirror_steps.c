@@ -104,6 +104,8 @@ static int resize(struct change *c, struct membership *m)
     struct step *s = c->user;
     m->label.mirror_role = MIRROR_RECEIVING;
     m->size_blocks = json_count(s->op.rq->body, "size_bytes") / BLOCK_SIZE;
+    if (m->size_blocks % label_unit_blocks(&m->label) != 0)
+        return change_refuse(c, -EINVAL, SECONDARY_SIZE_RULE);
     return allocation_cover(&s->op, m);
 }
 

@@ -254,7 +254,11 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     if (has_primary && s->volumes.roles != ROLE_BIT(PRIMARY))
         return why_set(why, "only some of the volumes are secondaries; promote those first");
     json_put_text(s->changes, "site", site);
-    json_object_set_new(s->changes, "replicas", json_copy(json_object_get(rq->body, "replicas")));
+    if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure"))
+        json_object_update_new(
+            s->changes,
+            json_pack("{so? so?}", "replicas", json_copy(json_object_get(rq->body, "replicas")),
+                      "erasure", json_copy(json_object_get(rq->body, "erasure"))));
     json_object_set_new(s->changes, "class", json_copy(json_object_get(rq->body, "class")));
     if (json_object_get(rq->body, "every_seconds"))
         json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
@@ -269,11 +273,11 @@ void route_add_mirror(struct api_request *rq)
 {
     json_int_t every_s = MIRROR_EVERY_MIN_S, rate_bytes = 0, replicas = 1;
     const char *site, *class = "";
-    if (!request_unpack(rq, "{so ss s?I s?I s?I s?s}", "volumes", &(json_t *){0}, "site", &site,
+    if (!request_unpack(rq, "{so ss s?I s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "site", &site,
                         "every_seconds", &every_s, "rate_bytes", &rate_bytes, "replicas", &replicas,
-                        "class", &class) ||
-        !volumes_check_replicas(rq, replicas) || !request_check_name(rq, "site", site) ||
-        !check_level(rq))
+                        "class", &class, "erasure", &(const char *){0}) ||
+        !volumes_check_erasure(rq) || !volumes_check_replicas(rq, replicas) ||
+        !request_check_name(rq, "site", site) || !check_level(rq))
         return;
     if (every_s < MIRROR_EVERY_MIN_S || every_s > MIRROR_EVERY_MAX_S)
         api_fail(rq, 400, "invalid", "the interval of a mirror must be from 5s to 7d");

@@ -100,6 +100,13 @@ static bool stores_new_blocks(const struct managed_group *g, const struct invent
            (!member_is_witness(&m->row.identity) || rule_count_copies(g) < 2);
 }
 
+/* A voter of a coded group keeps half of the data, but all of it while another voter is missing. */
+static double stored_fraction(const struct managed_group *g)
+{
+    return rule_count_copies(g) < ERASURE_MEMBERS ? 1
+                                                  : 1.0 / label_unit_blocks(&g->membership.label);
+}
+
 static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
@@ -115,7 +122,7 @@ static struct bottleneck find_bottleneck(const struct change *c)
             struct bottleneck *b =
                 all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
             if (stores_new_blocks(g, m))
-                *b = (struct bottleneck){m, b->share + weight};
+                *b = (struct bottleneck){m, b->share + weight * stored_fraction(g)};
         }
     }
     for (struct bottleneck *b = all; total > 0 && b < all + n; b++) {

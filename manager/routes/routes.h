@@ -53,7 +53,8 @@ const struct snapshot_row *snapshots_find(struct operation *op, const struct man
  * that. Returns 0, or -ENOENT and sets *ret to NULL. */
 MUST_USE int snapshots_find_for_edit(struct change *c, const char *text, struct uuid *id,
                                      const struct snapshot_row **ret);
-/* Returns a Snapshot of openapi.json. `frees_bytes` is NULL if it is unknown. */
+/* Returns a Snapshot of openapi.json. `frees_bytes` is that of one member, or NULL if it is
+ * unknown. */
 json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot_row *row,
                            const uint64_t *frees_bytes);
 /* Returns the row that the change will add, without its position. */
@@ -80,10 +81,15 @@ void snapshots_take_together(struct api_request *rq, struct managed_volume *cons
 /* Checks that the cluster's format level allows it. It ends the request if it returns false. */
 bool snapshots_check_level(struct api_request *rq, unsigned n_volumes);
 
+/* The volumes of a mirror have equal sizes, so that of a coded secondary is not rounded up. */
+#define SECONDARY_SIZE_RULE \
+    "a secondary with erasure coding needs a multiple of 8K; enlarge the primary by 4K"
+
 /* ---- volumes.c, disks.c: these functions end the request if they return false ---- */
 
 bool volumes_check_size(struct api_request *rq, json_int_t size_bytes);
 bool volumes_check_replicas(struct api_request *rq, json_int_t n);
+bool volumes_check_erasure(struct api_request *rq); /* Checks that optional member of the body. */
 /* These two functions handle the limits and the class in the body of a request. */
 bool volumes_check_properties(struct operation *op);
 void volumes_set_properties(const struct api_request *rq, struct label *label);

@@ -69,13 +69,14 @@ json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot
                                                 : "live";
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
-    return json_pack("{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
-                     "name", row->name, "volume", managed_name(v), "volume_id",
-                     group_key(v->id).text, "created_at", time_json(row->created_at), "size_bytes",
-                     (json_int_t)row->size_blocks * BLOCK_SIZE, "sector_size_bytes",
-                     (int)label_sector_bytes(managed_label(v)), "frees_bytes",
-                     frees_bytes ? json_integer((json_int_t)*frees_bytes) : json_null(), "state",
-                     state, "clones", clones_list(v, row), "position", slot);
+    return json_pack(
+        "{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s, "name",
+        row->name, "volume", managed_name(v), "volume_id", group_key(v->id).text, "created_at",
+        time_json(row->created_at), "size_bytes", (json_int_t)row->size_blocks * BLOCK_SIZE,
+        "sector_size_bytes", (int)label_sector_bytes(managed_label(v)), "frees_bytes",
+        frees_bytes ? json_integer((json_int_t)*frees_bytes * label_unit_blocks(managed_label(v)))
+                    : json_null(),
+        "state", state, "clones", clones_list(v, row), "position", slot);
 }
 
 /* ---- taking ---- */

@@ -6,6 +6,7 @@
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/api/draft.h"
+#include "base/proto/erasure.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -33,6 +34,23 @@ bool volumes_check_replicas(struct api_request *rq, json_int_t n)
     if (n == 1 || n == 2 || n == 3 || n == 5)
         return true;
     api_fail(rq, 400, "invalid", "the number of replicas must be 1, 2, 3 or 5");
+    return false;
+}
+
+bool volumes_check_erasure(struct api_request *rq)
+{
+    if (!json_object_get(rq->body, "erasure"))
+        return true;
+    if (!json_text_is(rq->body, "erasure", ERASURE_NAME))
+        api_fail(rq, 400, "invalid", "the only erasure code is " ERASURE_NAME);
+    else if (json_object_get(rq->body, "replicas"))
+        api_fail(rq, 400, "invalid",
+                 "a volume has either replicas or an erasure code; give only one of them");
+    else if (book_settings(rq->manager->book).level < ERASURE_LEVEL)
+        api_fail(rq, 409, "refused",
+                 "erasure coding needs format level 2; run `qbd cluster upgrade`");
+    else
+        return true;
     return false;
 }
 
@@ -84,6 +102,10 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
     TEXT_SET(label->disk_class,
              class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
 }
+
+#define CODE_RULE                                                                              \
+    "a volume cannot change between replicas and erasure coding; clone it with --replicas or " \
+    "--erasure, and flatten the clone"
 
 struct alteration {
     struct operation op;
@@ -158,6 +180,7 @@ static int alter(struct change *c, struct membership *m)
         return -EIDRM;
     if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->op.rq->body) > (a->replicas > 0))
         return change_refuse(c, -EINVAL, "it was deleted, and only its replicas can be changed");
+    size_blocks += size_blocks % label_unit_blocks(&m->label);
     int err = check_resize(c, m, size_blocks);
     if (err < 0)
         return err;
@@ -168,6 +191,8 @@ static int alter(struct change *c, struct membership *m)
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     if (a->name)
         TEXT_SET(m->label.name, a->name);
+    if (a->replicas && label_is_coded(&m->label)) /* No disk may have reported that before. */
+        return change_refuse(c, -EINVAL, CODE_RULE);
     if (a->replicas)
         m->label.n_replicas = (uint8_t)a->replicas;
     struct why why;
@@ -279,6 +304,15 @@ static bool check_clients(struct alteration *a)
            volumes_take_clients(&a->op, a->add_clients, a->client_list);
 }
 
+static bool check_code(struct alteration *a)
+{
+    if (!asks_for(a, "erasure") &&
+        !(asks_for(a, "replicas") && label_is_coded(managed_label(a->op.volume))))
+        return true;
+    operation_fail(&a->op, 409, "refused", CODE_RULE);
+    return false;
+}
+
 static bool check_hosts(struct alteration *a)
 {
     const struct managed_volume *v = a->op.volume;
@@ -325,7 +359,8 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
     operation_claim(&a->op, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b}", "name",
+    if (!check_code(a) ||
+        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b}", "name",
                         &a->name, "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
                         "remove_clients", &a->remove_clients, "read_only", &a->read_only,

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/erasure.h"
 #include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "manager/catalog/record.h"
@@ -25,7 +26,8 @@ enum member {
     REPLICAS = 32,
     PART = 64,
     SALVAGE = 128,
-    CLIENTS = 256
+    CLIENTS = 256,
+    ERASURE = 512
 };
 
 static const struct action {
@@ -33,7 +35,7 @@ static const struct action {
     unsigned required, optional;
 } actions[] = {
     {"create", BACKUP, RATE | FULL | SALVAGE},
-    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS},
+    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE},
     {"verify", 0, BACKUP | RATE | PART},
     {"prune", 0, BACKUP | KEEP | RATE | PART},
     {"list", 0, BACKUP},
@@ -42,7 +44,7 @@ static const struct action {
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
     static const char *const names[] = {"backup",   "name", "keep",    "rate_bytes", "full",
-                                        "replicas", "part", "salvage", "clients"};
+                                        "replicas", "part", "salvage", "clients",    "erasure"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -92,6 +94,9 @@ static int check_values(json_t *request, struct why *why)
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
         if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
             return why_set(why, "the member %s must be at least 1", numbers[i]);
+    if (json_object_get(request, "erasure") &&
+        (!json_text_is(request, "erasure", ERASURE_NAME) || json_object_get(request, "replicas")))
+        return why_set(why, "the member erasure must be " ERASURE_NAME ", and excludes replicas");
     char list[LABEL_CLIENTS_BYTES] = "";
     json_t *clients = json_object_get(request, "clients");
     return clients ? client_list_add(list, clients, why) : 0;
@@ -101,9 +106,9 @@ int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o}", "action", "target",
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s}", "action", "target",
                        "key_file", "backup", "name", "keep", "rate_bytes", "full", "replicas",
-                       "part", "salvage", "clients") < 0)
+                       "part", "salvage", "clients", "erasure") < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, json_text(request, "action")) == 0)
@@ -151,6 +156,7 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
     if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),
                         &absent) == 0)
         add(l, c->clients);
+    add(l, json_object_get(request, "erasure") ? "--erasure=" ERASURE_NAME : "");
     add(l, json_flag(request, "salvage") ? "--salvage" : "");
     add(l, json_flag(request, "full") ? "--full" : "");
     /* The result must not depend on whether the volume is mounted on the leader's host. */

@@ -237,8 +237,7 @@ static void add_kept_members(json_t *all, const struct managed_group *g)
         if (evidence_obstacle(g, m))
             json_array_append_new(
                 all, json_pack("{so ss sI s[s] ss}", "id", record_encode_id(&id), "name", "",
-                               "used_bytes",
-                               (json_int_t)(m->row.used_bytes + m->row.snapshot_bytes), "disks",
+                               "used_bytes", (json_int_t)inventory_member_bytes(m), "disks",
                                m->disk->node.name, "former_replica_of", managed_name(g->volume)));
     }
 }

@@ -47,10 +47,13 @@ static void await_probe(struct probe p)
 
 /* ---- before the command ---- */
 
-static const char *create(const char *name, uint64_t size_bytes, unsigned n_copies)
+static const char *create(const char *name, uint64_t size_bytes, unsigned n_copies, bool is_coded)
 {
-    return json_text_or(ask("POST /v1/volumes {'name':'%s','size_bytes':%llu,'replicas':%u}", name,
-                            (unsigned long long)size_bytes, n_copies),
+    char replicas[24];
+    snprintf(replicas, sizeof replicas, "'replicas':%u", n_copies);
+    return json_text_or(ask("POST /v1/volumes {'name':'%s','size_bytes':%llu,%s}", name,
+                            (unsigned long long)size_bytes,
+                            is_coded ? "'erasure':'2+1'" : replicas),
                         "id", "");
 }
 
@@ -72,9 +75,9 @@ void cell_build_layout(void)
         "POST /v1/volumes {'name':'filler','size_bytes':8388608,'replicas':1,'class':'nvme'}");
     operator_set("filler", operator_expand("$id"));
     offer_disks(l->n_copies);
-    operator_set("db", create(first, DB_MIB * SIM_MIB, l->n_copies));
+    operator_set("db", create(first, DB_MIB * SIM_MIB, l->n_copies, l->is_coded));
     offer_disks(l->has_witness_host ? 2 : 3);
-    create("neighbor", DB_MIB * SIM_MIB, l->has_witness_host ? 2 : 3);
+    create("neighbor", DB_MIB * SIM_MIB, l->has_witness_host ? 2 : 3, false);
     data_write_old(first);
     if (l->is_clone) {
         operator_must("POST /v1/volumes/$db/snapshots {'name':'base'}");

@@ -19,11 +19,28 @@ static void fill(char block[BLOCK_SIZE], const char *age, unsigned mib, unsigned
         snprintf(block, BLOCK_SIZE, "table: %s block %u of MiB %u", age, index, mib);
 }
 
+/* Returns true for the parity of the first stripe of a MiB. The damage is in the last byte. */
+static bool is_parity(const uint8_t *block)
+{
+    static char parity[2 * DB_MIB][BLOCK_SIZE], shared[BLOCK_SIZE];
+    bool is_known = shared[0], found = false;
+    for (unsigned i = 0; i < ARRAY_LEN(parity); i++) {
+        if (!is_known) {
+            fill(parity[i], i < DB_MIB ? "old" : "present", i % DB_MIB, OVERWRITTEN);
+            fill(shared, "old", i % DB_MIB, SHARED);
+            for (unsigned k = 0; k < BLOCK_SIZE; k++)
+                parity[i][k] ^= shared[k];
+        }
+        found |= memcmp(block, parity[i], BLOCK_SIZE - 1) == 0;
+    }
+    return found;
+}
+
 /* A single copy loses only one block, so that the others can be checked. */
 bool data_is_victim(const uint8_t *block)
 {
     const char *start = cell.layout->n_copies > 1 ? "table: " : "table: present block 0 of MiB 0";
-    return memcmp(block, start, strlen(start)) == 0;
+    return memcmp(block, start, strlen(start)) == 0 || (cell.layout->is_coded && is_parity(block));
 }
 
 static uint64_t offset_of(unsigned mib, unsigned index)

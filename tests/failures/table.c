@@ -25,12 +25,16 @@ const struct volume_layout layouts[] = {
     {"three-copies-wide", 3, .is_wide = true},
     {"level-1",           3, .is_wide = true, .level = 1},
     {"clone",             3, .is_wide = true, .is_clone = true},
+    {"coded",             3, .is_coded = true},
+    {"coded-clone",       3, .is_coded = true, .is_wide = true, .is_clone = true},
     {0},
 };
 
 const struct command commands[] = {
     /* Volumes */
     {"create", "POST /v1/volumes {'name':'new','size_bytes':8388608,'replicas':$wanted}",
+        {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_ZERO},
+    {"create-coded", "POST /v1/volumes {'name':'new','size_bytes':8388608,'erasure':'2+1'}",
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_ZERO},
     {"clone", "POST /v1/volumes {'name':'new','from':{'volume_id':'$db','snapshot':'old'}}",
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_OLD},
@@ -209,6 +213,14 @@ const struct refusal refusals[] = {
         "A front end of format level 1 cannot pause a volume."},
     {"site", "level-1", "*", "qbd cluster upgrade",
         "A front end of format level 1 would let clients write to a secondary."},
+    {"create-coded", "level-1", "*", "qbd cluster upgrade",
+        "A disk of format level 1 would take fragments for blocks."},
+    {"create-coded", "two-servers", "*", "too few",
+        "Only two hosts store data."},
+    {"create-coded", "*", "disk-full", "too few disks have room",
+        "The volume needs a member on each host, and takes no writes while one of them is full."},
+    {"replicas-*", "coded*", "*", "flatten the clone",
+        "Each member has only half of the data, so none of them can stay as a copy."},
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
     {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach* "
@@ -219,14 +231,14 @@ const struct refusal refusals[] = {
         "Only d2 can confirm that there is nothing to do."},
     {"replicas-3", "two-servers", "*", "on each of 3 hosts",
         "Only two hosts store data."},
-    {"create clone", "two-* three-* level-1 clone", "disk-full", "too few disks have room",
+    {"create clone", "two-* three-* level-1 clone coded*", "disk-full", "too few disks have room",
         "The volume needs a member on each host, and would take space that existing volumes need. "
         "A host that is down returns with its space, but a full disk needs the operator."},
     {"snapshot snapshots mirror-snapshot", "*", "disk-full", "takes no new snapshots",
         "After a snapshot, overwrites need space too, and would fail on d2. `force` accepts that."},
     {"restart-end", "*", "third-host-down", "d3 is not up",
         "The host has not come back, so the next host must not begin its restart."},
-    {"flatten", "*-cop* two-servers level-1", "*", "it is not a clone",
+    {"flatten", "*-cop* two-servers level-1 coded", "*", "it is not a clone",
         "Only a clone has a base."},
     {"lost", "*", "third-host-down disk-full disk-damaged disk-resyncing link-cut leader-change",
         "it is running and has its data",

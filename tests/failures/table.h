@@ -49,7 +49,7 @@ struct volume_layout {
     const char *name;
     unsigned n_copies;
     uint16_t level; /* The cluster's format level, or 0 for the highest. */
-    bool is_wide, is_clone;
+    bool is_wide, is_clone, is_coded;
     bool has_witness_host; /* h3 stores only witnesses. */
 };
 

@@ -311,8 +311,8 @@ static void apply(struct model *m, const struct plan_step *s)
     for (unsigned i = 0; i < s->n_add; i++) {
         const struct plan_disk *d = &m->disks[s->add[i]];
         assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance && !d->condition);
-        g->learner[g->n_learners++] =
-            (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE, plan_adds_witness(s, i)};
+        g->learner[g->n_learners++] = (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE,
+                                                           plan_adds_witness(s, i), s->position};
         m->moved_bytes[s->reason] += bytes_of(g, g->learner[i]);
     }
     m->resync_ends_s[s->group] = m->now_s + bytes_of(g, g->learner[0]) / MODEL_RESYNC_BYTES_PER_S;

@@ -30,19 +30,20 @@ json_t *health_describe_base(const struct health_input *in, const struct clone_b
                      snapshot_id_text(&base->snapshot.id).s);
 }
 
-/* Any complete copy serves a snapshot, even without a majority. */
+/* Any complete copy serves a snapshot, even without a majority. A coded group needs two members, so
+ * its first one does not count. */
 static int count_sources(const struct health_input *in, const struct inventory_group *g)
 {
-    int n = 0;
-    bool is_cut_off = false;
+    int n = g && label_is_coded(&g->membership.label) ? -1 : 0, n_cut_off = 0;
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
         if (!(m->row.flags & MEMBER_COMPLETE) ||
             !membership_stores_data(&g->membership, &m->row.identity))
             continue;
         n += inventory_member_works(m);
-        is_cut_off |= reach_is_cut_off(in->inventory, m->disk, in->now_ns);
+        n_cut_off +=
+            !inventory_member_works(m) && reach_is_cut_off(in->inventory, m->disk, in->now_ns);
     }
-    return n > 0 ? n : is_cut_off;
+    return n > 0 ? n : n + n_cut_off > 0;
 }
 
 /* The rows beyond the end of the snapshot do not matter to its clones. */

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The JSON form of volumes and disks (docs/reference/health.md). */
+#include "base/proto/erasure.h"
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>
@@ -85,6 +86,7 @@ static json_t *redundancy_json(const struct verdict *v)
 {
     const struct weakest_part *w = &v->weakest;
     uint32_t n_parts = layout_count_groups(&v->lead->membership.label);
+    bool is_coded = verdict_is_coded(v);
     char margin[32], parts[48] = "";
     if (w->n_alike < n_parts)
         snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts,
@@ -93,8 +95,9 @@ static json_t *redundancy_json(const struct verdict *v)
     const char *witness = w->n_witnesses == 0                     ? ""
                           : w->n_up_to_date > w->n_current_copies ? ", and a witness"
                                                                   : ", and no working witness";
-    return json_sprintf("%s%u of %u replicas up to date%s; %s", parts, w->n_current_copies,
-                        w->n_voters - w->n_witnesses, witness,
+    return json_sprintf("%s%u of %u %s up to date%s; %s", parts, w->n_current_copies,
+                        is_coded ? ERASURE_MEMBERS : w->n_voters - w->n_witnesses,
+                        is_coded ? "fragments" : "replicas", witness,
                         v->level == HEALTH_ERROR ? "requests wait or fail"
                         : v->may_fail > 0        ? margin
                                                  : "none of them may fail");
@@ -132,7 +135,10 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         json_object_set_new(o, "members", json_array());
     for (const struct disk_share *s = shares; s < shares + n; s++) {
         if (s->copy.is_witness && s->copy.member)
-            health_count(o, "witness_bytes", s->used_bytes + s->snapshot_bytes);
+            health_count(o, "witness_bytes", s->temporary_bytes);
+        if (verdict_is_coded(v))
+            health_count(o, "temporary_bytes", s->temporary_bytes);
+        health_count(o, "raw_bytes", s->raw_bytes);
         if (s->votes)
             list_voter(o, &s->copy);
         if (detailed)
@@ -236,6 +242,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                         "hidden", label->flags & LABEL_HIDDEN));
     health_count(o, "part_count", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
+    json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));
     json_put_text(o, "class", label->disk_class);
     json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);
     health_count(o, "iops_limit", label->limit.iops);

@@ -171,8 +171,16 @@ static bool leaves_one_copy(const struct health_input *in, const struct inventor
     return false;
 }
 
+static bool stores_fragments(const struct inventory *inv, const char *host)
+{
+    for (uint32_t i = 0; i < inv->n_groups; i++)
+        if (label_is_coded(&inv->groups[i]->membership.label) && is_on_host(inv->groups[i], host))
+            return true;
+    return false;
+}
+
 static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
-                            bool has_only_copy, uint32_t n_one_copy)
+                            bool has_only_copy, uint32_t n_one_copy, bool has_fragments)
 {
     const char *advice = has_only_copy
                              ? "the host has the only replica of a volume, so add replicas, or "
@@ -187,12 +195,15 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     if (count == 1 || has_catalog)
         return json_sprintf("%s must not stop: %s would have no majority; %s", host,
                             first ? first : "the catalog", advice);
+    const char *coded = has_fragments ? "; volumes with erasure coding will have no redundancy for "
+                                        "their older data, and grow on the other disks"
+                                      : "";
     if (n_one_copy > 0)
         return json_sprintf(
             "%s may stop: every volume keeps a majority without it, but %" PRIu32
-            " will have only one copy, and can be written only until the witness is full",
-            host, n_one_copy);
-    return json_sprintf("%s may stop: every volume keeps a majority without it", host);
+            " will have only one copy, and can be written only until the witness is full%s",
+            host, n_one_copy, coded);
+    return json_sprintf("%s may stop: every volume keeps a majority without it%s", host, coded);
 }
 
 static bool is_under_maintenance(const json_t *host)
@@ -305,9 +316,9 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
                                 host);
     if (count == 0 && !has_catalog && !obstacle)
         obstacle = state_obstacle(in, host);
-    json_t *message =
-        obstacle ? obstacle
-                 : stop_message(host, names, count, has_catalog, has_only_copy, n_one_copy);
+    json_t *message = obstacle ? obstacle
+                               : stop_message(host, names, count, has_catalog, has_only_copy,
+                                              n_one_copy, stores_fragments(inv, host));
     return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
                      count == 0 && !has_catalog && !obstacle, "message", message, "volume_count",
                      (int)count, "volumes", names);

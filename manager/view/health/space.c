@@ -101,7 +101,7 @@ static uint64_t measure_on(const struct inventory *inv, const struct inventory_g
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->disk == disk)
                 sum += what == PARTS        ? 1
-                       : what == DATA_BYTES ? m->row.used_bytes
+                       : what == DATA_BYTES ? inventory_member_bytes(m) - m->row.snapshot_bytes
                                             : m->row.snapshot_bytes;
     return sum;
 }
@@ -324,7 +324,7 @@ uint64_t health_volume_capacity_bytes(const struct health_input *in, const struc
     uint64_t n_replicas = max_u64(min_u64(label->n_replicas, json_object_size(by_host)), 1);
     uint64_t usable = health_usable_bytes(by_host, n_replicas);
     json_decref(by_host);
-    return min_u64(usable, largest * layout_count_groups(label));
+    return min_u64(usable, largest * layout_count_groups(label)) * label_unit_blocks(label);
 }
 
 /* `hosts` has the hosts with a disk for data. */

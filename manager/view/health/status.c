@@ -57,7 +57,7 @@ static void count_part(struct totals *t, const struct verdict *v)
         if (member_is_witness(&m->row.identity))
             continue;
         t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
-        t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+        t->hidden_bytes += m->disk->up && hidden ? inventory_member_bytes(m) : 0;
     }
     for (unsigned i = 0; i < v->n_copies; i++) {
         const struct copy *c = &v->copy[i];
@@ -122,7 +122,8 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->n_with_clients += v->leased && v->n_clients > 0;
     t->n_plain += client_list_count(label_clients(&m->label), CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
-    t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
+    t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
+                            label_unit_blocks(&m->label);
     do
         count_part(t, v);
     while (verdict_next_part(in, v));
@@ -136,9 +137,8 @@ static void count_trash(const struct inventory *inv, struct totals *t,
     t->n_trashed++;
     for (uint32_t i = 0; (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
-            t->trash_bytes += m->disk->up && !member_is_witness(&m->row.identity)
-                                  ? m->row.used_bytes + m->row.snapshot_bytes
-                                  : 0;
+            t->trash_bytes +=
+                m->disk->up && !member_is_witness(&m->row.identity) ? inventory_member_bytes(m) : 0;
 }
 
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)

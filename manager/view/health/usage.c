@@ -66,11 +66,13 @@ static const char *host_of_all_writers(const struct inventory *inv,
     return NULL;
 }
 
-/* A restore or an import is no user, because it never reads the data. */
+/* A restore or an import is no user, because it never reads the data. A coded volume has none
+ * either, because no host can have a copy of it. */
 struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead)
 {
     struct host_name host = {""};
-    if (!lead || draft_has_prefix(lead->membership.label.name))
+    if (!lead || draft_has_prefix(lead->membership.label.name) ||
+        label_is_coded(&lead->membership.label))
         return host;
     const struct label *label = &lead->membership.label;
     unsigned n_attached = 0;

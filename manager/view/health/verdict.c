@@ -259,6 +259,8 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     s->position += row->last;
     if (!c->is_witness || c->state != COPY_UP_TO_DATE)
         s->behind += v->commit - min_u64(v->commit, row->last);
+    s->raw_bytes += inventory_member_bytes(c->member);
+    s->temporary_bytes += inventory_temporary_bytes(c->member);
     s->used_bytes += row->used_bytes;
     s->snapshot_bytes += row->snapshot_bytes;
     s->resync_done_bytes += row->resync_done_bytes;

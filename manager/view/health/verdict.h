@@ -35,7 +35,7 @@ struct copy {
     const char *name;                      /* That of the disk. */
     struct judgment judgment;              /* Of the disk, if there is one. */
     enum copy_state state;
-    bool stores_data; /* It is a voter with a full copy. */
+    bool stores_data; /* It is a voter with a full copy, or with fragments. */
     bool is_witness;
 };
 
@@ -76,7 +76,13 @@ struct disk_share {
     bool votes;
     uint32_t n_parts;
     uint64_t position, behind, used_bytes, snapshot_bytes, resync_done_bytes, resync_left_bytes;
+    uint64_t raw_bytes, temporary_bytes;
 };
+
+static inline bool verdict_is_coded(const struct verdict *v)
+{
+    return label_is_coded(&v->group->membership.label);
+}
 
 /* Returns true for the lead group of a live volume. */
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g);

@@ -13,6 +13,11 @@ static bool is_catalog(const struct verdict *v)
 static struct advice advice_to_recover(const struct verdict *v)
 {
     const struct copy *best = NULL;
+    if (verdict_is_coded(v))
+        return advice_format(
+            "One disk has only half of the data. If a second one still has its fragments, even in "
+            "quarantine, start it and run `qbd recover --volume %s`. Otherwise restore a backup.",
+            v->lead->membership.label.name);
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct copy *c = &v->copy[i];
         if (c->stores_data && c->member && (c->member->row.flags & MEMBER_COMPLETE) &&
@@ -48,11 +53,12 @@ static unsigned count_hidden_voters(const struct health_input *in, const struct 
 }
 
 /* T9: writes fail if an up-to-date copy has no space, because the witness replaces only a copy that
- * is away. */
+ * is away. The same holds for the voters of a coded group (E7). */
 static bool has_full_copy_beside_witness(const struct verdict *v)
 {
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
-        if (v->n_witnesses > 0 && !c->is_witness && c->state == COPY_UP_TO_DATE && copy_is_full(c))
+        if ((v->n_witnesses > 0 || verdict_is_coded(v)) && !c->is_witness &&
+            c->state == COPY_UP_TO_DATE && copy_is_full(c))
             return true;
     return false;
 }
@@ -199,14 +205,17 @@ static void check_rewrite(const struct health_input *in, const struct verdict *v
             "the %s of %s makes no progress, because %s", verb, l->name, why);
 }
 
+/* A coded group needs two readable fragments of the block's stripe. */
 static bool fails_everywhere(const struct verdict *v, const struct unreadable_block *read)
 {
+    int64_t n_needed = label_unit_blocks(&v->group->membership.label), unit = n_needed * BLOCK_SIZE;
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
         bool fails = !c->stores_data || (c->state != COPY_UP_TO_DATE && c->state != COPY_BEHIND);
         const struct unreadable_block *own = c->detail->failed_reads;
         for (size_t k = 0; k < c->detail->n_failed_reads; k++)
-            fails |= own[k].offset == read->offset && strcmp(own[k].snapshot, read->snapshot) == 0;
-        if (!fails)
+            fails |= own[k].offset / unit == read->offset / unit &&
+                     strcmp(own[k].snapshot, read->snapshot) == 0;
+        if (!fails && --n_needed == 0)
             return false;
     }
     return true;

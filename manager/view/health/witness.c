@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the problems of a group with two copies and a witness (docs/guide/witness.md). */
+/* Finds the problems of a group with two copies and a witness (docs/guide/witness.md), and those of
+ * a coded group, whose voters are the witnesses of each other. */
 #include "manager/view/health/health_internal.h"
 
 #include "base/proto/disk_class.h"
@@ -72,6 +73,7 @@ static struct advice describe_forecast(const struct health_input *in,
 
 /* The blocks that witnesses keep for the copies on one disk. */
 struct holdings {
+    bool is_coded; /* It counts the temporary fragments of coded groups instead. */
     uint64_t bytes;
     const struct inventory_member *first_full;
     bool on_several_disks;
@@ -80,21 +82,23 @@ struct holdings {
 static void add_holdings(struct holdings *h, const struct inventory_group *g,
                          const struct uuid *disk)
 {
-    const struct inventory_member *witness = NULL;
-    bool has_copy = false;
-    for (const struct uuid *id = g->membership.voter;
-         id < g->membership.voter + g->membership.n_voters; id++) {
-        if (member_is_witness(id))
-            witness = inventory_find_member(g, id);
-        else
-            has_copy |= uuid_same_disk(id, disk);
-    }
-    if (!has_copy || !witness || !inventory_member_works(witness))
+    const struct membership *all = &g->membership;
+    bool is_coded = label_is_coded(&all->label), has_copy = false;
+    for (const struct uuid *id = all->voter; id < all->voter + all->n_voters; id++)
+        has_copy |= !member_is_witness(id) && uuid_same_disk(id, disk);
+    if (!has_copy || is_coded != h->is_coded)
         return;
-    h->bytes += witness->row.used_bytes + witness->row.snapshot_bytes;
-    h->on_several_disks |= witness->disk != h->first_full->disk;
-    if (is_sooner(shard_full_in_s(witness->shard), shard_full_in_s(h->first_full->shard)))
-        h->first_full = witness;
+    for (const struct uuid *id = all->voter; id < all->voter + all->n_voters; id++) {
+        const struct inventory_member *witness = inventory_find_member(g, id);
+        if ((is_coded ? uuid_same_disk(id, disk) : !member_is_witness(id)) ||
+            !inventory_member_works(witness))
+            continue;
+        h->bytes += inventory_temporary_bytes(witness);
+        h->on_several_disks |= h->first_full && witness->disk != h->first_full->disk;
+        if (!h->first_full ||
+            is_sooner(shard_full_in_s(witness->shard), shard_full_in_s(h->first_full->shard)))
+            h->first_full = witness;
+    }
 }
 
 static struct advice describe_holdings(const struct health_input *in, const struct verdict *v,
@@ -102,18 +106,22 @@ static struct advice describe_holdings(const struct health_input *in, const stru
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *g;
-    struct holdings h = {.first_full = verdict_witness(v)->member};
+    struct holdings h = {.is_coded = verdict_is_coded(v)};
     for (uint32_t i = 0; of_cluster && i < inv->n_groups; i++)
         add_holdings(&h, inv->groups[i], absent->identity);
     for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->lead, &i));)
         add_holdings(&h, g, absent->identity);
+    assert(h.first_full); /* The groups include that of the verdict. */
     struct advice forecast = describe_forecast(in, h.first_full);
     /* A row counts only the blocks that were written back. */
-    struct advice amount = h.bytes ? advice_format("at least %s", units_size(h.bytes).s)
-                                   : advice_format("any new writes");
+    struct advice amount =
+        h.bytes ? advice_format("%s %s", h.is_coded ? "about" : "at least", units_size(h.bytes).s)
+                : advice_format("any new writes");
     return advice_format("the %s %s for it; %s",
-                         h.on_several_disks ? "witnesses hold" : "witness holds", amount.s,
-                         forecast.s);
+                         h.is_coded           ? "other disks hold"
+                         : h.on_several_disks ? "witnesses hold"
+                                              : "witness holds",
+                         amount.s, forecast.s);
 }
 
 /* ---- problems ---- */
@@ -122,7 +130,9 @@ static struct advice describe_holdings(const struct health_input *in, const stru
 static const struct copy *find_absent(const struct verdict *v)
 {
     const struct copy *witness = verdict_witness(v);
-    if (!witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies != 1)
+    if (verdict_is_coded(v)
+            ? v->n_up_to_date != STRIPE_BLOCKS
+            : !witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies != 1)
         return NULL;
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
         if (c->state != COPY_UP_TO_DATE)
@@ -143,7 +153,7 @@ static struct advice advice_for_absent(const struct copy *c)
 bool health_check_witness_full(const struct verdict *v, struct problems *p)
 {
     const struct copy *absent = find_absent(v), *witness = verdict_witness(v);
-    if (!absent || !copy_is_full(witness))
+    if (!absent || !witness || !copy_is_full(witness))
         return false;
     problems_add(p, HEALTH_ERROR, "witness_full", witness->name,
                  advice_format("%s" ACCEPT_ONE_COPY, advice_for_absent(absent).s).s,
@@ -194,11 +204,29 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
                  is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
 }
 
+static void check_fragments(const struct health_input *in, const struct verdict *v,
+                            struct problems *p)
+{
+    const struct copy *absent = find_absent(v);
+    if (!absent || (absent->state == COPY_BEHIND && inventory_witness_bytes(v->group) == 0))
+        return;
+    bool is_described = problems_have(p, "fragments_missing", absent->name);
+    problems_add(p, HEALTH_WARNING, "fragments_missing", absent->name,
+                 advice_format("%s Until then, even overwrites take space on the other disks, and "
+                               "fail when one of those is full.",
+                               advice_for_absent(absent).s)
+                     .s,
+                 "without this disk, older data with erasure coding has no redundancy; %s",
+                 is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+}
+
 void health_check_witness(const struct health_input *in, const struct verdict *v,
                           struct problems *p)
 {
     const struct copy *witness = verdict_witness(v);
-    if (v->n_current_copies != 2)
+    if (verdict_is_coded(v))
+        check_fragments(in, v, p);
+    else if (v->n_current_copies != 2)
         check_absent(in, v, p);
     else if (witness && witness->state != COPY_UP_TO_DATE && !copy_catches_up(witness))
         problems_add(p, HEALTH_WARNING, "witness_down", witness->name,

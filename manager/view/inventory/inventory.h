@@ -185,7 +185,8 @@ bool inventory_is_durable(const struct inventory_group *g);
 /* Returns the front end that has a lease from the most working voters. Without a lease, it returns
  * the front end that did not release the volume, or "". `ret_leased` may be NULL. */
 const char *inventory_holder(const struct inventory_group *g, bool *ret_leased);
-/* What one complete member stores. */
+/* The data of a group, according to one complete member. In a coded group, that member stores half
+ * of it. */
 struct inventory_space {
     uint64_t used_bytes, snapshot_bytes; /* As in struct member_row. */
     uint32_t n_snapshots;
@@ -195,9 +196,15 @@ struct inventory_space inventory_space(const struct inventory_group *g);
  * snapshots. */
 struct inventory_space inventory_volume_space(const struct inventory *inv,
                                               const struct inventory_group *lead);
-/* Returns the sum of both sizes, which is what a new member has to copy. */
+/* Returns what a new member has to store of both sizes. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
-/* Returns what the voting witness holds, or 0 if none works. */
+/* Returns what the voting witness holds, or 0 if none works. For a coded group, it returns the most
+ * that a working voter has in temporary fragments. */
 uint64_t inventory_witness_bytes(const struct inventory_group *g);
+/* Returns all that the member stores, with its temporary fragments. */
+uint64_t inventory_member_bytes(const struct inventory_member *m);
+/* Returns what the member stores only until its peers have it: the blocks of a witness, or
+ * temporary fragments. */
+uint64_t inventory_temporary_bytes(const struct inventory_member *m);
 
 #endif

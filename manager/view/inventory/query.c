@@ -173,7 +173,9 @@ struct inventory_space inventory_space(const struct inventory_group *g)
             best = &m->row;
     }
     best = best ? best : largest;
-    return (struct inventory_space){best->used_bytes, best->snapshot_bytes, best->n_snapshots};
+    uint32_t unit = label_unit_blocks(&g->membership.label);
+    return (struct inventory_space){unit * best->used_bytes, unit * best->snapshot_bytes,
+                                    best->n_snapshots};
 }
 
 struct inventory_space inventory_volume_space(const struct inventory *inv,
@@ -192,13 +194,25 @@ struct inventory_space inventory_volume_space(const struct inventory *inv,
 uint64_t inventory_stored_bytes(const struct inventory_group *g)
 {
     struct inventory_space space = inventory_space(g);
-    return space.used_bytes + space.snapshot_bytes;
+    return (space.used_bytes + space.snapshot_bytes) / label_unit_blocks(&g->membership.label);
 }
 
 uint64_t inventory_witness_bytes(const struct inventory_group *g)
 {
+    uint64_t most = 0;
     for (const struct inventory_member *m = g->members; m; m = m->next)
-        if (member_is_witness(&m->row.identity) && is_working_voter(m))
-            return stored_bytes(&m->row);
-    return 0;
+        if (is_working_voter(m))
+            most = max_u64(most, inventory_temporary_bytes(m));
+    return most;
+}
+
+uint64_t inventory_member_bytes(const struct inventory_member *m)
+{
+    return stored_bytes(&m->row) + ((uint64_t)m->row.temporary_mib << 20);
+}
+
+uint64_t inventory_temporary_bytes(const struct inventory_member *m)
+{
+    return inventory_member_bytes(m) -
+           (member_is_witness(&m->row.identity) ? 0 : stored_bytes(&m->row));
 }

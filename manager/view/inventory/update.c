@@ -174,14 +174,20 @@ static void take_summary(struct inventory *inv, struct inventory_shard *s,
         inventory_note_change(inv, 0);
 }
 
+/* Each member of a coded group is the witness of the other two. */
+static bool acts_as_witness(const struct member_row *row)
+{
+    return member_is_witness(&row->identity) || label_is_coded(&row->membership.label);
+}
+
 /* Returns true for a witness that takes the writes which a copy misses. */
 static bool stands_in(const struct inventory_member *m)
 {
     const struct membership *all = &m->group->membership;
-    for (unsigned i = 0; member_is_witness(&m->row.identity) && i < all->n_voters; i++) {
+    for (unsigned i = 0; acts_as_witness(&m->row) && i < all->n_voters; i++) {
         const struct inventory_member *copy = inventory_find_member(m->group, &all->voter[i]);
         uint32_t needed = MEMBER_COMPLETE | (m->row.flags & MEMBER_IN_STREAM);
-        if (!member_is_witness(&all->voter[i]) &&
+        if (copy != m && !member_is_witness(&all->voter[i]) &&
             (!inventory_member_works(copy) || inventory_disk_hangs(copy->disk) ||
              (copy->row.flags & (needed | MEMBER_BEHIND)) != needed))
             return true;
@@ -229,7 +235,7 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     s->cursor = reply->cursor;
     for (uint32_t i = 0; i < reply->n; i++) {
         struct inventory_member *m;
-        if (s->witness_due_ns == 0 && member_is_witness(&reply->row[i].identity))
+        if (s->witness_due_ns == 0 && acts_as_witness(&reply->row[i]))
             s->witness_due_ns = now_ns;
         if (!(reply->row[i].flags & MEMBER_DROPPED))
             inventory_put_row(inv, disk, s, &reply->row[i]);

@@ -75,6 +75,9 @@ struct search place_successor(const struct plan_group *g, unsigned voter, unsign
     struct search s = place_search(g, 1u << voter, planner_copies(g));
     s.for_witness = g->voter[voter].is_witness;
     s.fill_max_percent = fill_max_percent;
+    /* The temporary fragments are kept for a voter that is away, so its successor needs none. */
+    if (g->is_coded && g->voter[voter].state == PLAN_MEMBER_COMPLETE)
+        s.temporary_bytes = g->witness_bytes;
     return s;
 }
 
@@ -186,6 +189,7 @@ static enum fit fit_of_members(const struct planner *p, const struct search *s, 
 bool place_has_room(const struct search *s, struct plan_shard shard)
 {
     shard.used_bytes += max_u64(planner_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
+    shard.used_bytes += s->temporary_bytes;
     shard.groups++;
     if (s->group->ignores_data)
         return at_least(0, shard.groups, shard.groups_max) < s->fill_max_percent;
@@ -326,6 +330,19 @@ static enum fit choose_impaired(struct planner *p, struct search *s, struct plan
     return place_choose(p, s, step);
 }
 
+/* The parity serves few reads, so each disk should have its share of that position. */
+static void choose_parity(const struct planner *p, uint32_t disks[ERASURE_MEMBERS])
+{
+    uint32_t *parity = &disks[POSITION_PARITY - POSITION_FIRST_BLOCK];
+    for (uint32_t *d = disks; d < parity; d++) {
+        uint32_t disk = *d;
+        if (p->load[disk].parity_excess < p->load[*parity].parity_excess) {
+            *d = *parity;
+            *parity = disk;
+        }
+    }
+}
+
 static int place_group(struct planner *p, const struct plan_group *g,
                        uint32_t ret_disk[MEMBERS_MAX])
 {
@@ -348,6 +365,8 @@ static int place_group(struct planner *p, const struct plan_group *g,
     }
     if (fit != FIT_OK)
         return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;
+    if (g->is_coded)
+        choose_parity(p, step.add);
     memcpy(ret_disk, step.add, step.n_add * sizeof step.add[0]);
     return 0;
 }
@@ -381,6 +400,8 @@ static void count_new_group(struct planner *p, struct placement *placement, cons
     for (unsigned i = 0; i < plan_count_voters(set.n); i++) {
         bool is_witness = i == set.n;
         set.disk[i] = disks[i];
+        if (g->is_coded)
+            planner_count_position(p, disks[i], POSITION_FIRST_BLOCK + i);
         if (!planner_is_up(p, disks[i]))
             continue;
         planner_count_member(p, g, disks[i], is_witness);

@@ -4,6 +4,7 @@
  * Invariants:
  * - A group gets a step only while a majority of its voters is complete, and keeps that majority.
  * - A copy leaves only for a complete copy, or because fewer copies are wanted.
+ * - A voter of a coded group leaves only for a learner at its position (E13).
  * - All learners of a group are promoted in one step.
  * - A group is left with two voters only if the third one is lost, and no disk can replace it. */
 #include <stdlib.h>
@@ -36,15 +37,18 @@ static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
 }
 
 /* T7: with a full witness, the volume takes no writes until it has its second copy again. The copy
- * is then replaced without waiting for heal-after, a guard or the end of a maintenance. */
+ * is then replaced without waiting for heal-after, a guard or the end of a maintenance. In a coded
+ * group, each voter is a witness. */
 static bool blocks_writes(const struct planner *p, const struct plan_group *g,
                           const struct plan_member *m)
 {
-    if (planner_is_up(p, m->disk) || !planner_witness_mask(g))
+    if (planner_is_up(p, m->disk))
         return false;
-    uint32_t disk = g->voter[__builtin_ctz(planner_witness_mask(g))].disk;
-    return planner_is_up(p, disk) &&
-           plan_fill_percent(planner_shard(p, g, disk)) >= LEARNER_FILL_MAX_PERCENT;
+    for (const struct plan_member *w = g->voter; w < g->voter + g->n_voters; w++)
+        if ((w->is_witness || g->is_coded) && planner_is_up(p, w->disk) &&
+            plan_fill_percent(planner_shard(p, g, w->disk)) >= LEARNER_FILL_MAX_PERCENT)
+            return true;
+    return false;
 }
 
 static enum leave leave_of(const struct planner *p, const struct plan_group *g, unsigned voter)
@@ -193,7 +197,7 @@ static int choose_retirees(struct planner *p, const struct plan_group *g, struct
 
 static bool needs_witness(const struct plan_group *g)
 {
-    return planner_copies(g) == 2 && !g->is_catalog && g->n_wanted > 0;
+    return planner_copies(g) == 2 && !g->is_catalog && !g->is_coded && g->n_wanted > 0;
 }
 
 /* A new copy beside two others replaces the witness, a copy, or both (witness_make_way()). */
@@ -214,11 +218,59 @@ static int choose_beside_two_copies(struct planner *p, const struct plan_group *
     return retire;
 }
 
+/* Returns the bit of a coded group's voter at this position, or 0. */
+static unsigned voter_at(const struct plan_group *g, unsigned position)
+{
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (g->voter[i].position == position)
+            return 1u << i;
+    return 0;
+}
+
+/* Returns the position that a recovery has left without a voter, or 0. */
+static uint8_t vacant_position(const struct plan_group *g)
+{
+    for (unsigned at = POSITION_FIRST_BLOCK; g->is_coded && at <= POSITION_PARITY; at++)
+        if (!voter_at(g, at))
+            return (uint8_t)at;
+    return 0;
+}
+
+/* Returns true if a disk could take the voter's successor now, were the present move given up. */
+static bool has_place_without_move(const struct planner *p, const struct plan_group *g,
+                                   unsigned voter)
+{
+    struct plan_group settled = *g;
+    settled.n_learners = 0;
+    struct search s = place_successor(&settled, voter, FILL_NO_HEALING_PERCENT);
+    s.is_required = true;
+    for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
+        if (place_fit(p, &s, disk) == FIT_OK)
+            return true;
+    return false;
+}
+
+/* E13: a learner replaces only the voter at its position. It cannot heal another position, so an
+ * unfinished move makes way for that repair. */
+static int choose_by_position(const struct planner *p, const struct plan_group *g)
+{
+    unsigned retire = voter_at(g, g->learner[0].position);
+    bool may_yield = g->learner[0].state != PLAN_MEMBER_COMPLETE;
+    for (unsigned i = 0; may_yield && i < g->n_voters; i++)
+        if (!(retire >> i & 1) && g->voter[i].state != PLAN_MEMBER_COMPLETE &&
+            leave_of(p, g, i) == LEAVE_DEAD && has_place_without_move(p, g, i))
+            return -1;
+    struct shape shape = {.n_copies = g->n_voters + (retire ? 0u : 1u)};
+    return may_retire(p, g, retire, shape) ? (int)retire : -1;
+}
+
 /* Returns the voters that the learners replace, or -1 if the move should be given up. */
 static int choose_predecessors(struct planner *p, const struct plan_group *g)
 {
     unsigned n = planner_copies(g), wanted = planner_wanted(g);
     bool adds_witness = place_copies(g, ~0u).n < g->n_learners;
+    if (g->is_coded)
+        return choose_by_position(p, g);
     /* A full volume must not wait for a copy that the operator no longer wants. */
     if (n == 2 ? wanted == 1 : adds_witness && wanted != 2)
         return -1;
@@ -323,6 +375,7 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
     struct search s = place_successor(
         g, voter, m->is_witness && has_failed ? WITNESS_FILL_MAX_PERCENT : FILL_NO_HEALING_PERCENT);
+    step->position = m->position;
     if (step->reason == PLAN_MOVE && g->move_to != PLAN_NONE) {
         step->add[step->n_add++] = g->move_to;
         step->adds_witness = s.for_witness;
@@ -367,7 +420,7 @@ static bool start_step(struct planner *p, const struct plan_group *g, enum fit f
 static bool start_move(struct planner *p, const struct plan_group *g, unsigned without,
                        unsigned n_copies)
 {
-    struct plan_step step = {.reason = PLAN_GROW};
+    struct plan_step step = {.reason = PLAN_GROW, .position = vacant_position(g)};
     return start_step(p, g, find_learners(p, g, without, n_copies, &step), &step);
 }
 
@@ -459,6 +512,8 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
         return shrink(p, g, plan_count_voters(wanted));
     if (wanted < planner_copies(g) && shrink_to_two(p, g))
         return true;
+    if (vacant_position(g) && grow(p, g, wanted))
+        return true;
     if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) || grow(p, g, wanted))
         return true;
     if (!has_wanted_shape(g) || needs_successor(p, g))
@@ -479,7 +534,8 @@ static bool needs_attention(const struct planner *p, const struct plan_group *g)
  * whose moves stall falls back, so that it cannot occupy a disk for ever. */
 static uint64_t urgency_rank(const struct plan_group *g)
 {
-    unsigned copies = count_complete_copies(g, 0);
+    /* Two fragments of each stripe have as little redundancy as one copy. */
+    unsigned copies = count_complete_copies(g, 0) - g->is_coded;
     if (g->is_catalog)
         return 0;
     return (is_degraded(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) +
@@ -567,6 +623,12 @@ static void foresee_voter(struct planner *p, const struct plan_group *g, unsigne
                           struct plan_outlook *o)
 {
     struct plan_step step = {.reason = PLAN_HEAL};
+    struct plan_group settled;
+    if (g->n_learners > 0 && g->learner[0].position != g->voter[voter].position) {
+        settled = *g;
+        settled.n_learners = 0;
+        g = &settled;
+    }
     p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
     if (!planner_has_majority(g)) {
         o->n_without_majority++;

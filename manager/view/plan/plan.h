@@ -68,6 +68,7 @@ struct plan_member {
     uint32_t disk; /* An index into the disks, or PLAN_NONE if the disk was removed. */
     enum plan_member_state state;
     bool is_witness;
+    uint8_t position; /* In a coded group, its enum member_position. Otherwise 0. */
 };
 
 #define PLAN_AVOIDED_MAX 4u
@@ -94,13 +95,14 @@ enum plan_locality {
 struct plan_group {
     uint64_t id;
     uint64_t volume; /* The id of its lead group. With 0, the group is related to no other. */
-    uint64_t size_bytes, used_bytes; /* Of this group alone, also in a lead group. */
-    uint64_t witness_bytes;          /* What its witness holds. */
-    uint32_t stripe_set;             /* The index of the first group of its stripe set. */
-    uint32_t class_id;               /* The class of the disks that it may use, or 0 for all. */
-    bool is_catalog;                 /* The planner chooses its number of voters: 1, 3 or 5. */
-    bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
-    uint8_t n_wanted; /* The copies that the operator wants, or 0 to keep the present ones. */
+    uint64_t size_bytes, used_bytes; /* On one member of this group alone. */
+    uint64_t witness_bytes; /* What its witness holds, or a member's temporary fragments. */
+    uint32_t stripe_set;    /* The index of the first group of its stripe set. */
+    uint32_t class_id;      /* The class of the disks that it may use, or 0 for all. */
+    bool is_catalog;        /* The planner chooses its number of voters: 1, 3 or 5. */
+    bool is_coded;          /* Its members count as three copies, but each has a position (E13). */
+    bool busy;              /* A command is under way, or the reports are stale. It gets no step. */
+    uint8_t n_wanted;       /* The copies that the operator wants, or 0 to keep the present ones. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. */
@@ -151,6 +153,7 @@ struct plan_step {
     uint8_t n_add; /* List a new learner on each disk of `add`, and then create it. */
     uint32_t add[MEMBERS_MAX];
     bool adds_witness; /* The last of them is a witness. */
+    uint8_t position;  /* That of the only new learner of a coded group. Otherwise 0. */
     uint8_t promote;   /* These learners become voters. */
     uint8_t unlist;    /* These learners leave. */
     uint8_t retire;    /* These voters leave. */
@@ -225,9 +228,9 @@ static inline unsigned plan_local_voters(const struct plan_input *in, const stru
     return mask;
 }
 
-/* Sets id, volume, stripe set, size_bytes and class_id from the group's own valid membership. Only
- * the lead group's label has the class, so the caller must then set the class_id of a secondary
- * group. */
+/* Sets id, volume, stripe set, is_coded, size_bytes and class_id from the group's own valid
+ * membership. Only the lead group's label has the class, so the caller must then set the class_id
+ * of a secondary group. */
 void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m);
 
 /* Computes the next steps. Release *ret with plan_output_free(). */
@@ -268,7 +271,8 @@ uint64_t plan_size_max_blocks(const struct label *lead);
 /* Chooses the disks for all groups of the LAST span of `lead`, which already has the new span with
  * its first_group, and the new size. The label gives n_replicas, the class and LABEL_CLONE. The
  * input should have all existing groups. ret_disk has an element for each group of the span, and
- * is undefined after a failure. Returns the results of plan_place(), or:
+ * is undefined after a failure. A coded group's disks are in the order of the positions. Returns
+ * the results of plan_place(), or:
  * - -EMFILE: the disks have room, but their shards cannot hold that many more groups. */
 MUST_USE int plan_place_span(const struct plan_input *in, const struct membership *lead,
                              uint32_t (*ret_disk)[MEMBERS_MAX]);

@@ -100,12 +100,20 @@ bool planner_has_majority(const struct plan_group *g)
     return membership_is_majority(g->n_voters, n_complete);
 }
 
+void planner_count_position(struct planner *p, uint32_t disk, unsigned position)
+{
+    if (disk != PLAN_NONE)
+        p->load[disk].parity_excess += position == POSITION_PARITY ? (int)STRIPE_BLOCKS : -1;
+}
+
 static void count_group(struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
         planner_count_member(p, g, g->voter[i].disk, g->voter[i].is_witness);
         if (g->voter[i].disk != PLAN_NONE)
             p->load[g->voter[i].disk].has_voters = true;
+        if (g->is_coded)
+            planner_count_position(p, g->voter[i].disk, g->voter[i].position);
     }
     p->makes_room |=
         g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);
@@ -129,6 +137,7 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
     }
     step.group = (uint32_t)(g - p->in->groups);
     assert(!p->has_step[step.group]);
+    assert(!g->is_coded || step.n_add == (step.position != 0));
     p->has_step[step.group] = true;
     p->out.steps[p->out.n_steps++] = step;
     for (unsigned i = 0; i < step.n_add; i++) {
@@ -141,6 +150,14 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
     }
 }
 
+static uint8_t position_on(const struct plan_group *g, uint32_t disk)
+{
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (g->voter[i].disk == disk)
+            return g->voter[i].position;
+    return 0;
+}
+
 void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_reason reason,
                       uint32_t from, uint32_t to)
 {
@@ -149,6 +166,7 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
                                         .n_add = 1,
                                         .add = {to},
                                         .adds_witness = planner_has_witness_on(g, from),
+                                        .position = position_on(g, from),
                                         .from = from});
     planner_count_leaving(p, g, from);
 }

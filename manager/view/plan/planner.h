@@ -23,6 +23,7 @@ struct shard_load {
 struct disk_load {
     uint32_t moves_into, moves_from;
     bool has_voters;
+    int32_t parity_excess; /* It is positive if over a third of its coded voters keep parity. */
     struct shard_load shard[PLAN_SHARDS_MAX];
 };
 
@@ -106,6 +107,8 @@ static inline uint64_t planner_weight(const struct plan_group *g)
 /* Adds a member to the weight of its shard. */
 void planner_count_member(struct planner *p, const struct plan_group *g, uint32_t disk,
                           bool is_witness);
+/* Adds a voter of a coded group to disk_load.parity_excess. */
+void planner_count_position(struct planner *p, uint32_t disk, unsigned position);
 /* Returns true if the group's voter on this disk is a witness. */
 bool planner_has_witness_on(const struct plan_group *g, uint32_t disk);
 /* Notes that the group's member will leave the disk. */
@@ -153,9 +156,10 @@ struct search {
     bool for_witness;  /* The search is for one witness instead of the missing copies. */
     unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
     unsigned fill_max_percent;
-    bool is_required;   /* The group lacks this member, or a voter must leave. */
-    bool resyncs;       /* The limit of moves into a disk applies. */
-    unsigned n_avoided; /* This many of the group's avoided disks are passed over. */
+    uint64_t temporary_bytes; /* The temporary fragments that the member has to take over. */
+    bool is_required;         /* The group lacks this member, or a voter must leave. */
+    bool resyncs;             /* The limit of moves into a disk applies. */
+    unsigned n_avoided;       /* This many of the group's avoided disks are passed over. */
     enum fit tolerated; /* If it is not 0, a disk with this obstacle or a later one is accepted. */
     bool tolerates_emptied; /* This also holds for a disk that is down and has no voter. */
 };

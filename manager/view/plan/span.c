@@ -45,7 +45,7 @@ static struct supply survey_supply(const struct plan_input *in, const struct lab
     }
     qsort(sizes, n, sizeof *sizes, planner_compare_u64);
     sum.median_shard_chunks = max_u64(sizes[n / 2], SMALL_GROUPS_PER_SHARD);
-    sum.chunks /= max_u64(lead->n_replicas, 1);
+    sum.chunks = sum.chunks * label_unit_blocks(lead) / max_u64(lead->n_replicas, 1);
     sum.free_groups /= max_u64(lead->n_replicas, 1);
     free(sizes);
     return sum;
@@ -132,6 +132,8 @@ void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m
     g->id = id;
     g->volume = label_volume(&m->label, id);
     g->stripe_set = set.first_index;
-    g->size_bytes = min_u64(m->size_blocks, set.group_blocks) * BLOCK_SIZE;
+    g->size_bytes =
+        min_u64(m->size_blocks, set.group_blocks) * BLOCK_SIZE / label_unit_blocks(&m->label);
+    g->is_coded = label_is_coded(&m->label);
     g->class_id = plan_class_id(m->label.disk_class);
 }

@@ -38,7 +38,11 @@ struct restore_request {
     bool salvage;
     const char *clients;    /* NULL selects the setting default-clients. */
     const char *disk_class; /* NULL selects the class of the backup. */
+    const char *erasure;    /* NULL selects copies. */
 };
+
+/* Returns the size that the volume gets for so many bytes: whole blocks, or whole stripes. */
+uint64_t restore_size_bytes(const struct restore_request *rq, uint64_t bytes);
 
 /* Creates the volume with the data of the backup. The volume has another name until it is whole.
  * The caller releases *ret_volume, which is a VOLUME of the API, and clears *ret_lost. */

@@ -659,7 +659,8 @@ static int restore_as(struct invocation *in, struct choice *c, const struct back
                                  verb_replicas(replicas),
                                  in->option[VERB_SALVAGE],
                                  in->option[VERB_CLIENTS],
-                                 in->option[VERB_CLASS]};
+                                 in->option[VERB_CLASS],
+                                 in->option[VERB_ERASURE]};
     struct ranges lost;
     json_t *volume;
     if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
@@ -753,7 +754,8 @@ int command_backup(int argc, char **argv)
          "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
          .run_list = restore,
-         .options = COPYING | TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(SALVAGE),
+         .options = COPYING | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) |
+                    TAKES(SALVAGE),
          .details =
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
                          "Lists restore the backups of one instant, as in db,wal@monday db2,wal2."},

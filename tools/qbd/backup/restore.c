@@ -78,11 +78,11 @@ static json_t *with_clients(const struct restore *r, json_t *body)
 /* The manager answers with an existing volume if that has the same properties. */
 static json_t *create_draft(struct restore *r, const char *disk_class, struct why *why)
 {
-    json_t *body =
-        json_pack("{s:s, s:I, s:I, s:o*, s:s*}", "name", r->draft.volume, "size_bytes",
-                  (json_int_t)r->draft.size_bytes, "sector_size_bytes",
-                  (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
-                  r->rq->n_replicas ? json_integer(r->rq->n_replicas) : NULL, "class", disk_class);
+    json_t *body = json_pack("{s:s, s:I, s:I, s:o*, s:s*, s:s*}", "name", r->draft.volume,
+                             "size_bytes", (json_int_t)r->draft.size_bytes, "sector_size_bytes",
+                             (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
+                             r->rq->n_replicas ? json_integer(r->rq->n_replicas) : NULL, "class",
+                             disk_class, "erasure", r->rq->erasure);
     return restore_call(r, "POST", "", with_clients(r, body), why);
 }
 
@@ -265,6 +265,12 @@ static int take_over(struct restore *r, struct why *why)
 
 /* ---- the command ---- */
 
+uint64_t restore_size_bytes(const struct restore_request *rq, uint64_t bytes)
+{
+    uint64_t unit = rq->erasure ? STRIPE_BLOCKS * BLOCK_SIZE : BLOCK_SIZE;
+    return (bytes + unit - 1) / unit * unit;
+}
+
 void restore_name_draft(struct restore *r)
 {
     char owner[3 * NAME_MAX_BYTES], cluster[37];
@@ -297,7 +303,9 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
     struct restore r = {
         .cluster = c,
         .rq = rq,
-        .draft = {.cluster = c, .writes = true, .size_bytes = rq->backup->manifest.size_bytes},
+        .draft = {.cluster = c,
+                  .writes = true,
+                  .size_bytes = restore_size_bytes(rq, rq->backup->manifest.size_bytes)},
         .link.spec = &r.draft,
         .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
     read_job(&r);

@@ -68,11 +68,6 @@ static int delete_draft(struct restore *r, struct why *why)
     return err;
 }
 
-static uint64_t whole_blocks(uint64_t bytes)
-{
-    return (bytes + BLOCK_SIZE - 1) / BLOCK_SIZE * BLOCK_SIZE;
-}
-
 /* Only a GPT proves large sectors. An MBR and many file systems fail with them. */
 static uint32_t read_table(struct import *i)
 {
@@ -115,7 +110,7 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
     if (check_size(i, why) < 0)
         return -1;
     uint64_t bytes = i->image->expected_bytes ? i->image->expected_bytes : i->image->size_bytes;
-    r->draft.size_bytes = bytes == UINT64_MAX ? MAP_BYTES : whole_blocks(bytes);
+    r->draft.size_bytes = bytes == UINT64_MAX ? MAP_BYTES : restore_size_bytes(r->rq, bytes);
     json_put_text(properties, "name", r->draft.volume);
     json_put_count(properties, "size_bytes", r->draft.size_bytes);
     json_auto_t *volume = restore_call(r, "POST", "", json_incref(properties), why);
@@ -177,7 +172,7 @@ static int fill_draft(struct import *i, struct why *why)
     task_advance(i->image->position);
     if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
         task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_size(i, why) < 0 ||
-        resize_draft(r, whole_blocks(i->image->size_bytes), why) < 0)
+        resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
         return -1;
     export_close(&r->link);
     if (check_token(r, why) < 0)
@@ -209,7 +204,8 @@ static void clean_up(struct restore *r, struct why *why)
 json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *name,
                         json_t *properties, struct why *why)
 {
-    struct restore_request rq = {.name = name};
+    struct restore_request rq = {.name = name,
+                                 .erasure = json_text_or(properties, "erasure", NULL)};
     struct import i = {.r = {.cluster = c,
                              .rq = &rq,
                              .draft = {.cluster = c, .writes = true},

@@ -130,8 +130,8 @@ static int add_mirror(struct invocation *in)
     if (every && parse_duration(every, &every_ns) < 0)
         options_fail("--every needs a time such as 10s or 5m");
     json_auto_t *names = list_argument(in);
-    json_t *body =
-        json_pack("{sO ss ss*}", "volumes", names, "site", site, "class", in->option[VERB_CLASS]);
+    json_t *body = json_pack("{sO ss ss* ss*}", "volumes", names, "site", site, "class",
+                             in->option[VERB_CLASS], "erasure", in->option[VERB_ERASURE]);
     if (in->option[VERB_REPLICAS])
         json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
     if (every)
@@ -270,7 +270,7 @@ int command_mirror(int argc, char **argv)
     static const struct verb verbs[] = {
         {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
          .options = TAKES(JSON) | TAKES(SITE) | TAKES(EVERY) | TAKES(LINK_RATE) | TAKES(REPLICAS) |
-                    TAKES(CLASS),
+                    TAKES(ERASURE) | TAKES(CLASS),
          .details =
              "LIST is one volume, or several as in db,wal. Run the command at the primary, and "
              "then at the other site, where it creates the secondaries. --every (default: 1m) and "

@@ -338,6 +338,7 @@ static int create_secondaries(struct run *r, struct why *why)
         json_t *body = json_pack("{ss sO* sO*}", "name", v->name, "replicas",
                                  json_object_get(r->record, "replicas"), "class",
                                  json_object_get(r->record, "class"));
+        json_object_set(body, "erasure", json_object_get(r->record, "erasure"));
         json_put_count(body, "size_bytes", json_count(v->at[THERE], "size_blocks") * BLOCK_SIZE);
         json_put_count(body, "sector_size_bytes", json_count(v->at[THERE], "sector_bytes"));
         if (!step(r, HERE, "create", body, why))

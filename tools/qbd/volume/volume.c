@@ -126,6 +126,9 @@ static int create_volume(struct invocation *in)
                        "or use that volume; nothing was changed",
                        name);
     output_warnings(in, volume);
+    if (in->option[VERB_ERASURE])
+        return output_result(in, volume, "created the volume %s: %s, with the erasure code %s",
+                             name, output_size(volume, "size_bytes").s, in->option[VERB_ERASURE]);
     int n = (int)json_number_or(volume, "replicas", 0);
     return output_result(in, volume, "created the volume %s: %s, %d replica%s%s", name,
                          units_size(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
@@ -180,17 +183,18 @@ static void add_texts(json_t *volume)
 
 static int list_volumes(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
-                                            {"SIZE", "size_bytes", COLUMN_ALWAYS},
-                                            {"USED", "used_bytes", COLUMN_MEDIUM},
-                                            {"SNAPSHOTS", "snapshots", COLUMN_MEDIUM},
-                                            {"SNAPSHOT_USED", "snapshot_bytes", COLUMN_LOW},
-                                            {"HEALTH", "health_text", COLUMN_ALWAYS},
-                                            {"ATTACHED_TO", "attached_text", COLUMN_ALWAYS},
-                                            {"CONNECTED", "connected", COLUMN_MEDIUM},
-                                            {"BASE", "base_text", COLUMN_LOW},
-                                            {"DISKS", "disks", COLUMN_LOW},
-                                            {0}};
+    struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                               {"SIZE", "size_bytes", COLUMN_ALWAYS},
+                               {"USED", "used_bytes", COLUMN_MEDIUM},
+                               {"SNAPSHOTS", "snapshots", COLUMN_MEDIUM},
+                               {"SNAPSHOT_USED", "snapshot_bytes", COLUMN_LOW},
+                               {"HEALTH", "health_text", COLUMN_ALWAYS},
+                               {"ATTACHED_TO", "attached_text", COLUMN_ALWAYS},
+                               {"CONNECTED", "connected", COLUMN_MEDIUM},
+                               {"BASE", "base_text", COLUMN_LOW},
+                               {"DISKS", "disks", COLUMN_LOW},
+                               {0}, /* For the erasure code, if a volume has one. */
+                               {0}};
     const char *name = in->argument[0];
     if (name && (in->option[VERB_TRASH] || in->option[VERB_ALL]))
         options_fail("--all and --trash take no name");
@@ -210,6 +214,8 @@ static int list_volumes(struct invocation *in)
     json_array_foreach(all, i, volume) {
         size_t n_disks = json_array_size(json_object_get(volume, "disks"));
         add_texts(volume);
+        if (json_text_or(volume, "erasure", NULL))
+            columns[ARRAY_LEN(columns) - 2] = (struct column){"ERASURE", "erasure", COLUMN_MEDIUM};
         if (n_disks > LISTED_DISKS_MAX)
             json_object_set_new(volume, "disks", json_integer((json_int_t)n_disks));
     }
@@ -234,6 +240,7 @@ static void add_locality_texts(json_t *volume)
     static const char *const texts[][2] = {
         {"off", "off"},
         {"local", "on"},
+        {"erasure", "none, because no host has a whole copy"},
         {"no_host", "on; it acts when a single, running storage host uses the volume"},
         {"waiting", "on; it waits until the host has used the volume for heal-after"},
         {"paused", "on; it waits for repairs or for rebalancing, or the setting rebalance is off"},
@@ -292,6 +299,9 @@ static int show_volume(struct invocation *in)
                                                  {"snapshots:", "snapshots"},
                                                  {"in snapshots:", "snapshot_bytes"},
                                                  {"in witnesses:", "witness_bytes"},
+                                                 {"erasure code:", "erasure"},
+                                                 {"on all disks:", "raw_bytes"},
+                                                 {"temporary:", "temporary_bytes"},
                                                  {"base:", "base_text"},
                                                  {"job:", "job"},
                                                  {"rollback:", "rollback_text"},
@@ -388,6 +398,7 @@ static int try_resize(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+    bytes = max_u64(bytes, json_count(volume, "size_bytes")); /* A code needs whole stripes. */
     if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
         return -1;
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, units_size(bytes).s,
@@ -422,8 +433,8 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:o}", "clients", client_list_split(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(value));
-    else if (strcmp(key, "class") == 0)
-        change = json_pack("{s:s}", "class", value);
+    else if (strcmp(key, "class") == 0 || strcmp(key, "erasure") == 0)
+        change = json_pack("{s:s}", key, value); /* The manager explains how to convert. */
     else if (strcmp(key, "csi") == 0 || strcmp(key, "locality") == 0)
         change = json_pack("{s:b}", key, verb_switch(value));
     else if (strcmp(key, "iops-limit") == 0)

@@ -1,0 +1,291 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The manager's work on volumes with erasure coding, on simulated daemons. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/proto/nbd.h"
+#include "manager/routes/routes.h"
+#include "tests/lib/manager/cluster_rig.h"
+
+#define VOLUME "/v1/volumes/%" PRIu64
+#define CREATE "POST /v1/volumes {'erasure':'2+1',"
+#define FROM_S "'from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}"
+
+static int set_up(uint32_t group_chunks, uint64_t size_bytes)
+{
+    rig_start(group_chunks, LEVEL_MAX, NULL);
+    db = id_of(ask(CREATE "'name':'db','size_bytes':%" PRIu64 "}", size_bytes));
+    expect_healthy();
+    connect_client("fe1", "db");
+    write_data(0, 2 * SIM_MIB);
+    pass_s(10);
+    return 0;
+}
+
+static int setup(void **state)
+{
+    return set_up(0, 100 * SIM_MIB);
+}
+
+static int setup_wide(void **state)
+{
+    return set_up(2, 12 * SIM_MIB);
+}
+
+EACH_TEST(WITH(setup, rig_teardown));
+
+/* Returns 0 if the disk has no voter of the group. */
+static unsigned position_on(uint64_t group, const char *disk)
+{
+    const struct membership *m =
+        &group_peek(daemon_named(leader())->frontend->manager, group)->membership;
+    for (const struct uuid *voter = m->voter; voter < m->voter + m->n_voters; voter++)
+        if (uuid_same_disk(voter, &daemon_named(disk)->machine->identity))
+            return member_position(voter);
+    return 0;
+}
+
+static void expect_position(const char *disk, unsigned position)
+{
+    for (unsigned s = 0; s < 60 && !position_on(db, disk); s++)
+        pass_s(1);
+    assert_int_equal(position_on(db, disk), position);
+}
+
+static void expect_words(const json_t *o, const char *key, const char *words)
+{
+    if (!strstr(json_text(o, key), words))
+        fail_msg("'%s' lacks '%s'", json_text(o, key), words);
+}
+
+static void expect_refusal(const char *request, const char *words)
+{
+    expect_words(json_object_get(ask_manager(leader(), request), "error"), "message", words);
+}
+
+static void expect_refused_change(const char *body, const char *words)
+{
+    char request[100];
+    snprintf(request, sizeof request, "PATCH " VOLUME " %s", db, body);
+    expect_refusal(request, words);
+}
+
+static uint64_t figure(const char *key)
+{
+    return json_count(ask("GET " VOLUME, db), key);
+}
+
+/* ---- requests ---- */
+
+TEST(a_code_is_checked_and_never_changes)
+{
+    expect_refusal("POST /v1/volumes {'name':'a','size_bytes':8192,'erasure':'4+2'}",
+                   "only erasure code");
+    expect_refusal(CREATE "'name':'a','size_bytes':8192,'replicas':3}", "only one of them");
+    expect_refusal("POST /v1/volumes {'name':'db','size_bytes':104857600}", "with erasure");
+    expect_refused_change("{'replicas':1}", "flatten the clone");
+    expect_refused_change("{'replicas':5}", "flatten the clone");
+    expect_refused_change("{'erasure':null}", "flatten the clone");
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    expect_refusal(CREATE "'name':'a','size_bytes':8192}", "on three hosts");
+}
+
+TEST(a_code_needs_the_format_level, WITH(rig_setup_level_1, rig_teardown))
+{
+    expect_refusal(CREATE "'name':'a','size_bytes':8192}", "qbd cluster upgrade");
+    ask("POST /v1/upgrade {}");
+    expect_words(ask(CREATE "'name':'a','size_bytes':8192}"), "erasure", "2+1");
+}
+
+TEST(sizes_are_rounded_up_to_stripes)
+{
+    db = id_of(ask(CREATE "'name':'a','size_bytes':4096}"));
+    assert_int_equal(id_of(ask(CREATE "'name':'a','size_bytes':4096}")), db);
+    assert_int_equal(figure("size_bytes"), 8192);
+    for (unsigned i = 0; i < 2; i++)
+        ask("PATCH " VOLUME " {'size_bytes':20480}", db);
+    assert_int_equal(figure("size_bytes"), 24576);
+    ask("PATCH " VOLUME " {'size_bytes':12288,'shrink':true}", db);
+    assert_int_equal(figure("size_bytes"), 16384);
+}
+
+static void expect_clone(const char *origin, const json_t *clone, const char *code)
+{
+    assert_string_equal(json_text(clone, "erasure"), code);
+    copy_model(origin, json_text(clone, "name"));
+    expect_data(json_text(clone, "name"));
+    ask("POST " VOLUME "/flatten {}", id_of(clone));
+    pass_s(10);
+    assert_true(json_flag(ask("GET " VOLUME "/flatten", id_of(clone)), "done"));
+    expect_data(json_text(clone, "name"));
+}
+
+TEST(a_clone_inherits_the_code_or_converts_the_volume)
+{
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    expect_clone("db", ask("POST /v1/volumes {'name':'a'," FROM_S, db), "2+1");
+    expect_clone("db", ask("POST /v1/volumes {'name':'b','replicas':3," FROM_S, db), "");
+    uint64_t odd = id_of(ask("POST /v1/volumes {'name':'odd','size_bytes':12288}"));
+    connect_client("fe1", "odd");
+    write_data(BLOCK_SIZE, 2 * BLOCK_SIZE);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", odd);
+    expect_clone("odd", ask(CREATE "'name':'c'," FROM_S, odd), "2+1");
+    assert_int_equal(client_size_bytes(), 16384);
+}
+
+/* ---- placement ---- */
+
+TEST(the_parity_is_spread, WITH(setup_wide, rig_teardown))
+{
+    unsigned on_d1 = 0, on_d2 = 0;
+    assert_int_equal(figure("part_count"), 6);
+    for (unsigned i = 0; i < 6; i++) {
+        on_d1 += position_on(db + i, "d1") == POSITION_PARITY;
+        on_d2 += position_on(db + i, "d2") == POSITION_PARITY;
+    }
+    assert_true(on_d1 == 2 && on_d2 == 2);
+}
+
+TEST(each_successor_gets_the_position_of_its_predecessor)
+{
+    unsigned at[] = {position_on(db, "d1"), position_on(db, "d2"), position_on(db, "d3")};
+    write_until_logs_wrap("db");
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("POST /v1/disks/d1/drain");
+    expect_position("d4", at[0]);
+    add_disk("h2", RIG_DISK_BYTES);
+    ask("POST " VOLUME "/move {'from':'d2','to':'d5'}", db);
+    expect_position("d5", at[1]);
+    add_disk("h3", RIG_DISK_BYTES);
+    power_off("d3");
+    rebuild("d3");
+    expect_position("d6", at[2]);
+    assert_null(peek_member(daemon_named("d2")->machine, db));
+    power_off("d4");
+    expect_data("db");
+}
+
+TEST(a_volume_is_created_and_grows_with_a_host_away, WITH(setup_wide, rig_teardown))
+{
+    power_off("h3");
+    pass_s(10);
+    db = id_of(ask(CREATE "'name':'a','size_bytes':2097152}"));
+    ask("PATCH " VOLUME " {'size_bytes':4194304}", db);
+    connect_client("fe1", "a");
+    write_data(SIM_MIB, 2 * SIM_MIB);
+    write_until_logs_wrap("a");
+    disconnect_client();
+    start("h3");
+    expect_healthy();
+    pass_s(30);
+    assert_int_equal(figure("temporary_bytes"), 0);
+    power_off("d2");
+    expect_data("a");
+}
+
+/* ---- one fragment is no copy ---- */
+
+TEST(a_former_member_stays_until_two_voters_have_verified_their_data)
+{
+    unsigned position = position_on(db, "d3");
+    drop(NULL, "d2 d4", MSG_VERIFY);
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("POST /v1/disks/d3/drain");
+    expect_position("d4", position);
+    pass_s(20);
+    assert_non_null(peek_member(daemon_named("d3")->machine, db));
+    release_messages();
+    pass_s(30);
+    assert_null(peek_member(daemon_named("d3")->machine, db));
+}
+
+TEST(a_clone_is_no_safer_than_its_coded_base)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    add_disk("h5", RIG_DISK_BYTES);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    db = id_of(ask("POST /v1/volumes {'name':'c','replicas':5," FROM_S, db));
+    pass_s(20);
+    assert_int_equal(figure("may_fail"), 1);
+    power_off("d2 d3");
+    expect_problem("base_unavailable", "db", "Bring back");
+}
+
+TEST(no_recovery_from_one_member_is_advised)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(20);
+    power_off("d2 d3");
+    pass_s(10);
+    ask("POST /v1/disks/d2/lost");
+    ask("POST /v1/disks/d3/lost");
+    expect_problem("majority_lost", NULL, "only half of the data");
+    expect_refusal("DELETE /v1/disks/d3", "last copy");
+}
+
+/* ---- the status ---- */
+
+TEST(the_space_is_that_of_the_data)
+{
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    write_data(0, SIM_MIB);
+    pass_s(20);
+    assert_int_equal(figure("used_bytes"), 2 * SIM_MIB);
+    assert_int_equal(figure("snapshot_bytes"), SIM_MIB);
+    assert_int_equal(figure("raw_bytes"), 3 * SIM_MIB * 3 / 2);
+    assert_int_equal(json_count(ask("GET " VOLUME "/snapshots/s?space", db), "frees_bytes"),
+                     SIM_MIB);
+    assert_int_equal(json_count(json_object_get(status(), "capacity"), "provisioned_bytes"),
+                     150 * SIM_MIB);
+    expect_words(ask("GET " VOLUME, db), "locality_state", "erasure");
+}
+
+TEST(an_absent_member_costs_redundancy_and_space)
+{
+    expect_words(ask("GET /v1/hosts/h2/ok-to-stop"), "message", "no redundancy");
+    power_off("d2");
+    write_data(0, 2 * SIM_MIB);
+    pass_s(90);
+    json_t *problem = expect_problem("fragments_missing", "d2", "Bring d2 back");
+    expect_words(problem, "message", "the other disks hold about 2");
+    expect_words(problem, "message", "is full in");
+    expect_words(ask("GET " VOLUME, db), "redundancy", "2 of 3 fragments up to date; none");
+    assert_int_equal(figure("temporary_bytes"), 2 * SIM_MIB);
+    assert_false(json_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
+    disconnect_client();
+    pass_s(20);
+    start("d2");
+    expect_healthy();
+    pass_s(30);
+    assert_int_equal(figure("temporary_bytes"), 0);
+}
+
+static void fill_d3(void)
+{
+    struct sim_dir *dir = daemon_named("d3")->machine->shard_at[0].dir;
+    sim_dir_set_capacity(dir, sim_dir_used(dir));
+    assert_int_equal(write_bytes(4 * SIM_MIB, 64 * SIM_MIB), NBD_ENOSPC);
+    expect_problem("no_space", NULL, "add a disk");
+}
+
+TEST(one_full_member_is_reported_and_moved)
+{
+    unsigned position = position_on(db, "d3");
+    fill_d3();
+    add_disk("h3", RIG_DISK_BYTES);
+    expect_position("d4", position);
+    write_data(80 * SIM_MIB, SIM_MIB);
+}
+
+TEST(an_absent_member_is_replaced_at_once_if_another_is_full)
+{
+    unsigned position = position_on(db, "d2");
+    power_off("d2");
+    fill_d3();
+    add_disk("h2", RIG_DISK_BYTES);
+    expect_position("d4", position);
+    pass_s(20);
+    write_data(80 * SIM_MIB, SIM_MIB);
+    expect_data("db");
+}
