@@ -12,6 +12,6 @@ endfunction()
 
 bench_test(peers --systems qbd qemu-nbd --chart ${CMAKE_CURRENT_BINARY_DIR}/compare.svg)
 foreach(row witness wide forwarding io-threads slow-replica snapshots backups sustained huge
-    many-volumes mirror erasure)
+    many-volumes mirror erasure erasure-space)
   bench_test(${row} --rows ${row})
 endforeach()

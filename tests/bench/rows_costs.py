@@ -63,17 +63,6 @@ def witness(run, stack):
     yield longest_write(run, qbd, "one of two copies pauses", pause, resume)
 
 
-def erasure(run, stack):
-    """Each rate is a ratio to that of two copies."""
-    qbd, layouts = run.new_cluster(stack), {"main": "2+1", "three": 3, "two": 2}
-    run.fill(qbd, **{name: qbd.create(name, run.main_mib, n) for name, n in layouts.items()})
-    for name in layouts:
-        qbd.wait_for_holder(name, "host1")
-    time.sleep(0 if run.args.smoke else 6)
-    jobs = [*REQUESTS[3:], *REQUESTS[:2], Job("randwrite", "8k", 32), REQUESTS[2]]
-    yield from rates(run, qbd, "the code 2+1", "main", "two", jobs=jobs)
-
-
 def wide(run, stack):
     """The load covers the start of the volume, and so the first stripe set."""
     qbd = run.new_cluster(stack, "--capacity", "2G")
@@ -217,4 +206,4 @@ def sustained(run, stack):
     yield Line(FIGURES, f"{title}: longest, ms", {"qbd": [result["clat_ns"]["max"] / 1e6]})
 
 
-ROWS = witness, erasure, wide, forwarding, io_threads, slow_replica, snapshots, backups, sustained
+ROWS = witness, wide, forwarding, io_threads, slow_replica, snapshots, backups, sustained
