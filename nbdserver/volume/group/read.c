@@ -127,9 +127,10 @@ static void note_read_event(struct group_read *r, enum read_event event, uint32_
                     "another replica",
                     g->name.s, first, g->link[replica].name);
     else if (event == READ_UNREADABLE && r->query.ask != MSG_CACHE) /* CACHE is only a hint. */
-        log_error("volume %s: block %llu is damaged on every replica, so the read fails; overwrite "
-                  "the block or restore it from a backup",
-                  g->name.s, first);
+        log_error(
+            "volume %s: block %llu is damaged on every replica, so the read fails; a replaced disk "
+            "may still have it, so see qbd status before you overwrite the block",
+            g->name.s, first);
 }
 
 static const struct read_transport link_transport = {
