@@ -282,6 +282,7 @@ static void forget(struct step *x)
         const struct proposer_replica *r = &p->replica[i];
         uint64_t from = r->received > p->floor ? r->received : p->floor;
         if (r->stream == STREAM_OPEN && r->received < p->chosen &&
+            !(p->witness.paces && proposer_is_voter(p, i)) &&
             is_tight(p, p->bytes_total - bytes_through(p, from), p->next - from)) {
             MARK("proposer: replica cut off, too far behind");
             proposer_disconnect(x, i,
@@ -290,7 +291,9 @@ static void forget(struct step *x)
         }
     }
     uint64_t slot = p->floor;
-    while (slot < p->chosen && is_tight(p, p->bytes_total - bytes_through(p, slot), p->next - slot))
+    /* E6: while writes wait for a slow voter, their last entry may exceed the limits. */
+    uint64_t last = p->witness.paces ? min_u64(p->witness.least_acked, p->chosen) : p->chosen;
+    while (slot < last && is_tight(p, p->bytes_total - bytes_through(p, slot), p->next - slot))
         slot++;
     MARK_IF(slot > p->floor, "proposer: entries forgotten that a replica may need");
     forget_through(x, slot);
@@ -658,7 +661,7 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
         MARK("proposer: too many bytes in flight");
         return -EAGAIN;
     }
-    if (e->kind == ENTRY_WRITE && p->witness.paces)
+    if (e->nblocks > 0 && p->witness.paces)
         return -EAGAIN;
     const char *why;
     int rc = e->kind == ENTRY_MEMBER ? proposer_may_change(p, &e->u[0].membership, &why) : 0;

@@ -83,16 +83,20 @@ uint64_t proposer_stable_of(const struct proposer *p, uint32_t i)
     return position < ARRAY_LEN(p->stable_at) ? p->stable_at[position] : 0;
 }
 
+static bool all_are_current(const struct proposer *p, uint64_t now_ns)
+{
+    unsigned n_current = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        n_current += proposer_is_current_copy(p, i, now_ns);
+    return n_current >= p->committed.n_voters;
+}
+
 bool proposer_keeps_fragments(const struct proposer *p, uint64_t now_ns)
 {
     const struct witness_stream *w = &p->witness;
-    unsigned n_current = 0;
-    if (!label_is_coded(&p->committed.label))
-        return false;
-    for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        n_current += proposer_is_current_copy(p, i, now_ns);
-    return n_current < p->committed.n_voters ||
-           (w->lag_slot != 0 && now_ns >= w->lag_since_ns + CREDIT_GROWTH_NS);
+    return label_is_coded(&p->committed.label) &&
+           (!all_are_current(p, now_ns) ||
+            (w->lag_slot != 0 && now_ns >= w->lag_since_ns + CREDIT_GROWTH_NS));
 }
 
 bool proposer_witness_is_idle(const struct proposer *p)
@@ -105,7 +109,10 @@ bool proposer_awaits_copy(const struct proposer *p, uint64_t now_ns, uint64_t qu
 {
     struct data_voters d = survey(p);
     uint64_t until_ns = min_u64(p->witness.catches_up_until_ns, queued_ns + CREDIT_GROWTH_NS);
-    return serves_with_witness(p) && !d.all_stream &&
+    /* A voter of a coded group that has just returned counts only after its next beat. */
+    bool lacks_copy =
+        !d.all_stream || (label_is_coded(&p->committed.label) && !all_are_current(p, now_ns));
+    return serves_with_witness(p) && lacks_copy &&
            (needs_space
                 ? !d.has_full_copy && !(d.awaits_growth && proposer_growth_is_overdue(p, now_ns))
                 : d.all_can_catch_up || now_ns < until_ns) &&
@@ -206,16 +213,17 @@ static uint64_t recorded_elsewhere(const struct proposer *p, unsigned position)
 }
 
 /* E6: a voter that is merely slow must not be cut off, because the other two would then keep
- * temporary fragments of all further writes. */
+ * temporary fragments of all further writes. The entries in flight count too, because a share of
+ * the retention may be smaller than they are. */
 static void serve_coded_group(struct proposer *p, const struct data_voters *d, uint64_t now_ns)
 {
     struct witness_stream *w = &p->witness;
     for (unsigned position = POSITION_FIRST_BLOCK; position <= POSITION_PARITY; position++)
         p->stable_at[position] = max_u64(p->stable_at[position], recorded_elsewhere(p, position));
-    if (d->least_acked != w->least_acked)
+    if (d->least_acked != w->least_acked || w->lag_since_ns == now_ns)
         w->advanced_ns = now_ns;
     w->least_acked = d->least_acked;
-    w->paces = d->all_stream && d->least_acked < p->chosen && now_ns < w->advanced_ns + PACE_NS &&
+    w->paces = d->all_stream && (w->lag_slot == 0 || now_ns < w->advanced_ns + PACE_NS) &&
                exceeds_retention(p, d->least_acked + 1, 2);
     MARK_IF(w->paces, "erasure: writes wait for a slow voter");
 }
@@ -255,7 +263,7 @@ uint64_t proposer_witness_due_ns(const struct proposer *p)
 {
     const struct witness_stream *w = &p->witness;
     if (!w->is_holding)
-        return w->paces ? w->advanced_ns + PACE_NS : UINT64_MAX;
+        return w->paces && w->lag_slot != 0 ? w->advanced_ns + PACE_NS : UINT64_MAX;
     uint64_t due_ns = w->held_since_ns + (p->stable > w->released    ? BATCH_NS
                                           : w->announced < p->chosen ? ANNOUNCE_NS
                                                                      : HOLD_MAX_NS);

@@ -45,6 +45,9 @@ static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const u
     return n * BLOCK_SIZE;
 }
 
+/* This bit of wire_data.status announces the newest_birth of a DATA_OK. */
+#define DATA_HAS_BIRTH (1u << 8)
+
 size_t wire_encode_data(const struct msg *m, uint8_t *to)
 {
     struct wire_data *w = (void *)to;
@@ -57,23 +60,27 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
         memcpy(w->never, m->u.data.never, sizeof w->never);
     assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
     size_t len = sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
-    return len + wire_put(to + len, &m->u.data.newest_birth,
-                          m->u.data.newest_birth ? sizeof(uint64_t) : 0);
+    if (m->u.data.newest_birth == 0)
+        return len;
+    w->status |= DATA_HAS_BIRTH;
+    return len + wire_put(to + len, &m->u.data.newest_birth, sizeof(uint64_t));
 }
 
 const char *wire_decode_data(const struct body *b, struct msg *m)
 {
     static const uint64_t no_zero[WIRE_ZERO_WORDS];
     const struct wire_data *w = (const void *)b->p;
-    bool ok = w->status == DATA_OK;
-    if (w->status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
+    bool has_birth = w->status == (DATA_OK | DATA_HAS_BIRTH);
+    m->u.data.status = has_birth ? DATA_OK : w->status;
+    bool ok = m->u.data.status == DATA_OK;
+    if (m->u.data.status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
         return "a DATA with an invalid range or status";
     size_t len = sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0);
     m->u.data.newest_birth = 0;
-    if (ok && b->len == len + sizeof(uint64_t))
+    if (has_birth && b->len == len + sizeof(uint64_t))
         memcpy(&m->u.data.newest_birth, b->p + len, sizeof(uint64_t));
-    if (b->len != len + (m->u.data.newest_birth ? sizeof(uint64_t) : 0))
+    if (has_birth ? m->u.data.newest_birth == 0 : b->len != len)
         return "a DATA whose length does not match its checksums";
     m->u.data.payload_len = b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;

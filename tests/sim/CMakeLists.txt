@@ -16,7 +16,7 @@ add_executable(qbd-sim main.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
-  load/local.c load/slow_link.c
+  load/coded.c load/local.c load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -73,12 +73,20 @@ campaign(guests ${some} --scenario guests)
 campaign(status ${some} --scenario status)
 campaign(threads ${some} --threads)
 campaign(beyond_resync ${some} --beyond --scenario resync)
+campaign(erasure ${some} --erasure)
+campaign(erasure_loss ${few} --erasure --scenario witness)
+campaign(erasure_members ${few} --erasure --scenario members --threads)
+campaign(erasure_snapshots ${few} --erasure --scenario snapshots)
+campaign(erasure_full ${few} --erasure --scenario full)
+campaign(erasure_beyond ${some} --erasure --beyond)
 campaign(managers ${some} --managers)
 campaign(managers_beyond ${few} --managers --beyond)
 campaign(load 12..23 --load)
 campaign(load_variants 24..131 --load)
 campaign(load_local 1..6 --load=local)
 campaign(load_local_hang 1..12 --load=local-hang)
+campaign(load_coded_slow 1..3 --load=coded-slow)
+campaign(load_coded_hang 1..6 --load=coded-hang)
 campaign(load_storm 1..3 --load=storm)
 campaign(load_peer_storm 1..2 --load=peer-storm)
 campaign(load_slow_link 1..2 --load=slow-link)

@@ -87,8 +87,8 @@ static const struct argp_option options[] = {
     {"load", KEY_LOAD, "SCENE", OPTION_ARG_OPTIONAL,
      "Simulate many volumes on limited networks, disks and CPUs. The scenes are saturated, shares, "
      "read-shares, neighbor, connections, no-majority, no-space, lagging, damaged, reopen, "
-     "restored, pause, storm, peer-storm and slow-link (default: by the seed, except for the last "
-     "three)",
+     "restored, pause, storm, peer-storm, slow-link, local, local-hang, coded-slow and coded-hang "
+     "(default: by the seed, except for the last seven)",
      3},
     {"threads", KEY_THREADS, NULL, 0,
      "Front ends have two threads, and clients' connections go from one to the other", 3},

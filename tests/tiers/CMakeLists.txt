@@ -29,6 +29,7 @@ set(rows
   "sim/fresh*                   nightly  nightly  -     300"
   "sim/load                     full     nightly  -     10"
   "sim/load_*                   nightly  -        -     60"
+  "sim/erasure_*                nightly  nightly  -     30"
   "sim/*                        full     full     -     20"
   "failures/sample              full     -        -     90"
   "failures/all                 nightly  -        -     180"

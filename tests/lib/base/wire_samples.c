@@ -667,6 +667,16 @@ static void make_verify_samples(void)
     sample(MSG_VERIFY_REPLY)->u.verify_reply = &reply;
 }
 
+static void make_erasure_samples(void)
+{
+    data(2, no_zero_map, 2);
+    samples[n_samples - 1].m.u.data.newest_birth = next_random() | 1;
+    struct msg *m = sample(MSG_ACCEPT);
+    struct entry *e = m->u.accept.entry = some_entry(m, ENTRY_WRITE, 2 * STRIPE_BLOCKS);
+    e->block -= e->block % CHUNK_BLOCKS;
+    e->flags = ENTRY_CODED;
+}
+
 /* As inputs of the fuzzers. */
 static void record_samples(void)
 {
@@ -696,6 +706,7 @@ int samples_setup(void **state)
     make_snapshot_samples();
     /* Add new samples here. tests/compat stores those above, and they share one random sequence. */
     make_verify_samples();
+    make_erasure_samples();
     record_samples();
     return 0;
 }

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/util/mark.h"
+#include "replica/store/disk/superblock.h"
 #include "tests/sim/checks/internal.h"
 
 void ck_resolve_split(const struct ck_view *v, struct ck_entry *e)
@@ -30,6 +31,17 @@ void ck_resolve_split(const struct ck_view *v, struct ck_entry *e)
     struct ck_entry proposed;
     if (ck_entry_parse((const uint8_t *)&joined, sizeof joined, &proposed))
         e->hash = proposed.hash;
+}
+
+void ck_check_level(const struct ck_view *v)
+{
+    static uint8_t image[SUPERBLOCK_BYTES];
+    struct superblock sb;
+    if (!model_is_coded(v->group->model) || v->disk->damaged)
+        return;
+    sim_disk_peek_durable(sim_dir_find(v->node->dir, "superblock"), 0, image, sizeof image);
+    if (!superblock_pick(image, &sb) && (format_features(ERASURE_LEVEL) & ~sb.features_incompat))
+        VIEW_FAIL(v, "erasure: E2: it has a coded member below format level %u", ERASURE_LEVEL);
 }
 
 void ck_check_positions(struct ck_group *grp)

@@ -141,6 +141,7 @@ void ck_member_created(struct ck_disk *disk, const struct wal_group *g, uint64_t
     }
     v = new_view(disk, grp, &g->identity);
     v->created_lsn = lsn;
+    ck_check_level(v);
     if (g->membership.slot == 0) {
         v->founded = must_calloc(1, sizeof *v->founded);
         *v->founded = g->membership;

@@ -96,7 +96,8 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
                   "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
                   "happened to its disks",
                   LLU(d->block), d->nblocks);
-    if (!check_reply(v, m, conn, h, d->status, d->applied, &slot))
+    /* A higher bit of the status announces a birth. */
+    if (!check_reply(v, m, conn, h, d->status & UINT8_MAX, d->applied, &slot))
         return;
     for (uint32_t i = 0; i < d->nblocks && !v->group->cluster->broken; i++) {
         struct model_fragment f = model_fragment(m, &v->identity, d->block + i);

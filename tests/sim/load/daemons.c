@@ -198,6 +198,12 @@ static void create_members(struct load_volume *v, uint32_t disks)
         if (disks >> i & 1)
             m.voter[m.n_voters++] = l->disk[i].node.identity;
     m.label.n_replicas = (uint8_t)m.n_voters;
+    if (l->is_coded) {
+        m.label.n_data_fragments = STRIPE_BLOCKS;
+        m.label.level = ERASURE_LEVEL;
+        for (unsigned i = 0; i < m.n_voters; i++)
+            m.voter[i].b[MEMBER_POSITION_BYTE] = (uint8_t)(POSITION_FIRST_BLOCK + i);
+    }
     l->n_pending += m.n_voters;
     for (unsigned i = 0; i < m.n_voters; i++)
         rpc_call(l->rpc, &m.voter[i], &create, WAIT_MAX_NS, on_created, v);

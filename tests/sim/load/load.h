@@ -98,6 +98,7 @@ struct load {
     /* A scene may change these, and the world's configuration, before load_start(). */
     unsigned n_disks, n_shards, n_frontends, n_threads;
     uint64_t wal_bytes, retain_bytes;
+    bool is_coded;
 
     struct book *book;
     struct reactor *clients;
@@ -176,7 +177,7 @@ void load_expect_served(struct load *l, uint64_t ns, const char *when);
 /* Reads all data of the connected volumes that are not blocked. */
 void load_verify(struct load *l);
 
-/* ---- the scenes: shares.c, isolation.c, local.c, slow_link.c and storms.c ---- */
+/* ---- the scenes: shares.c, isolation.c, local.c, coded.c, slow_link.c and storms.c ---- */
 
 void load_play_saturated(struct load *l);
 void load_play_shares(struct load *l);
@@ -195,5 +196,7 @@ void load_play_peer_storm(struct load *l);
 void load_play_slow_link(struct load *l);
 void load_play_local(struct load *l);
 void load_play_local_hang(struct load *l);
+void load_play_coded_slow(struct load *l);
+void load_play_coded_hang(struct load *l);
 
 #endif

@@ -8,7 +8,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 5u /* The last scenes run only on request. */
+#define NAMED_SCENES 7u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -31,6 +31,8 @@ static const struct scene_entry {
     {"slow-link", load_play_slow_link},
     {"local", load_play_local},
     {"local-hang", load_play_local_hang},
+    {"coded-slow", load_play_coded_slow},
+    {"coded-hang", load_play_coded_hang},
 };
 
 static const struct scene_entry *find_scene(const char *name)

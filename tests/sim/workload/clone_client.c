@@ -160,8 +160,11 @@ static void submit(struct clone_client *cc, struct clone_request *q)
 
 static void fill(struct clone_client *cc, struct clone_request *q)
 {
+    /* The parity of equal blocks consists of zeroes, but is no hole. */
+    bool are_equal = model_is_coded(cc->volume->model) && fault_chance(&cc->volume->all->g, 3);
     for (uint32_t i = 0; i < q->n; i++) {
-        uint64_t words[] = {UINT64_MAX, cc->volume->model->group, ++cc->n_writes};
+        cc->n_writes += i == 0 || !are_equal;
+        uint64_t words[] = {UINT64_MAX, cc->volume->model->group, cc->n_writes};
         uint8_t *to = q->io.data ? q->io.data + i * BLOCK_SIZE : NULL;
         if (to)
             memcpy(memset(to, 0xc1, BLOCK_SIZE), words, sizeof words);
