@@ -6,6 +6,7 @@ The seed determines the faults and actions of each round, but not how the daemon
 docs/internals/testing.md#the-chaos-test.
 """
 import argparse
+import itertools
 import json
 import os
 import random
@@ -25,6 +26,13 @@ from soak import Usage, bulk_client
 from watcher import Watcher
 
 BUSY_VOLUMES = 4
+THREE_COPIES, TWO_COPIES, CODED = "--replicas=3", "--replicas=2", "--erasure=2+1"
+# The volumes take these layouts in turn. The first and the third volume are wide.
+LAYOUTS = {
+    "copies": (THREE_COPIES, THREE_COPIES, TWO_COPIES, TWO_COPIES),
+    "coded": (CODED,),
+    "mixed": (CODED, THREE_COPIES, TWO_COPIES, CODED),
+}
 GIB = 1024 * qbdtest.MIB
 
 
@@ -112,11 +120,11 @@ def kinds_of_clients():
     return [Client if i < BUSY_VOLUMES else IdleClient for i in range(options.volumes)]
 
 
-def add_volume(lab, volume, kind, copies):
+def add_volume(lab, volume, kind, layout):
     # Only a volume above 1 GiB has several parts. Its first MiBs are striped over a row of them.
     is_wide = kind is Client and len(lab.clients) % 2 == 0
     size = "1025M" if is_wide else kind.size_bytes
-    lab.desk.insist("volume", "create", volume, size, "--replicas", copies, unless="already")
+    lab.desk.insist("volume", "create", volume, size, layout, unless="already")
     lab.clients.append(kind(lab, volume, options.seed))
 
 
@@ -124,11 +132,12 @@ def play(lab):
     lab.finish("the hosts join", lab.set_up)
     operator = Operator(lab, Watcher(lab))
     lab.t.show_logs = lambda: report(lab, operator)
+    layouts = itertools.cycle(LAYOUTS[options.layouts])
     for i, kind in enumerate(kinds_of_clients()):
-        lab.finish(f"vol{i} is created", add_volume, lab, f"vol{i}", kind, 2 if i % 4 >= 2 else 3)
-    for copies in (2, 3) if options.soak_gib else ():
+        lab.finish(f"vol{i} is created", add_volume, lab, f"vol{i}", kind, next(layouts))
+    for copies, layout in ((2, TWO_COPIES), (3, THREE_COPIES)) if options.soak_gib else ():
         kind = bulk_client(options.soak_gib * GIB // 2)
-        lab.finish(f"bulk{copies} is filled", add_volume, lab, f"bulk{copies}", kind, copies)
+        lab.finish(f"bulk{copies} is filled", add_volume, lab, f"bulk{copies}", kind, layout)
     operator.heal()
     usage = Usage(lab) if options.soak_gib else None
 
@@ -166,6 +175,7 @@ parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--seed", type=int, default=qbdtest.SEED, help="default: a new one")
 parser.add_argument("--minutes", type=float, default=2, help="begin rounds for this long")
 parser.add_argument("--volumes", type=int, default=BUSY_VOLUMES, help="all but 4 are nearly idle")
+parser.add_argument("--layouts", choices=LAYOUTS, default="copies", help="of the volumes")
 parser.add_argument("--soak-gib", type=int, default=0, help="add this much data, and check growth")
 parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
 options = parser.parse_args()
