@@ -518,6 +518,9 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         persist_promise(a, effects);
         acceptor_on_recover(a, effects, ev);
         break;
+    case ACCEPTOR_JOIN:
+        acceptor_on_join(a, effects, ev->membership);
+        break;
     case ACCEPTOR_COMPLETE:
         acceptor_set_needs_resync(a, false);
         break;
@@ -588,6 +591,14 @@ bool acceptor_is_voter(const struct acceptor *a)
     return membership_has_voter(&a->committed, &a->identity);
 }
 
+const char *acceptor_describe_use(const struct acceptor *a, uint64_t now_ns)
+{
+    if (current_lease(a, now_ns).holder || now_ns < a->in_use_until_ns)
+        return "a front end or a manager holds a lease of it: stop that daemon, and try again when "
+               "the lease has run out";
+    return NULL;
+}
+
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
 {
     if (member_is_witness(&a->identity))
@@ -599,9 +610,8 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted &&
         !a->needs_resync)
         return "it is the group's only voter already";
-    if (current_lease(a, now_ns).holder || now_ns < a->in_use_until_ns)
-        return "a front end or a manager holds a lease of it: stop that daemon, and try again when "
-               "the lease has run out";
+    if (acceptor_describe_use(a, now_ns))
+        return acceptor_describe_use(a, now_ns);
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
     return highest_round(a) < BALLOT_ROUND_MAX ? NULL : "it has used up all ballots";

@@ -155,11 +155,14 @@ enum acceptor_event_type {
      * durable before the new position is durable. */
     ACCEPTOR_RESYNC_START,
     /* An operator's last resort (docs/internals/resync.md#10-recovery). The local log, up to its
-     * first LOST entry, becomes the group's log, and this replica becomes the only voter.
-     * entries[0] is an ENTRY_MEMBER with only this voter, the new token and the new count of
+     * first LOST entry, becomes the group's log. entries[0] is an ENTRY_MEMBER with this voter,
+     * in a coded group also with its partner, and with the new token and the new count of
      * recoveries. The acceptor sets its slot, e, size and the rest of its label. The new ballot
      * belongs to `proposer`. acceptor_may_recover() must have returned NULL. */
     ACCEPTOR_RECOVER,
+    /* This replica becomes an incomplete voter of `membership`, which a recovery has committed at
+     * another replica. That replica's log must contain the local commit position (E14). */
+    ACCEPTOR_JOIN,
     /* The resync is durably complete. The replica counts from now on and tells the proposer. */
     ACCEPTOR_COMPLETE,
     ACCEPTOR_CREDITS, /* Repeats the last ACCEPTED, to tell the proposer the current credits. */
@@ -232,6 +235,8 @@ static inline uint64_t acceptor_size_blocks(const struct acceptor *a)
 {
     return membership_size(&a->committed, a->size_blocks);
 }
+/* Returns NULL if no proposer uses this replica, or else a static text for the operator. */
+const char *acceptor_describe_use(const struct acceptor *a, uint64_t now_ns);
 /* Returns NULL if ACCEPTOR_RECOVER is allowed now. Otherwise returns a static text with the
  * reason. */
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns);

@@ -35,6 +35,7 @@ void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx,
                               const struct acceptor_event *ev);
 void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
                          const struct acceptor_event *ev);
+void acceptor_on_join(struct acceptor *a, struct acceptor_effects *fx, const struct membership *m);
 /* Makes `m` the committed membership and updates `retired`. */
 void acceptor_set_committed(struct acceptor *a, const struct membership *m);
 

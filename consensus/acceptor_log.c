@@ -468,3 +468,19 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     acceptor_commit_to(a, e->slot);
     acceptor_find_durable(a);
 }
+
+/* The tail may have fragments that the survivor has freed, so it stays until the catch-up confirms
+ * or replaces it. There are two exceptions. A running resync could make this replica complete with
+ * that tail. And the disk may have recorded a commit beyond a LOST slot, which the survivor has not
+ * checked. */
+void acceptor_on_join(struct acceptor *a, struct acceptor_effects *fx, const struct membership *m)
+{
+    if (a->needs_resync && paxos_log_last(&a->log).slot > a->commit)
+        cut(a, fx, a->commit + 1);
+    if (a->n_lost > 0)
+        cut(a, fx, a->lost[0]);
+    acceptor_find_durable(a);
+    acceptor_set_needs_resync(a, true);
+    acceptor_set_committed(a, m);
+    a->has_uncommitted = false;
+}

@@ -36,9 +36,9 @@ static void refuse_without_storage(struct connection *s)
 /* Whether the sender relies on this replica to remember the message after a restart. */
 static bool needs_storage(const struct msg *m)
 {
-    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
-           m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
-           m->type == MSG_FORCE || m->type == MSG_MEMBER_COMMAND;
+    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_RECOVER_PAIR ||
+           m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT ||
+           m->type == MSG_BEAT || m->type == MSG_FORCE || m->type == MSG_MEMBER_COMMAND;
 }
 
 static void on_probe(struct caller *c, const struct msg *m)
@@ -115,6 +115,7 @@ static uint64_t key_of(const struct msg *m)
     switch (m->type) {
     case MSG_PROBE:
     case MSG_RECOVER:
+    case MSG_RECOVER_PAIR:
     case MSG_STATUS:
     case MSG_SCRUB:
     case MSG_INVENTORY:
@@ -216,6 +217,7 @@ static const struct server_route routes[] = {
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
     [MSG_VERIFY] = {FROM_MANAGER, on_verify},
     [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
+    [MSG_RECOVER_PAIR] = {FROM_TOOL, replica_recover_pair},
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_status},
     [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_scrub},
     [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, inventory_serve},

@@ -77,6 +77,7 @@ enum msg_type {
     /* The last resort: makes this replica the only voter and its log the group's log.
      * ballot.proposer is any fresh ID. The reply is DONE. */
     MSG_RECOVER,
+    MSG_RECOVER_PAIR, /* the same for a coded group (base/proto/pair_recovery.h) */
     /* cluster management (base/proto/cluster.h) */
     MSG_BOOK = 96,
     MSG_BOOK_REPLY,
@@ -321,6 +322,7 @@ struct msg {
             uint32_t len;
         } status_reply;
         const struct report *report;
+        const struct pair_recovery *recover_pair;
         /* base/proto/cluster.h defines the bodies below. */
         const struct book_request *book;
         const struct book_reply *book_reply;

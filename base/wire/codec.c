@@ -10,6 +10,7 @@
 #include "base/util/crc32c.h"
 #include "base/wire/wire.h"
 #include "base/proto/cluster.h"
+#include "base/proto/pair_recovery.h"
 #include "base/wire/codec.h"
 
 /* A body has a fixed part, and may have a tail with lists or an entry. All sizes are in bytes. */
@@ -119,6 +120,8 @@ static const struct codec codecs[] = {
     [MSG_DONE] = {"DONE", FIXED(wire_done), .decode = wire_decode_done, TEXT(wire_done, text)},
     [MSG_SCRUB] = {"SCRUB", FIXED(wire_scrub), .decode = wire_decode_scrub},
     [MSG_RECOVER] = {"RECOVER", FIXED(wire_recover), .decode = wire_decode_recover},
+    [MSG_RECOVER_PAIR] = {"RECOVER_PAIR", POINTER(pair_recovery),
+                          .decode = wire_decode_recover_pair},
     [MSG_BOOK] = {"BOOK", POINTER(book_request), CODEC(book_request)},
     [MSG_BOOK_REPLY] = {"BOOK_REPLY", POINTER(book_reply), CODEC(book_reply),
                         .tail_max = WIRE_BODY_MAX},

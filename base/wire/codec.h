@@ -72,8 +72,8 @@ wire_decoder wire_decode_digests, wire_decode_digests_reply, wire_decode_crcs,
 
 /* codec_admin.c */
 wire_encoder wire_encode_create, wire_encode_status_reply, wire_encode_report;
-wire_decoder wire_decode_create, wire_decode_created, wire_decode_recover, wire_decode_status_reply,
-    wire_decode_done, wire_decode_report, wire_decode_probe;
+wire_decoder wire_decode_create, wire_decode_created, wire_decode_recover, wire_decode_recover_pair,
+    wire_decode_status_reply, wire_decode_done, wire_decode_report, wire_decode_probe;
 
 /* codec_cluster.c */
 wire_encoder wire_encode_book_request, wire_encode_book_reply, wire_encode_inventory_reply,

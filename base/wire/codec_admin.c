@@ -4,6 +4,8 @@
  * Invariant: as in base/wire/codec.c, a decoder checks every field. */
 #include "base/wire/codec.h"
 
+#include "base/proto/pair_recovery.h"
+
 size_t wire_encode_create(const struct msg *m, uint8_t *to)
 {
     assert(m->u.create.size_blocks >= 1);
@@ -33,6 +35,16 @@ const char *wire_decode_recover(const struct body *b, struct msg *m)
 {
     const struct wire_recover *w = (const void *)b->p;
     return w->reserved != 0 ? "a malformed RECOVER" : NULL;
+}
+
+const char *wire_decode_recover_pair(const struct body *b, struct msg *m)
+{
+    const struct pair_recovery *w = m->u.recover_pair;
+    bool is_valid = w->step == PAIR_JOIN ? membership_is_valid(&w->membership) &&
+                                               label_is_coded(&w->membership.label)
+                                         : (w->step == PAIR_CHECK || w->step == PAIR_COMMIT) &&
+                                               bytes_are_zero(&w->membership, sizeof w->membership);
+    return is_valid ? NULL : "a malformed RECOVER_PAIR";
 }
 
 size_t wire_encode_status_reply(const struct msg *m, uint8_t *to)

@@ -11,6 +11,9 @@ manager that led.
 A witness is no survivor, because it has no copy. But one copy and its witness are a majority, and
 need no recovery even if that copy is outdated.
 
+A volume with erasure coding needs two survivors, which may be quarantined. If one is outdated,
+reads of the stripes that it has missed fail, and *qbd-scrub*(8) lists them.
+
 A copy that has not finished its resync is the last resort, and needs *--zero-lost*. The command
 lists the ranges that may then read as older data or as zeroes.
 

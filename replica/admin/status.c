@@ -13,6 +13,7 @@
 #include "base/rpc/findings.h"
 #include "base/status/status.h"
 #include "base/util/uuid.h"
+#include "replica/admin/create.h"
 #include "replica/group/obstacles.h"
 #include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
@@ -97,6 +98,20 @@ static json_t *stale_json(const struct replica_group *g)
         if (snapshot_has_data(&table->row[i]) && table->row[i].ref.at.slot > st.exact_through)
             first = table->row[i].name;
     return json_pack("{s:o, s:s*}", "chunks", stale_chunks_json(g, 1), "first_snapshot", first);
+}
+
+/* Describes a member of a coded group as the partner of a recovery. */
+static json_t *partner_json(const struct replica_group *g)
+{
+    struct recovery_partner p = replica_as_partner(g);
+    struct store_resync_state st;
+    char identity[37], proposer[37];
+    store_resync_state(g->replica->store, g->id, &st);
+    return json_pack("{s:s, s:I, s:I, s:s, s:I, s:s*}", "identity",
+                     uuid_format(&p.identity, identity), "slot", (json_int_t)p.commit.slot, "round",
+                     (json_int_t)p.commit.e.round, "proposer",
+                     uuid_format(&p.commit.e.proposer, proposer), "exact_through",
+                     (json_int_t)st.exact_through, "refusal", replica_refuses_join(g));
 }
 
 static json_t *ids_json(const struct uuid *id, unsigned n)
@@ -483,6 +498,8 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     for (unsigned i = 0; only && i < n; i++)
         if (listed[i]->acceptor.needs_resync)
             json_object_set_new(json_array_get(groups, i), "stale", stale_json(listed[i]));
+    if (only && n > 0 && replica_is_coded(listed[0]))
+        json_object_set_new(json_array_get(groups, 0), "partner", partner_json(listed[0]));
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",
                           r->superblock.name, "role", "replica", "identity",
                           uuid_format(&r->superblock.identity, identity), "cluster",

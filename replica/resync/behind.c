@@ -427,6 +427,14 @@ static void after_recovery(struct replica_group *g)
     enter_phase(g, RESYNC_RECOVERING);
 }
 
+static void after_join(struct replica_group *g)
+{
+    struct behind *b = g->behind;
+    b->state = (struct behind_state){.since_ns = io_now(g->replica->reactor)};
+    b->retired = b->wanted_again = false;
+    enter_phase(g, has_begun(g) ? RESYNC_FILLING : RESYNC_WAITING);
+}
+
 static void keep_stale_blocks(struct replica_group *g)
 {
     struct store *store = g->replica->store;
@@ -705,6 +713,10 @@ void behind_step(struct replica_group *g, const struct behind_event *ev)
     case BEHIND_RECOVERED:
         assert(phase == RESYNC_NONE);
         after_recovery(g);
+        break;
+    case BEHIND_JOINED:
+        after_join(g);
+        want_catchup(g);
         break;
 
     case BEHIND_ADVANCED:

@@ -65,6 +65,7 @@ enum behind_event_type {
     /* After BEHIND_STOP, the records of a recovery were appended. The member becomes complete with
      * the data that it has, so stale blocks stay outdated. */
     BEHIND_RECOVERED,
+    BEHIND_JOINED, /* After BEHIND_STOP, the member has become the partner of a recovery. */
     /* From catchup.c. `at` is the commit of `peer`. It goes on by itself after the first two. */
     BEHIND_ADVANCED, /* The commit has risen, and n_entries were appended. */
     BEHIND_LOG_TOO_SHORT,

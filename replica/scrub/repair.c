@@ -260,8 +260,8 @@ static bool repair_is_lost(struct repair *rp, uint32_t i)
     /* The snapshot's block keeps its place, because it may have been intact all along. */
     if (rp->view != 0) {
         MARK("repair: no peer has a snapshot's block");
-        log_error("%s: block %llu of a snapshot is damaged on every other replica too; reads of it "
-                  "fail; qbd scrub checks it again",
+        log_error("%s: no other replica can supply block %llu of a snapshot; reads of it may fail; "
+                  "qbd scrub checks it again",
                   g->label, group_volume_block(g, rp->block + i));
         return true;
     }

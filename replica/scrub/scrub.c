@@ -529,12 +529,18 @@ static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
     for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++) {
         const struct scrub_range *r = &l->range[i];
         const struct replica_group *g = replica_find_member(replica, r->group);
-        json_t *o = json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)group_of_key(r->group),
-                              "block", (json_int_t)(g ? group_volume_block(g, r->block) : r->block),
-                              "blocks", (json_int_t)r->nblocks, "lost", r->lost);
-        if (r->view)
-            json_put_count(o, "snapshot_slot", r->view);
-        json_array_append_new(a, o);
+        /* A fragment stands for its whole stripe, so the range may cover two chunks. */
+        uint32_t unit = g ? label_unit_blocks(&g->acceptor.committed.label) : 1;
+        for (uint64_t at = r->block, end = at + r->nblocks, n; at < end; at += n) {
+            uint64_t block = g ? group_volume_block(g, at) / unit * unit : at;
+            n = min_u64(end - at, (CHUNK_BLOCKS - block % CHUNK_BLOCKS) / unit);
+            json_t *o = json_pack("{s:I, s:I, s:I, s:b}", "group",
+                                  (json_int_t)group_of_key(r->group), "block", (json_int_t)block,
+                                  "blocks", (json_int_t)n * unit, "lost", r->lost);
+            if (r->view)
+                json_put_count(o, "snapshot_slot", r->view);
+            json_array_append_new(a, o);
+        }
     }
     return a;
 }

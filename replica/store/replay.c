@@ -204,11 +204,16 @@ static struct group *group_of_record(struct store *s, uint64_t id)
 static void on_group(void *user, const struct wal_group *created)
 {
     struct store *s = user;
-    if (wal_replay_is_covered(s->wal) || groups_find(&s->groups, created->group))
+    if (wal_replay_is_covered(s->wal))
         return;
     bool valid = created->group != 0 && created->membership.n_voters > 0 &&
                  membership_is_valid(&created->membership);
-    struct group *g = valid ? groups_create(&s->groups, created, wal_replay_lsn(s->wal)) : NULL;
+    struct group *g = groups_find(&s->groups, created->group);
+    if (g && valid && created->membership.label.recoveries > g->committed.label.recoveries)
+        store_apply_join(s, g, created);
+    if (g)
+        return;
+    g = valid ? groups_create(&s->groups, created, wal_replay_lsn(s->wal)) : NULL;
     if (g)
         g->replay = must_calloc(1, sizeof *g->replay);
     else

@@ -146,6 +146,9 @@ void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, in
 /* Records that the member is quarantined or revived. Its waiting repairs end with -ECANCELED. The
  * caller should check store_can_promise(). */
 void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t seq);
+/* Revives a member with a new identity and the membership of a later recovery, in one record. It
+ * keeps its log and its blocks, and needs a resync. The caller should check store_has_room(). */
+void store_join_group(struct store *s, const struct wal_group *joined, uint64_t seq);
 /* The group of the following four functions must exist. They do nothing if the store is dead. */
 /* Records a promise. The ballot must not be below the group's last promise. */
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,

@@ -96,6 +96,8 @@ void store_apply(struct store *s, struct group *g, uint64_t through);
 void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *i);
 /* Drops the group in memory. */
 void store_forget_group(struct store *s, struct group *g);
+/* The effect of store_join_group() in memory. */
+void store_apply_join(struct store *s, struct group *g, const struct wal_group *joined);
 
 /* opening.c */
 void opening_begin(struct store *s);

@@ -196,6 +196,28 @@ void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t 
     repairs_cancel(&s->repairs, g);
 }
 
+void store_apply_join(struct store *s, struct group *g, const struct wal_group *joined)
+{
+    g->quarantined = false;
+    g->identity = joined->identity;
+    groups_set_committed(g, &joined->membership);
+    groups_set_needs_resync(&s->groups, g, true);
+    groups_touch(&s->groups, g);
+    env_note_change(&s->env);
+}
+
+void store_join_group(struct store *s, const struct wal_group *joined, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = store_existing_group(s, joined->group);
+    store_apply_join(s, g, joined);
+    g->membership_token = await_record(s, g, seq);
+    wal_append_group(s->wal, g->membership_token, joined);
+    g->resync.on_marked.fn = NULL;
+    resyncs_cancel_completion(g);
+}
+
 /* ---- persistence ---- */
 
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,

@@ -6,6 +6,7 @@
  * watermark. It therefore sees every write that any front end has answered (P8).
  */
 #include "base/util/mark.h"
+#include "nbdserver/volume/read/coded.h"
 #include "nbdserver/volume/group/session.h"
 #include "nbdserver/volume/read/answer.h"
 
@@ -46,7 +47,7 @@ static bool link_targets(const struct group_read *r, uint64_t now, struct read_t
     if (g->proposer->state != PROPOSER_SERVING ||
         !proposer_can_read(g->proposer, now, &ret->watermark) || !session_may(g, SESSION_READ))
         return false;
-    ret->is_coded = label_is_coded(&g->proposer->committed.label);
+    ret->positions = coded_positions(&g->proposer->committed);
     if (!g->attempts.free && g->attempts.n_touched == READ_ATTEMPTS_MAX)
         return true;
     for (uint32_t i = 0; i < g->n_links; i++) {
@@ -55,7 +56,7 @@ static bool link_targets(const struct group_read *r, uint64_t now, struct read_t
             member_is_witness(&g->link[i].member) || !replica_link_is_up(&g->link[i]) ||
             g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
             continue;
-        if (ret->is_coded && !membership_has_voter(&g->proposer->committed, &g->link[i].member))
+        if (ret->positions && !membership_has_voter(&g->proposer->committed, &g->link[i].member))
             continue;
         ret->usable |= 1u << i;
         ret->local |= (uint32_t)replica_link_is_local(&g->link[i]) << i;

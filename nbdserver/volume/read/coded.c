@@ -10,7 +10,6 @@
 #include "base/util/must.h"
 
 #define DATA_POSITIONS (1u << POSITION_FIRST_BLOCK | 1u << POSITION_SECOND_BLOCK)
-#define ALL_POSITIONS (DATA_POSITIONS | 1u << POSITION_PARITY)
 
 /* One member's answer, with one block for each stripe. */
 struct read_fragments {
@@ -62,7 +61,7 @@ bool coded_has_asked_enough(const struct group_read *r)
 
 bool coded_is_unreadable(const struct group_read *r)
 {
-    return !are_enough(r, ALL_POSITIONS & ~positions_of(r, r->bad));
+    return !are_enough(r, r->engine->positions & ~positions_of(r, r->bad));
 }
 
 /* Half of all reads have a hung member as an owner, which is far beyond the budget of hedges. */

@@ -14,6 +14,16 @@ static inline bool coded_needs_fragments(const struct group_read *r)
     return r->engine->is_coded && (r->query.ask == MSG_READ || r->query.ask == MSG_CACHE);
 }
 
+/* Returns a bit for each position that has a voter, or 0 if the group is not coded. After a
+ * recovery, a read must not wait for the third position. */
+static inline unsigned coded_positions(const struct membership *m)
+{
+    unsigned set = 0;
+    for (unsigned i = 0; label_is_coded(&m->label) && i < m->n_voters; i++)
+        set |= 1u << member_position(&m->voter[i]);
+    return set;
+}
+
 /* Returns the next replica to ask, or READ_REPLICAS_MAX if no other one can add a fragment. */
 uint32_t coded_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now);
 /* Returns true if the read will have enough fragments once its attempts are answered. */

@@ -198,7 +198,8 @@ static bool read_try_one(struct read_engine *e, struct group_read *r, uint64_t n
         }
         return false;
     }
-    e->is_coded = targets.is_coded;
+    e->positions = targets.positions;
+    e->is_coded = targets.positions != 0;
     uint32_t replica = (coded_needs_fragments(r) ? coded_choose : route_choose)(r, &targets, now);
     if (replica < READ_REPLICAS_MAX) {
         if (r->n_attempts == 0)

@@ -131,7 +131,8 @@ struct group_read {
 };
 
 struct read_targets {
-    bool is_coded; /* The usable replicas must then be voters. */
+    /* The result of coded_positions(). Unless it is 0, the usable replicas must be voters. */
+    unsigned positions;
     uint32_t usable;
     uint32_t preferred; /* These usable replicas are asked before the others. */
     uint32_t local;     /* These usable replicas are on this host. */
@@ -181,6 +182,7 @@ struct read_engine {
     uint64_t answered_ns;  /* The time of the last good answer. */
     uint64_t count;
     bool is_coded;
+    unsigned positions;   /* Of the latest read_targets. */
     uint32_t n_contended; /* The reads that delay the writes of their stripes. */
 };
 

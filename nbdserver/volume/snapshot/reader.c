@@ -18,6 +18,7 @@
 #include "base/log/log.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
+#include "nbdserver/volume/read/coded.h"
 #include "nbdserver/volume/read/answer.h"
 
 #define ATTEMPT_TIMEOUT_NS (5 * NS_PER_S)
@@ -541,7 +542,7 @@ static bool voter_targets(const struct group_read *part, uint64_t now, struct re
 {
     const struct source *s = source_of(part);
     uint64_t limit_ns = silence_limit_ns(s, now);
-    ret->is_coded = label_is_coded(&s->membership.label);
+    ret->positions = coded_positions(&s->membership);
     for (uint32_t i = 0; i < s->membership.n_voters; i++) {
         uint64_t silent_ns = silence_ns(s, i, now);
         if (member_is_witness(&s->membership.voter[i]) ||

@@ -560,7 +560,7 @@ enum wal_record_type {
     WAL_COMMIT = 5,       /* wal_slot: the slots up to `slot` are committed. */
     WAL_DROP = 6,         /* wal_slot with slot 0: the group was dropped here. */
     WAL_QUARANTINE = 7,   /* wal_quarantine */
-    WAL_GROUP = 8,        /* wal_group: the group was created here */
+    WAL_GROUP = 8,        /* wal_group: the group was created here, or has joined a recovery */
     WAL_NEEDS_RESYNC = 9, /* wal_needs_resync */
 };
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/cluster.h"
+#include "base/proto/pair_recovery.h"
 #include "base/util/crc32c.h"
 #include "tests/lib/base/record.h"
 
@@ -675,6 +676,9 @@ static void make_erasure_samples(void)
     struct entry *e = m->u.accept.entry = some_entry(m, ENTRY_WRITE, 2 * STRIPE_BLOCKS);
     e->block -= e->block % CHUNK_BLOCKS;
     e->flags = ENTRY_CODED;
+    static const struct pair_recovery pair = {
+        .step = PAIR_COMMIT, .recoveries = 3, .partner.commit.slot = 9};
+    sample(MSG_RECOVER_PAIR)->u.recover_pair = &pair;
 }
 
 /* As inputs of the fuzzers. */

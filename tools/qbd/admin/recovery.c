@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <time.h>
 
+#include "base/proto/pair_recovery.h"
 #include "base/util/json.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/admin/client.h"
@@ -27,6 +28,7 @@ struct recovery {
     /* The current group. */
     const struct inventory_group *group;
     const struct inventory_member *survivor;
+    const struct inventory_member *partner; /* Only in a coded group. */
     struct part_name name;
 };
 
@@ -119,6 +121,25 @@ static bool change_is_stuck(const struct recovery *r)
     return n > 0 && working <= n / 2;
 }
 
+static bool is_coded(const struct recovery *r)
+{
+    return r->group && label_is_coded(&r->group->membership.label);
+}
+
+/* A complete voter of a coded group has both fragments of all writes that another voter lacks. */
+static int check_no_coded_resync(const struct recovery *r, unsigned n_complete, struct why *why)
+{
+    for (const struct inventory_member *m = r->group->members; m; m = m->next)
+        if (n_complete > 0 && inventory_member_works(m) && !has_all_data(m) &&
+            membership_has_voter(&r->group->membership, &m->row.identity))
+            return why_set(why,
+                           "%s is fetching the newer writes of %s; wait for that, because the "
+                           "volume then has a majority. If qbd status says that it cannot finish, "
+                           "add --from with the other disk",
+                           m->disk->node.name, r->name.s);
+    return 0;
+}
+
 static int check_need(const struct recovery *r, struct why *why)
 {
     const struct membership *m = &r->group->membership;
@@ -126,6 +147,8 @@ static int check_need(const struct recovery *r, struct why *why)
     unsigned working = 0;
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
+    if (is_coded(r) && !r->disk && !membership_has_quorum(m, working))
+        return check_no_coded_resync(r, working, why);
     if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
@@ -269,7 +292,8 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
     const struct inventory_node *disk = inventory_find_node(r->inv, member);
     char id[37];
     bool known = disk;
-    if (uuid_equal(member, &r->survivor->row.identity))
+    if (uuid_equal(member, &r->survivor->row.identity) ||
+        (r->partner && (uuid_equal(member, &r->partner->row.identity) || disk == r->partner->disk)))
         return 0;
     uuid_format(member, id);
     for (unsigned i = 0; i < r->request->n_retired; i++)
@@ -281,7 +305,9 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
                        "disk is permanently lost, add --retired %s",
                        id, r->name.s, id);
     printf("%s: the replica on %s is given up%s\n", r->name.s, disk ? disk->node.name : id,
-           disk && disk->up ? "" : "; that disk does not answer, and may have newer data");
+           (disk && disk->up) || inventory_find_member(r->group, member)
+               ? ""
+               : "; that disk does not answer, and may have newer data");
     const struct membership *m = &r->group->membership;
     const struct uuid *own = &r->survivor->row.identity;
     if (member_is_witness(member) && disk && !disk->up && !inventory_is_removed(disk) &&
@@ -377,22 +403,216 @@ static int perform(const struct recovery *r, struct why *why)
     return 0;
 }
 
+/* ---- a coded group needs two survivors (E14 in docs/internals/erasure.md) ---- */
+
+/* Returns 0, 1 if the disk has refused, or -1 if the outcome is unknown. */
+static int send_pair_step(const struct recovery *r, const struct inventory_member *to,
+                          const struct pair_recovery *p, struct why *why)
+{
+    const struct node *disk = &to->disk->node;
+    struct msg done, m = {.type = MSG_RECOVER_PAIR,
+                          .group = r->group->id,
+                          .target = disk->identity,
+                          .u.recover_pair = p};
+    struct client c;
+    int err;
+    command_random_uuid(&m.ballot.proposer);
+    if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
+        return -1;
+    while ((err = client_call(&c, &m, MSG_DONE, &done, why)) == 0 && done.u.done.error &&
+           p->step != PAIR_CHECK && clock_now_ms() < r->leases_end_ms)
+        clock_sleep_ms(POLL_MS);
+    client_close(&c);
+    if (err || !done.u.done.error)
+        return err ? -1 : 0;
+    why_set(why, "%s%s%s", done.u.done.text, to->row.leased ? "; the holder is " : "",
+            to->row.leased ? to->row.holder : "");
+    return 1;
+}
+
+static struct recovery_partner parse_partner(json_t *status)
+{
+    json_t *o = json_object_get(status, "partner");
+    struct recovery_partner p = {
+        .commit = {json_count(o, "slot"), {.round = json_count(o, "round")}},
+        .recoveries = json_count(status, "recoveries")};
+    bool is_valid = uuid_parse(json_text_or(o, "identity", ""), &p.identity) == 0 &&
+                    uuid_parse(json_text_or(o, "proposer", ""), &p.commit.e.proposer) == 0;
+    return is_valid ? p : (struct recovery_partner){0};
+}
+
+/* Returns the slot through which the member has all its fragments. */
+static uint64_t exact_through(json_t *status)
+{
+    return json_count(json_object_get(status, "partner"), "exact_through");
+}
+
+static bool has_fragments(const struct inventory_member *m)
+{
+    return has_some_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST);
+}
+
+/* Sets *ret to the partner with the newest fragments that the survivor accepts, or to NULL. */
+static int find_partner(const struct recovery *r, const struct inventory_member *survivor,
+                        const struct inventory_member **ret, struct why *why)
+{
+    const struct inventory_member *best = NULL;
+    uint64_t best_slot = 0;
+    for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        if (m == survivor || !has_fragments(m))
+            continue;
+        json_auto_t *status = ask_member(r, m, why);
+        if (!status)
+            return -1;
+        struct pair_recovery check = {.step = PAIR_CHECK, .partner = parse_partner(status)};
+        struct why cause;
+        int result = send_pair_step(r, survivor, &check, &cause);
+        if (result < 0)
+            return why_set(why, "cannot ask %s about %s: %s", survivor->disk->node.name, r->name.s,
+                           cause.text);
+        if (result == 0 && (!best || exact_through(status) > best_slot)) {
+            best = m;
+            best_slot = exact_through(status);
+        }
+    }
+    *ret = best;
+    return 0;
+}
+
+/* Takes the best log that has a partner, or that of --from. Without a pair, r->partner stays NULL.
+ */
+static int choose_pair(struct recovery *r, struct why *why)
+{
+    json_auto_t *best = NULL;
+    for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        const struct inventory_member *partner = NULL;
+        json_auto_t *status = ask_member(r, m, why);
+        if (!status || (has_fragments(m) && find_partner(r, m, &partner, why) < 0))
+            return -1;
+        bool is_better = inventory_member_works(m) ? !has_better_log(best, status)
+                                                   : has_better_log(status, best);
+        if (!partner ||
+            (best && m->disk != r->disk && (r->survivor->disk == r->disk || !is_better)))
+            continue;
+        r->survivor = m;
+        r->partner = partner;
+        json_decref(best);
+        best = json_incref(status);
+    }
+    return 0;
+}
+
+static int describe_pair(const struct recovery *r, struct why *why)
+{
+    const char *partner = r->partner->disk->node.name;
+    json_auto_t *own = ask_member(r, r->survivor, why), *other = ask_member(r, r->partner, why);
+    if (!own || !other || describe(r, why) < 0)
+        return -1;
+    printf("%s: %s supplies the second fragment of each stripe\n", r->name.s, partner);
+    for (const struct inventory_member *m = r->group->members; m; m = m->next)
+        if (m->row.last > r->survivor->row.last)
+            printf("%s: warning: the log of %s ends at slot %llu, and its newer writes are "
+                   "discarded\n",
+                   r->name.s, m->disk->node.name, (unsigned long long)m->row.last);
+    if (exact_through(other) < json_count(own, "stable_slot"))
+        printf("%s: warning: %s is outdated, so the stripes that were last written in the slots "
+               "%llu to %llu may have only one fragment. Reads of them fail until they are "
+               "overwritten. When the volume serves again, `qbd scrub --now` lists them\n",
+               r->name.s, partner, (unsigned long long)exact_through(other) + 1,
+               (unsigned long long)json_count(own, "stable_slot"));
+    return 0;
+}
+
+/* A partner that is in use must prevent the recovery before the survivor has changed. */
+static int await_partner(const struct recovery *r, struct recovery_partner *ret, struct why *why)
+{
+    for (;; clock_sleep_ms(POLL_MS)) {
+        json_auto_t *status = ask_member(r, r->partner, why);
+        const char *refusal = json_text_or(json_object_get(status, "partner"), "refusal", NULL);
+        if (!status)
+            return -1;
+        if (!refusal) {
+            *ret = parse_partner(status);
+            return 0;
+        }
+        if (clock_now_ms() >= r->leases_end_ms)
+            return why_set(why, "%s cannot recover %s: %s; nothing was changed",
+                           r->partner->disk->node.name, r->name.s, refusal);
+    }
+}
+
+static int ask_membership(const struct recovery *r, struct membership *ret, struct why *why)
+{
+    const struct node *disk = &r->survivor->disk->node;
+    struct find_request request = {.group = r->group->id};
+    struct msg found, find = {.type = MSG_FIND, .target = disk->identity, .u.find = &request};
+    struct client c;
+    if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
+        return -1;
+    int err = client_call(&c, &find, MSG_FOUND, &found, why);
+    if (!err && found.u.found->n != 1)
+        err = why_set(why, "%s no longer has the volume", disk->name);
+    if (!err)
+        *ret = found.u.found->found[0].membership;
+    client_close(&c);
+    return err;
+}
+
+static int perform_pair(const struct recovery *r, struct why *why)
+{
+    const char *first = r->survivor->disk->node.name, *second = r->partner->disk->node.name;
+    struct pair_recovery commit = {.step = PAIR_COMMIT, .recoveries = next_recoveries(r)},
+                         join = {.step = PAIR_JOIN};
+    struct why cause;
+    if (await_partner(r, &commit.partner, why) < 0)
+        return -1;
+    outcome_if_interrupted("%s", outcome_unknown);
+    int result = send_pair_step(r, r->survivor, &commit, &cause);
+    if (result > 0)
+        return why_set(why, "%s cannot recover %s: %s; nothing was changed", first, r->name.s,
+                       cause.text);
+    if (result < 0 || ask_membership(r, &join.membership, &cause) < 0 ||
+        wait_until_durable(r, join.membership.label.recoveries, &cause) < 0 ||
+        send_pair_step(r, r->partner, &join, &cause) != 0)
+        return why_set(why, "%s and %s have not both confirmed the recovery of %s: %s; %s", first,
+                       second, r->name.s, cause.text, outcome_unknown);
+    printf("%s: recovered; it serves when %s has caught up with %s, and is lost if either disk "
+           "fails\n",
+           r->name.s, second, first);
+    return 0;
+}
+
+static int recover_pair(const struct recovery *r, struct why *why)
+{
+    if (!r->partner)
+        return why_set(why,
+                       "%s is coded, and no two disks that answer have matching fragments of it; "
+                       "start its other disks, or restore a backup",
+                       r->name.s);
+    if (describe_pair(r, why) < 0)
+        return -1;
+    outcome_flush_stdout();
+    return r->request->accepted ? perform_pair(r, why) : 0;
+}
+
+/* ---- the groups of a volume ---- */
+
 static int recover_group(const struct recovery *r, struct why *why)
 {
+    if (is_coded(r))
+        return recover_pair(r, why);
     if (check_survivor(r, why) < 0 || describe(r, why) < 0)
         return -1;
     outcome_flush_stdout();
     return r->request->accepted ? perform(r, why) : 0;
 }
 
-/* ---- the groups of a volume ---- */
-
 /* Makes the group the current one. Its first survivor is NULL only if no disk has the group. */
 static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
 {
     r->group = inventory_find_group(r->inv, id);
     r->name = name;
-    r->survivor = NULL;
+    r->survivor = r->partner = NULL;
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next) {
         const struct inventory_member *s = r->survivor;
         if (s && s->disk == m->disk && member_is_witness(&m->row.identity))
@@ -444,8 +664,10 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
         return -1;
     if (!r->request->zeroes_lost)
         return why_set(why,
-                       "no disk that answers has data of part %u of %s; start its disks, or "
-                       "give up its data with --volume %s --zero-lost",
+                       "%s of part %u of %s; start its disks, or give up its data with --volume %s "
+                       "--zero-lost",
+                       is_coded(r) ? "no two disks that answer have matching fragments"
+                                   : "no disk that answers has data",
                        index, name, name);
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
            "lost\n",
@@ -475,10 +697,15 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
             continue;
         n++;
         parts_print_range(lead, i);
-        if (r->group)
+        if (r->group && !is_coded(r))
             choose_best_survivor(r);
-        source[i] = r->survivor && has_all_data(r->survivor) ? r->survivor : NULL;
-        bool survives = r->survivor && has_some_data(r->survivor);
+        if (is_coded(r) && choose_pair(r, why) < 0)
+            return -1;
+        bool survives =
+            is_coded(r) ? r->partner != NULL : r->survivor && has_some_data(r->survivor);
+        /* A coded part has a snapshot for certain only if its older member has it. */
+        const struct inventory_member *oldest = is_coded(r) ? r->partner : r->survivor;
+        source[i] = oldest && has_all_data(oldest) ? oldest : NULL;
         if ((survives ? recover_group(r, why) : replace_lost(r, lead, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
@@ -503,8 +730,10 @@ static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
     enter_group(r, id, layout_part_name(lead.label.name, 0));
     if (!r->survivor || check_need(r, why) < 0)
         return -1;
-    if (!r->disk)
+    if (!r->disk && !is_coded(r))
         choose_best_survivor(r);
+    if (is_coded(r) && choose_pair(r, why) < 0)
+        return -1;
     return recover_group(r, why);
 }
 
@@ -556,7 +785,8 @@ static int recover_all(struct recovery *r, struct why *why)
     for (uint32_t i = 0; i < r->inv->n_groups; i++) {
         uint64_t volume = consider(r, r->inv->groups[i]);
         if (volume == 0 || hash_get(&done, volume) ||
-            !membership_lists(&r->group->membership, &r->survivor->row.identity) ||
+            (!is_coded(r) &&
+             !membership_lists(&r->group->membership, &r->survivor->row.identity)) ||
             check_need(r, &(struct why){""}) < 0)
             continue;
         hash_put(&done, volume, r);

@@ -103,9 +103,12 @@ void parts_print_chunks(const struct membership *lead, uint64_t group, json_t *r
 
 /* ---- groups without a survivor ---- */
 
-/* The manager moves the new member if its disk does not suit the volume. */
-static const struct node *choose_disk(const struct inventory *inv, uint64_t group)
+/* The manager moves the new member if its disk does not suit the volume. `first` is the disk of
+ * another new member, or NULL. */
+static const struct node *choose_disk(const struct inventory *inv, uint64_t group,
+                                      const struct node *first)
 {
+    const struct node *on_same_host = NULL;
     const struct inventory_group *g = inventory_find_group(inv, group);
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         const struct inventory_node *disk = inv->disks.at[(group + i) % inv->disks.n];
@@ -114,10 +117,12 @@ static const struct node *choose_disk(const struct inventory *inv, uint64_t grou
                      !(inventory_disk_summary(disk).flags & (SHARD_FULL | SHARD_STORAGE_LOST));
         for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
             suits &= m->disk != disk;
-        if (suits)
+        if (suits && (!first || strcmp(first->host, disk->node.host) != 0))
             return &disk->node;
+        if (suits && &disk->node != first)
+            on_same_host = &disk->node;
     }
-    return NULL;
+    return on_same_host;
 }
 
 /* The new lead group has an empty log, so its label must name no slot and no table. */
@@ -136,38 +141,72 @@ static struct membership found_lead(const struct membership *lead)
     return m;
 }
 
+/* Adds the fewest voters that can hold the data. Returns false if there are too few disks. */
+static bool choose_founders(const struct inventory *inv, uint64_t group, struct membership *m)
+{
+    for (const struct node *disk = NULL; m->n_voters < label_unit_blocks(&m->label);
+         m->n_voters++) {
+        struct uuid *voter = &m->voter[m->n_voters];
+        if (!(disk = choose_disk(inv, group, disk)))
+            return false;
+        command_random_uuid(voter);
+        memcpy(voter->b, disk->identity.b, MEMBER_DISK_BYTES);
+        voter->b[MEMBER_POSITION_BYTE] =
+            label_is_coded(&m->label) ? POSITION_FIRST_BLOCK + m->n_voters : POSITION_COPY;
+    }
+    return true;
+}
+
+/* Returns true if an interrupted command has created only the first of two founders. Nothing was
+ * chosen without that one, so the second cannot have forgotten anything. */
+static bool is_half_founded(const struct inventory *inv, const struct inventory_group *g)
+{
+    if (!g || !label_is_coded(&g->membership.label) || g->membership.n_voters != STRIPE_BLOCKS)
+        return false;
+    const struct inventory_member *first = inventory_find_member(g, &g->membership.voter[0]);
+    const struct inventory_node *second = inventory_find_node(inv, &g->membership.voter[1]);
+    return inventory_member_works(first) && first->row.last == 0 && second && second->up;
+}
+
+static int create_founder(const struct inventory *inv, const struct node *disk,
+                          const struct msg *create, struct why *why)
+{
+    struct msg created;
+    struct client c;
+    if (client_open(&c, disk->address, inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
+        return -1;
+    int err = client_call(&c, create, MSG_CREATED, &created, why);
+    client_close(&c);
+    return !err && created.u.created.error ? why_set(why, "%s", strerror(created.u.created.error))
+                                           : err;
+}
+
 int parts_found_anew(const struct inventory *inv, const struct membership *lead, uint32_t index,
                      uint32_t recoveries, struct why *why)
 {
     struct layout layout = layout_of(0, &lead->label);
+    uint64_t group = layout_group(&layout, index);
+    const struct inventory_group *g = inventory_find_group(inv, group);
     struct membership m =
         index == 0 ? found_lead(lead) : layout_found_secondary(&lead->label, index);
-    struct msg created, create = {.type = MSG_CREATE,
-                                  .group = layout_group(&layout, index),
-                                  .u.create = {m.size_blocks, &m}};
-    const struct node *disk = choose_disk(inv, create.group);
-    struct client c;
-    struct why cause;
-    if (!disk)
-        return why_set(why, "no disk can take a new part %u of %s; add a disk", index,
-                       lead->label.name);
-    command_random_uuid(&create.target);
-    memcpy(create.target.b, disk->identity.b, MEMBER_DISK_BYTES);
-    create.target.b[MEMBER_POSITION_BYTE] = POSITION_COPY;
-    m.voter[m.n_voters++] = create.target;
     m.label.recoveries = recoveries;
-    int err = client_open(&c, disk->address, inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause);
-    if (!err) {
-        err = client_call(&c, &create, MSG_CREATED, &created, &cause);
-        client_close(&c);
+    if (is_half_founded(inv, g))
+        m = g->membership;
+    if (!choose_founders(inv, group, &m))
+        return why_set(why, "no %sdisk can take a new part %u of %s; add a disk",
+                       m.n_voters ? "second " : "", index, lead->label.name);
+    for (const struct uuid *voter = m.voter; voter < m.voter + m.n_voters; voter++) {
+        const struct node *disk = &inventory_find_node(inv, voter)->node;
+        struct msg create = {
+            .type = MSG_CREATE, .group = group, .target = *voter, .u.create = {m.size_blocks, &m}};
+        struct why cause;
+        if (create_founder(inv, disk, &create, &cause) < 0)
+            return why_set(why,
+                           "%s has not confirmed the new part %u of %s: %s. It is safe to run the "
+                           "same command again",
+                           disk->name, index, lead->label.name, cause.text);
+        printf("%s: part %u was created anew on %s\n", lead->label.name, index, disk->name);
     }
-    if (err || created.u.created.error)
-        return why_set(why,
-                       "%s has not confirmed the new part %u of %s: %s. It is safe to run the same "
-                       "command again",
-                       disk->name, index, lead->label.name,
-                       err ? cause.text : strerror(created.u.created.error));
-    printf("%s: part %u was created anew on %s\n", lead->label.name, index, disk->name);
     return 0;
 }
 

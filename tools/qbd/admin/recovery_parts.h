@@ -15,7 +15,8 @@ struct membership parts_find_lead(const struct inventory *inv, uint64_t volume);
 void parts_print_range(const struct membership *lead, uint32_t index);
 /* Prints the bytes of the volume for each pair [first, end) of chunks of this group. */
 void parts_print_chunks(const struct membership *lead, uint64_t group, json_t *ranges);
-/* Founds a group anew, with one empty voter and this count of recoveries. Returns 0 or -1. */
+/* Founds a group anew, with this count of recoveries and one empty voter, or two if it is coded.
+ * Returns 0 or -1. */
 MUST_USE int parts_found_anew(const struct inventory *inv, const struct membership *lead,
                               uint32_t index, uint32_t recoveries, struct why *why);
 /* Prints what a recovery means for the volume, and its newest snapshot that all groups have.
