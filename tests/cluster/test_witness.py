@@ -8,44 +8,12 @@ returns. The volume then heals, and is converted between one, two and three copi
 import re
 import shutil
 
-from qbdtest import BLOCK, MIB, main, require, say, verify, wait_until
+from qbdtest import MIB, main, require, say, verify, wait_until
 from two_servers import TwoServers, stop
+from writer import Writer
 
 IMAGE_MIB = 48
 LOAD = ("--offset", IMAGE_MIB * MIB, "--size", "4M", "--depth", 2, "--rate", 100)
-
-
-class Writer:
-    """Changes the start of the volume, and remembers its contents in each snapshot."""
-
-    def __init__(self, t, c):
-        self.c, self.random, self.client = c, t.random, c.connect("db")
-        self.image = bytearray(IMAGE_MIB * MIB)
-        self.views = {"db": self.image}
-
-    def write(self, offset, length):
-        self.image[offset : offset + length] = data = self.random.randbytes(length)
-        self.client.pwrite(data, offset)
-
-    def fill(self, mibs):
-        for mib in mibs:
-            self.write(mib * MIB, MIB)
-
-    def scatter(self):
-        for _ in range(20):
-            self.write(self.random.randrange(0, len(self.image), BLOCK), BLOCK)
-        for length in BLOCK, 2 * MIB:
-            offset = self.random.randrange(0, len(self.image) - length, BLOCK)
-            self.client.trim(length, offset)
-            self.image[offset : offset + length] = bytes(length)
-
-    def snapshot(self, name):
-        self.c.qbd("snapshot", "create", f"db@{name}")
-        self.views[f"db@{name}"] = bytes(self.image)
-
-    def compare(self):
-        for export, image in self.views.items():
-            self.c.require_contents(export, image)
 
 
 # Advice: one_copy_reachable
@@ -97,7 +65,7 @@ def scenario(t):
     c.qbd("volume", "create", "db", "1025M")
     require(c.json("volume", "show", "db")["part_count"] > 1, "the volume is not wide")
     require(c.layout("db") == [["a", "b"], ["small"]], f"the default is {c.layout('db')}")
-    writer, load = Writer(t, c), t.load(c.uri("db"), *LOAD, seconds=3600)
+    writer, load = Writer(t, c, IMAGE_MIB), t.load(c.uri("db"), *LOAD, seconds=3600)
     writer.fill(range(IMAGE_MIB))
     writer.snapshot("before")
     stop_the_witness(c, load)

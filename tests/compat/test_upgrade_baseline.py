@@ -15,7 +15,7 @@ import shutil
 import sys
 
 import nbd
-from hosts import Host
+from hosts import Host, refused
 from qbdtest import BIN, BLOCK, MIB, SKIPPED, Failure, main, require, run, say, wait_until
 from samples import SOURCE, Model, require_contents
 from upgrades import PROGRAMS, finish_load, require_runs_from, start_load, wait_healthy
@@ -202,7 +202,14 @@ def scenario(t):
     change_all(work, old, "return")
     change_all(work, BIN, "again")
     wait_level(hosts, highest_level(old))
+    create_coded = ("volume", "create", "coded", "8M", "--erasure", "2+1")
+    if highest_level(old) == 1:
+        refused(a.qbd(*create_coded, check=False), "qbd cluster upgrade")
     say(a.qbd("cluster", "upgrade").stdout.strip())
+    a.qbd(*create_coded)
+    t.write_random(client.attach_socket("coded"), "coded", 2)
+    client.qbd("detach", "coded")
+    t.compare(b.uri("coded"), "coded")
     wait_level(hosts, highest_level(BIN))
     convert(a, "pair", 3)
     convert(a, "attached", 2)
