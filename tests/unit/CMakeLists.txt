@@ -38,8 +38,8 @@ unit_tests(base sizing uring_conn uring_threads tls* USES qbd_base)
 unit_tests(base discovery gate parse USES qbd_sim)
 add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
-unit_tests(base buf crc32c entry erasure error fair_queue hash log send_window spin table timer
-  uring* USES qbd_base)
+unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
+  USES qbd_base)
 unit_tests(base plain USES cluster_rig)
 unit_tests(base wire* USES wire_samples)
 
@@ -60,7 +60,7 @@ unit_tests(replica recover_pair USES cluster_rig)
 unit_tests(replica replica_peers replica_resync USES resync_sources)
 unit_tests(replica replica* USES replica_harness)
 
-unit_tests(nbdserver/volume block_lock layout command_rules USES qbd_nbdserver)
+unit_tests(nbdserver/volume block_lock layout command_rules erasure coded_read USES qbd_nbdserver)
 unit_tests(nbdserver/nbd nbd_* USES nbd_harness)
 unit_tests(nbdserver/volume volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(nbdserver/service admission snapshot_exports socket_users limiter

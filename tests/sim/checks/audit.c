@@ -30,7 +30,8 @@ struct audit {
     const struct model *model; /* Of that group, or NULL if the checkers do not know its log. */
     /* The slots of the first and the last view that see the current version, or 0. */
     uint64_t first_view, last_view;
-    bool complete; /* No damaged page hides a part of the map. */
+    bool has_written, has_stable; /* Of the current version's temporary fragments. */
+    bool complete;                /* No damaged page hides a part of the map. */
     uint64_t n_places;
     /* The data of the heads and of the snapshots alone, in the leaves and according to the rows. */
     uint64_t data_places, head_places, counted_places, counted_heads;
@@ -153,6 +154,19 @@ static void audit_data(struct audit *a, const struct image_item *item)
                    LLU(item->block), m->membership.label.name, LLU(birth));
 }
 
+/* E5: a chunk that entries have written since the last checkpoint keeps no stable fragments. A
+ * snapshot may delay that, and a resync brings blocks without entries. */
+static void audit_erasing(struct audit *a, const struct image_item *item)
+{
+    if (a->model->n_snapshots > 0 || a->group->resync_start > 0 || a->disk->damaged)
+        return;
+    a->has_written |= item->pointer->birth > a->member->checkpoint_applied;
+    a->has_stable |= item->pointer->birth <= a->group->stable;
+    if (a->has_written && a->has_stable)
+        AUDIT_FAIL(a, "E5: the written chunk of block %llu keeps stable temporary fragments",
+                   LLU(fragment_of(a, item).block));
+}
+
 /* A stale block is not checked. Once a resync has settled its chunk, it is like any other block. */
 static void audit_block(struct audit *a, const struct image_item *item)
 {
@@ -173,6 +187,8 @@ static void audit_block(struct audit *a, const struct image_item *item)
         older->place != p->place && !a->disk->damaged)
         AUDIT_FAIL(a, "block %llu with the birth %llu is stored twice", LLU(item->block),
                    LLU(p->birth));
+    if (fragment_of(a, item).is_temporary)
+        audit_erasing(a, item);
     audit_data(a, item);
 }
 
@@ -180,6 +196,7 @@ static void find_views(struct audit *a, const struct image_item *item)
 {
     const struct model *m = a->model;
     uint64_t applied = m ? a->group->applied.slot : 0;
+    a->has_written = a->has_stable = false;
     a->first_view = a->last_view = item->until == IMAGE_HEAD ? applied : 0;
     for (unsigned i = m ? m->n_snapshots : 0; i-- > 0;) {
         const struct model_snapshot *s = &m->snapshot[i];

@@ -139,6 +139,8 @@ static const char *await_repair(struct altered *a)
 static bool others_are_damaged(const struct trial *r, const struct machine *n)
 {
     bool damaged = false;
+    if (r->scale.sizes.is_coded && !r->managed) /* There is no vote, and all were just read. */
+        return false;
     for (unsigned i = 0; i < r->cluster->n_nodes; i++)
         damaged |= i != n->index && !r->cluster->node[i].absent && checks_is_damaged(r->checks, i);
     return damaged;

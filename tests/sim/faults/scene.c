@@ -380,7 +380,7 @@ static void read_crowded(struct faults *f, struct machine *n)
     struct store_read *r = must_calloc(1, sizeof *r);
     r->fn = on_read;
     r->group = peek_key(n, group);
-    r->block = area ? area->block : 0;
+    r->block = area ? area->block / label_unit_blocks(&n->cluster->members.label) : 0;
     r->nblocks = area ? (uint32_t)min_u64(f->run->scale.crowded, area->n_blocks) : 16;
     store_read(n->replica->store, r);
 }

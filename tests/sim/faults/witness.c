@@ -4,6 +4,7 @@
 
 #include "base/util/mark.h"
 #include "tests/sim/checks/views.h"
+#include "tests/sim/workload/mover.h"
 
 #define WATCH_NS (2 * NS_PER_MS)
 #define LOOK_NS (100 * NS_PER_MS)
@@ -119,11 +120,54 @@ void witness_start(struct faults *f)
     fault_later(f, fault_draw(&s->g, 0, f->run->scale.fault_ns / 6), stall, 0, 0, 0);
 }
 
+/* ---- in a coded group: a second member stops while the destroyed one is rebuilt ---- */
+
+static bool is_fetching(void *user)
+{
+    const struct machine *n = user;
+    struct store_resync_state st = {0};
+    if (peek_member(n, SIM_GROUP))
+        store_resync_state(n->replica->store, SIM_GROUP, &st);
+    return st.resyncing;
+}
+
+static void note_rebuilt(void *user)
+{
+    *(bool *)user = true;
+}
+
+static void rebuild(struct faults *f)
+{
+    struct cluster *c = f->run->cluster;
+    struct machine *n = machine_at(f, f->scene.other[0]), *peer = machine_at(f, f->scene.victim);
+    struct mover_goal goal = {.leaving = c->founders.voter[n->index], .target = n};
+    static bool done;
+    done = false;
+    struct mover *m = mover_start(f->run, &goal, note_rebuilt, &done);
+    if (sim_run_until(c->world, is_fetching, n, 2 * NS_PER_S)) {
+        MARK("operator: a second member stops during a rebuild");
+        cluster_crash_node(peer, SIM_KILL);
+        sim_run_for(c->world, QUIET_NS / 4);
+        if (store_lacks_blocks(n->replica->store, SIM_GROUP))
+            cluster_fail(c, "erasure: E12: %s gives up fragments while %s is away", n->host,
+                         peer->host);
+        cluster_start_node(peer);
+    }
+    for (uint64_t ns = 0; !c->broken && !(done && cluster_is_in_sync(c)); ns += LOOK_NS) {
+        if (ns > QUIET_NS)
+            cluster_fail(c, "liveness: a coded member is not rebuilt: %s", mover_describe(m));
+        sim_run_for(c->world, LOOK_NS);
+    }
+}
+
 void witness_finish(struct trial *r)
 {
     struct cluster *c = r->cluster;
     if (c->models->stale || r->faults->scenario_kind == SCENARIO_STAMPS) /* It has no model. */
         return;
+    if (c->sizes.is_coded && r->faults->scenario_kind == SCENARIO_WITNESS && !c->broken &&
+        machine_at(r->faults, r->faults->scene.other[0])->replaced)
+        rebuild(r->faults);
     for (uint64_t ns = 0; !c->broken && !views_witness_is_empty(c->models->volume[0]);
          ns += LOOK_NS) {
         if (ns > QUIET_NS)
