@@ -88,7 +88,12 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
     if (is_stable) /* A checkpoint frees the empty regions only of active groups. */
         groups_touch(b->groups, g);
     if ((is_unchanged || is_stable) && !is_damaged(b, &v)) {
-        map_set_stale(b->map, region, i, false);
+        /* A running checkpoint would save the mark's removal with its older stable slot. */
+        if (!is_unchanged && changed_at > g->checkpoint.stable &&
+            d->resyncs->checkpoint->state != CHECKPOINT_IDLE)
+            settle(b, g, chunk);
+        else
+            map_set_stale(b->map, region, i, false);
         env_note_change(b->env);
         return true;
     }

@@ -4,6 +4,8 @@
  * missed writes and snapshots (W16). The usual checkers cannot hold then, so this scene ends the
  * run.
  *
+ * A coded group needs a second member, the keeper, which has missed nothing (E14).
+ *
  * A client writes ascending values to the first block of each group. It requires that:
  * - the other groups serve while a secondary group has no majority, and lose nothing;
  * - the recovered group serves only under a new token;
@@ -16,6 +18,7 @@
 #include "base/proto/nbd.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
+#include "replica/admin/create.h"
 #include "tests/sim/checks/model.h"
 #include "tests/sim/faults/wide.h"
 #include "tests/sim/workload/nbd_client.h"
@@ -32,7 +35,7 @@ struct recovery {
     const struct layout *layout;
     uint32_t n_groups; /* Those with a block in the volume. */
     uint32_t victim;
-    struct machine *survivor;
+    struct machine *survivor, *keeper;
     struct uuid member; /* The survivor's. */
     uint64_t deadline_ns;
     struct sim_reactor *reactor;
@@ -165,7 +168,8 @@ static void on_result(void *user, const struct rpc_result *result)
 
 static bool call(struct recovery *s, const struct uuid *to, struct msg m, uint64_t ns)
 {
-    rpc_call(m.type == MSG_RECOVER ? s->tool : s->rpc, to, &m, ns, on_result, s);
+    rpc_call(m.type == MSG_RECOVER || m.type == MSG_RECOVER_PAIR ? s->tool : s->rpc, to, &m, ns,
+             on_result, s);
     return await_reply(s);
 }
 
@@ -224,7 +228,8 @@ static enum rollback_state roll_back(struct recovery *s, const char *name)
 static void drop_other_members(struct recovery *s, uint64_t group)
 {
     for (struct machine *n = s->cluster->node; n < s->cluster->node + s->cluster->n_nodes; n++) {
-        while (n->ready && peek_member(n, group) && goes_on(s, "a member is not dropped")) {
+        while (n->ready && n != s->keeper && peek_member(n, group) &&
+               goes_on(s, "a member is not dropped")) {
             const struct acceptor *a = peek_acceptor(n, group);
             struct member_command c = {.verb = MEMBER_DROP, .identity = a->identity};
             call(s, &c.identity,
@@ -260,6 +265,33 @@ static int lose_group(struct recovery *s, uint64_t group)
     return 4;
 }
 
+/* The keeper's log becomes the group's log. Both members may then lose power at once. */
+static bool recover_pair(struct recovery *s, struct msg m)
+{
+    if (!s->survivor->ready)
+        return false;
+    struct pair_recovery p = {.step = PAIR_COMMIT,
+                              .recoveries =
+                                  peek_acceptor(s->keeper, m.group)->committed.label.recoveries + 1,
+                              .partner = replica_as_partner(peek_member(s->survivor, m.group))};
+    m.type = MSG_RECOVER_PAIR;
+    m.u.recover_pair = &p;
+    if (!call(s, &s->keeper->identity, m, ATTEMPT_NS))
+        return false;
+    p.step = PAIR_JOIN;
+    p.membership = peek_acceptor(s->keeper, m.group)->committed;
+    if (!call(s, &s->survivor->identity, m, ATTEMPT_NS))
+        return false;
+    MARK("operator: a coded group is recovered from two members");
+    while (fault_chance(&s->g, 2)) {
+        struct machine *n = fault_chance(&s->g, 2) ? s->keeper : s->survivor;
+        cluster_crash_node(n, SIM_POWER);
+        cluster_start_node(n);
+        sim_run_for(s->run->world, fault_draw_log(&s->g, NS_PER_MS, NS_PER_S));
+    }
+    return true;
+}
+
 /* Returns false if the survivor is a witness, which must refuse (T12). */
 static bool recover_group(struct recovery *s, uint64_t group)
 {
@@ -268,6 +300,8 @@ static bool recover_group(struct recovery *s, uint64_t group)
         .type = MSG_RECOVER, .group = group, .ballot = {1, {{0x7e}}}, .u.recover.recoveries = 1};
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) { /* A lease would prevent the recovery. */
         sim_cut(c->world, c->frontend[i].host, s->survivor->host);
+        if (s->keeper)
+            sim_cut(c->world, c->frontend[i].host, s->keeper->host);
         if (c->sizes.has_local_copies && c->frontend[i].reactor)
             sim_pause(c->frontend[i].reactor);
     }
@@ -277,13 +311,16 @@ static bool recover_group(struct recovery *s, uint64_t group)
         require(s, !call(s, &s->member, m, ATTEMPT_NS), "a witness becomes the only voter");
         return false;
     }
-    while (goes_on(s, "the survivor refuses it") && !call(s, &s->member, m, ATTEMPT_NS))
+    while (goes_on(s, "the survivor refuses it") &&
+           !(s->keeper ? recover_pair(s, m) : call(s, &s->member, m, ATTEMPT_NS)))
         sim_run_for(c->world, c->lease_ms * NS_PER_MS / 2);
     fault_tell(s->run, "group %llu is recovered on %s", (unsigned long long)group,
                s->survivor->host);
     fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_LEAD : FAULT_RECOVERED_SECONDARY);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         sim_heal(c->world, c->frontend[i].host, s->survivor->host);
+        if (s->keeper)
+            sim_heal(c->world, c->frontend[i].host, s->keeper->host);
         if (c->sizes.has_local_copies && c->frontend[i].reactor)
             sim_resume(c->frontend[i].reactor);
     }
@@ -299,7 +336,8 @@ static bool recover_group(struct recovery *s, uint64_t group)
 static void check_lost_snapshot(struct recovery *s)
 {
     int value = read_all(s, "vol0@lost", 2);
-    require(s, value == 2 || value == FAILED, "a snapshot has other contents than before");
+    require(s, value == 2 || (value == FAILED && !s->keeper),
+            "a snapshot has other contents than before");
     if (value != FAILED)
         return;
     MARK("operator: a recovered group has lost a snapshot");
@@ -313,7 +351,7 @@ static void check_recovered(struct recovery *s, int newest)
 {
     uint64_t token = s->lead.label.token;
     int value = read_all(s, "vol0", newest);
-    require(s, value == 1 || value == 2, "the survivor has lost its data");
+    require(s, s->keeper ? value == 3 : value == 1 || value == 2, "the survivor has lost its data");
     bool has_new_token = false;
     for (const struct frontend *f = s->cluster->frontend; f->index < SIM_FRONTENDS; f++)
         has_new_token |= f->volume && volume_membership(f->volume)->label.token != token;
@@ -352,8 +390,13 @@ static bool choose_survivor(struct recovery *s)
                 return false;
         if (m->n_voters < SIM_REPLICAS)
             return false;
-        if (i == s->victim)
-            s->member = m->voter[fault_draw(&s->g, 0, m->n_voters - 1)];
+        if (i != s->victim)
+            continue;
+        uint64_t k = fault_draw(&s->g, 0, m->n_voters - 1);
+        s->member = m->voter[k];
+        if (label_is_coded(&m->label))
+            s->keeper =
+                find_intact_disk(s->run, &m->voter[(k + fault_draw(&s->g, 1, 2)) % m->n_voters]);
     }
     s->survivor = find_intact_disk(s->run, &s->member);
     return true;
@@ -371,7 +414,7 @@ void recovery_play(struct trial *r)
                          .layout = &c->models->volume[0]->layout,
                          .deadline_ns = sim_now(r->world) + TIMEOUT_NS,
                          .lead = c->members};
-    if (c->broken || s.layout->n_groups == 1 || r->guests || c->sizes.is_coded || r->may_be_full ||
+    if (c->broken || s.layout->n_groups == 1 || r->guests || r->may_be_full ||
         !fault_chance(&s.g, r->faults->scenario_kind == SCENARIO_WIDE ? 2 : 6) ||
         !choose_survivor(&s))
         return;
