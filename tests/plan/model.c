@@ -76,6 +76,7 @@ static void found_group(struct model *m, struct plan_group *g, const uint32_t *d
     g->n_voters = g->n_wanted + (g->n_wanted == 2);
     for (unsigned i = 0; i < g->n_voters; i++) {
         g->voter[i] = (struct plan_member){disks[i], .is_witness = i == g->n_wanted};
+        g->voter[i].position = g->is_coded ? (uint8_t)(i + 1) : 0;
         store_member(m, g, g->voter[i]);
     }
 }
@@ -290,6 +291,9 @@ static void change_voters(struct model *m, struct plan_group *g, const struct pl
     assert(2 * count_complete(g) > g->n_voters);
     assert(n >= min_u64(n_old, g->is_catalog ? 3 : g->n_wanted));
     assert(n != 2 || model_count_copies(g, true) >= min_u64(model_count_copies(&old, true), 2));
+    for (unsigned i = 0; g->is_coded && i < g->n_voters; i++)
+        assert(g->voter[i].position && g->voter[i].position != g->voter[(i + 1) % n].position &&
+               !g->voter[i].is_witness);
     m->n_local_copies_lost += model_is_local(m, &old) && !model_is_local(m, g);
     m->n_steps_to_two_voters += g->n_voters == 2 && old.n_voters != 2;
     assert(is_spread(m, g, g->n_voters == old.n_voters && is_spread(m, &old, true)));

@@ -136,7 +136,10 @@ static void write_blocks(struct family *f, const struct user_volume *v)
     unsigned n = (unsigned)pick(f->sim, 1, BLOCKS - first);
     unsigned value = f->n_values + 1 == VALUES_MAX || chance(f->sim, 6) ? 0 : ++f->n_values;
     memset(f->data, (int)value, sizeof f->data);
-    f->io = (struct nbd_io){.type = value ? NBD_CMD_WRITE : NBD_CMD_TRIM,
+    /* A trim ignores partial stripes. */
+    uint16_t erase =
+        label_is_coded(&v->group->membership.label) ? NBD_CMD_WRITE_ZEROES : NBD_CMD_TRIM;
+    f->io = (struct nbd_io){.type = value ? NBD_CMD_WRITE : erase,
                             .offset = (uint64_t)(first_block(f) + first) * BLOCK_SIZE,
                             .length = n * BLOCK_SIZE,
                             .data = f->data[0]};
@@ -309,7 +312,8 @@ static void create_relative(struct family *f, struct shot *base)
                             json_pack("{so so}", "volume_id",
                                       json_sprintf("%" PRIu64, base->volume->group->id), "snapshot",
                                       json_sprintf("s%u", (unsigned)(base - f->shot))));
-    struct operator_call call = operator_send(s, body, "POST /v1/volumes");
+    struct operator_call call =
+        operator_send(s, operator_choose_code(s, v, body), "POST /v1/volumes");
     if (base && chance(s, 4)) {
         managed_wait(s, NULL, fault_draw_log(&s->rng, 10000, 50 * NS_PER_MS));
         if (chance(s, 3))

@@ -33,6 +33,12 @@ static bool is_disk(const struct daemon *d)
     return d->machine && daemon_is_in_cluster(d);
 }
 
+/* Returns true if the group's data survives the loss of only one voter. */
+static bool has_single_redundancy(const struct membership *m)
+{
+    return membership_count_copies(m) == 2 || label_is_coded(&m->label);
+}
+
 /* ---- damage beside a lasting fault ---- */
 
 struct damage_search {
@@ -73,7 +79,7 @@ static void note_last_copies(const struct daemon *d)
         for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++)
             n_affected += !member_is_witness(id) && (uuid_same_disk(id, &d->node.identity) ||
                                                      uuid_same_disk(id, &damaged->identity));
-        if (n_affected == 2 && membership_count_copies(m) == 2 && has_unreadable_block(damaged, g))
+        if (n_affected == 2 && has_single_redundancy(m) && has_unreadable_block(damaged, g))
             checker_volume_of(s, g->lead)->lacks_intact_copy = true;
     }
 }
@@ -218,7 +224,7 @@ static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
             continue;
         /* V6: a learner gives no damaged block up before the witness has answered. */
         bool is_only_source =
-            needs_data_disk && membership_count_copies(&g->membership) == 2 &&
+            needs_data_disk && has_single_redundancy(&g->membership) &&
             (!member_is_witness(&g->membership.voter[i]) || (volume && volume->lacks_intact_copy));
         if (other->host_number == d->host_number || (is_only_source && other == d->cut_from))
             return false;
@@ -287,7 +293,7 @@ static bool has_namesake(const struct daemon *d)
 static bool obstacle_is_reported(struct managed *s)
 {
     for_each_daemon(d, s)
-        if (EXEMPT(no_place, d->cut_from && s->has_witnesses &&
+        if (EXEMPT(no_place, d->cut_from && (s->has_witnesses || s->has_code) &&
                                  operator_sees_problem(s, "code", "resync_stalled")))
             return true;
     return operator_sees_problem(s, "code", "no_placement");
@@ -465,11 +471,12 @@ static const char *has_space_again(struct daemon *d)
     unsigned n_working = 0;
     MARK_IF(!is_written, "lasting: a volume has outgrown its disks");
     const struct membership *m = &v->group->membership;
-    bool lacks_copy = false; /* T9: a witness does not stand in for a full copy. */
+    bool lacks_copy = false; /* T9, E7: no other voter stands in for a full one. */
     for (unsigned i = 0; i < m->n_voters; i++) {
         bool works = voter_works(s, v->group, i);
         n_working += works;
-        lacks_copy |= !works && membership_count_witnesses(m) && !member_is_witness(&m->voter[i]);
+        lacks_copy |= !works && (membership_count_witnesses(m) || label_is_coded(&m->label)) &&
+                      !member_is_witness(&m->voter[i]);
     }
     return !is_written && n_working >= 2 && !lacks_copy ? "writes fail although there is space"
                                                         : is_healed(d);
@@ -519,8 +526,9 @@ void lasting_play(struct managed *s)
         (chance(s, 4) ? play_full_disks : play_full_disks_with_trash)(s);
         return;
     }
-    struct machine *damaged =
-        s->has_witnesses && chance(s, 2) ? faults_victim(s->trial.faults, &s->rng) : NULL;
+    struct machine *damaged = (s->has_witnesses || s->has_code) && chance(s, 2)
+                                  ? faults_victim(s->trial.faults, &s->rng)
+                                  : NULL;
     if (damaged)
         faults_rot_data(s->trial.faults, damaged, &s->rng, 16);
     for (unsigned round = 0; round < ROUNDS && !s->cluster->broken; round++) {

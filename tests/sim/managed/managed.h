@@ -151,6 +151,7 @@ struct managed {
     bool has_keys;                        /* The address books have a key for each host. */
     bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
     bool has_witnesses, has_witness_host; /* See witness.c. */
+    bool has_code;              /* Volumes with an even index, and thus an even size, are coded. */
     uint64_t converts_until_ns; /* A request for a single copy may take effect until then. */
     bool fails_reads;           /* witness.c has planted read errors after the random faults. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
@@ -238,6 +239,9 @@ struct operator_call {
 };
 struct operator_call operator_send(struct managed *s, json_t *body, const char *format, ...)
     PRINTF_LIKE(3, 4);
+/* In a run with coded volumes, it chooses the redundancy in the body that creates v. Returns the
+ * body. */
+json_t *operator_choose_code(struct managed *s, const struct user_volume *v, json_t *body);
 /* Each function sends one request and does not wait. */
 void operator_create(struct managed *s);
 void operator_act(struct managed *s);

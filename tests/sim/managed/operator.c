@@ -136,6 +136,17 @@ static void check_create(struct call *c)
                      c->rq.response.status);
 }
 
+json_t *operator_choose_code(struct managed *s, const struct user_volume *v, json_t *body)
+{
+    if (s->has_code && (v - s->volume) % STRIPE_BLOCKS == 0) {
+        json_object_del(body, "replicas");
+        json_put_text(body, "erasure", "2+1");
+    } else if (s->has_code && json_object_get(body, "from")) {
+        json_put_count(body, "replicas", 3);
+    }
+    return body;
+}
+
 void operator_create(struct managed *s)
 {
     unsigned n_live = 0;
@@ -148,11 +159,9 @@ void operator_create(struct managed *s)
     uint64_t chunks = s->is_wide ? pick(s, 0, 6) : 0;
     /* The first few writes end one chunk, and the others begin the next. */
     v->shift_blocks = chunks > 0 ? (unsigned)pick(s, 1, chunks) * CHUNK_BLOCKS - 6 : 0;
-    struct call *c =
-        request(s,
-                json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
-                          size_of(s, v, chunks * STEPS_PER_CHUNK), "replicas", replicas),
-                "POST /v1/volumes");
+    json_t *body = json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
+                             size_of(s, v, chunks * STEPS_PER_CHUNK), "replicas", replicas);
+    struct call *c = request(s, operator_choose_code(s, v, body), "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
 }
@@ -161,13 +170,13 @@ struct user_volume *operator_create_now(struct managed *s, unsigned filled_block
 {
     if (s->n_volumes == VOLUMES_MAX)
         return NULL;
+    if (s->has_code && s->n_volumes + 1 < VOLUMES_MAX)
+        s->n_volumes += s->n_volumes % STRIPE_BLOCKS;
     struct user_volume *v = &s->volume[s->n_volumes++];
-    struct call *c =
-        request(s,
-                json_pack("{so* so sI}", "replicas", s->has_witnesses ? json_integer(2) : NULL,
-                          "name", json_sprintf("late%u", s->n_volumes), "size_bytes",
-                          size_of(s, v, filled_blocks / VOLUMES_MAX)),
-                "POST /v1/volumes");
+    json_t *body = json_pack("{so* so sI}", "replicas", s->has_witnesses ? json_integer(2) : NULL,
+                             "name", json_sprintf("late%u", s->n_volumes), "size_bytes",
+                             size_of(s, v, filled_blocks / VOLUMES_MAX));
+    struct call *c = request(s, operator_choose_code(s, v, body), "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
     managed_wait(s, &c->done, 30 * NS_PER_S);

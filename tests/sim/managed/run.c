@@ -62,12 +62,15 @@ static void draw_scale(struct managed *s)
     s->has_lasting_faults = s->options->seed % 3 == 0;
     s->fills_disks = is_uneven && s->options->seed % 6 == 3;
     s->is_wide = !s->fills_disks && s->options->seed % 7 < 3;
-    s->has_witnesses = s->options->seed % 5 < 2 || s->options->witness;
+    s->has_code = s->options->erasure || (s->options->seed % 5 == 2 && !s->options->witness);
+    z->codes_others = s->has_code;
+    s->has_witnesses = !s->has_code && (s->options->seed % 5 < 2 || s->options->witness);
     s->has_witness_host = s->has_witnesses && chance(s, 2);
     z->managed_group_chunks = s->is_wide ? GROUP_CHUNKS : 0;
     z->secondary_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
-    z->volume_bytes +=
-        s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : s->has_witnesses * CHUNK_BLOCKS * BLOCK_SIZE;
+    z->volume_bytes += s->fills_disks
+                           ? FILLED_BLOCKS * BLOCK_SIZE
+                           : (s->has_witnesses || s->has_code) * CHUNK_BLOCKS * BLOCK_SIZE;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
@@ -89,10 +92,9 @@ static void start_guests(struct managed *s)
 {
     struct user_volume *v = &s->volume[s->n_volumes++];
     v->has_guests = true;
-    if (!operator_ask(s,
-                      json_pack("{ss si}", "name", "guests", "size_bytes",
-                                (int)((256 + (v - s->volume)) * BLOCK_SIZE)),
-                      "POST /v1/volumes")) {
+    json_t *body = json_pack("{ss si}", "name", "guests", "size_bytes",
+                             (int)((256 + (v - s->volume)) * BLOCK_SIZE));
+    if (!operator_ask(s, operator_choose_code(s, v, body), "POST /v1/volumes")) {
         managed_fail(s, "the volume of the guests cannot be created");
         return;
     }
@@ -322,10 +324,10 @@ static void finish(struct managed *s)
     if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);
         verify_volumes(s);
-    } else if (s->options->seed % 11 < 2 && !s->cluster->broken) {
+    } else if (s->options->seed % 11 < 2 && !s->has_code && !s->cluster->broken) {
         locality_play(s);
         verify_volumes(s);
-    } else if (s->has_witnesses && !s->cluster->broken && chance(s, 2)) {
+    } else if ((s->has_witnesses || s->has_code) && !s->cluster->broken && chance(s, 2)) {
         witness_play(s);
         verify_volumes(s);
     } else if (chance(s, 2)) {

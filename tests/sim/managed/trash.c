@@ -14,7 +14,8 @@ static struct store *store_with(const struct daemon *d, const struct group *g)
 static uint64_t bytes_on(const struct daemon *d, const struct group *g)
 {
     const struct store *store = store_with(d, g);
-    return store ? store_used_bytes(store, peek_key(d->machine, g->id)) +
+    return store ? store_temporary_bytes(store, g->id) +
+                       store_used_bytes(store, peek_key(d->machine, g->id)) +
                        store_snapshot_bytes(store, peek_key(d->machine, g->id))
                  : 0;
 }
@@ -57,14 +58,16 @@ static bool lets_writes_continue(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
     unsigned n_before = 0, n_after = 0;
-    bool relieves_copy = false; /* One full copy beside a witness stops the writes. */
+    bool relieves_copy =
+        false; /* One full coded voter, or copy beside a witness, stops the writes. */
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct daemon *d = daemon_of_member(s, &m->voter[i]);
         if (!store_with(d, g))
             continue;
         bool has_room = !store_is_full(store_with(d, g));
         relieves_copy |= !has_room && deleted_bytes(d) >= SIM_MIB &&
-                         membership_count_witnesses(m) > 0 && !member_is_witness(&m->voter[i]);
+                         (membership_count_witnesses(m) > 0 || label_is_coded(&m->label)) &&
+                         !member_is_witness(&m->voter[i]);
         n_before += has_room;
         n_after += has_room || deleted_bytes(d) >= SIM_MIB;
     }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Volumes with two copies and a witness (docs/internals/witness.md). Two fifths of the runs create
- * and convert them. In half of those, one host takes only witnesses and the catalog. */
+ * and convert them. In half of those, one host takes only witnesses and the catalog. Another fifth
+ * has coded volumes, whose voters are the witnesses of each other. */
 #include <errno.h>
 #include <inttypes.h>
 
@@ -104,6 +105,8 @@ const char *witness_check_end(struct managed *s, const struct group *g)
                     store_snapshot_bytes(store, peek_key(d->machine, g->id)) >
                 0)
             return "T11: its witness keeps blocks although both copies work";
+        if (store_temporary_bytes(store, g->id) > 0)
+            return "T11: it keeps temporary fragments although all voters work";
     }
     return NULL;
 }
@@ -125,9 +128,12 @@ static int64_t reported_copies(const struct absence *a)
 
 static const char *is_reported(const struct absence *a)
 {
-    bool has_problem = operator_sees_problem(a->sim, "code", "one_copy_reachable") ||
-                       operator_sees_problem(a->sim, "code", "witness_full");
-    return has_problem && reported_copies(a) == 1 ? NULL : "the status does not say so";
+    bool has_problem =
+        operator_sees_problem(a->sim, "code",
+                              a->sim->has_code ? "fragments_missing" : "one_copy_reachable") ||
+        operator_sees_problem(a->sim, "code", "witness_full");
+    return has_problem && reported_copies(a) == a->n_wanted - 1 ? NULL
+                                                                : "the status does not say so";
 }
 
 static const char *is_whole(const struct absence *a)
@@ -153,7 +159,7 @@ static void await(const struct absence *a, const char *(*demand)(const struct ab
 static void end_absence(struct absence *a)
 {
     struct managed *s = a->sim;
-    uint64_t way = pick(s, 0, 2);
+    uint64_t way = pick(s, s->has_code, 2);
     char id[37];
     if (way == 0) {
         MARK("absence: the operator accepts one copy");
@@ -232,15 +238,17 @@ static void create_without_copy(struct absence *a)
 /* A disk with damage might not start again. */
 void witness_play(struct managed *s)
 {
-    struct absence a = {s, operator_create_now(s, CHUNK_BLOCKS), .n_wanted = 2};
+    struct absence a = {s, operator_create_now(s, CHUNK_BLOCKS),
+                        .n_wanted = s->has_code ? ERASURE_MEMBERS : 2};
     if (!a.volume || !a.volume->group ||
+        !membership_has_stable_slot(&a.volume->group->membership) ||
         EXEMPT(one_loss_at_a_time, faults_damaged_node(s->trial.faults)) ||
         !operator_ask(s, json_pack("{ss ss}", "heal-after", "1h", "rebalance", "off"),
                       "PATCH /v1/settings"))
         return;
     await(&a, is_whole);
     const struct membership *m = &a.volume->group->membership;
-    unsigned voter = (unsigned)pick(s, 0, 1);
+    unsigned voter = (unsigned)pick(s, 0, a.n_wanted - 1);
     if (m->n_learners > 0 || s->cluster->broken)
         return;
     a.copy = daemon_of_member(s, &m->voter[member_is_witness(&m->voter[voter]) ? 2 : voter]);

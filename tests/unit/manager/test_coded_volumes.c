@@ -185,17 +185,21 @@ TEST(a_volume_is_created_and_grows_with_a_host_away, WITH(setup_wide, rig_teardo
 
 /* ---- one fragment is no copy ---- */
 
+/* d2 cannot verify, because it has missed the move. With copies, d1 alone would then suffice. */
 TEST(a_former_member_stays_until_two_voters_have_verified_their_data)
 {
     unsigned position = position_on(db, "d3");
-    drop(NULL, "d2 d4", MSG_VERIFY);
-    add_disk("h4", RIG_DISK_BYTES);
-    ask("POST /v1/disks/d3/drain");
+    drop(NULL, "d4", MSG_VERIFY);
+    add_disk("h3", RIG_DISK_BYTES);
+    cut("d2", "fe1 fe2 fe3 d1 d3 d4");
+    ask("POST " VOLUME "/move {'from':'d3'}", db);
     expect_position("d4", position);
+    pass_s(5);
+    power_off("d4");
     pass_s(20);
     assert_non_null(peek_member(daemon_named("d3")->machine, db));
-    release_messages();
-    pass_s(30);
+    repair_network();
+    pass_s(60);
     assert_null(peek_member(daemon_named("d3")->machine, db));
 }
 

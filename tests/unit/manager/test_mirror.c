@@ -100,6 +100,30 @@ static void offer_new_volume(void)
 
 /* ---- rounds ---- */
 
+TEST(a_coded_secondary_follows_and_takes_over, WITH(mirror_setup_unmirrored, mirror_teardown))
+{
+    uint64_t size_bytes = last_written[A].size_bytes[0];
+    assert_null(
+        refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5,'erasure':'2+1'}"));
+    for (unsigned i = 0; i < 2; i++) { /* At its creation, and at its growth. */
+        resize_volume(A, 0, size_bytes += BLOCK_SIZE);
+        assert_false(run_at(B));
+        expect_words(run_result.why.text, "enlarge the primary by 4K");
+        resize_volume(A, 0, size_bytes += BLOCK_SIZE);
+        trim_cell(A, 1, i);
+        catch_up(B);
+    }
+    assert_string_equal(json_text(ask("GET " VOLUME, volume_id(B, "db")), "erasure"), "2+1");
+    for (int64_t hours = 1; hours < 5; hours++) { /* The compared slices begin within stripes. */
+        set_clock_ahead(B, hours * 3600);
+        write_both(A, 0);
+        catch_up(B);
+    }
+    assert_int_equal(json_array_size(events("mirror_differs")), 0);
+    force_promotion(B);
+    bring_back(A);
+}
+
 TEST(a_round_sends_only_the_changed_blocks)
 {
     assert_int_equal(run_result.n_blocks, 2 * CELLS);

@@ -222,4 +222,36 @@ TEST(a_quarantined_second_copy_goes_only_for_its_successor)
     assert_int_equal(verdict(0), VERIFY);
 }
 
+/* These rules do not look at the positions. */
+static struct membership report_code(void)
+{
+    struct membership m = rig_row(0).membership;
+    m.slot = 5;
+    m.label.n_data_fragments = STRIPE_BLOCKS;
+    for (unsigned i = 0; i < 3; i++)
+        report(i, m, 5, MEMBER_COMPLETE);
+    return m;
+}
+
+TEST(former_fragments_stay_while_only_one_voter_is_complete)
+{
+    struct membership m = report_code();
+    managed.record_state = RECORD_LIVE;
+    report(3, m, 5, MEMBER_COMPLETE);
+    rig_fail(0);
+    assert_int_equal(verdict(3), VERIFY);
+    assert_false(rule_may_have_last_copy(group, rig_disk(3)));
+    report(1, m, 5, 0);
+    assert_int_equal(verdict(3), KEEP);
+    assert_true(rule_may_have_last_copy(group, rig_disk(3)));
+}
+
+TEST(quarantined_fragments_go_only_for_their_successor)
+{
+    report(0, report_code(), 5, MEMBER_COMPLETE | MEMBER_QUARANTINED);
+    assert_int_equal(verdict(0), KEEP);
+    group->unplaced = true;
+    assert_int_equal(verdict(0), VERIFY);
+}
+
 EACH_TEST(WITH(set_up, tear_down));
