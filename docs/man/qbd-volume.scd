@@ -7,6 +7,10 @@ blocks that were written.
 A volume with two replicas also has a *witness* on a third host. It votes, and stores the new writes
 while a replica is away. Writes fail if it becomes full. See _guide/witness.md_.
 
+With *--erasure 2+1*, a volume takes 1.5 times its data on three hosts, and survives the loss of one
+disk. Its size is rounded up to a multiple of 8K. A clone inherits the code unless *--replicas* is
+given. To convert a volume, clone it and flatten the clone. See _guide/erasure.md_.
+
 When one storage host has used a volume for the time of the setting *heal-after*, the manager moves
 one replica to that host. *set NAME locality off* prevents that. See _guide/locality.md_.
 

@@ -6,7 +6,8 @@ import { get, path, pick, request, requestIf } from "./api.js";
 import { ask, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { NAME_HINT, clientsField, replicasField, splitClients } from "./volume_actions.js";
+import { NAME_HINT, clientsField, splitClients } from "./volume_actions.js";
+import { parseRedundancy, replicasField } from "./volume_actions.js";
 
 const JOB_POLL_MS = 300;
 
@@ -87,7 +88,7 @@ export function restore(backup) {
         ],
         async submit({ name, replicas, clients }) {
             await startJob({
-                action: "restore", name, replicas: Number(replicas),
+                action: "restore", name, ...parseRedundancy(replicas),
                 backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
                 clients: splitClients(clients), ...remember(backup.place),
             });

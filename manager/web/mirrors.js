@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { action, badge, card, empty, heading, list, muted, prose, show } from "./parts.js";
 import { Source } from "./state.js";
+import { parseRedundancy } from "./volume_actions.js";
 
 const TONES = { ok: "ok", starting: "busy", behind: "warning", two_primaries: "error" };
 
@@ -51,14 +52,15 @@ function setMirror(old) {
                 optionalField("Limit per second",
                     { name: "rate", value: old?.rate_bytes ? `${old.rate_bytes / 1024}K` : "" },
                     "Such as 50M."),
-                optionalField("Replicas of new secondaries", { name: "replicas" }),
+                optionalField("Replicas of new secondaries", { name: "replicas" },
+                    "A number, or the erasure code 2+1."),
                 optionalField("Their class", { name: "diskClass" })),
         ],
         async submit({ volumes, site, every, rate, replicas, diskClass }) {
             await request("POST", "/v1/mirrors", {
                 volumes: volumes.split(",").map((name) => name.trim()),
                 site,
-                replicas: replicas ? Number(replicas) : undefined,
+                ...parseRedundancy(replicas),
                 class: diskClass || undefined,
                 every_seconds: Number(every),
                 rate_bytes: rate ? format.parseSize(rate) : 0,

@@ -55,11 +55,17 @@ function users(volume) {
     return ["Used by", format.names(connected, "client") || "NBD clients", admitted];
 }
 
+function redundancy({ erasure, raw_bytes: raw, replicas, witnesses }) {
+    if (erasure)
+        return `Erasure code ${erasure}, ${format.size(raw)} on the disks`;
+    return replicas &&
+        format.plural(replicas, "replica") + (witnesses.length > 0 ? " and a witness" : "");
+}
+
 function figures(volume) {
     const { size_bytes: size, used_bytes: used, load } = volume;
     return facts(
-        ["Size", format.size(size), volume.replicas && format.plural(volume.replicas, "replica") +
-            (volume.witnesses.length > 0 ? " and a witness" : "")],
+        ["Size", format.size(size), redundancy(volume)],
         ["Data", format.size(used), `${format.percent(used, size)} of the size`],
         ["Held by snapshots", format.size(volume.snapshot_bytes),
             format.plural(volume.snapshots, "snapshot")],

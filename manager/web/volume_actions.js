@@ -25,8 +25,17 @@ export const REPLICA_CHOICES = [[1, "1 (lost if its disk fails)"],
     [2, "2 and a witness (any 1 may fail)"], [3, "3 (any 1 disk may fail)"],
     [5, "5 (any 2 disks may fail)"]];
 
-export function replicasField(chosen = state.status.value?.capacity.replicas === 2 ? 2 : 3) {
-    return choice("Replicas", "replicas", chosen, REPLICA_CHOICES);
+const NEW_CHOICES = [...REPLICA_CHOICES, ["2+1", "Erasure code 2+1 (any 1 may fail)"]];
+
+/* The field of a new volume. */
+export function replicasField() {
+    const usual = state.status.value?.capacity.replicas === 2 ? 2 : 3;
+    return choice("Replicas", "replicas", usual, NEW_CHOICES);
+}
+
+/* Takes a number of copies, a code or "", and returns the members of a request. */
+export function parseRedundancy(text) {
+    return text.includes("+") ? { erasure: text } : { replicas: text ? Number(text) : undefined };
 }
 
 function sectorField() {
@@ -66,7 +75,7 @@ export function createVolume() {
             ...rest,
             clients: splitClients(clients),
             size_bytes: format.parseSize(size),
-            replicas: Number(replicas),
+            ...parseRedundancy(replicas),
             sector_size_bytes: Number(sector),
         }),
     });
@@ -81,10 +90,12 @@ export function cloneSnapshot(snapshot) {
             h("p", "The clone is a writable volume that begins with the snapshot's contents. ",
                 "It stores only what it writes."),
             field("Name of the clone", { name: "name" }, NAME_HINT),
+            choice("Replicas", "replicas", "", [["", `As ${snapshot.volume}`], ...NEW_CHOICES]),
             clientsField({ placeholder: `Those of ${snapshot.volume}` }),
         ],
-        submit: ({ name, clients }) =>
-            createAndOpen({ name, from, clients: splitClients(clients) }),
+        submit: ({ name, replicas, clients }) => createAndOpen({
+            name, from, ...parseRedundancy(replicas), clients: splitClients(clients),
+        }),
     });
 }
 
@@ -120,7 +131,7 @@ export function changeVolume(volume) {
         confirm: "Save",
         body: () => [
             field("Name", { name: "name", value: old.name }),
-            replicasField(old.replicas),
+            !volume.erasure && choice("Replicas", "replicas", old.replicas, REPLICA_CHOICES),
             h("div.pair",
                 choice("Access", "read_only", old.read_only,
                     [["", "Read and write"], ["on", "Read-only"]]),
@@ -128,7 +139,7 @@ export function changeVolume(volume) {
                 optionalField("IOPS limit", limit("iops_limit", "number")),
                 optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
                     "Per second, such as 100M.")),
-            choice("Locality", "locality", old.locality,
+            !volume.erasure && choice("Locality", "locality", old.locality,
                 [["on", "Keep a replica where it is used"], ["", "Off"]]),
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
@@ -258,7 +269,7 @@ export function deleteSnapshot(snapshot) {
                 `${format.date(at)} at ${format.second(at)}. `,
                 h("strong", "This cannot be undone."),
                 clones.length === 0 && frees !== null &&
-                    ` It frees ${format.size(frees)} on each replica.`),
+                    ` It frees ${format.size(frees)} of data.`),
             clonesNotice(clones, "snapshot"),
         ],
         async submit(values, { clones }) {

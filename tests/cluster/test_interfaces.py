@@ -249,6 +249,7 @@ def use_mirror(t, call):
     volumes = {"volumes": ["mirrored"]}
     choices = {"site": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}
     mirror = call("POST", "/v1/mirrors", volumes | choices)["id"]
+    call("POST", "/v1/mirrors", volumes | {"site": "there", "erasure": "2+1"})
     for order in "demote", "promote":
         call("POST", f"/v1/mirrors/{order}", volumes | {"force": True})
         wait_until("the order ends", lambda: not call("GET", "/v1/mirrors")[0]["order"])
@@ -256,6 +257,27 @@ def use_mirror(t, call):
     call("GET", "/v1/sites")
     call("DELETE", "/v1/mirrors/{mirror}", mirror=mirror)
     call("DELETE", "/v1/sites/{site}", site="there")
+
+
+def use_erasure(t, call, a, target):
+    """Each way to create a volume accepts a code, and rounds an odd size up."""
+    call("PATCH", "/v1/disks/{disk}", {"class": "ssd"}, disk="w-disk1")
+    call("POST", "/v1/volumes", {"name": "coded", "size_bytes": MIB, "erasure": "2+1"})
+    image, data = Path(t.path("image")), os.urandom(3 * 4096)
+    image.write_bytes(data)
+    a.qbd("volume", "import", image, "odd", "--replicas", 1)
+    a.qbd("volume", "import", image, "imported", "--erasure", "2+1")
+    a.qbd("volume", "clone", "odd,wal", "cloned,wal2", "--erasure", "2+1")
+    restore = {"action": "restore", "name": "from-backup", "erasure": "2+1"}
+    for body in {"action": "create"}, restore:
+        job = call("POST", "/v1/backup-jobs", body | target | {"backup": "odd"})["id"]
+        path = "/v1/backup-jobs/{job}"
+        wait_until("the job ends", lambda: call("GET", path, job=job)["ended_at"])
+    for name in "imported", "cloned", "from-backup":
+        require(re.search(r"erasure code: +2\+1", a.qbd("volume", "show", name).stdout), name)
+        a.qbd("volume", "export", name, t.path(name))
+        require(Path(t.path(name)).read_bytes() == data + bytes(4096), f"{name} differs")
+    require("2+1" in a.qbd("volume", "list").stdout, "the list lacks the code")
 
 
 def use_hosts(call, b):
@@ -386,6 +408,7 @@ def scenario(t):
     keep_promise("json.txt", outputs(t, call.description, a))
     wait_until("the catalog has three voters", lambda: call("GET", "/v1/catalog")["voters"] == 3)
     wait_until("the load has a history", lambda: call("GET", "/v1/history")["samples"])
+    use_erasure(t, call, a, target)
     w.kill_frontend()  # The page then has a problem.
     eventually(lambda: keep_promise("metrics.txt", metrics(call("GET", "/metrics"))))
     use_hosts(call, b)

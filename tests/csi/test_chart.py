@@ -67,6 +67,7 @@ MISTAKES = [
     (REQUIRED | {"managers": ["192.0.2.11"]}, "managers"),
     (REQUIRED | {"storageclass": {}}, "storageclass"),
     (REQUIRED | {"storageClass": {"parameters": {"replicas": 4}}}, "replicas"),
+    (REQUIRED | {"storageClass": {"parameters": {"erasure": "4+2"}}}, "erasure"),
     (REQUIRED | {"node": {"kubeletDir": "/var/lib/kubelet/"}}, "kubeletDir"),
 ]
 

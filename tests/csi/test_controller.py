@@ -221,6 +221,27 @@ def sectors(lab):
     csi.delete(clone, v, default)
 
 
+def erasure(lab):
+    csi, coded = lab.csi, {"erasure": "2+1"}
+    room = [csi.GetCapacity(parameters=p).available_capacity for p in (coded, {})]
+    require(1.9 * room[1] < room[0] < 2.1 * room[1], room)
+    for wrong in {"erasure": "4+2"}, coded | {"replicas": "2"}:
+        csi.refuses("INVALID_ARGUMENT", "CreateVolume", **creation("v", parameters=wrong))
+    odd = {"capacity_range": {"required_bytes": SIZE + 4096, "limit_bytes": SIZE + 4096}}
+    csi.refuses("OUT_OF_RANGE", "CreateVolume", **creation("v", parameters=coded) | odd)
+    v = csi.create("v", parameters=coded)
+    require(csi.create("v", parameters=coded | {"replicas": "3"}) == v, "a repeated call differs")
+    csi.refuses("ALREADY_EXISTS", "CreateVolume", **creation("v"))
+    csi.refuses("OUT_OF_RANGE", "ControllerExpandVolume", volume_id=v, **odd)
+    three = {"replicas": "3"}
+    csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", volume_id=v, mutable_parameters=three)
+    say("three copies must not depend on a coded source")
+    clone = csi.create("clone", **from_volume(v))
+    require([lab.volume(i)["erasure"] for i in (v, clone)] == ["2+1", None], lab.get("volumes"))
+    wait_until("the clone is flattened", lambda: not lab.volume(clone)["base"])
+    csi.delete(clone, v)
+
+
 def classes(lab):
     csi, fast, tape = lab.csi, {"class": "fast"}, {"class": "tape"}
     for disk in lab.get("disks"):
@@ -582,7 +603,7 @@ def wide(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [group_snapshots, every_order, chain, wide, witnesses]
+STEPS += [group_snapshots, every_order, chain, wide, erasure, witnesses]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

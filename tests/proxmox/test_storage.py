@@ -75,6 +75,9 @@ def registration(c, a, b, stranger):
     disk = a.alloc(90, storage="fast")
     shown = c.json("volume", "show", a.volume(disk))
     equal((shown["class"], shown["replicas"], shown["sector_size_bytes"]), ("nvme", 1, 512))
+    a.call("add", "both", {"qbd-erasure": "2+1", "qbd-replicas": "3"}, fails="give either")
+    a.call("add", "coded", {"qbd-erasure": "2+1"})
+    a.alloc(91, storage="coded", fails="erasure coding needs")
 
 
 def prefixes(c, a, b, stranger):

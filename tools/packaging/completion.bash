@@ -81,6 +81,7 @@ _qbd_option_value() {
     -d | --dir | --root) echo DIR ;;
     --volume) echo VOLUME ;;
     --replicas) echo '1|2|3|5' ;;
+    --erasure) echo '2+1' ;;
     --name | --user | --owner | --host) echo TEXT ;;
     *) sed -n "s/^ *\(-., \)\{0,1\}$1\(, --[a-z-]*\)\{0,1\}=\([^ ]*\).*/\3/p" <<<"$help" ;;
     esac

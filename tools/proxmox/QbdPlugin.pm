@@ -447,6 +447,11 @@ sub properties {
             type => 'string',
             enum => [qw(1 2 3 5)],
         },
+        'qbd-erasure' => {
+            description => 'Store new disks with this erasure code instead of copies.',
+            type => 'string',
+            enum => ['2+1'],
+        },
         'qbd-class' => {
             description => 'Put new disks only on qbd disks of this class, such as ssd.',
             type => 'string',
@@ -464,7 +469,8 @@ sub properties {
 sub options {
     return {
         'qbd-prefix' => { optional => 1, fixed => 1 },
-        map { $_ => { optional => 1 } } qw(qbd-replicas qbd-class content nodes bwlimit disable),
+        map { $_ => { optional => 1 } }
+            qw(qbd-replicas qbd-erasure qbd-class content nodes bwlimit disable),
     };
 }
 
@@ -480,6 +486,8 @@ sub default_prefix {
 
 sub on_add_hook {
     my ($class, $storeid, $scfg) = @_;
+    die "give either qbd-replicas or qbd-erasure\n"
+        if $scfg->{'qbd-replicas'} && $scfg->{'qbd-erasure'};
     $scfg->{'qbd-prefix'} //= default_prefix($storeid);
     my ($prefix, $all) = (prefix_of($scfg), PVE::Storage::config()->{ids});
     my $twin = first { $_ ne $storeid && ($all->{$_}->{'qbd-prefix'} // '') eq $prefix } keys %$all;
@@ -507,6 +515,7 @@ sub status {
     $space = first { $_->{name} eq $wanted } $space->{classes}->@* if $wanted ne 'any';
     die "qbd has no disk of the class $wanted; see qbd disk list\n" if !$space;
     my ($copies) = ($scfg->{'qbd-replicas'} || $space->{replicas} || 1) =~ /([0-9]+)/;
+    $copies = 1.5 if $scfg->{'qbd-erasure'};
     my $available = int($space->{available_bytes} * $space->{replicas} / $copies);
     my $used = int($space->{used_bytes} / $copies);
     return ($available + $used, $available, $used, 1);
@@ -567,7 +576,7 @@ sub whole_blocks {
 
 sub placement {
     my ($scfg) = @_;
-    return map { $scfg->{"qbd-$_"} ? "--$_=" . $scfg->{"qbd-$_"} : () } qw(replicas class);
+    return map { $scfg->{"qbd-$_"} ? "--$_=" . $scfg->{"qbd-$_"} : () } qw(replicas erasure class);
 }
 
 # Without a name, it chooses a free one.

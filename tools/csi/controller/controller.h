@@ -90,7 +90,11 @@ bool names_is_temporary(const char *name);
 /* ---- parameters.c ---- */
 
 #define CONTROLLER_REPLICAS_DEFAULT 3
+#define CONTROLLER_STRIPE_BYTES ((int64_t)STRIPE_BLOCKS * BLOCK_SIZE)
 #define CONTROLLER_MIB (INT64_C(1) << 20)
+
+/* Returns the number of copies that survive as many lost disks as this volume does. */
+int64_t controller_redundancy(json_t *volume);
 
 /* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. Only
  * the boolean "encrypted" is unknown to the managers. */

@@ -23,6 +23,7 @@ struct creation {
     struct size_range range;
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
+    json_t *erasure;     /* NULL selects copies. */
     json_t *sector_size; /* NULL selects the sector size of the source, or the default. */
     json_t *locality;    /* NULL selects the default. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
@@ -75,6 +76,9 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         parse_source(c, request->volume_content_source) < 0)
         return -1;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
+    c->erasure = json_object_get(settings, "erasure");
+    if (c->erasure) /* The manager rounds the size up to whole stripes. */
+        c->range.limit_bytes -= c->range.limit_bytes % CONTROLLER_STRIPE_BYTES;
     c->sector_size = json_object_get(settings, "sector_size_bytes");
     c->locality = json_object_get(settings, "locality");
     c->disk_class = json_text_or(settings, "class", "");
@@ -89,8 +93,9 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
         GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
-        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s", c->replicas, c->iops_limit,
-                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume, c->disk_class),
+        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s",
+                  c->erasure ? 0 : c->replicas, c->iops_limit, c->bandwidth_limit_bytes,
+                  c->source_snapshot, c->source_volume, c->disk_class),
         c->is_encrypted);
     return 0;
 }
@@ -150,10 +155,11 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI sI sO* so* s[] ss}", "name", c->name, "size_bytes",
+    json_t *body = json_pack("{ss sI so* sO* sO* so* s[] ss}", "name", c->name, "size_bytes",
                              (json_int_t)size_bytes + names_header_bytes(c->name), "replicas",
-                             (json_int_t)c->replicas, "sector_size_bytes", c->sector_size, "from",
-                             from, "clients", "class", c->disk_class);
+                             c->erasure ? NULL : json_integer(c->replicas), "erasure", c->erasure,
+                             "sector_size_bytes", c->sector_size, "from", from, "clients", "class",
+                             c->disk_class);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -250,7 +256,8 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
         if (controller_find(c->call, base.origin, &base) < 0)
             return -1;
         a.depth++;
-        a.is_weaker |= json_number_or(base.json, "replicas", 0) < c->replicas;
+        a.is_weaker |= controller_redundancy(base.json) <
+                       (c->erasure ? controller_redundancy(v->json) : c->replicas);
     }
     *ret = a;
     return 0;

@@ -264,5 +264,7 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
     if (replicas == 2 && json_object_size(room_by_host(call, disks, NULL)) < 3)
         return 0;
     response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
+    if (json_object_get(settings, "erasure"))
+        response->available_capacity *= STRIPE_BLOCKS;
     return 0;
 }

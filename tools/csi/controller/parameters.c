@@ -3,6 +3,7 @@
 #include <inttypes.h>
 
 #include "base/proto/disk_class.h"
+#include "base/proto/erasure.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
@@ -41,6 +42,25 @@ static bool parse_value(const struct parameter *p, const char *text, uint64_t *v
            !(strcmp(p->name, "replicas") == 0 && *value == 4);
 }
 
+/* A coded volume has three members, so the chart's default for replicas may stay. */
+static int check_erasure(struct grpc_call *call, json_t *settings)
+{
+    const char *code = json_text_or(settings, "erasure", NULL);
+    if (code && strcmp(code, ERASURE_NAME) != 0)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "the parameter erasure is '%.80s', but must be " ERASURE_NAME, code);
+    if (code && json_number_or(settings, "replicas", ERASURE_MEMBERS) != ERASURE_MEMBERS)
+        return grpc_fail(
+            call, GRPC_INVALID_ARGUMENT,
+            "a volume with erasure coding is on three disks; remove the parameter replicas");
+    return 0;
+}
+
+int64_t controller_redundancy(json_t *volume)
+{
+    return *answer_text(volume, "erasure") ? 2 : json_number_or(volume, "replicas", 0);
+}
+
 int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map, size_t n,
                               json_t *settings)
 {
@@ -74,20 +94,25 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             json_put_text(settings, "class", class_of_volume(map[i]->value));
             continue;
         }
+        if (strcmp(map[i]->key, "erasure") == 0) {
+            json_object_set_new(settings, "erasure", json_lossy_string(map[i]->value));
+            continue;
+        }
         while (p < end && strcmp(p->name, map[i]->key) != 0)
             p++;
         if (p == end)
-            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
-                             "the parameter '%.80s' is unknown; use replicas, sector-size, "
-                             "class, encrypted, locality, iops-limit or bandwidth-limit",
-                             map[i]->key);
+            return grpc_fail(
+                call, GRPC_INVALID_ARGUMENT,
+                "the parameter '%.80s' is unknown; use replicas, erasure, sector-size, "
+                "class, encrypted, locality, iops-limit or bandwidth-limit",
+                map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "the parameter %s is '%.80s', but must be %s", p->name, map[i]->value,
                              p->rule);
         json_object_set_new(settings, p->member, json_integer((json_int_t)value));
     }
-    return 0;
+    return check_erasure(call, settings);
 }
 
 const char *controller_differing_setting(json_t *settings, json_t *volume)

@@ -202,9 +202,12 @@ int controller_expand_volume(struct grpc_call *call,
         csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
         return -1;
+    int64_t unit = *answer_text(v.json, "erasure") ? CONTROLLER_STRIPE_BYTES : 1;
+    range.limit_bytes -= range.limit_bytes % unit;
     int64_t size_bytes = controller_choose_size(call, range, v.size_bytes, "its present contents");
     if (size_bytes < 0)
         return -1;
+    size_bytes = (size_bytes + unit - 1) / unit * unit;
     if (size_bytes > v.size_bytes) {
         json_t *body =
             json_pack("{sI}", "size_bytes", (json_int_t)size_bytes + names_header_bytes(v.name));
@@ -227,7 +230,7 @@ static int require_strong_bases(struct grpc_call *call, const struct volume_view
         if (controller_find(call, base.origin, &base) < 0 ||
             controller_require_current(call, &base) < 0)
             return -1;
-        if (json_number_or(base.json, "replicas", 0) < replicas)
+        if (controller_redundancy(base.json) < replicas)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "volume %s reads from %s, which has fewer replicas; flatten the "
                              "first with `qbd volume flatten`, or give the second more replicas",
@@ -243,7 +246,7 @@ static int require_weak_clones(struct grpc_call *call, const struct volume_view 
     json_t *clone;
     size_t i;
     json_array_foreach(clones, i, clone)
-        if (json_number_or(clone, "replicas", 0) > replicas)
+        if (controller_redundancy(clone) > replicas)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "volume %s reads from %s, and would lose its redundancy; flatten the "
                              "first with `qbd volume flatten`, or give it fewer replicas too",
@@ -272,6 +275,12 @@ int controller_modify_volume(struct grpc_call *call,
     if (csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
         return -1;
+    if (json_object_get(settings, "erasure") ||
+        (json_object_get(settings, "replicas") && *answer_text(v.json, "erasure")))
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "volume %s cannot change between replicas and erasure coding; clone it "
+                         "with another StorageClass",
+                         v.name);
     if (!controller_differing_setting(settings, v.json))
         return 0;
     int64_t present = json_number_or(v.json, "replicas", 0);
