@@ -463,6 +463,10 @@ TEST(the_reference_has_the_generated_tables)
     witness.identity = witness.membership.voter[0] =
         member_identity(&witness.identity, 1, POSITION_WITNESS);
     rig_report(0, &witness);
+    struct member_row coded = rig_row(0);
+    coded.group += 2;
+    coded.membership.label.n_data_fragments = STRIPE_BLOCKS;
+    rig_report(0, &coded);
     rig_disk(0)->shard[0].witness_growth.known = true;
     book_merge(rig.book, &host);
     rig.in.schedules =
