@@ -59,7 +59,7 @@ sub now_s { return clock_gettime(CLOCK_MONOTONIC) }
 
 sub spawn {
     my ($stdin, $stdout, $stderr, @arguments) = @_;
-    my @words = map { /\A([\w.@\/=-]+)\z/a ? $1 : die "qbd cannot take '$_'\n" } @arguments;
+    my @words = map { /\A([\w.@\/=+-]+)\z/a ? $1 : die "qbd cannot take '$_'\n" } @arguments;
     my $pid = fork() // die "cannot start qbd: $!\n";
     return $pid if $pid;
 

@@ -65,23 +65,36 @@ struct census {
     struct ck_group *group;
     const struct ck_view *voter[POSITION_PARITY + 1]; /* NULL if it does not exist or is lost. */
     unsigned lost;                                    /* The positions of the lost voters. */
+    bool has_damage;                                  /* One of them is only damaged. */
 };
+
+static bool is_intact(const struct ck_view *v)
+{
+    return !ck_is_gone(v) && !v->dropped && !v->disk->damaged && !v->node->io_failed;
+}
+
+static void count_fragments(const struct ck_view *v)
+{
+    for (uint32_t i = 0; i < v->disk->held.n; i++) {
+        const struct ck_holding *h = &v->disk->held.at[i];
+        struct model_version *version = h->member == v ? ck_version_of(h) : NULL;
+        if (version && version->slot == h->data.birth)
+            version->fragments_at[member_position(&v->identity)] |=
+                (uint8_t)(1u << h->fragment.position);
+    }
+}
 
 static void count_voter(struct census *c, const struct ck_view *v)
 {
     unsigned own = member_position(&v->identity);
     ck_look_at_checkpoint(v->disk);
-    if (ck_is_gone(v) || v->dropped || v->disk->damaged || v->node->io_failed) {
+    if (!is_intact(v)) {
+        c->has_damage |= !ck_is_gone(v) && v->disk->damaged;
         c->lost |= 1u << own;
         return;
     }
     c->voter[own] = v;
-    for (uint32_t i = 0; i < v->disk->held.n; i++) {
-        const struct ck_holding *h = &v->disk->held.at[i];
-        struct model_version *version = h->member == v ? ck_version_of(h) : NULL;
-        if (version && version->slot == h->data.birth)
-            version->fragments_at[own] |= (uint8_t)(1u << h->fragment.position);
-    }
+    count_fragments(v);
 }
 
 static bool has_pair_without(const struct census *c, const struct model_version *version,
@@ -126,6 +139,11 @@ void ck_sample_fragments(struct ck_group *grp)
     for (unsigned i = 0; i < grp->n_views; i++)
         if (membership_has_voter(ck_members(grp), &grp->view[i]->identity))
             count_voter(&c, grp->view[i]);
+    /* If a manager replaces a silent voter beside a damaged one, it must keep the former member.
+     * EXEMPT(intact_copy_away) */
+    for (unsigned i = 0; c.has_damage && grp->cluster->sizes.managed && i < grp->n_views; i++)
+        if (!membership_lists(ck_members(grp), &grp->view[i]->identity) && is_intact(grp->view[i]))
+            count_fragments(grp->view[i]);
     grp->has_new_fragments = false;
     MARK_IF(c.lost == 0, "checker: a coded group may lose any disk");
     for (uint64_t block = m->first_block; block < m->end_block; block += 2)

@@ -203,6 +203,34 @@ TEST(a_former_member_stays_until_two_voters_have_verified_their_data)
     assert_null(peek_member(daemon_named("d3")->machine, db));
 }
 
+static const char *disk_at(unsigned position)
+{
+    return position_on(db, "d1") == position   ? "d1"
+           : position_on(db, "d2") == position ? "d2"
+                                               : "d3";
+}
+
+TEST(a_replaced_member_returns_with_half_of_the_last_pair)
+{
+    const char *parity = disk_at(POSITION_PARITY);
+    write_until_logs_wrap("db");
+    pass_s(20);
+    power_off(parity);
+    corrupt(disk_at(POSITION_FIRST_BLOCK), 0);
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    pass_s(60);
+    expect_position("d4", POSITION_PARITY);
+    assert_int_equal(transfer(NBD_CMD_READ, 0, (char[BLOCK_SIZE]){0}, BLOCK_SIZE, 60), NBD_EIO);
+    expect_problem("data_unreadable", NULL, "Start all disks");
+    start(parity);
+    expect_healthy();
+    pass_s(60);
+    assert_null(peek_member(daemon_named(parity)->machine, db));
+    power_off(disk_at(POSITION_SECOND_BLOCK));
+    expect_data("db");
+}
+
 TEST(a_clone_is_no_safer_than_its_coded_base)
 {
     add_disk("h4", RIG_DISK_BYTES);
@@ -245,6 +273,7 @@ TEST(the_space_is_that_of_the_data)
     expect_words(ask("GET " VOLUME, db), "locality_state", "erasure");
 }
 
+/* Advice: fragments_missing */
 TEST(an_absent_member_costs_redundancy_and_space)
 {
     expect_words(ask("GET /v1/hosts/h2/ok-to-stop"), "message", "no redundancy");
