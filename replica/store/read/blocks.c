@@ -126,9 +126,13 @@ static struct overlay_chunk *entry_chunk(struct blocks *b, const struct group *g
     struct overlay_chunk *c = overlay_change(b->overlay, g->page, chunk);
     if (!snapshots_have_histories(&g->snapshots))
         return c;
+    bool is_only_repaired = c->changed_at == 0 && (c->facts || c->rewrite);
     overlay_seal_layer(b->overlay, c, views_before(g->snapshots.views, e->slot));
     if (c->history_pages == 0)
         overlay_reserve_history(b->overlay, g->page, chunk, 1);
+    /* Repairs alone seal no layer, but a snapshot that was taken after them needs its own leaf. */
+    if (is_only_repaired)
+        overlay_reserve_history(b->overlay, g->page, chunk, c->history_pages + 1u);
     return c;
 }
 
