@@ -336,7 +336,8 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
 {
     uint32_t slab[REF_SLABS_MAX], n_slabs = format_ref_slabs(e->nblocks);
     assert(e->kind == ENTRY_WRITE && e->nblocks >= SLAB_BLOCKS && !l->env->dead);
-    if (!allocator_take_slabs(l->allocator, n_slabs, slab))
+    bool is_coded = e->flags & ENTRY_CODED;
+    if (!(is_coded ? allocator_take_halves : allocator_take_slabs)(l->allocator, n_slabs, slab))
         return NULL;
     MARK("large: written once");
     MARK_IF(e->nblocks % SLAB_BLOCKS, "large: the last slab is partly used");

@@ -378,9 +378,39 @@ static void clear_loose(struct allocator *a, uint32_t slab, uint16_t mask)
     }
 }
 
+static bool has_free_slabs(const struct allocator *a, uint32_t n)
+{
+    return a->free_blocks[FREE_SLABS] >= a->pinned_blocks + (uint64_t)n * SLAB_BLOCKS;
+}
+
+/* Returns a free slab in the rest of the unit from `slab` on. Otherwise it begins another unit,
+ * which the other searches then pass over. */
+static uint32_t find_slab_in_unit(struct allocator *a, uint32_t slab)
+{
+    for (; slab % UNIT_SLABS != 0; slab++)
+        if (kind_of(zone_of(a, slab), slab) == FREE_SLABS && !allocator_is_pinned(a, slab))
+            return slab;
+    slab = find_slab(a, FREE_SLABS);
+    a->cursor[FREE_SLABS] = (slab / UNIT_SLABS + 1) * UNIT_SLABS;
+    return slab;
+}
+
+bool allocator_take_halves(struct allocator *a, uint32_t n, uint32_t *ret)
+{
+    if (!has_free_slabs(a, n))
+        return false;
+    for (uint32_t i = 0; i < n; i++) {
+        uint32_t *next = &a->next_of_half[2 * i >= n];
+        ret[i] = find_slab_in_unit(a, *next);
+        make_loose(a, ret[i]);
+        *next = ret[i] + 1;
+    }
+    return true;
+}
+
 bool allocator_take_slabs(struct allocator *a, uint32_t n, uint32_t *ret)
 {
-    if (a->free_blocks[FREE_SLABS] < a->pinned_blocks + (uint64_t)n * SLAB_BLOCKS)
+    if (!has_free_slabs(a, n))
         return false;
     for (uint32_t i = 0; i < n; i++) {
         ret[i] = find_slab(a, FREE_SLABS);

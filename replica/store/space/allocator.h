@@ -80,6 +80,7 @@ struct allocator {
 
     uint32_t cursor[FREE_KINDS];           /* The slab at which the next search begins. */
     uint32_t open_slab[ALLOCATOR_STREAMS]; /* The slab that the stream is filling. */
+    uint32_t next_of_half[2]; /* The slabs at which allocator_take_halves() continues. */
     struct zone_list with_pending;
     struct zone_list with_young; /* Zones in which the last checkpoint header freed blocks. */
     struct hash kept;            /* From a slab to its owner. */
@@ -125,6 +126,9 @@ void allocator_make_young(struct allocator *a);
 /* Makes n free slabs loose and stores their numbers. Returns false, and takes none, if there are
  * too few that are not kept. */
 MUST_USE bool allocator_take_slabs(struct allocator *a, uint32_t n, uint32_t *ret);
+/* The same for a write of a coded group. Its second half has the temporary fragments, and goes to
+ * other units, because only an empty unit can be returned to the host. */
+MUST_USE bool allocator_take_halves(struct allocator *a, uint32_t n, uint32_t *ret);
 /* Makes a slab loose to which the WAL refers at startup. Returns false if it is not free. */
 MUST_USE bool allocator_claim_slab(struct allocator *a, uint32_t slab);
 bool allocator_is_loose(const struct allocator *a, uint64_t place);

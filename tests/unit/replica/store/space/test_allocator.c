@@ -121,7 +121,7 @@ static void release(void)
 static void take_slabs(void)
 {
     uint32_t slab[4], n = 1 + draw(4), n_free = 0;
-    if (!allocator_take_slabs(&t.a, n, slab)) {
+    if (!(draw(2) ? allocator_take_slabs : allocator_take_halves)(&t.a, n, slab)) {
         for (uint32_t i = 0; i < SLABS; i++)
             n_free +=
                 is_takeable(i * SLAB_BLOCKS) && is_free(i * SLAB_BLOCKS, SLAB_BLOCKS) && !t.kept[i];
