@@ -20,11 +20,15 @@ class CodedCluster:
     def __init__(self, t, size, *options):
         self.t, self.local = t, t.cluster()
         self.qbd, self.json, self.uri = self.local.tool, self.local.json, self.local.uri_of
-        self.kill, self.restart = self.local.kill, self.local.restart
+        self.kill = self.local.kill
         self.local.small("--no-polling", *options)
         self.qbd("volume", "create", "db", size, CODE)
         t.on_failure.append(lambda: print(self.qbd("status", check=False).stdout))
         self.writer = self.load = None
+
+    def restart(self, name):
+        say(f"restart {name}")
+        self.local.qbd("restart", name, "--no-polling")
 
     def show(self, volume="db"):
         return self.json("volume", "show", volume)

@@ -4,7 +4,7 @@
 import os
 
 from coded import CODE, STRIPE, CodedCluster
-from qbdtest import BLOCK, MIB, REPLICAS, find, main, require, rot, run, say, wait_until
+from qbdtest import BLOCK, MIB, QBD, REPLICAS, find, main, require, rot, run, say, wait_until
 
 
 def a_scrub_repairs_each_position(t, c):
@@ -83,14 +83,17 @@ def a_source_stops_during_a_rebuild(t, c):
     c.local.set("resync-ceiling", "256K")
     c.destroy("replica-1")
     c.restart("replica-1")
+    command = t.popen([QBD, "rebuild", "--lost", "replica-1", "--quiet", "--dir", c.local.dir])
     wait_until("the rebuild begins", lambda: count("started") > started, 90)
+    command.kill()
     c.kill("replica-2")
     require(count("complete") == completed, "the rebuild has ignored its ceiling")
     c.wait_problem("no_majority")
     c.restart("replica-2")
     c.local.set("resync-ceiling", "default")
     c.work("rebuilding")
-    c.rebuild("replica-1")
+    c.qbd("rebuild", "--lost", "replica-1", "--quiet", timeout=600)
+    c.wait_healthy()
     c.local.require_clean_scrub("db")
 
 

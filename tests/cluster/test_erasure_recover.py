@@ -4,10 +4,11 @@
 import os
 import re
 import shutil
+import time
 
 import nbd
 from coded import STRIPE, CodedCluster
-from qbdtest import MIB, eventually, main, require, run, say, wait_until
+from qbdtest import MIB, QBD, REPLICAS, eventually, main, require, run, say, wait_until
 
 HOLDERS = "manager-1", "nbdserver-1"
 
@@ -35,14 +36,33 @@ def restore_images(t, c, disks):
     wait_until("both disks have new identities", lambda: count_quarantined() == 2, 60, 0.3)
 
 
-def recover(c, *commands):
+def interrupt(c, args):
+    """Kills the command soon after a disk has done a step for db."""
+
+    def count_steps():
+        logs = "".join(map(c.local.log, REPLICAS))
+        return len(re.findall(r"volume db[^:]*: (RECOVERED|created)", logs))
+
+    before, command = count_steps(), c.t.popen([QBD, *args, "--dir", c.local.dir])
+    while count_steps() == before and command.poll() is None:
+        time.sleep(0.001)
+    command.kill()
+    command.wait()
+    say(f"the command was killed after {count_steps() - before} steps")
+
+
+def recover(c, *options):
+    """The other volumes have copies, and follow with --all."""
+    args = ("recover", "--volume", "db", *options, "--i-accept-data-loss")
     for name in HOLDERS:
         c.kill(name)
-    output = "".join(c.qbd("recover", *args, "--i-accept-data-loss").stdout for args in commands)
-    say(output)
+    for _ in range(3):
+        interrupt(c, args)
+    result = c.qbd(*args, check=False)
+    require(result.returncode == 0 or "no recovery is needed" in result.stderr, str(result))
+    c.qbd("recover", "--all", "--i-accept-data-loss")
     for name in HOLDERS:
         c.restart(name)
-    return output
 
 
 def find_unreadable(c, image):
@@ -86,8 +106,9 @@ def two_disks_go_back(t, c):
         c.writer.write(at, STRIPE)
     c.wrap_logs()
     restore_images(t, c, ["replica-2", "replica-3"])
-    output = recover(c, ["--all"])
+    output = c.qbd("recover", "--volume", "db").stdout
     require("db: warning: replica-3 is outdated" in output, "the newer image is not the partner")
+    recover(c)
     failed = find_unreadable(c, c.writer.image)
     require(failed == newer, f"the stripes at {failed} fail, instead of {newer}")
     say("only the newer stripes fail")
@@ -111,7 +132,7 @@ def two_disks_are_destroyed(t, c):
         c.restart(disk)
     result = c.qbd("recover", "--volume", "db", "--i-accept-data-loss", check=False)
     require(result.returncode == 1 and "--zero-lost" in result.stdout, f"no advice: {result}")
-    recover(c, ["--volume", "db", "--zero-lost"], ["--all"])
+    recover(c, "--zero-lost")
     require(not find_unreadable(c, bytes(2 * MIB)), "the new parts cannot be read")
     t.write_random(c.uri("db"), "new", 4)
     wait_until("all positions exist", lambda: c.show()["up_to_date"] == 3, 90, 0.5)

@@ -4,7 +4,7 @@
 import os
 
 from coded import CodedCluster
-from qbdtest import MIB, main, require, say, wait_until
+from qbdtest import MIB, eventually, main, require, say, wait_until
 
 DATA_MIB, CHANGED_MIB = 1024, 256
 
@@ -26,7 +26,7 @@ def scenario(t):
 
     def wait_for_space():
         c.wait_at_rest()
-        wait_until("the disks return the space", lambda: ratio() <= 1.6, 60, 0.5)
+        eventually(lambda: require(ratio() <= 1.6, f"it takes {ratio():.3f} times the data"), 60)
         say(f"the extents have grown from {empty_mib:.0f} MiB by {ratio():.3f} times the data")
         require(c.show()["raw_bytes"] == 1.5 * DATA_MIB * MIB, f"wrong space: {c.show()}")
 

@@ -712,8 +712,9 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
         }
     }
     if (n == 0)
-        return why_set(why, "all parts of %s have a majority, so no recovery is needed",
-                       lead->label.name);
+        return why_set(why, "all parts of %s have a majority%s, so no recovery is needed",
+                       lead->label.name,
+                       label_is_coded(&lead->label) ? " or get it by a running resync" : "");
     parts_print_outcome(r->inv, lead, source);
     return n_failed ? why_set(why,
                               "%u of the %u parts of %s that lack a majority cannot be recovered, "
