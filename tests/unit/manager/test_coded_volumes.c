@@ -165,6 +165,12 @@ TEST(each_successor_gets_the_position_of_its_predecessor)
     expect_data("db");
 }
 
+/* A disk raises its format level for a creation with a code (E2). */
+static void expect_code(struct msg *m)
+{
+    assert_true(label_is_coded(&m->u.create.membership->label));
+}
+
 TEST(a_volume_is_created_and_grows_with_a_host_away, WITH(setup_wide, rig_teardown))
 {
     power_off("h3");
@@ -175,7 +181,14 @@ TEST(a_volume_is_created_and_grows_with_a_host_away, WITH(setup_wide, rig_teardo
     write_data(SIM_MIB, 2 * SIM_MIB);
     write_until_logs_wrap("a");
     disconnect_client();
+    power_off("d1");
+    const unsigned *n_creates = tamper(NULL, "d3", MSG_CREATE, expect_code);
     start("h3");
+    pass_s(60);
+    assert_int_equal(*n_creates, 2);
+    expect_data("a");
+    disconnect_client();
+    start("d1");
     expect_healthy();
     pass_s(30);
     assert_int_equal(figure("temporary_bytes"), 0);
