@@ -9,6 +9,7 @@
 
 #include <stdio.h>
 
+#include "base/proto/erasure.h"
 #include "base/util/bits.h"
 #include "replica/shard/problem.h"
 
@@ -61,6 +62,22 @@ static void note_obstacle(struct replica_group *g, const struct peer *p, const c
         g->peer_helped_ns = io_iteration_now(g->replica->reactor);
 }
 
+void obstacles_note_fragment(struct replica_group *g, const struct peer *p)
+{
+    note_obstacle(g, p, NULL);
+}
+
+/* A fragment is no progress by itself, because its partner may be out of reach. */
+static void note_blocks(struct replica_group *g, const struct peer *p, const struct msg *m)
+{
+    const char *obstacle = blocks_obstacle(m, member_is_witness(&contact_of(g, p)->member) &&
+                                                  !g->acceptor.needs_resync);
+    if (!obstacle && replica_is_coded(g) &&
+        (m->u.blocks_reply.payload_len > 0 || m->u.blocks_reply.block >= TEMPORARY_BLOCK))
+        obstacle = "it has only half of the data";
+    note_obstacle(g, p, obstacle);
+}
+
 void obstacles_note_reply(struct replica_group *g, const struct peer *p, const struct msg *m)
 {
     contact_of(g, p)->absent = m->type == MSG_NACK && m->u.holder.unknown;
@@ -83,9 +100,7 @@ void obstacles_note_reply(struct replica_group *g, const struct peer *p, const s
         break;
     case MSG_BLOCKS_REPLY:
         contact_of(g, p)->incomplete = m->u.blocks_reply.status == SOURCE_INCOMPLETE;
-        note_obstacle(g, p,
-                      blocks_obstacle(m, member_is_witness(&contact_of(g, p)->member) &&
-                                             !g->acceptor.needs_resync));
+        note_blocks(g, p, m);
         break;
     default:
         break;

@@ -7,6 +7,8 @@
 
 /* Call it for each reply from a contact of the group. */
 void obstacles_note_reply(struct replica_group *g, const struct peer *p, const struct msg *m);
+/* Notes that the peer's last reply has yielded a fragment that this coded member needs. */
+void obstacles_note_fragment(struct replica_group *g, const struct peer *p);
 /*
  * Reports a catch-up, resync or repair that has made no progress for a while because no peer helps.
  * g->state must be current.

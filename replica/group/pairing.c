@@ -13,6 +13,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/must.h"
+#include "replica/group/obstacles.h"
 
 #define WORDS (ENTRY_MAX_BLOCKS / 64)
 
@@ -182,6 +183,8 @@ static void on_second_reply(struct peer_request *q, const struct msg *m, struct 
             bit_set(s->owner->postponed, i);
         }
     }
+    if (bits_any(s->paired, ENTRY_MAX_BLOCKS))
+        obstacles_note_fragment(s->owner->group, q->peer);
     ask_next_peer(s);
 }
 
@@ -227,6 +230,8 @@ void pairing_start(struct pairing *p, struct peer *source, const struct msg *m, 
     unsigned wanted = p->block >= TEMPORARY_BLOCK ? erasure_temporary_position(own) : own;
     unsigned first = member_position(&contact_of(g, source)->member);
     if (!replica_is_coded(g) || first == wanted || m->u.blocks_reply.payload_len == 0) {
+        if (replica_is_coded(g) && m->u.blocks_reply.payload_len > 0)
+            obstacles_note_fragment(g, source);
         p->done(p, m, payload);
         return;
     }

@@ -414,6 +414,10 @@ static bool play_bad_disk(struct daemon *d, enum lasting kind)
     MARK("lasting: all replicas have left a bad disk");
     if (chance(s, 2))
         await(d, is_removed);
+    /* The first loss is not over while half of a stripe's last pair is on the bad disk. */
+    for (const struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
+        if (v->lacks_intact_copy && label_is_coded(&v->group->membership.label))
+            return false;
     return true;
 }
 

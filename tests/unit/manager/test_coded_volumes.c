@@ -307,6 +307,22 @@ TEST(an_absent_member_costs_redundancy_and_space)
     assert_int_equal(figure("temporary_bytes"), 0);
 }
 
+TEST(a_learner_that_reaches_only_one_voter_says_so)
+{
+    unsigned position = position_on(db, "d2");
+    write_until_logs_wrap("db");
+    add_disk("h2", RIG_DISK_BYTES);
+    pass_s(20);
+    cut("d4", "d3");
+    power_off("d2");
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    expect_problem("resync_stalled", "d4", "connect to each other");
+    for (unsigned s = 0; s < 30; s++, pass_s(1))
+        assert_non_null(strstr(json_dumps(status(), 0), "it has only half of the data"));
+    repair_network();
+    expect_position("d4", position);
+}
+
 static void fill_d3(void)
 {
     struct sim_dir *dir = daemon_named("d3")->machine->shard_at[0].dir;
