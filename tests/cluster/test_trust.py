@@ -93,7 +93,7 @@ MESSAGES = [
     ("disk1", "frontend manager tool", "PROBE TABLE"),
     ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY"),
     ("disk1", "manager", "MEMBER_COMMAND VERIFY"),
-    ("disk1", "tool", "RECOVER"),
+    ("disk1", "tool", "RECOVER RECOVER_PAIR"),
     ("disk1", "manager tool", "CREATE SCRUB INVENTORY"),
     ("frontend", "manager", "COMMAND"),
     ("disk1 manager", ANY, "FIND"),
