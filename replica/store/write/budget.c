@@ -207,9 +207,14 @@ static uint64_t share_of(const struct budget *b, const struct group *g, uint64_t
 }
 
 /* Credits may have been given twice, so some rows are kept back. */
+static uint64_t kept_rows(const struct budget *b)
+{
+    return max_u64(b->map->n_rows / 64, 8);
+}
+
 static uint64_t spare_rows(const struct budget *b)
 {
-    return minus_u64(map_free_rows(b->map), max_u64(b->map->n_rows / 64, 8));
+    return minus_u64(map_free_rows(b->map), kept_rows(b));
 }
 
 bool budget_is_out_of_rows(const struct budget *b)
@@ -230,7 +235,32 @@ bool budget_has_rows(const struct budget *b, uint64_t n)
     return n <= spare_rows(b);
 }
 
-/* Returns the temporary fragments that are stable, or so new that they probably will be soon. */
+/* Returns true if temporary fragments are stable, or so new that they probably will be soon. */
+static bool has_passing_fragments(const struct budget *b, const struct group *g)
+{
+    return g->checkpoint.stable != g->stable || g->written_second > now_of(b) / NS_PER_S;
+}
+
+static uint32_t count_temporary_rows(const struct budget *b, const struct group *g)
+{
+    const struct map_group *regions = &b->map->group[g->page];
+    return group_is_coded(g) ? regions->n - map_lower_bound(regions, TEMPORARY_REGION) : 0;
+}
+
+/* Returns true if the region table stays full after the running or the next checkpoint. */
+static bool stays_out_of_rows(const struct budget *b)
+{
+    uint64_t n = map_free_rows(b->map);
+    if (!budget_is_out_of_rows(b))
+        return false;
+    list_for_each(l, &b->groups->active) {
+        const struct group *g = container_of(l, struct group, active_link);
+        if (has_passing_fragments(b, g) || g->checkpoint.image)
+            n += count_temporary_rows(b, g);
+    }
+    return minus_u64(n, kept_rows(b)) * ROW_CHARGE < CHARGE_MAX_BLOCKS;
+}
+
 static uint64_t count_passing_fragments(const struct budget *b)
 {
     uint64_t n = 0;
@@ -238,7 +268,7 @@ static uint64_t count_passing_fragments(const struct budget *b)
         return 0;
     list_for_each(l, &b->groups->active) {
         const struct group *g = container_of(l, struct group, active_link);
-        if (g->checkpoint.stable != g->stable || g->written_second > now_of(b) / NS_PER_S)
+        if (has_passing_fragments(b, g))
             n += b->map->group[g->page].temporary_blocks;
     }
     return n;
@@ -261,7 +291,7 @@ bool budget_expects_space(const struct budget *b)
     if (!list_empty(&b->groups->dropped) || !list_empty(&b->groups->reclaiming) ||
         b->overlay->frozen.reclaims)
         return true;
-    return !budget_is_out_of_rows(b) &&
+    return !stays_out_of_rows(b) &&
            (extents_can_grow(b->extents) ||
             least_share(b, best_spare(b, LEVEL_CREDIT)) >= CHARGE_MAX_BLOCKS ||
             (trims && now_of(b) >= b->trims_futile_until_ns));
@@ -313,10 +343,26 @@ bool budget_is_low(const struct budget *b)
 
 /* ---- checkpoints ---- */
 
+/* In a coded group, even an overwrite needs a row, and only a checkpoint returns it. */
+static bool wants_temporary_rows(const struct budget *b)
+{
+    if (!budget_is_out_of_rows(b) ||
+        (stays_out_of_rows(b) && map_free_rows(b->map) > kept_rows(b) / 2))
+        return false;
+    list_for_each(l, &b->groups->active) {
+        const struct group *g = container_of(l, struct group, active_link);
+        if (g->checkpoint.stable != g->stable && !g->dropped && count_temporary_rows(b, g) > 0)
+            return true;
+    }
+    return false;
+}
+
 /* On a disk that stays full, overwrites must not start a checkpoint each. */
 bool budget_wants_checkpoint(const struct budget *b)
 {
     const struct overlay_generation *active = &b->overlay->active;
+    if (wants_temporary_rows(b))
+        return true;
     if ((active->n_chunks == 0 && b->large->active.n == 0) || !budget_is_low(b))
         return false;
     return active->frees_space || b->env->caller_waits || budget_expects_space(b) ||
