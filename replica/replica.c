@@ -280,7 +280,7 @@ void replica_free(struct replica *r)
     repair_forget_all(r);
     storage_watch_free(r);
     free(r->scrub);
-    free(r->verifier);
+    verify_free(r);
     free(r->streams);
     free(r->catchups);
     free(r->backlogs);

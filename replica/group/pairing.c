@@ -196,14 +196,15 @@ void pairing_tick(struct pairing *p)
     on_no_answer(&p->state->request);
 }
 
-void pairing_prepare(struct pairing *p, struct replica_group *g, struct wire_blocks *request)
+void pairing_prepare(struct pairing *p, struct replica_group *g, struct msg *request)
 {
     assert(!p->state);
     p->group = g;
-    p->block = request->block;
-    p->at = request->at;
+    p->block = request->u.blocks.block;
+    p->at = request->u.blocks.at;
+    p->first_position = member_position(&request->target);
     memset(p->postponed, 0, sizeof p->postponed);
-    request->block = pairing_peer_block(g, request->block);
+    request->u.blocks.block = pairing_peer_block(g, request->u.blocks.block);
 }
 
 static void keep_first_reply(struct pairing_state *s, const struct msg *m)
@@ -228,7 +229,7 @@ void pairing_start(struct pairing *p, struct peer *source, const struct msg *m, 
     struct replica_group *g = p->group;
     unsigned own = member_position(&g->acceptor.identity);
     unsigned wanted = p->block >= TEMPORARY_BLOCK ? erasure_temporary_position(own) : own;
-    unsigned first = member_position(&contact_of(g, source)->member);
+    unsigned first = p->first_position;
     if (!replica_is_coded(g) || first == wanted || m->u.blocks_reply.payload_len == 0) {
         if (replica_is_coded(g) && m->u.blocks_reply.payload_len > 0)
             obstacles_note_fragment(g, source);
@@ -244,6 +245,6 @@ void pairing_start(struct pairing *p, struct peer *source, const struct msg *m, 
     s->first_data = buf_ref(payload);
     s->data = buf_alloc_must(g->replica->reactor->arena, m->u.blocks_reply.payload_len);
     keep_first_reply(s, m);
-    if (!ask_second(s, source, TEMPORARY_BLOCK, m->u.blocks_reply.stable))
+    if (!source || !ask_second(s, source, TEMPORARY_BLOCK, m->u.blocks_reply.stable))
         ask_next_peer(s);
 }

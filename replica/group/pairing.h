@@ -22,6 +22,7 @@ struct pairing {
     struct replica_group *group;
     uint64_t block; /* The first wanted block, in the addresses of this member. */
     struct log_pos at;
+    unsigned first_position;     /* The disk may have another member when the reply arrives. */
     struct pairing_state *state; /* NULL unless second fragments are being fetched. */
 };
 
@@ -32,9 +33,9 @@ static inline uint64_t pairing_peer_block(const struct replica_group *g, uint64_
 }
 
 /* Notes the first request, and changes it to the addresses of the peer. */
-void pairing_prepare(struct pairing *p, struct replica_group *g, struct wire_blocks *request);
+void pairing_prepare(struct pairing *p, struct replica_group *g, struct msg *request);
 /* Takes the successful first reply. `done` may be called at once. It gets that reply unchanged
- * unless the group is coded. */
+ * unless the group is coded. `source` is NULL for a former member. */
 void pairing_start(struct pairing *p, struct peer *source, const struct msg *m,
                    struct buf *payload);
 /* Passes over a peer whose answer is overdue. Call it periodically. It may call `done`. */

@@ -301,7 +301,7 @@ static bool ask(struct resync_request *rq, struct peer *p)
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
         resync_confirm(g, &m.u.blocks.at);
-    pairing_prepare(&rq->pairing, g, &m.u.blocks);
+    pairing_prepare(&rq->pairing, g, &m);
     peer_request_send(&rq->request, p, &m);
     return true;
 }

@@ -7,16 +7,23 @@
 
 #include "base/util/bits.h"
 #include "base/util/mark.h"
-#include "base/proto/erasure.h"
 
 static struct former_repair *repair_of(struct inquiry *q)
 {
     return container_of(q, struct former_repair, inquiry);
 }
 
+static struct replica_group *group_of(const struct former_repair *f)
+{
+    return replica_find_member(f->replica, f->step->group);
+}
+
 void former_repair_cancel(struct former_repair *f)
 {
     inquiry_stop(&f->inquiry);
+    if (pairing_is_running(&f->pairing))
+        timer_cancel(f->replica->reactor, &f->pairing_timer);
+    pairing_cancel(&f->pairing);
 }
 
 static void note_silence(struct inquiry *q)
@@ -65,25 +72,47 @@ static void take_block(struct former_repair *f, const struct msg *m, uint32_t k,
                                                            .crc = m->u.blocks_reply.crc[k]});
 }
 
-static void on_reply(struct inquiry *q, const struct msg *m, struct buf *payload)
+static void take_blocks(struct pairing *p, const struct msg *m, struct buf *payload)
 {
-    struct former_repair *f = repair_of(q);
+    struct former_repair *f = container_of(p, struct former_repair, pairing);
     const uint8_t *data = payload ? payload->data : NULL;
-    bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
-                 (m->u.blocks_reply.flags & BLOCKS_OF_FORMER) &&
-                 m->u.blocks_reply.block == f->step->chunk_block + f->first &&
-                 m->u.blocks_reply.nblocks == f->end - f->first &&
-                 !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
-    f->needed |= (uint32_t)!helps << f->source;
-    for (uint32_t k = 0; helps && k < f->end - f->first; k++) {
+    timer_cancel(f->replica->reactor, &f->pairing_timer);
+    for (uint32_t k = 0; k < f->end - f->first; k++) {
         if (bit_get(m->u.blocks_reply.zero, k)) {
             take_block(f, m, k, NULL);
-        } else if (!bit_get(m->u.blocks_reply.bad, k) && !bit_get(m->u.blocks_reply.lost, k)) {
+        } else if (!bit_get(m->u.blocks_reply.bad, k) && !bit_get(m->u.blocks_reply.lost, k) &&
+                   !bit_get(p->postponed, k)) {
             take_block(f, m, k, data);
             data += BLOCK_SIZE;
         }
     }
     inquiry_next(&f->inquiry);
+}
+
+static void watch_pairing(struct timer *t)
+{
+    struct former_repair *f = container_of(t, struct former_repair, pairing_timer);
+    timer_set(f->replica->reactor, t, io_now(f->replica->reactor) + NS_PER_S);
+    pairing_tick(&f->pairing);
+}
+
+static void on_reply(struct inquiry *q, const struct msg *m, struct buf *payload)
+{
+    struct former_repair *f = repair_of(q);
+    bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
+                 (m->u.blocks_reply.flags & BLOCKS_OF_FORMER) &&
+                 m->u.blocks_reply.block ==
+                     pairing_peer_block(group_of(f), f->step->chunk_block + f->first) &&
+                 m->u.blocks_reply.nblocks == f->end - f->first &&
+                 !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
+    f->needed |= (uint32_t)!helps << f->source;
+    if (!helps) {
+        inquiry_next(q);
+        return;
+    }
+    inquiry_stop(q);
+    watch_pairing(&f->pairing_timer);
+    pairing_start(&f->pairing, NULL, m, payload);
 }
 
 /* The ballot is zero if the history does not reach back to the slot. */
@@ -103,21 +132,23 @@ static void send_request(struct inquiry *q)
     const struct log_history *history = store_history(f->replica->store, c->group);
     struct msg m = {.type = MSG_BLOCKS,
                     .target = f->order->former[f->source],
-                    .u.blocks = {.at = committed_position(history, c->bound[f->first]),
-                                 .block = c->chunk_block + f->first,
+                    .u.blocks = {.block = c->chunk_block + f->first,
                                  .nblocks = f->end - f->first,
                                  .most = f->end - f->first,
                                  .view = c->view,
                                  .flags = BLOCKS_OF_FORMER}};
     for (uint32_t k = 0; k < m.u.blocks.nblocks; k++)
         bit_set(m.u.blocks.want, k);
+    pairing_prepare(&f->pairing, group_of(f), &m);
+    /* This position may lack its ballot, which only a former member accepts. */
+    m.u.blocks.at = committed_position(history, c->bound[f->first]);
     inquiry_send(q, &m);
 }
 
-/* Such a member repairs the voter at its own position, which can then help this one. */
+/* Such a member stays even if no voter completes its pair, because another former member may. */
 static bool has_other_fragments(const struct former_repair *f, const struct uuid *former)
 {
-    const struct replica_group *g = replica_find_member(f->replica, f->step->group);
+    const struct replica_group *g = group_of(f);
     return replica_is_coded(g) &&
            (member_position(former) != member_position(&g->acceptor.identity) ||
             f->step->chunk_block >= TEMPORARY_BLOCK);
@@ -136,10 +167,8 @@ static struct peer *next_peer(struct inquiry *q)
         if (f->first == f->end || (f->silent >> f->source & 1))
             continue;
         const struct uuid *former = &f->order->former[f->source];
-        if (has_other_fragments(f, former)) {
+        if (has_other_fragments(f, former))
             f->needed |= 1u << f->source;
-            continue;
-        }
         struct peer *disk =
             peer_of_disk(&f->replica->peers, former, member_is_second(former), DIALER_CONTROL);
         struct peer *p = peer_at(disk, c->group);
@@ -165,6 +194,8 @@ void former_repair_start(struct former_repair *f)
                                                    .on_exhausted = on_exhausted};
     inquiry_init(&f->inquiry, f->replica->reactor, f->step->group, &handler);
     f->source = f->end = 0;
-    replica_follow_book(f->replica);
+    f->pairing.done = take_blocks;
+    f->pairing_timer.fn = watch_pairing;
+    contacts_update(group_of(f));
     inquiry_next(&f->inquiry);
 }

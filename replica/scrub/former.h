@@ -4,7 +4,7 @@
 #ifndef QBD_REPLICA_SCRUB_FORMER_H
 #define QBD_REPLICA_SCRUB_FORMER_H
 
-#include "replica/group/group.h"
+#include "replica/group/pairing.h"
 #include "replica/peer/inquiry.h"
 
 /* The repairs of one pass over a group. The caller owns the struct. It sets the fields up to
@@ -22,6 +22,8 @@ struct former_repair {
     uint32_t source;     /* An index into order->former. */
     uint32_t first, end; /* The blocks of the chunk that are being requested. */
     struct inquiry inquiry;
+    struct pairing pairing;
+    struct timer pairing_timer;
 };
 
 /* Asks each former member for the blocks in f->step->found, and passes the proven ones to the

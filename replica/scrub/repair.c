@@ -135,7 +135,7 @@ static void ask(struct repair *rp, struct peer *p)
     /* If the log no longer has the applied position, the timer asks again. */
     if (!replica_applied_pos(rp->group, &m.u.blocks.at))
         return;
-    pairing_prepare(&rp->pairing, rp->group, &m.u.blocks);
+    pairing_prepare(&rp->pairing, rp->group, &m);
     peer_request_send(&rp->request, p, &m);
 }
 

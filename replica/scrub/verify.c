@@ -424,3 +424,9 @@ void verify_close(struct replica *r)
 {
     timer_cancel(r->reactor, &r->verifier->timer);
 }
+
+void verify_free(struct replica *r)
+{
+    pairing_cancel(&r->verifier->repair.pairing);
+    free(r->verifier);
+}

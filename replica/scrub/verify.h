@@ -12,6 +12,7 @@ void verify_init(struct replica *r);
 /* Call it for each group when the shard closes, and when the group is dropped or quarantined. */
 void verify_stop(struct replica_group *g);
 void verify_close(struct replica *r);
+void verify_free(struct replica *r);
 
 /* Starts the verification unless it has this id already, and returns its state in *ret. Returns
  * false if the member is no complete copy, or has not reached the position of the request. */

@@ -281,7 +281,9 @@ void source_serve_blocks(struct caller *c, const struct msg *m)
     struct connection *s = connection_of_caller(c);
     bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
     struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
-    g = g ? g : connection_admit(s, m);
+    /* A later member on this disk may have other fragments. */
+    if (!g || (replica_is_coded(g) && !uuid_equal(&g->acceptor.identity, &m->target)))
+        g = connection_admit(s, m);
     if (!g)
         return;
     struct replica *r = g->replica;

@@ -230,12 +230,15 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
             if (!fails_everywhere(v, read))
                 continue;
             enum health_level level = p->volume_level;
-            problems_add(
-                p, HEALTH_ERROR, "data_unreadable", "",
-                "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
-                "them with data from a backup, or delete the snapshot that has them.",
-                "no replica can read the block at byte %" PRId64 " of %s%s%s", read->offset,
-                v->lead->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
+            problems_add(p, HEALTH_ERROR, "data_unreadable", "",
+                         advice_format("Start all disks and run `qbd scrub --now`, which lists all "
+                                       "such blocks. Overwrite them with data from a backup%s, or "
+                                       "delete the snapshot that has them.",
+                                       verdict_is_coded(v) ? ", in aligned writes of 8 KiB" : "")
+                             .s,
+                         "no replica can read the block at byte %" PRId64 " of %s%s%s",
+                         read->offset, v->lead->membership.label.name, *read->snapshot ? "@" : "",
+                         read->snapshot);
             p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
             return;
         }

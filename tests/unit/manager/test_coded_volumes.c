@@ -3,8 +3,10 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/layout.h"
 #include "base/proto/nbd.h"
 #include "manager/routes/routes.h"
+#include "replica/admin/drop.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #define VOLUME "/v1/volumes/%" PRIu64
@@ -244,6 +246,42 @@ TEST(a_replaced_member_returns_with_half_of_the_last_pair)
     expect_data("db");
 }
 
+/* On three disks, the member has no successor to which it could give its fragment. */
+TEST(a_quarantined_member_repairs_another_position)
+{
+    const char *first = disk_at(POSITION_FIRST_BLOCK), *second = disk_at(POSITION_SECOND_BLOCK);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    copy_model("db", "db@s");
+    write_until_logs_wrap("db");
+    pass_s(20);
+    corrupt(first, 0);
+    corrupt(second, SIM_MIB + BLOCK_SIZE);
+    const unsigned *n_lost = drop(first, second, MSG_BLOCKS);
+    drop_into_quarantine(peek_member(daemon_named(disk_at(POSITION_PARITY))->machine, db));
+    write_data(SIM_MIB, 2 * BLOCK_SIZE); /* Only the snapshot keeps the second damaged block. */
+    await_message(n_lost);
+    pass_s(30);
+    release_messages();
+    pass_s(120);
+    expect_healthy();
+    power_off(first);
+    expect_data("db");
+    connect_reader("fe1", "db@s");
+    expect_data("db@s");
+}
+
+TEST(a_lost_stripe_is_overwritten_as_a_whole)
+{
+    write_until_logs_wrap("db");
+    pass_s(20);
+    corrupt(disk_at(POSITION_FIRST_BLOCK), 0);
+    corrupt(disk_at(POSITION_SECOND_BLOCK), BLOCK_SIZE);
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), NBD_EIO);
+    expect_problem("data_unreadable", NULL, "aligned writes of 8 KiB");
+    write_data(0, 2 * BLOCK_SIZE);
+    expect_healthy();
+}
+
 TEST(a_clone_is_no_safer_than_its_coded_base)
 {
     add_disk("h4", RIG_DISK_BYTES);
@@ -350,4 +388,41 @@ TEST(an_absent_member_is_replaced_at_once_if_another_is_full)
     pass_s(20);
     write_data(80 * SIM_MIB, SIM_MIB);
     expect_data("db");
+}
+
+#define REGION_STEP ((uint64_t)STRIPE_BLOCKS * REGION_BLOCKS * BLOCK_SIZE)
+#define REGIONS 1024u
+
+static int setup_huge(void **state)
+{
+    return set_up(0, REGIONS * REGION_STEP);
+}
+
+/* Returns the first region that has no space. No write may wait until the disks are idle. */
+static unsigned write_regions(void)
+{
+    static char data[STRIPE_BLOCKS * BLOCK_SIZE];
+    for (unsigned i = 0;; i++) {
+        assert_true(i < REGIONS);
+        int result = transfer(NBD_CMD_WRITE, i * REGION_STEP + i % LAYOUT_WIDTH_MAX * SIM_MIB, data,
+                              sizeof data, 5);
+        if (result == NBD_ENOSPC)
+            return i;
+        assert_int_equal(result, 0);
+    }
+}
+
+TEST(temporary_fragments_only_borrow_rows_of_the_region_table, WITH(setup_huge, rig_teardown))
+{
+    cluster->sizes.checkpoint_idle_ns = 3600 * NS_PER_S;
+    power_off("d1 d2 d3");
+    start("d1 d2 d3");
+    pass_s(20);
+    expect_healthy();
+    unsigned n = write_regions();
+    assert_in_range(n, 400, 512); /* The table has 512 rows. */
+    assert_true(write_regions() >= n);
+    power_off("d2");
+    pass_s(20);
+    assert_true(write_regions() < n);
 }

@@ -205,7 +205,7 @@ static bool print_summary(const struct cluster_handle *cluster, const struct tar
                    t[i].disk.name, skipped);
         print_ranges(cluster, &t[i], "unrepaired",
                      "damaged and not repaired, because no reachable replica could supply the data",
-                     "no replica has it intact, so reads fail until it is overwritten");
+                     "no replica has it intact, so reads fail until it is overwritten as a whole");
         print_ranges(
             cluster, &t[i], "undecided",
             "differs between replicas, and no majority agrees on the data; nothing was changed",
