@@ -149,19 +149,27 @@ struct member_row {
     uint64_t used_bytes;     /* The volume's present data. */
     uint64_t snapshot_bytes; /* The data that only its snapshots hold. */
     uint32_t n_snapshots, n_pins;
-    uint64_t resync_done_bytes, resync_left_bytes;
+    union {
+        uint64_t resync_done_bytes; /* Without MEMBER_COMPLETE. */
+        /* With that flag: the temporary fragments of a coded group. used_bytes and snapshot_bytes
+         * count the member's own fragments, which are half of the data. */
+        uint64_t temporary_bytes;
+    };
+    uint64_t resync_left_bytes;
     /* The front end that has its lease, or that had it last and did not release it. Else "". */
     char holder[NAME_MAX_BYTES];
-    uint32_t leased : 1; /* That lease has not expired. */
-    /* In a coded group: the temporary fragments, rounded up. used_bytes and snapshot_bytes count
-     * the member's own fragments, which are half of the data. */
-    uint32_t temporary_mib : 31;
+    uint32_t leased; /* 1 if that lease has not expired. */
     /* Bit i is set if the holder has recently heard membership.voter[i]. */
     uint32_t voters_heard;
     struct membership membership; /* Committed. size_blocks is never 0. */
 };
 static_assert(sizeof(struct member_row) == 168 + sizeof(struct membership),
               "member_row has no padding");
+
+static inline uint64_t member_row_resynced_bytes(const struct member_row *row)
+{
+    return row->flags & MEMBER_COMPLETE ? 0 : row->resync_done_bytes;
+}
 
 /* See docs/internals/full-volume.md#space-in-the-trash. */
 enum space_notice {

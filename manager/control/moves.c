@@ -206,7 +206,7 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
             inventory_find_member(reports, &g->membership.learner[i]);
         uint32_t disk = g->surveyed.learner[i].disk;
         runs = disk != PLAN_NONE && s->disks[disk].state == PLAN_DISK_UP;
-        bytes += learner ? learner->row.resync_done_bytes : 0;
+        bytes += learner ? member_row_resynced_bytes(&learner->row) : 0;
     }
     if (!runs || !g->copied_ns || bytes != g->copied_bytes)
         g->copied_ns = now_ns;

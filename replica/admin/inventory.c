@@ -75,7 +75,6 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
         .last = paxos_log_last(&a->log).slot,
         .used_bytes = store_used_bytes(store, g->id),
         .snapshot_bytes = store_snapshot_bytes(store, g->id),
-        .temporary_mib = (store_temporary_bytes(store, g->id) + (1u << 20) - 1) >> 20,
         .n_snapshots = table_count_snapshots(store_table(store, g->id)),
         .n_pins = table_n_pins(store_table(store, g->id)),
         .leased = now_ns < a->in_use_until_ns,
@@ -85,7 +84,9 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
     if (!TEXT_IS_ASCII(row->holder)) /* The receiver would refuse the whole reply. */
         TEXT_SET(row->holder, "?");
     copy_membership(g, &row->membership);
-    if (behind_state(g)->phase != RESYNC_NONE) {
+    if (row->flags & MEMBER_COMPLETE) {
+        row->temporary_bytes = store_temporary_bytes(store, g->id);
+    } else if (behind_state(g)->phase != RESYNC_NONE) {
         struct store_resync_state st;
         store_resync_state(store, g->id, &st);
         row->resync_done_bytes = st.resynced_bytes + behind_state(g)->progress.learned_bytes;

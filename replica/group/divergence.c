@@ -151,6 +151,13 @@ static void advise(const struct replica_group *g, const struct divergence_record
                  "status` (docs/guide/disaster-recovery.md, \"Diverged replicas\").");
         return;
     }
+    if (replica_is_coded(g)) {
+        snprintf(text, ADVICE_BYTES,
+                 "Acknowledged writes may be missing. The fragments on %s alone cannot restore "
+                 "them, so check the data, and run `qbd volume move %s --from %s`.",
+                 name, label->name, name);
+        return;
+    }
     snprintf(text, ADVICE_BYTES,
              "Acknowledged writes may be missing on each side. Decide which side to keep "
              "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of %s, "

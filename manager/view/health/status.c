@@ -67,7 +67,7 @@ static void count_part(struct totals *t, const struct verdict *v)
         if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
             continue;
         t->n_resyncs++;
-        t->resync_done_bytes += c->member->row.resync_done_bytes;
+        t->resync_done_bytes += member_row_resynced_bytes(&c->member->row);
         t->resync_left_bytes += verdict_resync_left_bytes(v, c);
     }
 }

@@ -263,7 +263,7 @@ static void add_to_share(struct disk_share *s, const struct verdict *v, const st
     s->temporary_bytes += inventory_temporary_bytes(c->member);
     s->used_bytes += row->used_bytes;
     s->snapshot_bytes += row->snapshot_bytes;
-    s->resync_done_bytes += row->resync_done_bytes;
+    s->resync_done_bytes += member_row_resynced_bytes(row);
     s->resync_left_bytes += verdict_resync_left_bytes(v, c);
 }
 

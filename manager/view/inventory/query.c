@@ -208,7 +208,7 @@ uint64_t inventory_witness_bytes(const struct inventory_group *g)
 
 uint64_t inventory_member_bytes(const struct inventory_member *m)
 {
-    return stored_bytes(&m->row) + ((uint64_t)m->row.temporary_mib << 20);
+    return stored_bytes(&m->row) + (m->row.flags & MEMBER_COMPLETE ? m->row.temporary_bytes : 0);
 }
 
 uint64_t inventory_temporary_bytes(const struct inventory_member *m)
