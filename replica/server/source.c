@@ -282,7 +282,8 @@ void source_serve_blocks(struct caller *c, const struct msg *m)
     bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
     struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
     /* A later member on this disk may have other fragments. */
-    if (!g || (replica_is_coded(g) && !uuid_equal(&g->acceptor.identity, &m->target)))
+    if (!g || (replica_is_coded(g) &&
+               member_position(&g->acceptor.identity) != member_position(&m->target)))
         g = connection_admit(s, m);
     if (!g)
         return;

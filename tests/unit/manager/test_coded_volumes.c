@@ -257,7 +257,9 @@ TEST(a_quarantined_member_repairs_another_position)
     corrupt(first, 0);
     corrupt(second, SIM_MIB + BLOCK_SIZE);
     const unsigned *n_lost = drop(first, second, MSG_BLOCKS);
-    drop_into_quarantine(peek_member(daemon_named(disk_at(POSITION_PARITY))->machine, db));
+    struct replica_group *parity = peek_member(daemon_named(disk_at(POSITION_PARITY))->machine, db);
+    drop_into_quarantine(parity);
+    parity->acceptor.identity.b[0] ^= 1; /* A disk that went back in time has another identity. */
     write_data(SIM_MIB, 2 * BLOCK_SIZE); /* Only the snapshot keeps the second damaged block. */
     await_message(n_lost);
     pass_s(30);
