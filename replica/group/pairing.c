@@ -231,7 +231,7 @@ void pairing_start(struct pairing *p, struct peer *source, const struct msg *m, 
     unsigned wanted = p->block >= TEMPORARY_BLOCK ? erasure_temporary_position(own) : own;
     unsigned first = p->first_position;
     if (!replica_is_coded(g) || first == wanted || m->u.blocks_reply.payload_len == 0) {
-        if (replica_is_coded(g) && m->u.blocks_reply.payload_len > 0)
+        if (source && replica_is_coded(g) && m->u.blocks_reply.payload_len > 0)
             obstacles_note_fragment(g, source);
         p->done(p, m, payload);
         return;
