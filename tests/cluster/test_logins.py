@@ -175,7 +175,7 @@ def scenario(t):
     operator, viewer = (Browser(page).log_in(name, PASSWORD) for name in ("ann", "bob"))
     arguments = {"id": c.status()["id"], "snapshot": "old", "disk": "replica-1", "name": "host-1"}
     files(page)
-    refusals(page, operator, viewer, arguments | {"job": "1"})
+    refusals(page, operator, viewer, arguments | {"job": "1", "mirror": "1", "site": "b"})
     orders(operator, arguments)
     sessions(c, page, operator)
     guessing(page, operator)

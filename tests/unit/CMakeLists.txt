@@ -76,8 +76,8 @@ unit_tests(tools backup_faults USES backup_world)
 set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(tools csi_format USES qbd_csi_node)
 
-unit_tests(manager collector USES qbd_view qbd_sim)
-unit_tests(manager health health_witness inventory metrics USES health_rig)
+unit_tests(manager/view collector USES qbd_view qbd_sim)
+unit_tests(manager/view health health_witness inventory metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
 unit_tests(manager catalog events logins USES catalog_rig)

@@ -72,6 +72,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
         break;
     case MSG_TABLE_REPLY:
     case MSG_STAMPS:
+    case MSG_RECOVER_PAIR:
     case MSG_BOOK ... MSG_VERIFY_REPLY: {
         /* Each of these messages has a single pointer, to a struct that is its whole body. */
         static _Alignas(8) uint8_t encoded[FRAME_MAX];
@@ -188,7 +189,7 @@ TEST(every_type_has_a_sample)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 64);
+    assert_int_equal(types, 65);
 }
 
 TEST(every_message_survives_a_round_trip)
