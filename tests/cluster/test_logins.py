@@ -81,7 +81,10 @@ def refusals(page, operator, viewer, arguments):
         path = path.format(**arguments)
         for caller in foreign:
             caller.expect(403, method, path, body, "forbidden")
-        if (method, route) not in PUBLIC:
+        if route == "/v1/site-steps":  # No login can replace the token of a site.
+            for caller in Browser(page), forged, viewer, operator:
+                caller.expect(403, method, path, body, "forbidden")
+        elif (method, route) not in PUBLIC:
             Browser(page).expect(401, method, path, body, "login_required")
             for _ in range(10):  # A sanitizer then has a chance to see a race between the threads.
                 forged.expect(401, method, path, body, "login_required")

@@ -142,7 +142,8 @@ void ck_sample_fragments(struct ck_group *grp)
     /* If a manager replaces a silent voter beside a damaged one, it must keep the former member.
      * EXEMPT(intact_copy_away) */
     for (unsigned i = 0; c.has_damage && grp->cluster->sizes.managed && i < grp->n_views; i++)
-        if (!membership_lists(ck_members(grp), &grp->view[i]->identity) && is_intact(grp->view[i]))
+        if (!membership_lists(ck_members(grp), &grp->view[i]->identity) &&
+            !ck_is_gone(grp->view[i]) && !grp->view[i]->dropped)
             count_fragments(grp->view[i]);
     grp->has_new_fragments = false;
     MARK_IF(c.lost == 0, "checker: a coded group may lose any disk");

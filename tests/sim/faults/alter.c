@@ -126,8 +126,10 @@ static const char *await_repair(struct altered *a)
             replica_of(a->node)->scrub->last.undecided.blocks > 0) {
             MARK("operator: a scrub reports a stripe");
             sim_run_until(c->world, is_not_reading, a, HEAL_NS);
-            alter_block(a, a->block); /* This restores it for the remaining checks. */
-            return NULL;
+            /* This restores it for the remaining checks. If its leaf has left memory, the read
+             * below loads it. */
+            if (alter_block(a, a->block))
+                return NULL;
         }
         wrong = cluster_read(a->node, &what, &read);
         crc = read->crc[0];

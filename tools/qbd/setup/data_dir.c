@@ -22,9 +22,9 @@
 
 #define ZFS_SUPER_MAGIC 0x2fc12fc1
 /* It runs in a mount namespace of its own. With noload, ext4 does not replay its journal. */
-#define INSPECT_DRIVE                                                             \
-    "{ dir=$(findmnt -nfo TARGET -S \"$1\") && mount -n --bind \"$dir\" /run || " \
-    "mount -nt ext4 -o ro,noload \"$1\" /run; } && exec \"$0\" inspect --dir /run"
+static const char inspect_drive[] =
+    "{ dir=$(findmnt -nfo TARGET -S \"$1\") && mount -n --bind \"$dir\" /run || "
+    "mount -nt ext4 -o ro,noload \"$1\" /run; } && exec \"$0\" inspect --dir /run";
 
 int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *ret,
                   struct why *why)
@@ -34,7 +34,7 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
     if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
         return -1;
     const char *for_dir[] = {program, "inspect", "--dir", dir, NULL};
-    const char *for_drive[] = {"unshare", "--mount", "sh", "-c", INSPECT_DRIVE, program, dir, NULL};
+    const char *for_drive[] = {"unshare", "--mount", "sh", "-c", inspect_drive, program, dir, NULL};
     bool ran = program_run(disk_at(dir) ? for_drive : for_dir, &output) == 0;
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
     *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
