@@ -61,7 +61,7 @@ def tokens_of_a_user(t, a, guest):
     guest.join(named["token"])
     require(a.json("user", "delete", "ann")["admitted"] == ["guest"], "the host is not named")
     Api(a, a).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
-    refused(Host(t, "x").join(unnamed["token"], check=False), "creator was removed")
+    refused(Host(t, "x").join(unnamed["token"], check=False), "its creator")
 
 
 def removed_host_returns(t, a, b):
@@ -98,7 +98,7 @@ def scenario(t):
     standby.headers["Qbd-Caller"] = json.dumps(claim)
     standby.expect(403, "FORWARD", "/v1/status", code="host_removed")
     guest.shorten_sockets()
-    refused(guest.join(token_of_b, check=False), "creator was removed")
+    refused(guest.join(token_of_b, check=False), "its creator")
     wait_until("the removed front end ends its connections", lambda: is_disconnected(client))
     wait_until(
         "another front end serves the volume",

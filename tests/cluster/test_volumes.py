@@ -28,7 +28,7 @@ def bad_input(c):
         fails(c, 2, reason, "volume", "create", "x", size)
     fails(c, 2, "1, 2, 3 or 5", "volume", "create", "x", "1M", "--replicas", 4)
     fails(c, 2, "missing", "volume", "create", "x")
-    fails(c, 2, "unexpected argument", "volume", "list", "x")
+    fails(c, 2, "unexpected argument", "volume", "list", "x", "y")
     fails(c, 2, "unknown verb", "volume", "make")
     fails(c, 2, "unknown key", "volume", "set", "vol0", "color", "red")
     fails(c, 1, "hosts", "volume", "create", "x", "1M", "--replicas", 5)
