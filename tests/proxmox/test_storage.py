@@ -288,6 +288,16 @@ def one_server_away(c, a, b, stranger):
     require(a.call("status", "tank")[1] > 0, "the storage has no space")
 
 
+def erasure_coding(c, a, b, stranger):
+    """A third server joins while the second one is still away."""
+    c.add_server("c")
+    disk = a.alloc(180, storage="coded")
+    write(c, a.volume(disk), b"e")
+    clone = "coded:" + a.call("clone_image", "coded:" + a.call("create_base", disk), 181)
+    equal(c.json("volume", "show", a.volume(clone))["erasure"], "2+1")
+    c.require_contents(a.volume(clone), b"e" * MIB)
+
+
 def scenario(t):
     need_perl()
     c = TwoServers(t, short_sockets=True)
@@ -306,6 +316,7 @@ def scenario(t):
         hanging_commands,
         start_before_the_disks,
         one_server_away,
+        erasure_coding,
     )
     run_steps(steps, c, *nodes)
 
