@@ -178,6 +178,12 @@ static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nb
     on_store_bad_view(user, group, 0, block, nblocks);
 }
 
+static bool awaits_peers(void *user, uint64_t group)
+{
+    const struct replica_group *g = replica_find_group(user, group);
+    return g && repair_awaits_peers(g);
+}
+
 static void on_store_fatal(void *user, int err, const char *what)
 {
     struct replica *r = user;
@@ -228,6 +234,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         .on_resync_room = on_store_resync_room,
         .on_bad = on_store_bad,
         .on_bad_history = on_store_bad_view,
+        .awaits_peers = awaits_peers,
         .on_fatal = on_store_fatal,
         .user = r,
     };

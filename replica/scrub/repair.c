@@ -418,6 +418,17 @@ uint64_t repair_oldest_ns(const struct replica_group *g)
     return UINT64_MAX;
 }
 
+/* A repair that is being installed has its data, and may itself wait for the store. */
+bool repair_awaits_peers(const struct replica_group *g)
+{
+    list_for_each(l, &g->replica->repairs->list) {
+        const struct repair *rp = container_of(l, struct repair, link);
+        if (rp->group == g && (rp->open == 0 || rp->unfinished))
+            return true;
+    }
+    return false;
+}
+
 void repair_init(struct replica *r)
 {
     r->repairs = must_calloc(1, sizeof *r->repairs);

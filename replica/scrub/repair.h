@@ -50,6 +50,8 @@ struct shard_repairs {
 
 /* Returns when the group's oldest open repair began, or UINT64_MAX. */
 uint64_t repair_oldest_ns(const struct replica_group *g);
+/* Returns true if a repair of the group still needs data from a peer. */
+bool repair_awaits_peers(const struct replica_group *g);
 void repair_stop(struct replica *r);
 /* `view` is the slot of a snapshot, or 0 for the volume itself. */
 void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks);

@@ -126,12 +126,15 @@ static void on_chunk_rotten(void *user, uint32_t group_page, uint64_t chunk)
     blocks_on_rotten(&s->blocks, group_page, chunk);
 }
 
-static bool is_only_copy(void *user, uint32_t group_page)
+static bool may_be_last_copy(void *user, uint32_t group_page)
 {
     const struct store *s = user;
     const struct group *g = s->groups.by_page[group_page];
-    return !g->dropped && membership_count_copies(&g->committed) == 1 &&
-           membership_stores_data(&g->committed, &g->identity);
+    if (g->dropped)
+        return false;
+    bool is_only_copy = membership_count_copies(&g->committed) == 1 &&
+                        membership_stores_data(&g->committed, &g->identity);
+    return is_only_copy || (s->cb.awaits_peers && s->cb.awaits_peers(s->cb.user, g->id));
 }
 
 static void fill_meta_page(void *user, uint32_t page, void *to)
@@ -220,7 +223,7 @@ static void init_contents(struct store *s, const struct superblock *sb)
     map_init(&s->map, &s->env, &s->extents, &s->prober, &sb->meta,
              &(struct map_callbacks){.on_dirty = on_rows_dirty,
                                      .on_rotten = on_chunk_rotten,
-                                     .is_only_copy = is_only_copy,
+                                     .may_be_last_copy = may_be_last_copy,
                                      .user = s});
     overlay_init(&s->overlay);
     large_init(&s->large, &s->env, s->wal, s->wal_dev->size_bytes, &s->extents, &s->prober,

@@ -15,8 +15,8 @@ struct store_options {
     uint64_t map_cache_bytes; /* The default is 512 MiB. */
     /* A dirty store that is idle for this long starts a checkpoint. The default is 5 s. */
     uint64_t checkpoint_idle_ns;
-    /* How long a checkpoint waits for unreadable pages of an only copy's map. The default is 5
-     * minutes. */
+    /* How long a checkpoint waits for unreadable pages of a map whose blocks no peer has supplied.
+     * The default is 5 minutes. */
     uint64_t map_wait_ns;
     unsigned write_back_depth; /* The default is 16. */
     bool direct_reads;         /* Client reads also bypass the host's page cache. */

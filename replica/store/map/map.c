@@ -324,21 +324,26 @@ static void unpin(const struct map_hold *h, struct held_page *pin)
         page_cache_chill(left);
 }
 
-static bool may_recover(const struct map *m, const struct cached_page *p)
+static bool may_recover(const struct cached_page *p)
 {
-    return p && p->rotten && p->failed_ns && m->cb.is_only_copy &&
-           m->cb.is_only_copy(m->cb.user, p->id.group_page);
+    return p && p->rotten && p->failed_ns;
 }
 
 bool map_hold_may_recover(const struct map_hold *h)
 {
     for (uint32_t i = 0; i < n_pins(h); i++)
-        if (may_recover(h->map, h->pin[i].page))
+        if (may_recover(h->pin[i].page))
             return true;
     for (uint32_t i = 0; i < h->n_past; i++)
-        if (may_recover(h->map, h->past[i].page))
+        if (may_recover(h->past[i].page))
             return true;
     return false;
+}
+
+bool map_hold_may_be_last_copy(const struct map_hold *h)
+{
+    const struct map_callbacks *cb = &h->map->cb;
+    return cb->may_be_last_copy && cb->may_be_last_copy(cb->user, h->group_page);
 }
 
 /* One attempt to pin all pages of a hold. */
@@ -355,7 +360,7 @@ static bool pin_page(struct search *s, struct held_page *pin, const struct point
     struct cached_page *p = pin->page;
     if (!p || !p->listed || p->self.place != to->place) {
         p = page_cache_get(&s->hold->map->cache, to, id);
-        if (may_recover(s->hold->map, p) && p->pins == 1 &&
+        if (may_recover(p) && p->pins == 1 &&
             io_now(p->cache->env->reactor) - p->failed_ns >= MAP_RETRY_NS)
             page_cache_retry(p);
         unpin(s->hold, pin);

@@ -17,7 +17,7 @@
 #include "replica/store/map/page_cache.h"
 #include "replica/store/map/views.h"
 
-/* An unreadable page of an only copy is read again at its next use after this time. */
+/* An unreadable page is read again at its next use after this time. */
 #define MAP_RETRY_NS NS_PER_S
 
 struct region {
@@ -44,8 +44,8 @@ struct map_callbacks {
     void (*on_dirty)(void *user, uint32_t page);
     /* The pointers of the chunk's head were lost with a rotten page. They are UNKNOWN now. */
     void (*on_rotten)(void *user, uint32_t group_page, uint64_t chunk);
-    /* Returns true if the group's data is needed and no peer has it. It may be NULL. */
-    bool (*is_only_copy)(void *user, uint32_t group_page);
+    /* Returns true if the group's data is needed and its peers may lack it. It may be NULL. */
+    bool (*may_be_last_copy)(void *user, uint32_t group_page);
     void *user;
 };
 
@@ -140,8 +140,10 @@ static inline uint32_t map_free_rows(const struct map *m)
  * at which they are. In both cases the caller must call map_release(). The map can change whenever
  * the caller returns to the reactor, so it must look at the pointers before that. */
 bool map_hold(struct map *m, struct map_hold *h);
-/* Returns true if a held page of an only copy is rotten because of an I/O error, which may pass. */
+/* Returns true if a held page is rotten because of an I/O error, which may pass. */
 bool map_hold_may_recover(const struct map_hold *h);
+/* Returns the answer of may_be_last_copy() for the hold's group. */
+bool map_hold_may_be_last_copy(const struct map_hold *h);
 /* Releases the pages. It does nothing if map_hold() was not called. */
 void map_release(struct map_hold *h);
 

@@ -22,6 +22,8 @@ static const struct limits gentle = {64, 512, 4, 16};
 /* A batch takes no more chunks once it holds this many pages of histories for each chunk that it
  * may have. */
 #define PAST_PAGES_PER_CHUNK 8u
+/* How long a write-back waits for unreadable pages whose blocks the peers can supply. */
+#define SHORT_WAIT_NS (2 * MAP_RETRY_NS)
 
 static const struct limits *limits_of(const struct write_back *w)
 {
@@ -63,7 +65,8 @@ void write_back_begin(struct write_back *w)
     assert(!w->region && w->state == WRITE_BACK_COLLECT);
     w->region = overlay_freeze(w->overlay, &w->n_regions);
     w->next_region = 0;
-    w->give_up_ns = 0;
+    w->first_pause_ns = 0;
+    w->has_warned = false;
     w->batch.last_heads_place = w->batch.last_histories_place = UINT64_MAX;
     const struct overlay_generation *frozen = &w->overlay->frozen;
     throttle_begin(&w->throttle, w->env, max_u64(frozen->need, frozen->n_chunks) * BLOCK_SIZE);
@@ -111,31 +114,47 @@ static void on_loaded(struct map_hold *h)
     env_kick(((struct write_back *)c->user)->env);
 }
 
-/* The merge replaces rotten pages, and an only copy loses the blocks below them for good. The wait
- * has a limit, because all groups of the shard need the checkpoint. */
-static bool pause_for_unreadable_page(struct write_back *w)
+/* The merge replaces rotten pages, which loses the blocks below them unless a peer has them. The
+ * wait has a limit, because all groups of the shard need the checkpoint. */
+static bool should_pause(struct write_back *w)
 {
-    struct batch *b = &w->batch;
-    bool may_recover = false;
-    for (uint32_t i = 0; i < b->n_chunks; i++)
-        may_recover |= map_hold_may_recover(&b->chunk[i].hold);
+    bool may_recover = false, may_be_last_copy = false;
+    for (uint32_t i = 0; i < w->batch.n_chunks; i++) {
+        const struct map_hold *h = &w->batch.chunk[i].hold;
+        if (!map_hold_may_recover(h))
+            continue;
+        may_recover = true;
+        may_be_last_copy |= map_hold_may_be_last_copy(h);
+    }
     if (!may_recover)
         return false;
     uint64_t now_ns = io_now(w->env->reactor), wait_ns = w->env->options.map_wait_ns;
-    if (!w->give_up_ns) {
-        w->give_up_ns = now_ns + wait_ns;
-        log_error("this disk cannot read a page of the map of a volume with one copy; writes may "
-                  "wait while it tries again for %u s, and then that page's blocks are lost; to "
-                  "keep them, stop this daemon and check the disk",
-                  (unsigned)(wait_ns / NS_PER_S));
-    }
-    if (now_ns >= w->give_up_ns)
+    if (!w->first_pause_ns)
+        w->first_pause_ns = now_ns;
+    uint64_t waited_ns = now_ns - w->first_pause_ns;
+    if (waited_ns < SHORT_WAIT_NS)
+        return true;
+    if (!may_be_last_copy)
         return false;
-    MARK("write-back: waits for an unreadable page of an only copy");
+    if (!w->has_warned)
+        log_error("this disk cannot read a page of a volume's map, and no other disk has supplied "
+                  "its blocks; writes may wait while it tries again for %u s, and then this disk "
+                  "loses those blocks; to keep them, stop this daemon and check the disk",
+                  (unsigned)(wait_ns / NS_PER_S));
+    w->has_warned = true;
+    return waited_ns < wait_ns;
+}
+
+static bool pause_for_unreadable_page(struct write_back *w)
+{
+    struct batch *b = &w->batch;
+    if (!should_pause(w))
+        return false;
+    MARK("write-back: waits for an unreadable page");
     for (uint32_t i = 0; i < b->n_chunks; i++)
         map_release(&b->chunk[i].hold);
     w->next_load = w->n_past = 0;
-    timer_set(w->env->reactor, &w->pause, now_ns + MAP_RETRY_NS);
+    timer_set(w->env->reactor, &w->pause, io_now(w->env->reactor) + MAP_RETRY_NS);
     return true;
 }
 

@@ -36,9 +36,10 @@ struct write_back {
     uint32_t n_regions, next_region;
     struct list tables; /* Of struct table_pages. The owner adds them after write_back_begin(). */
     uint32_t next_load, n_loading;
-    uint32_t n_past;     /* The pages of histories that the batch holds. */
-    struct timer pause;  /* Runs until the batch's pages are loaded again after a read error. */
-    uint64_t give_up_ns; /* This write-back begins no pause after this time. 0 before the first. */
+    uint32_t n_past;         /* The pages of histories that the batch holds. */
+    struct timer pause;      /* Runs until the batch's pages are loaded again after a read error. */
+    uint64_t first_pause_ns; /* When this write-back paused first, or 0. */
+    bool has_warned;         /* It has logged that it waits for long. */
     uint32_t next_write, in_flight;
     unsigned rounds;
     int write_error; /* Of the current round. */

@@ -510,3 +510,27 @@ TEST(a_full_witness_is_given_up_for_one_copy)
 }
 
 EACH_TEST(WITH(rig_setup, rig_teardown));
+
+static void fail_reads_of_extents(const char *disk, uint32_t times)
+{
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named(disk)->machine->dir, f));)
+        if (strchr(sim_disk_name(f), '/'))
+            sim_disk_fail(f, SIM_READ, 0, times, EIO);
+}
+
+TEST(the_remaining_copy_keeps_its_map_through_read_errors)
+{
+    make_d3_the_witness();
+    write_data(0, 8 * BLOCK_SIZE);
+    write_until_logs_wrap("db");
+    pass_s(20);
+    power_off("d1 d2"); /* This empties the cache of the map. */
+    start("d1");
+    fail_reads_of_extents("d1", UINT32_MAX);
+    pass_s(5);
+    write_data(0, BLOCK_SIZE);
+    pass_s(15);
+    fail_reads_of_extents("d1", 0);
+    pass_s(5);
+    expect_data("db");
+}
