@@ -63,12 +63,12 @@ def frozen_snapshot(vm, storage):
 
 def frozen_list(vm, storage):
     """The file systems of all volumes of a list are frozen."""
-    for v in "db", "wal":
+    for v in "data", "wal":
         storage.qbd("volume", "create", v, "16M", "--replicas", 1)
         vm.sh(f"qbd attach {v} && mkfs.ext4 -q /dev/qbd/{v} && mkdir /tmp/{v}")
         vm.sh(f"mount -t ext4 /dev/qbd/{v} /tmp/{v} && cp /tmp/old /tmp/{v}/file")
-    said = vm.sh("qbd snapshot create db,wal@s").stdout
-    for v in "db", "wal":
+    said = vm.sh("qbd snapshot create data,wal@s").stdout
+    for v in "data", "wal":
         require(f"froze and thawed /tmp/{v}" in said, said)
         vm.sh(f"cp /tmp/new /tmp/{v}/file && umount /tmp/{v} && qbd detach {v}")
         vm.sh(f"qbd attach {v}@s && mount -t ext4 -o ro /dev/qbd/{v}@s /mnt")
