@@ -13,15 +13,27 @@ from qbdtest import MIB, QBD, REPLICAS, eventually, main, require, run, say, wai
 HOLDERS = "manager-1", "nbdserver-1"
 
 
-def take_image(t, c, disk):
+def wait_until_stable(c):
+    """The status is not enough, because it counts temporary fragments only after write-back."""
+
+    def is_stable():
+        parts = [g for disk in REPLICAS for g in c.local.component(disk)["status"]["groups"]]
+        parts = [g for g in parts if g["name"] not in ("vol0", ".catalog")]
+        return all(g["stable_slot"] == g["last"] for g in parts)
+
+    wait_until("all entries are stable", is_stable, 60, 0.3)
     c.wait_at_rest()
+
+
+def take_image(t, c, disk):
+    wait_until_stable(c)
     c.kill(disk)
     run(["cp", "-a", "--sparse=always", f"{c.local.dir}/data/{disk}", t.path(disk)])
     c.restart(disk)
 
 
 def restore_images(t, c, disks):
-    c.wait_at_rest()
+    wait_until_stable(c)
     for disk in disks:
         c.kill(disk)
         shutil.rmtree(f"{c.local.dir}/data/{disk}")
@@ -100,6 +112,7 @@ def require_listed(c, offsets):
 def two_disks_go_back(t, c):
     take_image(t, c, "replica-2")
     c.writer.scatter()
+    c.writer.write(0, STRIPE)  # The images must differ in the first part.
     take_image(t, c, "replica-3")
     newer = {0, STRIPE, MIB + 4 * STRIPE}
     for at in newer:
@@ -107,7 +120,7 @@ def two_disks_go_back(t, c):
     c.wrap_logs()
     restore_images(t, c, ["replica-2", "replica-3"])
     output = c.qbd("recover", "--volume", "db").stdout
-    require("db: warning: replica-3 is outdated" in output, "the newer image is not the partner")
+    require("db: warning: replica-3 is outdated" in output, f"the partner is wrong:\n{output}")
     recover(c)
     failed = find_unreadable(c, c.writer.image)
     require(failed == newer, f"the stripes at {failed} fail, instead of {newer}")
