@@ -214,7 +214,12 @@ static const char *check_cluster(struct managed *s, char text[400])
         return "no manager leads";
     for (const struct group *g = s->groups; g; g = g->next) {
         const char *wrong = check_members(s, g);
-        if (wrong || (wrong = check_listing(s, g, volumes)) || (wrong = pins_check_end(s, g))) {
+        if (!wrong)
+            wrong = check_listing(s, g, volumes);
+        /* A forced deletion leaves the last label unchanged, but no member has it any more. */
+        if (!wrong && checker_must_survive(s, g))
+            wrong = pins_check_end(s, g);
+        if (wrong) {
             snprintf(text, 400, "%s (%" PRIu64 "): %s", g->membership.label.name, g->id, wrong);
             return text;
         }
