@@ -97,16 +97,34 @@ static void count_voter(struct census *c, const struct ck_view *v)
     count_fragments(v);
 }
 
+static bool has_in_log(const struct ck_view *v, uint64_t slot)
+{
+    return v->checkpoint_applied < slot && ck_view_hash(v, slot) == v->group->slot[slot].chosen;
+}
+
+/* If a manager replaces a silent voter beside a damaged one, it must keep the former member.
+ * EXEMPT(intact_copy_away) */
+static bool counts_as_former(const struct census *c, const struct ck_view *v)
+{
+    return c->has_damage && c->group->cluster->sizes.managed &&
+           !membership_lists(ck_members(c->group), &v->identity) && !ck_is_gone(v) && !v->dropped;
+}
+
 static bool has_pair_without(const struct census *c, const struct model_version *version,
                              unsigned lost)
 {
     unsigned positions = 0;
     for (unsigned p = POSITION_FIRST_BLOCK; p <= POSITION_PARITY; p++) {
         const struct ck_view *v = p == lost ? NULL : c->voter[p];
-        if (v && v->checkpoint_applied < version->slot &&
-            ck_view_hash(v, version->slot) == c->group->slot[version->slot].chosen)
+        if (v && has_in_log(v, version->slot))
             return true;
         positions |= v ? version->fragments_at[p] : 0;
+    }
+    for (unsigned i = 0; i < c->group->n_views; i++) {
+        const struct ck_view *v = c->group->view[i];
+        unsigned own = member_position(&v->identity);
+        if (own != lost && counts_as_former(c, v) && has_in_log(v, version->slot))
+            positions |= 1u << own;
     }
     return __builtin_popcount(positions) >= 2;
 }
@@ -139,11 +157,8 @@ void ck_sample_fragments(struct ck_group *grp)
     for (unsigned i = 0; i < grp->n_views; i++)
         if (membership_has_voter(ck_members(grp), &grp->view[i]->identity))
             count_voter(&c, grp->view[i]);
-    /* If a manager replaces a silent voter beside a damaged one, it must keep the former member.
-     * EXEMPT(intact_copy_away) */
-    for (unsigned i = 0; c.has_damage && grp->cluster->sizes.managed && i < grp->n_views; i++)
-        if (!membership_lists(ck_members(grp), &grp->view[i]->identity) &&
-            !ck_is_gone(grp->view[i]) && !grp->view[i]->dropped)
+    for (unsigned i = 0; i < grp->n_views; i++)
+        if (counts_as_former(&c, grp->view[i]))
             count_fragments(grp->view[i]);
     grp->has_new_fragments = false;
     MARK_IF(c.lost == 0, "checker: a coded group may lose any disk");
