@@ -52,7 +52,9 @@ static void fail_for_identity(struct dialer *d, const struct msg *hello)
                  "another disk answers at its address (identity %s); if the disk was replaced, run "
                  "qbd rebuild --lost %s",
                  uuid_format(&hello->u.hello.identity, found), expected.name);
-    fail(d, -EPROTO, "", why);
+    bool is_unknown_disk = hello->u.hello.role == ROLE_REPLICA &&
+                           !book_find(d->self->book, &hello->u.hello.identity, &(struct node){0});
+    fail(d, is_unknown_disk ? -EREMCHG : -EPROTO, "", why);
 }
 
 /* R1: a closed daemon sends nothing to a peer, because the peer may have been removed. */

@@ -22,7 +22,9 @@ struct dialer;
 
 /* Says why a connection has failed, or is late. The texts are valid during the callback. */
 struct dialer_problem {
-    int error;         /* -errno, -EBUSY if the peer is closed, and -EACCES for another refusal. */
+    /* -errno. It is -EBUSY if the peer is closed, -EACCES for another refusal, and -EREMCHG if a
+     * disk that the book lacks has answered in the peer's place. */
+    int error;
     const char *text;  /* For a log, such as "cannot connect: Connection refused". */
     const char *cause; /* The same without its opening words, for use in another sentence. */
 };

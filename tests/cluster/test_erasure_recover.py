@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import time
+from pathlib import Path
 
 import nbd
 from coded import STRIPE, CodedCluster
@@ -109,6 +110,18 @@ def require_listed(c, offsets):
     require(listed == offsets, f"the scrub does not list {offsets}:\n{text}")
 
 
+def copy_state(t, c):
+    """Returns a directory for commands, whose address books get no more news."""
+
+    def data_and_sockets(folder, names):
+        return [name for name in names if name == "data" or Path(folder, name).is_socket()]
+
+    copy = shutil.copytree(c.local.dir, t.path("outdated"), ignore=data_and_sockets)
+    for path in Path(copy).glob("*.json"):
+        path.write_text(path.read_text().replace(c.local.dir, copy))
+    return copy
+
+
 def two_disks_go_back(t, c):
     take_image(t, c, "replica-2")
     c.writer.scatter()
@@ -118,9 +131,12 @@ def two_disks_go_back(t, c):
     for at in newer:
         c.writer.write(at, STRIPE)
     c.wrap_logs()
+    outdated = copy_state(t, c)
     restore_images(t, c, ["replica-2", "replica-3"])
     output = c.qbd("recover", "--volume", "db").stdout
     require("db: warning: replica-3 is outdated" in output, f"the partner is wrong:\n{output}")
+    result = run([QBD, "recover", "--volume", "db", "--dir", outdated], check=False)
+    require("this host does not know" in result.stderr, f"running disks are given up: {result}")
     recover(c)
     failed = find_unreadable(c, c.writer.image)
     require(failed == newer, f"the stripes at {failed} fail, instead of {newer}")

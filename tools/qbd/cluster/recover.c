@@ -10,6 +10,10 @@
 #include "tools/qbd/admin/survey.h"
 #include "tools/qbd/common/outcome.h"
 
+/* The daemons of this host save the news of a disk within a few seconds. */
+#define BOOK_WAIT_MS 5000u
+#define BOOK_POLL_MS 250u
+
 static void parse_command_line(struct recovery_request *r, struct cluster_option *where, int argc,
                                char **argv)
 {
@@ -72,17 +76,46 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
     printf("%s --i-accept-data-loss`\n", c->option);
 }
 
-/* Such a disk may have the newest copy, and the recovery would take it for a lost one. */
-static int check_none_closed(const struct inventory *inv, struct why *why)
+static const struct inventory_node *find_disk_with_error(const struct inventory *inv, int error)
 {
-    for (uint32_t i = 0; i < inv->disks.n; i++) {
-        const struct inventory_node *disk = inv->disks.at[i];
-        if (disk->error == -EBUSY)
-            return why_set(why,
-                           "nothing was changed, because %s cannot list its replicas: %s. If the "
-                           "other hosts are lost, run qbd cluster start --minority on %s first",
-                           disk->node.name, disk->why.text, disk->node.host);
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (inv->disks.at[i]->error == error)
+            return inv->disks.at[i];
+    return NULL;
+}
+
+/* A disk that went back in time restarts under a new identity, which the book may still lack. */
+static int take_survey(struct cluster_handle *c, struct cluster_survey *ret, struct why *why)
+{
+    for (uint64_t until_ms = clock_now_ms() + BOOK_WAIT_MS;;) {
+        if (cluster_survey_take(ret, c->book, c->tls, COLLECT_HEALTH, why) < 0)
+            return -1;
+        if (!find_disk_with_error(ret->inventory, -EREMCHG) || clock_now_ms() >= until_ms)
+            return 0;
+        cluster_survey_free(ret);
+        clock_sleep_ms(BOOK_POLL_MS);
+        if (cluster_load_books(c->host_dir, c->book, why) < 0)
+            return -1;
     }
+}
+
+/* A disk that runs but has not listed its replicas may have the newest copy, and the recovery would
+ * take it for a lost one. */
+static int check_running_disks(const struct inventory *inv, struct why *why)
+{
+    const struct inventory_node *disk = find_disk_with_error(inv, -EBUSY);
+    if (disk)
+        return why_set(why,
+                       "nothing was changed, because %s cannot list its replicas: %s. If the "
+                       "other hosts are lost, run qbd cluster start --minority on %s first",
+                       disk->node.name, disk->why.text, disk->node.host);
+    disk = find_disk_with_error(inv, -EREMCHG);
+    if (disk)
+        return why_set(why,
+                       "nothing was changed, because a disk that this host does not know answers "
+                       "in place of %s at %s, and may have newer data; run this command on the "
+                       "host with that address, or stop that disk to give up its data",
+                       disk->node.name, disk->node.address);
     return 0;
 }
 
@@ -97,9 +130,9 @@ int command_recover(int argc, char **argv)
     outcome_if_interrupted("nothing was changed by this command");
     int err = cluster_open(&c, &where, &why);
     if (!err)
-        err = cluster_survey_take(&survey, c.book, c.tls, COLLECT_HEALTH, &why);
+        err = take_survey(&c, &survey, &why);
     if (!err)
-        err = check_none_closed(survey.inventory, &why);
+        err = check_running_disks(survey.inventory, &why);
     if (!err)
         err = recovery_run(survey.inventory, &request, &why);
     if (!err)
