@@ -247,6 +247,37 @@ TEST(a_replaced_member_returns_with_half_of_the_last_pair)
 }
 
 /* On three disks, the member has no successor to which it could give its fragment. */
+static void set_write_time(const char *disk, const char *part_of_name, uint64_t ns)
+{
+    for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named(disk)->machine->dir, f));)
+        if (strstr(sim_disk_name(f), part_of_name))
+            sim_disk_timing(f)->write_ns = (struct sim_range){ns, ns};
+}
+
+/* The disk hangs before its next checkpoint, but after the write has become stable. */
+TEST(a_replaced_member_has_half_of_the_last_pair_only_in_its_log)
+{
+    const char *damaged = disk_at(POSITION_FIRST_BLOCK), *hung = disk_at(POSITION_SECOND_BLOCK);
+    set_write_time(hung, "/", 3600 * NS_PER_S); /* Only the extents are in a folder. */
+    write_data(0, 2 * BLOCK_SIZE);
+    pass_s(3);
+    set_write_time(hung, "", 3600 * NS_PER_S);
+    write_until_logs_wrap("db");
+    pass_s(10);
+    corrupt(damaged, 0);
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    pass_s(180);
+    expect_position("d4", POSITION_SECOND_BLOCK);
+    assert_int_equal(transfer(NBD_CMD_READ, 0, (char[BLOCK_SIZE]){0}, BLOCK_SIZE, 30), NBD_EIO);
+    power_off(hung);
+    set_write_time(hung, "", NS_PER_MS);
+    start(hung);
+    pass_s(90);
+    expect_data("db");
+    expect_healthy();
+}
+
 TEST(a_quarantined_member_repairs_another_position)
 {
     const char *first = disk_at(POSITION_FIRST_BLOCK), *second = disk_at(POSITION_SECOND_BLOCK);
