@@ -274,12 +274,15 @@ int space_propose(struct session_write *w)
     rc = session_propose(g, e);
     if (rc == -ENOSPC) {
         rc = check_overwrite(w);
+        bool is_overwrite = rc == 0;
         if (rc == -ENOSPC)
             rc = take_emergency_space(w);
         if (rc != 0)
             return rc == -ENOSPC ? refuse_or_wait(w) : rc;
         e->flags |= ENTRY_FROM_RESERVE;
         rc = session_propose(g, e);
+        if (rc != 0 && is_overwrite) /* A snapshot may share its blocks by the next attempt. */
+            e->flags &= ~ENTRY_FROM_RESERVE;
     }
     if (rc != 0)
         return rc == -ENOSPC ? refuse_or_wait(w) : rc;
