@@ -90,7 +90,7 @@ struct store_callbacks {
      * be NULL. */
     void (*on_bad_history)(void *user, uint64_t group, uint64_t view, uint64_t block,
                            uint32_t nblocks);
-    /* Returns true if no peer has supplied some damaged blocks of the group yet. The store then
+    /* Returns true if a repair of the group still needs data from a peer. The store then
      * keeps unreadable pages of the group's map for longer. It may be NULL. */
     bool (*awaits_peers)(void *user, uint64_t group);
     /* A WAL write, a flush or other essential I/O has failed. The daemon must exit. */

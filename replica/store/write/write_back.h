@@ -39,7 +39,7 @@ struct write_back {
     uint32_t n_past;         /* The pages of histories that the batch holds. */
     struct timer pause;      /* Runs until the batch's pages are loaded again after a read error. */
     uint64_t first_pause_ns; /* When this write-back paused first, or 0. */
-    bool has_warned;         /* It has logged that it waits for long. */
+    bool has_warned;         /* The log already has the error about the unreadable page. */
     uint32_t next_write, in_flight;
     unsigned rounds;
     int write_error; /* Of the current round. */

@@ -10,7 +10,7 @@
 #include "tools/qbd/admin/survey.h"
 #include "tools/qbd/common/outcome.h"
 
-/* The daemons of this host save the news of a disk within a few seconds. */
+/* The daemons of this host add a new disk to their address books within a few seconds. */
 #define BOOK_WAIT_MS 5000u
 #define BOOK_POLL_MS 250u
 
