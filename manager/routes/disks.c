@@ -146,8 +146,34 @@ static bool check_former_members(struct api_request *rq, const struct inventory_
     return !g;
 }
 
-bool disks_check_unused(struct api_request *rq, const struct inventory_node *disk)
+static bool has_voters(struct manager *m, const struct uuid *disk)
 {
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        if (group_votes_on(g, disk) && group_is_wanted(g))
+            return true;
+    return false;
+}
+
+/* The planner would wait for heal-after, because the disk might return. The learners leave through
+ * their groups' logs, so a promotion that is still under way cannot follow the removal. */
+static void give_up_moves(struct manager *m, const struct uuid *disk)
+{
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));) {
+        if (!group_lists_disk(g, disk) || !group_is_wanted(g) || group_is_busy(g))
+            continue;
+        struct membership wanted = g->membership;
+        wanted.n_learners = 0;
+        memset(wanted.learner, 0, sizeof wanted.learner);
+        change_in_background(g, &wanted);
+    }
+}
+
+bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
+                        operation_step_fn *again)
+{
+    struct api_request *rq = op->rq;
     const char *name = disk->node.name;
     uint32_t n = disk_count_groups(rq->manager, &disk->node.identity);
     const struct managed_group *last = rule_find_last_copy(rq->manager, disk);
@@ -160,9 +186,13 @@ bool disks_check_unused(struct api_request *rq, const struct inventory_node *dis
                  "disks, use `qbd recover`, or give it up with `qbd %s`",
                  name, managed_name(last->volume),
                  last->volume->orphan ? "orphan delete" : "volume delete --force");
-    else if (n)
+    else if (n && (works || has_voters(rq->manager, &disk->node.identity)))
         api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
                  name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild --lost", name);
+    else if (n) {
+        give_up_moves(rq->manager, &disk->node.identity);
+        operation_retry(op, again, "the moves to disk %s are still being given up", name);
+    }
     return !n && !last && check_former_members(rq, disk);
 }
 
@@ -170,7 +200,7 @@ static void remove_disk(struct operation *op)
 {
     struct api_request *rq = op->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
-    if (!disk || !check_expected(rq, disk) || !disks_check_unused(rq, disk))
+    if (!disk || !check_expected(rq, disk) || !disks_check_unused(op, disk, remove_disk))
         return;
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(op->manager, &disk->node.identity);

@@ -123,7 +123,7 @@ static void remove_host(struct operation *op)
     const char *host = rq->argument;
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
-        if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(rq, disk))
+        if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(op, disk, remove_host))
             return;
     }
     if (!has_manager_elsewhere(m, host)) {

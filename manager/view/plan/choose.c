@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The choice among the legal disks for a member (W19). No preference keeps a member from a place.
  *
- * Among equally good disks, the choice is the emptier of two random ones (Mitzenmacher, "The power
- * of two choices in randomized load balancing"). Always taking the emptiest disk would send every
- * resync to it. For copysets, see Cidon et al., "Copysets: reducing the frequency of data loss in
- * cloud storage". */
+ * Among equally good disks, a new group takes the emptiest one, so that rebalancing need not move
+ * it again. That rule would send every resync to one disk, so a move takes the emptier of two
+ * random ones (Mitzenmacher, "The power of two choices in randomized load balancing"). For
+ * copysets, see Cidon et al., "Copysets: reducing the frequency of data loss in cloud storage". */
 #include <math.h>
 #include <stdlib.h>
 
@@ -232,7 +232,7 @@ static uint32_t best_disk(const struct choice *c, const struct search *s, enum f
             lowest = rank;
             best = disk;
             n_ties = 0;
-        } else if (order == 0 && n_ties++ == 0 &&
+        } else if (order == 0 && (n_ties++ == 0 || !s->resyncs) &&
                    expected_fill(p, s->group, disk) < expected_fill(p, s->group, best)) {
             best = disk;
         }

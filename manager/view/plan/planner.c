@@ -63,9 +63,13 @@ void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32
     struct shard_load *load = planner_load(p, g, disk);
     load->leaving_bytes += planner_bytes(g, planner_has_witness_on(g, disk));
     load->leaving_groups++;
-    for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
-        if (m->disk == disk && plan_is_local(p->in, g, m))
+    for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++) {
+        if (m->disk != disk)
+            continue;
+        load->stored_bytes -= min_u64(load->stored_bytes, planner_bytes(g, m->is_witness));
+        if (plan_is_local(p->in, g, m))
             load->local_bytes -= min_u64(load->local_bytes, g->used_bytes);
+    }
 }
 
 void planner_count_member(struct planner *p, const struct plan_group *g, uint32_t disk,
@@ -76,6 +80,7 @@ void planner_count_member(struct planner *p, const struct plan_group *g, uint32_
     struct shard_load *load = planner_load(p, g, disk);
     load->weight_bytes += is_witness ? g->witness_bytes : planner_weight(g);
     load->witnessed_bytes += is_witness ? planner_weight(g) : 0;
+    load->stored_bytes += planner_bytes(g, is_witness);
     if (plan_is_local(p->in, g, &(struct plan_member){disk, .is_witness = is_witness}))
         load->local_bytes += g->used_bytes;
 }

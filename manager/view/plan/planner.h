@@ -14,7 +14,8 @@ struct shard_load {
     /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
     uint64_t weight_bytes;
     uint64_t witnessed_bytes; /* The weight of the groups whose witness it has. */
-    uint64_t local_bytes;     /* The data of its local copies, after all moves. */
+    uint64_t stored_bytes;    /* The data of its members, after all moves. */
+    uint64_t local_bytes;     /* Likewise, of its local copies. */
     /* What the moves under way, and those planned so far, will bring and take. */
     uint64_t arriving_bytes, leaving_bytes;
     uint32_t arriving_groups, leaving_groups;
@@ -101,7 +102,7 @@ int planner_compare_u64(const void *a, const void *b);
 /* Returns what the group adds to shard_load.weight_bytes. */
 static inline uint64_t planner_weight(const struct plan_group *g)
 {
-    return max_u64(g->used_bytes, g->size_bytes / 4);
+    return max_u64(g->used_bytes, g->is_catalog ? 0 : g->size_bytes / 4);
 }
 
 /* Adds a member to the weight of its shard. */

@@ -98,6 +98,16 @@ static bool is_uneven(const struct balance *b)
     return b->highest > b->mean + points || b->lowest < b->mean - points;
 }
 
+/* The fill includes the space that a shard has set aside for the writes of its busy volumes. That
+ * space would follow the member to its target, so the data alone must justify a move too. */
+static bool evens_out_data(const struct planner *p, const struct plan_group *g, uint32_t from,
+                           uint32_t to)
+{
+    const struct plan_shard *source = planner_shard(p, g, from), *target = planner_shard(p, g, to);
+    return percent_of(target, planner_load(p, g, to)->stored_bytes + g->used_bytes) <=
+           percent_of(source, minus_u64(planner_load(p, g, from)->stored_bytes, g->used_bytes));
+}
+
 static bool move_pays(const struct balance *b, const struct plan_group *g, uint32_t from,
                       uint32_t to)
 {
@@ -107,7 +117,8 @@ static bool move_pays(const struct balance *b, const struct plan_group *g, uint3
     double target_fill = future_fill(target, planner_load(p, g, to));
     return (source_fill > b->mean + END_POINTS || target_fill < b->mean - END_POINTS) &&
            target_fill + percent_of(target, g->used_bytes) <=
-               source_fill - percent_of(source, g->used_bytes);
+               source_fill - percent_of(source, g->used_bytes) &&
+           evens_out_data(p, g, from, to);
 }
 
 static bool try_move(struct balance *b, const struct search *s, uint32_t from, uint32_t to)

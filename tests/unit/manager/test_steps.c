@@ -31,6 +31,34 @@ static void assert_no_problem(void)
     assert_string_equal(json_text(status(), "health"), "ok");
 }
 
+/* ---- the removal of a disk ---- */
+
+static void remove_target_of_move(const char *request)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    connect_client("fe1", "db");
+    write_data(0, 64 * SIM_KIB);
+    const unsigned *fetches = drop("d4", "d1 d2 d3", ANY_MESSAGE);
+    ask("POST " DB "/move {'from':'d3','to':'d4'}", db);
+    await_message(fetches);
+    refused("disk_in_use", "%s", request);
+    power_off("d4");
+    ask("DELETE " DB "/move", db);
+    ask("%s", request);
+    expect_healthy();
+    expect_data("db");
+}
+
+TEST(a_move_to_a_dead_disk_does_not_block_its_removal)
+{
+    remove_target_of_move("DELETE /v1/disks/d4");
+}
+
+TEST(a_move_to_a_dead_disk_does_not_block_the_removal_of_its_host)
+{
+    remove_target_of_move("DELETE /v1/hosts/h4");
+}
+
 /* ---- conditions ---- */
 
 static struct api_request *begin_growth(uint64_t from_bytes, bool *done)

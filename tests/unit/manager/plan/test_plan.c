@@ -50,6 +50,39 @@ TEST(a_thin_volume_counts_as_a_quarter_of_its_size)
     }
 }
 
+static void add_empty_volume(uint64_t size_bytes)
+{
+    assert_int_equal(model_add_volume(&m, 3, size_bytes, 0), 0);
+    assert_false(model_step(&m));
+}
+
+TEST(new_volumes_on_an_empty_cluster_stay_where_they_are)
+{
+    for (unsigned n_volumes = 4; n_volumes <= 12; n_volumes += 4) {
+        if (n_volumes > 4)
+            model_free(&m);
+        start(12, 0, 0);
+        for (uint32_t d = 0; d < m.in.n_disks; d++)
+            m.disks[d].shard->capacity_bytes = 6 * GIB;
+        assert_int_equal(model_add_group(&m, 5, BLOCK_SIZE), 0);
+        m.groups->is_catalog = true;
+        m.groups->size_bytes = 2 * GIB;
+        for (unsigned i = 0; i < n_volumes; i++)
+            add_empty_volume(GIB);
+        for (unsigned i = 1; i <= n_volumes; i++)
+            model_write(&m, &m.groups[i], GIB);
+        assert_false(model_step(&m));
+    }
+}
+
+TEST(the_space_that_is_set_aside_for_writes_moves_no_member)
+{
+    start(12, 0, 1);
+    for (unsigned i = 0; i < 3; i++)
+        m.disks[m.groups->voter[i].disk].shard->used_bytes += MODEL_DISK_BYTES / 4;
+    assert_false(model_step(&m));
+}
+
 TEST(healing_waits_for_the_timeout_and_for_maintenance)
 {
     start(5, 0, 20);
