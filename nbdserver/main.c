@@ -35,7 +35,7 @@ struct frontend_arguments {
     struct daemon_options common;
     unsigned threads;
     bool no_polling, acts_saturated;
-    uint64_t payload_limit, fail_after_ms;
+    uint64_t payload_limit, fail_after_ns;
     bool tls, tls_required, tls_said, any_client;
     const char *certificates, *psk;
 };
@@ -70,10 +70,10 @@ static void parse_command_line(struct frontend_arguments *a, int argc, char **ar
          "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: up "
          "to 128M per thread, by the host's memory and disks)",
          .size_bytes = &a->payload_limit, .min = SIZING_PAYLOAD_MIN_BYTES},
-        {"fail-after", "MS",
-         "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy "
-         "of the data to read (default: wait indefinitely)",
-         .u64 = &a->fail_after_ms, .max = UINT32_MAX},
+        {"fail-after", "TIME",
+         "Fail requests with EIO after TIME, such as 30s, without a quorum or without an intact "
+         "copy of the data to read. A bare number means milliseconds (default: wait indefinitely)",
+         .duration_ns = &a->fail_after_ns, .bare_unit = "ms", .max = INT64_MAX},
         {"tls", "MODE",
          "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on)",
          .text = &tls, .choices = "off|on|required", .flag = &a->tls_said},
@@ -193,7 +193,7 @@ static int open_service(void *user, unsigned thread)
         .payload_limit_bytes = f->size.payload_bytes,
         .retain_bytes = RETAIN_BYTES,
         .retain_total_bytes = f->size.retain_bytes,
-        .fail_after_ns = a->fail_after_ms * NS_PER_MS,
+        .fail_after_ns = a->fail_after_ns,
         .cluster_tls = f->node.tls.tls,
         .client_tls = f->client_tls.tls,
         .client_tls_is_cluster = f->client_tls_is_cluster,

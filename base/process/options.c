@@ -71,8 +71,12 @@ static uint64_t take_quantity(const struct option_row *o, const struct quantity 
                               const char *text)
 {
     uint64_t n, max = o->max ? o->max : o->u32 ? UINT32_MAX : UINT64_MAX;
-    bool is_parsed = q->parse(text, &n) == 0;
     struct why rule;
+    char with_unit[32];
+    bool is_bare = o->bare_unit && parse_count(text, &n) == 0;
+    if (is_bare)
+        snprintf(with_unit, sizeof with_unit, "%" PRIu64 "%s", n, o->bare_unit);
+    bool is_parsed = q->parse(is_bare ? with_unit : text, &n) == 0;
     if (max < INT64_MAX && (!is_parsed || n < o->min || n > max))
         why_set(&rule, "%s from %s to %s", q->noun, limit_text(q, o->min).s, limit_text(q, max).s);
     else if (!is_parsed || n > max)

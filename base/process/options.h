@@ -35,7 +35,8 @@ struct option_row {
     uint64_t *duration_ns; /* Such as "30s". */
     double *real;          /* A number above 0, which may have a fraction. */
     uint64_t min, max;     /* In the destination's unit. A `max` of 0 is the limit of the type. */
-    uint64_t multiple;     /* A size must be a multiple of it, unless it is 0. */
+    uint64_t multiple;     /* The value must be a multiple of it, unless it is 0. */
+    const char *bare_unit; /* If it is set, a number without a unit has this one, such as "ms". */
 
     unsigned *count;    /* Counts how often the option is given. */
     unsigned count_max; /* If it is not 0, `text` and `uuid` are arrays that *count indexes. */

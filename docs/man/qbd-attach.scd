@@ -91,7 +91,7 @@ _/run/qbd/volumes/VOLUME.sock_
 
 _/etc/qbd/attach-VOLUME.env_
 	The device and options for the unit *qbd-attach@*_VOLUME_, as a line such as
-	*OPTIONS="/dev/nbd3 --fail-after 600"*.
+	*OPTIONS="/dev/nbd3 --fail-after 10m"*.
 
 _/var/lib/qbd/attach_
 	The fencing token of each volume that this host has attached. If a file is lost or damaged,

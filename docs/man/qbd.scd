@@ -88,4 +88,5 @@ qbd status
 
 # SEE ALSO
 
-*qbd-csi*(8), *qbd-manager*(8), *qbd-nbdserver*(8), *qbd-replica*(8), *nbdinfo*(1), *qemu*(1)
+*qbd-csi*(8), *qbd-devices*(8), *qbd-manager*(8), *qbd-nbdserver*(8), *qbd-replica*(8),
+*nbdinfo*(1), *qemu*(1)

@@ -87,14 +87,15 @@ static const char *describe(const struct export_client *c, char text[TLS_SUBJECT
     return c->who.psk[0] ? c->who.psk : tls_identity_text(&anonymous, text);
 }
 
+/* nbd-client prints only the first 95 characters of a refusal, so the command comes first. */
 void access_deny(const char *volume, const struct export_client *c, struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
-    export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                       "access to %s%s is denied for %.80s; if the volume exists, admit the client "
-                       "with: qbd volume allow %s %s",
-                       *volume ? "volume " : "the volume", volume, describe(c, text),
-                       *volume ? volume : "VOLUME", element_of(&c->who).text);
+    export_answer_code(
+        ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+        "not admitted; run `qbd volume allow %s %s` if that volume exists; access is "
+        "denied for %.80s",
+        *volume ? volume : "VOLUME", element_of(&c->who).text, describe(c, text));
 }
 
 static void check_exclusive(const struct label *l, const struct export_client *c, bool has_tls,
@@ -125,9 +126,9 @@ static void check_writer(const struct label *l, const struct export_client *c,
     else if (!draft_has_prefix(l->name) && !list_admits(l, &c->who, p) &&
              principal_list_limits_storage(p->book, label_clients(l)))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                           "writing to volume %s is denied for %.80s, which is not in its list of "
-                           "clients; admit it with: qbd volume allow %s %s",
-                           l->name, describe(c, text), l->name, c->who.host);
+                           "not admitted; run `qbd volume allow %s %s`; writing is denied for "
+                           "%.80s, which is not in the volume's list of clients",
+                           l->name, c->who.host, describe(c, text));
 }
 
 /* Only the round of the mirror knows the token. Even a reader would see blocks of two instants. */

@@ -71,9 +71,7 @@ static bool check_peer(const struct service *s, const struct export_client *c,
             "%s does not serve until the other hosts have answered it; see qbd status",
             s->options.name);
     else if (!c->peer && !c->binding && book_requires_tls(s->options.book))
-        export_answer_set(ret, EXPORT_DENIED,
-                          "the cluster's setting require-tls is on, and this connection has no "
-                          "TLS; " NBD_TLS_ADVICE);
+        export_answer_set(ret, EXPORT_DENIED, "the setting require-tls is on; " NBD_TLS_ADVICE);
     else if (!check_hosts(s, c, ret))
         return false;
     else if ((c->asked.standby || c->asked.offer) && s->options.cluster_tls &&

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers: hosts that `qbd cluster init` and `qbd cluster join` set up on this machine."""
+import ctypes
 import glob
 import http.client
 import json
@@ -7,6 +8,7 @@ import os
 import shutil
 import signal
 import ssl
+import struct
 import sys
 import tempfile
 
@@ -161,6 +163,14 @@ def expect_finding(checks, check, level, text, subject=None):
         ),
         f"no {level} of {check} {subject} with '{text}': {json.dumps(checks, indent=1)}",
     )
+
+
+def forbid_io_uring():
+    """A seccomp filter, as in a container: io_uring_setup fails with EPERM."""
+    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, 425), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
+    program = struct.pack("HP", len(rules), ctypes.addressof(code))
+    assert ctypes.CDLL(None).prctl(22, ctypes.c_ulong(2), program, 0, 0) == 0
 
 
 def next_token(result):

@@ -1,15 +1,13 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """qbd doctor finds real faults of a host that has not joined, and changes nothing."""
-import ctypes
 import json
 import os
 import shutil
-import struct
 import subprocess
 import sys
 
-from hosts import expect_finding
+from hosts import expect_finding, forbid_io_uring
 from qbdtest import BIN, MIB, QBD, SCALE, SKIPPED, main, require, run, say
 
 CLOCK_SOURCE = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
@@ -22,14 +20,6 @@ def doctor(t, *args, prefix=(), program=QBD, **kw):
     report = json.loads(r.stdout)
     require(r.returncode == (report["health"] == "error"), r)
     return report["checks"]
-
-
-def forbid_io_uring():
-    """A seccomp filter, as in a container: io_uring_setup fails with EPERM."""
-    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, 425), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
-    program = struct.pack("HP", len(rules), ctypes.addressof(code))
-    assert ctypes.CDLL(None).prctl(22, ctypes.c_ulong(2), program, 0, 0) == 0
 
 
 def mount(t, name, *args):

@@ -7,6 +7,7 @@ each refuse them.
 """
 import json
 import os
+import subprocess
 
 from qbdtest import BIN, REPLICAS, main, require, run, say, wait_until
 from upgrades import finish_load, require_runs_from
@@ -64,6 +65,14 @@ def old_client_skips_unknown_nodes(t, c):
     require("newer" in r.stdout, f"the old qbd lists: {r.stdout}")
 
 
+def refuse_on_terminal(c):
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"n\n")
+    argv = [os.path.join(NEXT, "qbd"), "cluster", "upgrade", "--dir", c.dir]
+    r = subprocess.run(argv, stdin=terminal, capture_output=True, text=True)
+    require(r.returncode == 1 and "for good" in r.stderr, f"the upgrade does not ask: {r}")
+
+
 def scenario(t):
     c = t.cluster()
     uri = c.small()
@@ -76,6 +85,7 @@ def scenario(t):
     r = qbd(NEXT, c, "cluster", "upgrade", check=False)
     require(r.returncode == 1 and "replica-3" in r.stderr, f"one daemon is still old: {r}")
     replace(c, load, "replica-3", NEXT)
+    refuse_on_terminal(c)
     old_book = c.read("nodes", "replica-1", "book.json")
     require(level(c, "replica-1") == 2, "the level has risen by itself")
 

@@ -266,7 +266,7 @@ def who_may_use_what(c):
             assert "policy" in str(e).lower(), e
         else:
             raise AssertionError("app-2 may use what is not for it")
-    assert "access to volume readonly is denied for CN=app-2,OU=client" in s.said
+    assert "allow readonly app-2` if that volume exists; access is denied for CN=app-2" in s.said
 
 
 @check

@@ -21,6 +21,8 @@ DAEMONS = {
     "qbd-nbdserver": "Serve volumes to NBD clients",
     "qbd-replica": "Store volumes on one disk",
 }
+# qbd --help does not list these commands, because programs run them.
+SERVICES = {"devices": "Keep the block devices of this host connected"}
 FIRST_SECTIONS = ["NAME", "SYNOPSIS", "DESCRIPTION", "COMMANDS", "OPTIONS"]
 LAST_SECTIONS = ["EXIT STATUS", "ENVIRONMENT", "FILES", "EXAMPLES", "SEE ALSO"]
 EXIT_STATUS = "0 on success, 1 on a failure, and 2 if the command line is wrong."
@@ -166,6 +168,9 @@ def read_pages(directory):
     qbd = read_help(directory, ["qbd"])
     pages = [(qbd, "Manage a cluster of replicated block storage")]
     pages += [(qbd.children[name], summary) for name, summary in summaries(qbd).items()]
+    for name, summary in SERVICES.items():
+        qbd.children[name] = read_help(directory, ["qbd", name])
+        pages.append((qbd.children[name], summary))
     return pages + [(read_help(directory, [name]), summary) for name, summary in DAEMONS.items()]
 
 

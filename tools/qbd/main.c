@@ -14,47 +14,68 @@
 struct subcommand {
     const char *name;
     int (*run)(int argc, char **argv);
-    const char *summary;
+    const char *summary; /* NULL hides a command that only programs run. */
+    const char *heading; /* It begins a section of --help. */
 };
 
 static const struct subcommand subcommands[] = {
-    {"cluster", command_cluster, "Create or join a cluster, and change its settings"},
-    {"local", command_local, "Run a complete cluster on this machine"},
-    {"status", command_status, "Show the cluster's health, problems, space and load"},
-    {"top", command_top, "Show the IOPS, throughput and latency of each volume and disk"},
-    {"events", command_events, "Show what has happened to the cluster, and who has ordered it"},
-    {"volume", command_volume, "Create, clone, list, change and delete volumes"},
-    {"snapshot", command_snapshot, "Take, list, compare and delete snapshots"},
-    {"attach", command_attach, "Attach a volume as a block device"},
-    {"detach", command_detach, "Detach a block device"},
-    {"devices", command_devices, "Run the service that keeps devices connected (rarely needed)"},
-    {"libvirt", command_libvirt, "Start a libvirt guest whose host has failed"},
-    {"backup", command_backup, "Back up snapshots to a directory or to S3, and restore them"},
-    {"schedule", command_schedule, "Take snapshots and backups regularly, and delete old ones"},
-    {"mirror", command_mirror, "Keep a copy of volumes at a second site, and switch to it"},
-    {"site", command_site, "Pair this cluster with another one, for mirrors"},
-    {"disk", command_disk, "Add, list, drain and remove disks"},
-    {"rebuild", command_rebuild, "Rebuild the replicas of a lost disk on other disks"},
-    {"host", command_host, "List hosts, and prepare their maintenance or removal"},
-    {"client", command_client, "Add, list and remove NBD clients that use TLS"},
-    {"user", command_user, "Add, list and delete the users of the web page"},
-    {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
-    {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
-    {"doctor", command_doctor, "Check this host and its paths to the other hosts"},
-    {"support-bundle", command_support_bundle, "Pack the status and the logs, without secrets"},
-    {"metrics", command_metrics, "Print the cluster's metrics for Prometheus"},
-    {"bench", command_bench, "Measure throughput and latency, and verify written data"},
+    {"volume", command_volume, .summary = "Create, clone, list, change and delete volumes",
+     .heading = "Use volumes"},
+    {"attach", command_attach, .summary = "Attach a volume as a block device"},
+    {"detach", command_detach, .summary = "Detach a block device"},
+    {"client", command_client, .summary = "Add, list and remove NBD clients that use TLS"},
+    {"libvirt", command_libvirt, .summary = "Start a libvirt guest whose host has failed"},
+    {"bench", command_bench, .summary = "Measure throughput and latency, and verify written data"},
+
+    {"snapshot", command_snapshot, .summary = "Take, list, compare and delete snapshots",
+     .heading = "Protect data"},
+    {"backup", command_backup,
+     .summary = "Back up snapshots to a directory or to S3, and restore them"},
+    {"schedule", command_schedule,
+     .summary = "Take snapshots and backups regularly, and delete old ones"},
+    {"mirror", command_mirror,
+     .summary = "Keep a copy of volumes at a second site, and switch to it"},
+    {"site", command_site, .summary = "Pair this cluster with another one, for mirrors"},
+
+    {"cluster", command_cluster, .summary = "Create or join a cluster, and change its settings",
+     .heading = "Run a cluster"},
+    {"local", command_local, .summary = "Run a complete cluster on this machine"},
+    {"host", command_host, .summary = "List hosts, and prepare their maintenance or removal"},
+    {"disk", command_disk, .summary = "Add, list, drain and remove disks"},
+    {"rebuild", command_rebuild, .summary = "Rebuild the replicas of a lost disk on other disks"},
+    {"user", command_user, .summary = "Add, list and delete the users of the web page"},
+    {"pki", command_pki, .summary = "Create a separate certificate authority (rarely needed)"},
+
+    {"status", command_status, .summary = "Show the cluster's health, problems, space and load",
+     .heading = "Watch and repair"},
+    {"top", command_top,
+     .summary = "Show the IOPS, throughput and latency of each volume and disk"},
+    {"events", command_events,
+     .summary = "Show what has happened to the cluster, and who has ordered it"},
+    {"metrics", command_metrics, .summary = "Print the cluster's metrics for Prometheus"},
+    {"trace", command_trace,
+     .summary = "Show where writes spend their time, and which replica is slow"},
+    {"doctor", command_doctor, .summary = "Check this host and its paths to the other hosts"},
+    {"support-bundle", command_support_bundle,
+     .summary = "Pack the status and the logs, without secrets"},
+    {"scrub", command_scrub, .summary = "Verify and compare the replicas' data, and repair damage"},
+    {"orphan", command_orphan,
+     .summary = "List and delete replicas that belong to no known volume"},
     {"recover", command_recover,
-     "Recover a volume that lost a majority of its disks (last resort)"},
-    {"orphan", command_orphan, "List and delete replicas that belong to no known volume"},
-    {"pki", command_pki, "Create a separate certificate authority (rarely needed)"},
+     .summary = "Recover a volume that lost a majority of its disks (last resort)"},
+
+    {"devices", .run = command_devices},
 };
 
 static void usage(FILE *f)
 {
-    fprintf(f, "Usage: qbd COMMAND [OPTION...]\n\n");
-    for (size_t i = 0; i < ARRAY_LEN(subcommands); i++)
-        fprintf(f, "  %-14s %s\n", subcommands[i].name, subcommands[i].summary);
+    fprintf(f, "Usage: qbd COMMAND [OPTION...]\n");
+    for (const struct subcommand *c = subcommands; c < subcommands + ARRAY_LEN(subcommands); c++) {
+        if (c->heading)
+            fprintf(f, "\n%s:\n", c->heading);
+        if (c->summary)
+            fprintf(f, "  %-14s %s\n", c->name, c->summary);
+    }
     fprintf(f, "\nRun qbd COMMAND --help for the options of a command.\n");
 }
 

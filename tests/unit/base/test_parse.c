@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Names, sizes and durations. */
 #include <errno.h>
+#include <stdio.h>
 
+#include "base/process/options.h"
 #include "base/util/parse.h"
 #include "tests/lib/test.h"
 
@@ -48,4 +50,22 @@ TEST(durations_need_a_unit)
     assert_int_equal(ns, 15 * NS_PER_MS);
     assert_int_equal(parse_duration("15", &ns), -EINVAL);
     assert_int_equal(parse_duration("999999d", &ns), -ERANGE);
+}
+
+static uint64_t limit_ns(const char *bare_unit, const char *text)
+{
+    uint64_t ns = 0;
+    const struct option_row options[] = {
+        {"limit", "TIME", .duration_ns = &ns, .bare_unit = bare_unit}, {0}};
+    char program[] = "test", option[32];
+    snprintf(option, sizeof option, "--limit=%s", text);
+    options_parse(&(struct command_line){.options = options}, 2, (char *[]){program, option, NULL});
+    return ns;
+}
+
+TEST(a_bare_number_has_the_unit_of_its_option)
+{
+    assert_int_equal(limit_ns("s", "15"), 15 * NS_PER_S);
+    assert_int_equal(limit_ns("ms", "15"), 15 * NS_PER_MS);
+    assert_int_equal(limit_ns("ms", "2m"), 120 * NS_PER_S);
 }

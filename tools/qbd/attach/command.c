@@ -86,6 +86,7 @@ static void check_arguments(struct attach_arguments *a)
 static void parse_command_line(struct attach_arguments *a, int argc, char **argv)
 {
     const char *owner = NULL;
+    uint64_t fail_after_ns = 0;
     struct why why;
     const struct option_row options[] = {
         {"shared", NULL, "Leave the volume shared, so that other hosts can also write to it",
@@ -112,10 +113,11 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
          .flag = &a->socket},
         {"owner", "USER", "Let this user connect to that socket (default: only root)",
          .text = &owner, .flag = &a->has_owner},
-        {"fail-after", "SECONDS",
-         "Fail requests after the volume has been unavailable for SECONDS (default: 0, which waits "
-         "indefinitely)",
-         .u32 = &a->fail_after_s, .flag = &a->has_fail_after},
+        {"fail-after", "TIME",
+         "Fail requests after the volume has been unavailable for TIME, such as 30s or 10m. A bare "
+         "number means seconds (default: 0, which waits indefinitely)",
+         .duration_ns = &fail_after_ns, .bare_unit = "s", .multiple = NS_PER_S, .max = INT64_MAX,
+         .flag = &a->has_fail_after},
         {"list", NULL, "List the attachments of this host", .flag = &a->list},
         {"json", NULL, "Print that list as JSON", .flag = &a->json},
         {TERMINAL_WIDE_OPTION},
@@ -131,6 +133,7 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
                 "attached read-only, on any number of hosts."};
     char **words = cluster_parse_options(line, argc, argv, &a->cluster);
     a->volume = words[0];
+    a->fail_after_s = (uint32_t)min_u64(fail_after_ns / NS_PER_S, UINT32_MAX);
     a->owner = owner ? parse_owner(owner) : 0;
     if (words[0] && words[1] && nbd_device_parse(words[1], &a->index, &why) < 0)
         options_fail("%s", why.text);

@@ -2,6 +2,7 @@
 /* The command qbd cluster, and its verbs for the settings, the tokens, the catalog and the format
  * level. */
 #include <inttypes.h>
+#include <unistd.h>
 
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/command.h"
@@ -35,6 +36,11 @@ static int set_setting(struct invocation *in)
 
 static int upgrade(struct invocation *in)
 {
+    /* Scripts for version 0.2 have no --yes. */
+    if (isatty(STDIN_FILENO) &&
+        verb_confirm(in, "raises the format level for good, so that no host can return to an "
+                         "earlier version") < 0)
+        return -1;
     json_t *reply = verb_call(in, "POST", json_object(), "/v1/upgrade");
     int64_t level = json_number_or(reply, "level", 0);
     return output_result(in, reply, "the cluster is %s at format level %" PRId64,
@@ -120,8 +126,9 @@ int command_cluster(int argc, char **argv)
                     "  encrypt-data     Encrypt the volumes' data between hosts: on or off\n"
                     "  lease            The length of a front end's lease, such as 2s"},
         {"upgrade", "", "Raise the format level after a software upgrade", upgrade,
-         .options = TAKES(JSON),
-         .details = "All daemons must support the new level. It cannot be lowered again."},
+         .options = TAKES(JSON) | TAKES(YES),
+         .details = "All daemons must support the new level. It cannot be lowered again, so the "
+                    "command asks on a terminal."},
         {"renew", "", "Renew the certificate of this host", .command = command_cluster_renew},
         {"reconnect", "ADDRESS", "Find the cluster at a new address",
          .command = command_cluster_reconnect},

@@ -160,9 +160,10 @@ int command_disk(int argc, char **argv)
 
 static int rebuild(struct invocation *in)
 {
-    const char *disk = in->option[VERB_LOST];
-    if (!disk)
-        options_fail("specify the lost disk with --lost DISK");
+    const char *disk = in->argument[0] ? in->argument[0] : in->option[VERB_LOST];
+    if (!disk || (in->argument[0] && in->option[VERB_LOST]))
+        options_fail("specify one lost disk; qbd disk list shows the names");
+    verb_name(in, disk);
     if (in->option[VERB_CANCEL])
         return cancel(in, disk, "lost");
     /* Only the id is used from here on, because a new disk may have the same name. */
@@ -177,6 +178,7 @@ static int rebuild(struct invocation *in)
     if (!progress || progress_watch(in, progress, "disks", id, "lost") < 0)
         return -1;
     struct why cause;
+    json_auto_t *shown = cluster_call(&in->cluster, "GET", NULL, &cause, "/v1/disks/%s", id);
     json_decref(cluster_call(&in->cluster, "DELETE", NULL, &cause, "/v1/disks/%s", id));
     if (in->cluster.api.status != 200 && in->cluster.api.status != 404)
         return why_set(&in->why,
@@ -184,6 +186,9 @@ static int rebuild(struct invocation *in)
                        "this command is safe to repeat: qbd disk remove %s%s",
                        disk, cause.text, id, in->cluster.option);
     printf("all replicas of %s are rebuilt, and the lost disk is removed\n", disk);
+    if (!in->cluster.local)
+        printf("to release its drive, run qbd cluster start on %s\n",
+               json_text_or(shown, "host", "its host"));
     return 0;
 }
 
@@ -191,11 +196,13 @@ int command_rebuild(int argc, char **argv)
 {
     static const struct verb verb = {
         "rebuild",
-        "",
+        "[DISK]",
         "Rebuild the replicas of a lost disk on other disks, and remove it",
         rebuild,
         .options = TAKES(LOST) | TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(CANCEL) | TAKES(QUIET),
-        .details = "The volumes stay in service. If a new disk has taken over the name, DISK means "
-                   "the old disk. If you interrupt the command, the manager continues."};
+        .details =
+            "The volumes stay in service. DISK is a name or an id. If a new disk has taken "
+            "over the name, it means the old disk. If you interrupt the command, the manager "
+            "continues."};
     return verb_run(&verb, argc, argv);
 }

@@ -224,7 +224,7 @@ int command_libvirt(int argc, char **argv)
          .details = "For the old copy of the guest, this is like a power cut. None of its later "
                     "writes takes effect."},
         {"hook", "OPERATION", "Attach or detach a guest's volumes (libvirt runs this)", run_hook,
-         .details = "It reads the guest's definition from standard input."},
+         .details = "It reads the guest's definition from standard input.", .is_hidden = true},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -33,7 +33,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                      .help = "Allow a smaller size, which discards the data beyond the new end"},
     [VERB_FROM] = {"from", "DISK", .help = "Move the replica that is on this disk"},
     [VERB_TO] = {"to", "DISK", .help = "Move it to this disk (default: the manager chooses)"},
-    [VERB_LOST] = {"lost", "DISK", .help = "The name or the id of the lost disk"},
+    [VERB_LOST] = {"lost", "DISK", .help = "Another way to give the argument DISK"},
     [VERB_DRY_RUN] = {"dry-run", .help = "Show what would be done, and change nothing"},
     [VERB_SIZE] = {"size", "SIZE", .help = "Fail unless the image has exactly SIZE bytes",
                    .size_bytes = &numbers.size_bytes, .min = 1},
@@ -284,6 +284,8 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
         argv[1] = argv[0];
         return status;
     }
+    while (verbs[n - 1].is_hidden)
+        n--;
     if (at >= argc && strcmp(argv[argc - 1], "--help") == 0) {
         print_verbs(argv[0], verbs, n);
         return 0;

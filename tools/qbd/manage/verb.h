@@ -96,6 +96,7 @@ struct verb {
      * then check the argument NEW. */
     int (*run_list)(struct invocation *in);
     const char *details; /* Optional text for the end of --help. */
+    bool is_hidden;      /* Only programs run it, so no list has it. Such verbs come last. */
     /* Set instead of `run` if the verb parses its own arguments. It returns the exit status. */
     int (*command)(int argc, char **argv);
 };

@@ -287,7 +287,8 @@ int command_mirror(int argc, char **argv)
              "--force it does not ask that site, and continues from the last complete round."},
         {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
          .options = TAKES(JSON)},
-        {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run},
+        {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run,
+         .is_hidden = true},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

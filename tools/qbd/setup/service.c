@@ -7,10 +7,15 @@
 #include <pwd.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/un.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/daemon/daemon.h"
+#include "base/uring/uring.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/device/device_service.h"
@@ -75,16 +80,48 @@ static int systemctl(const struct host *h, const char *verb, const struct node *
     return control_unit(h, verb, unit, why);
 }
 
-int service_prepare(const struct host *h, struct why *why)
+static _Noreturn void try_io_uring(const char *user, struct why *shared)
 {
-    char path[PATH_MAX];
-    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
-        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
-            program_find(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
-                         path, why) < 0)
-            return -1;
-    if (!h->systemd)
-        return 0;
+    struct reactor *r;
+    const char *cause;
+    /* A failure to change the user is left to the daemon, which explains it. */
+    if ((geteuid() != 0 || !getpwnam(user) || daemon_become(user, NULL) == 0) &&
+        uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64u << 20}, &r, &cause) < 0)
+        why_set(shared, "%s", cause);
+    _exit(0);
+}
+
+/* Root may use io_uring where other users may not, so a child tries it as the daemons' user. */
+static int check_io_uring_as(const char *user, struct why *why)
+{
+    int status = 0;
+    struct why *shared =
+        mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (shared == MAP_FAILED)
+        must_fail();
+    pid_t pid = child_fork((struct child_setup){0});
+    if (pid == 0)
+        try_io_uring(user, shared);
+    if (pid < 0)
+        why_set(shared, "cannot create a process: %s", strerror(errno));
+    else if (child_wait(pid, CHILD_NO_TIMEOUT, &status) && WTERMSIG(status) == SIGSYS)
+        why_set(shared, "io_uring is forbidden by a seccomp filter: allow io_uring_setup, "
+                        "io_uring_enter and io_uring_register");
+    int err = shared->text[0] ? why_set(why, "%s", shared->text) : 0;
+    munmap(shared, sizeof *shared);
+    return err && user[0] ? why_append(why, "the daemons run as the user %s", user) : err;
+}
+
+int service_check_io_uring(const struct host *h, struct why *why)
+{
+    if (check_io_uring_as(h->user, why) < 0)
+        return -1;
+    bool has_manager_user = !host_is(h, "client") && strcmp(h->manager_user, h->user) != 0;
+    return has_manager_user ? check_io_uring_as(h->manager_user, why) : 0;
+}
+
+static int prepare_units(const struct host *h, struct why *why)
+{
     if (strcmp(h->dir, HOST_DIR_DEFAULT) != 0)
         return why_set(why, "the systemd units use " HOST_DIR_DEFAULT
                             "; for another --root, add --no-systemd");
@@ -98,6 +135,19 @@ int service_prepare(const struct host *h, struct why *why)
         return 0;
     return service_run(h, "systemd-sysusers",
                        (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why);
+}
+
+int service_prepare(const struct host *h, struct why *why)
+{
+    char path[PATH_MAX];
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
+        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
+            program_find(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
+                         path, why) < 0)
+            return -1;
+    if (h->systemd && prepare_units(h, why) < 0)
+        return -1;
+    return service_check_io_uring(h, why);
 }
 
 int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
@@ -359,17 +409,26 @@ int service_each(const struct host *h, host_node_fn *fn, void *user, struct why 
     return visit_all((struct pass){.host = h, .fn = fn, .user = user}, why);
 }
 
-static int note_drive(void *has_drive, const struct node_config *c, struct why *why)
+struct running {
+    const struct host *host;
+    bool has_daemon;
+};
+
+static int note_daemon(void *user, const struct node_config *c, struct why *why)
 {
-    *(bool *)has_drive |= drive_mount_find(c->data, &(struct drive_mount){0});
+    struct running *r = user;
+    struct process p;
+    r->has_daemon |=
+        service_find_process(r->host, &c->node, &p, why) == 0 && p.state != PROCESS_GONE;
     return 0;
 }
 
 void service_await_removals(const struct host *h)
 {
     struct why ignored; /* The daemons must also start while no manager answers. */
-    bool has_drive = false;
-    if (host_each_node(h, note_drive, &has_drive, &ignored) == 0 && has_drive)
+    struct running r = {h, h->systemd};
+    /* Only a running daemon saves the address book. */
+    if (!host_is(h, "client") && host_each_node(h, note_daemon, &r, &ignored) == 0 && r.has_daemon)
         host_refresh_book(h, &ignored);
 }
 

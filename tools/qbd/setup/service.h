@@ -9,6 +9,8 @@
 
 /* Checks that the daemons can be started, and creates their user if the host uses systemd. */
 MUST_USE int service_prepare(const struct host *h, struct why *why);
+/* Checks that the daemons' users may use io_uring, and otherwise says how to allow it. */
+MUST_USE int service_check_io_uring(const struct host *h, struct why *why);
 /* Lets the unit of a disk write to its data directory, and makes it wait for the mount. If qbd
  * mounts the drive, the unit also starts whenever that drive appears. */
 MUST_USE int service_allow_data(const struct host *h, const struct node_config *c, struct why *why);
@@ -26,7 +28,7 @@ MUST_USE int service_restart_node(const struct host *h, const struct node *n, st
 MUST_USE int service_restart_devices(const struct host *h, struct why *why);
 /* Calls fn for each process that should run, in the order of stopping, until a call fails. */
 MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why);
-/* On a host with drives, waits a few seconds until it has saved the latest removals of disks. */
+/* Waits a few seconds until a storage host has saved the latest removals of disks. */
 void service_await_removals(const struct host *h);
 /* These functions continue after a failure, and report the last one. Both unmount the drives of
  * removed disks for good. */

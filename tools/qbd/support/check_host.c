@@ -10,11 +10,11 @@
 #include "base/daemon/checks.h"
 #include "base/daemon/daemon.h"
 #include "base/daemon/sizing.h"
-#include "base/uring/uring.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
 #include "tools/qbd/common/program.h"
 #include "tools/qbd/device/frontend.h"
+#include "tools/qbd/setup/service.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 
@@ -29,18 +29,15 @@ static bool is_client(const struct examination *e)
 
 /* ---- the kernel ---- */
 
-static void check_io_uring(void)
+static void check_io_uring(const struct examination *e)
 {
     struct topic t = {"io_uring", ""};
-    struct reactor *r;
-    const char *why;
-    if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64 * MIB}, &r, &why) == 0) {
-        uring_reactor_free(r);
+    struct why why;
+    if (service_check_io_uring(&e->host, &why) == 0)
         finding_ok(t, "io_uring works");
-    } else {
+    else
         finding_add(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s",
-                    why);
-    }
+                    why.text);
 }
 
 /* A distribution may have added features to an old kernel, so only io_uring itself is decisive. */
@@ -54,7 +51,7 @@ void doctor_check_kernel(const struct examination *e, const char *subject)
     else
         finding_add(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
                     "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
-    check_io_uring();
+    check_io_uring(e);
 }
 
 static bool module_is_installed(const struct examination *e, const char *name)
