@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # Checks of the source tree. Each script explains its rule in its first lines.
 
-# lint(NAME ARGUMENTS...): runs the script check_NAME as the test lint/NAME.
+# lint(NAME ARGUMENTS...): runs the script check_NAME as the test lint/NAME. The suffix _changed is
+# not part of the script's name.
 function(lint name)
-  add_test(NAME lint/${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_${name} ${ARGN})
+  string(REGEX REPLACE "_changed$" "" script ${name})
+  add_test(NAME lint/${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_${script} ${ARGN})
   set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 endfunction()
 
@@ -15,7 +17,8 @@ lint(layers ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} ${CMAKE_NM})
 lint(monitoring ${CMAKE_SOURCE_DIR})
 lint(symbols $<TARGET_FILE:qbd_consensus> ${CMAKE_NM})
 lint(tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})
-add_test(NAME lint/tidy_changed
-  COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} --changed)
-set_tests_properties(lint/tidy_changed PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
+# These three checks are slow, so the quick tier gives them only the changed files.
+lint(tidy_changed ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} --changed)
+lint(format_changed ${CMAKE_SOURCE_DIR} --changed)
+lint(python_format_changed ${CMAKE_SOURCE_DIR} --changed)
 lint(manual ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})
