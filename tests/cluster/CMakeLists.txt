@@ -23,6 +23,8 @@ endfunction()
 
 cluster_test(verifier_selftest 120)
 cluster_test(local 120)
+cluster_test(demo 240)
+cluster_test(first_failures 60)
 cluster_test(memory 240)
 cluster_test(completion 60)
 cluster_test(interfaces 120)

@@ -8,7 +8,7 @@ from qbdtest import require
 
 
 def guide(page, heading, language="sh"):
-    """Returns the code blocks of one section."""
+    """Returns the code blocks of one section. The page "../../README" is the README."""
     with open(os.path.join(os.path.dirname(__file__), f"../../docs/guide/{page}.md")) as f:
         section = re.search(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", f.read(), re.M | re.S)
     blocks = section and re.findall(rf"^ *```{language}\n(.*?)^ *```", section[1], re.M | re.S)

@@ -9,7 +9,8 @@
 set(rows
   # test                        release  debug    tsan  seconds
   "lint/tidy                    full     -        -     80"
-  "lint/python_format           quick    -        -     15"
+  "lint/format                  full     -        -     15"
+  "lint/python_format           full     -        -     15"
   "lint/symbols                 quick    full     -     1"
   "lint/*                       quick    -        -     5"
   "mutants/stale*               quick    -        -     1"
@@ -65,6 +66,7 @@ set(rows
   "cluster/four_hosts           full     -        -     70"
   "cluster/locality             nightly  -        -     40"
   "cluster/libvirt_decisions    nightly  -        -     10"
+  "cluster/demo                 full     -        -     90"
   "cluster/doctor               nightly  -        -     5"
   "cluster/doctor_paths         nightly  -        -     20"
   "cluster/slow_link            nightly  -        -     15"
@@ -122,6 +124,7 @@ set(rows
   "chaos/mirror                 release  -        -     1900"
   "chaos/hour*                  release  -        -     3600"
   "kernel/ext4                  full     -        -     120"
+  "kernel/readme                full     -        -     120"
   "kernel/client_host_6.12      full     -        -     120"
   "kernel/exclusive             nightly  -        -     60"
   "kernel/libvirt_hook          release  -        -     460"
