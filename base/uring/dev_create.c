@@ -8,8 +8,8 @@
  *   only gets its size: it is neither allocated nor zero-filled.
  * - A complete, still unused file from an earlier attempt is adopted. A file that contains data
  *   is never changed.
- * - A helper thread accesses only its own task and, under the lock, the list of finished tasks.
- *   All other state belongs to the reactor. */
+ * - A helper thread accesses only its own task, and the flag that cancels it. All other state
+ *   belongs to the reactor. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -17,12 +17,10 @@
 #include <linux/fs.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/eventfd.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
@@ -30,10 +28,9 @@
 #define FILL_BYTES (1u << 20)
 
 struct create_task {
-    struct list link; /* in uring.tasks, then in uring.tasks_done */
+    struct list link; /* In uring.creations. */
     struct uring *u;
     struct dev_create_op *op;
-    pthread_t thread;
     /* The data directory's descriptor. It stays open as long as the struct dir, which outlives
      * its tasks. */
     int dir_fd;
@@ -70,7 +67,7 @@ static int zero_fill(struct create_task *j, int fd, bool check)
     memset(piece, 0, FILL_BYTES);
     int err = 0;
     for (uint64_t off = 0; off < j->size_bytes;) {
-        if (atomic_load_explicit(&j->u->tasks_cancel, memory_order_relaxed)) {
+        if (atomic_load_explicit(&j->u->cancels_creations, memory_order_relaxed)) {
             err = -ECANCELED;
             break;
         }
@@ -230,36 +227,26 @@ static const char *explain(const struct create_task *j)
     return j->result == -EWOULDBLOCK ? "another process is creating the same file" : j->why;
 }
 
-static void *creation_run(void *arg)
+static void creation_run(void *arg)
 {
     struct create_task *j = arg;
-    uint64_t one = 1;
-    pthread_setname_np(pthread_self(), "qbd-create");
     j->result = make(j);
     j->why = explain(j);
     j->cached_fd = j->result < 0 ? -1 : uring_open_cached(j->dir_fd, j->name, j->result);
-    pthread_mutex_lock(&j->u->tasks_lock);
-    list_remove(&j->link);
-    list_push_back(&j->u->tasks_done, &j->link);
-    int event = j->u->tasks_event;
-    pthread_mutex_unlock(&j->u->tasks_lock);
-    while (write(event, &one, sizeof one) < 0 && errno == EINTR)
-        ;
-    return NULL;
 }
 
-static struct create_task *next_done(struct uring *u)
+static void close_files(const struct create_task *j)
 {
-    pthread_mutex_lock(&u->tasks_lock);
-    struct list *l = list_pop_front(&u->tasks_done);
-    pthread_mutex_unlock(&u->tasks_lock);
-    return l ? container_of(l, struct create_task, link) : NULL;
+    if (j->result >= 0)
+        close(j->result);
+    if (j->cached_fd >= 0)
+        close(j->cached_fd);
 }
 
-static void creation_finish(struct create_task *j)
+static void creation_finish(void *arg)
 {
+    struct create_task *j = arg;
     struct dev_create_op *op = j->op;
-    pthread_join(j->thread, NULL);
     op->dev = NULL;
     op->why = j->why;
     op->op.result = j->result < 0 ? j->result : 0;
@@ -271,49 +258,12 @@ static void creation_finish(struct create_task *j)
             op->dev = &d->dev;
         } else {
             op->op.result = -ENOMEM;
-            close(j->result);
-            if (j->cached_fd >= 0)
-                close(j->cached_fd);
+            close_files(j);
         }
     }
+    list_remove(&j->link);
     free(j);
     op->op.fn(&op->op);
-}
-
-static void tasks_arm(struct uring *u)
-{
-    struct io_uring_sqe *sqe = uring_sqe(u, &u->tasks_req);
-    io_uring_prep_read(sqe, u->tasks_event, &u->tasks_count, sizeof u->tasks_count, 0);
-    uring_sqe_set(sqe, &u->tasks_req);
-}
-
-static void on_tasks(struct ureq *q, int res, unsigned flags)
-{
-    struct uring *u = container_of(q, struct uring, tasks_req);
-    struct create_task *j;
-    if (u->draining)
-        return;
-    tasks_arm(u);
-    while ((j = next_done(u)))
-        creation_finish(j);
-}
-
-static int creation_start(struct uring *u, struct create_task *j)
-{
-    if (u->tasks_event < 0) {
-        u->tasks_event = eventfd(0, EFD_CLOEXEC);
-        if (u->tasks_event < 0)
-            return -errno;
-        u->tasks_req.fn = on_tasks;
-        tasks_arm(u);
-    }
-    pthread_mutex_lock(&u->tasks_lock);
-    list_push_back(&u->tasks, &j->link);
-    int err = -pthread_create(&j->thread, NULL, creation_run, j);
-    if (err < 0)
-        list_remove(&j->link);
-    pthread_mutex_unlock(&u->tasks_lock);
-    return err;
 }
 
 /* A failure before the thread starts is also reported in a later iteration. */
@@ -368,32 +318,20 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
     j->size_bytes = size_bytes;
     j->sparse = op->sparse;
     strcpy(j->name, name);
-    int err = creation_start(u, j);
+    int err = uring_run_blocking(d->reactor, creation_run, creation_finish, j);
     if (err < 0) {
         free(j);
         fail_later(u, op, err);
+        return;
     }
+    list_push_back(&u->creations, &j->link);
 }
 
-void uring_tasks_drain(struct uring *u)
+void uring_creations_free(struct uring *u)
 {
-    atomic_store_explicit(&u->tasks_cancel, true, memory_order_relaxed);
-    for (;;) {
-        pthread_mutex_lock(&u->tasks_lock);
-        struct list *l = !list_empty(&u->tasks) ? u->tasks.next : u->tasks_done.next;
-        struct create_task *j =
-            l == &u->tasks_done ? NULL : container_of(l, struct create_task, link);
-        pthread_mutex_unlock(&u->tasks_lock);
-        if (!j)
-            return;
-        pthread_join(j->thread, NULL);
-        pthread_mutex_lock(&u->tasks_lock);
-        list_remove(&j->link);
-        pthread_mutex_unlock(&u->tasks_lock);
-        if (j->result >= 0)
-            close(j->result);
-        if (j->cached_fd >= 0)
-            close(j->cached_fd);
+    list_for_each_safe(l, &u->creations) {
+        struct create_task *j = container_of(l, struct create_task, link);
+        close_files(j);
         free(j);
     }
 }

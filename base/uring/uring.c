@@ -495,11 +495,10 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     u->polling = opt->polling;
     offload_init(&u->offload, &u->reactor, uring_wakeup_new, opt);
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
-    u->tasks_event = u->msg_queue_event = -1;
-    pthread_mutex_init(&u->tasks_lock, NULL);
+    u->msg_queue_event = -1;
     timer_heap_init(&u->timers);
-    struct list *lists[] = {&u->conns,   &u->listeners, &u->ready,      &u->ready_now, &u->dirty,
-                            &u->signals, &u->tasks,     &u->tasks_done, &u->lookups};
+    struct list *lists[] = {&u->conns, &u->listeners, &u->ready,     &u->ready_now,
+                            &u->dirty, &u->signals,   &u->creations, &u->lookups};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
     *ret = &u->reactor;
@@ -532,7 +531,7 @@ static void cancel_all(struct uring *u)
 static void drain(struct uring *u)
 {
     u->draining = true;
-    uring_tasks_drain(u);
+    atomic_store_explicit(&u->cancels_creations, true, memory_order_relaxed);
     uring_listeners_drain(u);
     uring_conns_drain(u);
     offload_end(&u->offload);
@@ -560,9 +559,7 @@ void uring_reactor_free(struct reactor *r)
         close(s->fd);
         free(s);
     }
-    if (u->tasks_event >= 0)
-        close(u->tasks_event);
-    pthread_mutex_destroy(&u->tasks_lock);
+    uring_creations_free(u);
     timer_heap_free(&u->timers);
     arena_free(u->reactor.arena);
     free(u->batch);

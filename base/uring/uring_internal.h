@@ -70,14 +70,8 @@ struct uring {
     struct list dirty;     /* connections with bytes queued since the last kick */
     struct list signals;
 
-    /* The devices that helper threads are creating. */
-    struct list tasks;
-    pthread_mutex_t tasks_lock; /* protects tasks_done */
-    struct list tasks_done;
-    int tasks_event; /* an eventfd, or -1 until the first task */
-    uint64_t tasks_count;
-    struct ureq tasks_req;
-    atomic_bool tasks_cancel;
+    struct list creations; /* the devices that helper threads are creating */
+    atomic_bool cancels_creations;
     struct list lookups;         /* name lookups whose result has not been collected */
     struct msg_queue *msg_queue; /* shared by the process; NULL if there is only one reactor */
     atomic_bool msg_came; /* The doorbell was rung, and this reactor has not read its queues yet. */
@@ -138,7 +132,8 @@ struct io_op *uring_slow_write(struct dev *d, struct io_op *user);
 /* base/uring/dev_create.c */
 void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
                       struct dev_create_op *op);
-void uring_tasks_drain(struct uring *u);
+/* Frees the unfinished creations, after their threads have ended. */
+void uring_creations_free(struct uring *u);
 
 struct uring_dir {
     struct dir dir; /* must be first */
