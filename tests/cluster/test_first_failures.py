@@ -4,9 +4,10 @@
 import glob
 import os
 import shutil
+import time
 
 from hosts import Host, forbid_io_uring, refused
-from qbdtest import BIN, QBD, main, require, run
+from qbdtest import BIN, QBD, REPLICAS, main, require, run
 
 TOOLS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../tools")
 
@@ -58,10 +59,24 @@ def a_step_of_the_demo_fails(t):
     require(not glob.glob(t.path("build/demo.*")), "the demo has left its cluster")
 
 
+def busy_disks_are_no_failure(t):
+    c = t.cluster()
+    c.small()
+    c.tool("volume", "create", "other", "16M")
+    for name in REPLICAS:
+        c.qbd("pause", name)
+    command = t.popen([QBD, "local", "uri", "--volume", "other", "--dir", c.dir])
+    time.sleep(3)  # This is twice the time of the command's first search.
+    for name in REPLICAS:
+        c.qbd("resume", name)
+    require(command.wait() == 0, "the command has not waited for the disks")
+
+
 def scenario(t):
     copy_tools(t)
     io_uring_is_forbidden(t)
     a_step_of_the_demo_fails(t)
+    busy_disks_are_no_failure(t)
 
 
 main(scenario)

@@ -21,6 +21,7 @@
 #include "tools/qbd/common/outcome.h"
 
 #define FIND_TIMEOUT_MS 1500u
+#define FIND_AGAIN_MS 15000u
 #define FIND_THREADS 32u
 
 /* ---- the options ---- */
@@ -209,6 +210,7 @@ json_t *cluster_node_status(const struct cluster_handle *c, const struct node *n
 struct search {
     const struct cluster_handle *cluster;
     struct find_request request;
+    unsigned timeout_ms;
     pthread_mutex_t lock; /* It protects the following fields. */
     uint32_t cursor, n_silent;
     struct why silence;
@@ -233,7 +235,7 @@ static int ask_disk(struct search *s, const struct node *disk, struct why *why)
     struct msg m = {.type = MSG_FIND, .cookie = 1, .target = disk->identity}, reply;
     struct client client;
     m.u.find = &s->request;
-    if (cluster_connect(s->cluster, disk, FIND_TIMEOUT_MS, &client, why) < 0)
+    if (cluster_connect(s->cluster, disk, s->timeout_ms, &client, why) < 0)
         return -1;
     int err = client_call(&client, &m, MSG_FOUND, &reply, why);
     pthread_mutex_lock(&s->lock);
@@ -261,10 +263,11 @@ static void *ask_disks(void *user)
     return NULL;
 }
 
-int cluster_find_volume(const struct cluster_handle *c, const char *name, struct found_group *ret,
-                        struct why *why)
+/* Returns 0, or -1. *ret_is_open tells whether a disk that has not answered may have the volume. */
+static int search(const struct cluster_handle *c, const char *name, unsigned timeout_ms,
+                  struct found_group *ret, bool *ret_is_open, struct why *why)
 {
-    struct search s = {.cluster = c, .lock = PTHREAD_MUTEX_INITIALIZER};
+    struct search s = {.cluster = c, .timeout_ms = timeout_ms, .lock = PTHREAD_MUTEX_INITIALIZER};
     pthread_t threads[FIND_THREADS];
     unsigned n = 0, n_live = 0;
     TEXT_SET(s.request.name, name);
@@ -289,5 +292,21 @@ int cluster_find_volume(const struct cluster_handle *c, const char *name, struct
     else
         why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
     free(s.found);
+    *ret_is_open = n_live == 0 && s.n_silent > 0;
     return n_live == 1 ? 0 : -1;
+}
+
+int cluster_find_volume_briefly(const struct cluster_handle *c, const char *name,
+                                struct found_group *ret, struct why *why)
+{
+    return search(c, name, FIND_TIMEOUT_MS, ret, &(bool){false}, why);
+}
+
+/* The first search is brief, so that one hung disk does not delay every command. */
+int cluster_find_volume(const struct cluster_handle *c, const char *name, struct found_group *ret,
+                        struct why *why)
+{
+    bool is_open;
+    int err = search(c, name, FIND_TIMEOUT_MS, ret, &is_open, why);
+    return is_open ? search(c, name, FIND_AGAIN_MS, ret, &is_open, why) : err;
 }

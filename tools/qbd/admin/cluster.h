@@ -65,5 +65,8 @@ json_t *cluster_node_status(const struct cluster_handle *c, const struct node *n
  * any disk knows. book_find() maps each member to its disk. */
 MUST_USE int cluster_find_volume(const struct cluster_handle *c, const char *name,
                                  struct found_group *ret, struct why *why);
+/* The same, but it fails instead of waiting for busy disks. */
+MUST_USE int cluster_find_volume_briefly(const struct cluster_handle *c, const char *name,
+                                         struct found_group *ret, struct why *why);
 
 #endif

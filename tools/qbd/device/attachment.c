@@ -389,8 +389,8 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
         return NAME_UNUSED;
     /* The disks know the names too, but they answer only a storage host. */
     key.volume[strcspn(key.volume, "@")] = '\0';
-    if (strcmp(c->role, "client") != 0 && cluster_find_volume(c, key.volume, &group, why) == 0 &&
-        group.group != a->id)
+    if (strcmp(c->role, "client") != 0 &&
+        cluster_find_volume_briefly(c, key.volume, &group, why) == 0 && group.group != a->id)
         return NAME_REUSED;
     return NAME_UNKNOWN;
 }

@@ -217,7 +217,7 @@ static bool cannot_be_probed(struct local_dir *d)
 {
     struct found_group found;
     struct why ignored;
-    if (cluster_find_volume(&d->cluster, d->volume, &found, &ignored) == 0)
+    if (cluster_find_volume_briefly(&d->cluster, d->volume, &found, &ignored) == 0)
         return *label_clients(&found.membership.label);
     json_auto_t *list = ask_leader(d, 0, &ignored);
     bool gone = list && json_array_size(list) == 0;
