@@ -6,6 +6,7 @@
  * Invariants:
  * - Only root, the daemon's user and the owner in the record can ever connect to a socket.
  * - A record that cannot be read leaves its socket as it is.
+ * - The loop changes the list of sockets only while the thread waits for it, so both may read it.
  */
 #include "nbdserver/attachments.h"
 
@@ -15,6 +16,7 @@
 #include <fnmatch.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
+#include <poll.h>
 #include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,10 +25,12 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/xattr.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
 #include "base/uring/uring.h"
+#include "base/util/file.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -38,6 +42,7 @@
 #define PRIVATE_UMASK 0177
 #define REQUEST_TIMEOUT_S 2
 #define ACCEPT_RETRY_US 100000u
+#define WATCH_MS 1000
 #define UNIX_PREFIX "unix:"
 
 /* The part of an attachment's file that concerns the front end. */
@@ -66,12 +71,13 @@ struct request {
 
 struct attachments {
     struct service *service;
-    struct socket_users *users;
+    struct processes *processes;
     const char *socket_dir;
     char record_dir[PATH_MAX], short_dir[PATH_MAX];
     int control, wakeup, resize_lock;
+    int short_fd; /* The descriptor that short_dir names, or -1. */
     struct list sockets;
-    bool is_stopping;
+    _Atomic bool is_stopping;
     struct request *_Atomic request; /* The loop owns it until it posts `answered`. */
     sem_t answered;
 };
@@ -184,7 +190,7 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
             attachment_socket_close(socket);
         return NULL;
     }
-    attachment_socket_guard(socket, a->users, !r->is_shared);
+    attachment_socket_guard(socket, processes_users(a->processes), !r->is_shared);
     struct open_socket *k = must_calloc(1, sizeof *k);
     *k = (struct open_socket){.record = *r, .socket = socket};
     list_push_back(&a->sockets, &k->link);
@@ -283,6 +289,15 @@ static void on_request(void *arg)
     sem_post(&a->answered);
 }
 
+static void pass_to_loop(struct attachments *a, struct request *rq)
+{
+    a->request = rq;
+    (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
+    while (sem_wait(&a->answered) < 0)
+        ;
+    a->request = NULL;
+}
+
 static bool parse_request(const struct attachments *a, char *text, struct request *rq)
 {
     bool drops = strncmp(text, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
@@ -307,11 +322,7 @@ static void answer(struct attachments *a, int fd)
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
     if (recv(fd, file, sizeof file - 1, 0) <= 0 || !parse_request(a, file, &rq))
         return;
-    a->request = &rq;
-    (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
-    while (sem_wait(&a->answered) < 0)
-        ;
-    a->request = NULL;
+    pass_to_loop(a, &rq);
     json_t *reply =
         json_pack("{sb sb sb si si si so}", "open", rq.is_open, "waits", rq.status.waits, "refused",
                   rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
@@ -322,10 +333,134 @@ static void answer(struct attachments *a, int fd)
     send(fd, text, min_u64(len, sizeof text), MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
+/* ---- the directory ---- */
+
+static bool is_missing(const char *path)
+{
+    return access(path, F_OK) < 0 && errno == ENOENT;
+}
+
+/* Makes *fd refer to the file of new_fd. It keeps its number, which other threads may be using. */
+static int replace_descriptor(int *fd, int new_fd)
+{
+    if (*fd < 0) {
+        *fd = new_fd;
+        return 0;
+    }
+    int err = dup3(new_fd, *fd, O_CLOEXEC) < 0 ? -errno : 0;
+    close(new_fd);
+    return err;
+}
+
+static int make_directory(const struct attachments *a)
+{
+    if ((mkdir(a->socket_dir, 0755) < 0 && errno != EEXIST) || chmod(a->socket_dir, 0755) < 0)
+        return -errno;
+    return 0;
+}
+
+/* Opens the lock and the control socket, unless they are open and still have their files. */
+static int open_control_files(struct attachments *a)
+{
+    char lock[ADDRESS_MAX_BYTES], control[ADDRESS_MAX_BYTES];
+    if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
+        !format_address(a, NODE_RESIZE_LOCK, lock))
+        return -ENAMETOOLONG;
+    if (a->resize_lock < 0 || is_missing(path_of(lock))) {
+        int fd = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+        int err = fd < 0 ? -errno : replace_descriptor(&a->resize_lock, fd);
+        if (err)
+            return err;
+    }
+    if (a->control >= 0 && !is_missing(path_of(control)))
+        return 0;
+    mode_t mask = umask(PRIVATE_UMASK);
+    int fd = uring_listen_socket(control);
+    umask(mask);
+    return fd < 0 ? fd : replace_descriptor(&a->control, fd);
+}
+
+/* Only a command closes a socket. Its record may have been lost together with the directory. */
+static void restore_socket(struct attachments *a, const struct record *r)
+{
+    struct request rq;
+    if (!is_missing(path_of(r->address)))
+        return;
+    read_record(a, r->file, &rq);
+    if (!rq.lacks_socket_file || strcmp(rq.record.address, r->address) != 0)
+        return;
+    rq.is_readable = false;
+    pass_to_loop(a, &rq);
+    if (rq.why.text[0])
+        log_error("an attached volume has no socket: %s; see qbd attach --list", rq.why.text);
+    else
+        log_warning("created the socket %s%s again, because it was deleted", a->socket_dir,
+                    strrchr(r->address, '/'));
+}
+
+/* Creates the directory and its files again, as far as they are missing. Returns 0 or -errno. */
+static int restore_directory(struct attachments *a)
+{
+    int err = is_missing(a->socket_dir) ? make_directory(a) : 0;
+    if (!err && a->short_fd >= 0) {
+        int fd = file_open(a->socket_dir, O_PATH | O_DIRECTORY);
+        err = fd < 0 ? -errno : replace_descriptor(&a->short_fd, fd);
+    }
+    if (!err)
+        err = processes_restore(a->processes, a->socket_dir);
+    if (!err)
+        err = open_control_files(a);
+    if (err)
+        return err;
+    list_for_each(n, &a->sockets)
+        restore_socket(a, &container_of(n, struct open_socket, link)->record);
+    return 0;
+}
+
+static uint64_t nanoseconds_of(struct timespec t)
+{
+    return (uint64_t)t.tv_sec * NS_PER_S + (uint64_t)t.tv_nsec;
+}
+
+struct directory_watch {
+    uint64_t due_ns;
+    uint64_t seen_ns, checked_ns; /* Change times of the directory, or 0 while it is missing. */
+    int err;
+};
+
+/* It waits until the directory has stopped changing, so that a running `rm -r` does not fail. */
+static void watch_directory(struct attachments *a, struct directory_watch *w)
+{
+    struct timespec now;
+    struct stat st = {0};
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    if (a->is_stopping || nanoseconds_of(now) < w->due_ns)
+        return;
+    w->due_ns = nanoseconds_of(now) + WATCH_MS * NS_PER_MS;
+    uint64_t changed_ns = stat(a->socket_dir, &st) == 0 ? nanoseconds_of(st.st_ctim) : 0;
+    bool is_steady = changed_ns == w->seen_ns;
+    w->seen_ns = changed_ns;
+    if (!is_steady || (changed_ns && changed_ns == w->checked_ns && !w->err))
+        return;
+    int err = restore_directory(a);
+    if (err && err != w->err)
+        log_error("cannot create the deleted sockets in %s again: %s; this host cannot attach "
+                  "volumes until you correct that, and its front end may need a restart",
+                  a->socket_dir, error_text_listen(err));
+    w->err = err;
+    w->checked_ns = changed_ns;
+}
+
+/* ---- starting and stopping ---- */
+
 static void *serve_control(void *arg)
 {
     struct attachments *a = arg;
+    struct directory_watch watch = {0};
     for (;;) {
+        watch_directory(a, &watch);
+        if (poll(&(struct pollfd){.fd = a->control, .events = POLLIN}, 1, WATCH_MS) == 0)
+            continue;
         int fd = accept4(a->control, NULL, NULL, SOCK_CLOEXEC);
         if (fd < 0) {
             usleep(ACCEPT_RETRY_US);
@@ -337,32 +472,19 @@ static void *serve_control(void *arg)
     return NULL;
 }
 
-/* ---- starting and stopping ---- */
-
 static int open_control(struct attachments *a)
 {
-    char lock[ADDRESS_MAX_BYTES], control[ADDRESS_MAX_BYTES];
-    if ((mkdir(a->socket_dir, 0755) < 0 && errno != EEXIST) || chmod(a->socket_dir, 0755) < 0)
-        return -errno;
-    int err = processes_open(a->service->reactor, a->socket_dir, &a->users);
+    int err = make_directory(a);
+    if (!err)
+        err = processes_open(a->service->reactor, a->socket_dir, &a->processes);
     if (err)
         return err;
-    node_short_path(a->socket_dir, a->short_dir);
-    if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
-        !format_address(a, NODE_RESIZE_LOCK, lock))
-        return -ENAMETOOLONG;
-    a->resize_lock = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    if (a->resize_lock < 0)
-        return -errno;
-    mode_t mask = umask(PRIVATE_UMASK);
-    a->control = uring_listen_socket(control);
-    umask(mask);
-    if (a->control < 0)
-        return a->control;
-    if (fcntl(a->control, F_SETFL, 0) < 0) /* The thread blocks in accept. */
-        return -errno;
+    a->short_fd = node_short_path(a->socket_dir, a->short_dir);
+    err = open_control_files(a);
+    if (err)
+        return err;
     a->wakeup = uring_wakeup_new(a->service->reactor, on_request, a);
-    return a->wakeup < 0 ? a->wakeup : thread_start(serve_control, a);
+    return a->wakeup < 0 ? a->wakeup : 0;
 }
 
 int attachments_start(struct service *s, const struct daemon_node *node, struct attachments **ret)
@@ -387,6 +509,12 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
         return err;
     }
     open_recorded(a);
+    err = thread_start(serve_control, a);
+    if (err) {
+        log_error("cannot serve the control socket in %s: %s; restart this front end",
+                  a->socket_dir, error_text(err));
+        return err;
+    }
     *ret = a;
     return 0;
 }

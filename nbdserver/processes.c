@@ -10,8 +10,10 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/sendfile.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -26,6 +28,7 @@
 #ifndef SO_PEERPIDFD
 #define SO_PEERPIDFD 77
 #endif
+#define TABLE_FILE ".users"
 #define PIDFS_TYPE 0x50494446
 #define ROW_BYTES ((off_t)sizeof(struct socket_user))
 #define RESERVED_ROWS 1024 /* These rows can be stored even if the file system is full. */
@@ -35,6 +38,7 @@ struct processes {
     struct socket_users *users;
     struct reactor *reactor;
     struct timer timer;
+    pthread_mutex_t mutex; /* It protects the file against processes_restore(). */
     int fd;
 };
 
@@ -76,9 +80,12 @@ static bool has_exited(struct socket_users_io *io, struct process_id process)
 
 static int store(struct socket_users_io *io, uint32_t index, const struct socket_user *row)
 {
-    int fd = container_of(io, struct processes, io)->fd;
-    ssize_t n = pwrite(fd, row, sizeof *row, (index + 1) * ROW_BYTES);
-    return n == ROW_BYTES ? 0 : n < 0 ? -errno : -EIO;
+    struct processes *p = container_of(io, struct processes, io);
+    pthread_mutex_lock(&p->mutex);
+    ssize_t n = pwrite(p->fd, row, sizeof *row, (index + 1) * ROW_BYTES);
+    int err = n == ROW_BYTES ? 0 : n < 0 ? -errno : -EIO;
+    pthread_mutex_unlock(&p->mutex);
+    return err;
 }
 
 /* The sandbox hides the boot id too. The directory is then in /run, which a reboot empties. */
@@ -112,16 +119,19 @@ static void prune(struct timer *t)
     timer_set(p->reactor, t, io_now(p->reactor) + NS_PER_S);
 }
 
-int processes_open(struct reactor *r, const char *socket_dir, struct socket_users **ret)
+int processes_open(struct reactor *r, const char *socket_dir, struct processes **ret)
 {
     char path[PATH_MAX + 8];
-    snprintf(path, sizeof path, "%s/.users", socket_dir);
+    snprintf(path, sizeof path, "%s/" TABLE_FILE, socket_dir);
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
     struct processes *p = must_calloc(1, sizeof *p);
-    *p = (struct processes){
-        .io = {identify, has_exited, store}, .reactor = r, .timer.fn = prune, .fd = fd};
+    *p = (struct processes){.io = {identify, has_exited, store},
+                            .reactor = r,
+                            .timer.fn = prune,
+                            .mutex = PTHREAD_MUTEX_INITIALIZER,
+                            .fd = fd};
     int err = forget_earlier_boot(fd);
     if (!err)
         err = load(p);
@@ -132,6 +142,39 @@ int processes_open(struct reactor *r, const char *socket_dir, struct socket_user
     }
     (void)!fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, RESERVED_ROWS * ROW_BYTES);
     prune(&p->timer);
-    *ret = p->users;
+    *ret = p;
     return 0;
+}
+
+struct socket_users *processes_users(const struct processes *p)
+{
+    return p->users;
+}
+
+static int copy_table(int from, int to)
+{
+    off_t offset = 0;
+    ssize_t n;
+    while ((n = sendfile(to, from, &offset, RESERVED_ROWS * ROW_BYTES)) > 0)
+        ;
+    return n < 0 ? -errno : 0;
+}
+
+int processes_restore(struct processes *p, const char *socket_dir)
+{
+    char path[PATH_MAX + 8];
+    snprintf(path, sizeof path, "%s/" TABLE_FILE, socket_dir);
+    int fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return errno == EEXIST ? 0 : -errno;
+    (void)!fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, RESERVED_ROWS * ROW_BYTES);
+    pthread_mutex_lock(&p->mutex);
+    int err = copy_table(p->fd, fd);
+    if (!err && dup3(fd, p->fd, O_CLOEXEC) < 0)
+        err = -errno;
+    pthread_mutex_unlock(&p->mutex);
+    close(fd);
+    if (err)
+        unlink(path);
+    return err;
 }

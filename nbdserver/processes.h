@@ -5,8 +5,14 @@
 
 #include "nbdserver/nbd/users.h"
 
-/* Loads the table from the directory of the sockets, and prunes it in the loop of r. *ret lives
- * until the process exits. Returns 0 or -errno. */
-MUST_USE int processes_open(struct reactor *r, const char *socket_dir, struct socket_users **ret);
+struct processes;
+
+/* Loads the table from the directory of the sockets, and prunes it in the loop of r. *ret and its
+ * table live until the process exits. Returns 0 or -errno. */
+MUST_USE int processes_open(struct reactor *r, const char *socket_dir, struct processes **ret);
+struct socket_users *processes_users(const struct processes *p);
+/* Writes the table's file again if it was deleted, so that a restart forgets no fenced process. Any
+ * thread may call it. Returns 0 or -errno. */
+MUST_USE int processes_restore(struct processes *p, const char *socket_dir);
 
 #endif

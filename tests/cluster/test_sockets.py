@@ -3,6 +3,7 @@
 """Tests qbd attach --socket on a storage host and on a client host, in a cluster that needs TLS."""
 import fcntl
 import os
+import shutil
 import signal
 import socket
 
@@ -118,6 +119,18 @@ def watchdog(t, host):
         require([manager.recv(64) for _ in range(4)].count(b"WATCHDOG=1") >= 3, "no keep-alive")
 
 
+def directory_is_restored(uri, host, writer):
+    """The table of the sockets' users must return too, or a restart would forget the fences."""
+    with open(f"{host.sockets}/.users", "rb") as table:
+        users = table.read()
+    shutil.rmtree(host.sockets)
+    wait_until("the socket is back", lambda: os.path.exists(f"{host.sockets}/db.sock"))
+    with open(f"{host.sockets}/.users", "rb") as table:
+        require(table.read() == users, "the front end has not restored its table")
+    writer.pwrite(OLD, OFFSET)
+    require(read(uri) == OLD and host.attach_socket("db") == uri, "the socket does not work")
+
+
 def scenario(t):
     a, b, client = (Host(t, name).shorten_sockets() for name in ("a", "b", "client"))
     token = next_token(a.init("--fixed-address"))
@@ -130,6 +143,7 @@ def scenario(t):
     os.unlink(f"{client.sockets}/db.sock")
     require(uri.endswith("/db.sock") and client.attach_socket("db") == uri, uri)
     writer.pwrite(OLD, OFFSET)  # The socket's file is back, and its client has stayed.
+    directory_is_restored(uri, client, writer)
     writer.shutdown()
     require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
     b.join(token, "--fixed-address", b.disk())

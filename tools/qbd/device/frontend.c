@@ -100,7 +100,8 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
     if (state->is_down)
         return why_set(why,
-                       "this host's front end %s does not listen in %s; run %s, or see its log",
+                       "this host's front end %s does not listen in %s; run %s, or see its log if "
+                       "it already runs",
                        f->name, f->sockets, f->start_command);
     if (!reply)
         return why_set(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
