@@ -15,6 +15,7 @@
 #define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
 /* These objects map the name of a disk to a text about its drive. */
 #define FINDING_UNMOUNTED "unmounted_drives"
+#define FINDING_FAILED "failed_drives"
 #define FINDING_CLONED "cloned_drives"
 #define FINDING_MOVED_S 60u
 #define FINDING_PORTS_MAX 80u

@@ -193,6 +193,7 @@ static json_t *known_findings(json_t *findings)
     keep_printable(kept, findings, FINDING_KEY);
     keep_printable_object(kept, findings, FINDING_PORTS);
     keep_printable_object(kept, findings, FINDING_UNMOUNTED);
+    keep_printable_object(kept, findings, FINDING_FAILED);
     keep_printable_object(kept, findings, FINDING_CLONED);
     return kept;
 }
@@ -216,12 +217,25 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes, js
         (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sb}", "reports", true));
 }
 
+/* The host checks the drives of these disks. */
+static json_t *silent_disks(const struct inventory_nodes *disks, const char *host)
+{
+    json_t *names = json_array();
+    for (uint32_t i = 0; i < disks->n; i++) {
+        const struct inventory_node *n = disks->at[i];
+        if (n->polled && !n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0)
+            json_array_append_new(names, json_string(n->node.name));
+    }
+    return names;
+}
+
 void route_report_attachments(struct api_request *rq)
 {
-    const char *host = rq->argument;
+    const char *host = rq->argument, *version = "";
     json_t *volumes, *findings = NULL;
     rq->without_event = true;
-    if (!request_unpack(rq, "{so s?o}", "volumes", &volumes, "findings", &findings))
+    if (!request_unpack(rq, "{so s?o s?s}", "volumes", &volumes, "findings", &findings, "version",
+                        &version))
         return;
     if (rq->role != API_OPERATOR && (!rq->host || strcmp(rq->host, host) != 0)) {
         api_fail(rq, 403, "forbidden", "a host may report only its own attachments");
@@ -231,6 +245,9 @@ void route_report_attachments(struct api_request *rq)
         fail_unknown(rq);
     } else {
         keep_report(rq->manager, host, volumes, findings);
-        api_reply(rq, 200, json_object());
+        keep_printable(json_object_get(rq->manager->host_reports, host), rq->body, "version");
+        api_reply(
+            rq, 200,
+            json_pack("{so}", "silent_disks", silent_disks(&rq->manager->inventory->disks, host)));
     }
 }

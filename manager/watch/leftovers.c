@@ -50,11 +50,9 @@ static struct why key_of(const char *prefix, const char *name)
 static bool was_overdue_in_last_term(struct manager *m, enum leftover_kind kind,
                                      const char *subject)
 {
-    const char *code = kind == LEFTOVER_JOIN       ? "join_unfinished"
-                       : kind == LEFTOVER_SNAPSHOT ? "snapshot_abandoned"
-                                                   : NULL;
-    return code && manager_now(m) < m->term.started_ns + FIRST_SURVEY_NS &&
-           conditions_have(m->term.catalog, code, subject);
+    return (kind == LEFTOVER_JOIN || kind == LEFTOVER_SNAPSHOT) &&
+           manager_now(m) < m->term.started_ns + FIRST_SURVEY_NS &&
+           conditions_have(m->term.catalog, "operation_unfinished", subject);
 }
 
 /* Returns the entry. Its age counts from the tick in which this leader has first seen it. */

@@ -69,10 +69,11 @@ static void take_outlooks(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
     struct move_survey s;
-    bool all_answer = true;
+    bool all_work = true;
     for (uint32_t i = 0; i < disks->n; i++)
-        all_answer &= disks->at[i]->up || inventory_is_removed(disks->at[i]);
-    if (all_answer)
+        all_work &=
+            inventory_is_removed(disks->at[i]) || disk_judgment(m, disks->at[i]).state > DISK_DOWN;
+    if (all_work)
         return;
     view->in.outlooks = view->outlooks = must_calloc(disks->n, sizeof *view->outlooks);
     move_survey_take(m, &s);

@@ -247,12 +247,11 @@ static json_t *replica_problems(const struct replica *r)
                     json_text_or(findings, FINDING_STATE, ""));
     uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
-        problem_add(
-            problems, "disk_hung",
-            "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
-            "kernel log on its host. If it does not recover, run `qbd rebuild --lost DISK`.",
-            "the file system of %s has not responded for %llu s", r->storage->dir->path,
-            (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+        problem_add(problems, "disk_hung",
+                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
+                    "kernel log on its host. If it does not recover, run `qbd rebuild DISK`.",
+                    "the file system of %s has not responded for %llu s", r->storage->dir->path,
+                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
     else if (wait_ns >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
                     "Check the kernel log on its host. If it does not recover, run `qbd rebuild "

@@ -42,7 +42,7 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
                  "(docs/guide/disaster-recovery.md, \"Rescue deleted files\"). ",
                  r->pid, r->pid, r->pid);
     snprintf(advice, ADVICE_BYTES,
-             "%s%s: add an empty disk with `qbd disk add DRIVE`, and run `qbd rebuild --lost "
+             "%s%s: add an empty disk with `qbd disk add DRIVE`, and run `qbd rebuild "
              "%s` (docs/guide/replace-a-disk.md).",
              rescue, first_advice(r->storage->finding.fault), r->superblock.name);
 }

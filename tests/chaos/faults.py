@@ -221,7 +221,7 @@ class Reinstall(Fault):
 
 class DestroyDisk(Fault):
     weight = 3
-    remedy = r"qbd rebuild --lost"
+    remedy = r"qbd rebuild "
     destroys = True
 
     def begin(self):

@@ -236,8 +236,11 @@ class Cluster:
         return client
 
     def follow(self, advice):
-        """Runs the commands that a message quotes, and returns the output of the last one."""
-        commands = advice.split("`")[1::2]
+        """Runs the commands that a message quotes, and returns the output of the last one.
+
+        A local cluster gets its new disks from `qbd local`, so the caller adds those.
+        """
+        commands = [c for c in advice.split("`")[1::2] if not c.startswith("qbd disk add DRIVE")]
         require(commands, f"there is no command in: {advice}")
         for command in commands:
             say(command)

@@ -60,11 +60,12 @@ def version_0_2_can_read(host):
         require(stat.S_ISREG(mode) and mode & stat.S_IROTH, f"{name} has the mode {mode:o}")
 
 
-# Advice: operator_key_missing
+# Advice: renewal_fails
 def failed_installation_is_named(a, b):
     def named():
         problems = a.json("status")["problems"]
-        return [p["subject"] for p in problems if p["code"] == "operator_key_missing"]
+        failures = [p for p in problems if p["code"] == "renewal_fails"]
+        return [p["subject"] for p in failures if "operator key" in p["message"]]
 
     os.remove(f"{b.dir}/operator-request.pem")
     wait_until("the status names the host", lambda: named() == ["b"], 90 * SCALE, 1)

@@ -84,7 +84,7 @@ def scenario(t):
     )
     require(
         "qbd recover" in c.advice("majority_lost")
-        and "rebuild --lost" not in c.advice("replica_failed"),
+        and "qbd rebuild" not in c.advice("replica_failed"),
         "a rebuild is advised without a majority",
     )
     for code in ("majority_lost", "catalog_unavailable"):

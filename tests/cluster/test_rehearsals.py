@@ -3,12 +3,13 @@
 """The status reports the faults that only a later restart or renewal would reveal."""
 import json
 import os
+import signal
 import subprocess
 
-from hosts import enter_network, expect_finding, ip, make_host, make_switch
+from hosts import SMALL, enter_network, expect_finding, ip, make_host, make_switch
 from qbdtest import main, require, run, wait_until
 
-CODES = "port_blocked", "state_unwritable", "renewal_fails", "address_changed"
+CODES = "path_broken", "state_unwritable", "renewal_fails", "address_changed"
 
 
 def expect(host, *wanted):
@@ -23,14 +24,14 @@ def doctor(host):
     return json.loads(host.qbd("doctor", "--json", check=False).stdout)["checks"]
 
 
-# Advice: port_blocked, state_unwritable
+# Advice: path_broken, state_unwritable
 def hidden_faults(a, b, c, client):
     rule = f"to {b.address} ipproto tcp dport 10809 prohibit"
     ip(f"rule add {rule}", client.prefix)
     state = f"{c.dir}/nodes/{c.name}-disk1"
     run(["mount", "--bind", "-o", "ro", state, state])
     try:
-        expect(a, ("port_blocked", b.name), ("state_unwritable", c.name))
+        expect(a, ("path_broken", b.name), ("state_unwritable", c.name))
         expect_finding(doctor(c), "rehearsal", "warning", "Read-only")
         require(c.qbd("host", "ok-to-stop", c.name, check=False).returncode, "it may stop")
     finally:
@@ -54,6 +55,37 @@ def hung_disk(a, c):
         run(["fsfreeze", "--unfreeze", state])
         run(["umount", "--lazy", state])
     expect(a)
+
+
+def dead_drive(a, c):
+    """The file system of a disk first becomes read-only, and then its drive fails."""
+    disk, image = c.disk(2), f"{c.dir}-drive.img"
+    os.mkdir(disk)
+    run(["mkfs.ext4", "-q", "-b", "4096", image, "1G"])
+    if subprocess.call(["mount", "-o", "loop", image, disk]):
+        print("a dead drive is not tested, because there is no loop device")
+        return
+
+    def expect_cause(words):
+        def is_named():
+            problems = a.json("status")["problems"]
+            return any(p["code"] == "disk_down" and words in p["message"] for p in problems)
+
+        wait_until(f"the status says '{words}'", is_named, 150, 1)
+
+    try:
+        c.qbd("disk", "add", disk, *SMALL)
+        os.kill(next(c.pids("*-disk2")), signal.SIGKILL)
+        wait_until("read-only", lambda: not subprocess.call(["mount", "-o", "remount,ro", disk]))
+        expect_cause("is read-only")
+        os.truncate(image, 0)
+        run(["losetup", "-c", run(["findmnt", "-no", "SOURCE", disk]).stdout.strip()])
+        expect_cause("its drive has failed")
+    finally:
+        run(["umount", "--lazy", disk])
+    expect_cause("its drive is not mounted")
+    a.qbd("rebuild", f"{c.name}-disk2")
+    wait_until("the host knows it", lambda: not c.qbd("cluster", "start", check=False).returncode)
 
 
 # Advice: renewal_fails
@@ -93,6 +125,7 @@ def scenario(t):
         host.join(a.token(), host.disk())
     hidden_faults(a, b, c, client)
     hung_disk(a, c)
+    dead_drive(a, c)
     flapping_address(a, c)
 
 

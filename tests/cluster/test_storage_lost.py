@@ -42,7 +42,7 @@ def deleted_majority(t, c, uri):
         run(["rm", "-r", f"{c.dir}/data/{name}"])
     for name in lost:
         expect_lost(c, name, f"/proc/{c.pid(name)}/fd")
-        expect_lost(c, name, f"qbd rebuild --lost {name}")
+        expect_lost(c, name, f"qbd rebuild {name}")
     for name in lost:
         run(
             ["sh", "-ec", rescue],

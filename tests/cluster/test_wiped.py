@@ -57,7 +57,7 @@ def require_no_member(c):
     groups = wire.groups_of(c.dir, "replica-2")
     require(groups == [], f"the new disk has {groups}")
     status = c.tool("status").stdout
-    require("rebuild --lost replica-2" in status, f"the status gives no advice: {status}")
+    require("rebuild replica-2" in status, f"the status gives no advice: {status}")
 
 
 def scenario(t):

@@ -52,7 +52,7 @@ json_t *health_sort(json_t *array)
 
 /* ---- volumes ---- */
 
-static json_t *member_json(const struct disk_share *s)
+static json_t *member_json(const struct health_input *in, const struct disk_share *s)
 {
     const struct copy *c = &s->copy;
     char id[37];
@@ -66,7 +66,7 @@ static json_t *member_json(const struct disk_share *s)
     health_count(o, "part_count", s->n_parts);
     if (!c->member) {
         if (c->disk && !c->disk->up)
-            json_put_text(o, "error", c->disk->why.text);
+            json_put_text(o, "error", health_silence_cause(in, c->disk));
         return o;
     }
     health_count(o, "position", s->position);
@@ -142,13 +142,22 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         if (s->votes)
             list_voter(o, &s->copy);
         if (detailed)
-            json_array_append_new(json_object_get(o, "members"), member_json(s));
+            json_array_append_new(json_object_get(o, "members"), member_json(in, s));
     }
     sort_by(json_object_get(o, "disks"), NULL);
     sort_by(json_object_get(o, "witnesses"), NULL);
     if (detailed && layout_count_groups(&v->lead->membership.label) > 1)
         sort_by(json_object_get(o, "members"), "disk");
     free(shares);
+}
+
+static bool has_disk(const struct inventory *inv, const char *host)
+{
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (!inventory_is_removed(inv->disks.at[i]) &&
+            strcmp(inv->disks.at[i]->node.host, host) == 0)
+            return true;
+    return false;
 }
 
 static void add_locality(json_t *o, const struct health_input *in, const struct inventory_group *g)
@@ -161,6 +170,8 @@ static void add_locality(json_t *o, const struct health_input *in, const struct 
     if (!state)
         return;
     bool is_on = strcmp(state, "off") != 0;
+    if (is_on && host.s[0] && share <= 0 && !has_disk(in->inventory, host.s))
+        state = "no_host";
     json_put_flag(o, "locality", is_on);
     json_put_text(o, "locality_state", is_on && share >= 1 ? "local" : state);
 }
@@ -310,8 +321,8 @@ json_t *health_missing_volume(const struct health_missing *volume)
 
 /* ---- disks ---- */
 
-/* Returns the number of volumes that each disk votes in. The memberships are counted, because the
- * rows of a silent disk are old or unknown. The caller frees the array. */
+/* Returns the number of volumes outside the trash that each disk votes in. The memberships are
+ * counted, because the rows of a silent disk are old or unknown. The caller frees the array. */
 static uint32_t *count_volumes(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
@@ -319,7 +330,7 @@ static uint32_t *count_volumes(const struct health_input *in)
     uint64_t *last = must_calloc(inv->disks.n + 1, sizeof *last);
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *lead = inv->groups[i], *g;
-        if (!health_is_volume(in, lead))
+        if (!health_is_volume(in, lead) || label_is_in_trash(&lead->membership.label))
             continue;
         for (uint32_t part = 0; (g = inventory_next_part(inv, lead, &part));) {
             for (unsigned k = 0; k < g->membership.n_voters; k++) {
@@ -357,7 +368,7 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
     } else {
         health_count(o, "silent_seconds", (in->now_ns - disk->heard_ns) / NS_PER_S);
-        json_put_text(o, "error", disk->why.text);
+        json_put_text(o, "error", health_silence_cause(in, disk));
     }
     return o;
 }

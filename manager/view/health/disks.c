@@ -53,7 +53,7 @@ static void check_impairment(const struct health_input *in, const struct invento
     if (state == DISK_SLOW)
         problems_add(p, HEALTH_WARNING, "disk_slow", name,
                      advice_format("Check the drive, and what else uses it. If it stays slow, "
-                                   "replace it with `qbd rebuild --lost %s`.",
+                                   "replace it with `qbd rebuild %s`.",
                                    name)
                          .s,
                      "this disk is much slower than the others (over %u ms for a write), so it "
@@ -64,7 +64,7 @@ static void check_impairment(const struct health_input *in, const struct invento
             p, HEALTH_WARNING, "disk_unreliable", name,
             advice_format(
                 "Read its log and the kernel log. If you have removed the cause, run `qbd disk "
-                "drain %s --cancel`. Otherwise replace it with `qbd rebuild --lost %s`.",
+                "drain %s --cancel`. Otherwise replace it with `qbd rebuild %s`.",
                 name, name)
                 .s,
             "this disk has failed %" PRIu32 " times, so it gets no new replicas; the last time, %s",
@@ -85,11 +85,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
     const char *name = disk->node.name, *failure = disk_failure(disk);
     struct judgment j = health_judge(in, disk);
     if (j.state == DISK_LOST)
-        problems_add(p, HEALTH_WARNING, "disk_lost", name,
-                     advice_format("Run `qbd rebuild --lost %s` to replace its replicas and to "
-                                   "remove it.",
-                                   name)
-                         .s,
+        problems_add(p, HEALTH_WARNING, "disk_lost", name, health_advice_for_lost_disk(in, disk).s,
                      "this disk is lost%s", j.has_successor ? ", and a new disk has its name" : "");
     else if (failure && !catalog_has_majority(in))
         problems_add(p, HEALTH_WARNING, "replica_failed", name,
@@ -97,12 +93,13 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
                      "after the catalog has a majority again.",
                      "%s", failure);
     else if (failure)
-        problems_add(p, HEALTH_WARNING, "replica_failed", name,
-                     advice_format("It does not recover automatically. Read its log. To replace "
-                                   "it, run `qbd rebuild --lost %s`.",
-                                   name)
-                         .s,
-                     "%s", failure);
+        problems_add(
+            p, HEALTH_WARNING, "replica_failed", name,
+            advice_format("It does not recover automatically. Read its log on %s. To replace "
+                          "it, run `qbd rebuild %s`.%s",
+                          disk->node.host, name, health_describe_unplaced(in, disk).s)
+                .s,
+            "%s", failure);
     else if (!disk->up)
         health_check_silence(in, disk, p);
     else

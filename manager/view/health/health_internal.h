@@ -84,9 +84,20 @@ void health_check_silence(const struct health_input *in, const struct inventory_
 /* Adds the broken paths to a daemon, and returns true if there are any. `from_host` may be NULL. */
 bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
                         const char *from_host, struct problems *p);
-/* These return true if the problem of a host that is down already says why healing waits. */
+/* Returns the subject of the problem of a broken path. */
+struct advice health_path_name(const char *host, const char *other_host);
+/* Returns a phrase that says why a daemon does not answer. It lives as long as the input. */
+const char *health_silence_cause(const struct health_input *in, const struct inventory_node *n);
+struct advice health_advice_for_lost_disk(const struct health_input *in,
+                                          const struct inventory_node *disk);
+/* Returns sentences to append to the advice if the disk's replicas cannot be replaced, or "". */
+struct advice health_describe_unplaced(const struct health_input *in,
+                                       const struct inventory_node *disk);
+/* Returns true if the problem of a host that is down already says why healing is paused. */
 bool health_host_explains_guard(const struct health_input *in);
-bool health_host_explains_obstacle(const struct health_input *in, const struct inventory_group *g);
+/* Returns true if the problem of a disk or a host already says why the group does not heal. */
+bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
+                              enum fit fit, const struct problems *p);
 struct obstacle_text {
     const char *cause, *remedy;
 };
@@ -136,5 +147,13 @@ void health_count(json_t *o, const char *key, uint64_t n);
 /* ---- hosts.c ---- */
 
 void health_check_certificates(const struct health_input *in, struct problems *p);
+
+/* ---- versions.c ---- */
+
+/* Returns an object that maps each host whose version is known to the oldest one that it runs. */
+json_t *health_host_versions(const struct health_input *in);
+/* Sets `versions` and `format_level` in the status. Returns the message of the note
+ * `upgrade_unfinished`, or NULL. */
+json_t *health_add_versions(const struct health_input *in, json_t *status);
 
 #endif

@@ -82,16 +82,26 @@ static json_t *hosts_by_name(const struct health_input *in)
     return hosts;
 }
 
+static json_t *describe_hosts(const struct health_input *in)
+{
+    json_auto_t *versions = health_host_versions(in);
+    json_t *hosts = hosts_by_name(in), *host;
+    const char *name;
+    json_object_foreach(hosts, name, host)
+        json_object_set_new(host, "version", json_text_or_null(json_text(versions, name)));
+    return hosts;
+}
+
 json_t *health_host(const struct health_input *in, const char *host)
 {
-    json_t *hosts = hosts_by_name(in), *found = json_incref(json_object_get(hosts, host));
+    json_t *hosts = describe_hosts(in), *found = json_incref(json_object_get(hosts, host));
     json_decref(hosts);
     return found;
 }
 
 json_t *health_hosts(const struct health_input *in)
 {
-    json_t *hosts = hosts_by_name(in), *array = json_array(), *host;
+    json_t *hosts = describe_hosts(in), *array = json_array(), *host;
     const char *name;
     json_object_foreach(hosts, name, host)
         json_array_append(array, host);

@@ -12,7 +12,7 @@ static void add_problem(json_t *leftover, struct problems *p)
     switch (json_number_or(leftover, "kind", 0)) {
     case LEFTOVER_SNAPSHOT:
         problems_add(
-            p, HEALTH_WARNING, "snapshot_abandoned", subject,
+            p, HEALTH_WARNING, "operation_unfinished", subject,
             advice_format("Check that its command has ended, because a paused command or qbd 0.2 "
                           "does not report. Then run `qbd snapshot delete %s --deferred`. An "
                           "export also leaves a directory FILE.partial-* on its host.",
@@ -24,7 +24,7 @@ static void add_problem(json_t *leftover, struct problems *p)
         break;
     case LEFTOVER_JOIN:
         problems_add(
-            p, HEALTH_WARNING, "join_unfinished", subject,
+            p, HEALTH_WARNING, "operation_unfinished", subject,
             advice_format("Unless `qbd cluster join` or `qbd host promote` still runs there, "
                           "repeat it. To give the host up, run `qbd host remove %s`, and then `qbd "
                           "host promote` on another host if a manager is missing.",
@@ -37,7 +37,7 @@ static void add_problem(json_t *leftover, struct problems *p)
                 : "its daemons have never started");
         break;
     case LEFTOVER_MAINTENANCE:
-        problems_add(p, HEALTH_WARNING, "maintenance_overdue", subject,
+        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
                      advice_format("Run `qbd host maintenance %s off`. If the work continues, run "
                                    "`qbd host maintenance %s on` again.",
                                    subject, subject)
@@ -47,7 +47,7 @@ static void add_problem(json_t *leftover, struct problems *p)
                      owner, units_duration(deadline_ns).s);
         break;
     default:
-        problems_add(p, HEALTH_WARNING, "restart_unfinished", subject,
+        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
                      advice_format("Unless `qbd host restart` still runs there, repeat it, or run "
                                    "`qbd host maintenance %s off`.",
                                    subject)

@@ -96,8 +96,9 @@ static void check_failed_ports(const struct health_input *in, const char *from, 
     const struct inventory_node *n;
     for (uint32_t i = 0; json_object_size(ports) > 0 && (n = next_running(in->inventory, &i));) {
         const char *address = find_blocked(n, ports, found_ns);
-        if (address && !problems_have(p, "port_blocked", n->node.host))
-            problems_add(p, HEALTH_WARNING, "port_blocked", n->node.host,
+        if (address && !problems_have(p, "path_broken", n->node.host) &&
+            !problems_have(p, "path_broken", health_path_name(from, n->node.host).s))
+            problems_add(p, HEALTH_WARNING, "path_broken", n->node.host,
                          advice_to_open(in->inventory, from, n->node.host, ports).s,
                          "%s runs, but %s cannot open a new connection to it at %s (%s), so the "
                          "next restart or failover can stop volumes",
@@ -184,7 +185,7 @@ static void check_host_report(const struct health_input *in, const char *host, j
                      "this host cannot renew its certificate: %s",
                      json_text_or(findings, FINDING_RENEWAL, ""));
     if (json_object_get(findings, FINDING_KEY))
-        problems_add(p, HEALTH_WARNING, "operator_key_missing", host,
+        problems_add(p, HEALTH_WARNING, "renewal_fails", host,
                      "Run `qbd cluster renew` as root on that host.",
                      "this host cannot install its operator key, so its daemons may still have an "
                      "operator's rights: %s",
@@ -206,6 +207,12 @@ const char *rehearsals_unmounted_drive(const struct health_input *in,
                                        const struct inventory_node *disk)
 {
     return finding_of_drive(in, disk, FINDING_UNMOUNTED);
+}
+
+const char *rehearsals_failed_drive(const struct health_input *in,
+                                    const struct inventory_node *disk)
+{
+    return finding_of_drive(in, disk, FINDING_FAILED);
 }
 
 static void check_drive_is_unique(const struct health_input *in, const struct inventory_node *disk,

@@ -9,6 +9,9 @@ void rehearsals_check(const struct health_input *in, struct problems *p);
 /* Returns the text with which the disk's host reports that its drive is not mounted, or NULL. */
 const char *rehearsals_unmounted_drive(const struct health_input *in,
                                        const struct inventory_node *disk);
+/* Likewise for a drive that returns errors or hangs. A host checks only its silent disks. */
+const char *rehearsals_failed_drive(const struct health_input *in,
+                                    const struct inventory_node *disk);
 /* Returns true if a storage host cannot open a connection to this disk, or to the front end or the
  * manager on the disk's host. */
 bool rehearsals_path_is_blocked(const struct health_input *in, const char *from_host,

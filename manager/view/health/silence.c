@@ -49,9 +49,20 @@ static struct advice describe_obstacle(const struct health_input *in, struct pla
         return advice_format("%s. %s", health_obstacle_text(o.fit).cause,
                              health_obstacle_text(o.fit).remedy);
     if (!disk || (o.fit == FIT_DOWN && strcmp(disk->host, host) == 0))
-        return advice_format("no other host can take them. Add a host, or a disk on %s.", host);
+        return advice_format("no other host can take them. Add a disk on %s with `qbd disk add "
+                             "DRIVE`, or add a host.",
+                             host);
     struct obstacle_text text = health_obstacle_text(o.fit);
     return advice_format("they need %s, but %s. %s", disk->name, text.cause, text.remedy);
+}
+
+static struct advice describe_unplaced(const struct health_input *in, struct plan_outlook o,
+                                       const char *host)
+{
+    return advice_format("%s replicas cannot be replaced, because %s",
+                         o.n_placeable > 0 ? "Some of its" : "Its",
+                         o.n_unplaced > 0 ? describe_obstacle(in, o.obstacle, host).s
+                                          : "their volumes have no majority.");
 }
 
 static struct advice describe_healing(const struct health_input *in, struct plan_outlook o,
@@ -67,10 +78,7 @@ static struct advice describe_healing(const struct health_input *in, struct plan
         start = advice_format(" Healing has begun.");
     if (o.n_unplaced + o.n_without_majority == 0)
         return start;
-    return advice_format("%s %s replicas cannot be replaced, because %s", start.s,
-                         o.n_placeable > 0 ? "Some of its" : "Its",
-                         o.n_unplaced > 0 ? describe_obstacle(in, o.obstacle, host).s
-                                          : "their volumes have no majority.");
+    return advice_format("%s %s", start.s, describe_unplaced(in, o, host).s);
 }
 
 static struct plan_outlook outlook_of(const struct health_input *in,
@@ -94,6 +102,12 @@ static struct advice advice_for_maintenance(const char *host)
 
 /* ---- paths ---- */
 
+struct advice health_path_name(const char *host, const char *other_host)
+{
+    bool in_order = strcmp(host, other_host) < 0;
+    return advice_format("%s and %s", in_order ? host : other_host, in_order ? other_host : host);
+}
+
 bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
                         const char *from_host, struct problems *p)
 {
@@ -104,9 +118,7 @@ bool health_check_paths(const struct health_input *in, const struct inventory_no
         if ((from_host && strcmp(a, from_host) != 0) ||
             !reach_is_broken(in->inventory, manager, n, in->now_ns))
             continue;
-        bool in_order = strcmp(a, b) < 0;
-        problems_add(p, HEALTH_WARNING, "path_broken",
-                     advice_format("%s and %s", in_order ? a : b, in_order ? b : a).s,
+        problems_add(p, HEALTH_WARNING, "path_broken", health_path_name(a, b).s,
                      advice_format("Repair the network or the firewall between them. `qbd doctor` "
                                    "on %s tests each path.",
                                    a)
@@ -154,8 +166,9 @@ static struct advice advice_for_host(const struct health_input *in, const char *
         sum.n_unplaced += o.n_unplaced;
         sum.n_without_majority += o.n_without_majority;
         sum.obstacle = o.obstacle.fit > sum.obstacle.fit ? o.obstacle : sum.obstacle;
-        rebuild = advice_format("`qbd rebuild --lost %s`%s and ", n->node.name,
-                                disk ? ", the same for its other disks," : "");
+        if (!disk_marks(in, n).lost)
+            rebuild = advice_format("`qbd rebuild %s`%s and ", n->node.name,
+                                    rebuild.s[0] ? ", the same for its other disks," : "");
         disk = n;
     }
     if (disk && disk_marks(in, disk).maintenance)
@@ -169,20 +182,54 @@ static struct advice advice_for_host(const struct health_input *in, const char *
 
 /* ---- daemons ---- */
 
+const char *health_silence_cause(const struct health_input *in, const struct inventory_node *n)
+{
+    const char *drive = rehearsals_unmounted_drive(in, n);
+    drive = drive ? drive : rehearsals_failed_drive(in, n);
+    return drive ? drive : n->why.text;
+}
+
 static struct advice advice_for_disk(const struct health_input *in,
                                      const struct inventory_node *disk)
 {
-    const char *host = disk->node.host;
+    const char *host = disk->node.host, *name = disk->node.name;
     if (disk_marks(in, disk).maintenance)
         return advice_for_maintenance(host);
     struct advice check =
         rehearsals_unmounted_drive(in, disk)
             ? advice_format("Connect the drive, and run `qbd cluster start` on %s.", host)
+        : rehearsals_failed_drive(in, disk)
+            ? advice_format("Read the kernel log on %s. If you can repair the drive or its file "
+                            "system, run `qbd cluster start` there afterward.",
+                            host)
             : advice_format("Check qbd-replica on %s, and the network.", host);
     return advice_format(
-        "%s If the disk is lost, replace it and run `qbd rebuild --lost %s`.%s", check.s,
-        disk->node.name,
+        "%s If the disk is lost, replace it and run `qbd rebuild %s`.%s", check.s, name,
         describe_healing(in, outlook_of(in, disk), host, time_to_healing_ns(in, disk)).s);
+}
+
+struct advice health_describe_unplaced(const struct health_input *in,
+                                       const struct inventory_node *disk)
+{
+    struct plan_outlook o = outlook_of(in, disk);
+    if (o.n_unplaced + o.n_without_majority == 0)
+        return (struct advice){""};
+    return advice_format(" %s", describe_unplaced(in, o, disk->node.host).s);
+}
+
+struct advice health_advice_for_lost_disk(const struct health_input *in,
+                                          const struct inventory_node *disk)
+{
+    const char *name = disk->node.name;
+    struct plan_outlook o = outlook_of(in, disk);
+    if (!disk_marks(in, disk).lost)
+        return advice_format("Run `qbd rebuild %s` to replace its replicas and to remove it.%s",
+                             name, health_describe_unplaced(in, disk).s);
+    return advice_format("%s Afterward, when the healing has ended, run `qbd disk remove %s`.",
+                         o.n_unplaced + o.n_without_majority > 0
+                             ? describe_unplaced(in, o, disk->node.host).s
+                             : "The manager replaces its replicas.",
+                         name);
 }
 
 static void add_closed_host(const struct inventory_node *n, struct problems *p)
@@ -200,7 +247,7 @@ void health_check_silence(const struct health_input *in, const struct inventory_
                           struct problems *p)
 {
     const char *name = n->node.name, *host = n->node.host;
-    const char *drive = rehearsals_unmounted_drive(in, n), *why = drive ? drive : n->why.text;
+    const char *why = health_silence_cause(in, n);
     struct unit_text silence = units_duration(in->now_ns - n->heard_ns);
     struct advice state = n->n_shards > 0 ? advice_format("has been unreachable for %s", silence.s)
                                           : advice_format("is unreachable");
@@ -241,15 +288,35 @@ bool health_host_explains_guard(const struct health_input *in)
     return host && health_host_is_down(in, host);
 }
 
-bool health_host_explains_obstacle(const struct health_input *in, const struct inventory_group *g)
+/* The advice of these problems says what keeps the disk's replicas from being replaced. */
+static bool names_obstacle(const struct health_input *in, const struct inventory_node *disk,
+                           enum fit fit, bool heals_early, const struct problems *p)
+{
+    const char *name = disk->node.name;
+    struct plan_outlook o = outlook_of(in, disk);
+    struct health_disk marks = disk_marks(in, disk);
+    bool is_due = (heals_early || marks.gone) && !marks.maintenance;
+    if (o.n_unplaced == 0)
+        return false;
+    if (is_due && health_host_is_down(in, disk->node.host))
+        return true;
+    /* The outlook has the obstacle of only one of the disk's replicas. */
+    if (health_obstacle_text(fit).cause != health_obstacle_text(o.obstacle.fit).cause)
+        return false;
+    return problems_have(p, "disk_lost", name) ||
+           (disk_failure(disk) && problems_have(p, "replica_failed", name)) ||
+           (is_due && (problems_have(p, "disk_gone", name) || problems_have(p, "disk_down", name)));
+}
+
+bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
+                              enum fit fit, const struct problems *p)
 {
     /* With a nearly full witness, the planner does not wait until the disk is gone. */
     bool heals_early = membership_count_witnesses(&g->membership) > 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct inventory_node *n =
             inventory_find_node(in->inventory, &g->membership.voter[i]);
-        if (n && (heals_early || disk_marks(in, n).gone) && !disk_marks(in, n).maintenance &&
-            outlook_of(in, n).n_unplaced > 0 && health_host_is_down(in, n->node.host))
+        if (n && names_obstacle(in, n, fit, heals_early, p))
             return true;
     }
     return false;

@@ -20,6 +20,7 @@ struct totals {
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     uint64_t queued_bytes; /* Of the lost copies whose replacement has not begun. */
     int may_fail;
+    json_t *hosts_with_disks; /* No other host can have a local copy. */
     uint64_t n_with_user;
     double local_shares; /* The sum over those volumes. */
     uint64_t n_drafts, n_unconnected, n_pending, n_migrating;
@@ -114,7 +115,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
         t->unconnected = &m->label;
     }
     struct host_name user = health_user_host(in->inventory, v->group);
-    if (user.s[0]) {
+    if (json_object_get(t->hosts_with_disks, user.s)) {
         t->n_with_user++;
         t->local_shares += health_local_share(in->inventory, v->group, user.s);
     }
@@ -146,6 +147,9 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     struct verdict v;
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (!inventory_is_removed(inv->disks.at[i]) && inv->disks.at[i]->node.host[0])
+            json_put_flag(t->hosts_with_disks, inv->disks.at[i]->node.host, true);
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (!health_is_volume(in, inv->groups[i]))
             continue;
@@ -257,9 +261,14 @@ static void check_management(const struct health_input *in, struct problems *p)
                          .s,
                      "no leading manager answers, so healing and changes of volumes wait; I/O "
                      "does not need a manager");
+}
+
+/* These problems follow from those of the disks, so check_daemons() must come first. */
+static void check_healing(const struct health_input *in, struct problems *p)
+{
     if (in->guard != PLAN_GUARD_NONE && !health_host_explains_guard(in))
         problems_add(p, HEALTH_WARNING, "healing_paused", "",
-                     "Check the power and the network. Run `qbd rebuild --lost DISK` for each "
+                     "Check the power and the network. Run `qbd rebuild DISK` for each "
                      "disk that is really lost.",
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
@@ -268,13 +277,17 @@ static void check_management(const struct health_input *in, struct problems *p)
             g ? inventory_find_group(in->inventory, label_volume(&g->membership.label, g->id))
               : NULL;
         if (!lead || label_is_in_trash(&lead->membership.label) ||
-            health_host_explains_obstacle(in, g))
+            health_explains_obstacle(in, g, in->unplaced[i].obstacle.fit, p))
             continue;
         problems_select(p, lead->id,
                         health_is_volume(in, lead) ? lead->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);
+}
+
+static void check_orphans(const struct health_input *in, struct problems *p)
+{
     if (in->n_orphans > 0)
         problems_add(p, HEALTH_WARNING, "orphans", "",
                      "Run `qbd orphan list` to see them. Start the missing disks of those that you "
@@ -554,13 +567,15 @@ json_t *health_status(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
     struct problems p = {.covers_cluster = true};
-    struct totals t = {.attachments = json_object()};
+    struct totals t = {.attachments = json_object(), .hosts_with_disks = json_object()};
     char id[37];
     check_management(in, &p);
-    check_former_members(in, &p);
     health_check_certificates(in, &p);
     health_check_layout(in, &p);
     check_daemons(in, &p);
+    check_healing(in, &p);
+    check_orphans(in, &p);
+    check_former_members(in, &p);
     check_late_hosts(in, &p);
     rehearsals_check(in, &p);
     health_check_space(in, &p);
@@ -579,9 +594,13 @@ json_t *health_status(const struct health_input *in)
     add_disks(status, in, &t);
     json_object_set_new(status, "attachments", attachments_json(&t));
     json_decref(t.attachments);
+    json_decref(t.hosts_with_disks);
     json_object_set(status, "mirrors", in->mirrors);
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
-    json_object_set_new(status, "notes", notes_json(status, in, &t));
+    json_t *upgrade = health_add_versions(in, status), *notes = notes_json(status, in, &t);
+    if (upgrade)
+        add_note(notes, "upgrade_unfinished", upgrade);
+    json_object_set_new(status, "notes", notes);
     return status;
 }

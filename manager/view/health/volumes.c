@@ -245,11 +245,51 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
     }
 }
 
+static unsigned count_voters_on(const struct verdict *v, const char *host)
+{
+    unsigned n = 0;
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        n += c->disk && c->state != COPY_LOST && strcmp(c->disk->node.host, host) == 0;
+    return n;
+}
+
+/* The planner never gives a host two voters of a group, but a drive can move to another host. In a
+ * cluster of one host, no volume is expected to survive the failure of that host. */
+static void check_shared_host(const struct health_input *in, const struct verdict *v,
+                              const char *host, struct problems *p)
+{
+    unsigned n = count_voters_on(v, host);
+    bool has_other_host = false, has_free_host = false;
+    for (uint32_t i = 0; n > 1 && !has_free_host && i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        if (inventory_is_removed(disk) || strcmp(disk->node.host, host) == 0)
+            continue;
+        has_other_host = true;
+        has_free_host = count_voters_on(v, disk->node.host) == 0;
+    }
+    if (!has_other_host)
+        return;
+    problems_add(
+        p, HEALTH_WARNING, has_free_host ? "too_few_replicas" : "no_placement", host,
+        has_free_host
+            ? "The manager moves a replica to another host that has a usable disk with "
+              "room. If none has, add a disk or a host."
+            : "Add a host with `qbd cluster join`. The manager then moves a replica there.",
+        "this host has %u of the %u replicas of %s, so its failure would %s", n, v->n_voters,
+        is_catalog(v) ? "the catalog" : "a volume",
+        membership_has_quorum_without(&v->group->membership, n) ? "take several at once"
+        : is_catalog(v)                                         ? "leave no leading manager"
+                                                                : "stop the volume");
+}
+
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     check_majority(in, v, p);
     for (unsigned i = 0; i < v->n_copies; i++)
         check_copy(in, v, &v->copy[i], i < v->n_voters, p);
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (c->disk)
+            check_shared_host(in, v, c->disk->node.host, p);
     if (!is_catalog(v) &&
         membership_count_copies(&v->group->membership) < v->lead->membership.label.n_replicas)
         problems_add(p, HEALTH_WARNING, "too_few_replicas", "",

@@ -140,13 +140,22 @@ static const struct copy *find_absent(const struct verdict *v)
     return NULL;
 }
 
+static struct advice advice_for_lost(const struct copy *c)
+{
+    return advice_format("The manager replaces %s if another disk can take its place. Otherwise "
+                         "add a disk on %s with `qbd disk add DRIVE`, or add a host.",
+                         c->name, c->disk->node.host);
+}
+
 static struct advice advice_for_absent(const struct copy *c)
 {
+    if (c->state == COPY_LOST)
+        return advice_for_lost(c);
     if (copy_catches_up(c))
         return advice_format("%s %s to catch up.", copy_is_full(c) ? "Make room for" : "Wait for",
                              c->name);
     return advice_format("Bring %s back. If it is lost, add a disk with `qbd disk add DRIVE` or a "
-                         "server, and run `qbd rebuild --lost %s`.",
+                         "server, and run `qbd rebuild %s`.",
                          c->name, c->name);
 }
 
@@ -229,13 +238,16 @@ void health_check_witness(const struct health_input *in, const struct verdict *v
     else if (v->n_current_copies != 2)
         check_absent(in, v, p);
     else if (witness && witness->state != COPY_UP_TO_DATE && !copy_catches_up(witness))
-        problems_add(p, HEALTH_WARNING, "witness_down", witness->name,
-                     advice_format("Bring %s back. If it is lost, add a disk on a third host, and "
-                                   "run `qbd rebuild --lost %s`.",
-                                   witness->name, witness->name)
-                         .s,
-                     "this witness does not work; there are two copies, but one more failure stops "
-                     "the volume");
+        problems_add(
+            p, HEALTH_WARNING, "witness_down", witness->name,
+            witness->state == COPY_LOST
+                ? advice_for_lost(witness).s
+                : advice_format("Bring %s back. If it is lost, add a disk on a third host, and "
+                                "run `qbd rebuild %s`.",
+                                witness->name, witness->name)
+                      .s,
+            "this witness does not work; there are two copies, but one more failure stops "
+            "the volume");
     else if (v->n_voters == 2 && v->lead->membership.label.n_replicas == 2)
         problems_add(p, HEALTH_WARNING, "witness_down", "",
                      "The manager adds a witness if a third host has a disk with room.",

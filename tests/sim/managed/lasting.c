@@ -296,7 +296,8 @@ static bool obstacle_is_reported(struct managed *s)
         if (EXEMPT(no_place, d->cut_from && (s->has_witnesses || s->has_code) &&
                                  operator_sees_problem(s, "code", "resync_stalled")))
             return true;
-    return operator_sees_problem(s, "code", "no_placement");
+    return operator_sees_problem(s, "code", "no_placement") ||
+           operator_sees_problem(s, "advice", "cannot be replaced, because");
 }
 
 static const char *is_healed(struct daemon *d)

@@ -249,6 +249,7 @@ void operator_act(struct managed *s);
  * Returns NULL if the run has too many volumes. */
 struct user_volume *operator_create_now(struct managed *s, unsigned filled_blocks);
 /* Returns true if the status has a problem with this code or subject, or no manager answers. */
+/* For the key "advice", `value` is a part of the text. */
 bool operator_sees_problem(struct managed *s, const char *key, const char *value);
 /* Sets the settings of the simulation. Returns false if the request failed. */
 bool operator_configure(struct managed *s);

@@ -341,7 +341,8 @@ bool operator_sees_problem(struct managed *s, const char *key, const char *value
     json_t *status = operator_ask(s, NULL, "GET /v1/status"), *problem;
     size_t i;
     json_array_foreach(json_object_get(status, "problems"), i, problem)
-        if (strcmp(json_text_or(problem, key, ""), value) == 0) {
+        if (strcmp(key, "advice") == 0 ? strstr(json_text(problem, key), value) != NULL
+                                       : json_text_is(problem, key, value)) {
             managed_tell(s, "the status says: %s", json_text_or(problem, "message", ""));
             return true;
         }

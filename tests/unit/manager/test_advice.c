@@ -74,19 +74,47 @@ TEST(clients_move_to_another_front_end)
     expect_healthy();
 }
 
-/* Advice: disk_gone, no_placement, disk_lost */
+/* Advice: disk_gone */
 TEST(a_dead_disk_is_replaced)
 {
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     power_off("d3");
-    expect_problem("no_placement", "", "Add a disk on a host that has no working replica");
-    add_disk("h3", RIG_DISK_BYTES);
+    expect_problem("disk_gone", "d3", "Add a disk on h3");
+    pass_s(10);
     expect_only("disk_gone");
-    expect_problem("disk_gone", "d3", "`qbd rebuild --lost d3`");
-    ask("POST /v1/disks/d3/lost"); /* The command is interrupted after its first step. */
-    expect_problem("disk_lost", "d3", "`qbd rebuild --lost d3`");
+    add_disk("h3", RIG_DISK_BYTES);
+    expect_problem("disk_gone", "d3", "`qbd rebuild d3`");
     rebuild("d3");
     expect_healthy();
+}
+
+/* Advice: disk_lost */
+TEST(a_lost_disk_without_a_spare_is_one_problem)
+{
+    power_off("d3");
+    expect_problem("disk_down", "d3", "`qbd rebuild d3`");
+    ask("POST /v1/disks/d3/lost"); /* The command is interrupted after its first step. */
+    pass_s(10);
+    expect_only("disk_lost");
+    json_t *problem = expect_problem("disk_lost", "d3", "Add a disk on h3");
+    assert_null(strstr(json_text(problem, "advice"), "qbd rebuild"));
+    add_disk("h3", RIG_DISK_BYTES);
+    pass_s(30);
+    expect_problem("disk_lost", "d3", "`qbd disk remove d3`");
+    assert_int_equal(json_count(ask("GET /v1/disks/d3"), "volumes"), 0);
+    ask("DELETE /v1/disks/d3");
+    expect_healthy();
+}
+
+TEST(a_lost_disk_that_returns_is_one_problem)
+{
+    power_off("d3");
+    expect_problem("disk_down", "d3", "");
+    ask("POST /v1/disks/d3/lost");
+    start("d3");
+    pass_s(10);
+    expect_only("disk_lost");
+    expect_problem("disk_lost", "d3", "Add a disk on h3");
 }
 
 TEST(a_drained_disk_is_named_as_the_obstacle)
@@ -96,9 +124,37 @@ TEST(a_drained_disk_is_named_as_the_obstacle)
     ask("POST /v1/disks/d4/drain");
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     power_off("d3");
-    expect_problem("no_placement", "d4", "`qbd disk drain DISK --cancel`");
+    expect_problem("disk_gone", "d3", "d4, but it is drained. Run `qbd disk drain DISK --cancel`");
     ask("DELETE /v1/disks/d4/drain");
+    expect_problem("disk_gone", "d3", "Healing has begun");
     expect_only("disk_gone");
+}
+
+static void move_drive(const char *disk, const char *host)
+{
+    struct rig_daemon *d = daemon_named(disk);
+    TEXT_SET(d->node.host, host);
+    discovery_update(d->discovery, &d->node);
+    power_off(disk);
+    start(disk);
+}
+
+/* Advice: no_placement */
+TEST(a_host_with_two_replicas_of_a_volume_is_relieved)
+{
+    move_drive("d3", "h2");
+    json_t *problem = expect_problem("no_placement", "h2", "Add a host");
+    assert_non_null(strstr(json_text(problem, "message"), "would stop the volume (volume db)"));
+    add_disk("h4", RIG_DISK_BYTES);
+    expect_healthy();
+}
+
+TEST(the_trash_does_not_count_as_volumes_of_a_disk)
+{
+    assert_int_equal(json_count(ask("GET /v1/disks/d1"), "volumes"), 1);
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+    assert_int_equal(json_count(json_object_get(status(), "volumes"), "trash"), 1);
+    assert_int_equal(json_count(ask("GET /v1/disks/d1"), "volumes"), 0);
 }
 
 TEST(a_drain_names_a_new_disk_that_has_died)
@@ -127,7 +183,7 @@ TEST(disks_that_are_really_lost_are_rebuilt)
     add_disk("h5", RIG_DISK_BYTES);
     pass_s(10);
     power_off("d3 d4");
-    expect_problem("healing_paused", "", "`qbd rebuild --lost DISK` for each");
+    expect_problem("healing_paused", "", "`qbd rebuild DISK` for each");
     expect_problem("disk_down", "d3", "healing is paused");
     rebuild("d3");
     rebuild("d4");
@@ -424,7 +480,7 @@ TEST(hung_and_slow_disks_are_rebuilt)
     add_disk("h3", RIG_DISK_BYTES);
     delay_writes("d3", 3600 * NS_PER_S);
     fill("db", BLOCK_SIZE);
-    expect_problem("disk_hung", "d3", "`qbd rebuild --lost");
+    expect_problem("disk_hung", "d3", "`qbd rebuild");
     rebuild("d3");
     expect_healthy();
 
@@ -432,7 +488,7 @@ TEST(hung_and_slow_disks_are_rebuilt)
     delay_writes("d2", 900 * NS_PER_MS);
     for (unsigned i = 0; i < 30; i++, pass_s(1))
         assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
-    expect_problem("disk_slow", "d2", "`qbd rebuild --lost d2`");
+    expect_problem("disk_slow", "d2", "`qbd rebuild d2`");
     rebuild("d2");
     expect_healthy();
 }
@@ -443,8 +499,8 @@ TEST(half_of_the_disks_can_be_slow)
     delay_writes("d2", 300 * NS_PER_MS);
     delay_writes("d3", 300 * NS_PER_MS);
     pass_s(60);
-    expect_problem("disk_slow", "d2", "`qbd rebuild --lost d2`");
-    expect_problem("disk_slow", "d3", "`qbd rebuild --lost d3`");
+    expect_problem("disk_slow", "d2", "`qbd rebuild d2`");
+    expect_problem("disk_slow", "d3", "`qbd rebuild d3`");
 }
 
 /* Each change of the membership needs the slow disk, and outlasts the manager's command. */

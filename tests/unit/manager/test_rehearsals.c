@@ -10,6 +10,8 @@
 #include "base/discovery/port_check.h"
 #include "base/util/text.h"
 
+#define BLOCKED_PORT "cannot open a new connection"
+
 static void check_ports_from(const char *frontend)
 {
     /* The simulated managers have no API port. */
@@ -30,10 +32,10 @@ static bool may_stop(const char *host)
     return json_is_true(json_object_get(ask("GET /v1/hosts/%s/ok-to-stop", host), "ok"));
 }
 
-static void expect_never(const char *code, unsigned seconds)
+static void expect_never(const char *text, unsigned seconds)
 {
     for (unsigned i = 0; i < seconds; i++, pass_s(1))
-        assert_null(strstr(json_dumps(json_object_get(status(), "problems"), 0), code));
+        assert_null(strstr(json_dumps(json_object_get(status(), "problems"), 0), text));
 }
 
 static void block_and_open(const char *daemon, const char *address)
@@ -42,13 +44,13 @@ static void block_and_open(const char *daemon, const char *address)
     pass_s(45);
     assert_false(may_stop("h1"));
     assert_true(may_stop("h3"));
-    expect_problem("port_blocked", "h3", strchr(address, ':') + 1);
+    expect_problem("path_broken", "h3", strchr(address, ':') + 1);
     sim_link(cluster->world, "fe2", daemon)->blocked = NULL;
     expect_healthy();
     assert_true(may_stop("h1"));
 }
 
-/* Advice: port_blocked */
+/* Advice: path_broken */
 TEST(each_blocked_port_is_named_until_it_is_opened)
 {
     check_ports_from("fe2");
@@ -65,7 +67,7 @@ TEST(a_refused_handshake_counts_although_the_port_is_open)
     discovery_free(d->discovery);
     for (uint32_t i = 0; i < 3 * book_size(d->book); i++)
         book_gate_note_probe(book_gate(d->book), i / 3, 1, -EPROTO, "unknown CA");
-    json_t *p = expect_problem("port_blocked", "h3", "`qbd doctor` on h2");
+    json_t *p = expect_problem("path_broken", "h3", "`qbd doctor` on h2");
     assert_non_null(strstr(json_text_or(p, "message", ""), "unknown CA"));
 }
 
@@ -74,9 +76,9 @@ TEST(a_reboot_blocks_no_port)
     check_ports_from("fe2");
     for (unsigned down_s = 1; down_s < 70; down_s += 13) {
         power_off("h3");
-        expect_never("port_blocked", down_s);
+        expect_never(BLOCKED_PORT, down_s);
         start("h3");
-        expect_never("port_blocked", 40);
+        expect_never(BLOCKED_PORT, 40);
     }
 }
 
@@ -84,11 +86,11 @@ TEST(a_slow_link_or_a_past_partition_blocks_no_port)
 {
     check_ports_from("fe2");
     cut("h2", "h1 h3");
-    expect_never("port_blocked", 60);
+    expect_never(BLOCKED_PORT, 60);
     repair_network();
     sim_link(cluster->world, "fe2", "d3")->latency_ns =
         (struct sim_range){3 * NS_PER_S, 6 * NS_PER_S};
-    expect_never("port_blocked", 120);
+    expect_never(BLOCKED_PORT, 120);
 }
 
 TEST(each_daemon_reports_its_unwritable_state)
@@ -135,6 +137,31 @@ TEST(only_its_own_host_can_report_the_drive_of_a_disk)
     assert_non_null(strstr(json_text_or(p, "message", ""), "xyz"));
     start("d2");
     expect_healthy();
+}
+
+TEST(a_dead_drive_is_named_in_place_of_the_network)
+{
+    static const char report[] =
+        "PUT /v1/hosts/%s/attachments {'volumes':{},'findings':{'failed_drives':{'d2':'EIO'}}}";
+    assert_int_equal(json_array_size(json_object_get(ask(report, "h2"), "silent_disks")), 0);
+    expect_healthy();
+    power_off("d2");
+    expect_problem("disk_down", "d2", "");
+    assert_int_equal(json_array_size(json_object_get(ask(report, "h1"), "silent_disks")), 0);
+    json_t *silent = json_object_get(ask(report, "h2"), "silent_disks");
+    assert_string_equal(json_string_value(json_array_get(silent, 0)), "d2");
+    json_t *p = expect_problem("disk_down", "d2", "kernel log on h2");
+    assert_non_null(strstr(json_text(p, "message"), "EIO"));
+    assert_null(strstr(json_text(p, "advice"), "network"));
+    assert_string_equal(json_text(ask("GET /v1/disks/d2"), "error"), "EIO");
+}
+
+TEST(a_partition_is_one_problem)
+{
+    check_ports_from("fe2");
+    cut("h2", "h3");
+    pass_s(60);
+    expect_only("path_broken");
 }
 
 EACH_TEST(WITH(rig_setup, rig_teardown));

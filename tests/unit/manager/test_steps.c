@@ -157,17 +157,17 @@ static void backdate(const char *key, uint64_t by_s)
         catalog_update(c, "host", "h2", json_pack("{sI}", key, (json_int_t)(since_s - by_s))), 0);
 }
 
-/* Advice: maintenance_overdue, restart_unfinished */
+/* Advice: operation_unfinished */
 TEST(a_forgotten_turn_is_named)
 {
     ask("POST /v1/hosts/h2/restart {}");
     backdate("restarting_s", 3600);
-    expect_problem("restart_unfinished", "h2", "`qbd host maintenance h2 off`");
+    expect_problem("operation_unfinished", "h2", "`qbd host maintenance h2 off`");
     refused("refused", "PATCH /v1/hosts/h3 {'maintenance':true}");
     ask("PATCH /v1/hosts/h2 {'maintenance':false}");
     ask("PATCH /v1/hosts/h2 {'maintenance':true}");
     backdate("maintenance_s", 86400);
-    json_t *problem = expect_problem("maintenance_overdue", "h2", "`qbd host maintenance h2 on`");
+    json_t *problem = expect_problem("operation_unfinished", "h2", "`qbd host maintenance h2 on`");
     assert_non_null(strstr(json_text(problem, "message"), "h1"));
     ask("PATCH /v1/hosts/h2 {'maintenance':true}");
     expect_healthy();
@@ -184,7 +184,7 @@ static void expect_problem_to_outlast_the_leader(const char *code)
     start("m1");
 }
 
-/* Advice: join_unfinished */
+/* Advice: operation_unfinished */
 TEST(an_abandoned_join_is_named)
 {
     struct node host = principal_make("new", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
@@ -194,13 +194,13 @@ TEST(an_abandoned_join_is_named)
     book_publish(leading()->book, &host);
     pass_s(20);
     assert_no_problem();
-    expect_problem("join_unfinished", "new", "`qbd host remove new`");
-    expect_problem_to_outlast_the_leader("join_unfinished");
+    expect_problem("operation_unfinished", "new", "`qbd host remove new`");
+    expect_problem_to_outlast_the_leader("operation_unfinished");
     ask("DELETE /v1/hosts/new");
     expect_healthy();
 }
 
-/* Advice: snapshot_abandoned */
+/* Advice: operation_unfinished */
 TEST(a_temporary_snapshot_is_named_when_its_reports_end)
 {
     const char *name = "backup-export-97fb5f85"; /* The hash of h3. */
@@ -212,9 +212,10 @@ TEST(a_temporary_snapshot_is_named_when_its_reports_end)
         ask("PUT " DB "/snapshots/%s/use", db, id);
     }
     pass_s(60);
-    json_t *problem = expect_problem("snapshot_abandoned", NULL, "`qbd snapshot delete db@backup-");
+    json_t *problem =
+        expect_problem("operation_unfinished", NULL, "`qbd snapshot delete db@backup-");
     assert_non_null(strstr(json_text(problem, "message"), "h3"));
-    expect_problem_to_outlast_the_leader("snapshot_abandoned");
+    expect_problem_to_outlast_the_leader("operation_unfinished");
     ask("DELETE " DB "/snapshots/%s?deferred", db, name);
     expect_healthy();
 }
@@ -231,7 +232,7 @@ TEST(only_a_host_that_can_report_must_report_its_snapshot)
     pass_s(120);
     assert_no_problem();
     ask("PUT /v1/hosts/c/attachments {'volumes':{},'findings':{}}");
-    expect_problem("snapshot_abandoned", NULL, "");
+    expect_problem("operation_unfinished", NULL, "");
 }
 
 /* The rig has no launcher, so each backup fails. */

@@ -25,6 +25,7 @@ static int list_hosts(struct invocation *in)
                                             {"CAPACITY", "capacity_bytes", COLUMN_MEDIUM},
                                             {"USED", "used_bytes", COLUMN_LOW},
                                             {"ADDRESS", "address", COLUMN_HIGH},
+                                            {"VERSION", "version", COLUMN_HIGH},
                                             {0}};
     json_t *hosts = verb_call(in, "GET", NULL, "/v1/hosts");
     for (size_t i = 0; i < json_array_size(hosts); i++)
@@ -47,6 +48,7 @@ static int show_host(struct invocation *in)
                                                  {"role:", "role"},
                                                  {"rack:", "rack"},
                                                  {"state:", "state"},
+                                                 {"version:", "version"},
                                                  {"maintenance:", "maintenance"},
                                                  {"manages volumes:", "manages_volumes"},
                                                  {"capacity:", "capacity_bytes"},

@@ -68,6 +68,19 @@ static void print_daemons(FILE *f, json_t *status)
                 number(disks, "draining"), number(disks, "maintenance"));
 }
 
+static void print_versions(FILE *f, json_t *status)
+{
+    json_t *version;
+    size_t i;
+    if (!json_object_get(status, "format_level"))
+        return;
+    fputs("version:   ", f);
+    json_array_foreach(json_object_get(status, "versions"), i, version)
+        fprintf(f, "%s%s", i ? " and " : "", json_string_value(version));
+    fprintf(f, "%s; format level %" PRIu64 "\n", i ? "" : "unknown",
+            number(status, "format_level"));
+}
+
 static void print_available(FILE *f, json_t *o)
 {
     fprintf(f, "%s left for data with %" PRIu64 " replica%s\n",
@@ -205,6 +218,7 @@ static void print_summary(FILE *f, json_t *status)
     print_volumes(f, status);
     fputc('\n', f);
     print_daemons(f, status);
+    print_versions(f, status);
     print_space(f, json_object_get(status, "capacity"));
     print_snapshots(f, status);
     print_mirrors(f, json_object_get(status, "mirrors"));

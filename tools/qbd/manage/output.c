@@ -76,7 +76,8 @@ void output_fields(json_t *o, const struct output_field *fields)
 {
     for (const struct output_field *f = fields; f->key; f++) {
         char *text = format_cell(o, f->key, false);
-        terminal_wrap(stdout, 0, FIELD_INDENT, "%-*s %s\n", FIELD_INDENT - 1, f->heading, text);
+        if (strcmp(text, "-") != 0)
+            terminal_wrap(stdout, 0, FIELD_INDENT, "%-*s %s\n", FIELD_INDENT - 1, f->heading, text);
         free(text);
     }
 }

@@ -14,7 +14,7 @@ struct output_field {
 
 void output_json(json_t *value);
 void output_table(json_t *rows, const struct column *columns);
-/* Prints one line for each field. */
+/* Prints one line for each field that has a value. */
 void output_fields(json_t *o, const struct output_field *fields);
 /* Prints an array of problems with their advice, after an empty line. */
 void output_problems(FILE *f, json_t *problems);

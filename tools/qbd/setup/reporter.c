@@ -12,9 +12,12 @@
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
 #include "base/log/log.h"
+#include "base/util/must.h"
+#include "base/util/text.h"
 #include "base/util/thread.h"
 #include "tools/qbd/device/device_service.h"
 #include "tools/qbd/setup/drive_mount.h"
+#include "tools/qbd/setup/drive_probe.h"
 
 #define LOOK_MS 5000u
 #define REPEAT_MS 15000u
@@ -23,7 +26,16 @@
 #define REPORTED_MAX 800u
 #define REPORTED_WORKING_MAX 700u
 
+/* A disk of this host that does not answer the leader. */
+struct silent_disk {
+    struct silent_disk *next;
+    char name[NAME_MAX_BYTES];
+    bool has_returned; /* It is kept only until its probe has ended. */
+    struct drive_probe probe;
+};
+
 struct reporter {
+    struct silent_disk *silent;
     /* Each is the member `volumes` of a HostReport (openapi.json), or NULL. */
     json_t *seen, *sent;
     uint64_t due_ms;
@@ -78,7 +90,51 @@ static int check_drive_of(void *findings, const struct node_config *c, struct wh
     return 0;
 }
 
-static json_t *collect_findings(const struct host *h, bool is_settled)
+static struct silent_disk *find_silent(struct silent_disk *d, const char *name)
+{
+    while (d && strcmp(d->name, name) != 0)
+        d = d->next;
+    return d;
+}
+
+/* `names` is the member `silent_disks` of the leader's reply. */
+static void take_silent_disks(struct reporter *r, const json_t *names)
+{
+    for (struct silent_disk *d = r->silent; d; d = d->next)
+        d->has_returned = true;
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        const char *name = json_string_value(json_array_get(names, i));
+        if (!name)
+            continue;
+        struct silent_disk *d = find_silent(r->silent, name);
+        if (!d) {
+            d = must_calloc(1, sizeof *d);
+            TEXT_SET(d->name, name);
+            d->next = r->silent;
+            r->silent = d;
+            r->due_ms = 0;
+        }
+        d->has_returned = false;
+    }
+    for (struct silent_disk **link = &r->silent, *d; (d = *link);) {
+        if (d->has_returned && drive_probe_end(&d->probe)) {
+            *link = d->next;
+            free(d);
+        } else {
+            link = &d->next;
+        }
+    }
+}
+
+static int probe_drive_of(void *silent, const struct node_config *c, struct why *why)
+{
+    struct silent_disk *d = find_silent(silent, c->node.name);
+    if (d && !d->has_returned && c->data[0])
+        drive_probe_run(&d->probe, c->data);
+    return 0;
+}
+
+static json_t *collect_findings(const struct reporter *r, const struct host *h, bool is_settled)
 {
     json_t *findings = NULL;
     struct why why;
@@ -86,6 +142,12 @@ static json_t *collect_findings(const struct host *h, bool is_settled)
         node_json_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
                        &why) < 0)
         findings = json_object();
+    if (r->silent)
+        (void)!host_each_node(h, probe_drive_of, r->silent, &why);
+    for (const struct silent_disk *d = r->silent; d; d = d->next)
+        if (d->probe.finding && !d->has_returned)
+            note_drive(findings, d->probe.finding, d->name, &d->probe.why);
+    /* This comes second, because it knows more about a drive that is not mounted. */
     (void)!host_each_node(h, check_drive_of, findings, &why);
     if (write_check(host_path(h, "tls").s, &why) < 0)
         json_put_text(findings, FINDING_STATE, why.text);
@@ -193,15 +255,18 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
     r->sent = settle(r->seen, seen_before);
     if (clock_now_ms() < r->due_ms && json_equal(r->sent, sent_before) && !renewal_has_failed())
         return;
-    json_auto_t *findings = collect_findings(h, clock_now_ms() >= r->settled_ms);
+    json_auto_t *findings = collect_findings(r, h, clock_now_ms() >= r->settled_ms);
     c->api.wait_ms = 0;
     c->api.answer_ms = LOOK_MS;
-    json_auto_t *reply =
-        cluster_call(c, "PUT", json_pack("{sO sO}", "volumes", r->sent, "findings", findings), &why,
-                     "/v1/hosts/%s/attachments", c->host);
+    json_auto_t *reply = cluster_call(
+        c, "PUT",
+        json_pack("{sO sO ss}", "volumes", r->sent, "findings", findings, "version", QBD_VERSION),
+        &why, "/v1/hosts/%s/attachments", c->host);
     /* A leader of 0.2 has no such route. */
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
     r->due_ms = failed || json_object_size(findings) > 0 ? 0 : clock_now_ms() + REPEAT_MS;
+    if (reply)
+        take_silent_disks(r, json_object_get(reply, "silent_disks"));
     if (failed) {
         reporter_note_renewal(FINDING_RENEWAL, NULL);
         r->settled_ms = clock_now_ms() + REPEAT_MS + LOOK_MS;

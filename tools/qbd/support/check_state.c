@@ -12,7 +12,7 @@
 /* Only the status knows whether other hosts reach this one, and what the daemons' users may do. */
 static int print_failed_rehearsals(const void *argument, struct why *why)
 {
-    static const char *const codes[] = {"port_blocked", "state_unwritable", "renewal_fails",
+    static const char *const codes[] = {"path_broken", "state_unwritable", "renewal_fails",
                                         "address_changed"};
     const struct examination *e = argument;
     struct api_client api = {.book = e->cluster->book, .tls_dir = e->cluster->tls};

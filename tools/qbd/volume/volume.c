@@ -250,7 +250,7 @@ static void add_locality_texts(json_t *volume)
     for (size_t i = 0; i < ARRAY_LEN(texts); i++)
         if (strcmp(json_text_or(volume, "locality_state", ""), texts[i][0]) == 0)
             json_put_text(volume, "locality_text", texts[i][1]);
-    if (json_is_number(share))
+    if (json_is_number(share) && !json_text_is(volume, "locality_state", "no_host"))
         json_object_set_new(volume, "local_text",
                             json_sprintf("%.0f %% on %s", 100 * json_number_value(share),
                                          json_text_or(volume, "local_host", "")));

@@ -142,6 +142,62 @@ static bool has_note(const char *code)
     return found;
 }
 
+TEST(the_health_counts_hosts)
+{
+    rig_start(3);
+    TEXT_SET(rig_disk(2)->node.host, "host-1");
+    expect("warning", 1, "no_placement");
+    assert_non_null(strstr(message, "host-1: this host has 2 of the 3 replicas"));
+    rig.marks[2].lost = true; /* Its successor may be on the same host. */
+    rig_fail(2);
+    expect("warning", 0, "disk_lost");
+
+    rig_start(4);
+    TEXT_SET(rig_disk(2)->node.host, "host-1");
+    expect("warning", 1, "too_few_replicas");
+    for (unsigned i = 0; i < 4; i++)
+        TEXT_SET(rig_disk(i)->node.host, "host-1");
+    expect("ok", 1, "");
+}
+
+static void expect_upgrade(const char *versions, const char *note)
+{
+    json_auto_t *status = health_status(&rig.in);
+    char text[2000] = "";
+    json_dumpb(json_object_get(status, "versions"), text, sizeof text - 1, 0);
+    assert_string_equal(text, versions);
+    json_dumpb(json_object_get(status, "notes"), text, sizeof text - 1, 0);
+    assert_int_equal(has_note("upgrade_unfinished"), note != NULL);
+    assert_true(!note || strstr(text, note));
+}
+
+static void report_version(const char *host, const char *version)
+{
+    json_object_set_new(rig.in.host_reports, host, json_pack("{ss}", "version", version));
+}
+
+TEST(an_unfinished_upgrade_is_noted)
+{
+    json_auto_t *reports = json_object();
+    rig_start(3);
+    rig.in.host_reports = reports;
+    report_version("host-1", "0.10.0");
+    report_version("host-2", "0.9.0");
+    expect_upgrade("[\"0.9.0\", \"0.10.0\"]", "host-2 runs 0.9.0");
+    report_version("host-2", "0.10.0-dev");
+    expect_upgrade("[\"0.10.0-dev\", \"0.10.0\"]", "host-2 runs 0.10.0-dev");
+    json_auto_t *host = health_host(&rig.in, "host-2");
+    assert_string_equal(json_text(host, "version"), "0.10.0-dev");
+    report_version("host-2", "0.1\033");
+    expect_upgrade("[\"0.10.0\"]", NULL);
+
+    rig.frontend->node.level_max = rig.inventory->managers.at[0]->node.level_max = 2;
+    rig_disk(0)->node.level_max = rig_disk(1)->node.level_max = 2;
+    expect_upgrade("[\"0.10.0\"]", "disk-2 does not support format level 2");
+    rig_disk(2)->node.level_max = 2;
+    expect_upgrade("[\"0.10.0\"]", "`qbd cluster upgrade`");
+}
+
 TEST(more_used_space_than_full_volumes_is_explained)
 {
     rig_start(3);
@@ -517,7 +573,7 @@ TEST(the_manager_adds_its_knowledge)
     rig.in.unplaced = &(struct health_unplaced){.id = RIG_GROUP};
     rig.in.missing = &(struct health_missing){9, "away"};
     rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;
-    expect("error", -1, "volume_missing healing_paused no_placement orphans disk_gone");
+    expect("error", -1, "volume_missing disk_gone healing_paused no_placement orphans");
     rig.in = (struct health_input){.inventory = rig.inventory, .now_ns = rig.in.now_ns};
     expect("warning", 0, "no_manager disk_down");
 }

@@ -149,7 +149,7 @@ TEST(a_full_witness_is_an_error_only_while_it_is_needed)
     expect_text(health_ok_to_stop(&rig.in, "host-1"), "'ok':false");
     rig_fail(B);
     expect("witness_full disk_down disk_full", "Bring disk-1 back");
-    expect_volume("qbd rebuild --lost disk-1");
+    expect_volume("qbd rebuild disk-1");
     expect_volume("replicas 1");
 }
 
