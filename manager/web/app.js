@@ -16,6 +16,7 @@ import { openLogin } from "./login.js";
 import { openMirrors } from "./mirrors.js";
 import { openOverview } from "./overview.js";
 import { badge, empty, heading, loading, notice, outageSince, prose } from "./parts.js";
+import { openSettings } from "./settings.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
 import { openTrash } from "./trash.js";
 import { openVolume } from "./volume.js";
@@ -31,6 +32,8 @@ const SECTIONS = [
     { name: "trash", label: "Trash", symbol: "trash", open: openTrash },
     { name: "events", label: "Events", symbol: "events", open: openEvents },
 ];
+/* A phone has no room for another tab, so this link is beside the user's name. */
+const SETTINGS = { name: "settings", label: "Settings", symbol: "settings", open: openSettings };
 
 const root = document.getElementById("app");
 let section = null;
@@ -52,7 +55,7 @@ function navigate() {
     const [name, id] = address.split("/");
     closeDialogs();
     stopSources({ except: state.status });
-    section = SECTIONS.find((s) => s.name === name);
+    section = [...SECTIONS, SETTINGS].find((s) => s.name === name);
     const open = (id ? section?.item : section?.open) ?? openNotFound;
     screen = open({ ...Object.fromEntries(new URLSearchParams(parameters)), id });
     screenNumber++;
@@ -107,6 +110,9 @@ function topBar() {
         h("nav", { "aria-label": "Sections" }, SECTIONS.map(link)),
         h("a.health", { id: "health", href: "#/", "aria-live": "polite" },
             h("span.unseen", "Cluster: "), badge(text, tone)),
+        h("a.settings", { href: "#/settings", "aria-label": SETTINGS.label,
+            "aria-current": section === SETTINGS && "page" },
+            icon(SETTINGS.symbol), h("span", SETTINGS.label)),
         h("span.user", state.session.name,
             state.session.role !== "operator" && h("span.tag", "read-only")),
         h("button.small", { type: "button", onclick: logOut }, "Log out")));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
 import { get, path, query, pick, request, requestIf } from "./api.js";
-import { ask, choice, field, optionalField } from "./dialog.js";
+import { ask, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
@@ -112,40 +112,6 @@ function changeRights({ name, manages_volumes: manages }) {
     });
 }
 
-const SETTING_HINTS = {
-    "heal-after": "How long a disk may be away.",
-    "rebalance": "Move replicas for even fill and locality.",
-    "resync-floor": "Lowest rate per second, such as 50M.",
-    "resync-ceiling": "Highest rate per second.",
-    "require-tls": "Refuse NBD clients without TLS.",
-    "encrypt-data": "Encrypt the data between hosts.",
-    "lease": "The length of a front end's lease.",
-    "keep-trash": "How long a volume can be undeleted.",
-    "default-clients": "The clients that a new volume admits, such as all.",
-};
-
-function settingField([name, value]) {
-    return ["on", "off"].includes(value) && name !== "default-clients"
-        ? choice(name, name, value, [["on", "on"], ["off", "off"]], SETTING_HINTS[name])
-        : optionalField(name, { name, value }, SETTING_HINTS[name]);
-}
-
-function changeSettings() {
-    ask({
-        title: "Settings of the cluster",
-        confirm: "Save",
-        prepare: () => get("/v1/settings"),
-        body: (old) => h("div.pair", Object.entries(old).map(settingField)),
-        async submit(values, old) {
-            const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
-            if (changes.length > 0)
-                await requestIf("/v1/settings", pick(old, ...changes.map(([name]) => name)),
-                    "PATCH", "/v1/settings", Object.fromEntries(changes));
-            return `${format.plural(changes.length, "setting")} changed.`;
-        },
-    });
-}
-
 /* ---- the table ---- */
 
 function used(item) {
@@ -172,7 +138,8 @@ function hostCells(host) {
         name: h("div.entity", icon(host.role === "client" ? "client" : "host"),
             h("strong", host.name),
             h("span.muted.optional", roleOf(host), host.address && ` · ${host.address}`,
-                host.rack && ` · rack ${host.rack}`, host.manages_volumes && " · manages volumes")),
+                host.rack && ` · rack ${host.rack}`, host.version && ` · version ${host.version}`,
+                host.manages_volumes && " · manages volumes")),
         state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
         fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),
         used: host.disks > 1 && used(host),
@@ -246,8 +213,7 @@ export function openHosts() {
     const cluster = new Source(load, 1500);
     const resyncs = watchResyncs();
     const describe = () => [
-        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0",
-            action("Settings", changeSettings)),
+        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0"),
         h("div.hosts", card("Hosts and disks", null, show(cluster, hostTable))),
         resyncsCard(resyncs, state.status.value?.resync),
     ];

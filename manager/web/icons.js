@@ -26,6 +26,7 @@ const PATHS = {
     load: "M3 13.5V9M8 13.5v-11M13 13.5V6",
     mirror: "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5",
     trash: "M2.5 4h11M6 4V2h4v2M4 4l.7 10h6.6L12 4",
+    settings: "M2 4.5h7M12 4.5h2M10.5 2.5v4M2 11.5h2M7 11.5h7M5.5 9.5v4",
     plus: "M8 3v10M3 8h10",
 };
 

@@ -166,19 +166,33 @@ function rollbackNotice({ rollback, job }) {
         notice(job ? "busy" : "warning", prose(format.sentence(rollback.message)));
 }
 
-function connectCard({ name, hidden }, hosts) {
+function uri(scheme, address, name, ...parameters) {
+    const isUnix = address.startsWith("unix:");
+    const all = isUnix ? [`socket=${address.slice("unix:".length)}`, ...parameters] : parameters;
+    return (isUnix ? `${scheme}+unix:///${name}` : `${scheme}://${address}/${name}`) +
+        (all.length > 0 ? `?${all.join("&")}` : "");
+}
+
+function connectCard({ name, hidden, clients = [] }, hosts, settings) {
     const address = hosts.value?.find((host) => host.nbd_address)?.nbd_address ?? "HOST";
     const way = (text, ...commands) => [h("dt", text), commands.map((c) => h("dd", h("code", c)))];
-    const certificates = "tls-certificates=DIR";
+    const admitted = (prefix) => clients.filter((client) => client.startsWith(prefix))
+        .map((client) => client.slice(prefix.length));
+    const networks = settings.value?.["require-tls"] === "off" ? admitted("plain:") : [];
+    const keys = admitted("psk:");
+    const allow = clients.includes("all") ? "" : ` && qbd volume allow ${name} CLIENT`;
     return !hidden && card("How to connect", null, h("dl.connect",
         way(`As the device /dev/qbd/${name}, on a host of the cluster:`, `qbd attach ${name}`),
         way("As a socket for qemu, on a host of the cluster:", `qbd attach ${name} --socket`),
         way("A host without disks must be admitted first:", `qbd volume allow ${name} HOST`),
-        way("Any other NBD client needs a certificate:",
-            `qbd client add CLIENT DIR && qbd volume allow ${name} CLIENT`,
-            address.startsWith("unix:")
-                ? `nbds+unix:///${name}?socket=${address.slice("unix:".length)}&${certificates}`
-                : `nbds://${address}/${name}?${certificates}`)));
+        networks.length > 0 &&
+            way(`Without TLS, from ${networks.join(", ")}:`, uri("nbd", address, name)),
+        keys.length > 0 && way(`With the pre-shared key of ${keys.join(", ")}:`,
+            uri("nbds", address, name, "tls-psk-file=FILE")),
+        way(networks.length + keys.length > 0 ? "With a certificate, from anywhere:"
+            : "Any other NBD client needs a certificate:",
+            `qbd client add CLIENT DIR${allow}`,
+            uri("nbds", address, name, "tls-certificates=DIR"))));
 }
 
 /* ---- the screen ---- */
@@ -189,6 +203,7 @@ export function openVolume({ id }) {
     const tree = new Source(() => loadTree(id), 5000);
     const backups = watchBackups(id);
     const hosts = new Source(() => get("/v1/hosts"));
+    const settings = new Source(() => get("/v1/settings"));
     const events = watchRecentEvents(id);
 
     const details = (v) => [
@@ -199,7 +214,7 @@ export function openVolume({ id }) {
             traceCard(trace, v.load)),
         layoutCard(v),
         treeCard(tree, v),
-        h("div.columns", connectCard(v, hosts), backupsCard(backups, v)),
+        h("div.columns", connectCard(v, hosts, settings), backupsCard(backups, v)),
         recentEventsCard(events, id),
     ];
 

@@ -9,6 +9,7 @@ nothing. The page says when its data is out of date, and the console stays free 
 import http.server
 import json
 import os
+import re
 import signal
 import sys
 import threading
@@ -22,7 +23,7 @@ PASSWORD = "correct horse"
 MARKUP = "<img class=injected src=x onerror=alert(1)>"
 NOTICE_S = 5
 NOTICE_ATTEMPTS = 3
-SECTIONS = ("Overview", "Hosts", "Volumes", "Trash", "Events")
+SECTIONS = ("Overview", "Hosts", "Volumes", "Trash", "Events", "Settings")
 
 # Records when the page first shows a text, so that the test's own delays do not count.
 WATCH = """
@@ -185,6 +186,8 @@ def test_properties(c, b):
 def test_detach(c, b):
     c.tool("attach", "db", "--socket")
     (host,) = c.status("db")["attached_hosts"]
+    shown = c.tool("status").stdout + c.tool("volume", "show", "db").stdout
+    require(not re.search(r"^local( share)?:|: +-$", shown, re.M), f"useless lines in:\n{shown}")
     open_volume(b, "db")
     change(b, f"Detach by force: {host}", {}, "Detach by force")
     require(not c.status("db")["attached_hosts"], "the host is still attached")
@@ -225,7 +228,8 @@ def test_phone(c, b):
     claim = "pvc-0b6f3c1e-7d52-4a9b-8c34-5e1f2a7d9b60"
     c.create(claim, "4M")
     b.emulate_width(390)
-    for link in "Overview", "Hosts", "Load", "Backups", "Trash", "Events", "Volumes", claim:
+    sections = "Overview", "Hosts", "Load", "Backups", "Trash", "Events", "Settings", "Volumes"
+    for link in *sections, claim:
         b.press(link)
         b.see(link, "h1")
         wait_until("the screen is complete", lambda: b.count(".loading") == 0, 60, 0.1)
@@ -272,6 +276,25 @@ def test_hosts(c, b):
     b.press("Events")
     b.see("took snapshot db@monday", "tbody")
     b.see("alice", "tbody")
+
+
+def test_settings(c, b):
+    """The ways to connect depend on the volume's clients, and on the setting require-tls."""
+    version = c.json("status")["versions"][0]
+    c.tool("volume", "allow", "db", "plain:192.0.2.0/24")
+    for value, offers_plain in ("on", False), ("off", True):
+        b.press("Settings")
+        b.see(version, ".facts")
+        b.press("Change settings")
+        b.see("require-tls", "dialog")
+        b.script("document.querySelector('[name=require-tls]').value = arguments[0]", value)
+        confirm(b, "Save")
+        b.see(f"require-tls\t{value}", "tbody")
+        open_volume(b, "db")
+        b.see("192.0.2.0/24" if offers_plain else "needs a certificate", ".connect")
+    require("needs a certificate" not in b.text(".connect"), "a plain client needs none")
+    b.press("Hosts")
+    b.see(f"version {version}", "tbody")
 
 
 def test_charts(t, c, b):
@@ -394,7 +417,7 @@ def test_read_only(c, b, page):
     b.press("Log out")
     b.see("Log in to qbd")
     log_in(b, "bob")
-    texts = "healthy", "replica-3", "vol0", "mail", "restored"
+    texts = "healthy", "replica-3", "vol0", "mail", "restored", "heal-after"
     for section, text in zip(SECTIONS, texts, strict=True):
         b.press(section)
         b.see(section, "h1")
@@ -472,6 +495,7 @@ def scenario(t):
         test_search(b)
         test_together(c, b)
         test_hosts(c, b)
+        test_settings(c, b)
         test_properties(c, b)
         test_detach(c, b)
         test_selection(c, b)

@@ -1,0 +1,77 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The screen of the cluster's settings, versions and format level. */
+import { get, pick, requestIf } from "./api.js";
+import { ask, choice, optionalField } from "./dialog.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { action, card, facts, heading, list, muted, notice, prose, show } from "./parts.js";
+import { Source, state } from "./state.js";
+
+const SETTING_HINTS = {
+    "heal-after": "How long a disk may be away.",
+    "rebalance": "Move replicas for even fill and locality.",
+    "resync-floor": "Lowest rate per second, such as 50M.",
+    "resync-ceiling": "Highest rate per second.",
+    "require-tls": "Refuse NBD clients without TLS.",
+    "encrypt-data": "Encrypt the data between hosts.",
+    "lease": "The length of a front end's lease.",
+    "keep-trash": "How long a volume can be undeleted.",
+    "default-clients": "The clients that a new volume admits, such as all.",
+};
+
+function settingField([name, value]) {
+    return ["on", "off"].includes(value) && name !== "default-clients"
+        ? choice(name, name, value, [["on", "on"], ["off", "off"]], SETTING_HINTS[name])
+        : optionalField(name, { name, value }, SETTING_HINTS[name]);
+}
+
+function changeSettings() {
+    ask({
+        title: "Settings of the cluster",
+        confirm: "Save",
+        prepare: () => get("/v1/settings"),
+        body: (old) => h("div.pair", Object.entries(old).map(settingField)),
+        async submit(values, old) {
+            const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
+            if (changes.length > 0)
+                await requestIf("/v1/settings", pick(old, ...changes.map(([name]) => name)),
+                    "PATCH", "/v1/settings", Object.fromEntries(changes));
+            return `${format.plural(changes.length, "setting")} changed.`;
+        },
+    });
+}
+
+const COLUMNS = [
+    { title: "Setting", cell: ({ name }) => h("strong", name) },
+    { title: "Value", cell: ({ value }) => h("span.name", value || muted("none")) },
+    { title: "Meaning", kind: "long", cell: ({ name }) => muted(SETTING_HINTS[name]) },
+];
+
+function settingsTable(settings) {
+    const rows = Object.entries(settings).map(([name, value]) => ({ name, value }));
+    return list(COLUMNS, rows, ({ name }) => name);
+}
+
+/* A leader of version 0.2 names neither the versions nor the level. */
+function versions({ versions: all = [], format_level: level, notes }) {
+    const upgrade = notes.find(({ code }) => code === "upgrade_unfinished");
+    return [
+        upgrade && notice("info", prose(format.sentence(upgrade.message))),
+        facts(
+            ["Version", all.join(" and ") || format.UNKNOWN,
+                h("a", { href: "#/hosts" }, "See each host")],
+            ["Format level", level ? String(level) : format.UNKNOWN,
+                "No daemon uses a newer format"]),
+    ];
+}
+
+export function openSettings() {
+    const settings = new Source(() => get("/v1/settings"), 2000);
+    const describe = () => [
+        heading("Settings", "They apply to the whole cluster",
+            action("Change settings", changeSettings)),
+        h("section.card", { "aria-label": "Version" }, show(state.status, versions)),
+        card("Settings", null, show(settings, settingsTable)),
+    ];
+    return { title: () => "Settings", describe };
+}
