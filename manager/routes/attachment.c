@@ -138,6 +138,8 @@ static int attach(struct change *c, struct membership *m)
             c, -EACCES,
             "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
             a->host, before.name, a->host);
+    if (!a->shared && !rights_may_admit(a->op.rq, a->host))
+        return change_refuse(c, -EACCES, RIGHTS_ONLY_HOSTS, a->host);
     if (before.mirror_role != MIRROR_PRIMARY)
         return change_refuse(
             c, -EINVAL,

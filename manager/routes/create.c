@@ -243,6 +243,18 @@ static void begin(struct operation *op)
         write_record(c);
 }
 
+/* `inherited` is the list that the volume would get if the request had none. */
+static void check_clients_and_begin(struct creation *c, const char *inherited)
+{
+    struct why why;
+    if (rights_check_list(c->op.rq, inherited, label_clients(&c->first.label), &why) < 0)
+        operation_fail(&c->op, 403, "forbidden", "%s", why.text);
+    else if (c->origin)
+        begin(&c->op);
+    else
+        poll_and_begin(c);
+}
+
 /* ---- the base of a clone ---- */
 
 /* Returns the length of the chain of bases that a clone of this volume would have. */
@@ -306,7 +318,7 @@ static void choose_base(struct operation *op)
                        "a clone must have the sector size of its snapshot (%u bytes)",
                        label_sector_bytes(&c->first.label));
     else
-        begin(op);
+        check_clients_and_begin(c, label_clients(managed_label(origin)));
 }
 
 static void start_clone(struct creation *c, json_t *from)
@@ -379,5 +391,5 @@ void route_create_volume(struct api_request *rq)
     if (from)
         start_clone(c, from);
     else
-        poll_and_begin(c);
+        check_clients_and_begin(c, settings_default_clients(rq->manager));
 }

@@ -29,6 +29,27 @@ bool rights_name_is_promised(const struct manager *m, const char *name, bool if_
     return found;
 }
 
+bool rights_may_admit(const struct api_request *rq, const char *element)
+{
+    bool is_csi = rq->role == API_CSI;
+    return !(rq->is_elevated || is_csi) ||
+           principal_find_host(rq->manager->book, element, &(struct node){0}) ||
+           strcmp(element, CLIENT_STORAGE_LISTED) == 0 ||
+           (is_csi && client_list_count(element, CLIENT_CSI) > 0);
+}
+
+int rights_check_list(const struct api_request *rq, const char *before, const char *after,
+                      struct why *why)
+{
+    json_auto_t *elements = client_list_split(after);
+    for (size_t i = 0; i < json_array_size(elements); i++) {
+        const char *element = json_string_value(json_array_get(elements, i));
+        if (element && !client_list_has(before, element) && !rights_may_admit(rq, element))
+            return why_set(why, RIGHTS_ONLY_HOSTS, element);
+    }
+    return 0;
+}
+
 /* ---- client hosts ---- */
 
 static bool refuse_excess(struct api_request *rq, const char *host)

@@ -29,6 +29,15 @@ bool principals_fill_token(const struct manager *m, const char *name, struct joi
 /* Returns true if a client list, an attachment or default-clients has this name. A volume that no
  * disk reports counts as `if_unknown`. */
 bool rights_name_is_promised(const struct manager *m, const char *name, bool if_unknown);
+/* A client host that manages volumes, and a CSI login, may admit only hosts that have joined. With
+ * any other element of a client list, the caller could keep its access after its removal. */
+bool rights_may_admit(const struct api_request *rq, const char *element);
+#define RIGHTS_ONLY_HOSTS                                                                     \
+    "%s is not a host of the cluster, and only an operator may admit other clients; run the " \
+    "command on a host with disks"
+/* Applies that rule to the elements of `after` that `before` lacks. Returns 0 or -1. */
+MUST_USE int rights_check_list(const struct api_request *rq, const char *before, const char *after,
+                               struct why *why);
 /* Counts a change against the rate of a host. It ends the request if it returns false. */
 bool rights_check_rate(struct api_request *rq, const char *host);
 bool rights_is_client_host(const struct book *book, const char *name); /* `name` may be NULL. */

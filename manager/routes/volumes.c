@@ -200,6 +200,8 @@ static int alter(struct change *c, struct membership *m)
     TEXT_SET(list, label_clients(&m->label));
     if (alter_clients(a, list, &why) < 0)
         return change_refuse(c, -EINVAL, "%s", why.text);
+    if (rights_check_list(a->op.rq, label_clients(&m->label), list, &why) < 0)
+        return change_refuse(c, -EACCES, "%s", why.text);
     err = attachment_set_clients(c, &m->label, list, !a->clients && !a->remove_clients);
     if (err < 0)
         return err;

@@ -5,7 +5,7 @@ import filecmp
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from hosts import Host, refused
+from hosts import Api, Host, refused
 from qbdtest import main, require, run, say
 
 
@@ -29,6 +29,24 @@ def keep_a_removed_host_out(t, a):
         require(7 in left, f"the tokens have {left} uses left")
         a.qbd("host", "remove", f"{removed}-{removed}")
         refused(Host(t, f"{removed}-thief").join(token, check=False), "was removed")
+
+
+def admit_only_hosts(a, h):
+    """Any other element would let the host use the volume after its removal."""
+    a.qbd("client", "add", "app", f"{a.dir}-app")
+    for element in "plain:0.0.0.0/0", "psk:key", "all", "app", "stranger", "csi:1":
+        for command in (
+            f"allow own {element}",
+            f"set own clients {h.name},{element}",
+            f"create new 1M --clients {element}",
+            f"clone template@1 new --clients {element}",
+        ):
+            refused(h.qbd("volume", *command.split(), check=False), f"{element} is not a host")
+    path = f"/v1/volumes/{a.json('volume', 'show', 'own')['id']}/attachment"
+    Api(a, h).expect(403, "POST", path, {"host": "app"}, "forbidden")
+    a.qbd("volume", "allow", "template", "app")
+    h.qbd("volume", "set", "template", "clients", f"app,{h.name},a")
+    h.qbd("volume", "clone", "template@1", "new")
 
 
 def manage_volumes(t, a):
@@ -59,6 +77,7 @@ def manage_volumes(t, a):
     for arguments in ["template@1"], ["other", "--force"], ["vm", "--shared"]:
         run(["qemu-img", "compare", t.path("image"), h.attach_socket(*arguments)])
     refused(h.qbd("volume", "set", "own", "csi", "on", check=False), "CSI driver")
+    admit_only_hosts(a, h)
 
     a.qbd("host", "manage-volumes", h.name, "off")
     refused(h.qbd("volume", "delete", "own", "--yes", check=False), "not allowed")
