@@ -143,6 +143,16 @@ def promote(a, d, lost):
     wait_until("three managers", lambda: a.json("status")["managers"] == {"total": 3, "up": 3})
 
 
+def client_becomes_storage_host(t, a):
+    f = Host(t, "f")
+    require("no drive was given" in f.join(a.token()).stdout, "the join does not explain the role")
+    refused(f.qbd("disk", "add", f.disk(), check=False), "qbd cluster token --name f")
+    f.qbd("cluster", "stop")
+    os.rename(f.dir, f"{f.dir}-old")
+    joined = f.join(a.token("--name", "f"), f.disk()).stdout
+    require("former key of f is revoked" in joined and "f-disk1" in names(a, "disk"), joined)
+
+
 def scenario(t):
     a, c, d, client = (Host(t, name) for name in ("a", "c", "d", "client"))
     b = Host(t, "b", a.address)  # It must choose other ports.
@@ -167,6 +177,7 @@ def scenario(t):
     promote(a, d, replace_manager(t, a, c))
     secure = d.uri("db").replace("nbd:", "nbds:")
     t.compare(f"{secure}?tls-certificates={client.dir}/tls", "image")
+    client_becomes_storage_host(t, a)
 
 
 main(scenario)

@@ -60,8 +60,8 @@ static int load_earlier_host(struct host *h, struct why *why)
         return -1;
     if (wanted.witness && !h->witness)
         return why_set(why,
-                       "%s has joined without --witness; leave that option out, or remove the host "
-                       "with qbd host remove and join again",
+                       "%s has joined without --witness; leave that option out, and run qbd disk "
+                       "set DISK class witness for each of its disks",
                        h->name);
     if (!wanted.name[0] || strcmp(wanted.name, h->name) == 0)
         return 0;
@@ -76,9 +76,10 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
 {
     if (disks->n && host_is(h, "client"))
         return why_set(why,
-                       "%s is a client host, so it cannot have disks; remove it with qbd host "
-                       "remove, and join again as a storage host",
-                       h->name);
+                       "%s is a client host, so it cannot have disks; to make it a storage host, "
+                       "detach its volumes, run qbd cluster stop, move %s away, and join with the "
+                       "drives and a token from qbd cluster token --name %s",
+                       h->name, h->dir, h->name);
     if (h->witness && disks->format.disk_class[0])
         return why_set(
             why, "%s is a witness host, whose disks have the class witness; leave out --class",
@@ -248,6 +249,9 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
            host_is(h, "manager") ? ", and runs a manager" : "");
     if (t.reinstalls && !disks->n)
         printf("To use its disks again, run qbd disk adopt with their drives or directories.\n");
+    else if (t.storage && host_is(h, "client"))
+        printf("It cannot have disks, because no drive was given. To change that, see "
+               "docs/guide/resize.md#add-a-host.\n");
     else if (!host_is(h, "client"))
         printf("To add a host, create a token with qbd cluster token.\n");
     return 0;
