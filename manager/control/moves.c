@@ -48,6 +48,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->state = judgment.plan;
         d->condition = judgment.condition;
         d->draining = facts.draining;
+        d->declared_lost = facts.lost || inventory_is_removed(disk);
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
         for (uint32_t k = 0; k < disk->n_shards; k++)
@@ -220,6 +221,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
     if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
         g->volume->first.timer.heap_index || group_is_busy(g)) {
         g->surveyed_until_ns = 0;
+        s->input.lacks_volumes |= managed_is_missing(g->volume) && !group_is_wanted(g);
         if (!group_is_wanted(g))
             return;
         survey_group(s, g, &g->surveyed);

@@ -127,7 +127,9 @@ static void remove_host(struct operation *op)
             return;
     }
     if (!has_manager_elsewhere(m, host)) {
-        operation_fail(op, 409, "refused", "no other host runs a manager; start or join one first");
+        operation_fail(op, 409, "refused",
+                       "no other host runs a manager; start one, or run `qbd host promote` on a "
+                       "host that stays");
         return;
     }
     json_t *changes = json_pack("{sb}", "removed", true);

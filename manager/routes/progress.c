@@ -14,6 +14,8 @@ struct progress {
     json_t *volumes;
     json_int_t n_left, n_blocked, left_bytes;
     unsigned n_checked;
+    bool is_emptied; /* Otherwise only one volume leaves the disk. */
+    bool shrinks_catalog;
 };
 
 /* The parts of one volume that have yet to leave the disk. */
@@ -49,6 +51,16 @@ static bool has_silent_learner(const struct managed_group *g)
     return false;
 }
 
+/* A dry run has not marked the disk. */
+static enum plan_catalog_fate foresee_catalog(struct progress *p, const struct plan_group *g)
+{
+    struct plan_disk *disk = &p->survey.disks[p->disk->index], before = *disk;
+    disk->draining = true;
+    enum plan_catalog_fate fate = plan_catalog_fate(&p->survey.input, g);
+    *disk = before;
+    return fate;
+}
+
 static const char *find_obstacle(struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
@@ -65,11 +77,18 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
                "rebuild --lost` for it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
-    if (p->n_checked++ >= CHECKED_MOVES_MAX)
+    bool is_catalog = managed_label(g->volume)->flags & LABEL_CATALOG;
+    if (!is_catalog && p->n_checked++ >= CHECKED_MOVES_MAX)
         return g->unplaced ? "no disk can take it" : NULL;
     struct plan_group planned = *move_survey_find(&p->survey, g->id);
-    if (planned.is_catalog && planned.n_voters > 3)
+    enum plan_catalog_fate fate =
+        is_catalog && p->is_emptied ? foresee_catalog(p, &planned) : PLAN_CATALOG_HAS_HOSTS;
+    p->shrinks_catalog |= fate == PLAN_CATALOG_SHRINKS;
+    if (fate == PLAN_CATALOG_SHRINKS || (is_catalog && planned.n_voters > 3))
         return NULL; /* It shrinks if it must. */
+    if (fate == PLAN_CATALOG_IS_NEEDED)
+        return "it needs three hosts while a volume has more than one replica; add a disk or a "
+               "host, or see docs/guide/maintenance.md#shrink-to-one-host";
     if (!planned.has_move || planned.move_from != p->disk->index)
         planned.move_to = PLAN_NONE;
     planned.has_move = true;
@@ -123,17 +142,23 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
 json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
                           const struct managed_volume *only)
 {
-    struct progress p = {.disk = disk, .volumes = json_array()};
+    struct progress p = {.disk = disk, .volumes = json_array(), .is_emptied = !only};
     const struct managed_volume *v;
     move_survey_take(m, &p.survey);
     for (uint32_t i = 0; disk && (v = managed_next(m, &i));)
         if (!only || v == only)
             add_volume(&p, v);
     move_survey_free(&p.survey);
-    return json_pack(
-        "{so? ss? sb sI sI sI so}", "id", disk ? record_encode_id(&disk->node.identity) : NULL,
-        "name", disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
-        "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
+    json_t *warnings =
+        p.shrinks_catalog
+            ? json_pack("[s]", "without this disk, fewer than three hosts remain, so the catalog "
+                               "keeps only one replica until a third host has a disk again")
+            : NULL;
+    return json_pack("{so* so? ss? sb sI sI sI so}", "warnings", warnings, "id",
+                     disk ? record_encode_id(&disk->node.identity) : NULL, "name",
+                     disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
+                     "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes",
+                     p.volumes);
 }
 
 bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,

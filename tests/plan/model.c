@@ -267,6 +267,17 @@ unsigned model_local_percent(const struct model *m)
     return n_used ? 100 * n_local / n_used : 0;
 }
 
+/* The catalog gives up its redundancy only on an operator's order, and only after the volumes. */
+static unsigned catalog_voters_min(const struct model *m)
+{
+    bool is_ordered = false;
+    for (uint32_t i = 0; i < m->in.n_disks; i++)
+        is_ordered |= m->disks[i].draining || m->disks[i].declared_lost;
+    for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
+        is_ordered &= g->is_catalog || g->n_voters == 1;
+    return is_ordered ? 1 : 3;
+}
+
 static void change_voters(struct model *m, struct plan_group *g, const struct plan_step *s)
 {
     struct plan_group old = *g;
@@ -289,7 +300,7 @@ static void change_voters(struct model *m, struct plan_group *g, const struct pl
     unsigned n = model_count_copies(g, false), n_old = model_count_copies(&old, false);
     assert(n == 2 ? g->n_voters <= 3 && !g->is_catalog : n == g->n_voters && n % 2 == 1);
     assert(2 * count_complete(g) > g->n_voters);
-    assert(n >= min_u64(n_old, g->is_catalog ? 3 : g->n_wanted));
+    assert(n >= min_u64(n_old, g->is_catalog ? catalog_voters_min(m) : g->n_wanted));
     assert(n != 2 || model_count_copies(g, true) >= min_u64(model_count_copies(&old, true), 2));
     for (unsigned i = 0; g->is_coded && i < g->n_voters; i++)
         assert(g->voter[i].position && g->voter[i].position != g->voter[(i + 1) % n].position &&

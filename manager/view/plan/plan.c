@@ -467,11 +467,60 @@ static bool replace_a_voter(struct planner *p, const struct plan_group *g)
     return false;
 }
 
-/* The catalog has as many voters as the hosts allow, and never returns to a single voter. */
+static bool disk_stays(const struct plan_input *in, uint32_t disk)
+{
+    return disk != PLAN_NONE && !in->disks[disk].draining && !in->disks[disk].declared_lost;
+}
+
+static bool three_hosts_stay(const struct plan_input *in)
+{
+    uint32_t host[2] = {PLAN_NONE, PLAN_NONE}, n = 0;
+    for (uint32_t i = 0; i < in->n_disks; i++) {
+        if (!disk_stays(in, i) || in->disks[i].host == host[0] || in->disks[i].host == host[1])
+            continue;
+        if (n == ARRAY_LEN(host))
+            return true;
+        host[n++] = in->disks[i].host;
+    }
+    return false;
+}
+
+enum plan_catalog_fate plan_catalog_fate(const struct plan_input *in, const struct plan_group *g)
+{
+    bool has_survivor = false, is_needed = in->lacks_volumes;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        has_survivor |= disk_stays(in, g->voter[i].disk);
+    if (g->n_voters == 1 || !has_survivor || three_hosts_stay(in))
+        return PLAN_CATALOG_HAS_HOSTS;
+    for (const struct plan_group *o = in->groups; o < in->groups + in->n_groups; o++)
+        is_needed |= !o->is_catalog && (o->n_wanted > 1 || o->n_voters > 1);
+    return is_needed ? PLAN_CATALOG_IS_NEEDED : PLAN_CATALOG_SHRINKS;
+}
+
+/* A cluster of two hosts is likelier to keep the one with data than the one with witnesses. */
+static bool shrink_catalog_to_one(struct planner *p, const struct plan_group *g)
+{
+    unsigned retire = 0;
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        unsigned others = ((1u << g->n_voters) - 1) & ~(1u << i);
+        if (leave_of(p, g, i) == LEAVE_NO && planner_is_target(p, g->voter[i].disk) &&
+            may_retire(p, g, others, (struct shape){.n_copies = 1}) &&
+            (!retire || !p->in->disks[g->voter[i].disk].only_witnesses))
+            retire = others;
+    }
+    if (retire)
+        planner_add_step(p, g,
+                         (struct plan_step){.reason = PLAN_SHRINK, .retire = (uint8_t)retire});
+    return retire;
+}
+
+/* The catalog has as many voters as the hosts allow. No failure reduces it to a single voter. */
 static bool resize_catalog(struct planner *p, const struct plan_group *g)
 {
+    if (needs_successor(p, g) && g->n_voters > 3)
+        return shrink(p, g, 3);
     if (needs_successor(p, g))
-        return g->n_voters > 3 && shrink(p, g, 3);
+        return plan_catalog_fate(p->in, g) == PLAN_CATALOG_SHRINKS && shrink_catalog_to_one(p, g);
     unsigned next = (g->n_voters + 1u) | 1;
     return next <= CATALOG_VOTERS_MAX && start_move(p, g, 0, next);
 }

@@ -51,8 +51,9 @@ struct plan_disk {
     enum plan_disk_condition condition;
     bool only_witnesses; /* It has DISK_CLASS_WITNESS, and also takes the catalog. */
     bool draining;
-    bool maintenance;  /* Its host is under maintenance. */
-    uint32_t n_shards; /* May be 0 unless the disk is up. */
+    bool declared_lost; /* By an operator. */
+    bool maintenance;   /* Its host is under maintenance. */
+    uint32_t n_shards;  /* May be 0 unless the disk is up. */
     struct plan_shard shard[PLAN_SHARDS_MAX];
 };
 
@@ -129,8 +130,9 @@ struct plan_input {
     uint32_t n_disks, n_groups;
     /* The format level lets a disk have a copy and a witness of a group. */
     bool has_second_members;
-    bool rebalance;   /* The setting of this name. */
-    bool rebalancing; /* plan_output.rebalancing of the previous call, or false. */
+    bool lacks_volumes; /* No disk reports some volume, so its number of copies is unknown. */
+    bool rebalance;     /* The setting of this name. */
+    bool rebalancing;   /* plan_output.rebalancing of the previous call, or false. */
     uint64_t seed;
 };
 
@@ -279,6 +281,15 @@ MUST_USE int plan_place_span(const struct plan_input *in, const struct membershi
 
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
+
+/* Why the catalog keeps its three voters, or that it does not. */
+enum plan_catalog_fate {
+    PLAN_CATALOG_HAS_HOSTS, /* Three hosts stay, or no voter is on one that stays. */
+    PLAN_CATALOG_IS_NEEDED, /* A volume has more than one copy, or may have. */
+    PLAN_CATALOG_SHRINKS,   /* It returns to a single voter. */
+};
+/* Only disks that an operator drains, has declared lost or has removed count as leaving. */
+enum plan_catalog_fate plan_catalog_fate(const struct plan_input *in, const struct plan_group *g);
 
 /* Returns true if a group of the volume has the obstacle FIT_NEEDS_LEVEL. */
 bool plan_needs_level(const struct plan_input *in, uint64_t volume);

@@ -89,6 +89,7 @@ static int drain_disk(struct invocation *in)
     if (!progress)
         return -1;
     progress_print_plan(progress);
+    output_warnings(in, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
     if (in->option[VERB_NO_WAIT])
@@ -172,6 +173,7 @@ static int rebuild(struct invocation *in)
     if (!progress)
         return -1;
     progress_print_plan(progress);
+    output_warnings(in, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
     progress = request(in, id, "lost", false);

@@ -168,6 +168,37 @@ TEST(the_catalog_follows_the_number_of_hosts)
     }
 }
 
+static void expect_catalog(unsigned n_voters)
+{
+    model_settle(&m);
+    assert_int_equal(m.groups->n_voters, n_voters);
+}
+
+TEST(the_catalog_returns_to_one_voter_only_after_the_volumes)
+{
+    start(3, 0, 2);
+    m.groups->is_catalog = true;
+    m.disks[2].draining = true;
+    expect_catalog(3);
+    m.in.lacks_volumes = true;
+    m.groups[1].n_wanted = 1;
+    expect_catalog(3);
+    m.in.lacks_volumes = false;
+    expect_catalog(1);
+    m.disks[2].draining = false;
+    expect_catalog(3);
+
+    /* A third host that is only away keeps the catalog as it is. */
+    model_set_state(&m, model_add_disk(&m, 3, PLAN_NONE), PLAN_DISK_AWAY);
+    m.disks[2].draining = true;
+    expect_catalog(3);
+    m.disks[3].declared_lost = true;
+    expect_catalog(1);
+    m.disks[0].draining = true;
+    expect_catalog(1);
+    assert_int_equal(m.groups->voter[0].disk, 1);
+}
+
 TEST(the_catalog_heals_first_and_sources_are_limited)
 {
     struct plan_output out;
