@@ -167,6 +167,22 @@ void route_change_settings(struct api_request *rq)
         api_reply_when_durable(rq, 200, settings_describe(rq->manager));
 }
 
+/* The replica of a dead drive cannot start to report a new build. If no process is left of it, its
+ * next one has the build of its host's front end. */
+static int level_max_of(const struct manager *m, const struct node *n)
+{
+    const struct inventory *inv = m->inventory;
+    const struct inventory_node *disk = inventory_find_node(inv, &n->identity);
+    if (n->role != ROLE_REPLICA || !disk || disk->up || disk->error != -ECONNREFUSED)
+        return n->level_max;
+    for (uint32_t i = 0; i < inv->frontends.n; i++) {
+        const struct inventory_node *f = inv->frontends.at[i];
+        if (!inventory_is_removed(f) && strcmp(f->node.host, n->host) == 0)
+            return (int)max_u64(f->node.level_max, n->level_max);
+    }
+    return n->level_max;
+}
+
 /* M19: the level rises only to one that every registered daemon supports, even one that is away. */
 void route_upgrade(struct api_request *rq)
 {
@@ -179,8 +195,8 @@ void route_upgrade(struct api_request *rq)
         if (node_is_principal(&n) || (n.flags & NODE_REMOVED))
             continue;
         highest = n.level_max > highest ? n.level_max : highest;
-        if (n.level_max < level) {
-            level = n.level_max;
+        if (level_max_of(m, &n) < level) {
+            level = level_max_of(m, &n);
             oldest = n;
         }
     }

@@ -70,7 +70,8 @@ static void end(struct operation *op)
 {
     struct view v;
     view_take(op->manager, &v);
-    mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument), false);
+    mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument, json_text(op->rq->query, "down")),
+         false);
     view_free(&v);
 }
 

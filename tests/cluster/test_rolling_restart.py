@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 
-from hosts import Host, refused
+from hosts import SMALL, Host, refused
 from qbdtest import BIN, SCALE, main, require, run, say, wait_until
 from upgrades import finish_load, start_load, wait_healthy
 
@@ -90,6 +90,24 @@ def a_single_replica_needs_force(t, hosts):
     Restart(t, host, "--force").finish()
 
 
+def a_dead_drive_is_skipped(a, c):
+    """The added disk stays down for the rest of the test, so it must not block the upgrade."""
+    a.qbd("cluster", "set", "rebalance", "off")
+    c.qbd("disk", "add", c.disk(2), *SMALL)
+    # The running replica does not notice this, so the disk works until its restart.
+    config = json.loads(c.read("nodes/c-disk2/node.json")) | {"data": f"{c.disk(2)}-dead"}
+    with open(f"{c.dir}/nodes/c-disk2/node.json", "w") as f:
+        json.dump(config, f)
+    for _ in "the replica stops", "it is still blamed on the restart":
+        refused(c.qbd("host", "restart", "--force", check=False), "if its drive has died")
+        require(under_maintenance(a) == ["c"], "c has lost its turn")
+    a.qbd("host", "maintenance", "c", "off")
+    before = all_pids([c])
+    r = c.qbd("host", "restart", "--force")
+    require("the disk c-disk2 stays down" in r.stderr, r)
+    require(len(all_pids([c]) - before) == 4 and not under_maintenance(a), r)
+
+
 def an_old_build_stops_nothing_at_a_higher_level(hosts):
     """c is away when the level rises, so its own files do not have the level."""
     a, _, c = hosts
@@ -105,12 +123,12 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
         for command in (
             ["host", "restart", "--force"],
             ["cluster", "start"],
-            ["disk", "add", host.disk(2)],
+            ["disk", "add", host.disk(3)],
             ["disk", "grow", f"{host.name}-disk1", "--force"],
         ):
             refused(host.qbd(*command, check=False), "at format level 3")
             require(all_pids(hosts) == before, f"{command} has started or stopped a daemon")
-        require(not os.path.exists(host.disk(2)), f"{host.name} has formatted a disk")
+        require(not os.path.exists(host.disk(3)), f"{host.name} has formatted a disk")
     require(not under_maintenance(a), "a refused restart has taken the turn")
 
 
@@ -140,6 +158,7 @@ def scenario(t):
     for volume, load in loads.items():
         finish_load(load, c.uri(volume))
     a_single_replica_needs_force(t, hosts)
+    a_dead_drive_is_skipped(a, c)
     an_old_build_stops_nothing_at_a_higher_level(hosts)
     an_old_build_completes_its_join_after_an_upgrade(t, a)
 

@@ -143,8 +143,9 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host);
 /* Returns true if another host is restarting. */
 bool health_awaits_turn(const struct health_input *in, const char *host);
 /* Returns a string that names a daemon of the host that is not up, or counts its members that are
- * catching up. Returns NULL if there is neither. Lost disks do not count. */
-json_t *health_host_lag(const struct health_input *in, const char *host);
+ * catching up. Returns NULL if there is neither. Lost disks do not count, nor do those in `down`,
+ * which is a list of names with commas. */
+json_t *health_host_lag(const struct health_input *in, const char *host, const char *down);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 

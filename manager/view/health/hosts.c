@@ -2,6 +2,7 @@
 /* Describes hosts, and decides whether a host may be stopped. */
 #include "manager/view/health/health_internal.h"
 
+#include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "base/discovery/round.h"
 #include "base/util/parse.h"
@@ -196,7 +197,8 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
                              ? "the host has the only replica of a volume, so add replicas, or "
                                "accept a pause with `qbd host restart --force`"
                              : "bring the other replicas up to date first, on disks without a "
-                               "problem, a blocked port or a broken path (see `qbd status`)";
+                               "problem, a blocked port or a broken path (see `qbd status`), or "
+                               "accept a pause with `qbd host restart --force`";
     const char *first = json_string_value(json_array_get(names, 0));
     if (count > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
@@ -335,12 +337,14 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
 }
 
 static const struct inventory_node *find_down(const struct health_input *in,
-                                              const struct inventory_nodes *all, const char *host)
+                                              const struct inventory_nodes *all, const char *host,
+                                              const char *except)
 {
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *n = all->at[i];
         if (!n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0 &&
-            !(n->node.role == ROLE_REPLICA && health_judge(in, n).state == DISK_LOST))
+            !(n->node.role == ROLE_REPLICA &&
+              (health_judge(in, n).state == DISK_LOST || client_list_has(except, n->node.name))))
             return n;
     }
     return NULL;
@@ -361,14 +365,14 @@ static bool catches_up(const struct health_input *in, const struct inventory_gro
     return false;
 }
 
-json_t *health_host_lag(const struct health_input *in, const char *host)
+json_t *health_host_lag(const struct health_input *in, const char *host, const char *down)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
     for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
-        const struct inventory_node *down = find_down(in, roles[i], host);
-        if (down)
-            return json_sprintf("%s is not up; see `qbd status`", down->node.name);
+        const struct inventory_node *n = find_down(in, roles[i], host, down);
+        if (n)
+            return json_sprintf("%s is not up; see `qbd status`", n->node.name);
     }
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     uint32_t count = 0;

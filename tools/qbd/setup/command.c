@@ -300,7 +300,7 @@ int command_cluster_start(int argc, char **argv)
                 (!args.minority || host_allow_minority(&args.host, &why) == 0);
     if (good)
         service_await_removals(&args.host);
-    good = good && service_start_all(&args.host, &why) == 0;
+    good = good && service_start_all(&args.host, NULL, &why) == 0;
     if (good && args.minority)
         printf(
             "Within seconds, %s serves without half of the storage hosts. That ends when half of "
@@ -341,7 +341,8 @@ int command_host_restart(int argc, char **argv)
         .help = "Restart the daemons of this host while the volumes stay in use.\vThe command "
                 "waits until qbd host ok-to-stop agrees, restarts one daemon after the other, and "
                 "waits until the replicas have caught up. Hosts take turns, so you can start it on "
-                "all hosts at once. A volume with a single replica on this host needs --force."};
+                "all hosts at once. A volume with a single replica on this host needs --force. A "
+                "disk that is already down and does not start is skipped with a warning."};
     parse(line, NULL, DIRS_NONE, argc, argv);
     int err = load_and_lock() ? restart_host(&args.host, args.force, &why) : -1;
     return command_end(argv[0], err, &why);

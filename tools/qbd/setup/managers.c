@@ -128,12 +128,14 @@ static int move_node(void *user, const struct node_config *c, struct why *why)
 
 static int change_address(struct host *h, const char *ip, struct why *why)
 {
+    json_auto_t *down = json_object();
     TEXT_SET(h->ip, ip);
     if (address_choose_ip(h, NULL, why) < 0)
         return -1;
     if (service_stop_all(h, why) < 0 || host_each_node(h, move_node, h, why) < 0 ||
-        host_save(h, why) < 0 || service_start_all(h, why) < 0)
+        host_save(h, why) < 0 || service_start_all(h, down, why) < 0)
         return why_append(why, SETUP_REPEAT);
+    service_warn_of_disks(down);
     return 0;
 }
 

@@ -2,20 +2,27 @@
 /* See restart.h. The leader decides whose turn it is (manager/routes/restart.c). */
 #include "tools/qbd/setup/restart.h"
 
+#include <unistd.h>
+
+#include "base/util/json.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/setup/disruption.h"
 #include "tools/qbd/setup/service.h"
 
+#define PATH_BYTES 2000u
 #define POLL_MS 300u
 #define QUIET_MS 1000u  /* A shorter wait is not reported. */
 #define REPORT_MS 5000u /* The shortest time between two lines about one wait. */
+/* It names a disk that worked until a restart stopped it, and that has not started since. */
+#define STOPPED_FILE "stopped-disk"
 
 struct restart {
     const struct host *host;
     bool force, has_turn;
     json_t *warnings; /* Those that the operator has seen. */
+    json_t *down;     /* Maps each disk that is skipped to the reason why it does not run. */
     struct api_client api;
 };
 
@@ -30,9 +37,16 @@ static bool is_temporary(const char *code)
 
 static bool ask(struct restart *r, const char *method, struct why *why)
 {
-    char path[2 * NAME_MAX_BYTES];
-    snprintf(path, sizeof path, "/v1/hosts/%s/restart", r->host->name);
-    bool has_force = r->force && strcmp(method, "POST") == 0;
+    char path[PATH_BYTES];
+    const char *disk, *separator = "?down=";
+    json_t *cause;
+    bool begins = strcmp(method, "POST") == 0, has_force = r->force && begins;
+    size_t len = (size_t)snprintf(path, sizeof path, "/v1/hosts/%s/restart", r->host->name);
+    json_object_foreach(r->down, disk, cause) {
+        if (!begins && len < sizeof path)
+            len += (size_t)snprintf(path + len, sizeof path - len, "%s%s", separator, disk);
+        separator = ",";
+    }
     struct book *book = host_book(r->host);
     r->api.book = book;
     json_auto_t *reply = api_client_call(&r->api, method, path,
@@ -60,10 +74,89 @@ static int await_leader(struct restart *r, const char *method, struct why *why)
     return 0;
 }
 
+/* A leader of version 0.2 would wait for the disks that are down. The next host still waits until
+ * this host's other replicas have caught up. */
+static int end_turn(struct restart *r, struct why *why)
+{
+    char path[2 * NAME_MAX_BYTES];
+    if (await_leader(r, "DELETE", why) == 0)
+        return 0;
+    if (json_object_size(r->down) == 0 || strcmp(r->api.code, "invalid") != 0)
+        return -1;
+    snprintf(path, sizeof path, "/v1/hosts/%s", r->host->name);
+    json_auto_t *reply =
+        host_call(r->host, "PATCH", path, json_pack("{s:b}", "maintenance", false), why);
+    if (reply)
+        printf("%s is no longer under maintenance\n", r->host->name);
+    r->has_turn = !reply;
+    return reply ? 0 : -1;
+}
+
+/* ---- disks that are down ---- */
+
+static bool has_failed(const struct host *h, const char *disk)
+{
+    static const char *const states[] = {"lost", "failed", "hung"};
+    char path[2 * NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "/v1/disks/%s", disk);
+    json_auto_t *reply = host_call(h, "GET", path, NULL, &(struct why){0});
+    for (size_t i = 0; i < ARRAY_LEN(states); i++)
+        if (json_text_is(reply, "state", states[i]))
+            return true;
+    return false;
+}
+
+static int blame_build(const struct host *h, struct why *why)
+{
+    return why_append(why,
+                      "if its drive has died, run qbd host maintenance %s off, and then this "
+                      "command again",
+                      h->name);
+}
+
+/* The replica of a failed drive may still run, but cannot start again. */
+static int restart_disk(struct restart *r, const struct node *disk, struct why *why)
+{
+    const struct host *h = r->host;
+    bool worked = !has_failed(h, disk->name);
+    if (worked) /* A full system disk must not prevent the restart. */
+        (void)!file_replace(h->dir, STOPPED_FILE, 0644, "%s", disk->name);
+    if (service_restart_node(h, disk, why) < 0) {
+        if (worked)
+            return blame_build(h, why);
+        json_object_set_new(r->down, disk->name, json_lossy_string(why->text));
+    }
+    unlink(host_path(h, STOPPED_FILE).s);
+    return 0;
+}
+
+/* A build whose replica does not start must stop at the first host, also if the command is
+ * repeated. Only the operator can end that turn. */
+static int check_stopped_disk(const struct restart *r, struct why *why)
+{
+    const struct host *h = r->host;
+    char disk[NAME_MAX_BYTES + 1], path[2 * NAME_MAX_BYTES];
+    if (file_read_text(disk, sizeof disk, "%s/" STOPPED_FILE, h->dir) &&
+        json_object_get(r->down, disk)) {
+        snprintf(path, sizeof path, "/v1/hosts/%s", h->name);
+        json_auto_t *host = host_call(h, "GET", path, NULL, why);
+        if (!json_is_false(json_object_get(host, "maintenance"))) {
+            why_set(why, "%s", json_text(r->down, disk));
+            return blame_build(h, why);
+        }
+    }
+    unlink(host_path(h, STOPPED_FILE).s);
+    return 0;
+}
+
+/* ---- the restart ---- */
+
 /* The leader is asked before each daemon, because another host may have failed meanwhile. */
 static int restart_daemon(void *user, const struct node_config *c, struct why *why)
 {
     struct restart *r = user;
+    if (json_object_get(r->down, c->node.name))
+        return 0;
     /* Clients may connect during the wait for the turn, and hosts may fail during a question. */
     for (int asked = 1; asked;) {
         if (!host_is(r->host, "client")) {
@@ -77,16 +170,18 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     }
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
-    return service_restart_node(r->host, &c->node, why);
+    return c->node.role == ROLE_REPLICA ? restart_disk(r, &c->node, why)
+                                        : service_restart_node(r->host, &c->node, why);
 }
 
 int restart_host(const struct host *h, bool force, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    json_auto_t *warnings = json_object();
+    json_auto_t *warnings = json_object(), *down = json_object();
     struct restart r = {.host = h,
                         .force = force,
                         .warnings = warnings,
+                        .down = down,
                         .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
@@ -96,15 +191,19 @@ int restart_host(const struct host *h, bool force, struct why *why)
                            "restart again",
                            h->name);
     /* An interrupted run may have left a daemon stopped, which the leader may need. */
-    if (service_start_all(h, why) < 0)
+    if (service_start_all(h, down, why) < 0 || check_stopped_disk(&r, why) < 0)
         return -1;
     if (service_each(h, restart_daemon, &r, why) < 0 || service_restart_devices(h, why) < 0 ||
-        (r.has_turn && await_leader(&r, "DELETE", why) < 0))
+        (r.has_turn && end_turn(&r, why) < 0))
         return r.has_turn ? why_append(why,
                                        "%s stays under maintenance, and other hosts wait, until "
                                        "qbd host restart succeeds here",
                                        h->name)
                           : -1;
-    printf("%s is restarted%s\n", h->name, r.has_turn ? ", and its replicas have caught up" : "");
+    service_warn_of_disks(down);
+    printf("%s is restarted%s\n", h->name,
+           !r.has_turn              ? ""
+           : json_object_size(down) ? ", and its other replicas have caught up"
+                                    : ", and its replicas have caught up");
     return 0;
 }

@@ -8,7 +8,8 @@
 
 /* Waits for this host's turn, restarts one daemon after the other, and waits until the replicas
  * have caught up. The waits have no time limit, and print their reasons. With `force`, it also
- * restarts a host that a volume needs. After a failure the host keeps its turn. */
+ * restarts a host that a volume needs. It skips the disks that were already down, with a
+ * warning. After a failure the host keeps its turn. */
 MUST_USE int restart_host(const struct host *h, bool force, struct why *why);
 
 #endif

@@ -15,6 +15,7 @@
 
 #include "base/daemon/daemon.h"
 #include "base/uring/uring.h"
+#include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/program.h"
@@ -343,6 +344,7 @@ struct pass {
     bool start, failed;
     host_node_fn *fn; /* If it is set, it takes the place of starting and stopping. */
     void *user;
+    json_t *down; /* If it is set, it takes the disks that do not start. */
 };
 
 static int mount_and_start(const struct host *h, const struct node_config *c, struct why *why)
@@ -374,6 +376,16 @@ static int stop_and_unmount(const struct host *h, const struct node_config *c, s
     return 0;
 }
 
+static int start_or_note(const struct pass *p, const struct node_config *c, struct why *why)
+{
+    struct why cause;
+    if (!p->down || c->node.role != ROLE_REPLICA)
+        return mount_and_start(p->host, c, why);
+    if (mount_and_start(p->host, c, &cause) < 0)
+        json_object_set_new(p->down, c->node.name, json_lossy_string(cause.text));
+    return 0;
+}
+
 static int visit(void *user, const struct node_config *c, struct why *why)
 {
     struct pass *p = user;
@@ -385,7 +397,7 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     else if (removed)
         p->failed |= stop_and_unmount(p->host, c, why) < 0;
     else if (p->start)
-        p->failed |= mount_and_start(p->host, c, why) < 0;
+        p->failed |= start_or_note(p, c, why) < 0;
     else
         p->failed |= service_stop_node(p->host, &c->node, false, why) < 0;
     return 0;
@@ -432,13 +444,21 @@ void service_await_removals(const struct host *h)
         host_refresh_book(h, &ignored);
 }
 
-int service_start_all(const struct host *h, struct why *why)
+int service_start_all(const struct host *h, json_t *down, struct why *why)
 {
     /* The daemons do not need that key, so they start even on a full system disk. */
     if (operator_key_prepare(h, why) < 0)
         printf("Warning: %s has no operator key: %s\n", h->name, why->text);
-    int err = visit_all((struct pass){.host = h, .start = true}, why);
+    int err = visit_all((struct pass){.host = h, .start = true, .down = down}, why);
     return device_service_await_all(h->dir, false, why) < 0 ? -1 : err;
+}
+
+void service_warn_of_disks(json_t *down)
+{
+    const char *name;
+    json_t *cause;
+    json_object_foreach(down, name, cause)
+        fprintf(stderr, "warning: the disk %s stays down: %s\n", name, json_string_value(cause));
 }
 
 int service_stop_all(const struct host *h, struct why *why)

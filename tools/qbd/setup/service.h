@@ -31,9 +31,12 @@ MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, st
 /* Waits a few seconds until a storage host has saved the latest removals of disks. */
 void service_await_removals(const struct host *h);
 /* These functions continue after a failure, and report the last one. Both unmount the drives of
- * removed disks for good. */
-MUST_USE int service_start_all(const struct host *h, struct why *why);
+ * removed disks for good. If `down` is an object, a replica that does not start is no failure, and
+ * the object maps its name to the cause. */
+MUST_USE int service_start_all(const struct host *h, json_t *down, struct why *why);
 MUST_USE int service_stop_all(const struct host *h, struct why *why);
+/* Prints a warning for each disk of such an object. */
+void service_warn_of_disks(json_t *down);
 
 /* Runs a program to its end, and quotes its error if it fails. argv[0] is a path. */
 MUST_USE int service_run(const struct host *h, const char *what, const char *const *argv,

@@ -135,7 +135,15 @@ int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *wh
     struct book *book = host_book(h);
     int err = node_book_save(h->dir, book, why);
     book_free(book);
-    return err ? -1 : service_start_all(h, why);
+    /* A dead drive that the command does not name must not block a promotion or a recovery. */
+    json_auto_t *down = json_object();
+    if (err || service_start_all(h, down, why) < 0)
+        return -1;
+    for (unsigned i = 0; i < disks->n; i++)
+        if (json_object_get(down, disks->node[i].name))
+            return why_set(why, "%s", json_text(down, disks->node[i].name));
+    service_warn_of_disks(down);
+    return 0;
 }
 
 static void print_next_command(const struct host *h)

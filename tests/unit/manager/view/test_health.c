@@ -368,7 +368,7 @@ TEST(only_the_restarting_host_may_stop)
 
 static void expect_lag(const char *host, const char *words)
 {
-    json_t *lag = health_host_lag(&rig.in, host);
+    json_t *lag = health_host_lag(&rig.in, host, "");
     assert_true(words ? lag && strstr(json_string_value(lag), words) : !lag);
     json_decref(lag);
 }
