@@ -129,3 +129,22 @@ bool round_decide(struct round *r, struct book *b, unsigned flags, bool waives_h
     explain_failure(r, n_counted, why);
     return false;
 }
+
+static uint32_t count_alike(const struct round *r, const struct node *entry)
+{
+    uint32_t count = 0;
+    struct node n;
+    for (uint32_t i = 0; i < r->n_hosts; i++)
+        count += r->host[i].answer && book_find(r->host[i].answer, &entry->identity, &n) &&
+                 memcmp(&n, entry, sizeof n) == 0;
+    return count;
+}
+
+void round_take_agreed(const struct round *r, struct book *b)
+{
+    struct node n;
+    for (const struct round_host *h = r->host; h < r->host + r->n_hosts; h++)
+        for (uint32_t i = 0; h->answer && book_get(h->answer, i, &n); i++)
+            if (2 * count_alike(r, &n) > r->n_hosts)
+                book_merge(b, &n);
+}

@@ -35,5 +35,7 @@ bool round_is_half(const struct round *r, uint32_t n_hosts);
  * Otherwise `why` gets a phrase that names the silent or the accused hosts. */
 bool round_decide(struct round *r, struct book *b, unsigned flags, bool waives_half,
                   struct why *why);
+/* R4: merges each entry that more than half of the round's hosts have sent alike. */
+void round_take_agreed(const struct round *r, struct book *b);
 
 #endif

@@ -36,6 +36,8 @@ enum nbd_option_type {
     NBD_OPT_LIST_META_CONTEXT = 9,
     NBD_OPT_SET_META_CONTEXT = 10,
     NBD_OPT_EXTENDED_HEADERS = 11,
+    /* Not in the specification. A client host asks for the managers (docs/internals/trust.md). */
+    NBD_OPT_QBD_MANAGERS = 0x7161,
 };
 
 enum nbd_option_reply_type {
@@ -43,6 +45,7 @@ enum nbd_option_reply_type {
     NBD_REP_SERVER = 2,
     NBD_REP_INFO = 3,
     NBD_REP_META_CONTEXT = 4,
+    NBD_REP_QBD_NODE = 0x7161, /* Not in the specification. It has an entry of the book as JSON. */
 };
 #define NBD_REP_ERR(n) ((UINT32_C(1) << 31) + (n))
 #define NBD_REP_ERR_UNSUP NBD_REP_ERR(1)

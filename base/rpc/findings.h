@@ -11,6 +11,7 @@
 #define FINDING_STATE "state"      /* Why a state directory cannot be written. */
 #define FINDING_RENEWAL "renewal"  /* Why the certificate cannot be renewed. */
 #define FINDING_KEY "operator_key" /* Why the operator key cannot be installed. */
+#define FINDING_BOOK "book"        /* Why a client host cannot confirm its address book. */
 #define FINDING_ADDRESS "address"  /* The configured address, while the daemon uses another one. */
 #define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
 /* These objects map the name of a disk to a text about its drive. */

@@ -5,6 +5,8 @@
 #include "manager/routes/routes.h"
 #include "base/rpc/findings.h"
 
+#define REPORTED_MANAGERS_MAX 16u
+
 static bool next_on_host(const struct book *book, const char *host, uint32_t *cursor,
                          struct node *ret)
 {
@@ -116,6 +118,23 @@ static json_t *remove_nodes(struct manager *m, const char *host)
     return removal;
 }
 
+/* R4: a client host needs half of the managers that it knows, so it must learn of one removal
+ * before the next. It gets only a few seconds, because it must not protect a stolen host. */
+static bool waits_for_client_hosts(const struct operation *op, const char *host)
+{
+    const struct manager *m = op->manager;
+    struct node n;
+    if (manager_now(m) >= op->started_ns + m->timing.request_ns * 2 / 3)
+        return false;
+    for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);) {
+        const json_t *record = catalog_get(m->term.catalog, "host", n.host);
+        if (n.principal.role == PRINCIPAL_CLIENT && health_knows_managers(m->book, record, "") &&
+            !health_knows_managers(m->book, record, host))
+            return true;
+    }
+    return false;
+}
+
 static void remove_host(struct operation *op)
 {
     struct api_request *rq = op->rq;
@@ -130,6 +149,10 @@ static void remove_host(struct operation *op)
         operation_fail(op, 409, "refused",
                        "no other host runs a manager; start one, or run `qbd host promote` on a "
                        "host that stays");
+        return;
+    }
+    if (waits_for_client_hosts(op, host)) {
+        operation_sleep(op, m->timing.request_ns / 50, remove_host);
         return;
     }
     json_t *changes = json_pack("{sb}", "removed", true);
@@ -190,6 +213,7 @@ static void keep_printable_object(json_t *to, json_t *from, const char *key)
 static json_t *known_findings(json_t *findings)
 {
     json_t *kept = json_object();
+    keep_printable(kept, findings, FINDING_BOOK);
     keep_printable(kept, findings, FINDING_STATE);
     keep_printable(kept, findings, FINDING_RENEWAL);
     keep_printable(kept, findings, FINDING_KEY);
@@ -231,13 +255,26 @@ static json_t *silent_disks(const struct inventory_nodes *disks, const char *hos
     return names;
 }
 
+/* The catalog keeps the list, because a host that knows no manager can no longer report. If the
+ * catalog is full, the next report tries again. */
+static void keep_managers(struct manager *m, const char *host, json_t *reported)
+{
+    json_auto_t *keys = json_array();
+    for (size_t i = 0; i < min_u64(json_array_size(reported), REPORTED_MANAGERS_MAX); i++) {
+        struct uuid key = record_decode_id(json_array_get(reported, i));
+        json_array_append_new(keys, record_encode_id(&key));
+    }
+    if (!json_equal(keys, json_object_get(catalog_get(m->term.catalog, "host", host), "managers")))
+        (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sO}", "managers", keys));
+}
+
 void route_report_attachments(struct api_request *rq)
 {
     const char *host = rq->argument, *version = "";
-    json_t *volumes, *findings = NULL;
+    json_t *volumes, *findings = NULL, *managers = NULL;
     rq->without_event = true;
-    if (!request_unpack(rq, "{so s?o s?s}", "volumes", &volumes, "findings", &findings, "version",
-                        &version))
+    if (!request_unpack(rq, "{so s?o s?s s?o}", "volumes", &volumes, "findings", &findings,
+                        "version", &version, "managers", &managers))
         return;
     if (rq->role != API_OPERATOR && (!rq->host || strcmp(rq->host, host) != 0)) {
         api_fail(rq, 403, "forbidden", "a host may report only its own attachments");
@@ -247,6 +284,8 @@ void route_report_attachments(struct api_request *rq)
         fail_unknown(rq);
     } else {
         keep_report(rq->manager, host, volumes, findings);
+        if (json_is_array(managers))
+            keep_managers(rq->manager, host, managers);
         keep_printable(json_object_get(rq->manager->host_reports, host), rq->body, "version");
         api_reply(
             rq, 200,

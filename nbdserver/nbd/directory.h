@@ -15,7 +15,9 @@
 
 #define NBD_TLS_ADVICE "to create a certificate, run: qbd client add NAME DIR"
 
+struct json_t;
 struct nbd_server;
+struct tls_identity;
 
 enum export_verdict {
     EXPORT_WAIT,      /* `why` says what the client waits for. */
@@ -50,6 +52,9 @@ struct export_directory {
      * export.n_requests counts them.
      */
     void (*leave)(struct export_directory *d, struct export_client *client);
+    /* Optional. Returns a new array with the replies to NBD_OPT_QBD_MANAGERS, or NULL if the peer
+     * may not ask. */
+    struct json_t *(*managers)(struct export_directory *d, const struct tls_identity *peer);
 };
 
 /* Sets the verdict, its code and its reason. */

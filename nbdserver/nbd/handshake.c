@@ -9,6 +9,7 @@
  * - "Prefer an error reply to a disconnect": the connection is closed only if the client violates a
  *   MUST or causes a denial of service.
  */
+#include <jansson.h>
 #include <stdio.h>
 
 #include "base/util/utf8.h"
@@ -148,6 +149,25 @@ static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
     conn_start_tls(c->conn, c->server->tls);
 }
 
+static void on_managers(struct nbd_conn *c, uint32_t option, struct bytes data)
+{
+    struct export_directory *d = c->server->directory;
+    json_auto_t *entries =
+        d->managers && c->conn->identity ? d->managers(d, c->conn->identity) : NULL;
+    if (!entries) {
+        option_error(c, option, NBD_REP_ERR_POLICY, "only a host of the cluster may ask for that");
+        return;
+    }
+    for (size_t i = 0; i < json_array_size(entries) && c->state != NBD_CLOSED; i++) {
+        char text[NBD_STRING_MAX];
+        size_t len = json_dumpb(json_array_get(entries, i), text, sizeof text, JSON_COMPACT);
+        if (len <= sizeof text)
+            option_reply(c, option, NBD_REP_QBD_NODE, text, len);
+    }
+    if (c->state != NBD_CLOSED)
+        option_ack(c, option);
+}
+
 /*
  * An option without a handler is answered as unsupported: "Servers that receive messages which they
  * do not implement MUST reply with NBD_REP_ERR_UNSUP". So is STARTTLS in NOTLS mode.
@@ -163,6 +183,7 @@ static const struct option options[] = {
     {NBD_OPT_LIST_META_CONTEXT, false, false, option_meta_context},
     {NBD_OPT_SET_META_CONTEXT, false, false, option_meta_context},
     {NBD_OPT_EXTENDED_HEADERS, true, false, on_extended_headers},
+    {NBD_OPT_QBD_MANAGERS, true, false, on_managers},
 };
 
 static const struct option *find_option(uint32_t number)

@@ -14,6 +14,7 @@
 #include <stdlib.h>
 
 #include "base/proto/layout.h"
+#include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
@@ -474,8 +475,24 @@ static void on_leave(struct export_directory *d, struct export_client *c)
     c->admission = NULL;
 }
 
+/* A closed front end answers too, as it answers BOOK (R1). */
+static json_t *on_managers(struct export_directory *d, const struct tls_identity *peer)
+{
+    const struct service *s = container_of(d, struct service, directory);
+    const struct book *book = s->options.book;
+    struct node n;
+    if (!s->nbd.tls_is_cluster || principal_check(book, peer) ||
+        principal_role_of(peer->unit) < PRINCIPAL_CLIENT)
+        return NULL;
+    json_t *entries = json_array();
+    for (uint32_t i = 0; book_get(book, i, &n); i++)
+        if (n.role == ROLE_MANAGER || n.principal.role == PRINCIPAL_MANAGER)
+            json_array_append_new(entries, book_node_to_json(&n));
+    return entries;
+}
+
 const struct export_directory admission_directory = {
-    .select = on_select, .list = on_list, .leave = on_leave};
+    .select = on_select, .list = on_list, .leave = on_leave, .managers = on_managers};
 
 void admission_check_again(const struct service *s, struct export_client *c,
                            const struct label *label)

@@ -284,7 +284,8 @@ def use_hosts(call, b):
     call("PATCH", "/v1/settings", {"rebalance": "off"})
     call("POST", "/v1/upgrade")
     call("PATCH", "/v1/hosts/{name}", {"rack": "r1", "maintenance": False, "force": False})
-    call("PUT", "/v1/hosts/{name}/attachments", {"findings": {}, "volumes": {}, "version": ""})
+    report = {"findings": {}, "volumes": {}, "version": "", "managers": []}
+    call("PUT", "/v1/hosts/{name}/attachments", report)
     call("POST", "/v1/hosts/{name}/restart", {"force": True})
     call("DELETE", "/v1/hosts/{name}/restart")
     call("PATCH", "/v1/disks/{disk}", {"class": "fast"})

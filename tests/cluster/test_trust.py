@@ -124,6 +124,7 @@ NBD_OPTIONS = [
     (LISTED, "EXPORT_NAME INFO GO LIST LIST_META_CONTEXT SET_META_CONTEXT"),
     (EVERYONE - REFUSED_BY_TLS, "ABORT STRUCTURED_REPLY EXTENDED_HEADERS"),
     (WITHOUT_CERTIFICATE, "STARTTLS"),  # The other parties already use TLS.
+    (HOSTS, "QBD_MANAGERS"),
     (NOBODY, "PEEK_EXPORT"),
 ]
 
@@ -134,8 +135,8 @@ def source(pattern):
 
 def enumerators(pattern, prefix):
     values, value = {}, 0
-    for name, number in re.findall(rf"^ +{prefix}(\w+)(?: = (\d+))?,", source(pattern), re.M):
-        values[name] = value = int(number or value + 1)
+    for name, number in re.findall(rf"^ +{prefix}(\w+)(?: = (\w+))?,", source(pattern), re.M):
+        values[name] = value = int(number, 0) if number else value + 1
     return values
 
 

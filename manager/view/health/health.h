@@ -136,6 +136,9 @@ bool health_key_manages_volumes(const json_t *host_records, const struct node *k
  * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
  * `volume_count`, and some of those volumes' names in `volumes`. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+/* Returns true if half of the managers that a client host has last reported still exist, not
+ * counting that of the host `without`. It is also true if the host's record has no such report. */
+bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without);
 /* Returns true if no daemon of a storage host is known to run. */
 bool health_host_is_down(const struct health_input *in, const char *host);
 /* Returns a string that names another host whose turn to stop excludes this host, or NULL. */

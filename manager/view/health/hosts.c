@@ -72,6 +72,9 @@ static json_t *hosts_by_name(const struct health_input *in)
                                           "used_bytes", 0));
         const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
         json_t *host = json_object_get(hosts, node.host);
+        char key[PKI_DIGEST_TEXT_BYTES];
+        if (principal_runs_manager(in->inventory->book, &node))
+            set_text(host, "manager_key", pki_digest_text((const void *)node.principal.key, key));
         if (n)
             add_daemon(host, in, n);
         else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))

@@ -4,6 +4,8 @@
 
 #include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
+#include "base/util/uuid.h"
+#include "manager/view/health/rehearsals.h"
 #include "manager/view/inventory/reach.h"
 
 #define CLONE_RETURNS_MIN 2u
@@ -54,6 +56,41 @@ static void check_spread(const struct health_input *in, struct problems *p)
     }
 }
 
+bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without)
+{
+    const json_t *keys = json_object_get(host_record, "managers");
+    size_t n_left = 0;
+    for (size_t i = 0; i < json_array_size(keys); i++) {
+        const char *text = json_string_value(json_array_get(keys, i));
+        struct uuid key;
+        struct node n;
+        n_left += text && uuid_parse(text, &key) == 0 && book_find(book, &key, &n) &&
+                  !(n.flags & NODE_REMOVED) && principal_runs_manager(book, &n) &&
+                  strcmp(n.host, without) != 0;
+    }
+    return 2 * n_left >= json_array_size(keys);
+}
+
+static void check_client_host(const struct health_input *in, const char *host, struct problems *p)
+{
+    json_t *report = json_object_get(in->host_reports, host);
+    const char *failure = json_text(json_object_get(report, "findings"), FINDING_BOOK);
+    struct advice advice = advice_format(
+        "Start the managers that are down, and the daemons of %s. If that does not help, run `qbd "
+        "cluster reconnect ADDRESS --manager-key KEY` there. On a storage host, `qbd host show "
+        "HOST` prints both values for a host with a manager. If %s is gone, run `qbd host remove "
+        "%s`.",
+        host, host, host);
+    if (!health_knows_managers(in->inventory->book, json_object_get(in->host_records, host), ""))
+        problems_add(p, HEALTH_WARNING, "host_late", host, advice.s,
+                     "this client host has not followed a change of the managers, so it may trust "
+                     "removed hosts and find no manager");
+    else if (*failure && in->now_ns <= json_count(report, "received_ns") + HOST_REPORT_FRESH_NS)
+        problems_add(p, HEALTH_WARNING, "host_late", host, advice.s,
+                     "this client host learns of no new or removed hosts: %.*s",
+                     (int)strcspn(failure, ";"), failure);
+}
+
 /* Each of two daemons with the same identity keeps replacing the address of the other. The
  * address then alternates, although the process that answers has not changed its own. */
 static void check_clone(const struct health_input *in, const struct inventory_node *n,
@@ -84,6 +121,10 @@ static void check_clock(const struct health_input *in, const struct inventory_no
 
 void health_check_layout(const struct health_input *in, struct problems *p)
 {
+    struct node key;
+    for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &key);)
+        if (key.principal.role == PRINCIPAL_CLIENT)
+            check_client_host(in, key.host, p);
     if (in->leader) /* Only the leader knows the racks. */
         check_spread(in, p);
     for (uint32_t i = 0; i < in->inventory->frontends.n; i++)

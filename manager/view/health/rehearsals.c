@@ -8,7 +8,6 @@
 #include "base/util/parse.h"
 #include "manager/view/health/health_internal.h"
 
-#define HOST_REPORT_FRESH_NS (25 * NS_PER_S) /* A host reports every 15 to 20 seconds. */
 #define HOST_REPORT_MISSING_NS (120 * NS_PER_S)
 
 /* Iterates over the daemons that answer. Start with *cursor = 0. */

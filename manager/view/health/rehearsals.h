@@ -5,6 +5,8 @@
 
 #include "manager/view/health/health.h"
 
+#define HOST_REPORT_FRESH_NS (25 * NS_PER_S) /* A host reports every 15 to 20 seconds. */
+
 void rehearsals_check(const struct health_input *in, struct problems *p);
 /* Returns the text with which the disk's host reports that its drive is not mounted, or NULL. */
 const char *rehearsals_unmounted_drive(const struct health_input *in,

@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A site of five hosts boots, loses most of its hosts, and removes keys (docs/internals/trust.md).
  * The hosts h4 and h5 have only a disk. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/principal.h"
+#include "base/util/text.h"
+#include "base/util/uuid.h"
+#include "manager/routes/router.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #define HOSTS 5u
@@ -141,6 +145,108 @@ TEST(a_host_is_late_until_all_its_daemons_have_saved_a_removal)
     expect_problem("host_late", "h3", "Start all its daemons");
     book_note_saved(unsaved, book_removals(unsaved));
     expect_healthy();
+}
+
+static void drain(const char *disk)
+{
+    ask("POST /v1/disks/%s/drain {}", disk);
+    for (unsigned waited_s = 0; !json_flag(ask("GET /v1/disks/%s/drain", disk), "done"); pass_s(1))
+        assert_true(waited_s++ < 120);
+}
+
+static void remove_and_power_off(const char *name)
+{
+    ask("DELETE /v1/hosts/%s", name);
+    power_off(name);
+    pass_s(10);
+}
+
+static json_int_t catalog_voters(void)
+{
+    return json_number_or(ask("GET /v1/catalog"), "voters", 0);
+}
+
+TEST(a_cluster_shrinks_to_one_host_and_grows_again)
+{
+    rig_record_hosts();
+    connect_client("fe3", "db");
+    write_data(0, 1 << 16);
+    json_t *progress = ask("POST /v1/disks/d1/drain {}");
+    assert_int_equal(json_count(progress, "volumes_blocked"), 2);
+    pass_s(60);
+    assert_int_equal(catalog_voters(), 3);
+    ask("DELETE /v1/disks/d1/drain");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", db);
+    pass_s(30);
+    progress = ask("POST /v1/disks/d1/drain {'dry_run':true}");
+    assert_int_equal(json_count(progress, "volumes_blocked"), 0);
+    assert_int_equal(json_array_size(json_object_get(progress, "warnings")), 1);
+    assert_string_equal(leader(), "m1");
+    drain("d1");
+    remove_and_power_off("h1");
+    drain("d2");
+    remove_and_power_off("h2");
+    expect_healthy();
+    expect_data("db");
+    assert_int_equal(catalog_voters(), 1);
+    add_disk("h4", RIG_DISK_BYTES);
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(60);
+    assert_int_equal(catalog_voters(), 3);
+}
+
+/* The client host reports the managers of these hosts. */
+static void report_managers(const char *hosts)
+{
+    char keys[200] = "", id[37], *end = keys;
+    struct node n;
+    for (uint32_t i = 0; book_get(daemon_named(leader())->book, i, &n); i++)
+        if (node_is_principal(&n) && strstr(hosts, n.name))
+            end += sprintf(end, "%s'%s'", end > keys ? "," : "", uuid_format(&n.identity, id));
+    ask("PUT /v1/hosts/app/attachments {'volumes':{},'managers':[%s]}", keys);
+}
+
+/* Begins the removal of a second manager, which the client host has to wait for. */
+static void remove_two_managers(bool *is_done)
+{
+    struct node key = principal_make("app", PRINCIPAL_CLIENT, &(struct pki_digest){{99}});
+    TEXT_SET(key.host, "app");
+    key.principal.expires_s = UINT32_MAX;
+    rig_record_hosts();
+    book_merge(daemon_named(leader())->book, &key);
+    report_managers("h1 h2 h3");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", db);
+    drain("d3");
+    drain("d2");
+    remove_and_power_off("h3");
+    router_submit(daemon_named("m1")->frontend->manager,
+                  parse_request("DELETE /v1/hosts/h2", is_done));
+    pass_s(5);
+    assert_false(book_host_is_removed(daemon_named("m1")->book, "h2"));
+}
+
+TEST(the_removal_of_a_manager_waits_for_a_client_host)
+{
+    bool is_done = false;
+    remove_two_managers(&is_done);
+    report_managers("h1 h2");
+    pass_s(3);
+    assert_true(book_host_is_removed(daemon_named("m1")->book, "h2"));
+    expect_healthy();
+    assert_true(is_done);
+}
+
+TEST(a_silent_client_host_only_delays_a_removal_and_is_late)
+{
+    bool is_done = false;
+    remove_two_managers(&is_done);
+    pass_s(15);
+    assert_true(is_done && book_host_is_removed(daemon_named("m1")->book, "h2"));
+    expect_problem("host_late", "app", "qbd cluster reconnect");
+    report_managers("h1");
+    expect_healthy();
+    ask("PUT /v1/hosts/app/attachments {'volumes':{},'findings':{'book':'no answer'}}");
+    expect_problem("host_late", "app", "Start the managers");
 }
 
 TEST(a_host_must_not_stop_if_fewer_than_half_would_run)

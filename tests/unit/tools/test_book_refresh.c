@@ -3,6 +3,7 @@
  * This file replaces the API's client. The managers' hosts are a, b and c, and a is the thief. */
 #include <stdlib.h>
 
+#include "base/discovery/round.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/util/file.h"
@@ -115,6 +116,25 @@ TEST(a_client_host_needs_half_of_the_managers)
     assert_false(files_admit('x'));
     refresh("client", "abc");
     assert_false(files_admit('x') || files_admit('a'));
+}
+
+static bool takes_invention(const char *liars)
+{
+    struct book *book = first_book();
+    struct node invented = key_of('x');
+    struct round_host hosts[4] = {0};
+    for (const char *letter = liars; *letter; letter++)
+        hosts[*letter - 'a'].answer = books[0];
+    round_take_agreed(&(struct round){hosts, ARRAY_LEN(hosts)}, book);
+    bool has_it = book_find(book, &invented.identity, &(struct node){0});
+    book_free(book);
+    return has_it;
+}
+
+TEST(only_most_storage_hosts_can_name_a_manager)
+{
+    assert_false(takes_invention("a") || takes_invention("ad"));
+    assert_true(takes_invention("abd"));
 }
 
 TEST(a_command_on_a_storage_host_saves_nothing)

@@ -96,12 +96,22 @@ static int ask_any_manager(struct book *book, const char *tls_dir, struct why *w
     return wrong ? why_set(why, "the manager has sent an invalid address book: %s", wrong) : 0;
 }
 
+static bool has_storage_hosts(const struct book *book)
+{
+    struct round round = round_begin(book, "", false);
+    bool has_any = round.n_hosts > 0;
+    round_end(&round);
+    return has_any;
+}
+
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why)
 {
     struct round round = round_begin(book, "", true);
     struct why cause;
-    if (round.n_hosts == 0)
+    if (!has_storage_hosts(book))
         return ask_any_manager(book, tls_dir, why);
+    if (round.n_hosts == 0)
+        return why_set(why, "this host knows no manager");
     curl_easy_cleanup(curl_easy_init()); /* This initializes libcurl before the threads start. */
     struct question *all = must_calloc(round.n_hosts, sizeof *all);
     for (uint32_t i = 0; i < round.n_hosts; i++)
@@ -176,6 +186,17 @@ static void *ask_daemons_for_book(void *user)
     return NULL;
 }
 
+static void ask_all_hosts(struct round *round, const struct book *book, void *(*ask)(void *))
+{
+    struct question *all = must_calloc(round->n_hosts + 1, sizeof *all);
+    for (uint32_t i = 0; i < round->n_hosts; i++) {
+        all[i] = (struct question){.host = &round->host[i], .book = book};
+        start_question(&all[i], ask);
+    }
+    await_questions(all, round->n_hosts);
+    free(all);
+}
+
 int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
                             struct why *why)
 {
@@ -183,16 +204,48 @@ int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives
     struct why cause;
     if (round.n_hosts == 0)
         return 0;
-    struct question *all = must_calloc(round.n_hosts, sizeof *all);
-    for (uint32_t i = 0; i < round.n_hosts; i++) {
-        all[i] = (struct question){.host = &round.host[i], .book = book};
-        start_question(&all[i], ask_daemons_for_book);
-    }
-    await_questions(all, round.n_hosts);
+    ask_all_hosts(&round, book, ask_daemons_for_book);
     bool is_confirmed = round_decide(&round, book, 0, waives_half, &cause);
-    free(all);
     round_end(&round);
     return is_confirmed
                ? 0
                : why_set(why, "this host cannot confirm its address book, because %s", cause.text);
+}
+
+/* A client host can reach a storage host without a manager only at its NBD port. */
+static void *ask_frontend_for_managers(void *user)
+{
+    struct question *q = user;
+    struct book *keys = book_new(book_cluster(q->book));
+    struct node n;
+    struct stream s;
+    if (book_find(q->book, &q->host->key, &n))
+        book_merge(keys, &n);
+    for (uint32_t cursor = 0; !q->host->answer && book_next(q->book, ROLE_FRONTEND, &cursor, &n);) {
+        if (strcmp(n.host, q->host->name) != 0 ||
+            stream_open(&s, n.client_address, clock_now_ms() + ROUND_LIMIT_MS, &q->why) < 0)
+            continue;
+        struct book *answer = book_new(book_cluster(q->book));
+        if (client_nbd_fetch_managers(&s, keys, clock_now_ms() + ANSWER_MS, answer, &q->why) == 0)
+            q->host->answer = answer;
+        else
+            book_free(answer);
+        stream_close(&s);
+    }
+    book_free(keys);
+    return NULL;
+}
+
+int book_refresh_as_client(struct book *book, const struct book *hints, const char *tls_dir,
+                           struct why *why)
+{
+    if (book_refresh(book, hints, tls_dir, why) == 0)
+        return 0;
+    uint64_t before = book_digest(book);
+    struct round round = round_begin(book, "", false);
+    stream_use_tls(tls_dir);
+    ask_all_hosts(&round, book, ask_frontend_for_managers);
+    round_take_agreed(&round, book);
+    round_end(&round);
+    return book_digest(book) == before ? -1 : book_refresh(book, hints, tls_dir, why);
 }

@@ -16,5 +16,9 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
  * stream.h. It needs no manager. round_decide() explains `waives_half`. */
 int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
                             struct why *why);
+/* The same as book_refresh(). If that fails, it asks the front ends of all storage hosts who the
+ * managers are, and tries again. */
+int book_refresh_as_client(struct book *book, const struct book *hints, const char *tls_dir,
+                           struct why *why);
 
 #endif

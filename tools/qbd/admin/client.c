@@ -7,6 +7,7 @@
  */
 #include "tools/qbd/admin/client.h"
 
+#include "base/rpc/book_json.h"
 #include "base/rpc/hello.h"
 #include "base/rpc/principal.h"
 #include "base/tls/tls.h"
@@ -196,11 +197,20 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
     }
 }
 
+static void take_node(const char *text, uint32_t len, struct book *book)
+{
+    json_auto_t *json = json_loadb(text, len, 0, NULL);
+    struct node n;
+    if (!book_node_from_json(json, &n))
+        book_merge(book, &n);
+}
+
 /*
  * Reads replies up to the option's final reply. Returns 0, or -1 with the server's error message.
- * Stores any information about the export in *ret.
+ * Stores any information about the export in *ret, and any entries in `book`, which may be NULL.
  */
-static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
+static int take_replies(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
+                        struct book *book, struct why *why)
 {
     for (;;) {
         struct nbd_option_reply r;
@@ -215,6 +225,8 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
         text[len] = '\0';
         if (type == NBD_REP_INFO)
             take_info(text, len, ret);
+        if (type == NBD_REP_QBD_NODE && book)
+            take_node(text, len, book);
         if (type == NBD_REP_ACK)
             return 0;
         if (type & NBD_REP_ERR(0) && len)
@@ -222,6 +234,11 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
         if (type & NBD_REP_ERR(0))
             return why_set(why, "the NBD server refused access to the volume (error 0x%x)", type);
     }
+}
+
+static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
+{
+    return take_replies(s, until_ms, ret, NULL, why);
 }
 
 static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
@@ -312,6 +329,27 @@ char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, ui
     if (!text)
         why_set(why, "the server at its address is refused: %s", wrong ? wrong : "out of memory");
     return text;
+}
+
+int client_nbd_fetch_managers(struct stream *s, const struct book *keys, uint64_t until_ms,
+                              struct book *to, struct why *why)
+{
+    struct nbd_export ignored;
+    struct tls_identity who;
+    struct why unsaid;
+    if (nbd_begin(s, until_ms, why) < 0 ||
+        nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, &ignored, why) < 0 ||
+        stream_secure(s, until_ms, &who, why) < 0)
+        return -1;
+    /* The role in its certificate may be newer than the entry of its key. */
+    if (!principal_find(keys, &who.key, &(struct node){0}))
+        return why_set(why, "the server at its address has the key of another host");
+    if (send_option(s, NBD_OPT_QBD_MANAGERS, NULL, 0, until_ms, why) < 0)
+        return -1;
+    int err = take_replies(s, until_ms, &ignored, to, why);
+    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid) == 0)
+        (void)!take_ack(s, until_ms, &ignored, &unsaid);
+    return err;
 }
 
 int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,

@@ -98,6 +98,11 @@ MUST_USE int client_nbd_probe(const char *address, const char *volume, unsigned 
  * unless the book records its key as that of a storage host. */
 char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
                                    struct why *why);
+/* Asks the front end on a new stream for the entries of the managers and of their hosts' keys, and
+ * merges them into `to`. `keys` has the server's key. Returns 0, or -1 after it has merged some.
+ */
+MUST_USE int client_nbd_fetch_managers(struct stream *s, const struct book *keys, uint64_t until_ms,
+                                       struct book *to, struct why *why);
 /* Tests whether an NBD server receives PROBE_BYTES over a new stream. It opens no volume, and ends
  * the handshake. Returns 0 or -1. */
 MUST_USE int client_nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);

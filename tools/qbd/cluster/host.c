@@ -46,6 +46,7 @@ static int show_host(struct invocation *in)
     static const struct output_field fields[] = {{"name:", "name"},
                                                  {"address:", "address"},
                                                  {"role:", "role"},
+                                                 {"manager key:", "manager_key"},
                                                  {"rack:", "rack"},
                                                  {"state:", "state"},
                                                  {"version:", "version"},

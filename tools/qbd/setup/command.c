@@ -49,7 +49,7 @@ static void take_class(const char *text)
 static void take_key(const char *text)
 {
     if (!pki_digest_parse(text, &args.key))
-        options_fail("--manager-key needs the 64 digits from qbd cluster recover-manager");
+        options_fail("--manager-key needs the 64 digits that qbd host show prints");
 }
 
 static const struct option_row directory_options[] = {

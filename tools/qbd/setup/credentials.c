@@ -503,10 +503,12 @@ int credentials_renew(const struct host *h, struct why *why)
 static int refresh_book(const struct application *a, struct why *why)
 {
     uint64_t known = book_digest(a->book);
-    int err = book_refresh(a->book, NULL, a->dir.s, why);
-    if (book_digest(a->book) != known &&
-        node_book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
-        return -1;
+    int err = book_refresh_as_client(a->book, NULL, a->dir.s, why);
+    if (book_digest(a->book) != known) {
+        if (node_book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
+            return -1;
+        reporter_wake(); /* The next removal of a manager may wait for the report. */
+    }
     return err ? why_append(why, ADVICE_MANAGER_KEY) : 0;
 }
 
@@ -537,7 +539,7 @@ static int take_hints(const struct application *a, json_t *json, struct why *why
         err = why_set(why, "the manager has sent an invalid address book: %s", wrong);
     else if (!host_is(h, "client"))
         err = node_json_save(h->dir, NODE_HINTS_FILE, json, why);
-    else if (book_refresh(a->book, hints, a->dir.s, why) < 0)
+    else if (book_refresh_as_client(a->book, hints, a->dir.s, why) < 0)
         err = why_append(why, ADVICE_MANAGER_KEY);
     else
         err = node_book_save(h->dir, a->book, why);
@@ -622,7 +624,14 @@ void credentials_watch(const struct host *h)
                        renew_if_due(&a, asks, &life_s, &why) < 0;
         bool failed = cannot_renew || operator_key_certify(h, false, &why) < 0;
         reporter_note_renewal(cannot_renew ? FINDING_RENEWAL : FINDING_KEY, failed ? &why : NULL);
-        failed = failed || (host_is(h, "client") && refresh_book(&a, &why) < 0);
+        /* A renewal may fail because the host knows no manager that still runs. */
+        if (host_is(h, "client") && a.book) {
+            struct why cause;
+            bool is_late = refresh_book(&a, &cause) < 0;
+            reporter_note_book(is_late ? &cause : NULL);
+            why = failed ? why : cause;
+            failed |= is_late;
+        }
         application_close(&a);
         if (failed && error_filter_admits(&filter, clock_now_ms() * NS_PER_MS, why.text))
             log_warning("cannot keep the certificate of %s up to date, and will try again: %s",

@@ -4,10 +4,13 @@
 
 #include <inttypes.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdlib.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/daemon/write_check.h"
+#include "base/discovery/round.h"
 #include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
@@ -15,6 +18,7 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/thread.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/device/device_service.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/drive_probe.h"
@@ -38,37 +42,59 @@ struct reporter {
     struct silent_disk *silent;
     /* Each is the member `volumes` of a HostReport (openapi.json), or NULL. */
     json_t *seen, *sent;
+    json_t *managers; /* That member of the last report, or NULL. */
     uint64_t due_ms;
     uint64_t settled_ms; /* Until then, the findings may date from a time without a network. */
     struct error_filter filter;
 };
 
-/* The renewals that have failed in a row while the leader was reachable. */
-static struct {
+/* The attempts that have failed in a row while the leader was reachable. */
+static struct failures {
     pthread_mutex_t mutex;
     uint64_t first_ms, last_ms; /* 0 if there are none. */
     const char *finding;
     struct why why;
-} failed_renewals = {.mutex = PTHREAD_MUTEX_INITIALIZER};
+} failed_renewals = {.mutex = PTHREAD_MUTEX_INITIALIZER},
+  failed_refreshes = {.mutex = PTHREAD_MUTEX_INITIALIZER};
+
+static sem_t wakeups;
+
+static void note_attempt(struct failures *f, const char *finding, const struct why *failure)
+{
+    pthread_mutex_lock(&f->mutex);
+    f->last_ms = failure ? clock_now_ms() : 0;
+    if (!failure || !f->first_ms)
+        f->first_ms = f->last_ms;
+    f->finding = finding;
+    if (failure)
+        f->why = *failure;
+    pthread_mutex_unlock(&f->mutex);
+}
 
 void reporter_note_renewal(const char *finding, const struct why *failure)
 {
-    pthread_mutex_lock(&failed_renewals.mutex);
-    failed_renewals.last_ms = failure ? clock_now_ms() : 0;
-    if (!failure || !failed_renewals.first_ms)
-        failed_renewals.first_ms = failed_renewals.last_ms;
-    failed_renewals.finding = finding;
-    if (failure)
-        failed_renewals.why = *failure;
-    pthread_mutex_unlock(&failed_renewals.mutex);
+    note_attempt(&failed_renewals, finding, failure);
 }
 
-static bool renewal_has_failed(void)
+void reporter_note_book(const struct why *failure)
 {
-    pthread_mutex_lock(&failed_renewals.mutex);
-    bool has_failed = failed_renewals.first_ms != 0;
-    pthread_mutex_unlock(&failed_renewals.mutex);
-    return has_failed;
+    note_attempt(&failed_refreshes, FINDING_BOOK, failure);
+}
+
+static bool has_failed(struct failures *f)
+{
+    pthread_mutex_lock(&f->mutex);
+    bool found = f->first_ms != 0;
+    pthread_mutex_unlock(&f->mutex);
+    return found;
+}
+
+static void add_lasting_failure(struct failures *f, json_t *findings)
+{
+    pthread_mutex_lock(&f->mutex);
+    if (f->last_ms - f->first_ms >= RENEWAL_PATIENCE_MS)
+        json_put_text(findings, f->finding, f->why.text);
+    pthread_mutex_unlock(&f->mutex);
 }
 
 static void note_drive(json_t *findings, const char *key, const char *disk, const struct why *why)
@@ -151,10 +177,8 @@ static json_t *collect_findings(const struct reporter *r, const struct host *h, 
     (void)!host_each_node(h, check_drive_of, findings, &why);
     if (write_check(host_path(h, "tls").s, &why) < 0)
         json_put_text(findings, FINDING_STATE, why.text);
-    pthread_mutex_lock(&failed_renewals.mutex);
-    if (failed_renewals.last_ms - failed_renewals.first_ms >= RENEWAL_PATIENCE_MS)
-        json_put_text(findings, failed_renewals.finding, failed_renewals.why.text);
-    pthread_mutex_unlock(&failed_renewals.mutex);
+    add_lasting_failure(&failed_renewals, findings);
+    add_lasting_failure(&failed_refreshes, findings);
     return findings;
 }
 
@@ -247,21 +271,36 @@ static json_t *settle(json_t *seen, json_t *seen_before)
     return volumes;
 }
 
+static json_t *list_managers(const struct book *book)
+{
+    struct round round = round_begin(book, "", true);
+    json_t *keys = json_array();
+    char id[37];
+    for (uint32_t i = 0; i < round.n_hosts; i++)
+        json_array_append_new(keys, json_string(uuid_format(&round.host[i].key, id)));
+    round_end(&round);
+    return keys;
+}
+
 static void report(struct reporter *r, const struct host *h, struct cluster_handle *c)
 {
     struct why why;
-    json_auto_t *seen_before = r->seen, *sent_before = r->sent;
+    json_auto_t *seen_before = r->seen, *sent_before = r->sent, *managers_before = r->managers;
+    r->managers = host_is(h, "client") ? list_managers(c->book) : NULL;
     r->seen = look(c);
     r->sent = settle(r->seen, seen_before);
-    if (clock_now_ms() < r->due_ms && json_equal(r->sent, sent_before) && !renewal_has_failed())
+    if (clock_now_ms() < r->due_ms && json_equal(r->sent, sent_before) &&
+        (!r->managers || json_equal(r->managers, managers_before)) &&
+        !has_failed(&failed_renewals) && !has_failed(&failed_refreshes))
         return;
     json_auto_t *findings = collect_findings(r, h, clock_now_ms() >= r->settled_ms);
     c->api.wait_ms = 0;
     c->api.answer_ms = LOOK_MS;
-    json_auto_t *reply = cluster_call(
-        c, "PUT",
-        json_pack("{sO sO ss}", "volumes", r->sent, "findings", findings, "version", QBD_VERSION),
-        &why, "/v1/hosts/%s/attachments", c->host);
+    json_auto_t *reply =
+        cluster_call(c, "PUT",
+                     json_pack("{sO sO ss sO*}", "volumes", r->sent, "findings", findings,
+                               "version", QBD_VERSION, "managers", r->managers),
+                     &why, "/v1/hosts/%s/attachments", c->host);
     /* A leader of 0.2 has no such route. */
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
     r->due_ms = failed || json_object_size(findings) > 0 ? 0 : clock_now_ms() + REPEAT_MS;
@@ -269,12 +308,26 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
         take_silent_disks(r, json_object_get(reply, "silent_disks"));
     if (failed) {
         reporter_note_renewal(FINDING_RENEWAL, NULL);
+        reporter_note_book(NULL);
         r->settled_ms = clock_now_ms() + REPEAT_MS + LOOK_MS;
     }
     if (failed && json_object_size(r->sent) > 0 &&
         error_filter_admits(&r->filter, clock_now_ms() * NS_PER_MS, c->api.code))
         log_warning("cannot report the attachments of %s, and will try again: %s", c->host,
                     why.text);
+}
+
+void reporter_wake(void)
+{
+    sem_post(&wakeups);
+}
+
+static void await_next_look(void)
+{
+    struct timespec until;
+    clock_gettime(CLOCK_MONOTONIC, &until);
+    until.tv_sec += LOOK_MS / 1000;
+    sem_clockwait(&wakeups, CLOCK_MONOTONIC, &until);
 }
 
 static void *keep_reporting(void *arg)
@@ -284,7 +337,7 @@ static void *keep_reporting(void *arg)
     for (;;) {
         struct cluster_handle c;
         struct why ignored;
-        clock_sleep_ms(LOOK_MS);
+        await_next_look();
         if (cluster_open(&c, &(struct cluster_option){.host_dir = h->dir}, &ignored) == 0)
             report(&r, h, &c);
         cluster_close(&c);
@@ -294,6 +347,7 @@ static void *keep_reporting(void *arg)
 
 void reporter_start(struct host *h)
 {
+    sem_init(&wakeups, 0, 0);
     int err = thread_start(keep_reporting, h);
     if (err)
         log_error("cannot report the attachments of %s: %s; restart this service", h->name,

@@ -12,5 +12,9 @@ void reporter_start(struct host *h);
 /* Takes the result of an attempt to renew the certificate, from any thread. NULL means success.
  * `finding` is FINDING_RENEWAL or FINDING_KEY. */
 void reporter_note_renewal(const char *finding, const struct why *failure);
+/* The same for an attempt of a client host to confirm its address book. */
+void reporter_note_book(const struct why *failure);
+/* Makes the thread look at the host now. */
+void reporter_wake(void);
 
 #endif
