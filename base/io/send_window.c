@@ -4,16 +4,14 @@
 
 /* The window holds the bytes of this time, and of two round trips without a queue. */
 #define QUEUE_NS (100 * NS_PER_MS)
-/* A connection that began on a busy link takes the queue for distance, so distance has a limit. */
-#define DISTANCE_MAX_NS (300 * NS_PER_MS)
-/* A new route or another program may lengthen the round trip, and a smaller window does not shorten
- * it again. So the present round trip also counts as distance, up to this limit. */
-#define DETOUR_MAX_NS (150 * NS_PER_MS)
+/* A connection may take the queue of other connections for distance, so distance has a limit. */
+#define DISTANCE_MAX_NS (320 * NS_PER_MS)
 #define FORGET_NS NS_PER_S
 /* The window opens in steps. Enough segments stay in flight that TCP does not delay its ACKs. */
 #define BASE_SEGMENTS 6u
 #define QUEUED_SEGMENTS 3u /* Behind a long queue, a delayed ACK does not matter. */
 #define STEP_SEGMENTS 2u
+#define LIGHT_SEGMENTS 6u     /* So few segments in flight build no queue. */
 #define IDLE_ROOM_BYTES 4096u /* Occasional small messages need no sample. */
 #define PAUSE_MIN_NS UINT64_C(50000)
 #define PAUSE_MAX_NS (50 * NS_PER_MS)
@@ -25,11 +23,30 @@ uint64_t send_window_room(struct send_window *w, uint64_t now_ns)
     return w->room_bytes;
 }
 
+/* A long round trip shrinks the window. A queue then drains, but a longer path stays. The round
+ * trip therefore counts as distance after the bytes in flight have halved for two round trips. The
+ * kernel's shortest round trip would take minutes to show a longer path. */
+static void estimate_distance(struct send_window *w, uint64_t now_ns, const struct send_sample *s)
+{
+    uint64_t pending_bytes = s->delivery.pending_bytes;
+    w->peak_bytes = max_u64(w->peak_bytes, pending_bytes);
+    if (pending_bytes > max_u64(w->peak_bytes / 2, LIGHT_SEGMENTS * s->segment_bytes))
+        w->loaded_ns = now_ns;
+    bool has_drained = now_ns - w->loaded_ns >= 2 * s->round_trip_ns;
+    if (has_drained)
+        w->peak_bytes = pending_bytes;
+    if (has_drained || s->round_trip_ns < w->distance_ns)
+        w->distance_ns = s->round_trip_ns;
+    w->distance_ns = min_u64(max_u64(w->distance_ns, s->shortest_round_trip_ns), DISTANCE_MAX_NS);
+}
+
 uint64_t send_window_update(struct send_window *w, uint64_t now_ns, const struct send_sample *s)
 {
     now_ns = max_u64(now_ns, w->sampled_ns); /* The last sample may be from another thread. */
-    uint64_t span_ns = QUEUE_NS + max_u64(min_u64(2 * s->shortest_round_trip_ns, DISTANCE_MAX_NS),
-                                          min_u64(s->round_trip_ns, DETOUR_MAX_NS));
+    estimate_distance(w, now_ns, s);
+    /* The second round trip only lets the window grow, so it goes as a queue appears. */
+    uint64_t queue_ns = minus_u64(s->round_trip_ns, w->distance_ns);
+    uint64_t span_ns = QUEUE_NS + w->distance_ns + minus_u64(w->distance_ns, 4 * queue_ns);
     uint64_t elapsed_ns = now_ns - w->sampled_ns;
     uint64_t bytes = w->recent_bytes + s->delivery.acknowledged_bytes - w->acknowledged_bytes;
     /* At a steady rate, this converges to the bytes of span_ns. */
