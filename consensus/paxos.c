@@ -7,6 +7,8 @@
  *   proposer only appends to a log, so e never decreases along a log. */
 #include "consensus/paxos.h"
 
+#include "base/proto/recovery_ballot.h"
+
 void paxos_log_copy(struct paxos_log *to, const struct paxos_log *from)
 {
     assert(from->n <= to->cap);
@@ -170,6 +172,18 @@ bool paxos_log_valid(const struct paxos_log *l)
     return paxos_runs_valid(&l->base, l->n, l->run);
 }
 
+/* A recovery and the run before it stay, because a given-up member may return at any time (M26). */
+static void drop_oldest_run(struct log_history *h)
+{
+    uint64_t i = 0;
+    while (i + 1 < h->n && (recovery_ballot_former_count(&h->run[i].e) >= 0 ||
+                            recovery_ballot_former_count(&h->run[i + 1].e) >= 0))
+        i++;
+    if (i >= HISTORY_RUNS / 2)
+        i = 0;
+    memmove(h->run + i, h->run + i + 1, (--h->n - i) * sizeof h->run[0]);
+}
+
 void log_history_add(struct log_history *h, const struct log_pos *pos)
 {
     struct run *newest = h->n > 0 ? &h->run[h->n - 1] : NULL;
@@ -184,7 +198,7 @@ void log_history_add(struct log_history *h, const struct log_pos *pos)
     if (c < 0)
         memset(h, 0, sizeof *h);
     if (h->n == HISTORY_RUNS)
-        memmove(h->run, h->run + 1, --h->n * sizeof h->run[0]);
+        drop_oldest_run(h);
     h->run[h->n++] = (struct run){.e = pos->e, .first = pos->slot, .last = pos->slot};
 }
 

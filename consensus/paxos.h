@@ -57,7 +57,8 @@ void paxos_log_trim(struct paxos_log *l, uint64_t slot);
 bool paxos_log_valid(const struct paxos_log *l);
 
 /* Notes that `pos` is committed. Positions are added in the order of the log; a position at or
- * below the newest one is ignored. When the history is full, its oldest run is dropped. */
+ * below the newest one is ignored. When the history is full, its oldest run is dropped, but
+ * the run of a recovery and the one before it stay. */
 void log_history_add(struct log_history *h, const struct log_pos *pos);
 /* Compares committed positions with a committed history (protocol.md D1). Returns a slot at which
  * the two logs are proven to hold different entries, or 0 if there is no proof. The logs may also

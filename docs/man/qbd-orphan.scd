@@ -9,7 +9,8 @@ A volume whose creation was interrupted is also listed while most of its disks d
 removed when they return, unless its creation turns out to be complete.
 
 The list also has each *former replica* that qbd keeps because it may have blocks that its volume
-cannot read. Deleting it gives those blocks up, and leaves the rest of the volume unchanged.
+cannot read. Deleting it gives those blocks up, and leaves the rest of the volume unchanged. The
+same holds for the replicas that a recovery has given up, if they have writes that the volume lacks.
 
 # EXAMPLES
 

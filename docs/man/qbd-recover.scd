@@ -23,6 +23,10 @@ disks. Attach the volumes again, and check each file system or database before y
 Only the parts of a volume that lack a majority go back in time. For a volume of several parts, the
 result is therefore *not crash-consistent*. The command names the newest snapshot that is intact.
 
+*The lost hosts must not boot without the survivors,* because they would serve the old data. Their
+replicas are kept if they have writes that the volume lacks, and *--given-up* switches the volume to
+them. *qbd-orphan*(8) discards them.
+
 # EXAMPLES
 
 See what would be given up. This changes nothing.

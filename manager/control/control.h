@@ -94,6 +94,7 @@ struct managed_group {
     struct list changes;                   /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
     struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
+    struct given_up *given_up; /* NULL unless it has members from before a recovery (given_up.h). */
     /* The planner's view of a closed, healthy group is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -190,7 +191,7 @@ struct term {
     bool has_loaded_nodes;  /* The book has taken the catalog's records. */
     uint64_t late_since_ns; /* Since when a daemon that answers has been late (late.h), or 0. */
     bool nodes_changed;
-    unsigned n_opens, n_member_commands, n_verify_requests;
+    unsigned n_opens, n_member_commands, n_verify_requests, n_given_up_requests;
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;

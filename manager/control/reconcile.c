@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "manager/control/evidence.h"
+#include "manager/control/given_up.h"
 #include "manager/control/rules.h"
 #include "base/proto/client_list.h"
 #include "base/util/units.h"
@@ -56,6 +57,7 @@ static void cancel_commands(struct managed_group *g)
         c->done(c, -ECANCELED);
     }
     evidence_forget(g);
+    given_up_forget(g);
     if (g->n_creates || g->n_member_commands)
         rpc_cancel(g->manager->rpc, g);
     g->manager->term.n_member_commands -= g->n_member_commands;
@@ -385,6 +387,7 @@ static void reconcile_secondary(struct managed_group *g)
     const struct inventory_group *reports = group_reports(g);
     g->surveyed_until_ns = 0;
     watch_lease(g, reports);
+    given_up_collect(g);
     evidence_collect(g);
     if (!may_act(g))
         return;
@@ -411,6 +414,7 @@ static void reconcile_volume(struct managed_volume *v)
     const struct inventory_group *reports = group_reports(&v->first);
     const struct label *label = managed_label(v);
     watch_lease(&v->first, reports);
+    given_up_collect(&v->first);
     evidence_collect(&v->first);
     trash_notice(v);
     for (struct managed_group *g = v->first.next; g; g = g->next)

@@ -4,6 +4,7 @@
 #include "manager/control/rules.h"
 
 #include "manager/control/evidence.h"
+#include "manager/control/given_up.h"
 
 #define REWRITE_SILENT_NS (60 * NS_PER_S)
 
@@ -374,7 +375,7 @@ static bool group_is_given_up(const struct managed_group *g)
 bool rule_is_former_member(const struct managed_group *g, const struct inventory_member *member)
 {
     const struct member_row *row = &member->row;
-    if (group_is_given_up(g))
+    if (group_is_given_up(g) || given_up_is_kept(g, member))
         return false;
     if (row->flags & MEMBER_QUARANTINED)
         return quarantined_data_is_spare(g, row) && !quarantined_data_is_kept(g, row);
@@ -411,6 +412,9 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         bool is_listed = membership_lists(&g->membership, &m->row.identity);
         if (m->disk == disk && !is_listed && rule_member_obeys(m) && rule_is_former_member(g, m))
+            return true;
+        if (m->disk == disk && given_up_is_kept(g, m) &&
+            (rule_member_obeys(m) || given_up_state(g, m) == GIVEN_UP_HAS_WRITES))
             return true;
         may_be_there |= m->disk == disk;
         lacks_blocks |= is_listed && (m->row.flags & MEMBER_LACKS_BLOCKS);

@@ -38,7 +38,7 @@ bool rule_member_obeys(const struct inventory_member *member);
 /* Returns true if the group needs nothing from the member, except perhaps blocks for repairs. */
 bool rule_is_former_member(const struct managed_group *g, const struct inventory_member *member);
 /* Returns the enum member_verb for a reported member, or 0 to keep it. Only this function permits a
- * drop (M8 to M12, W14, V1). */
+ * drop (M8 to M12, M26, W14, V1). */
 unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member);
 /* M12: returns true if too few members of a new volume exist for it ever to become live. */
 bool rule_creation_has_failed(const struct managed_group *g);
@@ -58,7 +58,7 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
  * includes an orphan, a quarantined member, and a volume that no disk has reported. */
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk);
 /* V7: returns true if the disk must stay in the cluster, because it has or may have a former member
- * whose blocks the group may still need. */
+ * whose blocks the group may still need, or a given-up member that is kept (M26). */
 bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk);
 /* Returns why the label's rewrite makes no progress, or NULL if no reason is known. */
 const char *rule_rewrite_obstacle(const struct managed_volume *v);

@@ -11,6 +11,7 @@
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "manager/control/evidence.h"
+#include "manager/control/given_up.h"
 #include "manager/routes/routes.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)
@@ -542,13 +543,21 @@ static void delete_orphan_pin(struct api_request *rq, const struct managed_volum
         reply_deleted(rq, v);
 }
 
-/* Returns false unless the request names a former member that is kept. */
+/* Returns false unless the request names former members that are kept. */
 static bool give_up_former_member(struct api_request *rq)
 {
     struct managed_group *g;
     struct uuid id;
-    if (uuid_parse(rq->argument, &id) < 0)
+    if (uuid_parse(rq->argument, &id) < 0 || uuid_is_zero(&id))
         return false;
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
+        struct uuid own = given_up_orphan_id(v);
+        if (uuid_equal(&own, &id)) {
+            given_up_discard(v);
+            return true;
+        }
+    }
     for (uint32_t i = 0; (g = groups_next(rq->manager, &i));) {
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             struct uuid own = evidence_orphan_id(m);

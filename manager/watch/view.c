@@ -7,6 +7,7 @@
 #include "base/util/must.h"
 #include "base/util/units.h"
 #include "manager/control/evidence.h"
+#include "manager/control/given_up.h"
 #include "manager/control/late.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/schedule/scheduler.h"
@@ -83,9 +84,11 @@ static void take_outlooks(struct manager *m, struct view *view)
 
 static void take_former_members(struct view *view, const struct managed_group *g)
 {
-    for (const struct inventory_member *m = g->evidence ? group_members(g) : NULL; m; m = m->next) {
+    if (!g->evidence && !g->given_up)
+        return;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         view->in.n_verifying += evidence_for(g, m) == EVIDENCE_PENDING;
-        if (!evidence_obstacle(g, m))
+        if (!evidence_obstacle(g, m) && given_up_state(g, m) != GIVEN_UP_HAS_WRITES)
             continue;
         view->in.kept = view->kept =
             must_realloc(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
@@ -94,11 +97,13 @@ static void take_former_members(struct view *view, const struct managed_group *g
     }
 }
 
-/* Returns true if the group needs no further disk, because one of its own will soon be free. */
+/* Returns true if the group needs no further disk, because one of its own will soon be free, or
+ * only waits for an operator's decision. */
 static bool awaits_former_disk(const struct managed_group *g)
 {
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if (evidence_for(g, m) == EVIDENCE_PENDING && !disk_facts(g->manager, m->disk).draining)
+        if ((evidence_for(g, m) == EVIDENCE_PENDING || (m->shard->up && given_up_is_kept(g, m))) &&
+            !disk_facts(g->manager, m->disk).draining)
             return true;
     return false;
 }
@@ -243,6 +248,26 @@ static void add_kept_members(json_t *all, const struct managed_group *g)
     }
 }
 
+static void add_given_up_members(json_t *all, const struct managed_volume *v)
+{
+    struct uuid id = given_up_orphan_id(v);
+    if (uuid_is_zero(&id))
+        return;
+    json_t *disks = json_array();
+    uint64_t bytes = 0;
+    for_each_group(g, v) {
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            if (given_up_state(g, m) != GIVEN_UP_HAS_WRITES)
+                continue;
+            bytes += inventory_member_bytes(m);
+            json_add_unique(disks, json_string(m->disk->node.name));
+        }
+    }
+    json_array_append_new(all, json_pack("{so ss sI so ss sb}", "id", record_encode_id(&id), "name",
+                                         "", "used_bytes", (json_int_t)bytes, "disks", disks,
+                                         "former_replica_of", managed_name(v), "has_writes", true));
+}
+
 static json_t *describe_orphan(const struct managed_volume *v)
 {
     json_t *disks = json_array();
@@ -262,6 +287,7 @@ json_t *view_orphans(const struct manager *m)
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         add_orphan_pins(all, v);
+        add_given_up_members(all, v);
         for_each_group(g, v)
             add_kept_members(all, g);
         if (v->orphan && managed_is_reported(v))

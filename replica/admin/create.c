@@ -10,6 +10,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
+#include "base/proto/recovery_ballot.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/admin/drop.h"
@@ -179,8 +180,10 @@ static void recover(struct replica_group *g, const struct msg *m)
     while (voters->label.token == 0)
         io_random(r->reactor, &voters->label.token, sizeof voters->label.token);
     uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;
+    struct uuid proposer =
+        recovery_ballot_proposer(m->ballot.proposer, g->acceptor.committed.label.recoveries);
     struct acceptor_event ev = {
-        .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = m->ballot.proposer};
+        .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = proposer};
     replica_step(g, &ev);
     assert(acceptor_is_voter(&g->acceptor) || g->acceptor.has_uncommitted);
     /* A recovery uses slots again, so earlier announcements about them are void (T12). */
@@ -258,12 +261,10 @@ const char *replica_refuses_join(const struct replica_group *g)
     return use ? use : behind_refuses_recovery(g);
 }
 
-/* Returns the log that a recovery would commit, which ends before the first lost entry. */
-static struct log_history history_after_recovery(const struct replica_group *g, uint64_t *ret_last)
+struct log_history replica_history_through(const struct replica_group *g, uint64_t last)
 {
     const struct acceptor *a = &g->acceptor;
     struct log_history h = *store_history(g->replica->store, g->id);
-    uint64_t last = *ret_last = a->n_lost > 0 ? a->lost[0] - 1 : paxos_log_last(&a->log).slot;
     for (uint32_t i = 0; i < a->log.n && a->log.run[i].first <= last; i++) {
         const struct run *run = &a->log.run[i];
         log_history_add(&h, &(struct log_pos){run->first, run->e});
@@ -277,8 +278,10 @@ static struct log_history history_after_recovery(const struct replica_group *g, 
  * unless a recovery may have used them again. */
 static bool log_contains_partner(const struct replica_group *g, const struct recovery_partner *p)
 {
-    uint64_t last;
-    struct log_history own = history_after_recovery(g, &last), theirs = {0};
+    const struct acceptor *a = &g->acceptor;
+    /* The log that a recovery would commit ends before the first lost entry. */
+    uint64_t last = a->n_lost > 0 ? a->lost[0] - 1 : paxos_log_last(&a->log).slot;
+    struct log_history own = replica_history_through(g, last), theirs = {0};
     log_history_add(&theirs, &p->commit);
     if (p->commit.slot > last || log_history_conflict(&own, &theirs) != 0)
         return false;

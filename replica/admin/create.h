@@ -15,6 +15,8 @@ void replica_create_group(struct caller *c, const struct msg *m);
 void replica_recover_group(struct caller *c, const struct msg *m);
 /* Handles RECOVER_PAIR in the same way. */
 void replica_recover_pair(struct caller *c, const struct msg *m);
+/* Returns the member's ballot history, continued with its log up to this slot. */
+struct log_history replica_history_through(const struct replica_group *g, uint64_t last);
 /* Describes a member of a coded group as the partner of a recovery. */
 struct recovery_partner replica_as_partner(const struct replica_group *g);
 /* Returns NULL if it can become that partner now, or else a static text with the reason. */

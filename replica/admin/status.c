@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "base/daemon/write_check.h"
+#include "base/proto/recovery_ballot.h"
 #include "base/rpc/findings.h"
 #include "base/status/status.h"
 #include "base/util/uuid.h"
@@ -165,20 +166,57 @@ static json_t *trace_json(const struct replica_group *g)
                      (json_int_t)(t->answer_ns / 1000), "samples", samples);
 }
 
+static json_t *position_json(const struct log_pos *pos)
+{
+    char id[37];
+    return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)pos->slot, "round",
+                     (json_int_t)pos->e.round, "proposer", uuid_format(&pos->e.proposer, id));
+}
+
 /*
  * Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
  * logs"). For this comparison, a log ends before its first lost value.
  */
 static json_t *whole_json(const struct acceptor *a)
 {
-    char id[37];
     struct log_pos whole = paxos_log_last(&a->log);
     if (a->n_lost > 0) {
         whole.slot = a->lost[0] - 1;
         (void)paxos_log_at(&a->log, whole.slot, &whole.e);
     }
-    return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)whole.slot, "round",
-                     (json_int_t)whole.e.round, "proposer", uuid_format(&whole.e.proposer, id));
+    return position_json(&whole);
+}
+
+/* A snapshot that a clone needs counts as a write. If the history no longer covers the slot, the
+ * next ballot is an upper bound. */
+static json_t *last_write_json(const struct replica_group *g, const struct log_history *h)
+{
+    const struct group_table *table = store_table(g->replica->store, g->id);
+    struct log_pos pos = {store_last_write(g->replica->store, g->id),
+                          paxos_log_last(&g->acceptor.log).e};
+    for (unsigned i = 0; i < table_n_pins(table); i++)
+        pos.slot = max_u64(pos.slot, table_pins(table)[i].slot);
+    for (uint64_t i = h->n; i > 0 && h->run[i - 1].last >= pos.slot; i--)
+        pos.e = h->run[i - 1].e;
+    /* Logs that contradict each other (D2) have no order, so no fork may outrank the write. */
+    if (store_divergence(g->replica->store, g->id)->n_peers > 0)
+        pos.e.round = INT64_MAX;
+    return position_json(&pos);
+}
+
+/* Lists the last position that each recovery has kept, with the count of recoveries before it. */
+static json_t *forks_json(const struct log_history *h)
+{
+    json_t *forks = json_array();
+    for (uint64_t i = 1; i < h->n; i++) {
+        int64_t recoveries = recovery_ballot_former_count(&h->run[i].e);
+        if (recoveries < 0)
+            continue;
+        json_t *fork = position_json(&(struct log_pos){h->run[i - 1].last, h->run[i - 1].e});
+        json_object_set_new(fork, "recoveries", json_integer(recoveries));
+        json_array_append_new(forks, fork);
+    }
+    return forks;
 }
 
 /* The faults that concern one volume on this replica. */
@@ -286,6 +324,15 @@ static void set_unless_empty(json_t *o, const char *key, json_t *array)
     if (json_array_size(array) > 0)
         json_object_set(o, key, array);
     json_decref(array);
+}
+
+/* Adds the facts from which the leader finds the writes that a recovery has lost (M26). */
+static void describe_recoveries(json_t *o, const struct replica_group *g)
+{
+    struct log_history h = replica_history_through(g, paxos_log_last(&g->acceptor.log).slot);
+    if (g->life == GROUP_QUARANTINED)
+        json_object_set_new(o, "last_write", last_write_json(g, &h));
+    set_unless_empty(o, "forks", forks_json(&h));
 }
 
 static json_t *group_json(struct replica_group *g, uint64_t now)
@@ -494,9 +541,11 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     unsigned n = select_groups(r, only, listed);
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(groups, group_json(listed[i], now));
-    for (unsigned i = 0; only && i < n; i++)
+    for (unsigned i = 0; only && i < n; i++) {
         if (listed[i]->acceptor.needs_resync)
             json_object_set_new(json_array_get(groups, i), "stale", stale_json(listed[i]));
+        describe_recoveries(json_array_get(groups, i), listed[i]);
+    }
     if (only && n > 0 && replica_is_coded(listed[0]))
         json_object_set_new(json_array_get(groups, 0), "partner", partner_json(listed[0]));
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",

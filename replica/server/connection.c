@@ -77,11 +77,27 @@ struct replica_group *connection_find_member(struct connection *s, const struct 
     return g && uuid_equal(&m->target, &g->acceptor.identity) ? g : NULL;
 }
 
+static bool lists_disk(const struct membership *m, const struct uuid *disk)
+{
+    for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
+        if (uuid_same_disk(i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters], disk))
+            return true;
+    return false;
+}
+
+/* M26: a given-up member still takes the survivor for a voter. With the survivor's log, it would
+ * overwrite the writes that only it has. From its history, it would record a contradiction. */
+static bool may_be_given_up(const struct caller *from, const struct acceptor *a)
+{
+    return a->committed.label.recoveries > 0 && !lists_disk(&a->committed, &from->identity) &&
+           !(a->has_uncommitted && lists_disk(&a->uncommitted, &from->identity));
+}
+
 struct replica_group *connection_admit(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = connection_find_member(s, m);
     assert(!g || g->life == GROUP_LIVE);
-    if (!g)
+    if (!g || (s->caller.role == ROLE_REPLICA && may_be_given_up(&s->caller, &g->acceptor)))
         connection_send_unknown(s, m);
     else if (!divergence_admits_request(&s->caller, g, m))
         caller_reply(

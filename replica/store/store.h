@@ -363,6 +363,9 @@ uint64_t store_used_bytes(const struct store *s, uint64_t group);
 uint64_t store_temporary_bytes(const struct store *s, uint64_t group);
 /* Returns false if no applied entry after this slot has changed a block. The group must exist. */
 bool store_has_changed_after(const struct store *s, uint64_t group, uint64_t slot);
+/* Returns the last slot, applied or not, whose entry may change a block, or 0. The group must
+ * exist. */
+uint64_t store_last_write(const struct store *s, uint64_t group);
 /* Returns the rows of the region table that the group takes. */
 uint32_t store_count_regions(const struct store *s, uint64_t group);
 /* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */

@@ -241,6 +241,21 @@ bool store_has_changed_after(const struct store *s, uint64_t group, uint64_t slo
     return false;
 }
 
+uint64_t store_last_write(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    for (uint64_t slot = g->log.last; slot > max_u64(g->applied, g->log.base.slot); slot--) {
+        const struct entry *e = slot_at(&g->log, slot)->entry;
+        if (!e || e->kind == ENTRY_WRITE || e->kind == ENTRY_TRIM || e->kind == ENTRY_ZERO)
+            return slot;
+    }
+    const struct map_group *regions = &s->map.group[g->page];
+    uint64_t last = 0;
+    for (uint32_t i = 0; i < regions->n; i++)
+        last = max_u64(last, regions->ref[i].region->changed_at);
+    return last;
+}
+
 uint32_t store_count_regions(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);

@@ -235,6 +235,19 @@ class Cluster:
         self.clients.append(client)
         return client
 
+    def await_given_up(self, *disks):
+        """Waits until these disks are kept for writes that a recovery has lost. Returns the id."""
+
+        def find():
+            listed = self.tool("orphan", "list", "--json", check=False).stdout or "[]"
+            kept = [o for o in json.loads(listed) if o.get("has_writes")]
+            return next((o["id"] for o in kept if sorted(o["disks"]) == sorted(disks)), None)
+
+        return wait_until(f"the writes of {disks} are reported", find, 90, 0.3)
+
+    def discard_given_up(self, *disks):
+        self.tool("orphan", "delete", self.await_given_up(*disks), "--yes")
+
     def follow(self, advice):
         """Runs the commands that a message quotes, and returns the output of the last one.
 

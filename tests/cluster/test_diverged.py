@@ -114,6 +114,7 @@ def keep_the_outvoted_replica(t):
     for name in (*REPLICAS[1:], "manager-1", "nbdserver-1"):
         c.restart(name)
     t.compare(uri, "lost")
+    c.discard_given_up(*REPLICAS[1:])
     c.wait_up_to_date(3)
     wait_healthy(c)
     c.kill("replica-1")

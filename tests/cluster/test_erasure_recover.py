@@ -164,6 +164,7 @@ def two_disks_are_destroyed(t, c):
     recover(c, "--zero-lost")
     require(not find_unreadable(c, bytes(2 * MIB)), "the new parts cannot be read")
     t.write_random(c.uri("db"), "new", 4)
+    c.local.discard_given_up("replica-3")  # The manager cannot know that its partners are gone.
     wait_until("all positions exist", lambda: c.show()["up_to_date"] == 3, 90, 0.5)
     c.kill("replica-1")
     t.compare(c.uri("db"), "new")

@@ -7,7 +7,8 @@ explicit confirmation, `qbd recover` makes the survivor's data the volume. The m
 replicas.
 
 In a second case all replicas are killed and one disk is lost. The other two serve the volume, and
-the lost disk is rebuilt. In a third case the disks that were given up return, and do no harm.
+the lost disk is rebuilt. In a third case the disks that were given up return with writes that
+the survivor lacks. They stay until the operator discards them.
 """
 import wire
 from qbdtest import MIB, REPLICAS, main, require, say, verify, wait_until
@@ -66,8 +67,6 @@ def wait_for_three_voters(c):
 
 
 def given_up_disks_return(t, c):
-    # Give replica-1 newer data than the survivor. Otherwise it may catch up from the survivor's
-    # log, and the manager then drops it without a quarantine.
     c.restart("replica-1")
     c.wait_up_to_date(3)
     c.kill("replica-2")
@@ -81,8 +80,8 @@ def given_up_disks_return(t, c):
     c.restart("nbdserver-1")
     t.write_random(c.uri, "second", 8)
     t.compare(c.start(), "second")
+    c.discard_given_up("replica-1", "replica-3")
     wait_for_three_voters(c)
-    require("vol0: quarantined" in c.log("replica-1"), "the old member was not quarantined")
     c.kill("replica-2")
     t.compare(c.uri, "second")
 

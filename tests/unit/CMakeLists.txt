@@ -83,7 +83,7 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
 unit_tests(manager attachments coded_volumes locality steps USES cluster_rig)
-unit_tests(manager tokens USES cluster_rig)
+unit_tests(manager given_up tokens USES cluster_rig)
 unit_tests(manager mirror USES mirror_rig)
 set_tests_properties(unit/manager/test_mirror PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(manager site together USES cluster_rig)

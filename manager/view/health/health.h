@@ -29,7 +29,7 @@ struct health_unplaced {
 struct health_former {
     uint64_t volume;
     const char *volume_name, *disk;
-    const char *obstacle; /* A phrase that says why. */
+    const char *obstacle; /* A phrase that says why, or NULL for writes that a recovery has lost. */
 };
 
 enum leftover_kind { LEFTOVER_SNAPSHOT, LEFTOVER_JOIN, LEFTOVER_MAINTENANCE, LEFTOVER_RESTART };

@@ -231,6 +231,16 @@ static void check_former_members(const struct health_input *in, struct problems 
     for (uint32_t i = 0; i < in->n_kept; i++) {
         const struct health_former *f = &in->kept[i];
         problems_select(p, f->volume, f->volume_name);
+        if (!f->obstacle) {
+            problems_add(p, HEALTH_ERROR, "log_diverged", f->disk,
+                         "Its replica is kept until you decide. To switch the volume to those "
+                         "writes, stop using it and run `qbd recover --volume NAME --given-up`; "
+                         "its present data is then kept instead. To discard them, see `qbd orphan "
+                         "list` and run `qbd orphan delete ID`.",
+                         "a recovery has given this disk up, and it may have acknowledged writes "
+                         "that the recovered volume lacks");
+            continue;
+        }
         problems_add(p, HEALTH_WARNING, "former_replica_kept", f->disk,
                      "Keep this disk running, and solve the other problems first. It takes no new "
                      "copy of the volume meanwhile. To give up the replica "

@@ -529,7 +529,9 @@ static void recover_from_stale_disk(unsigned site, unsigned part)
     rpc_call(rig_rpc(), &daemon_named("d3")->node.identity, &m, NS_PER_S, ignore_reply, NULL);
     pass_s(5);
     start("d1 d2 fe1 fe2 fe3");
-    pass_s(60);
+    pass_s(20);
+    ask("DELETE /v1/orphans/%s", json_text(json_array_get(ask("GET /v1/orphans"), 0), "id"));
+    pass_s(40);
 }
 
 TEST(the_secondary_keeps_the_writes_that_a_recovered_primary_has_lost)

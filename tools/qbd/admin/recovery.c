@@ -25,11 +25,15 @@ struct recovery {
     const struct recovery_request *request;
     const struct inventory_node *disk; /* That of --from, or NULL. */
     uint64_t leases_end_ms;            /* By then, the leases of stopped daemons have expired. */
+    bool *has_recovered;
     /* The current group. */
     const struct inventory_group *group;
     const struct inventory_member *survivor;
     const struct inventory_member *partner; /* Only in a coded group. */
     struct part_name name;
+    /* With --given-up, the current group is this copy, which has only the given-up members. */
+    struct inventory_group side;
+    struct inventory_member side_members[2 * MEMBERS_MAX];
 };
 
 /* Returns the member's entry in the status of its disk, or NULL. The caller owns the reference. */
@@ -145,6 +149,8 @@ static int check_need(const struct recovery *r, struct why *why)
     const struct membership *m = &r->group->membership;
     const char *from = r->survivor->disk->node.name;
     unsigned working = 0;
+    if (r->request->given_up)
+        return 0;
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
     if (is_coded(r) && !r->disk && !membership_has_quorum(m, working))
@@ -331,7 +337,11 @@ static int describe(const struct recovery *r, struct why *why)
         printf("%s: this witness becomes a copy. It has kept all blocks that it has received, "
                "because it has never seen both copies up to date\n",
                r->name.s);
-    if (row->flags & MEMBER_QUARANTINED)
+    if (r->request->given_up)
+        printf("%s: its present replicas are given up instead. If they have writes of their own, "
+               "they are kept and reported\n",
+               r->name.s);
+    else if (row->flags & MEMBER_QUARANTINED)
         printf("%s: warning: this replica is quarantined, so its data may be much older than the "
                "last write\n",
                r->name.s);
@@ -367,7 +377,8 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
 static uint32_t next_recoveries(const struct recovery *r)
 {
     uint64_t now_s = min_u64((uint64_t)time(NULL), CLOCK_MAX_S);
-    return (uint32_t)max_u64(r->group ? r->group->membership.label.recoveries + 1 : 1, now_s);
+    const struct inventory_group *g = r->group ? inventory_find_group(r->inv, r->group->id) : NULL;
+    return (uint32_t)max_u64(g ? g->membership.label.recoveries + 1 : 1, now_s);
 }
 
 static int perform(const struct recovery *r, struct why *why)
@@ -398,6 +409,7 @@ static int perform(const struct recovery *r, struct why *why)
     if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
         return why_set(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
                        r->name.s, cause.text, outcome_unknown);
+    *r->has_recovered = true;
     printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name.s,
            disk->name);
     return 0;
@@ -576,6 +588,7 @@ static int perform_pair(const struct recovery *r, struct why *why)
         send_pair_step(r, r->partner, &join, &cause) != 0)
         return why_set(why, "%s and %s have not both confirmed the recovery of %s: %s; %s", first,
                        second, r->name.s, cause.text, outcome_unknown);
+    *r->has_recovered = true;
     printf("%s: recovered; it serves when %s has caught up with %s, and is lost if either disk "
            "fails\n",
            r->name.s, second, first);
@@ -607,10 +620,47 @@ static int recover_group(const struct recovery *r, struct why *why)
     return r->request->accepted ? perform(r, why) : 0;
 }
 
+/* Returns the given-up member with the latest membership, or that of --from, or NULL. */
+static const struct inventory_member *find_given_up(const struct recovery *r)
+{
+    const struct inventory_member *best = NULL;
+    for (const struct inventory_member *m = r->group->members; m; m = m->next)
+        if (m->row.membership.label.recoveries < r->group->membership.label.recoveries &&
+            (!best || m->disk == r->disk ||
+             (best->disk != r->disk &&
+              membership_is_later(&m->row.membership, &best->row.membership))))
+            best = m;
+    return best;
+}
+
+/* Returns the current group as it looks without the members of other recoveries, or NULL. */
+static const struct inventory_group *select_given_up(struct recovery *r)
+{
+    const struct inventory_member *chosen = find_given_up(r);
+    struct inventory_member *copy = r->side_members;
+    if (!chosen)
+        return NULL;
+    r->side = (struct inventory_group){.id = r->group->id, .membership = chosen->row.membership};
+    for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        if (m->row.membership.label.recoveries != r->side.membership.label.recoveries ||
+            copy == r->side_members + ARRAY_LEN(r->side_members))
+            continue;
+        if (membership_is_later(&m->row.membership, &r->side.membership))
+            r->side.membership = m->row.membership;
+        *copy = *m;
+        copy->group = &r->side;
+        copy->next = r->side.members;
+        r->side.members = copy++;
+    }
+    return &r->side;
+}
+
 /* Makes the group the current one. Its first survivor is NULL only if no disk has the group. */
 static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
 {
     r->group = inventory_find_group(r->inv, id);
+    if (r->group && r->request->given_up)
+        r->group = select_given_up(r);
     r->name = name;
     r->survivor = r->partner = NULL;
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next) {
@@ -680,7 +730,9 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
     if (!r->request->accepted)
         return 0;
     outcome_if_interrupted("%s", outcome_unknown);
-    return parts_found_anew(r->inv, lead, index, next_recoveries(r), why);
+    int err = parts_found_anew(r->inv, lead, index, next_recoveries(r), why);
+    *r->has_recovered |= !err;
+    return err;
 }
 
 /* The lead group comes last, so that no client uses the volume before all its groups are recovered.
@@ -692,8 +744,8 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
     unsigned n = 0, n_failed = 0;
     for (uint32_t i = layout.n_groups; i-- > 0;) {
         enter_group(r, layout_group(&layout, i), layout_part_name(lead->label.name, i));
-        source[i] = r->survivor;
-        if (r->group && check_need(r, &(struct why){""}) < 0)
+        source[i] = r->request->given_up ? NULL : r->survivor;
+        if (r->group ? check_need(r, &(struct why){""}) < 0 : r->request->given_up)
             continue;
         n++;
         parts_print_range(lead, i);
@@ -705,7 +757,7 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
             is_coded(r) ? r->partner != NULL : r->survivor && has_some_data(r->survivor);
         /* A coded part has a snapshot for certain only if its older member has it. */
         const struct inventory_member *oldest = is_coded(r) ? r->partner : r->survivor;
-        source[i] = oldest && has_all_data(oldest) ? oldest : NULL;
+        source[i] = oldest && has_all_data(oldest) && !r->request->given_up ? oldest : NULL;
         if ((survives ? recover_group(r, why) : replace_lost(r, lead, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
@@ -715,7 +767,12 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
         return why_set(why, "all parts of %s have a majority%s, so no recovery is needed",
                        lead->label.name,
                        label_is_coded(&lead->label) ? " or get it by a running resync" : "");
-    parts_print_outcome(r->inv, lead, source);
+    if (!r->request->given_up)
+        parts_print_outcome(r->inv, lead, source);
+    else if (n < layout.n_groups)
+        printf("%s: warning: the result is NOT crash-consistent, because only %u of the %u parts "
+               "have a given-up replica that answers\n",
+               lead->label.name, n, layout.n_groups);
     return n_failed ? why_set(why,
                               "%u of the %u parts of %s that lack a majority cannot be recovered, "
                               "as listed above",
@@ -723,9 +780,24 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
                     : 0;
 }
 
+/* The present replicas are a majority, so nothing else would stop their holder. */
+static int check_no_holder(const struct recovery *r, uint64_t id, struct why *why)
+{
+    const struct inventory_group *lead = inventory_find_group(r->inv, id);
+    for (const struct inventory_member *m = lead ? lead->members : NULL; m; m = m->next)
+        if (inventory_member_works(m) && m->row.leased)
+            return why_set(why,
+                           "%s has a lease of %s; detach the volume or stop that front end, and "
+                           "run this command again in a few seconds",
+                           m->row.holder, lead->membership.label.name);
+    return 0;
+}
+
 static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
 {
     struct membership lead = parts_find_lead(r->inv, id);
+    if (r->request->given_up && check_no_holder(r, id, why) < 0)
+        return -1;
     if (layout_count_groups(&lead.label) > 1)
         return recover_parts(r, &lead, why);
     enter_group(r, id, layout_part_name(lead.label.name, 0));
@@ -774,6 +846,9 @@ static int recover_one(struct recovery *r, struct why *why)
                            searched(r), name, (unsigned long long)found, id);
         found = volume;
     }
+    if (found == 0 && r->request->given_up)
+        return why_set(why, "%s has no replica of %s that a recovery has given up", searched(r),
+                       name);
     if (found == 0)
         return why_set(why, "%s has no data of %s; recover from another disk", searched(r), name);
     return recover_volume(r, found, why);
@@ -808,9 +883,10 @@ static int recover_all(struct recovery *r, struct why *why)
 }
 
 int recovery_run(const struct inventory *inv, const struct recovery_request *request,
-                 struct why *why)
+                 bool *has_recovered, struct why *why)
 {
     struct recovery r = {.inv = inv,
+                         .has_recovered = has_recovered,
                          .request = request,
                          .leases_end_ms =
                              clock_now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};

@@ -18,12 +18,13 @@ struct recovery_request {
     struct uuid retired[RECOVERY_RETIRED_MAX];
     unsigned n_retired;
     bool zeroes_lost; /* Groups without a survivor are founded anew. */
+    bool given_up;    /* The survivors are the members that an earlier recovery has given up. */
     bool accepted;    /* If false, nothing is changed. */
 };
 
 /* Prints what each recovery loses, and performs it if it is accepted. `inv` must be fresh. Returns
- * 0, or -1 if any selected group cannot be recovered. */
+ * 0, or -1 if any selected group cannot be recovered. Sets *has_recovered if any group was. */
 MUST_USE int recovery_run(const struct inventory *inv, const struct recovery_request *request,
-                          struct why *why);
+                          bool *has_recovered, struct why *why);
 
 #endif

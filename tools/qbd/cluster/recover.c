@@ -39,6 +39,10 @@ static void parse_command_line(struct recovery_request *r, struct cluster_option
          "Give up the ranges of the volume that no survivor has. They then read as zeroes, or as "
          "older data",
          .flag = &r->zeroes_lost},
+        {"given-up", NULL,
+         "Switch the volume to the replicas that an earlier recovery has given up. Its present "
+         "replicas are kept until you discard them",
+         .flag = &r->given_up},
         {"i-accept-data-loss", NULL, "Perform the recovery (default: only show what it would do)",
          .flag = &r->accepted},
         {0},
@@ -53,6 +57,8 @@ static void parse_command_line(struct recovery_request *r, struct cluster_option
         r->volume = ".catalog";
     if (r->zeroes_lost && !r->volume)
         options_fail("--zero-lost needs --volume NAME");
+    if (r->given_up && (!r->volume || catalog))
+        options_fail("--given-up needs --volume NAME");
     if (n_selections != 1)
         options_fail("specify exactly one of --volume NAME, --catalog and --all");
 }
@@ -60,6 +66,11 @@ static void parse_command_line(struct recovery_request *r, struct cluster_option
 static void print_next_step(const struct cluster_handle *c, const struct recovery_request *r)
 {
     char id[37];
+    if (r->accepted && r->given_up) {
+        printf("Attach the volume again, and check its data. If qbd status reports log_diverged, "
+               "follow its advice to discard the other replicas or to switch back.\n");
+        return;
+    }
     if (r->accepted) {
         printf("The manager adds replicas as soon as other hosts have disks. ");
         if (c->local)
@@ -71,6 +82,8 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
     printf("nothing was changed; to perform the recovery, run `qbd recover%s%s%s %s%s",
            r->from ? " --from " : "", r->from ? r->from : "", r->zeroes_lost ? " --zero-lost" : "",
            r->volume ? "--volume " : "--all", r->volume ? r->volume : "");
+    if (r->given_up)
+        printf(" --given-up");
     for (unsigned i = 0; i < r->n_retired; i++)
         printf(" --retired %s", uuid_format(&r->retired[i], id));
     printf("%s --i-accept-data-loss`\n", c->option);
@@ -126,6 +139,7 @@ int command_recover(int argc, char **argv)
     struct cluster_handle c;
     struct cluster_survey survey = {0};
     struct why why = {""};
+    bool has_recovered = false;
     parse_command_line(&request, &where, argc, argv);
     outcome_if_interrupted("nothing was changed by this command");
     int err = cluster_open(&c, &where, &why);
@@ -134,9 +148,13 @@ int command_recover(int argc, char **argv)
     if (!err)
         err = check_running_disks(survey.inventory, &why);
     if (!err)
-        err = recovery_run(survey.inventory, &request, &why);
+        err = recovery_run(survey.inventory, &request, &has_recovered, &why);
     if (!err)
         print_next_step(&c, &request);
+    if (has_recovered && !request.given_up && !c.local)
+        printf("warning: the lost hosts must not boot without this one and the other survivors. "
+               "They would serve the old data, and accept writes that the recovered volumes never "
+               "get.\n");
     cluster_survey_free(&survey);
     cluster_close(&c);
     return command_end("qbd recover", err, &why);

@@ -786,6 +786,9 @@ static int confirm_orphan(struct invocation *in, json_t *orphan)
 {
     const char *base = json_text_or(orphan, "pins", NULL);
     const char *volume = json_text_or(orphan, "former_replica_of", NULL);
+    if (volume && json_is_true(json_object_get(orphan, "has_writes")))
+        return verb_confirm(in, "destroys the writes to %s that only its given-up replicas have",
+                            volume);
     if (volume)
         return verb_confirm(
             in,
