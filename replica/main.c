@@ -309,7 +309,7 @@ static void note_lost_state(struct daemon *d, const char *evidence)
     snprintf(
         d->lost, sizeof d->lost,
         "state lost, does not vote: %s. Add an empty disk with `qbd disk add DRIVE`, and run `qbd "
-        "rebuild --lost %s`",
+        "rebuild %s`",
         evidence, d->arguments->name);
     log_error("%s", d->lost);
 }

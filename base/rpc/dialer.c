@@ -50,7 +50,7 @@ static void fail_for_identity(struct dialer *d, const struct msg *hello)
         book_find(d->self->book, &d->identity, &expected))
         snprintf(why, sizeof why,
                  "another disk answers at its address (identity %s); if the disk was replaced, run "
-                 "qbd rebuild --lost %s",
+                 "qbd rebuild %s",
                  uuid_format(&hello->u.hello.identity, found), expected.name);
     bool is_unknown_disk = hello->u.hello.role == ROLE_REPLICA &&
                            !book_find(d->self->book, &hello->u.hello.identity, &(struct node){0});

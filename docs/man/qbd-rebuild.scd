@@ -17,8 +17,8 @@ Replace a disk with a new drive:
 
 ```
 qbd disk add /dev/sdc
-qbd rebuild --lost host-2-disk1 --dry-run
-qbd rebuild --lost host-2-disk1
+qbd rebuild host-2-disk1 --dry-run
+qbd rebuild host-2-disk1
 ```
 
 # SEE ALSO

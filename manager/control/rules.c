@@ -218,7 +218,7 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
     return is_there && cannot_move(g);
 }
 
-/* The moves of `qbd rebuild --lost` are an operator's request, like those of the API. */
+/* The moves of `qbd rebuild` are an operator's request, like those of the API. */
 static bool is_being_rebuilt(const struct managed_group *g)
 {
     for (unsigned i = 0; i < g->membership.n_voters; i++) {

@@ -188,7 +188,7 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
                  last->volume->orphan ? "orphan delete" : "volume delete --force");
     else if (n && (works || has_voters(rq->manager, &disk->node.identity)))
         api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
-                 name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild --lost", name);
+                 name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild", name);
     else if (n) {
         give_up_moves(rq->manager, &disk->node.identity);
         operation_retry(op, again, "the moves to disk %s are still being given up", name);

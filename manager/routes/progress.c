@@ -74,7 +74,7 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
             return "its former replica on this disk must be kept; `qbd status` says why";
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
-               "rebuild --lost` for it";
+               "rebuild` for it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
     bool is_catalog = managed_label(g->volume)->flags & LABEL_CATALOG;

@@ -293,7 +293,7 @@ static json_t *replica_problems(const struct replica *r)
     else if (wait_ns >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
                     "Check the kernel log on its host. If it does not recover, run `qbd rebuild "
-                    "--lost DISK`.",
+                    "DISK`.",
                     "its disk has not completed an operation for %llu s",
                     (unsigned long long)(wait_ns / NS_PER_S));
     return problems;

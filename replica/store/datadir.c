@@ -729,7 +729,7 @@ static int open_superblock(struct datadir *d, const char *path, struct why *why)
                 "run qbd disk add",
                 path, text ? text : "it has no superblock");
     if (blank == 0)
-        why_append(why, "state lost, does not vote: replace the disk (qbd rebuild --lost)");
+        why_append(why, "state lost, does not vote: replace the disk (qbd rebuild)");
     return err ? err : -EBADMSG;
 }
 

@@ -39,6 +39,7 @@ CASES = {
     "attach db@m": "db@monday",
     "scrub --volume v": "vol0",
     "rebuild --lost replica-2": "replica-2",
+    "rebuild replica-2": "replica-2",
     "host maintenance host-": "host-1 host-2 host-3",
     "host maintenance host-1 ": "off on",
     "cluster get heal": "heal-after",

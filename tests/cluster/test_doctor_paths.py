@@ -80,7 +80,7 @@ def failures(one, two):
     run(["prlimit", "--nofile=900", f"--pid={next(one.pids('*-disk1'))}"])
     checks = doctor(one)
     expect_finding(checks, "path", "error", "qbd cluster start` on host2", "host2-disk1")
-    expect_finding(checks, "path", "error", "qbd rebuild --lost host2-disk1", "host2-disk1")
+    expect_finding(checks, "path", "error", "qbd rebuild host2-disk1", "host2-disk1")
     expect_finding(checks, "path", "error", "Connection refused", "host2-manager")
     expect_finding(checks, "limits", "warning", "900 for open files", "host1-disk1")
     require(not any(c["subject"] == "host2-frontend" for c in checks), checks)

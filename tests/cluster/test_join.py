@@ -101,7 +101,7 @@ def disks(d):
     d.kill()
     shutil.rmtree(d.disk(2))
     refused(add(check=False), "--replace")
-    require("qbd rebuild --lost d-disk2" in add("--replace").stdout, "the next step is missing")
+    require("qbd rebuild d-disk2" in add("--replace").stdout, "the next step is missing")
     d.qbd("cluster", "start")
     d.qbd("rebuild", "--lost", "d-disk2", "--yes")
     require(names(d, "disk")[-2:] == ["d-disk1", "d-disk3"], names(d, "disk"))

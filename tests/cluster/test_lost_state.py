@@ -33,7 +33,7 @@ def require_lost(c, evidence):
         ("the status", status["reason"]),
         ("the log", c.log("replica-2")[before:]),
     ):
-        for words in ("state lost, does not vote", evidence, "qbd rebuild --lost replica-2"):
+        for words in ("state lost, does not vote", evidence, "qbd rebuild replica-2"):
             require(words in text, f"{where} does not say '{words}': {text}")
 
 

@@ -149,7 +149,7 @@ static void on_window(struct tolerant_read *v)
     if (v->err) {
         refuse(m, v->err,
                "meta: cannot read the checkpoint: %s; if the error persists, replace the disk "
-               "(qbd rebuild --lost)",
+               "(qbd rebuild)",
                strerror(-v->err));
         return;
     }

@@ -78,7 +78,7 @@ json_t *ask_manager(const char *manager, const char *request);
 /* Sends a request to the leader. It must succeed. */
 json_t *ask(const char *format, ...) PRINTF_LIKE(1, 2);
 uint64_t id_of(const json_t *volume);
-/* These functions do what the commands `qbd status`, `qbd rebuild --lost` and `qbd scrub` do. */
+/* These functions do what the commands `qbd status`, `qbd rebuild` and `qbd scrub` do. */
 json_t *status(void);
 void rebuild(const char *disk);
 void scrub(const char *names);

@@ -517,7 +517,7 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
         return -1;
     d->node[i] = c.node;
     if (disk.present.name[0] && !host_node_has_left(book, &disk.present))
-        printf("To restore the volumes of the old disk now, run: qbd rebuild --lost %s\n",
+        printf("To restore the volumes of the old disk now, run: qbd rebuild %s\n",
                disk.present.name);
     return 0;
 }

@@ -107,8 +107,8 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
                        strcmp(json_text_or(reply, "host", ""), h->name) == 0 &&
                        strcmp(state, "down") != 0 && strcmp(state, "gone") != 0;
         if (reached && strcmp(state, "lost") == 0)
-            printf("%s was declared lost. To keep it, run: qbd rebuild --lost %s --cancel\n",
-                   disk->name, disk->name);
+            printf("%s was declared lost. To keep it, run: qbd rebuild %s --cancel\n", disk->name,
+                   disk->name);
         if (reply)
             why_set(why, "the leading manager cannot reach %s", disk->address);
         if (reached)

@@ -185,8 +185,8 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
                 v->host);
     if (n->role == ROLE_REPLICA) {
         struct why start = advice;
-        why_set(&advice, "%s If the disk is lost or replaced, run `qbd rebuild --lost %s%s`.",
-                start.text, n->name, c->option);
+        why_set(&advice, "%s If the disk is lost or replaced, run `qbd rebuild %s%s`.", start.text,
+                n->name, c->option);
     }
     return advice;
 }

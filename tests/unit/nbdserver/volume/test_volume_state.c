@@ -91,7 +91,7 @@ TEST(wrong_identity_is_not_used)
     assert_true(n > 0 && n < sizeof json);
     json[n] = 0;
     assert_non_null(strstr(json, "\"state\":\"attached\""));
-    assert_non_null(strstr(json, "run qbd rebuild --lost replica-2"));
+    assert_non_null(strstr(json, "run qbd rebuild replica-2"));
     char small[200];
     n = status_text(rig->frontend[0].volume, small,
                     sizeof small); /* what does not fit is not cut in the middle */
@@ -123,7 +123,7 @@ TEST(a_long_cause_ends_after_a_word)
         rig->replica[i].identity.b[3] ^= 1;
     rig_start_frontend(rig, 0, 0);
     sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_non_null(strstr(f->export->state, "run qbd rebuild --lost replica-1"));
+    assert_non_null(strstr(f->export->state, "run qbd rebuild replica-1"));
     volume_report(f->volume, &(struct volume_clients){.export = f->export});
     const char *cause = volume_last_report(f->volume)->cause, *ellipsis = strstr(cause, " ...");
     assert_non_null(ellipsis);
