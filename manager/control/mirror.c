@@ -11,7 +11,8 @@ struct managed_volume *mirror_volume(const struct manager *m, const json_t *reco
     uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
     return v && v->record_state == RECORD_LIVE && managed_has_label(v) &&
-                   label_is_visible(managed_label(v)) && rule_knows_format(&v->first)
+                   label_is_visible(managed_label(v)) && rule_knows_format(&v->first) &&
+                   strcmp(managed_label(v)->name, name) == 0
                ? v
                : NULL;
 }
@@ -116,8 +117,11 @@ const char *mirror_check_change(const struct change *c, const struct membership 
     uint32_t verb = c->table_change.verb;
     if (c->group != &v->first || !label_is_visible(&from->label))
         return NULL;
+    if (mirror_of(v) &&
+        (!label_is_visible(&to->label) || strcmp(from->label.name, to->label.name) != 0))
+        return "it belongs to a mirror; run `qbd mirror remove` at both sites first";
     if (!label_is_visible(&to->label))
-        return mirror_of(v) ? "it belongs to a mirror; run `qbd mirror remove` first" : NULL;
+        return NULL;
     if (verb == TABLE_PIN && row && row->owner == MIRROR_OWNER_PARTIAL)
         return "that snapshot shows an unfinished round of a mirror; use another one";
     if (from->label.mirror_role == MIRROR_PRIMARY)

@@ -33,7 +33,8 @@ struct mirror_volumes {
     const char *missing; /* The name of one that does not exist, or that no disk reports. */
 };
 
-/* Returns the volume that has this name in the mirror, or NULL if it is missing. */
+/* Returns the volume that has this name in the mirror, or NULL if it is missing. A volume whose
+ * name a recovery has changed counts as missing, because another one may have that name now. */
 struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
                                      const char *name);
 struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record);

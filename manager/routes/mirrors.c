@@ -103,17 +103,6 @@ struct selection {
     struct mirror_volumes volumes;
 };
 
-/* A volume keeps its name in the mirror when it is renamed. */
-static const char *name_in_mirror(const json_t *record, const struct managed_volume *v)
-{
-    const char *name;
-    json_t *id, *volumes = json_object_get(record, "volumes");
-    json_object_foreach(volumes, name, id)
-        if (json_text_is(volumes, name, group_key(v->id).text))
-            return name;
-    return managed_name(v);
-}
-
 static json_t *find_by_name(const struct api_request *rq, const char *name)
 {
     const char *key;
@@ -124,29 +113,30 @@ static json_t *find_by_name(const struct api_request *rq, const char *name)
     return NULL;
 }
 
-static int select_volume(struct api_request *rq, struct selection *s, const char *given,
+static int select_volume(struct api_request *rq, struct selection *s, const char *name,
                          struct why *why)
 {
     json_t *volumes = json_object_get(s->changes, "volumes");
-    if (!given || !parse_is_valid_name(given) || draft_has_prefix(given))
+    if (!name || !parse_is_valid_name(name) || draft_has_prefix(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
-    const struct managed_volume *v = managed_name_user(rq->manager, given);
-    json_t *record = v ? mirror_of(v) : find_by_name(rq, given);
-    const char *name = v ? name_in_mirror(record, v) : given;
-    const json_t *namesake = find_by_name(rq, name);
+    const struct managed_volume *v = managed_name_user(rq->manager, name);
+    json_t *record = find_by_name(rq, name);
     if (record && s->record && record != s->record)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
     if (json_object_get(volumes, name))
-        return why_set(why, "the list has volume %s twice", given);
-    if (namesake != record || (!v && *json_text(json_object_get(record, "volumes"), name)))
+        return why_set(why, "the list has volume %s twice", name);
+    /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
+    if (v ? mirror_of(v) != record : *json_text(json_object_get(record, "volumes"), name) != '\0')
         return why_set(why,
                        "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
                        "remove that mirror first",
                        name);
+    if (v && !record && json_object_get(managed_record(v), "new_name"))
+        return why_set(why, "volume %s is being renamed; try again later", name);
     s->record = record ? record : s->record;
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
     if (v && !mirror_volume(rq->manager, s->changes, name))
-        return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", given);
+        return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
     return 0;
 }
 
@@ -166,7 +156,7 @@ static int check_whole(struct api_request *rq, const struct selection *s, struct
             return why_set(
                 why,
                 "the mirror also has volume %s; name all its volumes, or remove the mirror first",
-                v ? managed_name(v) : name);
+                name);
     }
     return 0;
 }

@@ -180,7 +180,24 @@ TEST(a_secondary_admits_no_client_and_no_change)
     expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"), "wal");
 }
 
-TEST(a_resized_and_renamed_primary_stays_equal)
+TEST(a_volume_is_replaced_by_its_clone_only_outside_a_mirror)
+{
+    uint64_t old = volume_id(A, "db");
+    ask("POST " VOLUME "/snapshots {'name':'good'}", old);
+    for (unsigned site = A; site <= B; site++) {
+        expect_words(refusal_of(site, "PATCH " VOLUME " {'name':'old'}", volume_id(site, "db")),
+                     "mirror remove");
+        ask("DELETE /v1/mirrors/%s", json_text(mirror_at(site), "id"));
+    }
+    assert_null(refusal_of(A, "PATCH " VOLUME " {'name':'old'}", old));
+    ask("POST /v1/volumes {'name':'db','from':{'volume_id':'%" PRIu64 "','snapshot':'good'}}", old);
+    ask("POST /v1/mirrors {" LIST ",'site':'b'}");
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}"));
+    write_both(A, 1);
+    catch_up(B);
+}
+
+TEST(a_resized_primary_stays_equal)
 {
     resize_volume(A, 0, SIM_MIB);
     resize_volume(A, 1, 2 * SIM_MIB);
@@ -188,7 +205,6 @@ TEST(a_resized_and_renamed_primary_stays_equal)
     write_both(A, 6);
     catch_up(B);
     resize_volume(A, 0, 4 * SIM_MIB);
-    ask("PATCH " VOLUME " {'name':'renamed'}", volume_id(A, "wal"));
     catch_up(B);
     resize_volume(A, 0, 2 * SIM_MIB);
     die_at(B, "commit", "wal");

@@ -136,8 +136,7 @@ static bool delete_schedules(struct grpc_call *call, const struct volume_view *v
 static int mark_deleted(struct grpc_call *call, const struct volume_view *v)
 {
     const char *name = names_deleted(call, v->name, v->id);
-    if (!delete_schedules(call, v) ||
-        !managers_ask(call, "PATCH", json_pack("{ss}", "name", name), "/v1/volumes/%s", v->id).json)
+    if (!managers_ask(call, "PATCH", json_pack("{ss}", "name", name), "/v1/volumes/%s", v->id).json)
         return -1;
     log_info("volume %s was deleted, and stays as %s until its last snapshot is deleted", v->name,
              name);
@@ -178,10 +177,13 @@ int controller_delete_volume(struct grpc_call *call, const Csi__V1__DeleteVolume
         return grpc_fail(call, GRPC_FAILED_PRECONDITION,
                          "volume %s is still published to %s; unpublish it first", v.name, node);
     int kept = delete_unless_kept(call, &v);
-    if (kept <= 0 || v.is_deleted)
-        return kept < 0 ? -1 : 0;
+    if (kept <= 0)
+        return kept;
+    /* A volume that cannot be marked, such as one in a mirror, keeps its schedules. */
+    if ((!v.is_deleted && mark_deleted(call, &v) < 0) || !delete_schedules(call, &v))
+        return -1;
     /* A DeleteSnapshot that has ended before the mark was set has left the volume alone. */
-    return mark_deleted(call, &v) < 0 ? -1 : controller_finish_deletion(call, v.id);
+    return controller_finish_deletion(call, v.id);
 }
 
 /* ---- changing ---- */
