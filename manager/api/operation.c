@@ -198,8 +198,7 @@ void operation_fail_change(struct operation *op, const struct change *c, int err
     size_t i = 0;
     while (refusals[i].err && refusals[i].err != err)
         i++;
-    operation_fail(op, refusals[i].status, refusals[i].code, "%s",
-                   err == -EIDRM ? "the volume was deleted" : c->why.text);
+    operation_fail(op, refusals[i].status, refusals[i].code, "%s", c->why.text);
 }
 
 static void on_change_done(struct change *c, int err)

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
-#include "manager/control/mirror.h"
+#include "manager/control/permission.h"
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 
@@ -218,11 +218,8 @@ static void propose(struct change *c, const struct membership *committed)
     struct membership wanted = *committed;
     uint64_t size_blocks = wanted.size_blocks;
     int err = c->edit ? c->edit(c, &wanted) : 0;
-    const char *refusal = err == 0 && c->requested && !c->is_of_mirror
-                              ? mirror_check_change(c, committed, &wanted)
-                              : NULL;
-    if (refusal)
-        err = change_refuse(c, -EINVAL, "%s", refusal);
+    if (err == 0)
+        err = permission_check_edit(c, committed, &wanted);
     bool shrinks = wanted.size_blocks < size_blocks;
     bool is_same = !c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0;
     /* "It is so already" and "it does not exist" are answers that an earlier command could undo. */

@@ -11,7 +11,7 @@
  *   reconcile, moves, disk_watch                decide the next step
  *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, snapshots                           send commands to holders, and fetch tables
- *   rules, evidence, mirror                     say what is safe
+ *   rules, evidence, mirror, permission         say what is safe
  *   managed, group, members, nodes, disk, ...   hold what the leader knows */
 #ifndef QBD_MANAGER_CONTROL_CONTROL_H
 #define QBD_MANAGER_CONTROL_CONTROL_H
@@ -467,7 +467,7 @@ struct change {
     bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
     bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
     bool only_checks;     /* The holder only says whether it would accept the command. */
-    bool is_of_mirror;    /* mirror_check_change() does not apply. */
+    uint32_t owned;       /* The conditions as whose owner it acts (base/proto/permit.h). */
     uint32_t flags;       /* enum command_flag */
     void *user;
 

@@ -109,27 +109,15 @@ const struct snapshot_row *mirror_find_spare_snapshot(const struct managed_volum
     return NULL;
 }
 
-const char *mirror_check_change(const struct change *c, const struct membership *from,
-                                const struct membership *to)
+const char *mirror_check_snapshot(const struct change *c, const struct label *committed)
 {
     const struct managed_volume *v = c->group->volume;
     const struct snapshot_row *row = table_find_id(v->snapshots, &c->table_change.id);
     uint32_t verb = c->table_change.verb;
-    if (c->group != &v->first || !label_is_visible(&from->label))
-        return NULL;
-    if (mirror_of(v) &&
-        (!label_is_visible(&to->label) || strcmp(from->label.name, to->label.name) != 0))
-        return "it belongs to a mirror; run `qbd mirror remove` at both sites first";
-    if (!label_is_visible(&to->label))
-        return NULL;
     if (verb == TABLE_PIN && row && row->owner == MIRROR_OWNER_PARTIAL)
         return "that snapshot shows an unfinished round of a mirror; use another one";
-    if (from->label.mirror_role == MIRROR_PRIMARY)
+    if (committed->mirror_role == MIRROR_PRIMARY || !label_is_visible(committed))
         return NULL;
-    if (to->size_blocks != from->size_blocks || to->label.job != from->label.job ||
-        to->label.rollback_to != from->label.rollback_to ||
-        (to->label.flags & ~from->label.flags & LABEL_READ_ONLY))
-        return "it is the secondary of a mirror; change the primary, or run `qbd mirror promote`";
     if (verb == TABLE_SNAPSHOT && mirror_is_in_round(v))
         return "a round of its mirror is unfinished; see `qbd mirror list`";
     if (verb != TABLE_PIN && mirror_owns(row))

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The records of mirrors and sites, and the rules that protect a secondary from other commands
+/* The records of mirrors and sites, and the rules that protect a mirror's snapshots
  * (docs/internals/mirror.md).
  *
  * The key of a mirror is random. Its members are:
@@ -19,11 +19,18 @@
 #define QBD_MANAGER_CONTROL_MIRROR_H
 
 #include "base/proto/mirror.h"
+#include "base/proto/permit.h"
 #include "manager/control/control.h"
 
 #define MIRROR_KIND "mirror"
 #define SITE_KIND "site"
 #define ROLE_BIT(role) (1u << MIRROR_##role)
+
+/* Returns the conditions as whose owner a mirror acts. With force, it ends the attachments. */
+static inline uint32_t mirror_owned_conditions(bool force)
+{
+    return CONDITIONS_OF_MIRROR | (force ? CONDITION(IS_ATTACHED) | CONDITION(IS_SHARED) : 0);
+}
 
 /* The local volumes of a mirror. It is valid until the caller returns to the loop. */
 struct mirror_volumes {
@@ -49,8 +56,8 @@ const struct inventory_node *mirror_find_full_disk(const struct managed_volume *
 bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns);
 /* Returns a snapshot of the mirror that a primary can turn into a bookmark, or NULL. */
 const struct snapshot_row *mirror_find_spare_snapshot(const struct managed_volume *v);
-/* Checks a change that the mirror itself has not made. Returns NULL, or a static refusal. */
-const char *mirror_check_change(const struct change *c, const struct membership *from,
-                                const struct membership *to);
+/* Checks a change of the snapshots that the mirror itself has not made. Returns NULL, or a static
+ * refusal. */
+const char *mirror_check_snapshot(const struct change *c, const struct label *committed);
 
 #endif

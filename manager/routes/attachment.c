@@ -4,7 +4,6 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
 #include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
 
@@ -130,9 +129,10 @@ static int attach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
     const struct label before = m->label;
-    int err = 0;
-    if (!label_is_visible(&before))
-        return -EIDRM;
+    /* A shared attachment may only take the label's token, and change nothing. */
+    int err = permission_ask(c, &before, ACTION_ATTACH);
+    if (err < 0)
+        return err;
     if (a->op.rq->role < API_CSI && !label_admits_name(&before, a->host))
         return change_refuse(
             c, -EACCES,
@@ -140,14 +140,8 @@ static int attach(struct change *c, struct membership *m)
             a->host, before.name, a->host);
     if (!a->shared && !rights_may_admit(a->op.rq, a->host))
         return change_refuse(c, -EACCES, RIGHTS_ONLY_HOSTS, a->host);
-    if (before.mirror_role != MIRROR_PRIMARY)
-        return change_refuse(
-            c, -EINVAL,
-            "it is the secondary of a mirror; attach a clone of it, or run `qbd mirror promote`");
-    if (draft_has_prefix(before.name) && !a->restores)
-        return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
-        if (draft_has_prefix(before.name))
+        if (label_is(&before, IS_RESTORING))
             m->label.token = manager_draw_token(c->group->manager);
     } else {
         err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
@@ -174,8 +168,6 @@ static int detach(struct change *c, struct membership *m)
     const char *token = json_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
-    if (!is_exclusive && draft_has_prefix(before.name))
-        return change_refuse(c, -EPERM, "it is an incomplete restore, and is not attached");
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), CLIENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
@@ -252,8 +244,8 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
         c->flags |= COMMAND_FORCE;
     }
     /* Hosts without a token of their own share that of the label, and can lose it only together. */
-    if (!label_next_attachment(l, &(struct host_token){0}) && !draft_has_prefix(l->name) &&
-        l->job != LABEL_JOB_ROLLBACK && replaces_all_writers(m->book, old, list)) {
+    if (!label_next_attachment(l, &(struct host_token){0}) && !label_is(l, IS_RESTORING) &&
+        !label_is(l, IS_ROLLING_BACK) && replaces_all_writers(m->book, old, list)) {
         label_reset_attachments(l, "", manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
     }
@@ -310,6 +302,7 @@ void route_attach(struct api_request *rq)
     TEXT_SET(a->subject, parse_is_valid_name(a->host) ? a->host : "");
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
+    a->op.change.owned = a->restores ? CONDITION(IS_RESTORING) : 0;
     operation_change(&a->op, attach, reply);
 }
 

@@ -292,12 +292,19 @@ static void choose_base(struct operation *op)
 {
     struct creation *c = container_of(op, struct creation, op);
     const struct managed_volume *origin = managed_find(op->manager, c->origin);
+    struct why why;
+    int err = permission_check(origin, 0, ACTION_CLONE, &why);
+    if (err < 0) {
+        why_set(&c->pin.why, "volume %s cannot be cloned: %s", managed_name(origin), why.text);
+        operation_fail_change(op, &c->pin, err);
+        return;
+    }
     const struct snapshot_row *row = snapshots_find(op, origin, c->snapshot, false);
     if (!row)
         return;
     unsigned depth = clone_depth(origin);
     inherit(c, origin, row);
-    if (row->state != SNAPSHOT_LIVE || managed_is_hidden(origin))
+    if (row->state != SNAPSHOT_LIVE)
         operation_fail(op, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
     else if (managed_label(origin)->level > LEVEL_MAX)
         operation_fail(op, 409, "refused", "its origin is too new for this manager; upgrade qbd");
@@ -361,8 +368,7 @@ void route_create_volume(struct api_request *rq)
                         "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
                         "class", &(const char *){0}, "erasure", &(const char *){0}) ||
-        !request_check_name(rq, "volume", name) ||
-        (has_size && !volumes_check_size(rq, size_bytes)) ||
+        !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
         (has_replicas && !volumes_check_replicas(rq, replicas)) || !volumes_check_erasure(rq))
         return;

@@ -64,11 +64,9 @@ static int add_snapshot(struct change *c, enum mirror_owner owner, const char *p
 /* Y6: one entry changes the role and the token, and takes the snapshot. */
 static int demote_volume(struct change *c, struct membership *m)
 {
-    if (m->label.mirror_role > MIRROR_DEMOTED)
-        return change_refuse(c, -EINVAL, "it is a secondary already");
-    if (m->label.attached_to[0] && !(c->flags & COMMAND_FORCE))
-        return change_refuse(c, -EPERM, "it is attached to %s; detach it there, or use --force",
-                             m->label.attached_to);
+    int err = permission_ask(c, &m->label, ACTION_DEMOTE);
+    if (err < 0)
+        return err;
     m->label.mirror_role = MIRROR_DEMOTED;
     m->label.level = (uint8_t)max_u64(m->label.level, MIRROR_LEVEL);
     return add_snapshot(c, MIRROR_OWNER_ROUND, "mirror");
@@ -143,8 +141,6 @@ static int edit_with_token(struct change *c, struct membership *m)
     const struct step *s = c->user;
     if (m->label.token == s->token) /* An earlier attempt has taken effect. */
         return 0;
-    if (!label_is_visible(&m->label))
-        return -EIDRM;
     if (!find_run(s->op.rq))
         return change_refuse(c, -EINVAL, "another run has replaced this one");
     if (m->label.token != strtoull(json_text(s->op.rq->body, "token"), NULL, 16))
@@ -230,7 +226,8 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
     s->token = manager_draw_token(rq->manager);
     s->op.change.flags = s->edit != demote_volume || json_flag(record, "force") ? COMMAND_FORCE : 0;
     s->op.change.only_checks = json_flag(rq->body, "dry_run");
-    s->op.change.is_of_mirror = s->op.change.needs_snapshots = true;
+    s->op.change.owned = mirror_owned_conditions(s->op.change.flags & COMMAND_FORCE);
+    s->op.change.needs_snapshots = true;
     operation_claim(&s->op, v);
     operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
                      reply_changed);

@@ -3,7 +3,6 @@
  * change records. The next run does the work (manager/schedule/mirrors.h). */
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
-#include "base/api/draft.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
 #include "manager/routes/routes.h"
@@ -117,7 +116,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                          struct why *why)
 {
     json_t *volumes = json_object_get(s->changes, "volumes");
-    if (!name || !parse_is_valid_name(name) || draft_has_prefix(name))
+    if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
     const struct managed_volume *v = managed_name_user(rq->manager, name);
     json_t *record = find_by_name(rq, name);
@@ -201,6 +200,16 @@ static void change_mirror(struct api_request *rq,
     api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, record));
 }
 
+static int check_action(const struct selection *s, bool force, enum volume_action action,
+                        struct why *why)
+{
+    struct why reason;
+    for (unsigned i = 0; i < s->volumes.n; i++)
+        if (permission_check(s->volumes.at[i], mirror_owned_conditions(force), action, &reason) < 0)
+            return why_set(why, "volume %s: %s", managed_name(s->volumes.at[i]), reason.text);
+    return 0;
+}
+
 /* ---- mirrors ---- */
 
 void route_list_mirrors(struct api_request *rq)
@@ -225,6 +234,8 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
          has_primary = s->volumes.roles & ROLE_BIT(PRIMARY);
     if (*json_text(s->record, "order"))
         return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
+    if (check_action(s, false, ACTION_MIRROR, why) < 0)
+        return -1;
     if (*old_site && strcmp(old_site, site) != 0)
         return why_set(why, "the mirror is with site %s; remove it first", old_site);
     if (!s->record && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
@@ -323,30 +334,12 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
     return 0;
 }
 
-static int check_demotion(const struct managed_volume *v, bool force, struct why *why)
-{
-    const struct label *l = managed_label(v);
-    struct host_token t = {0};
-    if (l->mirror_role > MIRROR_DEMOTED)
-        return why_set(why, "volume %s is a secondary already", l->name);
-    if (l->job || (l->flags & LABEL_READ_ONLY))
-        return why_set(why,
-                       "volume %s is read-only, or is being flattened or rolled back; see `qbd "
-                       "volume show %s`",
-                       l->name, l->name);
-    if (!force && label_next_attachment(l, &t))
-        return why_set(why, "volume %s is attached to %s; detach it there, or use --force", l->name,
-                       t.host);
-    return 0;
-}
-
 static int decide_demotion(struct api_request *rq, struct selection *s, struct why *why)
 {
     if (!*json_text(s->record, "site"))
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
-    for (unsigned i = 0; i < s->volumes.n; i++)
-        if (check_demotion(s->volumes.at[i], json_flag(rq->body, "force"), why) < 0)
-            return -1;
+    if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
+        return -1;
     return set_order(rq, s, "demote", why);
 }
 

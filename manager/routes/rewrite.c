@@ -167,8 +167,9 @@ static uint64_t base_bytes(const struct managed_volume *v)
 
 static int begin_flatten(struct change *c, struct membership *m)
 {
-    if (!label_is_visible(&m->label))
-        return -EIDRM;
+    int err = permission_ask(c, &m->label, ACTION_FLATTEN);
+    if (err < 0)
+        return err;
     if (!(m->label.flags & LABEL_CLONE))
         return change_refuse(c, -EINVAL, "it is not a clone");
     if (!m->label.base.group || m->label.job == LABEL_JOB_FLATTEN)
@@ -204,11 +205,11 @@ static int begin_rollback(struct change *c, struct membership *m)
     struct rewrite *r = c->user;
     struct label *label = &m->label;
     const struct snapshot_row *row;
-    if (!label_is_visible(label))
-        return -EIDRM;
     if (r->token && label->token == r->token) /* An earlier attempt has taken effect. */
         return 0;
-    int err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
+    int err = permission_ask(c, label, ACTION_ROLL_BACK);
+    if (err == 0)
+        err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
     if (err < 0)
         return err;
     TEXT_SET(r->op.rq->second_argument, row->name); /* The event names the snapshot. */
@@ -216,13 +217,6 @@ static int begin_rollback(struct change *c, struct membership *m)
     if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
         c->group->volume->progress.error != EDQUOT)
         return 0;
-    if (label->attached_to[0])
-        return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
-                             label->attached_to, label->name);
-    if (label->flags & LABEL_READ_ONLY)
-        return change_refuse(c, -EINVAL,
-                             "it is read-only; run `qbd volume set %s read-only off` first",
-                             label->name);
     /* M16: a token is offered for one revision only, because it may have been replaced since. */
     if (!r->token || r->token_slot != m->slot)
         r->token = manager_draw_token(c->group->manager);

@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
+#include "base/proto/draft.h"
 #include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
 
@@ -149,7 +149,7 @@ static bool csi_exceeds_role(const struct api_request *rq)
     bool fences = rq->route->handle == route_attach || rq->route->handle == route_detach;
     return (!fences && (request_has_flag(rq, "force") || json_flag(rq->body, "force"))) ||
            json_object_get(rq->body, "csi") || json_object_get(rq->body, "read_only") ||
-           json_flag(rq->body, "shrink") || draft_has_prefix(json_text(rq->body, "name"));
+           json_flag(rq->body, "shrink") || draft_reserves_name(json_text(rq->body, "name"));
 }
 
 static bool check_csi(struct api_request *rq, const struct managed_volume *v)

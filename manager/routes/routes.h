@@ -4,6 +4,7 @@
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
 #include "base/api/join_token.h"
+#include "manager/control/permission.h"
 #include "manager/routes/router.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/watch/watch.h"
@@ -97,6 +98,7 @@ bool snapshots_check_level(struct api_request *rq, unsigned n_volumes);
 /* ---- volumes.c, disks.c: these functions end the request if they return false ---- */
 
 bool volumes_check_size(struct api_request *rq, json_int_t size_bytes);
+bool volumes_check_name(struct api_request *rq, const char *name, bool may_be_draft);
 bool volumes_check_replicas(struct api_request *rq, json_int_t n);
 bool volumes_check_erasure(struct api_request *rq); /* Checks that optional member of the body. */
 /* These two functions handle the limits and the class in the body of a request. */

@@ -151,8 +151,8 @@ static int check_scheduled(const struct managed_volume *v, const struct schedule
                            const json_t *changes, struct why *why)
 {
     struct group_key id = group_key(v->id);
-    if (!host_volume_name(v->manager, id.text))
-        return why_set(why, "it was deleted");
+    if (permission_check(v, 0, ACTION_SCHEDULE, why) < 0)
+        return -1;
     return schedule_check_room(v->manager->term.catalog, key->text, id.text,
                                json_count(changes, "keep"), why);
 }

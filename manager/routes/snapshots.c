@@ -192,8 +192,10 @@ static int take(struct change *c, struct membership *m)
     struct taking *s = c->user;
     const struct api_request *rq = s->op.rq;
     const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &s->wanted.id);
-    if (!label_is_visible(&m->label))
-        return -EIDRM;
+    /* A repeated request changes nothing, and must not offer a snapshot that cannot be read. */
+    int err = permission_ask(c, &m->label, ACTION_READ_SNAPSHOT);
+    if (err < 0)
+        return err;
     if (snapshots_check_caller(c, rq, &m->label, s->wanted.name) < 0)
         return -EACCES;
     /* W11: until the volume has settled, a secondary group may have a deleted snapshot with this

@@ -63,10 +63,10 @@ static int edit_snapshot(struct change *c, struct membership *m)
     struct participant *p = participant_of(c);
     const struct together *t = c->user;
     const struct snapshot_row *row = table_find_name(p->volume->snapshots, t->wanted.name);
-    if (!label_is_visible(&m->label))
-        return change_refuse(c, -EIDRM, "it was deleted");
-    int err =
-        t->check ? t->check(c, m) : snapshots_check_caller(c, t->op.rq, &m->label, t->wanted.name);
+    int err = permission_ask(c, &m->label, ACTION_READ_SNAPSHOT);
+    if (err == 0)
+        err = t->check ? t->check(c, m)
+                       : snapshots_check_caller(c, t->op.rq, &m->label, t->wanted.name);
     if (err < 0)
         return err;
     if (row && !is_of_request(t, row))

@@ -5,7 +5,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
-#include "base/api/draft.h"
+#include "base/proto/draft.h"
 #include "base/proto/erasure.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
@@ -27,6 +27,16 @@ bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
         return true;
     api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
              units_size(most_blocks * BLOCK_SIZE).s);
+    return false;
+}
+
+bool volumes_check_name(struct api_request *rq, const char *name, bool may_be_draft)
+{
+    if (!draft_reserves_name(name) || (may_be_draft && draft_has_name(name)))
+        return request_check_name(rq, "volume", name);
+    api_fail(rq, 400, "invalid",
+             "names that begin with " DRAFT_PREFIX " are reserved for unfinished restores; choose "
+             "another name");
     return false;
 }
 
@@ -112,7 +122,7 @@ struct alteration {
     struct operation op;
     const char *name;
     json_int_t size_bytes, replicas;
-    int shrink, read_only, csi, locality;
+    int shrink, read_only, csi, locality, restore;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
@@ -177,17 +187,18 @@ static int alter(struct change *c, struct membership *m)
 {
     const struct alteration *a = c->user;
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
-    if (m->label.state == LABEL_DELETED)
-        return -EIDRM;
-    if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->op.rq->body) > (a->replicas > 0))
-        return change_refuse(c, -EINVAL, "it was deleted, and only its replicas can be changed");
+    const struct membership before = *m;
+    bool sets_only_replicas = a->replicas && json_object_size(a->op.rq->body) == 1;
+    /* The API has always answered `refused` here for a volume that is only hidden. */
+    if (permission_ask(c, &m->label, sets_only_replicas ? ACTION_SET_REPLICAS : ACTION_SET) < 0)
+        return label_is(&m->label, IS_DELETED) ? -EIDRM : -EINVAL;
     size_blocks += size_blocks % label_unit_blocks(&m->label);
     int err = check_resize(c, m, size_blocks);
     if (err < 0)
         return err;
     m->size_blocks = size_blocks;
     /* A restore must notice that other clients could write while its volume had another name. */
-    if (a->name && draft_has_prefix(a->name) && !draft_has_prefix(m->label.name) &&
+    if (a->name && draft_has_name(a->name) && !label_is(&m->label, IS_RESTORING) &&
         !m->label.attached_to[0])
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     if (a->name)
@@ -211,7 +222,9 @@ static int alter(struct change *c, struct membership *m)
     if (asks_for(a, "csi"))
         m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
     volumes_set_properties(a->op.rq, &m->label);
-    return allocation_cover(c->user, m);
+    /* A growth that is refused must create no groups. */
+    err = permission_check_edit(c, &before, m);
+    return err < 0 ? err : allocation_cover(c->user, m);
 }
 
 static int undelete(struct change *c, struct membership *m)
@@ -363,23 +376,29 @@ void route_change_volume(struct api_request *rq)
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
     operation_claim(&a->op, v);
     if (!check_code(a) ||
-        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b}", "name",
+        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b s?b}", "name",
                         &a->name, "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
                         "remove_clients", &a->remove_clients, "read_only", &a->read_only,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
-                        "csi", &a->csi, "class", &(const char *){0}, "locality", &a->locality) ||
-        (a->name && !request_check_name(rq, "volume", a->name)) ||
+                        "csi", &a->csi, "class", &(const char *){0}, "locality", &a->locality,
+                        "restore", &a->restore) ||
+        (a->name && !volumes_check_name(rq, a->name, true)) ||
         (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
         !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a))
         return;
+    /* An import resizes its draft. That of version 0.2 does not say that it is one. */
+    if (a->restore || book_settings(rq->manager->book).level == LEVEL_MIN)
+        a->op.change.owned = CONDITION(IS_RESTORING);
     if (a->name)
         reserve_name(a);
     else if (a->shrink)
         operation_refresh_members(&a->op, send_alteration);
     else if (!asks_for(a, "locality") || json_object_size(rq->body) > 1)
         send_alteration(&a->op);
+    else if (permission_check(v, 0, ACTION_SET, &a->op.why) < 0)
+        operation_fail(&a->op, 409, "refused", "%s", a->op.why.text);
     else if (expect_verify(rq, expect_describe_volume(v, &v->first.membership)))
         on_altered(&a->op); /* The label stays as it is, so the volume needs no majority. */
 }
@@ -395,7 +414,7 @@ void route_undelete_volume(struct api_request *rq)
     operation_claim(&a->op, v);
     TEXT_SET(a->former_name, name);
     a->name = a->former_name;
-    if (request_unpack(rq, "{s?s}", "name", &a->name) && request_check_name(rq, "volume", a->name))
+    if (request_unpack(rq, "{s?s}", "name", &a->name) && volumes_check_name(rq, a->name, false))
         reserve_name(a);
 }
 
@@ -452,39 +471,34 @@ static void hide(struct label *label, uint64_t id)
 }
 
 /* The new token keeps the former clients out after the volume is undeleted. */
-static int move_to_trash(struct change *c, struct label *label)
+static void move_to_trash(struct change *c, struct label *label)
 {
     struct manager *m = c->group->manager;
-    if (label->job == LABEL_JOB_ROLLBACK)
-        return change_refuse(c, -EINPROGRESS,
-                             "it is being rolled back; wait for that, cancel it, or use --now");
     label->trash.keep_s = settings_keep_trash_s(m);
     label->trash.deleted_s = (uint32_t)record_now_s(m->reactor);
     TEXT_SET(label->trash.name, label->name);
     label_reset_attachments(label, "", manager_draw_token(m));
     hide(label, c->group->id);
-    return 0;
 }
 
 static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
-    bool now = request_has_flag(d->op.rq, "now") || draft_has_prefix(m->label.name);
+    bool now = request_has_flag(d->op.rq, "now") || label_is(&m->label, IS_RESTORING);
     now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_secondary(c->group->volume);
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)
         return 0;
-    if (m->label.attached_to[0])
-        return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
-                             m->label.attached_to, m->label.name);
     if (clones_release_first(c, NULL))
         return 0;
     int err = clones_refuse(c, NULL);
     if (err < 0 && !request_has_flag(d->op.rq, "deferred") && !label_is_in_trash(&m->label) &&
         !clones_are_in_trash(c->group->volume, NULL))
         return err;
-    if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->op.manager) > 0)
-        return move_to_trash(c, &m->label);
+    if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->op.manager) > 0) {
+        move_to_trash(c, &m->label);
+        return 0;
+    }
     m->label.trash = (struct trash_entry){0};
     d->hides = err < 0;
     if (d->hides)

@@ -6,10 +6,9 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
 #include "base/rpc/principal.h"
-#include "base/proto/mirror.h"
 #include "base/proto/nbd.h"
+#include "base/proto/permit.h"
 
 struct element {
     char text[sizeof CLIENT_PSK + NAME_MAX_BYTES + TLS_PSK_NAME_MAX];
@@ -120,10 +119,7 @@ static void check_writer(const struct label *l, const struct export_client *c,
     char text[TLS_SUBJECT_MAX];
     if (l->attached_to[0])
         check_exclusive(l, c, p->has_tls, ret);
-    else if (draft_has_prefix(l->name) && !c->asked.has_token)
-        export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
-                          l->name);
-    else if (!draft_has_prefix(l->name) && !list_admits(l, &c->who, p) &&
+    else if (!label_is(l, IS_RESTORING) && !list_admits(l, &c->who, p) &&
              principal_list_limits_storage(p->book, label_clients(l)))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "not admitted; run `qbd volume allow %s %s`; writing is denied for "
@@ -131,15 +127,15 @@ static void check_writer(const struct label *l, const struct export_client *c,
                            l->name, c->who.host, describe(c, text));
 }
 
-/* Only the round of the mirror knows the token. Even a reader would see blocks of two instants. */
-static void check_round(const struct label *l, const struct export_client *c,
-                        struct export_answer *ret)
+/* Only the restore of a draft and the round of a mirror have the volume's token. */
+static bool conditions_allow(const struct label *l, const struct export_name *n,
+                             enum volume_action action, struct export_answer *ret)
 {
-    if (l->mirror_role != MIRROR_RECEIVING || !c->asked.has_token)
-        export_answer_set(
-            ret, EXPORT_FORBIDDEN,
-            "%s is the secondary of a mirror; use a clone of it, or run qbd mirror promote",
-            l->name);
+    struct why why;
+    if (permit_check(l, label_conditions(l), n->has_token ? CONDITIONS_ALL : 0, action, &why) == 0)
+        return true;
+    export_answer_set(ret, EXPORT_FORBIDDEN, "%s: %s", l->name, why.text);
+    return false;
 }
 
 void access_check(const struct label *l, const struct export_client *c,
@@ -162,20 +158,13 @@ void access_check(const struct label *l, const struct export_client *c,
     else if (!is_listed && (!is_stale || export_name_has_snapshot(n)))
         access_deny(l->name, c, ret);
     else if (export_name_has_snapshot(n))
-        return;
-    else if (l->job == LABEL_JOB_ROLLBACK && !n->watcher)
-        export_answer_set(ret, EXPORT_FORBIDDEN,
-                          "%s is being rolled back to a snapshot; connect again when that has "
-                          "finished (see qbd volume show %s)",
-                          l->name, l->name);
+        conditions_allow(l, n, ACTION_READ_SNAPSHOT, ret);
     else if (is_stale)
         export_answer_code(
             ret, EXPORT_FORBIDDEN, NBD_REFUSAL_STALE_TOKEN,
             "stale token: the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
-    else if (l->mirror_role != MIRROR_PRIMARY && !n->watcher)
-        check_round(l, c, ret);
-    else if (!n->read_only && !n->watcher)
+    else if (!n->watcher && conditions_allow(l, n, ACTION_CONNECT, ret) && !n->read_only)
         check_writer(l, c, p, ret);
 }

@@ -29,20 +29,21 @@ static int open_all_groups(struct volume *v, const char **why)
     return is_recovering || now - v->lead->change.since_ns > OPEN_WAIT_NS ? EAGAIN : -EAGAIN;
 }
 
-/* Returns 0, an errno and its explanation, or -EAGAIN while the command must wait. */
-static int check_rules(struct volume *v, const char **why)
+/* Returns 0, an errno and its explanation, or -EAGAIN while the command must wait. The explanation
+ * may lie in `buffer`. */
+static int check_rules(struct volume *v, struct why *buffer, const char **why)
 {
     struct member_change *c = &v->lead->change;
     const struct membership *from = &v->lead->membership;
-    *why = "the volume is attached to a host; detach it first";
-    if (rules_ends_service(&from->label, &c->command.membership.label) &&
-        from->label.attached_to[0])
-        return EUSERS;
+    int error = -rules_permit(from, &c->command, buffer);
+    *why = buffer->text;
+    if (error)
+        return error;
     if (rules_need_table(from, &c->command) && !snapshot_table_fetch(v->lead)) {
         *why = "no replica has sent the volume's table of snapshots; see qbd status";
         return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
     }
-    int error = rules_check(from, v->lead->snapshot_table.copy, &c->command, why);
+    error = rules_check(from, v->lead->snapshot_table.copy, &c->command, why);
     if (!error && !v->change.is_own &&
         (c->command.table_change.verb == TABLE_SNAPSHOT ||
          rules_starts_rollback(&from->label, &c->command.membership.label)))
@@ -68,16 +69,16 @@ static void change_begin(struct volume *v)
     struct member_change *c = &v->lead->change;
     const struct membership *from = &v->lead->membership, *to = &c->command.membership;
     const char *why = NULL;
-    struct why users;
-    int error = v->change.from_rewrite ? 0 : check_rules(v, &why);
+    struct why text;
+    int error = v->change.from_rewrite ? 0 : check_rules(v, &text, &why);
     if (!error && shrink_delays(v, &c->command)) {
         MARK("volume: a command waits for the trim after a shrink");
         error = io_now(v->reactor) - c->since_ns > TRIM_WAIT_NS ? EAGAIN : -EAGAIN;
         why = "the range that its last shrink has removed is still being trimmed; try again later";
     }
-    if (!error && v->cb.allows_change && !v->cb.allows_change(v->cb.user, &c->command, &users)) {
+    if (!error && v->cb.allows_change && !v->cb.allows_change(v->cb.user, &c->command, &text)) {
         error = EUSERS;
-        why = users.text;
+        why = text.text;
     }
     if (error > 0)
         commands_end_change(v->lead, error, why);

@@ -7,6 +7,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
+#include "base/proto/permit.h"
 #include "base/proto/snapshot_recovery.h"
 #include "base/util/mark.h"
 
@@ -41,6 +42,24 @@ bool rules_need_table(const struct membership *from, const struct group_command 
            starts_rewrite(&from->label, to);
 }
 
+static bool adopts_snapshot(const struct label *a, const struct table_change *c)
+{
+    return c->owner == SNAPSHOT_RECOVERY_OWNER && snapshot_recovery_is_due(a);
+}
+
+/* A command does not say who has ordered it, so only the manager can tell the owner of a condition
+ * from a user. Likewise, only the manager knows which tokens of a shared volume are in use. */
+int rules_permit(const struct membership *from, const struct group_command *command,
+                 struct why *why)
+{
+    uint32_t conditions = label_conditions(&from->label) & ~CONDITION(IS_SHARED);
+    /* The other parts have that snapshot already, so only a rewrite delays it. */
+    if (adopts_snapshot(&from->label, &command->table_change))
+        conditions &= CONDITION(IS_FLATTENING) | CONDITION(IS_ROLLING_BACK);
+    return permit_check(&from->label, conditions, CONDITIONS_ALL,
+                        permit_actions(from, &command->membership, &command->table_change), why);
+}
+
 static bool is_in_use(const struct label *l)
 {
     return l->state == LABEL_LIVE && !(l->flags & (LABEL_HIDDEN | LABEL_CATALOG));
@@ -65,34 +84,10 @@ static int check_settled(const struct label *a, const struct snapshot_row *row, 
 static int check_label(const struct label *a, const struct label *b,
                        const struct group_table *table, const char **why)
 {
-    if (((a->flags ^ b->flags) & LABEL_CLONE) || memcmp(&a->base, &b->base, sizeof a->base) != 0)
-        return refuse(EINVAL, "the base of a clone changes only when its flattening ends", why);
     if (!keeps_spans(a, b))
         return refuse(EINVAL, "the parts of a volume cannot be removed or replaced", why);
-    if (label_sector_bytes(a) != label_sector_bytes(b))
-        return refuse(EINVAL, "the sector size of a volume cannot change", why);
-    if ((a->flags & LABEL_HIDDEN) && !label_is_in_trash(a) &&
-        (!(b->flags & LABEL_HIDDEN) || label_is_in_trash(b)))
-        return refuse(EINVAL, "the deletion of the volume was deferred and cannot be undone", why);
     if (b->state == LABEL_DELETED && table_n_pins(table) > 0)
         return refuse(EMLINK, "clones need the volume; flatten or delete them first", why);
-    return 0;
-}
-
-static int check_running_rewrite(const struct membership *from, const struct group_command *command,
-                                 const char **why)
-{
-    const struct membership *to = &command->membership;
-    const struct label *a = &from->label, *b = &to->label;
-    bool snapshots = command->table_change.verb == TABLE_SNAPSHOT;
-    bool resizes = to->size_blocks != from->size_blocks && !rules_starts_rollback(a, b);
-    if (a->job == LABEL_JOB_FLATTEN && (snapshots || to->size_blocks < from->size_blocks))
-        return refuse(EINPROGRESS, "the volume is being flattened; wait for that, or cancel it",
-                      why);
-    if (a->job == LABEL_JOB_ROLLBACK &&
-        (snapshots || resizes || b->job == LABEL_JOB_FLATTEN || b->attached_to[0]))
-        return refuse(EINPROGRESS, "the volume is being rolled back; wait for that, or cancel it",
-                      why);
     return 0;
 }
 
@@ -101,8 +96,8 @@ static int check_new_rewrite(const struct membership *from, const struct group_t
 {
     const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
-    if (!is_in_use(a) || !is_in_use(b))
-        return refuse(ENOENT, "the volume is being created or deleted", why);
+    if (!is_in_use(b))
+        return refuse(ENOENT, "the volume is being deleted", why);
     if (command->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
         return refuse(EINVAL, "a command that starts a job cannot also change the table or shrink",
                       why);
@@ -129,10 +124,10 @@ static int check_table_change(const struct label *a, const struct group_table *t
     const struct table_change *c = &command->table_change;
     const struct label *b = &command->membership.label;
     bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
-    if (c->owner == SNAPSHOT_RECOVERY_OWNER && snapshot_recovery_is_due(a))
+    if (adopts_snapshot(a, c))
         return -table_check(table, c, why);
-    if (adds && (!is_in_use(a) || !is_in_use(b)))
-        return refuse(ENOENT, "the volume is being created or deleted", why);
+    if (adds && !is_in_use(b))
+        return refuse(ENOENT, "the volume is being deleted", why);
     const struct snapshot_row *row = table_find_id(table, &c->id);
     if (!adds && row && a->job == LABEL_JOB_ROLLBACK && row->ref.at.slot == a->rollback_to)
         return refuse(EINPROGRESS,
@@ -158,8 +153,6 @@ int rules_check(const struct membership *from, const struct group_table *table,
     if (!table_change_is_valid(&command->table_change))
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
     int error = check_label(a, b, table, ret_why);
-    if (!error)
-        error = check_running_rewrite(from, command, ret_why);
     if (!error && starts_rewrite(a, b))
         error = check_new_rewrite(from, table, command, ret_why);
     return error ? error : check_table_change(a, table, command, ret_why);

@@ -218,7 +218,7 @@ class Pair:
         self.promote(what, old.mirrored, "--force")
         old.stop(abandons=True)
         bring_back(site)
-        site.desk.insist("mirror", "demote", LIST, "--force", unless="secondary already")
+        site.desk.insist("mirror", "demote", LIST, "--force", unless="is the secondary")
         self.await_faults(*self.sites)
         catch_up(site)
         kept = site.mirror()["diverged"]

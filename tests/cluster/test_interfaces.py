@@ -140,6 +140,7 @@ def create_volume(call, a, target):
     del body["sector_size_bytes"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
     call("PATCH", VOLUME, {"locality": True})
+    call("PATCH", VOLUME, {"restore": False})
     call("PATCH", VOLUME, {"add_clients": ["unknown"], "remove_clients": ["other"]})
     for _ in range(2):
         call("POST", VOLUME + "/snapshots", {"name": "s", "id": "1" * 32, "force": False})

@@ -352,6 +352,9 @@ def sharing(lab):
     for host in [f"h{n:062}" for n in range(31)] + [f"h{n}" for n in range(12)]:
         lab.api("POST", f"volumes/{clone}/attachment", {"host": host, "shared": True})
     csi.refuses("RESOURCE_EXHAUSTED", "ControllerPublishVolume", **publication(clone, "n1", SHARED))
+    csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=clone)
+    lab.api("POST", f"volumes/{clone}/attachment", {"host": "a"})
+    lab.api("DELETE", f"volumes/{clone}/attachment?host=a")
 
     say("an administrator's client list stays")
     lab.api("PATCH", f"volumes/{v}", {"clients": ["n1"]})

@@ -170,10 +170,10 @@ static void check_data(enum access access)
     const struct command *c = cell.refusal ? &unchanged : cell.command;
     if (!c->removes_db)
         data_check("db", c->contents, c->size_mib ? c->size_mib : DB_MIB,
-                   c->makes_read_only ? IS_READ_ONLY : access);
+                   c->makes_read_only ? ONLY_READS : access);
     if (c->new_export)
         data_check(operator_expand(c->new_export), c->new_contents, DB_MIB,
-                   strchr(c->new_export, '@') ? IS_READ_ONLY : access);
+                   strchr(c->new_export, '@') ? ONLY_READS : access);
 }
 
 static void check_no_effect(void)

@@ -98,7 +98,7 @@ void data_write_bulk(const char *volume)
 void data_check(const char *export, enum contents contents, unsigned size_mib, enum access access)
 {
     cell_tell("%s is checked", export);
-    (access == IS_READ_ONLY ? connect_reader : connect_client)(
+    (access == ONLY_READS ? connect_reader : connect_client)(
         cell.failure->frontend ? cell.failure->frontend : "fe1", export);
     if (client_size_bytes() != size_mib * SIM_MIB)
         cell_fail("%s does not have %u MiB", export, size_mib);

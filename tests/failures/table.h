@@ -132,7 +132,7 @@ void data_write_present(void);
 /* Writes more than the logs hold, in blocks that are not checked. */
 void data_write_bulk(const char *volume);
 /* WRITES_AGAIN also expects the blocks of an earlier check with WRITES. */
-enum access { IS_READ_ONLY, READS, WRITES, WRITES_AGAIN };
+enum access { ONLY_READS, READS, WRITES, WRITES_AGAIN };
 void data_check(const char *export, enum contents contents, unsigned size_mib, enum access access);
 /* Returns true for a block that the failure disk-damaged destroys. */
 bool data_is_victim(const uint8_t *block);

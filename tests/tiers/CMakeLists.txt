@@ -33,6 +33,7 @@ set(rows
   "sim/erasure_*                nightly  nightly  -     30"
   "sim/*                        full     full     -     20"
   "failures/sample              full     -        -     90"
+  "failures/conditions          full     -        -     30"
   "failures/all                 nightly  -        -     180"
   "plan/years_100               quick    -        -     9"
   "plan/width                   nightly  -        -     3"

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
+#include "base/proto/permit.h"
 
 #define SILENT_NS (60 * NS_PER_S) /* A host reports four times in this period. */
 
@@ -134,7 +134,7 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
     const struct label *label = &g->membership.label;
     json_t *all = json_array(), *value;
     const char *host;
-    if (draft_has_prefix(label->name))
+    if (label_is(label, IS_RESTORING))
         return all;
     json_auto_t *by_host = json_object(), *writers = health_volume_writers(in, g->id);
     for (struct host_token t = {0}; label_next_attachment(label, &t);)

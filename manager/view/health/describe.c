@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/permit.h"
 #include "base/proto/mirror.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
@@ -107,6 +108,7 @@ static void add_details(json_t *o, const struct verdict *v)
 {
     const struct label *label = &v->group->membership.label;
     json_put_flag(o, "read_only", label->flags & LABEL_READ_ONLY);
+    json_put_flag(o, "restoring", label_is(label, IS_RESTORING));
     json_put_flag(o, "csi", label->flags & LABEL_CSI);
     json_object_set_new(o, "clients", client_list_split(label_clients(label)));
     health_count(o, "voters", v->weakest.n_voters);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
+#include "base/proto/permit.h"
 #include "base/util/uuid.h"
 #include "manager/view/health/health_internal.h"
 #include "manager/view/health/rehearsals.h"
@@ -106,7 +106,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->by_level[v->level]++;
     count_snapshots(in, t, v->group);
     count_attachments(in, t, v->group);
-    if (draft_has_prefix(m->label.name)) {
+    if (label_is(&m->label, IS_RESTORING)) {
         t->n_drafts++;
         t->draft = &m->label;
     } else if (m->label.attached_to[0] && !v->leased && v->level < HEALTH_ERROR &&

@@ -4,7 +4,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
+#include "base/proto/permit.h"
 #include "base/util/text.h"
 
 /* See nbdserver/service/status.c. */
@@ -71,7 +71,7 @@ static const char *host_of_all_writers(const struct inventory *inv,
 struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead)
 {
     struct host_name host = {""};
-    if (!lead || draft_has_prefix(lead->membership.label.name) ||
+    if (!lead || label_is(&lead->membership.label, IS_RESTORING) ||
         label_is_coded(&lead->membership.label))
         return host;
     const struct label *label = &lead->membership.label;

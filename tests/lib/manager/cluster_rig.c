@@ -464,14 +464,25 @@ void connect_client(const char *frontend, const char *volume)
     connect_to(daemon_named(frontend)->frontend->local_address, volume, false);
 }
 
-bool try_client(const char *frontend, const char *export)
+static bool try_with(void (*connect)(const char *, const char *), const char *frontend,
+                     const char *export)
 {
     rig.may_be_refused = true;
-    connect_client(frontend, export);
+    connect(frontend, export);
     rig.may_be_refused = false;
     if (!rig.is_connected)
         nbd_client_abort(&rig.client);
     return rig.is_connected;
+}
+
+bool try_client(const char *frontend, const char *export)
+{
+    return try_with(connect_client, frontend, export);
+}
+
+bool try_reader(const char *frontend, const char *export)
+{
+    return try_with(connect_reader, frontend, export);
 }
 
 void connect_reader(const char *frontend, const char *export)

@@ -95,6 +95,7 @@ json_t *events(const char *code);
 void connect_client(const char *frontend, const char *volume);
 void connect_reader(const char *frontend, const char *export); /* For a read-only export. */
 bool try_client(const char *frontend, const char *export);     /* Returns false if it is refused. */
+bool try_reader(const char *frontend, const char *export);
 void disconnect_client(void);
 uint64_t client_size_bytes(void);
 /* Sends one NBD request. Returns 0, an NBD error, or -1 if it has waited for so many seconds. */

@@ -3,6 +3,7 @@
 #include "tests/lib/manager/cluster_rig.h"
 
 #include <inttypes.h>
+#include <stdio.h>
 
 #include "base/rpc/principal.h"
 #include "base/util/text.h"
@@ -13,6 +14,13 @@ static void attach(const char *members)
 {
     TEXT_SET(token, json_text_or(ask("POST /v1/volumes/%" PRIu64 "/attachment {%s}", db, members),
                                  "token", ""));
+}
+
+static const char *code_of(const char *method, const char *rest)
+{
+    char request[256];
+    snprintf(request, sizeof request, "%s /v1/volumes/%" PRIu64 "%s", method, db, rest);
+    return json_text(json_object_get(ask_manager(leader(), request), "error"), "code");
 }
 
 static void report(const char *host, const char *state)
@@ -99,6 +107,35 @@ TEST(a_new_leader_misses_a_client_host_that_has_reported)
     expect_problem("attached_host_down", "app", "--host app --force");
     ask("DELETE /v1/volumes/%" PRIu64 "/attachment?force", db);
     expect_healthy();
+}
+
+/* A client host of version 0.2 sends no reports, and never gives back the token. */
+TEST(a_shared_attachment_prevents_a_deletion_if_its_host_reports)
+{
+    add_client_host();
+    attach("'host':'app','shared':true");
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+    ask("POST /v1/volumes/%" PRIu64 "/undelete {}", db);
+    attach("'host':'app','shared':true");
+    report("app", "idle");
+    assert_string_equal(code_of("DELETE", ""), "attached");
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?only=app&force", db);
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+}
+
+TEST(only_a_restore_uses_its_draft_and_such_a_name)
+{
+    assert_string_equal(code_of("PATCH", " {'name':'incomplete-restore-notes'}"), "invalid");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'name':'incomplete-restore-0123abcd-db'}", db);
+    assert_true(json_flag(ask("GET /v1/volumes/%" PRIu64, db), "restoring"));
+    assert_string_equal(code_of("PATCH", " {'size_bytes':4096,'shrink':true}"), "attached");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':4096,'shrink':true,'restore':true}", db);
+}
+
+TEST(an_import_of_version_0_2_resizes_its_draft, WITH(rig_setup_level_1, rig_teardown))
+{
+    ask("PATCH /v1/volumes/%" PRIu64 " {'name':'incomplete-restore-0123abcd-db'}", db);
+    ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':4096,'shrink':true}", db);
 }
 
 /* Advice: attachment_stuck, swap_on_volume */

@@ -163,11 +163,12 @@ TEST(a_dead_host_is_one_problem)
 
 TEST(notes_name_restores_and_absent_clients)
 {
-    ask("POST /v1/volumes {'name':'incomplete-restore-1','size_bytes':1048576}");
+    ask("POST /v1/volumes {'name':'incomplete-restore-0123abcd-1','size_bytes':1048576}");
     ask("POST /v1/volumes/%" PRIu64 "/attachment {'host':'h2'}", db);
     pass_s(90);
     json_t *notes = json_object_get(status(), "notes");
-    assert_true(mentions(notes, "such as incomplete-restore-1") && mentions(notes, "db on h2"));
+    assert_true(mentions(notes, "such as incomplete-restore-0123abcd-1") &&
+                mentions(notes, "db on h2"));
 }
 
 /* ---- outages ---- */

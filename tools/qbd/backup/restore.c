@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "base/proto/client_list.h"
-#include "base/api/draft.h"
+#include "base/proto/draft.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
@@ -129,7 +129,7 @@ int restore_update_token(struct restore *r, struct why *why)
         return -1;
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
     TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
-    bool is_exposed = !r->may_be_renamed && !draft_has_prefix(json_text_or(reply, "name", ""));
+    bool is_exposed = !r->may_be_renamed && !draft_has_name(json_text_or(reply, "name", ""));
     if (is_exposed)
         return why_set(why, "%s was renamed during the restore; give it that name again",
                        r->draft.volume);
@@ -259,8 +259,8 @@ static int take_over(struct restore *r, struct why *why)
     if (!reply)
         return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
                           r->draft.volume, r->cluster->option);
-    return draft_has_prefix(json_text_or(reply, "name", "")) ? fill_draft(r, why)
-                                                             : confirm_finished(r, reply, why);
+    return draft_has_name(json_text_or(reply, "name", "")) ? fill_draft(r, why)
+                                                           : confirm_finished(r, reply, why);
 }
 
 /* ---- the command ---- */
@@ -279,7 +279,8 @@ void restore_name_draft(struct restore *r)
              uuid_format(book_cluster(r->cluster->book), cluster),
              r->run[0] ? "" : r->cluster->host, name, r->rq->backup ? "" : " import");
     struct digest hash = digest_sha256(owner, strlen(owner));
-    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
+    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.*s-%.32s", DRAFT_HASH_DIGITS,
+             HEX(hash).s, name);
     TEXT_SET(r->draft.title, r->draft.volume);
 }
 

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 
+#include "base/proto/permit.h"
 #include "nbdserver/volume/rules.h"
 #include "tests/lib/test.h"
 
@@ -50,4 +51,33 @@ TEST(a_snapshot_waits_while_a_secondary_may_have_its_id)
     assert_int_equal(take_snapshot((struct label){.unsettled_from = 5}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1, .handled_recoveries = 1}), 0);
+}
+
+static int ask_table(struct membership from, struct membership to)
+{
+    struct why why;
+    return rules_permit(&from, &(struct group_command){.membership = to}, &why);
+}
+
+TEST(each_condition_must_allow_a_command)
+{
+    struct membership from = {.size_blocks = 2, .label = {.attached_to = "h1"}}, to = from;
+    to.size_blocks = 1;
+    assert_int_equal(ask_table(from, to), 0);
+    from.label.flags = to.label.flags = LABEL_READ_ONLY;
+    assert_int_equal(ask_table(from, to), -EINVAL);
+}
+
+TEST(a_difference_without_a_name_is_refused)
+{
+    const struct membership from = {0};
+    assert_int_equal(ask_table(from, (struct membership){.label.n_data_fragments = 2}), -EINVAL);
+    assert_int_equal(ask_table(from, (struct membership){.label.flags = LABEL_CLONE}), -EINVAL);
+}
+
+TEST(only_the_name_that_a_restore_generates_marks_a_draft)
+{
+    assert_true(label_is(&(struct label){.name = "incomplete-restore-0123abcd-db"}, IS_RESTORING));
+    assert_false(label_is(&(struct label){.name = "incomplete-restore-notes"}, IS_RESTORING));
+    assert_false(label_is(&(struct label){.name = "incomplete-restore-20270101"}, IS_RESTORING));
 }

@@ -105,7 +105,7 @@ TEST(deletion_needs_an_unused_volume_and_is_final)
     struct rig *rig = rig_attached(4);
     struct rig_frontend *f = &rig->frontend[0];
     assert_int_equal(run(rig, attachment(rig, "host-7")), 0);
-    assert_int_equal(run(rig, deletion(rig)), EUSERS);
+    assert_int_equal(run(rig, deletion(rig)), EPERM);
     assert_int_equal(run(rig, attachment(rig, "")), 0);
     f->has_writers = true;
     assert_int_equal(run(rig, deletion(rig)), EUSERS);

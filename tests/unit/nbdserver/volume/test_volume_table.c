@@ -72,9 +72,9 @@ TEST(pins_keep_the_snapshot_and_the_volume)
     assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), EUSERS);
     rig->frontend[0].has_writers = false;
     assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), 0);
-    assert_int_equal(relabel(rig, LABEL_LIVE, 0), EINVAL);
-    assert_int_equal(change_table(rig, TABLE_PIN, "a", 10), ENOENT);
-    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), ENOENT);
+    assert_int_equal(relabel(rig, LABEL_LIVE, 0), EIDRM);
+    assert_int_equal(change_table(rig, TABLE_PIN, "a", 10), EIDRM);
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), EIDRM);
     assert_int_equal(change_table(rig, TABLE_UNPIN, "", 9), 0);
     assert_int_equal(relabel(rig, LABEL_DELETED, LABEL_HIDDEN), 0);
     rig_free(rig);

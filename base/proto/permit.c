@@ -1,0 +1,286 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See permit.h. A row lists what it allows, so a new action is refused until each row names it.
+ * tests/failures/conditions.c has the expected result of each command in each condition. */
+#include "base/proto/permit.h"
+
+#include <errno.h>
+#include <stdio.h>
+
+#include "base/proto/client_list.h"
+#include "base/proto/draft.h"
+#include "base/proto/mirror.h"
+#include "base/util/text.h"
+
+/* After a recovery, the manager restores a volume's size and pins, and makes its name unique. */
+#define REPAIR (ACTION_GROW | ACTION_RENAME | ACTION_CLONE)
+#define SETTINGS (ACTION_SET | ACTION_SET_REPLICAS)
+/* These actions change neither the present contents nor who uses them. */
+#define HISTORY \
+    (ACTION_READ_SNAPSHOT | ACTION_DELETE_SNAPSHOT | ACTION_CLONE | ACTION_SCHEDULE | ACTION_MIRROR)
+#define USE (ACTION_CONNECT | ACTION_ATTACH | ACTION_SET_READ_ONLY | ACTION_GROW)
+#define REWRITE (ACTION_FLATTEN | ACTION_CANCEL)
+#define DELETE (ACTION_TRASH | ACTION_DESTROY)
+#define ROUND (ACTION_FOLLOW | ACTION_SHRINK | ACTION_ROLL_BACK | ACTION_CANCEL | REPAIR)
+
+#define SECONDARY_REFUSAL \
+    "it is the secondary of a mirror; use the primary or a clone, or run `qbd mirror promote`"
+
+/* clang-format off */
+const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
+    [IS_CREATING] = {"creating",
+        ACTION_FINISH_CREATION | ACTION_SET_REPLICAS | ACTION_DESTROY,
+        0,
+        ENOENT, "it is being created; wait for that"},
+    [IS_IN_TRASH] = {"in trash",
+        ACTION_SET_REPLICAS | ACTION_DELETE_SNAPSHOT | ACTION_UNDELETE | ACTION_DESTROY,
+        ACTION_GROW | ACTION_RENAME,
+        EIDRM, "it was deleted, and is in the trash; run `qbd volume undelete VOLUME` first"},
+    [IS_HIDDEN] = {"hidden",
+        ACTION_SET_REPLICAS | ACTION_DELETE_SNAPSHOT | ACTION_DESTROY,
+        ACTION_GROW | ACTION_RENAME,
+        EIDRM, "it was deleted, and stays only for its clones; use one of those"},
+    [IS_DELETED] = {"deleted",
+        0,
+        0,
+        EIDRM, "it was deleted; see `qbd volume list`"},
+    [IS_RESTORING] = {"restoring",
+        SETTINGS | ACTION_RENAME | ACTION_DELETE_SNAPSHOT | ACTION_CANCEL | ACTION_DESTROY,
+        ACTION_CONNECT | ACTION_ATTACH | ACTION_SHRINK | REPAIR,
+        EPERM, "only a restore may use it, because it is incomplete; repeat the restore, or accept "
+               "its contents with `qbd volume rename`"},
+    [IS_MIRRORED] = {"mirrored",
+        SETTINGS | HISTORY | USE | REWRITE | ACTION_SNAPSHOT | ACTION_SHRINK | ACTION_ROLL_BACK |
+            ACTION_DEMOTE,
+        ROUND,
+        EINVAL, "it belongs to a mirror; run `qbd mirror remove` at both sites first"},
+    [IS_DEMOTED] = {"demoted",
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_DEMOTE,
+        ROUND,
+        EINVAL, SECONDARY_REFUSAL},
+    [IS_RECEIVING] = {"receiving",
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME,
+        ROUND | ACTION_SNAPSHOT | ACTION_CONNECT,
+        EINVAL, SECONDARY_REFUSAL},
+    [IS_COMPLETE] = {"complete",
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT,
+        ROUND,
+        EINVAL, SECONDARY_REFUSAL},
+    [IS_ROLLING_BACK] = {"rolling back",
+        SETTINGS | HISTORY | ACTION_RENAME | ACTION_ROLL_BACK | ACTION_CANCEL | ACTION_DESTROY,
+        0,
+        EINPROGRESS, "it is being rolled back; wait for that, or run `qbd volume rollback VOLUME "
+                     "--cancel`"},
+    [IS_FLATTENING] = {"flattening",
+        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME,
+        0,
+        EINPROGRESS, "it is being flattened; wait for that, or run `qbd volume flatten VOLUME "
+                     "--cancel`"},
+    [IS_ATTACHED] = {"attached",
+        SETTINGS | HISTORY | USE | REWRITE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_SHRINK,
+        ACTION_DEMOTE,
+        EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first"},
+    [IS_SHARED] = {"shared",
+        SETTINGS | HISTORY | USE | REWRITE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_SHRINK,
+        ACTION_DEMOTE,
+        EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first, or `qbd detach VOLUME "
+               "--host HOST --force` on a host with disks"},
+    [IS_READ_ONLY] = {"read-only",
+        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SNAPSHOT,
+        0,
+        EINVAL, "it is read-only; run `qbd volume set VOLUME read-only off` first"},
+};
+/* clang-format on */
+
+/* ---- conditions ---- */
+
+uint32_t label_conditions(const struct label *l)
+{
+    if (l->state != LABEL_LIVE)
+        return CONDITION(l->state == LABEL_CREATING ? IS_CREATING : IS_DELETED);
+    if (l->flags & LABEL_HIDDEN)
+        return CONDITION(label_is_in_trash(l) ? IS_IN_TRASH : IS_HIDDEN);
+    struct host_token first = {0};
+    const bool holds[N_VOLUME_CONDITIONS] = {
+        [IS_RESTORING] = draft_has_name(l->name),
+        [IS_DEMOTED] = l->mirror_role == MIRROR_DEMOTED,
+        [IS_RECEIVING] = l->mirror_role == MIRROR_RECEIVING,
+        [IS_COMPLETE] = l->mirror_role == MIRROR_COMPLETE,
+        [IS_ROLLING_BACK] = l->job == LABEL_JOB_ROLLBACK,
+        [IS_FLATTENING] = l->job == LABEL_JOB_FLATTEN,
+        [IS_ATTACHED] = l->attached_to[0],
+        [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
+        [IS_READ_ONLY] = l->flags & LABEL_READ_ONLY,
+    };
+    uint32_t all = 0;
+    for (unsigned c = 0; c < N_VOLUME_CONDITIONS; c++)
+        all |= holds[c] ? CONDITION(c) : 0;
+    return all;
+}
+
+/* ---- actions ----
+ *
+ * Each function names the differences in some fields, and copies those fields from `b` to `rest`.
+ * A difference that remains at the end has no name. */
+
+#define TAKE(field) memcpy(&rest->field, &b->field, sizeof rest->field)
+#define DIFFERS(field) (memcmp(&a->field, &b->field, sizeof a->field) != 0)
+
+static void take_flags(struct label *rest, const struct label *b, uint8_t flags)
+{
+    rest->flags = (uint8_t)((rest->flags & ~flags) | (b->flags & flags));
+}
+
+/* The name changes with the way into and out of the trash, which is no rename. */
+static uint32_t lifetime_actions(const struct label *a, const struct label *b, struct label *rest)
+{
+    bool was_hidden = a->flags & LABEL_HIDDEN, is_hidden = b->flags & LABEL_HIDDEN;
+    uint32_t actions = was_hidden == is_hidden && DIFFERS(name) ? ACTION_RENAME : 0;
+    if (DIFFERS(state))
+        actions |= b->state == LABEL_DELETED ? ACTION_DESTROY
+                   : b->state == LABEL_LIVE  ? ACTION_FINISH_CREATION
+                                             : ACTION_UNKNOWN;
+    if (was_hidden && !is_hidden)
+        actions |= ACTION_UNDELETE;
+    else if (was_hidden != is_hidden || DIFFERS(trash))
+        actions |= label_is_in_trash(b) ? ACTION_TRASH : ACTION_DESTROY;
+    TAKE(name);
+    TAKE(state);
+    TAKE(trash);
+    take_flags(rest, b, LABEL_HIDDEN);
+    return actions;
+}
+
+static uint32_t client_actions(const struct label *a, const struct label *b, struct label *rest)
+{
+    uint32_t actions = strcmp(label_clients(a), label_clients(b)) != 0 ? ACTION_SET : 0;
+    if (b->attached_to[0] && !a->attached_to[0])
+        actions |= ACTION_ATTACH;
+    for (struct host_token t = {0}; label_next_attachment(b, &t);)
+        actions |= label_find_attachment(a, t.host, NULL) ? 0 : ACTION_ATTACH;
+    TAKE(clients);
+    TAKE(attached_to);
+    TAKE(token);
+    take_flags(rest, b, LABEL_ADMITS_ATTACHED);
+    return actions;
+}
+
+static uint32_t property_actions(const struct label *a, const struct label *b, struct label *rest)
+{
+    uint32_t actions = DIFFERS(n_replicas) ? ACTION_SET_REPLICAS : 0;
+    if (DIFFERS(limit) || DIFFERS(disk_class) || ((a->flags ^ b->flags) & LABEL_CSI))
+        actions |= ACTION_SET;
+    if ((a->flags ^ b->flags) & LABEL_READ_ONLY)
+        actions |= b->flags & LABEL_READ_ONLY ? ACTION_SET_READ_ONLY : ACTION_SET;
+    if (DIFFERS(mirror_role))
+        actions |= a->mirror_role == MIRROR_PRIMARY ? ACTION_DEMOTE : ACTION_FOLLOW;
+    TAKE(n_replicas);
+    TAKE(limit);
+    TAKE(disk_class);
+    TAKE(mirror_role);
+    take_flags(rest, b, LABEL_READ_ONLY | LABEL_CSI);
+    return actions;
+}
+
+static uint32_t rewrite_actions(const struct label *a, const struct label *b, struct label *rest)
+{
+    uint32_t actions = 0;
+    if (b->job == LABEL_JOB_ROLLBACK && (DIFFERS(job) || DIFFERS(rollback_to)))
+        actions = ACTION_ROLL_BACK;
+    else if (DIFFERS(job))
+        actions = b->job == LABEL_JOB_FLATTEN ? ACTION_FLATTEN : ACTION_CANCEL;
+    TAKE(job);
+    TAKE(rollback_to);
+    TAKE(rollback_room_bytes);
+    return actions;
+}
+
+/* The holder sets or checks these fields by itself. */
+static void take_bookkeeping(const struct label *b, struct label *rest)
+{
+    TAKE(level);
+    TAKE(span);
+    TAKE(table_version);
+    TAKE(rollback_from);
+    TAKE(rollback_state);
+    TAKE(epoch);
+    TAKE(unsettled_from);
+    TAKE(handled_recoveries);
+    TAKE(untrimmed_end_mib);
+}
+
+static uint32_t table_actions(const struct table_change *c)
+{
+    switch (c->verb) {
+    case TABLE_KEEP:
+    case TABLE_UNPIN:
+        return 0;
+    case TABLE_SNAPSHOT:
+        return ACTION_SNAPSHOT;
+    case TABLE_DELETE:
+    case TABLE_BOOKMARK:
+    case TABLE_HIDE:
+        return ACTION_DELETE_SNAPSHOT;
+    case TABLE_PIN:
+        return ACTION_CLONE;
+    default:
+        return ACTION_UNKNOWN;
+    }
+}
+
+uint32_t permit_actions(const struct membership *from, const struct membership *to,
+                        const struct table_change *table_change)
+{
+    const struct label *a = &from->label, *b = &to->label;
+    struct label rest = *a;
+    uint32_t actions = lifetime_actions(a, b, &rest);
+    actions |= client_actions(a, b, &rest);
+    actions |= property_actions(a, b, &rest);
+    actions |= rewrite_actions(a, b, &rest);
+    actions |= table_actions(table_change);
+    take_bookkeeping(b, &rest);
+    if (to->size_blocks < from->size_blocks)
+        actions |= ACTION_SHRINK;
+    /* A rollback includes the growth to the size of its snapshot. */
+    if (to->size_blocks > from->size_blocks && !(actions & ACTION_ROLL_BACK))
+        actions |= ACTION_GROW;
+    return memcmp(&rest, b, sizeof rest) == 0 ? actions : actions | ACTION_UNKNOWN;
+}
+
+/* ---- the decision ---- */
+
+static void explain(const char *refusal, const struct label *l, struct why *why)
+{
+    struct host_token first = {0};
+    size_t used = 0;
+    label_next_attachment(l, &first);
+    for (const char *at = refusal; *at && used < sizeof why->text;) {
+        const char *value = NULL;
+        if (strncmp(at, "VOLUME", strlen("VOLUME")) == 0)
+            value = label_is_in_trash(l) ? l->trash.name : l->name;
+        else if (strncmp(at, "HOST", strlen("HOST")) == 0)
+            value = first.host;
+        used += (size_t)snprintf(why->text + used, sizeof why->text - used, "%.*s",
+                                 value ? NAME_MAX_BYTES : 1, value ? value : at);
+        at += value ? strspn(at, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") : 1;
+    }
+}
+
+int permit_check(const struct label *label, uint32_t conditions, uint32_t owned, uint32_t actions,
+                 struct why *why)
+{
+    if (actions & ACTION_UNKNOWN) {
+        why_set(why, "the command changes a fixed property, such as its sector size or its base; "
+                     "make a new volume instead");
+        return -EINVAL;
+    }
+    for (unsigned c = 0; c < N_VOLUME_CONDITIONS; c++) {
+        const struct permit_row *row = &permit_rows[c];
+        uint32_t allowed = row->allows | (owned & CONDITION(c) ? row->owner_may : 0);
+        if ((conditions & CONDITION(c)) && (actions & ~allowed)) {
+            assert(row->error > 0);
+            explain(row->refusal, label, why);
+            return -row->error;
+        }
+    }
+    return 0;
+}

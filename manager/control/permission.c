@@ -1,0 +1,56 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See permission.h. */
+#include "manager/control/permission.h"
+
+#include "base/proto/client_list.h"
+#include "base/rpc/principal.h"
+#include "manager/control/mirror.h"
+
+/* A client host of version 0.2 sends no reports, and keeps the token of a shared volume after it
+ * has detached it. Its token therefore says nothing, and only its connections count. */
+static bool gives_tokens_back(const struct manager *m, const char *host)
+{
+    struct node n;
+    return !principal_find_host(m->book, host, &n) || n.principal.role != PRINCIPAL_CLIENT ||
+           json_flag(catalog_get(m->term.catalog, "host", host), "reports");
+}
+
+uint32_t permission_conditions(const struct managed_volume *v, const struct label *label)
+{
+    uint32_t conditions = label_conditions(label);
+    bool has_sharer = false;
+    for (struct host_token t = {0}; !has_sharer && label_next_attachment(label, &t);)
+        has_sharer = gives_tokens_back(v->manager, t.host);
+    if (!has_sharer)
+        conditions &= ~CONDITION(IS_SHARED);
+    if (label_is_visible(label) && mirror_of(v))
+        conditions |= CONDITION(IS_MIRRORED);
+    return conditions;
+}
+
+int permission_check(const struct managed_volume *v, uint32_t owned, uint32_t actions,
+                     struct why *why)
+{
+    const struct label *label = managed_label(v);
+    return permit_check(label, permission_conditions(v, label), owned, actions, why);
+}
+
+/* The changes that the manager makes by itself are repairs, or follow from an earlier request. */
+int permission_ask(struct change *c, const struct label *committed, uint32_t actions)
+{
+    return permit_check(committed, permission_conditions(c->group->volume, committed),
+                        c->requested ? c->owned : CONDITIONS_ALL, actions, &c->why);
+}
+
+int permission_check_edit(struct change *c, const struct membership *committed,
+                          const struct membership *wanted)
+{
+    if (c->group != &c->group->volume->first)
+        return 0;
+    uint32_t actions = permit_actions(committed, wanted, &c->table_change);
+    int err = actions ? permission_ask(c, &committed->label, actions) : 0;
+    if (err < 0 || !c->requested || (c->owned & CONDITION(IS_MIRRORED)))
+        return err;
+    const char *refusal = mirror_check_snapshot(c, &committed->label);
+    return refusal ? change_refuse(c, -EINVAL, "%s", refusal) : 0;
+}

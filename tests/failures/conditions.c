@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The result of each command in each condition. Write it by hand, from what a user must get, and
+ * never copy it from the output of the test. tests/lint/check_failure_table demands the cells of
+ * each command and each condition.
+ *
+ *   .  The command succeeds.
+ *   R  The condition refuses it, with its reason and its way forward.
+ *   n  The answer is not_found, because the volume, a snapshot or another object does not exist.
+ *   w  The command waits until its time is over.
+ *   x  Another rule refuses it.
+ *
+ * The preparations of a command come after the condition has begun, and may be refused. */
+#include "tests/failures/conditions.h"
+
+/* clang-format off */
+const struct connection connections[] = {
+    {"nbd-write", ""},
+    {"nbd-read", "+ro"},
+    {"nbd-snapshot", "@old"},
+    {0},
+};
+
+const struct expectation expectations[] = {
+    /*                       creating
+     *                       | in trash
+     *                       | | hidden
+     *                       | | | deleted
+     *                       | | | | restoring
+     *                       | | | | | mirrored
+     *                       | | | | | | demoted
+     *                       | | | | | | | receiving
+     *                       | | | | | | | | complete
+     *                       | | | | | | | | | rolling back
+     *                       | | | | | | | | | | flattening, which needs a volume without snapshots
+     *                       | | | | | | | | | | | attached
+     *                       | | | | | | | | | | | | shared
+     *                       | | | | | | | | | | | | | read-only */
+    {"nbd-write",           "x x x x x . x x x x . x . ."},
+    {"nbd-read",            "x x x x x . x x x x . . . ."},
+    {"nbd-snapshot",        "x x x x x . . . . . x . . ."},
+    {"clone",               "n R R n R . . . . . n . . ."},
+    {"grow",                "n R R n R . R R R R . . . ."},
+    {"shrink",              "n R R n R . R R R R R . . R"},
+    {"rename",              "n R R n . R . . . . . . . ."},
+    {"read-only",           "n R R n R . R R R R . . . ."},
+    {"limit locality allow",
+                            "n R R n . . . . . . . . . ."},
+    {"replicas-1 replicas-2 replicas-3 move move-cancel",
+                            "n . . n . . . . . . . . . ."},
+    {"delete",              "n . x n . R . . . R . R R ."},
+    {"delete-now",          "n . x n . R . . . . . R R ."},
+    {"undelete",            "n . n n n . . . . . . . . ."},
+    {"attach attach-beside attach-shared",
+                            "n R R n R . R R R R . . . ."},
+    {"detach",              "n . . n . . . . . . . . . ."},
+    {"detach-host",         "n n n n n . n n n n . . . ."},
+    {"snapshot snapshots",  "n R R n R . . w . R R . . ."},
+    {"snapshot-use",        "n . . n . . . . . . . . . ."},
+    {"snapshot-delete",     "n . x n . . . . . R n . . ."},
+    {"rollback",            "n R R n R . R R R . R R R R"},
+    {"flatten",             "n R R n R . R R R R . . . ."},
+    {"rollback-cancel flatten-cancel",
+                            "n . . n . . . . . . . . . ."},
+    {"schedule",            "n R R n R . . . . . . . . ."},
+    {"schedule-delete",     "n n n n n . . . . . . . . ."},
+    /* The name of a deleted volume is free, so its mirror is that of a future secondary. */
+    {"mirror",              "x x x . R . . . . . . . . ."},
+    {"mirror-remove",       "n n n . n . . . . . . . . ."},
+    {"mirror-demote",       "x x x x x . . R R R R . . R"},
+    {"mirror-promote",      "x x x x . . . . . . . . . ."},
+    {"mirror-snapshot",     "n n n n n . x x x R R . . ."},
+    {"mirror-commit",       "x x x x x x . . . x x x x x"},
+    /* These commands need a failure. */
+    {"lost rebuild-catalog",
+                            "x x x x x x x x x x x x x x"},
+    /* No condition of a volume may prevent the commands that concern other things. */
+    {"create create-coded orphan-delete backup-job backup-job-cancel site site-remove disk-class "
+     "drain drain-cancel lost-cancel disk-remove host-remove maintenance host-report restart "
+     "restart-end settings upgrade token token-revoke token-check join renew client client-remove "
+     "user user-password user-delete log-in log-out",
+                            ". . . . . . . . . . . . . ."},
+    {0},
+};
+
+#define IS(condition) CONDITION(IS_##condition)
+const uint32_t companions[N_VOLUME_CONDITIONS] = {
+    [IS_RESTORING] = IS(DEMOTED) | IS(RECEIVING) | IS(COMPLETE) | IS(ROLLING_BACK) |
+                     IS(FLATTENING) | IS(ATTACHED) | IS(READ_ONLY),
+    [IS_MIRRORED] = IS(DEMOTED) | IS(RECEIVING) | IS(COMPLETE) | IS(ROLLING_BACK) |
+                    IS(FLATTENING) | IS(ATTACHED) | IS(SHARED) | IS(READ_ONLY),
+    [IS_RECEIVING] = IS(ROLLING_BACK),
+    [IS_FLATTENING] = IS(ATTACHED) | IS(SHARED) | IS(READ_ONLY),
+    [IS_ATTACHED] = IS(READ_ONLY),
+    [IS_SHARED] = IS(READ_ONLY),
+};
+/* clang-format on */
