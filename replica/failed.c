@@ -17,6 +17,7 @@ struct failed {
     struct server server;
     struct book *book;
     uint64_t listing_id;
+    bool has_lost_state;
     const char *why;
     int pid;
     struct drive drive;
@@ -31,11 +32,11 @@ static void on_status(struct caller *c, const struct msg *m)
 {
     const struct failed *f = failed_of(c);
     char identity[37], cluster[37];
-    json_t *status =
-        json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", f->server.self.name,
-                  "role", "replica", "identity", uuid_format(&f->server.self.identity, identity),
-                  "cluster", uuid_format(book_cluster(f->book), cluster), "version", QBD_VERSION,
-                  "pid", f->pid, "state", "failed", "reason", f->why, "groups");
+    json_t *status = json_pack(
+        "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:b, s:[]}", "name", f->server.self.name, "role",
+        "replica", "identity", uuid_format(&f->server.self.identity, identity), "cluster",
+        uuid_format(book_cluster(f->book), cluster), "version", QBD_VERSION, "pid", f->pid, "state",
+        "failed", "reason", f->why, "state_lost", f->has_lost_state, "groups");
     char *text = json_dumps(status, JSON_COMPACT);
     if (text)
         caller_reply(c, m,
@@ -79,7 +80,8 @@ static const struct server_route routes[] = {
     [MSG_BOOK] = {FROM_MANAGER | FROM_TOOL, on_book},
 };
 
-int replica_open_failed(struct reactor *r, const struct replica_options *o, const char *why)
+int replica_open_failed(struct reactor *r, const struct replica_options *o, bool has_lost_state,
+                        const char *why)
 {
     static const struct server_handler handler = {.routes = routes,
                                                   .n_routes = ARRAY_LEN(routes),
@@ -91,7 +93,11 @@ int replica_open_failed(struct reactor *r, const struct replica_options *o, cons
     struct failed *f = (void *)b->data;
     struct endpoint self = {r, o->book, o->tls, ROLE_REPLICA, o->superblock->identity, "", 1};
     TEXT_SET(self.name, o->superblock->name);
-    *f = (struct failed){.book = o->book, .why = why, .pid = o->pid, .drive = o->drive};
+    *f = (struct failed){.book = o->book,
+                         .has_lost_state = has_lost_state,
+                         .why = why,
+                         .pid = o->pid,
+                         .drive = o->drive};
     io_random(r, &f->listing_id, sizeof f->listing_id);
     server_init(&f->server, &self, &handler);
     int err = server_listen(&f->server, o->listen_address);

@@ -294,7 +294,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                                 .tls = d->node.tls.tls,
                                 .drive = d->drive,
                                 .pid = getpid()};
-    int err = replica_open_failed(d->reactor[0], &o, reason);
+    int err = replica_open_failed(d->reactor[0], &o, d->lost[0] != '\0', reason);
     if (err) {
         log_error("cannot listen on %s to report the failure: %s", d->node.listen,
                   error_text_listen(err));

@@ -58,7 +58,7 @@ void replica_free(struct replica *r);
  * Returns 0, or -errno if it cannot listen.
  */
 MUST_USE int replica_open_failed(struct reactor *r, const struct replica_options *o,
-                                 const char *why);
+                                 bool has_lost_state, const char *why);
 
 /* Opens the listener. Returns 0, or -errno with a sentence in `why`. */
 int replica_listen(struct replica *r, struct why *why);

@@ -68,10 +68,34 @@ static bool network_has(const struct network *n, const struct in6_addr *address)
 
 /* ---- questions ---- */
 
+static bool is_element(const char *at, const char *element)
+{
+    return strcspn(at, ",") == strlen(element) && begins_with(at, element);
+}
+
+enum client_element client_element_kind(const char *element)
+{
+    if (is_element(element, CLIENT_ALL))
+        return ELEMENT_ALL;
+    if (is_element(element, CLIENT_STORAGE_LISTED))
+        return ELEMENT_STORAGE_LIMIT;
+    if (begins_with(element, CLIENT_CSI))
+        return ELEMENT_CSI;
+    if (begins_with(element, CLIENT_PLAIN))
+        return ELEMENT_PLAIN;
+    return begins_with(element, CLIENT_PSK) ? ELEMENT_PSK : ELEMENT_NAME;
+}
+
+bool client_element_marks_volume(const char *element, const char *volume_id)
+{
+    return client_element_kind(element) == ELEMENT_CSI &&
+           is_element(element + strlen(CLIENT_CSI), volume_id);
+}
+
 static const char *find(const char *list, const char *element)
 {
     for (const char *at = list; *at; at = next_element(at))
-        if (strcspn(at, ",") == strlen(element) && begins_with(at, element))
+        if (is_element(at, element))
             return at;
     return NULL;
 }
@@ -81,11 +105,11 @@ bool client_list_has(const char *list, const char *element)
     return find(list, element);
 }
 
-unsigned client_list_count(const char *list, const char *prefix)
+unsigned client_list_count(const char *list, unsigned kinds)
 {
     unsigned n = 0;
     for (const char *at = list; *at; at = next_element(at))
-        n += begins_with(at, prefix);
+        n += (client_element_kind(at) & kinds) != 0;
     return n;
 }
 

@@ -25,9 +25,24 @@
 #define CLIENT_CSI "csi:"
 #define CLIENT_STORAGE_LISTED "storage:listed"
 
+/* The kinds of elements, in the order of the list above. */
+enum client_element {
+    ELEMENT_NAME = 1,
+    ELEMENT_PSK = 2,
+    ELEMENT_ALL = 4,
+    ELEMENT_PLAIN = 8,
+    ELEMENT_STORAGE_LIMIT = 16,
+    ELEMENT_CSI = 32,
+};
+
+/* The element ends at a comma or a NUL. */
+enum client_element client_element_kind(const char *element);
+/* Returns true for the element with which the CSI controller marks the list of this volume. */
+bool client_element_marks_volume(const char *element, const char *volume_id);
+
 bool client_list_has(const char *list, const char *element);
-/* Counts the elements that begin with the prefix. */
-unsigned client_list_count(const char *list, const char *prefix);
+/* Counts the elements whose kind is in a set of enum client_element. */
+unsigned client_list_count(const char *list, unsigned kinds);
 /* Returns true if a plain element contains the address. */
 bool client_list_has_address(const char *list, const struct in6_addr *address);
 /* Returns true if the list or an operator's attachment admits the certificate with this name. */

@@ -42,12 +42,19 @@ struct node principal_make(const char *name, enum principal_role role, const str
     return n;
 }
 
+/* An operator key has the identity of its host in place of a rack. Returns false for other keys. */
+static bool decode_operator(const struct node *n, struct uuid *ret_host)
+{
+    return strncmp(n->principal.rack, HOST_PREFIX, strlen(HOST_PREFIX)) == 0 &&
+           uuid_parse(n->principal.rack + strlen(HOST_PREFIX), ret_host) == 0;
+}
+
 static bool has_lost_host(const struct book *b, const struct node *n)
 {
     struct uuid identity;
     struct node host;
-    return uuid_parse(n->principal.rack + strlen(HOST_PREFIX), &identity) == 0 &&
-           book_find(b, &identity, &host) && (host.flags & NODE_REMOVED);
+    return decode_operator(n, &identity) && book_find(b, &identity, &host) &&
+           (host.flags & NODE_REMOVED);
 }
 
 bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret)
@@ -56,7 +63,7 @@ bool principal_find(const struct book *b, const struct pki_digest *key, struct n
     if (!book_find(b, &identity, ret) || !node_is_principal(ret) ||
         memcmp(ret->principal.key, key->bytes, sizeof key->bytes) != 0)
         return false;
-    if (principal_is_operator(ret) && has_lost_host(b, ret))
+    if (has_lost_host(b, ret))
         ret->flags |= NODE_REMOVED;
     return true;
 }
@@ -88,14 +95,14 @@ struct node principal_make_operator(const struct node *host, const struct pki_di
 
 bool principal_is_operator(const struct node *n)
 {
-    return strncmp(n->principal.rack, HOST_PREFIX, strlen(HOST_PREFIX)) == 0;
+    struct uuid host;
+    return decode_operator(n, &host);
 }
 
 bool principal_is_operator_of(const struct node *n, const struct node *host)
 {
-    char identity[37];
-    return principal_is_operator(n) && strcmp(n->principal.rack + strlen(HOST_PREFIX),
-                                              uuid_format(&host->identity, identity)) == 0;
+    struct uuid identity;
+    return decode_operator(n, &identity) && uuid_equal(&identity, &host->identity);
 }
 
 bool principal_next_operator(const struct book *b, const struct node *host, uint32_t *cursor,
@@ -172,8 +179,7 @@ const char *principal_recheck(const struct book *b, const struct tls_identity *w
 bool principal_list_limits_storage(const struct book *b, const char *list)
 {
     struct node n;
-    bool limits =
-        client_list_count(list, CLIENT_CSI) > 0 || client_list_has(list, CLIENT_STORAGE_LISTED);
+    bool limits = client_list_count(list, ELEMENT_CSI | ELEMENT_STORAGE_LIMIT) > 0;
     for (uint32_t cursor = 0; *list && !limits && book_next(b, ROLE_FRONTEND, &cursor, &n);)
         limits = client_list_has(list, n.host);
     return limits;

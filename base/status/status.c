@@ -82,7 +82,14 @@ static const struct field disk_fields[] = {
     {0},
 };
 
-static const struct field failed_disk_fields[] = {{FIELD("reason", daemon_status, failure)}, {0}};
+static const struct field failed_disk_fields[] = {
+    {FIELD("reason", daemon_status, failure)},
+    {FIELD("state_lost", daemon_status, has_lost_state), .optional = true},
+    {0},
+};
+
+/* Version 0.2 has no member `state_lost`, and begins the reason with these words instead. */
+#define STATE_LOST_0_2 "state lost, does not vote"
 
 const struct field status_lookup_fields[] = {
     {FIELD("volume", reported_outage, volume)},
@@ -167,6 +174,8 @@ struct daemon_status status_decode(enum node_role role, json_t *json)
                : has_failed            ? failed_disk_fields
                                        : disk_fields;
     s.bad_key = fields_decode(s.fields, json, &s);
+    if (s.failure && !json_object_get(json, "state_lost"))
+        s.has_lost_state = strncmp(s.failure, STATE_LOST_0_2, strlen(STATE_LOST_0_2)) == 0;
     const char *bad_key =
         s.fields == disk_fields ? decode_scrub(json_object_get(json, "scrub"), &s) : NULL;
     s.bad_key = bad_key ? bad_key : s.bad_key;

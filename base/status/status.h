@@ -71,6 +71,7 @@ struct daemon_status {
     /* Only for a disk: */
     const char *state;
     const char *failure; /* Why the daemon runs only to report its failure, or NULL. */
+    bool has_lost_state; /* That failure is the loss of its data. */
     struct reported_problem *problems;
     size_t n_problems;
     struct scrub_findings unrepaired, undecided; /* Of its last scrub. */

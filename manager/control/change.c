@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/pause.h"
 #include "base/util/must.h"
 #include "manager/control/permission.h"
 #include "manager/control/rules.h"
@@ -50,9 +51,8 @@ static void ignore_reply(void *user, const struct rpc_result *result)
 static void resume_writes(struct change *c)
 {
     struct manager *m = c->group->manager;
-    struct group_command command = {.verb = COMMAND_RESUME,
-                                    .membership = c->group->membership,
-                                    .table_change.clone = c->ticket};
+    struct group_command command = {.verb = COMMAND_RESUME, .membership = c->group->membership};
+    pause_set_command_ticket(&command, c->ticket);
     struct msg msg = {.type = MSG_COMMAND, .group = c->group->id, .u.command = &command};
     rpc_call(m->rpc, &c->frontend.identity, &msg, COMMAND_PAUSE_NS, ignore_reply, m);
     c->ticket = 0;
@@ -297,7 +297,7 @@ static void on_reply(void *user, const struct command_reply *reply)
     struct change *c = user;
     assert(is_active(c));
     int err = read_reply(c, reply);
-    c->ticket = c->verb == COMMAND_PAUSE && err == 0 ? reply->job_total_bytes : 0;
+    c->ticket = c->verb == COMMAND_PAUSE && err == 0 ? pause_reply_ticket(reply) : 0;
     if (verb_changes(c->verb)) {
         MARK_IF(err == -ETIMEDOUT, "manager: a command has an unknown outcome");
         c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
@@ -341,7 +341,7 @@ static void send_command(struct change *c, struct managed_group *target, enum co
     if (verb != COMMAND_OPEN)
         command.table_change = c->table_change;
     if (verb == COMMAND_RESUME)
-        command.table_change.clone = c->ticket;
+        pause_set_command_ticket(&command, c->ticket);
     if (c->group->id == m->term.group)
         volume_command(m->term.volume, &command, on_reply, c);
     else

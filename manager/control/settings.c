@@ -113,7 +113,7 @@ int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CL
 {
     if (client_list_add(list, clients, why) < 0)
         return -1;
-    if (require_tls && client_list_count(list, CLIENT_PLAIN) > 0)
+    if (require_tls && client_list_count(list, ELEMENT_PLAIN) > 0)
         return why_set(why, "the setting require-tls forbids plain clients; give the client a "
                             "certificate with `qbd client add`");
     return 0;

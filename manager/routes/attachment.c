@@ -116,12 +116,13 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
         label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
-    /* Without a token of its own, the host gets the label's token, and the status reports that. */
+    /* At format level 1, the host gets the label's token, and the status reports that. */
     if (a->shared && !a->restores && has_host_tokens(a) && parse_is_valid_name(a->host) &&
         !label_find_attachment(l, a->host, NULL) && !membership_add_attachment(m, a->host, false))
-        log_warning("volume %s has no room for a token of %s, which therefore cannot be fenced "
-                    "alone; shorten its list of clients, or detach other hosts",
-                    l->name, a->host);
+        return change_refuse(c, -ENOSPC,
+                             "its list of clients and its other attachments leave no room for a "
+                             "token of %s; shorten the list, or detach other hosts",
+                             a->host);
     return 0;
 }
 
@@ -169,7 +170,7 @@ static int detach(struct change *c, struct membership *m)
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
-    if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), CLIENT_CSI) > 0)
+    if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), ELEMENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
     if (is_exclusive && a->force && !a->is_only && !*token) {
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
@@ -209,14 +210,14 @@ static bool replaces_all_writers(const struct book *book, const char *from, cons
     json_t *element;
     size_t i;
     bool had_writer = false;
-    if (!principal_list_limits_storage(book, from) || client_list_has(from, CLIENT_ALL) ||
-        client_list_count(from, CLIENT_PLAIN) > 0)
+    if (!principal_list_limits_storage(book, from) ||
+        client_list_count(from, ELEMENT_ALL | ELEMENT_PLAIN | ELEMENT_CSI) > 0)
         return false;
     json_array_foreach(elements, i, element) {
         const char *name = json_string_value(element);
-        if (strcmp(name, CLIENT_STORAGE_LISTED) == 0)
+        if (client_element_kind(name) == ELEMENT_STORAGE_LIMIT)
             continue;
-        if (client_list_count(name, CLIENT_CSI) > 0 || list_lets_write(book, to, name))
+        if (list_lets_write(book, to, name))
             return false;
         had_writer = true;
     }

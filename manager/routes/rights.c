@@ -35,7 +35,7 @@ bool rights_may_admit(const struct api_request *rq, const char *element)
     return !(rq->is_elevated || is_csi) ||
            principal_find_host(rq->manager->book, element, &(struct node){0}) ||
            strcmp(element, CLIENT_STORAGE_LISTED) == 0 ||
-           (is_csi && client_list_count(element, CLIENT_CSI) > 0);
+           (is_csi && client_element_kind(element) == ELEMENT_CSI);
 }
 
 int rights_check_list(const struct api_request *rq, const char *before, const char *after,

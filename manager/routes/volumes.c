@@ -138,7 +138,7 @@ static bool lifts_storage_limit(const struct alteration *a)
     json_t *element;
     size_t i;
     json_array_foreach(a->remove_clients, i, element)
-        if (strcmp(json_string_value(element), CLIENT_STORAGE_LISTED) == 0)
+        if (client_element_kind(json_string_value(element)) == ELEMENT_STORAGE_LIMIT)
             return true;
     return a->clients && json_array_size(a->clients) == 0;
 }

@@ -46,8 +46,7 @@ static bool is_local(const struct client_identity *who, const struct access_poli
 
 static bool has_names(const char *list)
 {
-    return client_list_count(list, "") >
-           client_list_count(list, CLIENT_PLAIN) + client_list_has(list, CLIENT_ALL);
+    return client_list_count(list, ~(unsigned)(ELEMENT_PLAIN | ELEMENT_ALL)) > 0;
 }
 
 static bool list_admits(const struct label *l, const struct client_identity *who,

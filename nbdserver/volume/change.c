@@ -6,6 +6,7 @@
 #include "nbdserver/volume/control_internal.h"
 
 #include "base/proto/client_list.h"
+#include "base/proto/pause.h"
 #include "base/util/mark.h"
 #include "nbdserver/volume/rules.h"
 
@@ -214,8 +215,7 @@ void volume_command(struct volume *v, const struct group_command *command, comma
     if (command->verb >= COMMAND_CHECK && command->verb <= COMMAND_RESUME)
         plain.verb = COMMAND_CHANGE;
     if (command->verb == COMMAND_RESUME) {
-        plain.table_change.clone = 0;
-        if (!pause_redeem(v, command->table_change.clone) ||
+        if (!pause_redeem(v, pause_take_command_ticket(&plain)) ||
             plain.table_change.verb != TABLE_SNAPSHOT) {
             commands_refuse(v->lead, ECANCELED, "its writes have continued before the snapshot",
                             done, user);

@@ -129,8 +129,8 @@ class Lab:
         self.proxy = Proxy(self.storage)
         self.proxied = Controller(start_controller(t, a, addresses=[self.proxy.address]))
 
-    def api(self, method, path, body=None):
-        """Sends a request with a host's certificate, and requires success."""
+    def api(self, method, path, body=None, or_status=None):
+        """Sends a request with a host's certificate, and requires success or that status."""
 
         def attempt():
             for host in self.storage:
@@ -139,7 +139,8 @@ class Lab:
                 except OSError:
                     continue
                 if response.status != 503:
-                    require(response.status < 300, f"{method} {path}: {reply}")
+                    is_expected = response.status < 300 or response.status == or_status
+                    require(is_expected, f"{method} {path}: {reply}")
                     return [reply]
             return None
 

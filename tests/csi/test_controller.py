@@ -350,7 +350,7 @@ def sharing(lab):
 
     say("the tokens of other hosts leave no room for a node")
     for host in [f"h{n:062}" for n in range(31)] + [f"h{n}" for n in range(12)]:
-        lab.api("POST", f"volumes/{clone}/attachment", {"host": host, "shared": True})
+        lab.api("POST", f"volumes/{clone}/attachment", {"host": host, "shared": True}, 507)
     csi.refuses("RESOURCE_EXHAUSTED", "ControllerPublishVolume", **publication(clone, "n1", SHARED))
     csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=clone)
     lab.api("POST", f"volumes/{clone}/attachment", {"host": "a"})

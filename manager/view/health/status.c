@@ -121,7 +121,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     }
     t->n_in_use += v->leased;
     t->n_with_clients += v->leased && v->n_clients > 0;
-    t->n_plain += client_list_count(label_clients(&m->label), CLIENT_PLAIN) > 0;
+    t->n_plain += client_list_count(label_clients(&m->label), ELEMENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
                             label_unit_blocks(&m->label);

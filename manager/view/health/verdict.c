@@ -101,7 +101,7 @@ const struct copy *verdict_witness(const struct verdict *v)
 static bool has_lost_its_data(const struct copy *c)
 {
     if (c->state == COPY_FAILED)
-        return strstr(disk_failure(c->disk), "state lost") != NULL;
+        return c->disk->status.has_lost_state;
     return c->state == COPY_QUARANTINED || c->state == COPY_MISSING || c->state == COPY_LOST;
 }
 

@@ -16,6 +16,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/pause.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -94,7 +95,7 @@ void commands_end_check(struct group_session *g, uint64_t ticket)
     struct command_reply *reply = &g->change.pending->reply;
     commands_end_change(g, 0, "the change is allowed");
     reply->job_done_bytes = 0;
-    reply->job_total_bytes = ticket;
+    pause_set_reply_ticket(reply, ticket);
 }
 
 /* ---- waiting for a session and for durable knowledge ---- */

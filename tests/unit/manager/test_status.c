@@ -26,6 +26,22 @@ TEST(a_report_is_encoded_as_it_was_decoded)
     status_free_member(d);
 }
 
+static bool has_lost_state(const char *text)
+{
+    struct daemon_status s = status_decode(ROLE_REPLICA, parse(text));
+    bool result = s.has_lost_state;
+    assert_null(s.bad_key);
+    status_clear(&s);
+    return result;
+}
+
+TEST(only_version_0_2_reports_lost_state_in_words)
+{
+    assert_true(has_lost_state("{'state':'failed','reason':'any words','state_lost':true}"));
+    assert_true(has_lost_state("{'state':'failed','reason':'state lost, does not vote: why'}"));
+    assert_false(has_lost_state("{'state':'failed','reason':'cannot write /srv/state lost'}"));
+}
+
 TEST(a_merge_follows_the_rules_and_leaves_the_parts_alone)
 {
     static const struct merge_rule rules[] = {

@@ -113,6 +113,18 @@ TEST(level_1_ends_the_shared_token_when_no_writer_stays, WITH(rig_setup_level_1,
     assert_false(is_valid(token));
 }
 
+TEST(an_attachment_whose_token_does_not_fit_is_refused)
+{
+    ask("PATCH /v1/volumes/%" PRIu64 " {'clients':['all']}", db);
+    char members[128];
+    for (unsigned i = 0; i < 31; i++) {
+        snprintf(members, sizeof members, "'host':'h%062u','shared':true", i);
+        attach(members);
+    }
+    snprintf(members, sizeof members, "/attachment {'host':'h%062u','shared':true}", 31);
+    expect_refusal("POST", members, "no room for a token");
+}
+
 TEST(a_full_label_keeps_its_tokens, WITH(NULL, NULL))
 {
     struct membership m = {.label = {.token = 77, .clients = "all,a-host-with-the-number-3"}};

@@ -795,11 +795,11 @@ TEST(a_failed_replica_only_reports_its_failure)
     struct sim_reactor *sim = sim_reactor_new(rr->world, "r1", 16u << 20);
     struct replica_options options = {
         .book = rr->book, .superblock = &sb, .listen_address = "not an address", .pid = 4712};
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &options, "the disk is gone"),
+    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &options, true, "the disk is gone"),
                      -EINVAL);
     options.listen_address = rr->disk[0].address;
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &options, "writing the log failed"),
-                     0);
+    assert_int_equal(
+        replica_open_failed(sim_reactor_io(sim), &options, false, "writing the log failed"), 0);
 
     struct rr_probe *manager = rr_greet(rr, ROLE_MANAGER);
     rr_run(rr, 60 * NS_PER_S);
@@ -811,6 +811,7 @@ TEST(a_failed_replica_only_reports_its_failure)
     json_t *o = parsed(rr_status(rr));
     assert_string_equal(string_of(o, "state"), "failed");
     assert_string_equal(string_of(o, "reason"), "writing the log failed");
+    assert_true(json_is_false(json_object_get(o, "state_lost")));
     assert_string_equal(string_of(o, "name"), "replica-1");
     assert_string_equal(string_of(o, "role"), "replica");
     assert_string_equal(string_of(o, "identity"), "d1d1d1d1-d1d1-d1d1-d1d1-d1d1d1d1d1d1");

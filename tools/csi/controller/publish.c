@@ -24,9 +24,9 @@ static enum list_kind kind_of_list(const struct volume_view *v)
     const char *first = first_of(json_object_get(v->json, "clients"));
     if (!first)
         return LIST_EMPTY;
-    if (strncmp(first, CLIENT_CSI, strlen(CLIENT_CSI)) != 0)
+    if (client_element_kind(first) != ELEMENT_CSI)
         return LIST_FOREIGN;
-    return strcmp(first + strlen(CLIENT_CSI), v->id) == 0 ? LIST_OF_NODES : LIST_INHERITED;
+    return client_element_marks_volume(first, v->id) ? LIST_OF_NODES : LIST_INHERITED;
 }
 
 static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)

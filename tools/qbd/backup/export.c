@@ -136,8 +136,9 @@ static enum answer connect_to(struct export_link *l, const struct node *frontend
         why_set(why, "its size has changed");
         return ANSWER_REFUSED;
     }
-    /* libnbd does not pass on the server's own words. */
-    if (strstr(cause.text, "policy")) {
+    /* libnbd does not pass on the server's own words, and has no errno for a policy. Its text may
+     * include the name of the export, but no name has a space. */
+    if (strstr(cause.text, "server policy")) {
         why_set(why, "this host is not allowed to use it; check the volume's list of clients%s",
                 l->spec->writes ? ", and that it is not attached" : "");
         return ANSWER_REFUSED;
