@@ -59,6 +59,8 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
 int restore_check_name(struct restore *r, struct why *why)
 {
     const char *name = r->rq->name;
+    if (draft_reserves_name(name))
+        return why_set(why, "names that begin with " DRAFT_PREFIX " are reserved; choose another");
     json_auto_t *list =
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     size_t n = json_array_size(list);
