@@ -120,6 +120,7 @@ class Lab:
         self.storage = a, b, c = [self.hosts[name] for name in "abc"]
         a.init(clients="")
         a.qbd("cluster", "set", "rebalance", "off")
+        a.qbd("cluster", "set", "keep-trash", "0s")  # Each step must leave the cluster empty.
         for host in b, c:
             host.join(a.token(), host.disk())
         for name in "n1", "n2":

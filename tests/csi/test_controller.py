@@ -440,14 +440,20 @@ def snapshots(lab):
     csi.refuses("NOT_FOUND", "CreateVolume", **creation("late", **from_snapshot(s)))
     lab.require_image(reborn, old)
 
-    say("an administrator's snapshot keeps a volume, but a schedule's does not")
+    say("a schedule's snapshot outlives its claim, which then goes to the trash")
+    lab.storage[0].qbd("cluster", "set", "keep-trash", "1h")
     lab.api("PUT", f"volumes/{reborn}/schedule", {"every": "1h", "keep": 2})
-    wait_until("the schedule runs", lambda: csi.snapshots(source_volume_id=reborn), 60, 0.2)
-    manual = lab.api("POST", f"volumes/{reborn}/snapshots", {"name": "manual"})["id"]
+    [auto] = wait_until("it runs", lambda: csi.snapshots(source_volume_id=reborn), 60, 0.2)
     csi.delete(reborn)
     require(lab.volume(reborn)["name"].endswith(f"-csi-deleted-{reborn}"), lab.names())
     require(lab.get("schedules") == [], "the schedule of a deleted volume goes on")
-    csi.delete(f"{reborn}@{manual}")
+    again = csi.create("again", **from_snapshot(auto))
+    lab.require_image(again, old)
+    csi.delete(auto, again)
+    for volume in again, reborn:
+        require(lab.volume(volume)["trash"], f"volume {volume} is not in the trash")
+        lab.api("DELETE", f"volumes/{volume}?now=true&deferred=true")
+    lab.storage[0].qbd("cluster", "set", "keep-trash", "0s")
 
 
 def group_snapshots(lab):

@@ -9,8 +9,6 @@
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
 
-#define SCHEDULE_SNAPSHOT_PREFIX "auto-"
-
 /* The figure `answering` also counts a disk that runs without the volume's data. Only a member
  * that has the volume's log can be `behind` by a number of entries. */
 static int64_t count_reporting_voters(json_t *volume)
@@ -94,26 +92,18 @@ int controller_load(struct grpc_call *call, const char *id, struct volume_view *
 
 /* ---- deleting ---- */
 
-/* Schedules and backups take their snapshots without being asked, so those go with the volume. */
-static bool keeps_volume(json_t *snapshot)
-{
-    const char *name = answer_text(snapshot, "name");
-    return controller_snapshot_is_visible(snapshot) &&
-           strncmp(name, SCHEDULE_SNAPSHOT_PREFIX, strlen(SCHEDULE_SNAPSHOT_PREFIX)) != 0 &&
-           strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0;
-}
-
-/* Returns 0 if the volume is gone, 1 if snapshots keep it, or -1. */
+/* Every snapshot that the driver offers keeps its volume, because a VolumeSnapshot may name it.
+ * Returns 0 if the volume is in the trash or gone, 1 if snapshots keep it, or -1. */
 static int delete_unless_kept(struct grpc_call *call, const struct volume_view *v)
 {
     struct answer a = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id);
     json_t *snapshot;
     size_t i;
     json_array_foreach(a.json, i, snapshot)
-        if (keeps_volume(snapshot))
+        if (controller_snapshot_is_visible(snapshot))
             return 1;
     if (a.json)
-        a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s?deferred=true&now=true", v->id);
+        a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s?deferred=true", v->id);
     if (a.json)
         log_info("volume %s (id %s) was deleted", v->name, v->id);
     return a.json || answer_is(&a, "not_found") ? 0 : -1;
