@@ -7,6 +7,7 @@
 #include "base/util/must.h"
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/claims.h"
 #include "manager/schedule/scheduler.h"
 #include "nbdserver/volume/volume.h"
 
@@ -32,6 +33,7 @@ static void on_tick(struct manager *m)
     if (!manager_leads(m))
         return;
     scheduler_tick(m->scheduler);
+    claims_tick(m);
     mirrors_tick(m->mirrors);
     leftovers_tick(m);
     observer_tick(m);

@@ -88,6 +88,12 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SNAPSHOT,
         0,
         EINVAL, "it is read-only; run `qbd volume set VOLUME read-only off` first"},
+    [IS_DELETED_CLAIM] = {"deleted claim",
+        SETTINGS | REWRITE | DELETE | ACTION_CONNECT | ACTION_RENAME | ACTION_READ_SNAPSHOT |
+            ACTION_DELETE_SNAPSHOT | ACTION_CLONE,
+        REPAIR,
+        EINVAL, "its claim was deleted, and it stays only for its snapshots; to keep it, run `qbd "
+                "volume rename VOLUME NAME`"},
 };
 /* clang-format on */
 

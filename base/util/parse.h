@@ -8,8 +8,6 @@
 #define NAME_RULE "use 1 to 63 letters, digits, '-', '_' and '.', and do not begin with '-' or '.'"
 /* Returns true if the name follows NAME_RULE. Such a name is safe in messages, paths and URIs. */
 bool parse_is_valid_name(const char *name);
-/* The name of each snapshot that qbd backup takes for itself begins with this text. */
-#define BACKUP_SNAPSHOT_PREFIX "backup-"
 /* Splits VOLUME@NAME. Returns false unless both names are valid. */
 MUST_USE bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
                                   char snapshot[NAME_MAX_BYTES]);

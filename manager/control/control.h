@@ -145,6 +145,12 @@ struct managed_volume {
         uint64_t seen_ns, age_ns; /* When this leader first saw that stay, and its age then. */
         uint64_t announced;       /* The token of the stay whose end has an event. */
     } trash;
+    struct {                 /* For manager/schedule/claims.c, if its claim was deleted. */
+        uint64_t counted_ns; /* The record's claim_age_s counts up to this time. */
+        uint64_t check_ns;   /* Nothing is due before this time, unless the table changes. */
+        uint32_t table_version;
+        bool is_changing;
+    } claim;
 };
 
 /* The size at which a shard was full although it reported free space, as it does under a quota. */
@@ -569,6 +575,10 @@ bool clones_are_in_trash(const struct managed_volume *origin, const struct snaps
 
 /* ---- trash.c ---- */
 
+/* These functions edit a label. The first one begins a deferred deletion. The second one moves a
+ * visible volume to the trash, or does the same as the first if the trash is turned off. */
+void trash_hide(const struct managed_volume *v, struct label *label);
+void trash_put(const struct managed_volume *v, struct label *label);
 void trash_notice(struct managed_volume *v); /* Call it when the label may have changed. */
 void trash_tick(struct manager *m);
 uint64_t trash_left_ns(const struct managed_volume *v);

@@ -2,6 +2,7 @@
 /* See permission.h. */
 #include "manager/control/permission.h"
 
+#include "base/proto/claim.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "manager/control/mirror.h"
@@ -23,8 +24,12 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
         has_sharer = gives_tokens_back(v->manager, t.host);
     if (!has_sharer)
         conditions &= ~CONDITION(IS_SHARED);
+    /* A deleted claim has a mirror only during the promotion of a former secondary. That must be
+     * able to finish, because the mirror prevents the rename that would keep the volume. */
     if (label_is_visible(label) && mirror_of(v))
         conditions |= CONDITION(IS_MIRRORED);
+    else if (claim_is_deleted(label, v->id))
+        conditions |= CONDITION(IS_DELETED_CLAIM);
     return conditions;
 }
 

@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Empties the trash (M20). A volume that leaves it has a deferred deletion, which clones.c
- * finishes.
+/* Fills and empties the trash (M20). A volume that leaves it has a deferred deletion, which
+ * clones.c finishes.
  *
  * The age of an entry is the time for which leaders have seen it on their monotonic clocks. A wrong
  * date, an outage or a lost catalog can therefore only make an entry stay longer. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/proto/claim.h"
+#include "base/proto/client_list.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 
@@ -11,6 +16,33 @@
 #define FREEING_FULL_POLLS 3u /* The same time for a full disk, on which writes wait. */
 #define LASTING_POLLS 60u     /* A shortage that stops no client must last this long. */
 #define STALLED_POLLS 60u     /* Without progress for this time, writes fail instead of waiting. */
+
+/* The new name frees the old one, and lets an operator still address the volume. */
+void trash_hide(const struct managed_volume *v, struct label *label)
+{
+    char name[NAME_MAX_BYTES];
+    if (label->flags & LABEL_HIDDEN)
+        return;
+    snprintf(name, sizeof name, "%.34s-deleted-%" PRIu64, label->name, v->id);
+    TEXT_SET(label->name, name);
+    label->flags |= LABEL_HIDDEN;
+}
+
+/* The new token keeps the former clients out after the volume is undeleted. With the mark of a
+ * deleted claim, an undeleted volume would return to the trash at once. */
+void trash_put(const struct managed_volume *v, struct label *label)
+{
+    const char *mark = claim_find_deleted_mark(label->name, v->id);
+    if (mark)
+        memset(label->name + (mark - label->name), 0, strlen(mark));
+    label->trash.keep_s = settings_keep_trash_s(v->manager);
+    if (label->trash.keep_s > 0) {
+        label->trash.deleted_s = (uint32_t)record_now_s(v->manager->reactor);
+        TEXT_SET(label->trash.name, label->name);
+        label_reset_attachments(label, "", manager_draw_token(v->manager));
+    }
+    trash_hide(v, label);
+}
 
 static bool is_in_trash(const struct managed_volume *v)
 {

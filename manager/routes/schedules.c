@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/claim.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
 
@@ -19,15 +20,21 @@ static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
-    if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN)
+    if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
+        claim_is_deleted(managed_label(v), v->id))
         return NULL;
     return managed_name(v);
 }
 
-static bool host_is_in_trash(void *user, const char *key)
+static const char *host_paused_name(void *user, const char *key)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
-    return v && v->record_state != RECORD_DELETED && label_is_in_trash(managed_label(v));
+    if (!v || v->record_state == RECORD_DELETED)
+        return NULL;
+    const struct label *label = managed_label(v);
+    if (label_is_in_trash(label))
+        return label->trash.name;
+    return claim_is_deleted(label, v->id) ? label->name : NULL;
 }
 
 static bool host_has_problem(void *user, const char *key)
@@ -64,7 +71,7 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
         host_catalog,           host_volume_name, host_submit,      m,
-        *book_cluster(m->book), host_is_in_trash, host_has_problem, host_lacks_snapshot,
+        *book_cluster(m->book), host_paused_name, host_has_problem, host_lacks_snapshot,
         host_is_in_round};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
@@ -147,6 +154,24 @@ static unsigned find_scheduled(struct api_request *rq, bool has_list,
     return n && snapshots_check_level(rq, n) ? n : 0;
 }
 
+/* A request cannot name the paused volumes, so they stay in the list. Returns the request with
+ * them, or NULL after it has ended the request. */
+static json_t *add_paused_volumes(struct api_request *rq, const struct schedule *old)
+{
+    json_t *request = json_deep_copy(rq->body), *ids = json_object_get(request, "volume_ids");
+    for (unsigned i = 0; old && *old->list && i < schedule_count_volumes(old); i++)
+        if (host_paused_name(rq->manager, schedule_volume(old, i).text))
+            json_add_unique(ids, json_string(schedule_volume(old, i).text));
+    if (json_array_size(ids) <= SNAPSHOT_VOLUMES_MAX)
+        return request ? request : json_object();
+    json_decref(request);
+    api_fail(rq, 400, "invalid",
+             "the schedule %s can have %u volumes, including its deleted ones that may return; "
+             "name fewer volumes, or destroy those",
+             requested_name(rq), SNAPSHOT_VOLUMES_MAX);
+    return NULL;
+}
+
 static int check_scheduled(const struct managed_volume *v, const struct schedule_key *key,
                            const json_t *changes, struct why *why)
 {
@@ -169,9 +194,10 @@ void route_set_schedule(struct api_request *rq)
         return;
     bool exists = schedule_find(rq->catalog, key.text, &old);
     unsigned n = find_scheduled(rq, exists && *old.list, all);
-    if (n == 0)
+    json_auto_t *request = n ? add_paused_volumes(rq, exists ? &old : NULL) : NULL;
+    if (!request)
         return;
-    json_auto_t *changes = schedule_configure(exists ? &old : NULL, rq->body,
+    json_auto_t *changes = schedule_configure(exists ? &old : NULL, request,
                                               record_now_s(m->reactor), manager_random(m), &why);
     for (unsigned i = 0; i < n; i++) {
         if (!changes || check_scheduled(all[i], &key, changes, &why) < 0) {

@@ -4,20 +4,16 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "base/proto/claim.h"
 #include "base/proto/client_list.h"
+#include "base/proto/snapshot_kind.h"
 #include "base/util/crc32c.h"
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
-#include "manager/schedule/schedule.h"
 
 /* These limits leave room in a volume's table for operators, schedules and backups. */
 #define SNAPSHOTS_PER_CLIENT_MAX 32u
 #define OWNED_SNAPSHOTS_MAX (SNAPSHOTS_MAX - 64u)
-
-static bool has_prefix(const char *name, const char *prefix)
-{
-    return strncmp(name, prefix, strlen(prefix)) == 0;
-}
 
 static const struct snapshot_row *find_row(const struct group_table *table, const char *text)
 {
@@ -70,13 +66,15 @@ json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack(
-        "{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s, "name",
+        "{ss ss ss ss so sI si so ss so so* ss sb}", "id", snapshot_id_text(&row->ref.id).s, "name",
         row->name, "volume", managed_name(v), "volume_id", group_key(v->id).text, "created_at",
         time_json(row->created_at), "size_bytes", (json_int_t)row->size_blocks * BLOCK_SIZE,
         "sector_size_bytes", (int)label_sector_bytes(managed_label(v)), "frees_bytes",
         frees_bytes ? json_integer((json_int_t)*frees_bytes * label_unit_blocks(managed_label(v)))
                     : json_null(),
-        "state", state, "clones", clones_list(v, row), "position", slot);
+        "state", state, "clones", clones_list(v, row), "position", slot, "kind",
+        snapshot_kind_name(snapshot_kind_of(row)), "csi_luks",
+        claim_has_luks_header(managed_name(v)));
 }
 
 /* ---- taking ---- */
@@ -161,10 +159,10 @@ int snapshots_check_caller(struct change *c, const struct api_request *rq,
             "a client host may take a snapshot only of a volume that is attached "
             "exclusively to it and admits it; run the command on a host with disks");
     /* Retention would count these snapshots, and delete the real ones in their place. */
-    if (rq->role < API_OPERATOR && has_prefix(name, SCHEDULE_PREFIX))
-        return change_refuse(c, -EACCES,
-                             "a client host may not use a name that begins with " SCHEDULE_PREFIX
-                             ", because schedules use such names; choose another name");
+    if (rq->role < API_OPERATOR && snapshot_kind_of_name(name, "") == KIND_SCHEDULE)
+        return change_refuse(
+            c, -EACCES,
+            "only schedules and operators may use a name of this form; choose another name");
     return 0;
 }
 
@@ -317,8 +315,9 @@ static int delete_row(struct change *c, struct membership *m)
     if (err < 0)
         return was_found ? 0 : err;
     name_deletion(d, row);
+    enum snapshot_kind kind = snapshot_kind_of(row);
     bool is_of_backup =
-        row->state == SNAPSHOT_BOOKMARK || has_prefix(row->name, BACKUP_SNAPSHOT_PREFIX);
+        row->state == SNAPSHOT_BOOKMARK || kind == KIND_BACKUP || kind == KIND_EXPORT;
     if (rq->role < API_CSI &&
         !(is_of_backup && row->owner == snapshots_owner(rq) && may_snapshot(rq, &m->label)))
         return change_refuse(

@@ -275,8 +275,8 @@ static void refresh_and_reply(struct operation *op)
 static void on_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
-    if (a->name &&
-        managed_update_record(op->volume, json_pack("{ss sn}", "name", a->name, "new_name")))
+    if (a->name && managed_update_record(op->volume, json_pack("{ss sn sn}", "name", a->name,
+                                                               "new_name", "claim_age_s")))
         operation_fail(op, 507, "no_space", "its record is too long");
     else if (!asks_for(a, "locality"))
         refresh_and_reply(op);
@@ -459,28 +459,6 @@ static void on_deleted(struct operation *op)
     api_reply(op->rq, 200, reply);
 }
 
-/* The new name frees the old one, and lets an operator still address the volume. */
-static void hide(struct label *label, uint64_t id)
-{
-    char name[NAME_MAX_BYTES];
-    if (label->flags & LABEL_HIDDEN)
-        return;
-    snprintf(name, sizeof name, "%.34s-deleted-%" PRIu64, label->name, id);
-    TEXT_SET(label->name, name);
-    label->flags |= LABEL_HIDDEN;
-}
-
-/* The new token keeps the former clients out after the volume is undeleted. */
-static void move_to_trash(struct change *c, struct label *label)
-{
-    struct manager *m = c->group->manager;
-    label->trash.keep_s = settings_keep_trash_s(m);
-    label->trash.deleted_s = (uint32_t)record_now_s(m->reactor);
-    TEXT_SET(label->trash.name, label->name);
-    label_reset_attachments(label, "", manager_draw_token(m));
-    hide(label, c->group->id);
-}
-
 static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
@@ -496,13 +474,13 @@ static int mark_deleted(struct change *c, struct membership *m)
         !clones_are_in_trash(c->group->volume, NULL))
         return err;
     if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->op.manager) > 0) {
-        move_to_trash(c, &m->label);
+        trash_put(c->group->volume, &m->label);
         return 0;
     }
     m->label.trash = (struct trash_entry){0};
     d->hides = err < 0;
     if (d->hides)
-        hide(&m->label, c->group->id);
+        trash_hide(c->group->volume, &m->label);
     else
         m->label.state = LABEL_DELETED;
     return 0;

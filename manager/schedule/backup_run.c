@@ -240,8 +240,7 @@ void backup_run_continue(struct scheduler *s, struct backup_run *run)
     struct schedule schedule;
     if (!run->job)
         return;
-    if (!scheduler_find(s, &run->ref, &schedule) || !is_wanted(run, &schedule) ||
-        !scheduler_has_volumes(s, &schedule))
+    if (!scheduler_find(s, &run->ref, &schedule) || !is_wanted(run, &schedule))
         backup_run_end(s, run);
     else if (!backup_job_has_ended(run->job))
         watch_progress(s, run, &schedule);

@@ -8,6 +8,7 @@
 
 #include "base/status/fields.h"
 #include "base/log/log.h"
+#include "base/proto/snapshot_kind.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
@@ -15,7 +16,6 @@
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
 
-#define NAME_TIME_LEN (sizeof "20260101-000000" - 1)
 #define ERROR_BYTES 600
 #define RETRY_MAX_S 900u
 #define LATE_S 300u /* A schedule is overdue when its snapshot is this late. */
@@ -123,19 +123,24 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes)
 
 /* ---- several volumes ---- */
 
+static_assert(SNAPSHOT_VOLUMES_MAX <= 32, "schedule.paused has a bit for each volume");
+
 unsigned schedule_count_volumes(const struct schedule *s)
 {
     unsigned n = 0;
     for (const char *p = s->list; (p = strchr(p, ',')); p++)
         n++;
-    return n ? n : 1;
+    return n ? n - (unsigned)__builtin_popcount(s->paused) : 1;
 }
 
 struct group_key schedule_volume(const struct schedule *s, unsigned i)
 {
-    const char *p = s->list;
-    for (const char *comma; i > 0 && (comma = strchr(p, ',')); i--)
+    const char *p = s->list, *comma;
+    for (uint32_t paused = s->paused; (i > 0 || (paused & 1)) && (comma = strchr(p, ','));
+         paused >>= 1) {
+        i -= !(paused & 1);
         p = comma + 1;
+    }
     return *p ? group_key(strtoull(p, NULL, 10)) : s->volume;
 }
 
@@ -283,9 +288,7 @@ static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_
     return max_u64(next_s, last_s ? align(s, min_u64(last_s, now_s) + s->every_s) : 0);
 }
 
-/* A changed list gets a run at once, because a new volume lacks the last snapshot. */
-static void configure_list(json_t *changes, const struct schedule *old, const json_t *ids,
-                           uint64_t now_s)
+json_t *schedule_encode_list(const json_t *ids)
 {
     char list[SNAPSHOT_VOLUMES_MAX * sizeof(struct group_key) + 1] = "", *end = list;
     size_t n = json_array_size(ids);
@@ -294,8 +297,15 @@ static void configure_list(json_t *changes, const struct schedule *old, const js
         uint64_t id = group_key_parse(json_string_value(json_array_get(ids, i)));
         end = stpcpy(stpcpy(end, group_key(id).text), ",");
     }
-    json_object_set_new(changes, "list", json_text_or_null(list));
-    if (old && strcmp(old->list, list) != 0)
+    return json_text_or_null(list);
+}
+
+/* A changed list gets a run at once, because a new volume lacks the last snapshot. */
+static void configure_list(json_t *changes, const struct schedule *old, const json_t *ids,
+                           uint64_t now_s)
+{
+    json_object_set_new(changes, "list", schedule_encode_list(ids));
+    if (old && strcmp(old->list, json_text(changes, "list")) != 0)
         json_object_update_new(changes,
                                json_pack("{so sI sn sn}", "pending", schedule_new_name(old, now_s),
                                          "pending_s", (json_int_t)now_s, "snapshot", "finished"));
@@ -360,23 +370,20 @@ json_t *schedule_new_name(const struct schedule *s, uint64_t now_s)
     char text[32];
     struct tm tm = record_utc_time(now_s);
     strftime(text, sizeof text, "%Y%m%d-%H%M%S", &tm);
-    return json_sprintf(SCHEDULE_PREFIX "%s-%s", text, s->tag);
+    return json_sprintf(SNAPSHOT_SCHEDULE_PREFIX "%s-%s", text, s->tag);
 }
 
 bool schedule_owns(const struct schedule *s, const char *name)
 {
-    if (strncmp(name, SCHEDULE_PREFIX, strlen(SCHEDULE_PREFIX)) != 0)
-        return false;
-    name += strlen(SCHEDULE_PREFIX);
-    return strspn(name, "0123456789-") > NAME_TIME_LEN && name[NAME_TIME_LEN] == '-' &&
-           strcmp(name + NAME_TIME_LEN + 1, s->tag) == 0;
+    return snapshot_kind_of_name(name, "") == KIND_SCHEDULE &&
+           strcmp(strrchr(name, '-') + 1, s->tag) == 0;
 }
 
 json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
                                 const struct uuid *cluster)
 {
     char id[37];
-    return json_sprintf("%s/%s@" SCHEDULE_PREFIX "*-%s", uuid_format(cluster, id),
+    return json_sprintf("%s/%s@" SNAPSHOT_SCHEDULE_PREFIX "*-%s", uuid_format(cluster, id),
                         schedule_volume(s, volume).text, s->tag);
 }
 

@@ -10,7 +10,6 @@
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
 
-#define SCHEDULE_PREFIX "auto-" /* The names of the snapshots begin with it. */
 #define SCHEDULE_KIND "schedule"
 #define SCHEDULE_EVERY_MAX_S (366 * UINT64_C(86400))
 /* A table must have room for the new snapshot before the oldest one is deleted. */
@@ -41,6 +40,8 @@ struct schedule {
     /* For several volumes: all their ids, each followed by a comma. `volume` is one of them. No
      * volume has two schedules with one name. */
     const char *list;
+    /* Bit i is set if volume i of the list takes no part in the runs. It is not in the record. */
+    uint32_t paused;
 
     /* Random hexadecimal digits, which end the name of each snapshot of this schedule. */
     const char *tag;
@@ -71,9 +72,12 @@ struct schedule {
 /* Returns false if the record is NULL or not valid. The result lasts until the record changes. */
 bool schedule_read(const json_t *record, struct schedule *ret);
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret);
+/* The next three functions leave out the paused volumes. */
 unsigned schedule_count_volumes(const struct schedule *s);
 struct group_key schedule_volume(const struct schedule *s, unsigned i);
 json_t *schedule_volume_ids(const struct schedule *s); /* The caller owns the array. */
+/* Returns the record's member `list` for at most SNAPSHOT_VOLUMES_MAX ids. One id gives null. */
+json_t *schedule_encode_list(const json_t *ids);
 bool schedule_record_covers(const json_t *record, const char *volume_id);
 /* Returns the key of the schedule with this name that covers the volume, or that of a new one. */
 struct schedule_key schedule_find_key(const struct catalog *c, const char *volume_id,

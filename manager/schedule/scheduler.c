@@ -26,23 +26,40 @@ struct schedule_ref schedule_ref(const struct schedule *s)
     struct schedule_ref ref;
     TEXT_SET(ref.key.text, s->key);
     TEXT_SET(ref.tag, s->tag);
-    ref.list_hash = crc32c(s->list, strlen(s->list));
+    ref.list_hash = crc32c(s->list, strlen(s->list)) ^ s->paused;
     return ref;
+}
+
+static const char *paused_name(const struct scheduler *s, const char *volume_id)
+{
+    return s->host.paused_name ? s->host.paused_name(s->host.user, volume_id) : NULL;
+}
+
+static void pause_deleted_volumes(const struct scheduler *s, struct schedule *schedule)
+{
+    uint32_t paused = 0;
+    assert(!schedule->paused);
+    for (unsigned i = 0;
+         *schedule->list && i < min_u64(schedule_count_volumes(schedule), SNAPSHOT_VOLUMES_MAX);
+         i++)
+        if (!s->host.volume_name(s->host.user, schedule_volume(schedule, i).text))
+            paused |= UINT32_C(1) << i;
+    schedule->paused = paused;
+}
+
+/* Returns false unless the record is valid, and the volume in its key takes part in the runs. */
+static bool read_for_run(const struct scheduler *s, const json_t *record, struct schedule *ret)
+{
+    if (!schedule_read(record, ret) || !s->host.volume_name(s->host.user, ret->volume.text))
+        return false;
+    pause_deleted_volumes(s, ret);
+    return true;
 }
 
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref, struct schedule *ret)
 {
-    return schedule_find(s->catalog, ref->key.text, ret) && strcmp(ret->tag, ref->tag) == 0 &&
-           schedule_ref(ret).list_hash == ref->list_hash &&
-           s->host.volume_name(s->host.user, ret->volume.text);
-}
-
-bool scheduler_has_volumes(const struct scheduler *s, const struct schedule *schedule)
-{
-    for (unsigned i = 0; i < schedule_count_volumes(schedule); i++)
-        if (!s->host.volume_name(s->host.user, schedule_volume(schedule, i).text))
-            return false;
-    return true;
+    return read_for_run(s, catalog_get(s->catalog, SCHEDULE_KIND, ref->key.text), ret) &&
+           strcmp(ret->tag, ref->tag) == 0 && schedule_ref(ret).list_hash == ref->list_hash;
 }
 
 void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
@@ -116,8 +133,7 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
         !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
-        schedule_may_retry(c, c->backup_retry_s, now_s) && scheduler_has_volumes(s, c) &&
-        backup_run_may_start(s, c))
+        schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
     /* This adds one run, and leaves the time of the next regular run as it is. */
     if (!due && !*c->pending && has_lost_snapshot(s, c))
@@ -137,23 +153,35 @@ static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s
     return scheduler_find(s, &ref, c);
 }
 
-/* The other volumes of a list must not lose their schedule silently with the volume in its key.
- * Returns true if one of them takes the record, which then reports the missing volume. */
-static bool pass_on(struct scheduler *s, const json_t *record)
+/* A destroyed volume leaves the list. The key needs a volume that takes part in the runs, or else
+ * one that may return. Returns true if the record has changed, or has to change. */
+static bool follow_volumes(struct scheduler *s, const json_t *record)
 {
     struct schedule c;
-    if (!json_object_get(record, "list") || !schedule_read(record, &c) ||
-        s->host.volume_name(s->host.user, c.volume.text))
+    if (!json_object_get(record, "list") || !schedule_read(record, &c))
         return false;
-    for (unsigned i = 0; i < schedule_count_volumes(&c); i++) {
-        struct group_key heir = schedule_volume(&c, i);
-        if (!s->host.volume_name(s->host.user, heir.text))
+    json_auto_t *remaining = json_array();
+    struct group_key heir = c.volume;
+    for (unsigned i = 0; i < min_u64(schedule_count_volumes(&c), SNAPSHOT_VOLUMES_MAX); i++) {
+        struct group_key id = schedule_volume(&c, i);
+        bool runs = s->host.volume_name(s->host.user, id.text);
+        if (!runs && !paused_name(s, id.text))
             continue;
-        if (schedule_move(s->catalog, schedule_ref(&c).key, schedule_key(heir.text, c.name)) < 0)
-            log_warning("the schedule %s does not run, because the catalog is full", c.key);
+        json_array_append_new(remaining, json_string(id.text));
+        if (!s->host.volume_name(s->host.user, heir.text) && (runs || !paused_name(s, heir.text)))
+            heir = id;
+    }
+    struct schedule_key key = schedule_ref(&c).key;
+    if (strcmp(heir.text, c.volume.text) != 0) {
+        if (schedule_move(s->catalog, key, schedule_key(heir.text, c.name)) < 0)
+            log_warning("the schedule %s does not run, because the catalog is full", key.text);
         return true;
     }
-    return false;
+    if (json_array_size(remaining) == schedule_count_volumes(&c))
+        return false;
+    schedule_update(s->catalog, key.text,
+                    json_pack("{so}", "list", schedule_encode_list(remaining)));
+    return true;
 }
 
 static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
@@ -166,13 +194,12 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
     void *next;
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
-        if (pass_on(s, record))
+        struct group_key id = schedule_key_volume(key);
+        if (follow_volumes(s, record) || paused_name(s, id.text))
             continue;
-        if (s->host.is_in_trash && s->host.is_in_trash(s->host.user, schedule_key_volume(key).text))
-            continue;
-        if (!s->host.volume_name(s->host.user, schedule_key_volume(key).text))
+        if (!s->host.volume_name(s->host.user, id.text))
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
-        else if (schedule_read(record, &c) && follow_clock(s, &c, now_s, back_s))
+        else if (read_for_run(s, record, &c) && follow_clock(s, &c, now_s, back_s))
             consider(s, &c, now_s, snapshots, backups);
     }
 }
@@ -297,13 +324,19 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
     json_t *o = schedule_describe(schedule, volume, record_now_s(s->jobs.reactor));
     if (!*schedule->list)
         return o;
-    json_t *names = json_array();
+    json_t *names = json_array(), *ids = json_array(), *paused = json_array();
     for (unsigned i = 0; i < schedule_count_volumes(schedule); i++) {
-        const char *name = s->host.volume_name(s->host.user, schedule_volume(schedule, i).text);
-        json_array_append_new(names, json_lossy_string(name ? name : "(deleted)"));
+        struct group_key id = schedule_volume(schedule, i);
+        const char *name = s->host.volume_name(s->host.user, id.text);
+        if (name) {
+            json_array_append_new(names, json_lossy_string(name));
+            json_array_append_new(ids, json_string(id.text));
+        } else if (paused_name(s, id.text)) {
+            json_array_append_new(paused, json_lossy_string(paused_name(s, id.text)));
+        }
     }
-    json_object_set_new(o, "volumes", names);
-    json_object_set_new(o, "volume_ids", schedule_volume_ids(schedule));
+    json_object_update_new(
+        o, json_pack("{so so so}", "volumes", names, "volume_ids", ids, "paused_volumes", paused));
     return o;
 }
 
@@ -318,7 +351,7 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
     const char *key;
     json_object_foreach(records, key, record) {
         struct group_key id = schedule_key_volume(key);
-        if (*volume_id && !schedule_record_covers(record, volume_id))
+        if (*volume_id && (!schedule_record_covers(record, volume_id) || paused_name(s, volume_id)))
             continue;
         const char *volume = s->host.volume_name(s->host.user, id.text);
         if (!volume)

@@ -24,14 +24,14 @@
 struct scheduler_host {
     /* Returns NULL unless the manager leads at this moment. */
     struct catalog *(*catalog)(void *user);
-    /* Returns the name of the volume with this id, or NULL if it was deleted. */
+    /* Returns the name of the volume with this id, or NULL if it or its claim was deleted. */
     const char *(*volume_name)(void *user, const char *key);
     /* Like router_submit(). */
     void (*submit)(void *user, struct api_request *rq);
     void *user;
     struct uuid cluster;
-    /* Optional. Returns true for a deleted volume whose schedules must wait for its return. */
-    bool (*is_in_trash)(void *user, const char *key);
+    /* Optional. Returns the name of a deleted volume that may return, or else NULL. */
+    const char *(*paused_name)(void *user, const char *key);
     /* Optional. Returns true if a member of the volume reports a problem of any kind. */
     bool (*has_problem)(void *user, const char *key);
     /* Optional. Returns true if the volume is known to have no snapshot with this name. */
@@ -44,7 +44,7 @@ struct scheduler_host {
 struct schedule_ref {
     struct schedule_key key; /* "" if the run is unused. */
     char tag[SCHEDULE_TAG_DIGITS + 1];
-    uint32_t list_hash; /* A run ends when the volumes change. */
+    uint32_t list_hash; /* A run ends when a volume is added, removed, paused or resumed. */
 };
 
 struct snapshot_run {
@@ -115,11 +115,9 @@ json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalo
 
 void scheduler_wake(struct scheduler *s);
 struct schedule_ref schedule_ref(const struct schedule *s);
-/* Returns false if the schedule or its volume was deleted. */
+/* Returns false if the schedule was deleted, or if its volumes have changed. */
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,
                     struct schedule *ret);
-/* Returns false if one of its volumes is deleted or in the trash. */
-bool scheduler_has_volumes(const struct scheduler *s, const struct schedule *schedule);
 /* Stores a failure in the members `error_key` and `retry_key`, and logs it if it is the first. */
 void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
                             const char *error_key, const char *retry_key, const struct why *why);

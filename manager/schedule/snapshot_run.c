@@ -286,15 +286,10 @@ static void take(struct snapshot_run *run, const struct schedule *s)
 {
     run->volume_id = schedule_volume(s, 0);
     TEXT_SET(run->old_bookmark, s->bookmark);
-    if (!scheduler_has_volumes(run->scheduler, s)) {
-        why_set(&run->why, "one of its volumes was deleted; undelete it, or run `qbd schedule set` "
-                           "with the remaining volumes");
-        finish(run, s);
-    } else if (run->resumed && strcmp(s->pending, s->snapshot) == 0) {
+    if (run->resumed && strcmp(s->pending, s->snapshot) == 0)
         call(run, "GET", "", NULL, on_listed);
-    } else {
+    else
         order(run, s);
-    }
 }
 
 /* scheduler_abort() runs before the catalog is closed, so a run never sees a failed sync. */

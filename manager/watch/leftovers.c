@@ -5,14 +5,12 @@
  * Invariant: a deadline only makes the status name the leftover. Nothing is deleted or released
  * here, because a silent command may still run. */
 #include <endian.h>
-#include <fnmatch.h>
 #include <stdlib.h>
 
+#include "base/proto/snapshot_kind.h"
 #include "base/rpc/principal.h"
-#include "base/util/parse.h"
 #include "base/util/uuid.h"
 #include "manager/history/conditions.h"
-#include "manager/schedule/schedule.h"
 #include "manager/watch/watch.h"
 
 #define JOIN_DEADLINE_S 30u
@@ -24,13 +22,6 @@
 /* A leftover that appears later in a term is a new one. */
 #define FIRST_SURVEY_NS (60 * NS_PER_S)
 
-#define DIGITS_2 "[0-9][0-9]"
-#define DIGITS_6 DIGITS_2 DIGITS_2 DIGITS_2
-#define HEX_4 "[0-9a-f][0-9a-f][0-9a-f][0-9a-f]"
-#define EXPORT_PREFIX BACKUP_SNAPSHOT_PREFIX "export-"
-#define BACKUP_PATTERN BACKUP_SNAPSHOT_PREFIX DIGITS_2 DIGITS_6 "-" DIGITS_6 "-" HEX_4
-/* The backup of a list has all 32 digits of its own id in the name. */
-#define LIST_BACKUP_PATTERN BACKUP_PATTERN HEX_4 HEX_4 HEX_4 HEX_4 HEX_4 HEX_4 HEX_4
 #define HOST_PREFIX "host:"
 #define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/create.c. */
 
@@ -86,7 +77,8 @@ static bool has_daemon(const struct inventory_nodes *all, const char *host)
 static json_t *find_owner(const struct book *book, const struct snapshot_row *row, bool is_export)
 {
     uint32_t hash =
-        is_export ? htobe32((uint32_t)strtoul(row->name + strlen(EXPORT_PREFIX), NULL, 16)) : 0;
+        is_export ? htobe32((uint32_t)strtoul(row->name + strlen(SNAPSHOT_EXPORT_PREFIX), NULL, 16))
+                  : 0;
     struct node n;
     struct uuid id;
     if (!snapshot_id_parse(strrchr(row->name, '-') + 1, &id))
@@ -113,10 +105,8 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
                           const struct snapshot_row *row)
 {
     const struct book *book = s->manager->book;
-    bool is_export = fnmatch(EXPORT_PREFIX HEX_4 HEX_4, row->name, 0) == 0;
-    bool is_csi = fnmatch("csi.clone-*", row->name, 0) == 0;
-    if (!is_export && !is_csi && fnmatch(BACKUP_PATTERN, row->name, 0) != 0 &&
-        fnmatch(LIST_BACKUP_PATTERN, row->name, 0) != 0)
+    enum snapshot_kind kind = snapshot_kind_of(row);
+    if (kind != KIND_BACKUP && kind != KIND_EXPORT && kind != KIND_CSI_CLONE)
         return;
     struct why title;
     why_set(&title, "%s@%s", managed_name(v), row->name);
@@ -124,8 +114,8 @@ static void note_snapshot(struct survey *s, const struct managed_volume *v,
                          LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
     if (!json_object_get(entry, "owner"))
         json_object_set_new(entry, "owner",
-                            is_csi ? json_string("the CSI driver")
-                                   : find_owner(book, row, is_export));
+                            kind == KIND_CSI_CLONE ? json_string("the CSI driver")
+                                                   : find_owner(book, row, kind == KIND_EXPORT));
     if (json_flag(entry, "inherited") || can_report(s->manager, json_text(entry, "owner")))
         json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
@@ -138,13 +128,9 @@ static void survey_volume(struct survey *s, struct managed_volume *v)
     if (!managed_knows_snapshots(v) && rule_has_majority(&v->first, 0) &&
         s->n_fetches++ < FETCHES_PER_TICK)
         managed_fetch_snapshots(v);
-    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
-        const struct snapshot_row *row = &v->snapshots->row[i];
-        /* Most snapshots belong to schedules, and matching their names would cost time. */
-        if (row->state == SNAPSHOT_LIVE &&
-            strncmp(row->name, SCHEDULE_PREFIX, strlen(SCHEDULE_PREFIX)) != 0)
-            note_snapshot(s, v, row);
-    }
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++)
+        if (v->snapshots->row[i].state == SNAPSHOT_LIVE)
+            note_snapshot(s, v, &v->snapshots->row[i]);
 }
 
 void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)

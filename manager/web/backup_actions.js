@@ -116,8 +116,7 @@ const settingsOf = (schedule) =>
 /* Without `old`, it adds a schedule, which may be for a `list` that begins with the volume. */
 export function setSchedule(volume, old, list) {
     const subject = list ? format.plural(list.length, "volume") : volume.name;
-    const ids = list?.map(({ id }) => id) ??
-        old?.volume_ids?.filter((id, i) => old.volumes[i] !== "(deleted)");
+    const ids = list?.map(({ id }) => id) ?? old?.volume_ids;
     const s = old ?? { name: "daily", every: "1d", keep: 7 };
     const count = (name) => ({ name, value: s[name], type: "number", min: 1 });
     ask({

@@ -31,18 +31,20 @@ def roles(a, client):
     guest.expect(403, "POST", snapshots, {"name": "auto-20270115-080000-3f9a2c"})
     made = client.json("backup", "create", "db", f"{client.dir}-backups")
     require(made["warnings"] == [], f"a client cannot clean up after its backup: {made}")
-    guest.expect(201, "POST", snapshots, {"name": "backup-1"})
-    for n in range(31):
-        guest.expect(201 if n < 30 else 409, "POST", snapshots, {"name": f"s{n}"})
-    a.qbd("snapshot", "create", "db@backup-2")
-    guest.expect(403, "DELETE", f"{snapshots}/backup-2")
+    guest.expect(201, "POST", snapshots, {"name": "backup-export-00000001"})
+    guest.expect(201, "POST", snapshots, {"name": "backup-monday"})
+    guest.expect(403, "DELETE", f"{snapshots}/backup-monday")
+    for n in range(30):
+        guest.expect(201 if n < 29 else 409, "POST", snapshots, {"name": f"s{n}"})
+    a.qbd("snapshot", "create", "db@backup-export-00000002")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-export-00000002")
     a.qbd("volume", "set", "db", "clients", "other")
-    guest.expect(403, "DELETE", f"{snapshots}/backup-1")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-export-00000001")
     guest.expect(403, "DELETE", attachment, None, "not_admitted")
     require(a.json("volume", "show", "db")["attached_hosts"] == [], "the list is no fence")
     a.qbd("volume", "set", "db", "clients", "client")
     require("token" not in guest.expect(200, "DELETE", attachment), "a detach reveals the token")
-    guest.expect(403, "DELETE", f"{snapshots}/backup-1")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-export-00000001")
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
     require(not found, f"the secret is in {found}")

@@ -446,7 +446,7 @@ def snapshots(lab):
     [auto] = wait_until("it runs", lambda: csi.snapshots(source_volume_id=reborn), 60, 0.2)
     csi.delete(reborn)
     require(lab.volume(reborn)["name"].endswith(f"-csi-deleted-{reborn}"), lab.names())
-    require(lab.get("schedules") == [], "the schedule of a deleted volume goes on")
+    require(lab.get("schedules") == [], "the schedule of a deleted claim does not pause")
     again = csi.create("again", **from_snapshot(auto))
     lab.require_image(again, old)
     csi.delete(auto, again)

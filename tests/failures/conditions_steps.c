@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/claim.h"
 #include "base/proto/draft.h"
 #include "manager/routes/routes.h"
 #include "tests/failures/conditions.h"
@@ -112,6 +113,17 @@ static void make_draft(void)
 static void accept_draft(void)
 {
     db_try("PATCH " DB " {'name':'accepted'}");
+}
+
+static void delete_claim(void)
+{
+    db_try("POST " DB "/snapshots {'name':'kept'}");
+    db_try("PATCH " DB " {'name':'db" CLAIM_DELETED_MARK "$db'}");
+}
+
+static void keep_claim(void)
+{
+    db_try("PATCH " DB " {'name':'saved'}");
 }
 
 /* ---- mirrors ---- */
@@ -243,4 +255,5 @@ const struct condition_steps condition_steps[N_VOLUME_CONDITIONS] = {
     [IS_ATTACHED] = {attach, detach, "attached to h2; run `qbd detach db`"},
     [IS_SHARED] = {share, detach, "`qbd detach db --host h2 --force`"},
     [IS_READ_ONLY] = {protect, unprotect, "run `qbd volume set db read-only off`"},
+    [IS_DELETED_CLAIM] = {delete_claim, keep_claim, "its claim was deleted"},
 };

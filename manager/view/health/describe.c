@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The JSON form of volumes and disks (docs/reference/health.md). */
+#include "base/proto/claim.h"
 #include "base/proto/erasure.h"
 #include "manager/view/health/health_internal.h"
 
@@ -257,6 +258,8 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));
     json_put_text(o, "class", label->disk_class);
+    json_put_flag(o, "csi_deleted", claim_is_deleted(label, g->id));
+    json_put_flag(o, "csi_luks", claim_has_luks_header(label->name));
     json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
+#include "base/proto/claim.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
 #include "base/util/uuid.h"
@@ -23,8 +24,9 @@ struct totals {
     json_t *hosts_with_disks; /* No other host can have a local copy. */
     uint64_t n_with_user;
     double local_shares; /* The sum over those volumes. */
-    uint64_t n_drafts, n_unconnected, n_pending, n_migrating;
-    const struct label *draft, *unconnected, *pending, *migrating; /* One example of each. */
+    uint64_t n_drafts, n_unconnected, n_pending, n_migrating, n_deleted_claims;
+    /* One example of each. */
+    const struct label *draft, *unconnected, *pending, *migrating, *deleted_claim;
     json_t *attachments; /* A state -> the number of attachments in it. */
     uint64_t n_unfenced;
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
@@ -142,6 +144,15 @@ static void count_trash(const struct inventory *inv, struct totals *t,
                 m->disk->up && !member_is_witness(&m->row.identity) ? inventory_member_bytes(m) : 0;
 }
 
+static void count_deleted_claim(struct totals *t, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
+    if (!claim_is_deleted(label, g->id))
+        return;
+    t->n_deleted_claims++;
+    t->deleted_claim = label;
+}
+
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
 {
     const struct inventory *inv = in->inventory;
@@ -158,6 +169,7 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
         } else {
             health_check_volume(in, inv->groups[i], p, &v);
             count_volume(in, t, &v);
+            count_deleted_claim(t, inv->groups[i]);
         }
     }
     if (catalog)
@@ -504,6 +516,20 @@ static void note_unencrypted_data(json_t *notes, const struct inventory *inv)
                               late->node.name));
 }
 
+static void note_deleted_volumes(json_t *notes, const struct totals *t)
+{
+    if (t->n_hidden > 0)
+        add_note(notes, "hidden_volumes",
+                 json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
+                              "list --all`",
+                              units_size(t->hidden_bytes).s));
+    if (t->deleted_claim)
+        add_note(notes, "deleted_claims",
+                 json_sprintf("volumes of deleted claims that go to the trash with their last "
+                              "snapshot: %" PRIu64 "; see `qbd snapshot list %s`",
+                              t->n_deleted_claims, t->deleted_claim->name));
+}
+
 static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
@@ -524,11 +550,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("the disks use more than full volumes would, because %sblock maps "
                               "and recently overwritten data also take space",
                               t->snapshot_bytes > 0 ? "snapshots, " : ""));
-    if (t->n_hidden > 0)
-        add_note(notes, "hidden_volumes",
-                 json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
-                              "list --all`",
-                              units_size(t->hidden_bytes).s));
+    note_deleted_volumes(notes, t);
     if (in->n_verifying > 0)
         add_note(
             notes, "former_replicas",

@@ -251,7 +251,7 @@ TEST(random_faults_at_each_step_leave_one_instant)
 
 /* ---- schedules ---- */
 
-TEST(a_schedule_covers_its_list_and_reports_a_deleted_volume)
+TEST(a_schedule_covers_its_list_and_follows_its_deleted_volumes)
 {
     const char *path = TEXT("/v1/volumes/%" PRIu64 "/schedule", wal);
     ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'5s','keep':2,'volume_ids':['%" PRIu64
@@ -264,13 +264,32 @@ TEST(a_schedule_covers_its_list_and_reports_a_deleted_volume)
     assert_int_equal(submit(TEXT("PUT %s {'every':'1h','keep':1}", path), &done)->response.status,
                      400);
 
-    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
+    /* The volume in the trash pauses, even if the schedule is set again without it. */
+    ask("DELETE /v1/volumes/%" PRIu64, db);
     pass_s(20);
-    assert_non_null(strstr(json_dumps(status(), 0), "one of its volumes was deleted"));
-    assert_string_equal(json_text(ask("GET %s", path), "last_snapshot"), name);
-    ask("PUT %s {'every':'5s','keep':2,'volume_ids':['%" PRIu64 "']}", path, wal);
     expect_healthy();
     assert_string_not_equal(json_text(ask("GET %s", path), "last_snapshot"), name);
+    json_t *shown = ask("PUT %s {'every':'5s','keep':2,'volume_ids':['%" PRIu64 "']}", path, wal);
+    assert_string_equal(json_dumps(json_object_get(shown, "paused_volumes"), 0), "[\"db\"]");
+    assert_string_equal(json_dumps(json_object_get(shown, "volumes"), 0), "[\"wal\"]");
+
+    ask("POST /v1/volumes/%" PRIu64 "/undelete {}", db);
+    pass_s(20);
+    name = json_text(ask("GET %s", path), "last_snapshot");
+    assert_string_equal(snapshot_id(db, name), snapshot_id(wal, name));
+    expect_healthy();
+
+    /* The schedule outlasts the volume in its key while the other one is in the trash. */
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+    pass_s(3);
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", wal);
+    pass_s(5);
+    ask("POST /v1/volumes/%" PRIu64 "/undelete {}", db);
+    pass_s(10);
+    shown = ask("GET /v1/volumes/%" PRIu64 "/schedule", db);
+    assert_null(json_object_get(shown, "volume_ids"));
+    assert_string_not_equal(json_text(shown, "last_snapshot"), name);
+    expect_healthy();
 }
 
 /* ---- the rules of the holder ---- */

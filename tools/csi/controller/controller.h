@@ -57,7 +57,7 @@ static inline const char *answer_text(json_t *object, const char *key)
     return json_text_or(object, key, "");
 }
 
-/* ---- names.c: what the names of volumes and snapshots say ---- */
+/* ---- names.c: the names by which a repeated call finds its volume or snapshot ---- */
 
 /* Each of these functions takes the name that the orchestrator has chosen as `csi_name`. */
 
@@ -66,26 +66,19 @@ const char *names_hash(struct grpc_call *call, const char *csi_name);
 /* `namespace` and `claim` may be NULL. `request` is any text that describes the wanted volume. */
 const char *names_volume(struct grpc_call *call, const char *csi_name, const char *namespace,
                          const char *claim, const char *request, bool is_encrypted);
-/* Returns the room that a volume has for a LUKS header. No size in a call includes it. */
-int64_t names_header_bytes(const char *name);
-/* Returns the size of a volume or of one of its snapshots without that room. */
-int64_t names_capacity_bytes(const char *name, json_t *object);
 /* Returns true if names_volume() has made `name` for this hash, with any other arguments. */
 bool names_is_volume(const char *name, const char *hash);
 /* Returns true if two results of names_volume() have the same `csi_name` and `request`. */
 bool names_have_same_request(const char *a, const char *b);
 /* Returns the name for a deleted volume that is kept for its snapshots. */
 const char *names_deleted(struct grpc_call *call, const char *name, const char *id);
-bool names_is_deleted(const char *name, const char *id);
 /* `title` is the name that the user knows, or NULL. */
 const char *names_snapshot(struct grpc_call *call, const char *csi_name, const char *title);
 bool names_is_snapshot(const char *name, const char *hash);
 /* Returns the name that all snapshots of a VolumeGroupSnapshot have. */
 const char *names_group_snapshot(struct grpc_call *call, const char *csi_name);
-bool names_is_group_snapshot(const char *name);
 /* Returns the name of the snapshot that exists only while a volume is being cloned. */
 const char *names_temporary(struct grpc_call *call, const char *csi_name);
-bool names_is_temporary(const char *name);
 
 /* ---- parameters.c ---- */
 
@@ -134,6 +127,10 @@ struct volume_view {
     bool is_deleted;         /* It is hidden, or it is kept for its snapshots. */
 };
 
+/* These two functions take a volume or a snapshot, or NULL. The first one returns the room that the
+ * volume has for a LUKS header. No size in a call includes it. */
+int64_t controller_header_bytes(json_t *object);
+int64_t controller_capacity_bytes(json_t *object);
 struct volume_view controller_view(json_t *volume);
 /* Gets any volume that the manager has. It fails with GRPC_NOT_FOUND only if there is none. */
 MUST_USE int controller_find(struct grpc_call *call, const char *id, struct volume_view *ret);
@@ -160,7 +157,7 @@ struct answer controller_take_snapshot(struct grpc_call *call, const struct volu
 json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id);
 /* Deletes a snapshot if it exists, and then a deleted volume that was kept for it. */
 MUST_USE int controller_remove_snapshot(struct grpc_call *call, const char *snapshot_id);
-/* Returns false for a snapshot that is deleted or temporary. */
+/* Returns true if the driver offers the snapshot, which then keeps its volume. */
 bool controller_snapshot_is_visible(json_t *snapshot);
 char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot);
 void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi__V1__Snapshot *ret);

@@ -9,6 +9,7 @@
 #include "base/log/log.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
+#include "tools/qbd/device/mapping.h"
 
 #define SIZE_DEFAULT_BYTES (1024 * CONTROLLER_MIB)
 #define EXT4_MIN_BYTES (8 * CONTROLLER_MIB) /* A smaller file system gets no journal. */
@@ -137,7 +138,7 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
 static json_t *create(const struct creation *c, json_t *snapshot)
 {
     struct size_range range = c->range;
-    if (!c->is_encrypted && names_header_bytes(answer_text(snapshot, "volume"))) {
+    if (!c->is_encrypted && controller_header_bytes(snapshot)) {
         grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
                   "the source %s is encrypted; use a StorageClass with encrypted: \"true\" and the "
                   "same key",
@@ -147,8 +148,11 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     if (!snapshot && range.required_bytes == 0)
         range.required_bytes = (int64_t)min_u64(SIZE_DEFAULT_BYTES, (uint64_t)range.limit_bytes /
                                                                         BLOCK_SIZE * BLOCK_SIZE);
+    int64_t header_bytes = c->is_encrypted ? LUKS_HEADER_BYTES : 0;
+    int64_t source_bytes = json_number_or(snapshot, "size_bytes", 0);
+    source_bytes = source_bytes > header_bytes ? source_bytes - header_bytes : 0;
     int64_t size_bytes = controller_choose_size(
-        c->call, range, snapshot ? names_capacity_bytes(c->name, snapshot) : c->least_bytes,
+        c->call, range, snapshot ? source_bytes : c->least_bytes,
         snapshot ? "the contents of the source" : "the smallest volume of this type");
     if (size_bytes < 0)
         return NULL;
@@ -156,7 +160,7 @@ static json_t *create(const struct creation *c, json_t *snapshot)
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
     json_t *body = json_pack("{ss sI so* sO* sO* so* s[] ss}", "name", c->name, "size_bytes",
-                             (json_int_t)size_bytes + names_header_bytes(c->name), "replicas",
+                             (json_int_t)size_bytes + header_bytes, "replicas",
                              c->erasure ? NULL : json_integer(c->replicas), "erasure", c->erasure,
                              "sector_size_bytes", c->sector_size, "from", from, "clients", "class",
                              c->disk_class);

@@ -5,18 +5,15 @@
 #include <stdio.h>
 
 #include "tools/csi/controller/controller.h"
-#include "tools/qbd/device/mapping.h"
+#include "base/proto/claim.h"
+#include "base/proto/snapshot_kind.h"
 
 #define HASH_DIGITS 16
 #define REQUEST_DIGITS 4
 #define TAG_DIGITS (HASH_DIGITS + REQUEST_DIGITS)
 #define NAME_CHARS (NAME_MAX_BYTES - 1)
 #define NAMESPACE_MIN_CHARS 10
-#define DELETED_MARK "-csi-deleted-"
-#define ENCRYPTED_PREFIX "LUKS." /* The names of Kubernetes have no capital letters. */
 #define SNAPSHOT_PREFIX "csi-"
-#define GROUP_PREFIX "csi.group-"
-#define TEMPORARY_PREFIX "csi.clone-"
 
 static bool has_prefix(const char *text, const char *prefix)
 {
@@ -55,7 +52,7 @@ const char *names_hash(struct grpc_call *call, const char *csi_name)
 const char *names_volume(struct grpc_call *call, const char *csi_name, const char *namespace,
                          const char *claim, const char *request, bool is_encrypted)
 {
-    const char *prefix = is_encrypted ? ENCRYPTED_PREFIX : "";
+    const char *prefix = is_encrypted ? CLAIM_LUKS_PREFIX : "";
     const size_t room = NAME_CHARS - strlen(prefix) - 1 - TAG_DIGITS;
     const char *title = csi_name;
     if (namespace && *namespace && claim && *claim) {
@@ -65,17 +62,6 @@ const char *names_volume(struct grpc_call *call, const char *csi_name, const cha
     }
     return grpc_text(call, "%s%s-%s%.*s", prefix, fit(call, title, room),
                      names_hash(call, csi_name), REQUEST_DIGITS, names_hash(call, request));
-}
-
-int64_t names_header_bytes(const char *name)
-{
-    return has_prefix(name, ENCRYPTED_PREFIX) ? LUKS_HEADER_BYTES : 0;
-}
-
-int64_t names_capacity_bytes(const char *name, json_t *object)
-{
-    int64_t bytes = json_number_or(object, "size_bytes", 0) - names_header_bytes(name);
-    return bytes > 0 ? bytes : 0;
 }
 
 bool names_is_volume(const char *name, const char *hash)
@@ -88,20 +74,13 @@ bool names_is_volume(const char *name, const char *hash)
 bool names_have_same_request(const char *a, const char *b)
 {
     return strcmp(tail(a, TAG_DIGITS), tail(b, TAG_DIGITS)) == 0 &&
-           names_header_bytes(a) == names_header_bytes(b);
+           claim_has_luks_header(a) == claim_has_luks_header(b);
 }
 
 const char *names_deleted(struct grpc_call *call, const char *name, const char *id)
 {
-    int room = NAME_CHARS - (int)(strlen(DELETED_MARK) + strlen(id));
-    return grpc_text(call, "%.*s" DELETED_MARK "%s", room, name, id);
-}
-
-/* The id keeps a copy with a similar name, such as a restored backup, from counting as deleted. */
-bool names_is_deleted(const char *name, const char *id)
-{
-    const char *mark = tail(name, strlen(DELETED_MARK) + strlen(id));
-    return has_prefix(mark, DELETED_MARK) && strcmp(mark + strlen(DELETED_MARK), id) == 0;
+    int room = NAME_CHARS - (int)(strlen(CLAIM_DELETED_MARK) + strlen(id));
+    return grpc_text(call, "%.*s" CLAIM_DELETED_MARK "%s", room, name, id);
 }
 
 const char *names_snapshot(struct grpc_call *call, const char *csi_name, const char *title)
@@ -118,20 +97,10 @@ bool names_is_snapshot(const char *name, const char *hash)
 
 const char *names_group_snapshot(struct grpc_call *call, const char *csi_name)
 {
-    return grpc_text(call, GROUP_PREFIX "%s", names_hash(call, csi_name));
-}
-
-bool names_is_group_snapshot(const char *name)
-{
-    return has_prefix(name, GROUP_PREFIX);
+    return grpc_text(call, SNAPSHOT_CSI_GROUP_PREFIX "%s", names_hash(call, csi_name));
 }
 
 const char *names_temporary(struct grpc_call *call, const char *csi_name)
 {
-    return grpc_text(call, TEMPORARY_PREFIX "%s", names_hash(call, csi_name));
-}
-
-bool names_is_temporary(const char *name)
-{
-    return has_prefix(name, TEMPORARY_PREFIX);
+    return grpc_text(call, SNAPSHOT_CSI_CLONE_PREFIX "%s", names_hash(call, csi_name));
 }

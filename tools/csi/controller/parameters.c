@@ -118,7 +118,7 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
 const char *controller_differing_setting(json_t *settings, json_t *volume)
 {
     const char *key;
-    json_t *value, *encrypted = json_boolean(names_header_bytes(answer_text(volume, "name")));
+    json_t *value, *encrypted = json_boolean(controller_header_bytes(volume));
     json_object_foreach(settings, key, value)
         if (!json_equal(value,
                         strcmp(key, "encrypted") == 0 ? encrypted : json_object_get(volume, key)))

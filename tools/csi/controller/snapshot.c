@@ -5,12 +5,21 @@
 
 #include "base/proto/table.h"
 #include "base/log/log.h"
+#include "base/proto/snapshot_kind.h"
 #include "tools/csi/controller/controller.h"
+
+/* A manager of version 0.2 reports no kind. */
+static enum snapshot_kind kind_of(json_t *snapshot)
+{
+    if (json_object_get(snapshot, "kind"))
+        return snapshot_kind_parse(answer_text(snapshot, "kind"));
+    return snapshot_kind_of_name(answer_text(snapshot, "name"), answer_text(snapshot, "id"));
+}
 
 bool controller_snapshot_is_visible(json_t *snapshot)
 {
     return strcmp(answer_text(snapshot, "state"), "live") == 0 &&
-           !names_is_temporary(answer_text(snapshot, "name"));
+           snapshot_kind_is_offered(kind_of(snapshot));
 }
 
 char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot)
@@ -25,10 +34,10 @@ void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi_
     bool has_time = strptime(answer_text(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
     ret->snapshot_id = controller_snapshot_id(call, snapshot);
     ret->source_volume_id = grpc_text(call, "%s", answer_text(snapshot, "volume_id"));
-    ret->size_bytes = names_capacity_bytes(answer_text(snapshot, "volume"), snapshot);
+    ret->size_bytes = controller_capacity_bytes(snapshot);
     GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
     ret->ready_to_use = true;
-    if (names_is_group_snapshot(answer_text(snapshot, "name")))
+    if (kind_of(snapshot) == KIND_CSI_GROUP)
         ret->group_snapshot_id = grpc_text(call, "%s", answer_text(snapshot, "id"));
 }
 

@@ -5,9 +5,11 @@
 #include <errno.h>
 
 #include "base/log/log.h"
+#include "base/proto/claim.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
+#include "tools/qbd/device/mapping.h"
 
 /* The figure `answering` also counts a disk that runs without the volume's data. Only a member
  * that has the volume's log can be `behind` by a number of entries. */
@@ -22,6 +24,28 @@ static int64_t count_reporting_voters(json_t *volume)
     return n;
 }
 
+/* A manager of version 0.2 reports neither csi_luks nor csi_deleted, so the driver decodes them. */
+int64_t controller_header_bytes(json_t *object)
+{
+    json_t *reported = json_object_get(object, "csi_luks");
+    const char *name = json_text_or(object, "volume", answer_text(object, "name"));
+    bool has_header = reported ? json_is_true(reported) : claim_has_luks_header(name);
+    return has_header ? LUKS_HEADER_BYTES : 0;
+}
+
+static bool is_deleted_claim(const struct volume_view *v)
+{
+    json_t *reported = json_object_get(v->json, "csi_deleted");
+    return reported ? json_is_true(reported)
+                    : claim_find_deleted_mark(v->name, csi_volume_id_parse(v->id)) != NULL;
+}
+
+int64_t controller_capacity_bytes(json_t *object)
+{
+    int64_t bytes = json_number_or(object, "size_bytes", 0) - controller_header_bytes(object);
+    return bytes > 0 ? bytes : 0;
+}
+
 /* The view is current if a majority of the replicas answers, because a majority knows every change
  * that was answered (P14). */
 struct volume_view controller_view(json_t *volume)
@@ -30,12 +54,12 @@ struct volume_view controller_view(json_t *volume)
                             .id = answer_text(volume, "id"),
                             .name = answer_text(volume, "name"),
                             .attached_to = answer_text(volume, "attached_to"),
-                            .size_bytes = names_capacity_bytes(answer_text(volume, "name"), volume),
+                            .size_bytes = controller_capacity_bytes(volume),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
     v.is_current =
         membership_is_majority(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
-    v.is_deleted = v.is_hidden || names_is_deleted(v.name, v.id);
+    v.is_deleted = v.is_hidden || is_deleted_claim(&v);
     return v;
 }
 
@@ -109,9 +133,12 @@ static int delete_unless_kept(struct grpc_call *call, const struct volume_view *
     return a.json || answer_is(&a, "not_found") ? 0 : -1;
 }
 
-/* A schedule would replace the last useful backups with copies of the deleted volume. */
+/* A manager of version 0.2 does not pause the schedules of a deleted claim. They would replace the
+ * last useful backups with copies of the deleted volume. */
 static bool delete_schedules(struct grpc_call *call, const struct volume_view *v)
 {
+    if (json_object_get(v->json, "csi_deleted"))
+        return true;
     json_t *all = managers_ask(call, "GET", NULL, "/v1/schedules?volume_id=%s", v->id).json, *s;
     size_t i;
     json_array_foreach(all, i, s) {
@@ -169,7 +196,6 @@ int controller_delete_volume(struct grpc_call *call, const Csi__V1__DeleteVolume
     int kept = delete_unless_kept(call, &v);
     if (kept <= 0)
         return kept;
-    /* A volume that cannot be marked, such as one in a mirror, keeps its schedules. */
     if ((!v.is_deleted && mark_deleted(call, &v) < 0) || !delete_schedules(call, &v))
         return -1;
     /* A DeleteSnapshot that has ended before the mark was set has left the volume alone. */
@@ -201,8 +227,8 @@ int controller_expand_volume(struct grpc_call *call,
         return -1;
     size_bytes = (size_bytes + unit - 1) / unit * unit;
     if (size_bytes > v.size_bytes) {
-        json_t *body =
-            json_pack("{sI}", "size_bytes", (json_int_t)size_bytes + names_header_bytes(v.name));
+        json_t *body = json_pack("{sI}", "size_bytes",
+                                 (json_int_t)size_bytes + controller_header_bytes(v.json));
         if (!managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id).json)
             return -1;
         log_info("volume %s was expanded to %s", v.name, units_size((uint64_t)size_bytes).s);

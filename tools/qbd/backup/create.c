@@ -11,6 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/proto/snapshot_kind.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
@@ -158,7 +159,7 @@ static int take_snapshots(struct creation *all, unsigned n, struct why *why)
     struct tm tm;
     struct uuid id = all->own.id;
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
-    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.*s", date, n > 1 ? 32 : 4, HEX(id).s);
+    snprintf(name, sizeof name, SNAPSHOT_BACKUP_PREFIX "%s-%.*s", date, n > 1 ? 32 : 4, HEX(id).s);
     json_auto_t *ids = json_array();
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(ids, json_string(all[i].m->volume_id));
@@ -219,8 +220,8 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
 {
     const char *name = json_text_or(snapshot, "name", "");
     union own_id u = own_id_of(name, id);
-    if (!is_temporary(u) || strcmp(json_text_or(snapshot, "state", ""), "live") != 0 ||
-        strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0)
+    if (snapshot_kind_of_name(name, HEX(*id).s) != KIND_BACKUP ||
+        strcmp(json_text_or(snapshot, "state", ""), "live") != 0)
         return 0;
     if (memcmp(u.host, c->own.host, sizeof u.host) != 0) {
         warn(c,

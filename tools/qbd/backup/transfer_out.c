@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/proto/snapshot_kind.h"
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"
@@ -111,7 +112,7 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     char name[NAME_MAX_BYTES];
     struct uuid id;
     struct why why;
-    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "export-%.8s", HEX(host).s);
+    snprintf(name, sizeof name, SNAPSHOT_EXPORT_PREFIX "%.8s", HEX(host).s);
     FILE_FD lock = process_lock("qbd/%s@%s", volume_id, name);
     if (lock < 0)
         return why_set(

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
+#include "base/proto/snapshot_kind.h"
 #include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -63,9 +64,9 @@ static json_t *post_frozen(struct cluster_handle *c, uint64_t *ids, size_t n, co
     json_t *reply = NULL;
     size_t n_frozen = 0;
     /* A backup deletes its snapshot again, and must stay possible on nearly full disks. */
-    json_put_flag(body, "force",
-                  strncmp(json_text_or(body, "name", ""), BACKUP_SNAPSHOT_PREFIX,
-                          strlen(BACKUP_SNAPSHOT_PREFIX)) == 0);
+    enum snapshot_kind kind =
+        snapshot_kind_of_name(json_text_or(body, "name", ""), json_text_or(body, "id", ""));
+    json_put_flag(body, "force", kind == KIND_BACKUP || kind == KIND_EXPORT);
     qsort(ids, n, sizeof *ids, compare_ids);
     for (; n_frozen < n && freeze_volume(c, ids[n_frozen], &f[n_frozen], why) == 0; n_frozen++)
         if (f[n_frozen].n > 0)

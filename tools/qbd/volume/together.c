@@ -2,8 +2,7 @@
 /* See together.h. */
 #include "tools/qbd/volume/together.h"
 
-#include <fnmatch.h>
-
+#include "base/proto/snapshot_kind.h"
 #include "base/util/text.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
@@ -153,7 +152,7 @@ static int clone_present_state(struct invocation *in, const struct volume_list *
 
 static bool is_of_round(json_t *snapshot)
 {
-    return fnmatch("mirror-[0-9a-f]*", output_text(snapshot, "name"), 0) == 0 &&
+    return snapshot_kind_parse(output_text(snapshot, "kind")) == KIND_MIRROR &&
            json_text_is(snapshot, "state", "live");
 }
 

@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the name of a volume of the CSI driver says about it (docs/internals/csi.md#names). Version
+ * 0.2 stores these facts nowhere else. The API reports them as `csi_deleted` and `csi_luks`. */
+#ifndef QBD_BASE_PROTO_CLAIM_H
+#define QBD_BASE_PROTO_CLAIM_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/proto/membership.h"
+
+#define CLAIM_DELETED_MARK "-csi-deleted-"
+#define CLAIM_LUKS_PREFIX "LUKS." /* The names of Kubernetes have no capital letters. */
+
+/* Returns the mark in the name of a deleted claim's volume, or NULL for any other volume. The
+ * volume's own id follows the mark, so neither a user's name nor a restored copy has it. */
+static inline const char *claim_find_deleted_mark(const char *name, uint64_t volume_id)
+{
+    const char *dash = strrchr(name, '-');
+    size_t len = strlen(CLAIM_DELETED_MARK);
+    if (!dash || (size_t)(dash - name) < len)
+        return NULL;
+    const char *id = dash + 1, *mark = id - len;
+    bool is_own_id = *id && !id[strspn(id, "0123456789")] && strtoull(id, NULL, 10) == volume_id;
+    return is_own_id && strncmp(mark, CLAIM_DELETED_MARK, len) == 0 ? mark : NULL;
+}
+
+/* A hidden volume's name may have the mark too. */
+static inline bool claim_is_deleted(const struct label *label, uint64_t volume_id)
+{
+    return label->state == LABEL_LIVE && !(label->flags & LABEL_HIDDEN) &&
+           claim_find_deleted_mark(label->name, volume_id);
+}
+
+/* Returns true if the volume has room for a LUKS header, which its claim's size does not count. */
+static inline bool claim_has_luks_header(const char *name)
+{
+    return strncmp(name, CLAIM_LUKS_PREFIX, strlen(CLAIM_LUKS_PREFIX)) == 0;
+}
+
+#endif
