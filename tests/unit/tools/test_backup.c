@@ -226,6 +226,42 @@ static enum gc_result collect(void)
     return prune_collect_garbage(&lineage, &(struct backups){0}, true, &(uint64_t){0}, &why);
 }
 
+/* A word such as "d1" is a backup of the volume d at the instant 1. "!" marks it as damaged, and a
+ * capital letter as not chosen. Returns the words of those that expire. */
+static const char *expiring(const char *words, unsigned n_kept)
+{
+    static char result[64];
+    static char damage[] = "damaged";
+    struct backup all[16] = {0};
+    struct backups list = {all, 0};
+    char *end = result;
+    for (const char *w = words; *w; w += strcspn(w, " "), w += *w == ' ') {
+        struct backup *b = &all[list.n++];
+        memset(&b->lineage, w[0] | 0x20, sizeof b->lineage);
+        b->id.b[0] = (uint8_t)w[1];
+        b->manifest.size_bytes = BLOCK_SIZE;
+        b->is_chosen = w[0] >= 'a';
+        b->damage = w[2] == '!' ? damage : NULL;
+    }
+    *end = '\0';
+    for (size_t i = 0; i < list.n; i++)
+        if (prune_has_expired(&list, &all[i], n_kept))
+            end += sprintf(end, "%c%c ", *(const char *)&all[i].lineage, all[i].id.b[0]);
+    return result;
+}
+
+TEST(retention_keeps_the_last_instants_that_a_whole_list_has)
+{
+    assert_string_equal(expiring("d1 w1 d2 w2 d3 w3", 2), "d1 w1 ");
+    assert_string_equal(expiring("d1 w1 d2 d3 d4", 2), "d2 ");
+    assert_string_equal(expiring("d1 w1 d2 w3", 1), "");
+    assert_string_equal(expiring("d1 w1 d2 w2!", 1), "");
+    /* A schedule prunes one volume after the other. */
+    assert_string_equal(expiring("d1 W1 d2 W2", 1), "d1 ");
+    assert_string_equal(expiring("d1 W1 d2", 1), "");
+    assert_string_equal(expiring("d1 W1", 0), "d1 ");
+}
+
 TEST(a_garbage_collection_respects_running_commands_only, WITH(open_repo, remove_repo))
 {
     struct repo_key remote =

@@ -28,9 +28,32 @@ static bool is_surely_damaged(const struct backups *list, const struct backup *b
     return b->manifest.lost.n > 0;
 }
 
+static bool has_good_backup(const struct backups *list, const struct tag *lineage,
+                            const struct uuid *id)
+{
+    for (const struct backup *o = list->backup; o < list->backup + list->n; o++)
+        if (uuid_equal(&o->id, id) && tag_equal(&o->lineage, lineage) && backup_is_loaded(o) &&
+            !o->damage)
+            return true;
+    return false;
+}
+
+/* Returns true if each other volume that has a good backup of the instant of `b` also has one of
+ * the instant of `newer`. The snapshots of one instant have the same id. */
+static bool replaces_instant(const struct backups *list, const struct backup *newer,
+                             const struct backup *b)
+{
+    for (const struct backup *o = list->backup; o < list->backup + list->n; o++)
+        if (uuid_equal(&o->id, &b->id) && !tag_equal(&o->lineage, &b->lineage) &&
+            backup_is_loaded(o) && !o->damage && !has_good_backup(list, &o->lineage, &newer->id))
+            return false;
+    return true;
+}
+
 /* Any file name can claim to be the newest backup, so only manifests that were read count. Backups
  * of the same snapshot are neighbors, and count once. */
-bool prune_has_expired(const struct backups *list, const struct backup *b, unsigned n_kept)
+static bool is_displaced(const struct backups *list, const struct backup *b, unsigned n_kept,
+                         bool as_list)
 {
     const struct uuid *previous = &b->id;
     bool damaged_ones_count = is_surely_damaged(list, b);
@@ -40,12 +63,18 @@ bool prune_has_expired(const struct backups *list, const struct backup *b, unsig
     for (const struct backup *o = b + 1; o < list->backup + list->n && n_newer < n_kept; o++) {
         if (!o->is_chosen || !backup_is_loaded(o) || (o->damage && !damaged_ones_count) ||
             (o->has_bad_object && !b->has_bad_object) || uuid_equal(&o->id, previous) ||
-            !tag_equal(&o->lineage, &b->lineage))
+            !tag_equal(&o->lineage, &b->lineage) || (as_list && !replaces_instant(list, o, b)))
             continue;
         previous = &o->id;
         n_newer++;
     }
     return n_newer == n_kept;
+}
+
+/* The second test implies the first one, which is much faster and decides for most backups. */
+bool prune_has_expired(const struct backups *list, const struct backup *b, unsigned n_kept)
+{
+    return is_displaced(list, b, n_kept, false) && is_displaced(list, b, n_kept, true);
 }
 
 /* ---- the backup that takes the place of the expired ones ---- */
@@ -58,7 +87,8 @@ struct succession {
     struct digest_set unshared;
 };
 
-/* A salvaged backup is the successor only if no complete one stays. */
+/* A salvaged backup is the successor only if no complete one stays. A backup that stays only for
+ * its list is never the successor, because it may be much older than the expired ones. */
 static void find_succession(struct succession *s, const struct backups *list, unsigned n_kept)
 {
     for (const struct backup *b = list->backup; b < list->backup + list->n; b++) {
@@ -67,7 +97,8 @@ static void find_succession(struct succession *s, const struct backups *list, un
             continue;
         if (prune_has_expired(list, b, n_kept))
             s->expired[s->n_expired++] = b;
-        else if (!s->successor || (s->successor->damage && !b->damage))
+        else if ((!s->successor || (s->successor->damage && !b->damage)) &&
+                 !is_displaced(list, b, n_kept, false))
             s->successor = b;
     }
 }

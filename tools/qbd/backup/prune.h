@@ -7,7 +7,8 @@
 #include "tools/qbd/backup/survey.h"
 
 /* Among the chosen backups of each volume, retention keeps the newest n_kept, and also the newest
- * n_kept without damage. Returns true if the element `b` is chosen and is none of these. */
+ * n_kept without damage. A backup of a list stays until all volumes of that list have n_kept newer
+ * instants in common. Returns true if the element `b` is chosen and is none of these. */
 bool prune_has_expired(const struct backups *list, const struct backup *b, unsigned n_kept);
 
 /* Reads the packs that the oldest good backup that stays does not share with all expired ones. It
