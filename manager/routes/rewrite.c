@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/rollback_trial.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
@@ -15,6 +16,8 @@ struct rewrite {
     enum label_job kind;
     int force;
     /* Only for a rollback: */
+    int trial;
+    json_t *volume_ids; /* NULL, or the volumes whose trials must fit on the disks together. */
     const char *snapshot;
     struct uuid id;
     uint64_t token, token_slot; /* The last command's token or 0, and the revision that it named. */
@@ -31,12 +34,17 @@ static void reply(struct operation *op, unsigned status)
         kind == LABEL_JOB_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
     uint64_t total = running ? v->progress.total_bytes : 0;
     uint64_t left = total - min_u64(v->progress.done_bytes, total);
+    const char *trial = kind != LABEL_JOB_ROLLBACK         ? NULL
+                        : rollback_trial_is_running(label) ? "running"
+                        : rollback_trial_has_passed(label) ? "passed"
+                                                           : NULL;
     api_reply(op->rq, status,
-              json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(v->id).text, "name",
+              json_pack("{ss ss sb sb sI sI ss? so* ss*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
                         running ? rule_rewrite_obstacle(v) : NULL, "rollback",
-                        kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL));
+                        kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL, "trial",
+                        trial));
 }
 
 static void reply_accepted(struct operation *op)
@@ -107,31 +115,85 @@ static double stored_fraction(const struct managed_group *g)
                                                   : 1.0 / label_unit_blocks(&g->membership.label);
 }
 
-static struct bottleneck find_bottleneck(const struct change *c)
+static size_t count_shards(const struct manager *m)
 {
-    const struct rewrite *r = c->user;
-    size_t n = (size_t)r->op.manager->inventory->disks.n * INVENTORY_SHARDS_MAX;
-    struct bottleneck *all = must_calloc(n, sizeof *all), worst = {0};
+    return (size_t)m->inventory->disks.n * INVENTORY_SHARDS_MAX;
+}
+
+/* Distributes `amount` over the shards as a rewrite of the volume distributes its data. */
+static void add_shares(struct bottleneck *all, const struct managed_volume *v, enum label_job kind,
+                       double amount)
+{
     double total = 0;
-    for_each_group(g, c->group->volume) {
-        if (r->force || !group_is_wanted(g) || !group_reports(g))
+    for_each_group(g, v)
+        total += group_is_wanted(g) && group_reports(g) ? weight_of(g, kind) : 0;
+    for_each_group(g, v) {
+        if (!group_is_wanted(g) || !group_reports(g))
             continue;
-        double weight = weight_of(g, r->kind);
-        total += weight;
+        double share = amount * weight_of(g, kind) / total * stored_fraction(g);
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             struct bottleneck *b =
                 all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
             if (stores_new_blocks(g, m))
-                *b = (struct bottleneck){m, b->share + weight * stored_fraction(g)};
+                *b = (struct bottleneck){m, b->share + share};
         }
     }
-    for (struct bottleneck *b = all; total > 0 && b < all + n; b++) {
-        b->share /= total;
+}
+
+/* It frees `all`. */
+static struct bottleneck take_worst(const struct manager *m, struct bottleneck *all)
+{
+    struct bottleneck worst = {0};
+    for (const struct bottleneck *b = all; b < all + count_shards(m); b++)
         if (b->member && (!worst.member || rewrite_room_bytes(*b) < rewrite_room_bytes(worst)))
             worst = *b;
-    }
     free(all);
     return worst;
+}
+
+static struct bottleneck find_bottleneck(const struct change *c)
+{
+    const struct rewrite *r = c->user;
+    struct bottleneck *all = must_calloc(count_shards(r->op.manager), sizeof *all);
+    if (!r->force)
+        add_shares(all, c->group->volume, r->kind, 1);
+    return take_worst(r->op.manager, all);
+}
+
+static uint64_t trial_need_bytes(const struct manager *m, const json_t *id,
+                                 const struct managed_volume **ret)
+{
+    *ret = json_is_string(id) ? managed_peek(m, group_key_parse(json_string_value(id))) : NULL;
+    return *ret ? rollback_trial_need_bytes(managed_label(*ret)) : 0;
+}
+
+/* G5: the volumes of a list may share disks, so their needs add up. */
+static int check_room_for_list(struct change *c)
+{
+    const struct rewrite *r = c->user;
+    const struct manager *m = r->op.manager;
+    const struct managed_volume *v;
+    uint64_t total_bytes = 0;
+    json_t *id;
+    size_t i;
+    json_array_foreach(r->volume_ids, i, id)
+        total_bytes += trial_need_bytes(m, id, &v);
+    if (r->force || total_bytes == 0)
+        return 0;
+    struct bottleneck *all = must_calloc(count_shards(m), sizeof *all);
+    json_array_foreach(r->volume_ids, i, id) {
+        uint64_t need_bytes = trial_need_bytes(m, id, &v);
+        if (need_bytes > 0)
+            add_shares(all, v, LABEL_JOB_ROLLBACK, (double)need_bytes / (double)total_bytes);
+    }
+    struct bottleneck b = take_worst(m, all);
+    if (!b.member || rewrite_room_bytes(b) >= total_bytes)
+        return 0;
+    return change_refuse(c, -ENOSPC,
+                         "the volumes of its list need %s on the disk %s, which has %s free; free "
+                         "space, or use `qbd volume clone`, which shares the snapshots' data",
+                         units_size((uint64_t)((double)total_bytes * b.share)).s,
+                         b.member->disk->node.name, units_size(room_bytes(b.member)).s);
 }
 
 static int check_room(struct change *c, uint64_t need_bytes)
@@ -210,11 +272,16 @@ static int begin_rollback(struct change *c, struct membership *m)
     int err = permission_ask(c, label, ACTION_ROLL_BACK);
     if (err == 0)
         err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
+    if (err == 0)
+        err = check_room_for_list(c);
     if (err < 0)
         return err;
     TEXT_SET(r->op.rq->second_argument, row->name); /* The event names the snapshot. */
+    if (r->trial && label->job == LABEL_JOB_ROLLBACK && !rollback_trial_is_running(label))
+        return change_refuse(c, -EINVAL, "a trial cannot replace its rollback; wait for that");
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
     if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
+        rollback_trial_is_running(label) == (r->trial != 0) &&
         c->group->volume->progress.error != EDQUOT)
         return 0;
     /* M16: a token is offered for one revision only, because it may have been replaced since. */
@@ -225,14 +292,17 @@ static int begin_rollback(struct change *c, struct membership *m)
     label->rollback_to = row->ref.at.slot;
     label_reset_attachments(label, "", r->token);
     struct bottleneck b = find_bottleneck(c);
-    label->rollback_room_bytes = b.member ? max_u64(rewrite_room_bytes(b), 1) : 0;
+    label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
+                                 : b.member ? max_u64(rewrite_room_bytes(b), 1)
+                                            : 0;
     return 0;
 }
 
 static void on_rollback_begun(struct operation *op)
 {
-    log_info("volume %s is being rolled back to %s", managed_name(op->volume),
-             container_of(op, struct rewrite, op)->snapshot);
+    const struct rewrite *r = container_of(op, struct rewrite, op);
+    if (!r->trial)
+        log_info("volume %s is being rolled back to %s", managed_name(op->volume), r->snapshot);
     reply_accepted(op);
 }
 
@@ -248,17 +318,20 @@ void route_rollback(struct api_request *rq)
     struct rewrite *r = start(rq, LABEL_JOB_ROLLBACK, "roll back");
     int dry_run = 0;
     if (!r ||
-        !request_unpack(rq, "{ss s?b s?b}", "snapshot", &r->snapshot, "force", &r->force, "dry_run",
-                        &dry_run) ||
+        !request_unpack(rq, "{ss s?b s?b s?b s?o}", "snapshot", &r->snapshot, "force", &r->force,
+                        "dry_run", &dry_run, "trial", &r->trial, "volume_ids", &r->volume_ids) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
-    if (dry_run && book_settings(rq->manager->book).level == LEVEL_MIN) {
+    struct managed_volume *listed[SNAPSHOT_VOLUMES_MAX];
+    if (r->volume_ids && request_volumes(rq, r->volume_ids, listed) == 0)
+        return;
+    if ((dry_run || r->trial) && book_settings(rq->manager->book).level == LEVEL_MIN) {
         operation_fail(&r->op, 409, "refused",
-                       "a dry run needs format level 2; run `qbd cluster upgrade`");
+                       "a dry run or a trial needs format level 2; run `qbd cluster upgrade`");
         return;
     }
     r->op.change.only_checks = dry_run;
-    rq->without_event |= dry_run;
+    rq->without_event |= dry_run || r->trial;
     operation_refresh_members(&r->op, command_rollback);
 }
 

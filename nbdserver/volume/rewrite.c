@@ -22,6 +22,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/rollback_trial.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
@@ -544,6 +545,11 @@ static void conclude_check(const struct volume_rewrite *j, struct membership *ne
     } else if (lacks_room(j)) {
         l->rollback_state = ROLLBACK_NO_SPACE;
         l->rollback_need_bytes = j->need_bytes;
+    } else if (rollback_trial_is_running(l)) {
+        l->rollback_state = ROLLBACK_CANCELED;
+        l->rollback_need_bytes = ROLLBACK_TRIAL_PASSED + j->need_bytes;
+        l->job = LABEL_JOB_NONE;
+        return;
     } else {
         l->rollback_state = ROLLBACK_COPYING;
         next->size_blocks = j->scan.end;

@@ -9,6 +9,7 @@
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
 #include "base/proto/mirror.h"
+#include "base/proto/rollback_trial.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 
@@ -204,6 +205,10 @@ static json_t *rollback_message(const struct label *l)
                            "the previous contents and the snapshot, which is not consistent; roll "
                            "back again before you use the volume");
     case ROLLBACK_CANCELED:
+        if (rollback_trial_has_passed(l))
+            return json_sprintf(
+                "a trial has changed nothing, and has found that the rollback needs %s",
+                units_size(rollback_trial_need_bytes(l)).s);
         return json_string("the rollback was canceled before it changed anything");
     case ROLLBACK_UNREADABLE:
         return json_sprintf(

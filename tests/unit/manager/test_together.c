@@ -292,6 +292,58 @@ TEST(a_schedule_covers_its_list_and_follows_its_deleted_volumes)
     expect_healthy();
 }
 
+/* ---- rollbacks ---- */
+
+#define ROLLBACK "/v1/volumes/%" PRIu64 "/rollback"
+
+static unsigned check_room(uint64_t first, uint64_t second)
+{
+    struct api_request *rq = submit(
+        TEXT("POST " ROLLBACK " {'snapshot':'old','dry_run':true,'volume_ids':['%" PRIu64 "'%s]}",
+             first, first, second ? TEXT(",'%" PRIu64 "'", second) : ""),
+        &done);
+    await(&done);
+    return rq->response.status;
+}
+
+/* The disks have room for the rollback of either volume, but not for both. */
+TEST(trials_change_nothing_and_their_needs_add_up, WITH(rig_setup, rig_teardown))
+{
+    const uint64_t data_bytes = 11 * SIM_MIB;
+    uint64_t id[2];
+    for (unsigned i = 0; i < 2; i++) {
+        const char *name = TEXT("v%u", i);
+        id[i] = id_of(ask("POST /v1/volumes {'name':'%s','size_bytes':16777216}", name));
+        connect_client("fe1", name);
+        write_data(0, data_bytes);
+        ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'old'}", id[i]);
+        write_data(0, data_bytes);
+        ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'new'}", id[i]);
+        disconnect_client();
+        pass_s(5);
+        ask("POST " ROLLBACK " {'snapshot':'old','trial':true}", id[i]);
+        pass_s(10);
+        json_t *job = ask("GET " ROLLBACK, id[i]);
+        assert_string_equal(json_text(job, "trial"), "passed");
+        assert_false(json_flag(job, "done"));
+    }
+    assert_int_equal(check_room(id[0], 0), 200);
+    assert_int_equal(check_room(id[1], 0), 200);
+    assert_int_equal(check_room(id[0], id[1]), 507);
+    expect_data("v0");
+    expect_data("v1");
+    disconnect_client();
+    pass_s(1);
+
+    /* A real rollback does not join a trial. */
+    drop("fe1 fe2 fe3", NULL, MSG_BLOCK_STATUS);
+    ask("POST " ROLLBACK " {'snapshot':'old','trial':true}", id[0]);
+    assert_null(json_object_get(ask("POST " ROLLBACK " {'snapshot':'old'}", id[0]), "trial"));
+    release_messages();
+    pass_s(60);
+    assert_true(json_flag(ask("GET " ROLLBACK, id[0]), "done"));
+}
+
 /* ---- the rules of the holder ---- */
 
 static struct volume *held_db(void)

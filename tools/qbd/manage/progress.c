@@ -104,6 +104,12 @@ static int64_t rollback_position(json_t *progress)
     return json_number_or(json_object_get(progress, "rollback"), "position", 0);
 }
 
+static bool is_done(json_t *progress, bool is_trial)
+{
+    return json_is_true(json_object_get(progress, "done")) ||
+           (is_trial && json_text_is(progress, "trial", "passed"));
+}
+
 int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
                    const char *action)
 {
@@ -114,11 +120,14 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     unsigned poll_ms = FIRST_POLL_MS;
     int64_t position = rollback_position(progress);
     int err = 0;
-    const char *outcome = is_rewrite(progress) ? rewrite_continues : continues;
+    bool is_trial = json_object_get(progress, "trial");
+    const char *outcome = is_trial               ? "nothing was changed"
+                          : is_rewrite(progress) ? rewrite_continues
+                                                 : continues;
     outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);
-    while (!err && !json_is_true(json_object_get(progress, "done"))) {
+    while (!err && !is_done(progress, is_trial)) {
         if (!in->option[VERB_QUIET])
             show(&w, progress);
         clock_sleep_ms(poll_ms);
@@ -134,7 +143,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
                           "not hold the snapshot; see qbd volume show",
                           json_text_or(progress, "name", ""));
         else if (json_is_false(json_object_get(progress, "running")) &&
-                 json_is_false(json_object_get(progress, "done")))
+                 !is_done(progress, is_trial))
             err = why_set(&in->why, "the work on %s has not finished: %s",
                           json_text_or(progress, "name", ""),
                           json_text_or(json_object_get(progress, "rollback"), "message",

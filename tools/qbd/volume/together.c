@@ -203,10 +203,11 @@ int together_clone(struct invocation *in, json_t *properties)
 
 /* ---- rolling back ---- */
 
-static json_t *order_rollback(struct invocation *in, json_t *snapshot, bool is_dry_run)
+/* It takes the reference to `body`, which has the further members of the request. */
+static json_t *order_rollback(struct invocation *in, json_t *snapshot, json_t *body)
 {
-    json_t *body = json_pack("{ss sb sb}", "snapshot", output_text(snapshot, "id"), "force",
-                             in->option[VERB_FORCE] != NULL, "dry_run", is_dry_run);
+    json_put_text(body, "snapshot", output_text(snapshot, "id"));
+    json_put_flag(body, "force", in->option[VERB_FORCE] != NULL);
     return verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback",
                         output_text(snapshot, "volume_id"));
 }
@@ -216,6 +217,38 @@ static int fail_rollback(struct invocation *in, const struct volume_list *list, 
     volume_list_fail(in, list, n_done);
     return why_append(&in->why,
                       "the volumes may not match each other until you repeat the command");
+}
+
+static json_t *dry_run(struct invocation *in, json_t *snapshot, json_t *volume_ids)
+{
+    return order_rollback(in, snapshot,
+                          json_pack("{sb sO*}", "dry_run", true, "volume_ids", volume_ids));
+}
+
+/* A rollback may fail its own check, so each volume has a trial before the first one changes. A
+ * volume whose rollback is already running admits no client, and needs none. */
+static int try_rollbacks(struct invocation *in, json_t *snapshots)
+{
+    json_t *job[SNAPSHOT_VOLUMES_MAX], *snapshot;
+    json_auto_t *ids = json_array();
+    size_t i;
+    json_array_foreach(snapshots, i, snapshot)
+        if (!(job[i] = dry_run(in, snapshot, NULL)))
+            return -1;
+    json_array_foreach(snapshots, i, snapshot) {
+        const char *id = output_text(snapshot, "volume_id");
+        if (json_flag(job[i], "running") && !json_object_get(job[i], "trial"))
+            continue;
+        json_t *trial = order_rollback(in, snapshot, json_pack("{sb}", "trial", true));
+        if (!trial || progress_watch(in, trial, "volumes", id, "rollback") < 0)
+            return -1;
+        json_array_append_new(ids, json_string(id));
+    }
+    /* A client may have connected during the trials. */
+    json_array_foreach(snapshots, i, snapshot)
+        if (!dry_run(in, snapshot, json_array_size(ids) ? ids : NULL))
+            return -1;
+    return 0;
 }
 
 int together_roll_back(struct invocation *in)
@@ -228,11 +261,10 @@ int together_roll_back(struct invocation *in)
                      volume_list_text(&list, 0).s, text_at(all, 0, "created_at")) < 0)
         return -1;
     /* The checks follow the question, because a client may connect while that waits. */
-    for (unsigned i = 0; i < list.n; i++)
-        if (!order_rollback(in, json_array_get(all, i), true))
-            return -1;
+    if (try_rollbacks(in, all) < 0)
+        return -1;
     for (unsigned i = 0; i < list.n; i++) {
-        rewrite[i] = order_rollback(in, json_array_get(all, i), false);
+        rewrite[i] = order_rollback(in, json_array_get(all, i), json_object());
         if (!rewrite[i])
             return i > 0 || verb_outcome_is_unknown(in) ? fail_rollback(in, &list, i) : -1;
     }
