@@ -25,7 +25,7 @@ from controller_lab import (
     publication,
     write_fails,
 )
-from hosts import refused
+from hosts import Host, refused
 from qbdtest import MIB, main, require, run, say, wait_until
 
 
@@ -495,6 +495,24 @@ def group_snapshots(lab):
     csi.refuses("NOT_FOUND", "GetVolumeGroupSnapshot", **key)
 
 
+def leavers(lab):
+    """Long names, sizes beyond the limit, and a node that has left the cluster."""
+    csi, meta = lab.csi, "csi.storage.k8s.io/pvc/"
+    claim = {f"{meta}namespace": "logging", f"{meta}name": "search-master-" * 4 + "17"}
+    v, shared = csi.create("v", parameters=claim), csi.create("shared")
+    require(re.match(r"logging-search-.*-master-17-", lab.volume(v)["name"]), lab.names())
+    huge = {"volume_id": v, "capacity_range": {"required_bytes": 500 << 40}}
+    csi.refuses("OUT_OF_RANGE", "ControllerExpandVolume", **huge)
+    Host(lab.t, "leaver").join(lab.storage[0].token("--role", "client"))
+    csi.publish(v, "leaver")
+    csi.publish(shared, "leaver", SHARED)
+    csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=shared)
+    lab.api("DELETE", "hosts/leaver")
+    csi.publish(v, "n1")
+    csi.unpublish(v, "n1")
+    csi.delete(v, shared)
+
+
 def every_order(lab):
     """Deletes a volume, its snapshot, a restored volume and a clone in all 24 orders."""
     csi = lab.csi
@@ -612,7 +630,7 @@ def wide(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [group_snapshots, every_order, chain, wide, erasure, witnesses]
+STEPS += [group_snapshots, leavers, every_order, chain, wide, erasure, witnesses]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -203,6 +203,7 @@ static enum grpc_code code_for(const char *api_code)
         {"login_failed", GRPC_UNAUTHENTICATED},
         {"certificate_expired", GRPC_PERMISSION_DENIED},
         {"forbidden", GRPC_PERMISSION_DENIED},
+        {"invalid", GRPC_INVALID_ARGUMENT},
         {"not_found", GRPC_NOT_FOUND},
         {"name_taken", GRPC_ABORTED},
         {"attached", GRPC_FAILED_PRECONDITION},

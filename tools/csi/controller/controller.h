@@ -147,6 +147,8 @@ MUST_USE int controller_finish_deletion(struct grpc_call *call, const char *id);
 
 /* Returns an array with the names of the nodes to which a volume is published. */
 json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v);
+/* Unpublishes a volume from the nodes that were removed from the cluster, and updates the view. */
+MUST_USE int controller_release_removed_nodes(struct grpc_call *call, struct volume_view *v);
 
 /* ---- snapshot.c ---- */
 

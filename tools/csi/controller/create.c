@@ -167,8 +167,6 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
-    if (answer_is(&a, "invalid")) /* The source has another sector size. */
-        grpc_fail(c->call, GRPC_INVALID_ARGUMENT, "%s", grpc_message(c->call));
     if (a.json)
         log_info("volume %s (id %s) was created with %s%s%s", c->name, answer_text(a.json, "id"),
                  units_size((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",

@@ -39,6 +39,14 @@ static const char *fit(struct grpc_call *call, const char *text, size_t max_char
     return name;
 }
 
+static const char *cut_middle(struct grpc_call *call, const char *text, size_t max_chars)
+{
+    size_t n_first = (max_chars - strlen("..")) / 2, n_last = max_chars - strlen("..") - n_first;
+    if (strlen(text) <= max_chars)
+        return text;
+    return grpc_text(call, "%.*s..%s", (int)n_first, text, tail(text, n_last));
+}
+
 const char *names_hash(struct grpc_call *call, const char *csi_name)
 {
     unsigned char digest[SHA256_DIGEST_LENGTH];
@@ -58,7 +66,8 @@ const char *names_volume(struct grpc_call *call, const char *csi_name, const cha
     if (namespace && *namespace && claim && *claim) {
         /* The namespace is cut first, because the claims of a StatefulSet differ at their ends. */
         size_t left = room - min_u64(strlen(claim) + 1, room - NAMESPACE_MIN_CHARS);
-        title = grpc_text(call, "%s-%s", fit(call, namespace, left), claim);
+        const char *start = fit(call, namespace, left);
+        title = grpc_text(call, "%s-%s", start, cut_middle(call, claim, room - strlen(start) - 1));
     }
     return grpc_text(call, "%s%s-%s%.*s", prefix, fit(call, title, room),
                      names_hash(call, csi_name), REQUEST_DIGITS, names_hash(call, request));

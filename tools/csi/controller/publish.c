@@ -137,6 +137,15 @@ static int check_conflicts(struct grpc_call *call, const struct volume_view *v, 
     return 0;
 }
 
+static int clear_conflicts(struct grpc_call *call, struct volume_view *v, const char *node,
+                           bool shared)
+{
+    if (check_conflicts(call, v, node, shared) == 0)
+        return 0;
+    return controller_release_removed_nodes(call, v) < 0 ? -1
+                                                         : check_conflicts(call, v, node, shared);
+}
+
 static int add_node(struct grpc_call *call, struct volume_view *v, const char *node)
 {
     if (controller_load(call, v->id, v) < 0)
@@ -159,7 +168,7 @@ int controller_publish(struct grpc_call *call,
         csi_require_access(call, request->volume_capability, &access) < 0 ||
         csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0 || require_host(call, node) < 0 ||
-        check_conflicts(call, &v, node, access.shared) < 0)
+        clear_conflicts(call, &v, node, access.shared) < 0)
         return -1;
     bool was_published = has_node(controller_published_nodes(call, &v), node);
     struct answer a = attach(call, &v, json_pack("{ss sb}", "host", node, "shared", access.shared));
@@ -216,6 +225,26 @@ static int remove_node(struct grpc_call *call, struct volume_view *v, const char
         return remove_all_nodes(call, v, first_of(nodes));
     json_array_remove(nodes, index_of(nodes, node));
     return store_nodes(call, v, nodes);
+}
+
+/* A removed host joins again with another name, so Kubernetes never unpublishes the old one. */
+int controller_release_removed_nodes(struct grpc_call *call, struct volume_view *v)
+{
+    json_t *nodes = controller_published_nodes(call, v), *element;
+    size_t i;
+    json_array_foreach(nodes, i, element) {
+        const char *node = json_string_value(element);
+        if (v->is_deleted || !parse_is_valid_name(node))
+            continue;
+        struct answer a = managers_ask(call, "GET", NULL, "/v1/hosts/%s", node);
+        if (a.json)
+            continue;
+        if (!answer_is(&a, "not_found") || detach(call, v, node) < 0 ||
+            remove_node(call, v, node) < 0 || controller_load(call, v->id, v) < 0)
+            return -1;
+        log_info("volume %s was unpublished from %s, which has left the cluster", v->name, node);
+    }
+    return 0;
 }
 
 int controller_unpublish(struct grpc_call *call,

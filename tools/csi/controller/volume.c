@@ -189,6 +189,8 @@ int controller_delete_volume(struct grpc_call *call, const Csi__V1__DeleteVolume
     int found = find_to_delete(call, request->volume_id, &v);
     if (found <= 0)
         return found;
+    if (controller_release_removed_nodes(call, &v) < 0)
+        return -1;
     const char *node = json_string_value(json_array_get(controller_published_nodes(call, &v), 0));
     if (node)
         return grpc_fail(call, GRPC_FAILED_PRECONDITION,
@@ -229,7 +231,10 @@ int controller_expand_volume(struct grpc_call *call,
     if (size_bytes > v.size_bytes) {
         json_t *body = json_pack("{sI}", "size_bytes",
                                  (json_int_t)size_bytes + controller_header_bytes(v.json));
-        if (!managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id).json)
+        struct answer a = managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id);
+        if (answer_is(&a, "invalid"))
+            return grpc_fail(call, GRPC_OUT_OF_RANGE, "%s", grpc_message(call));
+        if (!a.json)
             return -1;
         log_info("volume %s was expanded to %s", v.name, units_size((uint64_t)size_bytes).s);
     }
