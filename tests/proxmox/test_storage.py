@@ -122,13 +122,13 @@ def reused_names(c, a, b, stranger):
     a.call("free_image", disk)
     equal((trash(c).count(volume), a.images(120)), (2, []))
     a.activate(disk, fails="has no volume")
-    for name in "vm-120-fleece-0", "vm-120-state-s":
+    for name, n_in_trash in ("vm-120-fleece-0", 1), ("vm-120-state-s", 2):
         disk = a.alloc(120, name=name)
         c.qbd("volume", "delete", a.volume(disk), "--yes")
         a.alloc(120, name=name)
         for _ in range(2):
             a.call("free_image", disk)
-            equal(trash(c).count(a.volume(disk)), 1)
+            equal(trash(c).count(a.volume(disk)), n_in_trash)
 
 
 def right_to_fence(c, a, b, stranger):
@@ -206,6 +206,16 @@ def rollbacks(c, a, b, stranger):
     for _ in range(2):
         a.call("volume_snapshot_delete", disk, "auto-1")
     equal([s["name"] for s in c.json("snapshot", "list", volume)], ["pve-template"])
+
+
+def template_without_snapshot(c, a, b, stranger):
+    """A template arrives in this state from a mirror or a backup."""
+    disk = a.alloc(155)
+    write(c, a.volume(disk), b"m")
+    template = "tank:" + a.call("create_base", disk)
+    c.qbd("snapshot", "delete", a.volume(template), "--yes")
+    clone = "tank:" + a.call("clone_image", template, 156)
+    c.require_contents(a.volume(clone), b"m" * MIB)
 
 
 def interrupted_template(c, a, b, stranger):
@@ -311,6 +321,7 @@ def scenario(t):
         right_to_fence,
         third_host_of_a_migration,
         rollbacks,
+        template_without_snapshot,
         interrupted_template,
         streams,
         hanging_commands,

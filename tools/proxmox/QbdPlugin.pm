@@ -363,6 +363,7 @@ sub activate_volume {
         my ($volume, $error) = try_find_volume($disk->{volume});
         if (!$error) {
             die missing($disk->{volume}) if !$volume;
+            ensure_template_snapshot($disk) if $disk->{is_template} && !$snapname;
             my $lock = lock_volume($export);
             my @options = $export =~ /@/ ? () : attach_options($disk, $volume);
             (undef, $error) = try_qbd('attach', $export, '--guest', @options);
@@ -609,7 +610,9 @@ sub free_image {
     # If the volume is gone, --now would destroy an entry of the trash that had its name.
     my $volume = find_volume($disk->{volume}) // return undef;
     detach_everywhere($disk, $volume);
-    my $is_temporary = $disk->{image} =~ /\Avm-[0-9]+-(?:state-.+|fleece-[0-9]+)\z/;
+    # Proxmox reserves this exact form for the scratch data of a backup. A user's disk may have any
+    # other name, even that of saved memory.
+    my $is_temporary = $disk->{image} =~ /\Avm-[0-9]+-fleece-[0-9]+\z/;
     qbd(qw(volume delete --yes), $disk->{volume}, $is_temporary ? '--now' : ());
     return undef;
 }
@@ -716,12 +719,23 @@ sub create_base {
     return with_base($disk->{base}, $template->{image});
 }
 
+# A mirror or a restore brings a template's data without its snapshot. Proxmox never writes to a
+# template, so a new snapshot has the same contents. Another node may take it at the same time.
+sub ensure_template_snapshot {
+    my ($template) = @_;
+    my $export = export_of($template);
+    return if find_snapshot($export);
+    my (undef, $error) = try_qbd(qw(snapshot create --no-freeze), $export);
+    die $error if $error && !find_snapshot($export);
+}
+
 sub clone_image {
     my ($class, $scfg, $storeid, $volname, $vmid, $snapname) = @_;
     my $template = disk_of($storeid, $scfg, $volname);
     die "only a template can have linked clones; make a full clone of $volname\n"
         if !$template->{is_template} || $snapname;
     my $disk = new_disk($storeid, $scfg, $vmid);
+    ensure_template_snapshot($template);
     qbd(qw(volume clone), export_of($template), $disk->{volume}, placement($scfg));
     return with_base($template->{image}, $disk->{image});
 }
@@ -744,7 +758,9 @@ sub check_stream {
 sub volume_export {
     my ($class, $scfg, $storeid, $stream, $volname, $format, $snapname, @history) = @_;
     check_stream($format, @history);
-    my $export = export_of(disk_of($storeid, $scfg, $volname), $snapname);
+    my $disk = disk_of($storeid, $scfg, $volname);
+    ensure_template_snapshot($disk) if $disk->{is_template} && !$snapname;
+    my $export = export_of($disk, $snapname);
     my $size = ($export =~ /@/ ? get_snapshot($export) : get_volume($export))->{size_bytes};
     (syswrite($stream, pack('Q<', $size)) // 0) == 8 or die "cannot export $export: $!\n";
     qbd({ stdout => $stream, limit_s => 0 }, qw(volume export --quiet), $export, '-');
