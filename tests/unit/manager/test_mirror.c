@@ -590,6 +590,52 @@ TEST(a_planned_switch_loses_no_write)
     assert_int_equal(json_array_size(snapshots_named(A, "db", "diverged-")), 0);
 }
 
+/* The other site is a primary again in each listing but the first. */
+static void call_off(const char *step, char **reply, size_t *bytes)
+{
+    static unsigned n_listings;
+    if (strcmp(step, "list") != 0 || n_listings++ == 0)
+        return;
+    for (char *role; (role = memmem(*reply, *bytes, "demoted", strlen("demoted")));)
+        memcpy(role, "primary", strlen("primary"));
+}
+
+TEST(a_switch_that_is_called_off_makes_no_second_primary)
+{
+    write_both(A, 1);
+    must_order(A, "demote", false);
+    run_faults.edit_reply = call_off;
+    assert_false(order_at(B, "promote", false));
+    expect_words(json_text(mirror_at(B), "order_error"), "called off");
+    assert_string_equal(json_text(mirror_at(B), "role"), "secondary");
+    must_order(A, "promote", true);
+    write_both(A, 2);
+    catch_up(B);
+}
+
+static unsigned count_partial_snapshots(void)
+{
+    json_t *all = snapshots_of(B, "db"), *s;
+    unsigned n = 0;
+    size_t i;
+    json_array_foreach(all, i, s)
+        n += json_text_is(s, "kind", "mirror_partial") && json_text_is(s, "state", "live");
+    return n;
+}
+
+TEST(a_forced_promotion_frees_the_unfinished_round_before_its_rollback)
+{
+    write_both(A, 1);
+    die_at(B, "commit", "db");
+    die_at(B, "commit", "db");
+    assert_int_equal(count_partial_snapshots(), 1);
+    ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
+    die_at(B, "roll-back", "db");
+    assert_int_equal(count_partial_snapshots(), 0);
+    must_run_at(B);
+    expect_one_instant(B);
+}
+
 TEST(a_planned_switch_leaves_no_volume_behind)
 {
     offer_new_volume();

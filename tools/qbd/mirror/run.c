@@ -635,6 +635,20 @@ static int demote(struct run *r, struct why *why)
     return 0;
 }
 
+/* Y7: the last round may take hours, during which an operator may call the switch off. */
+static int check_still_demoted(struct run *r, struct why *why)
+{
+    if (list_there(r, why) < 0)
+        return why_append(why, "if that site is lost, use --force");
+    for_each_volume(v, r)
+        if (!has_role(v, THERE, MIRROR_DEMOTED) || strcmp(last_id(v, THERE), r->newest) != 0)
+            return why_set(why,
+                           "the switch was called off at site %s, so this site stays a secondary; "
+                           "to switch, demote that site again",
+                           json_text(r->record, "site"));
+    return 0;
+}
+
 /* Y7: a planned promotion first fetches the last writes from a demoted site. */
 static int prepare_switch(struct run *r, struct why *why)
 {
@@ -650,7 +664,7 @@ static int prepare_switch(struct run *r, struct why *why)
                        "the mirror has more volumes at site %s; run `qbd mirror add` here with the "
                        "list that `qbd mirror list` shows there",
                        json_text(r->record, "site"));
-    return catch_up(r, why) < 0 ? -1 : list_here(r, why);
+    return catch_up(r, why) < 0 || list_here(r, why) < 0 ? -1 : check_still_demoted(r, why);
 }
 
 /* Y10: all volumes return to the newest snapshot that all have. Newer snapshots are deleted, so
@@ -661,9 +675,11 @@ static int prepare_volume(struct run *r, struct run_volume *v, struct why *why)
     size_t newer = json_array_size(rows);
     while (newer > 0 && strcmp(id_at(rows, newer - 1), r->newest) != 0)
         newer--;
-    if (restore_newest(r, v, why) < 0 || delete_rows(r, v, HERE, rows, newer, why) < 0)
+    /* A partial snapshot would keep the blocks that the rollback has to free. */
+    if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0 ||
+        restore_newest(r, v, why) < 0)
         return -1;
-    return delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why);
+    return delete_rows(r, v, HERE, rows, newer, why);
 }
 
 static int promote(struct run *r, struct why *why)
