@@ -40,6 +40,8 @@ def scenario(t):
     c.await_given_up("replica-1", "replica-3")
     require("--given-up" in c.advice("log_diverged"), "the status does not report the writes")
     t.compare(uri, "data")
+    summary = "acknowledged writes may be missing"
+    wait_until(f"the status says: {summary}", lambda: summary in c.tool("status").stdout, 60, 0.3)
     switch(c)
     c.await_given_up("replica-2")
     t.compare(uri, "given-up")

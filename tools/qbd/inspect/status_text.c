@@ -21,6 +21,19 @@ static const char *plural(uint64_t n)
     return n == 1 ? "" : "s";
 }
 
+/* A volume whose copies have diverged still serves its clients. */
+static const char *describe_errors(json_t *status)
+{
+    json_t *problem;
+    size_t i;
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        if (json_text_is(problem, "level", "error") &&
+            !json_text_is(problem, "code", "log_diverged") &&
+            !json_text_is(problem, "code", "mirror_two_primaries"))
+            return "clients are affected";
+    return "acknowledged writes may be missing";
+}
+
 static void print_volumes(FILE *f, json_t *status)
 {
     static const char *const health[] = {"healthy", "degraded", "unavailable"};
@@ -42,7 +55,8 @@ static void print_volumes(FILE *f, json_t *status)
     fprintf(f, "), %" PRIu64 " in use; ",
             number(volumes, json_object_get(volumes, "with_clients") ? "with_clients" : "in_use"));
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
-        fputs(number(volumes, "unavailable") ? "requests wait or fail" : "clients are affected", f);
+        fputs(number(volumes, "unavailable") ? "requests wait or fail" : describe_errors(status),
+              f);
     else if (may_fail > 0)
         fprintf(f, "any %" PRId64 " disk%s may fail", may_fail, plural((uint64_t)may_fail));
     else
