@@ -5,6 +5,8 @@
 
 #include <errno.h>
 
+#include "base/proto/disk_class.h"
+
 static bool is_catalog(const struct verdict *v)
 {
     return v->group->membership.label.flags & LABEL_CATALOG;
@@ -282,6 +284,53 @@ static void check_shared_host(const struct health_input *in, const struct verdic
                                                                 : "stop the volume");
 }
 
+static bool is_in_rack(const struct health_input *in, const struct inventory_node *disk,
+                       const char *rack)
+{
+    const char *own = disk_marks(in, disk).rack;
+    return own && strcmp(own, rack) == 0;
+}
+
+/* As in the planner, a rack counts if it has a disk that stays and takes copies. */
+static bool has_two_other_racks(const struct health_input *in, const char *rack)
+{
+    const char *other = NULL;
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        struct health_disk marks = disk_marks(in, disk);
+        if (!marks.rack || !*marks.rack || strcmp(marks.rack, rack) == 0 || marks.lost ||
+            marks.gone || marks.draining || class_is_witness(marks.disk_class) ||
+            inventory_is_removed(disk))
+            continue;
+        if (other && strcmp(other, marks.rack) != 0)
+            return true;
+        other = marks.rack;
+    }
+    return false;
+}
+
+/* The planner avoids this, but a host can change its rack. With fewer than three racks, no group is
+ * expected to survive the failure of a rack. Returns true if the rack has a majority. */
+static bool check_shared_rack(const struct health_input *in, const struct verdict *v,
+                              const struct inventory_node *disk, struct problems *p)
+{
+    const char *rack = disk_marks(in, disk).rack;
+    unsigned n = 0;
+    for (const struct copy *c = v->copy; rack && *rack && c < v->copy + v->n_voters; c++)
+        n += c->disk && c->state != COPY_LOST && is_in_rack(in, c->disk, rack);
+    if (n <= count_voters_on(v, disk->node.host) ||
+        membership_has_quorum_without(&v->group->membership, n))
+        return false;
+    if (has_two_other_racks(in, rack))
+        problems_add(p, HEALTH_WARNING, "too_few_replicas", advice_format("rack %s", rack).s,
+                     "The manager moves a replica to another rack that has a free host with room. "
+                     "If none has, add a disk or a host there.",
+                     "this rack has %u of the %u replicas of %s, so its failure would %s", n,
+                     v->n_voters, is_catalog(v) ? "the catalog" : "a volume",
+                     is_catalog(v) ? "leave no leading manager" : "stop the volume");
+    return true;
+}
+
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     check_majority(in, v, p);
@@ -290,6 +339,9 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
         if (c->disk)
             check_shared_host(in, v, c->disk->node.host, p);
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (c->disk && check_shared_rack(in, v, c->disk, p))
+            break;
     if (!is_catalog(v) &&
         membership_count_copies(&v->group->membership) < v->lead->membership.label.n_replicas)
         problems_add(p, HEALTH_WARNING, "too_few_replicas", "",

@@ -160,6 +160,19 @@ TEST(the_health_counts_hosts)
     expect("ok", 1, "");
 }
 
+TEST(the_health_counts_racks_if_there_are_three)
+{
+    rig_start(4);
+    rig.marks[0].rack = rig.marks[1].rack = "a";
+    rig.marks[2].rack = rig.marks[3].rack = "b";
+    expect("ok", 1, "");
+    rig.marks[3].rack = "c";
+    expect("warning", 1, "too_few_replicas");
+    assert_non_null(strstr(message, "rack a: this rack has 2 of the 3 replicas"));
+    rig.marks[1].rack = "d";
+    expect("ok", 1, "");
+}
+
 static void expect_upgrade(const char *versions, const char *note)
 {
     json_auto_t *status = health_status(&rig.in);
