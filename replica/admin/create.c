@@ -180,8 +180,10 @@ static void recover(struct replica_group *g, const struct msg *m)
     while (voters->label.token == 0)
         io_random(r->reactor, &voters->label.token, sizeof voters->label.token);
     uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;
-    struct uuid proposer =
-        recovery_ballot_proposer(m->ballot.proposer, g->acceptor.committed.label.recoveries);
+    /* M26: a survivor in a resync lacks writes that its log has passed, so it names no fork. */
+    struct uuid proposer = m->ballot.proposer;
+    if (!g->acceptor.needs_resync)
+        proposer = recovery_ballot_proposer(proposer, g->acceptor.committed.label.recoveries);
     struct acceptor_event ev = {
         .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = proposer};
     replica_step(g, &ev);

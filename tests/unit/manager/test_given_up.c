@@ -233,6 +233,29 @@ TEST(an_uncommitted_write_stays, WITH(rig_setup, rig_teardown))
     expect_kept("d2", 0);
 }
 
+/* The survivor's log has the position of the write, but its store lacks the block. */
+TEST(writes_stay_that_an_unfinished_resync_lacks, WITH(rig_setup, rig_teardown))
+{
+    put("fe1", 'a');
+    power_off("d3");
+    put("fe1", 'c');
+    write_until_logs_wrap("db");
+    cut_power("fe1 fe2 fe3");
+    const unsigned *n_fetches = drop("d3", NULL, MSG_BLOCKS);
+    start("d3 fe1");
+    connect_client("fe1", "db");
+    await_message(n_fetches);
+    pass_s(5);
+    cut_power("fe1 d1 d2");
+    release_messages();
+    assert_true(member_on("d3", db)->needs_resync);
+    recover_db("d3", 1);
+    start("fe1 fe2 fe3 d1 d2");
+    pass_s(120);
+    expect_byte("fe3", 'a');
+    expect_kept("d1", 0);
+}
+
 TEST(a_disk_with_writes_is_not_removed, WITH(rig_setup, rig_teardown))
 {
     give_up_h1_and_h2();
