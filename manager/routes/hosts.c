@@ -118,13 +118,30 @@ static json_t *remove_nodes(struct manager *m, const char *host)
     return removal;
 }
 
+/* The rest of the request's time is left for the removal itself. */
+static bool removal_may_wait(const struct operation *op)
+{
+    return manager_now(op->manager) < op->started_ns + op->manager->timing.request_ns * 2 / 3;
+}
+
+/* The leader learns of a new manager only a moment after its host's join or promotion. A demoted
+ * host counts too, because it keeps the role and may have been promoted again. */
+static bool waits_for_manager(const struct operation *op, const char *host)
+{
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(op->manager->book, &cursor, &n);)
+        if (n.principal.role == PRINCIPAL_MANAGER && strcmp(n.host, host) != 0)
+            return removal_may_wait(op);
+    return false;
+}
+
 /* R4: a client host needs half of the managers that it knows, so it must learn of one removal
  * before the next. It gets only a few seconds, because it must not protect a stolen host. */
 static bool waits_for_client_hosts(const struct operation *op, const char *host)
 {
     const struct manager *m = op->manager;
     struct node n;
-    if (manager_now(m) >= op->started_ns + m->timing.request_ns * 2 / 3)
+    if (!removal_may_wait(op))
         return false;
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);) {
         const json_t *record = catalog_get(m->term.catalog, "host", n.host);
@@ -145,14 +162,15 @@ static void remove_host(struct operation *op)
         if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(op, disk, remove_host))
             return;
     }
-    if (!has_manager_elsewhere(m, host)) {
+    bool has_successor = has_manager_elsewhere(m, host);
+    if (has_successor ? waits_for_client_hosts(op, host) : waits_for_manager(op, host)) {
+        operation_sleep(op, m->timing.request_ns / 50, remove_host);
+        return;
+    }
+    if (!has_successor) {
         operation_fail(op, 409, "refused",
                        "no other host runs a manager; start one, or run `qbd host promote` on a "
                        "host that stays");
-        return;
-    }
-    if (waits_for_client_hosts(op, host)) {
-        operation_sleep(op, m->timing.request_ns / 50, remove_host);
         return;
     }
     json_t *changes = json_pack("{sb}", "removed", true);

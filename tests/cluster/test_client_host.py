@@ -27,16 +27,36 @@ def late_hosts(host):
     return [p["subject"] for p in host.json("status")["problems"] if p["code"] == "host_late"]
 
 
+def remove(operator, host):
+    """The disks may refuse a leader that removes its own host before it can confirm that."""
+    result = operator.qbd("host", "remove", host.name, check=False)
+    if result.returncode != 0:
+        require("it is safe to repeat it" in result.stderr, result.stderr)
+        operator.qbd("host", "remove", host.name)
+
+
 def retire(operator, *hosts):
     for host in hosts:
         operator.qbd("disk", "drain", f"{host.name}-disk1")
-        operator.qbd("host", "remove", host.name)
+        remove(operator, host)
         host.end()
 
 
 def use_volume(client):
     client.attach_socket("db")
     client.qbd("detach", "db")
+
+
+def replace_last_host(t, last):
+    """The removal comes before the leader has reached the new manager."""
+    new = Host(t, "f")
+    last.qbd("host", "remove", "client")
+    new.join(last.token(), new.disk())
+    new.qbd("host", "demote")
+    new.qbd("disk", "drain", f"{last.name}-disk1")
+    new.qbd("host", "promote")
+    remove(new, last)
+    return new
 
 
 def scenario(t):
@@ -73,7 +93,7 @@ def scenario(t):
     client.qbd("cluster", "reconnect", last.address, "--manager-key", key)
     wait("all is well", lambda: last.qbd("status", "--check", check=False).returncode == 0)
     use_volume(client)
-    t.compare(last.uri("db"), "image")
+    t.compare(replace_last_host(t, last).uri("db"), "image")
 
 
 main(scenario)

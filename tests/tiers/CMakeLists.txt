@@ -105,7 +105,7 @@ set(rows
   "cluster/mirror               full     nightly  -     45"
   "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
-  "cluster/client_host          nightly  -        -     90"
+  "cluster/client_host          nightly  -        -     100"
   "cluster/late_host            nightly  -        -     60"
   "cluster/lost_managers        nightly  -        -     90"
   "cluster/join                 full     -        -     40"
