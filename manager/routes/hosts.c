@@ -182,9 +182,12 @@ static void remove_host(struct operation *op)
     principals_announce_and_reply(rq, host, 200, removal);
 }
 
+/* A leader that removes its own host may be refused before it has written the host's record. Only
+ * the address book then has the removal, and the request is repeated. */
 void route_remove_host(struct api_request *rq)
 {
     if (has_nodes(rq->manager->book, rq->argument) ||
+        book_host_is_removed(rq->manager->book, rq->argument) ||
         catalog_get(rq->catalog, "host", rq->argument))
         operation_refresh(
             operation_start(rq, sizeof(struct operation), "remove host %s", rq->argument),
