@@ -27,18 +27,10 @@ def late_hosts(host):
     return [p["subject"] for p in host.json("status")["problems"] if p["code"] == "host_late"]
 
 
-def remove(operator, host):
-    """The disks may refuse a leader that removes its own host before it can confirm that."""
-    result = operator.qbd("host", "remove", host.name, check=False)
-    if result.returncode != 0:
-        require("it is safe to repeat it" in result.stderr, result.stderr)
-        operator.qbd("host", "remove", host.name)
-
-
 def retire(operator, *hosts):
     for host in hosts:
         operator.qbd("disk", "drain", f"{host.name}-disk1")
-        remove(operator, host)
+        operator.qbd("host", "remove", host.name)
         host.end()
 
 
@@ -55,7 +47,7 @@ def replace_last_host(t, last):
     new.qbd("host", "demote")
     new.qbd("disk", "drain", f"{last.name}-disk1")
     new.qbd("host", "promote")
-    remove(new, last)
+    new.qbd("host", "remove", last.name)
     return new
 
 

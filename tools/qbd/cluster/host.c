@@ -133,6 +133,13 @@ static int remove_host(struct invocation *in)
 {
     const char *host = in->argument[0];
     json_t *reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host);
+    /* A leader that removes its own host may lose the catalog before it can confirm the removal.
+     * The next leader then completes it. */
+    if (!reply && verb_outcome_is_unknown(in)) {
+        struct why first = in->why;
+        if (!(reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host)))
+            in->why = first;
+    }
     const char *advice = reply && !in->option[VERB_JSON] && could_promote(in)
                              ? "\nthe cluster has fewer than three managers; run qbd host promote "
                                "on a storage host that has none"
