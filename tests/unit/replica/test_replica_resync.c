@@ -70,9 +70,17 @@ static bool is_complete(void *user)
 }
 
 /* Each block must be as of the slot. One in a stale chunk may also be as before the resync. */
+/* It asks in the name of the replica's own disk, because a recovered group refuses other disks. */
 static void check_blocks(struct rr *rr, uint64_t slot, const bool is_stale[CHUNKS])
 {
-    struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
+    struct rr_probe *p = rr_connect(rr);
+    rr_say(p, (struct msg){.type = MSG_HELLO,
+                           .u.hello = {.version = WIRE_VERSION,
+                                       .role = ROLE_REPLICA,
+                                       .cluster = rr->cluster,
+                                       .identity = rr->disk[0].identity,
+                                       .name = "probe"}});
+    rr_take(p, MSG_HELLO);
     for (uint64_t block = 0; block < RR_BLOCKS; block += CHUNK_BLOCKS) {
         rr_ask_blocks(p, 0, block, CHUNK_BLOCKS, acceptor_commit_pos(&rr_group(rr)->acceptor));
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
