@@ -7,7 +7,7 @@
  *   proposer only appends to a log, so e never decreases along a log. */
 #include "consensus/paxos.h"
 
-#include "base/proto/recovery_ballot.h"
+#include "consensus/recovery_ballot.h"
 
 void paxos_log_copy(struct paxos_log *to, const struct paxos_log *from)
 {

@@ -7,7 +7,7 @@
 #include "base/discovery/discovery.h"
 #include "base/rpc/findings.h"
 #include "base/util/must.h"
-#include "manager/control/late.h"
+#include "manager/control/control.h"
 #include "manager/routes/routes.h"
 #include "manager/view/inventory/reach.h"
 

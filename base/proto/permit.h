@@ -29,7 +29,7 @@ enum volume_condition {
     IS_ATTACHED, /* Exclusively. */
     IS_SHARED,   /* Hosts have attached it with --shared, and have tokens of their own. */
     IS_READ_ONLY,
-    IS_DELETED_CLAIM, /* Its snapshots keep it (base/proto/claim.h). Only the manager checks this.
+    IS_DELETED_CLAIM, /* Its snapshots keep it (base/api/claim.h). Only the manager checks this.
                        */
     N_VOLUME_CONDITIONS,
 };

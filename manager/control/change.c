@@ -13,7 +13,6 @@
 
 #include "base/proto/pause.h"
 #include "base/util/must.h"
-#include "manager/control/permission.h"
 #include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 

@@ -94,7 +94,7 @@ struct managed_group {
     struct list changes;                   /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
     struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
-    struct given_up *given_up; /* NULL unless it has members from before a recovery (given_up.h). */
+    struct given_up *given_up; /* NULL unless it has members from before a recovery (given_up.c). */
     /* The planner's view of a closed, healthy group is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -195,7 +195,7 @@ struct term {
     uint32_t usual_incidents; /* The median of all disks. */
     uint64_t book_digest;
     bool has_loaded_nodes;  /* The book has taken the catalog's records. */
-    uint64_t late_since_ns; /* Since when a daemon that answers has been late (late.h), or 0. */
+    uint64_t late_since_ns; /* Since when a daemon that answers has been late (late.c), or 0. */
     bool nodes_changed;
     unsigned n_opens, n_member_commands, n_verify_requests, n_given_up_requests;
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
@@ -637,5 +637,19 @@ static inline void moves_wake(struct manager *m)
     if (m->term.leading)
         manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
 }
+
+/* ---- late.c ---- */
+
+/* Notes that the daemon has saved all removals of the book. It does nothing unless `m` leads. */
+void late_note_informed(struct manager *m, const struct uuid *daemon);
+
+/* The remaining functions are only for the leader. */
+
+void late_tick(struct manager *m);
+/* Returns true if a late daemon answers, and will therefore probably report soon. */
+bool late_awaits_report(struct manager *m);
+/* Returns a new array with the names of the late hosts. With `is_patient`, a daemon that answers
+ * gets a few seconds for its report. */
+json_t *late_hosts(struct manager *m, bool is_patient);
 
 #endif

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See given_up.h.
+/* Finds out whether the members that a recovery has given up have writes that the recovered log
+ * lacks (M26 in docs/internals/cluster.md).
+ *
+ * The findings and an operator's decision are only in the leader's memory. A new leader asks the
+ * members again, and reports those that were not dropped yet.
  *
  * Invariant: an answer stays true while its member keeps its identity and its count of recoveries.
  * A given-up member is therefore asked only in quarantine, where it takes no further write. */
-#include "manager/control/given_up.h"
 
 #include <stdlib.h>
 

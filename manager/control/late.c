@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See late.h. */
-#include "manager/control/late.h"
+/* Finds the storage hosts that may still admit a removed key (docs/internals/trust.md, R6).
+ *
+ * The catalog records which removals each daemon has saved, so that a new leader does not take
+ * every host that is down for a late one. */
+#include "manager/control/control.h"
 
 #include "base/util/uuid.h"
 #include "manager/control/rules.h"

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "manager/control/rules.h"
-#include "manager/control/late.h"
+#include "manager/control/control.h"
 #include "manager/view/inventory/reach.h"
 #include "nbdserver/volume/volume.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See permission.h. */
-#include "manager/control/permission.h"
+/* Asks the table of conditions (base/proto/permit.h), with what only the catalog knows. */
+#include "manager/control/rules.h"
 
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "manager/control/mirror.h"

@@ -10,7 +10,6 @@
 #include <stdlib.h>
 
 #include "manager/control/evidence.h"
-#include "manager/control/given_up.h"
 #include "manager/control/rules.h"
 #include "base/proto/client_list.h"
 #include "base/util/units.h"

@@ -4,7 +4,6 @@
 #include "manager/control/rules.h"
 
 #include "manager/control/evidence.h"
-#include "manager/control/given_up.h"
 
 #define REWRITE_SILENT_NS (60 * NS_PER_S)
 

@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_CONTROL_RULES_H
 #define QBD_MANAGER_CONTROL_RULES_H
 
+#include "base/proto/permit.h"
 #include "manager/control/control.h"
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
@@ -65,5 +66,21 @@ const char *rule_rewrite_obstacle(const struct managed_volume *v);
 /* Returns a group whose last copy may be on the disk, or NULL. */
 const struct managed_group *rule_find_last_copy(const struct manager *m,
                                                 const struct inventory_node *disk);
+
+/* ---- permission.c ---- */
+
+/* Returns the set of conditions of the volume, if it has this label. */
+uint32_t permission_conditions(const struct managed_volume *v, const struct label *label);
+
+/* These functions return 0, or -errno with the reason and the way forward in `why` or c->why. */
+
+/* Asks about actions that change no label, by the last label that the leader has seen. */
+MUST_USE int permission_check(const struct managed_volume *v, uint32_t owned, uint32_t actions,
+                              struct why *why);
+/* For an `edit` whose actions may leave the committed label as it is. */
+MUST_USE int permission_ask(struct change *c, const struct label *committed, uint32_t actions);
+/* Asks about the result of an `edit`. Every change of a lead group passes this check. */
+MUST_USE int permission_check_edit(struct change *c, const struct membership *committed,
+                                   const struct membership *wanted);
 
 #endif

@@ -7,7 +7,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"

@@ -5,7 +5,7 @@
  * them before it replies, so that the caller's next command finds the change in effect. */
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
-#include "manager/control/late.h"
+#include "manager/control/control.h"
 #include "manager/routes/routes.h"
 
 #define ANNOUNCE_TIMEOUT_NS (3 * NS_PER_S)

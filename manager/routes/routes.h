@@ -4,7 +4,7 @@
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
 #include "base/api/join_token.h"
-#include "manager/control/permission.h"
+#include "manager/control/rules.h"
 #include "manager/routes/router.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/watch/watch.h"

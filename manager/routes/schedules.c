@@ -3,7 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
 

@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/crc32c.h"
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"

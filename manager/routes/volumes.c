@@ -11,7 +11,6 @@
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "manager/control/evidence.h"
-#include "manager/control/given_up.h"
 #include "manager/routes/routes.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)

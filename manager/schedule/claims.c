@@ -8,8 +8,8 @@
 
 #include <stdlib.h>
 
-#include "base/proto/claim.h"
-#include "base/proto/snapshot_kind.h"
+#include "base/api/claim.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/must.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"

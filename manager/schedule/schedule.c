@@ -8,7 +8,7 @@
 
 #include "base/status/fields.h"
 #include "base/log/log.h"
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/units.h"

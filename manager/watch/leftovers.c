@@ -7,7 +7,7 @@
 #include <endian.h>
 #include <stdlib.h>
 
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/rpc/principal.h"
 #include "base/util/uuid.h"
 #include "manager/history/conditions.h"

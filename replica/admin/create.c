@@ -10,7 +10,7 @@
 #include <errno.h>
 
 #include "base/proto/layout.h"
-#include "base/proto/recovery_ballot.h"
+#include "consensus/recovery_ballot.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/admin/drop.h"

@@ -10,7 +10,7 @@
 #include <stdlib.h>
 
 #include "base/daemon/write_check.h"
-#include "base/proto/recovery_ballot.h"
+#include "consensus/recovery_ballot.h"
 #include "base/rpc/findings.h"
 #include "base/status/status.h"
 #include "base/util/uuid.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The JSON form of volumes and disks (docs/reference/health.md). */
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/proto/erasure.h"
 #include "manager/view/health/health_internal.h"
 

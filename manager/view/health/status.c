@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
 #include "base/util/uuid.h"

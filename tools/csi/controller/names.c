@@ -5,8 +5,8 @@
 #include <stdio.h>
 
 #include "tools/csi/controller/controller.h"
-#include "base/proto/claim.h"
-#include "base/proto/snapshot_kind.h"
+#include "base/api/claim.h"
+#include "base/api/snapshot_kind.h"
 
 #define HASH_DIGITS 16
 #define REQUEST_DIGITS 4

@@ -5,7 +5,7 @@
 
 #include "base/proto/table.h"
 #include "base/log/log.h"
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "tools/csi/controller/controller.h"
 
 /* A manager of version 0.2 reports no kind. */

@@ -5,7 +5,7 @@
 #include <errno.h>
 
 #include "base/log/log.h"
-#include "base/proto/claim.h"
+#include "base/api/claim.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"

@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"

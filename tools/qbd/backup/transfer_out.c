@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/parse.h"

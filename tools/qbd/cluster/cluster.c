@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/setup/command.h"
+#include "tools/qbd/host/command.h"
 
 static int get_settings(struct invocation *in)
 {

@@ -3,7 +3,7 @@
  * These commands only request it and watch it, so they can be interrupted and repeated. */
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
-#include "tools/qbd/setup/command.h"
+#include "tools/qbd/host/command.h"
 
 static int list_disks(struct invocation *in)
 {

@@ -2,7 +2,7 @@
 /* The command qbd host (docs/guide/maintenance.md). */
 #include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
-#include "tools/qbd/setup/command.h"
+#include "tools/qbd/host/command.h"
 
 /* The API's role "manager" does not say what the host stores. */
 static void explain_role(const struct invocation *in, json_t *host)

@@ -2,7 +2,7 @@
 /* See together.h. */
 #include "tools/qbd/volume/together.h"
 
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 #include "base/util/text.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See disruption.h. During an upgrade, the front end that is asked here may still run 0.2. */
-#include "tools/qbd/setup/disruption.h"
+#include "tools/qbd/host/disruption.h"
 
 #include <stdarg.h>
 #include <stdlib.h>

@@ -2,10 +2,10 @@
 /* A recovery writes its entry under a ballot of its own. The proposer's id in that ballot says that
  * it is a recovery, and names the count of recoveries that the survivor had before. A ballot
  * history thereby shows where each recovery has left the earlier log (M26). */
-#ifndef QBD_BASE_PROTO_RECOVERY_BALLOT_H
-#define QBD_BASE_PROTO_RECOVERY_BALLOT_H
+#ifndef QBD_CONSENSUS_RECOVERY_BALLOT_H
+#define QBD_CONSENSUS_RECOVERY_BALLOT_H
 
-#include "base/proto/membership.h"
+#include "base/proto/msg.h"
 
 struct recovery_proposer {
     uint8_t random[7];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See restart.h. The leader decides whose turn it is (manager/routes/restart.c). */
-#include "tools/qbd/setup/restart.h"
+#include "tools/qbd/host/restart.h"
 
 #include <unistd.h>
 
@@ -8,7 +8,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/setup/disruption.h"
+#include "tools/qbd/host/disruption.h"
 #include "tools/qbd/setup/service.h"
 
 #define PATH_BYTES 2000u

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See managers.h. The daemons of a host merge its book.json, and so spread what a command writes
  * there. */
-#include "tools/qbd/setup/managers.h"
+#include "tools/qbd/host/managers.h"
 
 #include <unistd.h>
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See snapshot_kind.h. */
-#include "base/proto/snapshot_kind.h"
+#include "base/api/snapshot_kind.h"
 
 #include "base/proto/mirror.h"
 #include "base/tls/pki.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command lines of the commands that change this host. The other files have their steps. */
-#include "tools/qbd/setup/command.h"
+#include "tools/qbd/host/command.h"
 
 #include <stdlib.h>
 
@@ -9,10 +9,10 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/setup/credentials.h"
-#include "tools/qbd/setup/managers.h"
+#include "tools/qbd/host/managers.h"
 #include "tools/qbd/setup/operator_key.h"
 #include "tools/qbd/setup/reporter.h"
-#include "tools/qbd/setup/restart.h"
+#include "tools/qbd/host/restart.h"
 #include "tools/qbd/setup/service.h"
 #include "tools/qbd/setup/setup.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Restarts the daemons of this host while the volumes stay in use (docs/guide/upgrade.md).
  * A result of type int is 0, or -1 with the reason in `why`. */
-#ifndef QBD_TOOLS_QBD_SETUP_RESTART_H
-#define QBD_TOOLS_QBD_SETUP_RESTART_H
+#ifndef QBD_TOOLS_QBD_HOST_RESTART_H
+#define QBD_TOOLS_QBD_HOST_RESTART_H
 
 #include "tools/qbd/setup/host.h"
 

@@ -2,8 +2,8 @@
 /* The commands that end the manager of this host, find the managers again, and replace lost ones
  * (docs/guide/rescue.md). Each may be repeated after an interruption.
  * A result of type int is 0, or -1 with the reason in `why`. */
-#ifndef QBD_TOOLS_QBD_SETUP_MANAGERS_H
-#define QBD_TOOLS_QBD_SETUP_MANAGERS_H
+#ifndef QBD_TOOLS_QBD_HOST_MANAGERS_H
+#define QBD_TOOLS_QBD_HOST_MANAGERS_H
 
 #include "base/tls/pki.h"
 #include "tools/qbd/setup/nodes.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The commands that set up and run this host as a member of a cluster. argv[0] is the name for
  * messages. Each returns its exit status. */
-#ifndef QBD_TOOLS_QBD_SETUP_COMMAND_H
-#define QBD_TOOLS_QBD_SETUP_COMMAND_H
+#ifndef QBD_TOOLS_QBD_HOST_COMMAND_H
+#define QBD_TOOLS_QBD_HOST_COMMAND_H
 
 #include "tools/qbd/common/command.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Finds the clients that may not survive a restart of this host's front end. */
-#ifndef QBD_TOOLS_QBD_SETUP_DISRUPTION_H
-#define QBD_TOOLS_QBD_SETUP_DISRUPTION_H
+#ifndef QBD_TOOLS_QBD_HOST_DISRUPTION_H
+#define QBD_TOOLS_QBD_HOST_DISRUPTION_H
 
 #include "tools/qbd/setup/host.h"
 

@@ -3,8 +3,8 @@
  *
  * Version 0.2 stores the purpose only in the snapshot's name. A name therefore counts only if it
  * has the complete form that qbd generates. Any other snapshot belongs to a user, and is kept. */
-#ifndef QBD_BASE_PROTO_SNAPSHOT_KIND_H
-#define QBD_BASE_PROTO_SNAPSHOT_KIND_H
+#ifndef QBD_BASE_API_SNAPSHOT_KIND_H
+#define QBD_BASE_API_SNAPSHOT_KIND_H
 
 #include "base/proto/table.h"
 
