@@ -632,8 +632,7 @@ TEST(a_forced_promotion_frees_the_unfinished_round_before_its_rollback)
     ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
     die_at(B, "roll-back", "db");
     assert_int_equal(count_partial_snapshots(), 0);
-    must_run_at(B);
-    expect_one_instant(B);
+    force_promotion(B);
 }
 
 TEST(a_planned_switch_leaves_no_volume_behind)
