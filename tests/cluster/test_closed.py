@@ -67,7 +67,7 @@ def strangers(a, b, guest):
 
 def one_command(a, b, guest):
     own = writer(secure(a, "vol1", a))
-    command = refusal(b, "vol1").split(": qbd ")[1].split()
+    command = refusal(b, "vol1").split("`")[1].split()[1:]
     a.qbd(*command)
     plain = [writer(host.uri("vol1")) for host in (a, b)]
     require("plain_access" in str(a.json("status")["notes"]), "the status lacks its note")
