@@ -453,9 +453,10 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     if (label.state == LABEL_CREATING)
         label.state = LABEL_LIVE;
     /* The label may be of a truncated entry. A rollback must not name slots that are used again. */
-    if (label.job == LABEL_JOB_ROLLBACK && label.rollback_to >= e->slot)
-        label.job = LABEL_JOB_NONE;
-    if (label.job != LABEL_JOB_ROLLBACK) { /* The writes of a finished rollback may be lost. */
+    if (label.rewrite == LABEL_REWRITE_ROLLBACK && label.rollback_to >= e->slot)
+        label.rewrite = LABEL_REWRITE_NONE;
+    if (label.rewrite !=
+        LABEL_REWRITE_ROLLBACK) { /* The writes of a finished rollback may be lost. */
         label.rollback_state = ROLLBACK_NONE;
         label.rollback_to = label.rollback_from = 0;
     }

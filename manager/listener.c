@@ -46,7 +46,7 @@ static void add_found(struct find_reply *reply, const struct managed_volume *v, 
         reply->found[reply->n++] = (struct found_group){v->id, v->first.membership};
 }
 
-/* A holder asks only for listed secondary groups, and may know of their span before the leader
+/* A holder asks only for listed further groups, and may know of their span before the leader
  * does. */
 static void add_by_id(struct find_reply *reply, const struct managed_group *g)
 {

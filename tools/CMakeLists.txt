@@ -14,9 +14,11 @@ pkg_check_modules(SECCOMP REQUIRED IMPORTED_TARGET libseccomp)
 pkg_check_modules(UTIL_LINUX REQUIRED IMPORTED_TARGET blkid mount)
 find_package(Threads REQUIRED)
 
-library(qbd_tools qbd/*/* qbd/* USES qbd_view
+# qbd and qbd-csi share these folders.
+library(qbd_tools_lib lib/* device USES qbd_view
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX Threads::Threads m)
+library(qbd_tools qbd/* USES qbd_tools_lib)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)
 add_subdirectory(csi)

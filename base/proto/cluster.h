@@ -262,7 +262,7 @@ struct find_reply {
 
 /* ---- COMMAND: a manager asks a front end to open the message's group, or to change it ---- */
 
-/* A command for a secondary group needs a front end that has its volume open, and otherwise fails
+/* A command for a further group needs a front end that has its volume open, and otherwise fails
  * with ENOTCONN. It can change only the members, and the label's level and n_replicas. */
 enum command_verb {
     /* Holds the volume for a while even without clients. `membership` says where its members are.
@@ -293,7 +293,7 @@ struct group_command {
     uint32_t flags; /* enum command_flag */
     struct membership membership;
     /* For COMMAND_CHANGE. The holder sets the label's table_version, rollback_from, rollback_state,
-     * epoch, unsettled_from and handled_recoveries. */
+     * change_number, unsettled_from and handled_recoveries. */
     struct table_change table_change;
 };
 

@@ -59,7 +59,7 @@ static bool base_is_valid(const struct label *l)
 {
     const struct clone_base *b = &l->base;
     if (b->group == 0)
-        return bytes_are_zero(b, sizeof *b) && l->job != LABEL_JOB_FLATTEN;
+        return bytes_are_zero(b, sizeof *b) && l->rewrite != LABEL_REWRITE_FLATTEN;
     return (l->flags & LABEL_CLONE) && !uuid_is_zero(&b->snapshot.id) && b->snapshot.at.slot > 0 &&
            b->size_blocks > 0 && b->size_blocks <= GROUP_BLOCKS_MAX;
 }
@@ -67,7 +67,8 @@ static bool base_is_valid(const struct label *l)
 static bool rewrite_is_valid(const struct label *l)
 {
     return l->rollback_state <= ROLLBACK_NO_SPACE &&
-           (l->job == LABEL_JOB_ROLLBACK ? l->rollback_to > 0 : l->job <= LABEL_JOB_FLATTEN);
+           (l->rewrite == LABEL_REWRITE_ROLLBACK ? l->rollback_to > 0
+                                                 : l->rewrite <= LABEL_REWRITE_FLATTEN);
 }
 
 /* A label of a higher level may use further flags and fields. It is valid, so that it can be

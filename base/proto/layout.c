@@ -30,8 +30,8 @@ bool layout_is_valid(const struct membership *m)
     if (!bytes_are_zero(l->span + n, (SPANS_MAX - n) * sizeof *l->span) ||
         layout_count_groups(l) > LAYOUT_GROUPS_MAX)
         return false;
-    return label_is_secondary(l) ? l->root == l->span[0].first_group
-                                 : m->size_blocks <= layout_of(0, l).n_blocks;
+    return label_is_further(l) ? l->lead_group == l->span[0].first_group
+                               : m->size_blocks <= layout_of(0, l).n_blocks;
 }
 
 uint32_t layout_count_groups(const struct label *label)
@@ -86,14 +86,14 @@ uint32_t layout_index(const struct layout *l, uint64_t group)
     return LAYOUT_NO_INDEX;
 }
 
-struct membership layout_found_secondary(const struct label *lead, uint32_t index)
+struct membership layout_found_further(const struct label *lead, uint32_t index)
 {
     struct layout l = layout_of(0, lead);
     const struct layout_span *s = span_of(&l, index);
     struct membership m = {.size_blocks = s->group_blocks,
-                           .label = {.root = l.span[0].first_group,
+                           .label = {.lead_group = l.span[0].first_group,
                                      .generation = lead->recoveries,
-                                     .root_table_version = lead->table_version,
+                                     .lead_table_version = lead->table_version,
                                      .flags = lead->flags & (LABEL_CLONE | LABEL_SMALL_SECTORS),
                                      .n_replicas = lead->n_replicas,
                                      .n_data_fragments = lead->n_data_fragments,

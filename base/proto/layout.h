@@ -48,7 +48,7 @@ struct block_cursor {
 
 /* Checks the spans of an untrusted membership, and that a lead group's size fits into them. */
 MUST_USE bool layout_is_valid(const struct membership *m);
-/* Returns the layout in the valid label of this group. A secondary group knows it up to its own
+/* Returns the layout in the valid label of this group. A further group knows it up to its own
  * span. */
 struct layout layout_of(uint64_t group, const struct label *label);
 /* Returns the number of groups that a valid label lists. */
@@ -80,11 +80,11 @@ struct group_range layout_map(const struct layout *l, struct block_range range);
 uint32_t stripe_set_split(const struct stripe_set *r, struct block_range range,
                           struct group_range ret[LAYOUT_WIDTH_MAX]);
 
-/* Returns the membership with which a secondary group is founded, without its voters. `lead`
- * is the label of the lead group, and its spans must already include the secondary group. */
-struct membership layout_found_secondary(const struct label *lead, uint32_t index);
+/* Returns the membership with which a further group is founded, without its voters. `lead`
+ * is the label of the lead group, and its spans must already include the further group. */
+struct membership layout_found_further(const struct label *lead, uint32_t index);
 
-/* "NAME" for a lead group, and "NAME (part 3)" for a secondary group. */
+/* "NAME" for a lead group, and "NAME (part 3)" for a further group. */
 struct part_name {
     char s[NAME_MAX_BYTES + 20];
 };

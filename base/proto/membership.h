@@ -156,10 +156,10 @@ struct clone_base {
 #define CLONE_DEPTH_MAX 8 /* The longest chain of bases. */
 
 /* A rewrite, which every holder of the volume continues (docs/internals/snapshots.md). */
-enum label_job {
-    LABEL_JOB_NONE = 0,
-    LABEL_JOB_FLATTEN = 1,
-    LABEL_JOB_ROLLBACK = 2, /* The volume admits no client. */
+enum label_rewrite {
+    LABEL_REWRITE_NONE = 0,
+    LABEL_REWRITE_FLATTEN = 1,
+    LABEL_REWRITE_ROLLBACK = 2, /* The volume admits no client. */
 };
 
 /* The phase of the label's rollback, or the outcome of the last one. */
@@ -215,8 +215,8 @@ struct label {
     /* The host to which the volume is attached exclusively, or "" if the volume is shared. */
     char attached_to[NAME_MAX_BYTES];
     uint64_t token; /* The fencing token. Client connections end when it changes. */
-    /* Managers use the catalog with the highest generation. In a secondary group, it is the lead
-     * group's count of recoveries when the secondary group was created. */
+    /* Managers use the catalog with the highest generation. In a further group, it is the lead
+     * group's count of recoveries when the further group was created. */
     uint64_t generation;
     uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
     uint8_t state;       /* enum label_state */
@@ -227,7 +227,7 @@ struct label {
     /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
     uint32_t table_version;   /* Counts the changes of the group's table (base/proto/table.h). */
-    uint8_t job;              /* The rewrite: enum label_job. */
+    uint8_t rewrite;          /* enum label_rewrite */
     uint8_t rollback_state;   /* enum rollback_state */
     uint8_t n_data_fragments; /* STRIPE_BLOCKS in a coded group, or else 0. It never changes. */
     uint8_t mirror_role;      /* enum mirror_role (base/proto/mirror.h) */
@@ -237,17 +237,17 @@ struct label {
         uint64_t rollback_bad_offset; /* With ROLLBACK_UNREADABLE: the first byte of the chunk. */
     };
     /* The fields up to `span` tie the groups of a volume together (docs/internals/wide.md). */
-    uint64_t root; /* In a secondary group, the id of its lead group. In a lead group, 0. */
-    /* The change number. The lead group raises it for each change that the secondary groups must
-     * repeat. They then copy it. */
-    uint64_t epoch;
-    /* In a lead group: 0, or the slot of the first change that some secondary group may not have
+    uint64_t lead_group; /* In a further group, the id of its lead group. In a lead group, 0. */
+    /* The lead group raises it for each change that the further groups must repeat. They then copy
+     * it. */
+    uint64_t change_number;
+    /* In a lead group: 0, or the slot of the first change that some further group may not have
      * repeated. */
     uint64_t unsettled_from;
     uint32_t handled_recoveries; /* The count of recoveries that a holder has acted upon. */
     union {
-        /* In a secondary group: the lead group may list it only at this version of its table. */
-        uint32_t root_table_version;
+        /* In a further group: the lead group may list it only at this version of its table. */
+        uint32_t lead_table_version;
         uint32_t untrimmed_end_mib; /* In a lead group. See label_untrimmed_end(). */
     };
     struct span span[SPANS_MAX]; /* Unused spans are zero. */
@@ -276,15 +276,15 @@ static inline uint32_t label_unit_blocks(const struct label *l)
     return label_is_coded(l) ? STRIPE_BLOCKS : 1;
 }
 
-static inline bool label_is_secondary(const struct label *l)
+static inline bool label_is_further(const struct label *l)
 {
-    return l->root != 0;
+    return l->lead_group != 0;
 }
 
 /* Returns the id of the volume to which the group with this label belongs. */
 static inline uint64_t label_volume(const struct label *l, uint64_t group)
 {
-    return label_is_secondary(l) ? l->root : group;
+    return label_is_further(l) ? l->lead_group : group;
 }
 
 /* After a shrink, the lead group's label says how far data may still lie beyond the volume's end
@@ -294,7 +294,7 @@ static inline uint64_t label_volume(const struct label *l, uint64_t group)
 /* Returns the block at which the untrimmed range ends, or 0 if there is no such range. */
 static inline uint64_t label_untrimmed_end(const struct label *l)
 {
-    return label_is_secondary(l) ? 0 : l->untrimmed_end_mib * SHRINK_UNIT_BLOCKS;
+    return label_is_further(l) ? 0 : l->untrimmed_end_mib * SHRINK_UNIT_BLOCKS;
 }
 
 /* The spans of a volume cover at most 2^28 MiB, so the end fits. */
@@ -304,7 +304,7 @@ static inline void label_set_untrimmed_end(struct label *lead, uint64_t block)
 }
 
 /* Returns true if `qbd recover` has changed the group, and no holder has acted upon that yet. It
- * matters only in a volume with secondary groups. */
+ * matters only in a volume with further groups. */
 static inline bool label_is_newly_recovered(const struct label *l)
 {
     return l->handled_recoveries != l->recoveries;

@@ -111,8 +111,8 @@ uint32_t label_conditions(const struct label *l)
         [IS_DEMOTED] = l->mirror_role == MIRROR_DEMOTED,
         [IS_RECEIVING] = l->mirror_role == MIRROR_RECEIVING,
         [IS_COMPLETE] = l->mirror_role == MIRROR_COMPLETE,
-        [IS_ROLLING_BACK] = l->job == LABEL_JOB_ROLLBACK,
-        [IS_FLATTENING] = l->job == LABEL_JOB_FLATTEN,
+        [IS_ROLLING_BACK] = l->rewrite == LABEL_REWRITE_ROLLBACK,
+        [IS_FLATTENING] = l->rewrite == LABEL_REWRITE_FLATTEN,
         [IS_ATTACHED] = l->attached_to[0],
         [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
         [IS_READ_ONLY] = l->flags & LABEL_READ_ONLY,
@@ -190,11 +190,11 @@ static uint32_t property_actions(const struct label *a, const struct label *b, s
 static uint32_t rewrite_actions(const struct label *a, const struct label *b, struct label *rest)
 {
     uint32_t actions = 0;
-    if (b->job == LABEL_JOB_ROLLBACK && (DIFFERS(job) || DIFFERS(rollback_to)))
+    if (b->rewrite == LABEL_REWRITE_ROLLBACK && (DIFFERS(rewrite) || DIFFERS(rollback_to)))
         actions = ACTION_ROLL_BACK;
-    else if (DIFFERS(job))
-        actions = b->job == LABEL_JOB_FLATTEN ? ACTION_FLATTEN : ACTION_CANCEL;
-    TAKE(job);
+    else if (DIFFERS(rewrite))
+        actions = b->rewrite == LABEL_REWRITE_FLATTEN ? ACTION_FLATTEN : ACTION_CANCEL;
+    TAKE(rewrite);
     TAKE(rollback_to);
     TAKE(rollback_room_bytes);
     return actions;
@@ -208,7 +208,7 @@ static void take_bookkeeping(const struct label *b, struct label *rest)
     TAKE(table_version);
     TAKE(rollback_from);
     TAKE(rollback_state);
-    TAKE(epoch);
+    TAKE(change_number);
     TAKE(unsettled_from);
     TAKE(handled_recoveries);
     TAKE(untrimmed_end_mib);

@@ -14,7 +14,7 @@
 
 static inline bool rollback_trial_is_running(const struct label *l)
 {
-    return l->job == LABEL_JOB_ROLLBACK && l->rollback_state == ROLLBACK_CHECKING &&
+    return l->rewrite == LABEL_REWRITE_ROLLBACK && l->rollback_state == ROLLBACK_CHECKING &&
            l->rollback_room_bytes == ROLLBACK_TRIAL;
 }
 

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The marks of a group that `qbd recover --zero-lost` has founded anew. Such a lead group has lost
- * its table, and adopts the snapshots that its secondary groups still have (W16).
+ * its table, and adopts the snapshots that its further groups still have (W16).
  */
 #ifndef QBD_BASE_PROTO_SNAPSHOT_RECOVERY_H
 #define QBD_BASE_PROTO_SNAPSHOT_RECOVERY_H
 
 #include "base/proto/table.h"
 
-/* The handled_recoveries of a new lead group until it has adopted the snapshots of its secondary
+/* The handled_recoveries of a new lead group until it has adopted the snapshots of its further
  * groups. */
 #define SNAPSHOT_RECOVERY_DUE UINT32_MAX
 /* The owner of an adopted snapshot, whose blocks the lead group lacks. The hashes of parties are

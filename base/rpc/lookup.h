@@ -16,7 +16,7 @@
 /* Returns true if clients may use the volume and its snapshots. */
 static inline bool label_is_exported(const struct label *label)
 {
-    return label->state == LABEL_LIVE && !label_is_secondary(label) &&
+    return label->state == LABEL_LIVE && !label_is_further(label) &&
            !(label->flags & (LABEL_CATALOG | LABEL_HIDDEN));
 }
 

@@ -2,7 +2,7 @@
 /* Plans and creates the groups of a new span, for a new volume or for its growth (W14).
  *
  * Invariants:
- * - No secondary group is created before a majority of its lead group exists.
+ * - No further group is created before a majority of its lead group exists.
  * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
  *   a failed operation leaves behind.
  * - Beside a witness or in a coded group, each voter with data exists or can still be created
@@ -172,7 +172,7 @@ void allocation_refuse(struct operation *op, int err)
 struct membership allocation_membership(const struct allocation *a, uint32_t i)
 {
     uint32_t index = a->first_index + i;
-    struct membership m = index == 0 ? a->lead : layout_found_secondary(&a->lead.label, index);
+    struct membership m = index == 0 ? a->lead : layout_found_further(&a->lead.label, index);
     m.n_voters = count_voters(a);
     memcpy(m.voter, a->group[i].voter, sizeof m.voter);
     return m;
@@ -184,7 +184,7 @@ static void on_reported(void *user)
     op->allocation->done(op);
 }
 
-/* The status would call a listed secondary group missing until a disk has reported it. */
+/* The status would call a listed further group missing until a disk has reported it. */
 static void finish(struct allocation *a)
 {
     struct manager *m = a->op->manager;

@@ -5,7 +5,7 @@
  * and sends it back as a compare-and-swap. A group has one attempt in flight at a time. The leader
  * is itself the holder of the catalog, and of no other volume.
  *
- * W15: an attempt for a secondary group first has the lead group opened, and stays with that front
+ * W15: an attempt for a further group first has the lead group opened, and stays with that front
  * end. */
 #include <stdarg.h>
 #include <stdio.h>

@@ -51,7 +51,7 @@ struct snapshots_query {
     uint64_t started_ns;
     unsigned n_tried, n_pending;
     bool was_behind;
-    struct space_sum *sum; /* Set while the secondary groups are asked for their space. */
+    struct space_sum *sum; /* Set while the further groups are asked for their space. */
 };
 
 enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
@@ -60,7 +60,7 @@ enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, R
 struct managed_group {
     struct manager *manager;
     struct managed_volume *volume;
-    struct managed_group *next; /* The volume's next secondary group, in no order. */
+    struct managed_group *next; /* The volume's next further group, in no order. */
     uint64_t id;
     uint32_t index; /* 0 for the lead group, and LAYOUT_NO_INDEX if the lead group is not known to
                        list it. */
@@ -111,7 +111,7 @@ struct volume_user {
 
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
  * clones belong to the volume. Its first group is the lead group, which has its label and its
- * snapshot table. It has a secondary group for each group that the lead group lists, and for each
+ * snapshot table. It has a further group for each group that the lead group lists, and for each
  * that a disk reports. */
 struct managed_volume {
     struct manager *manager;
@@ -184,9 +184,9 @@ struct term {
     bool fenced, ending, closed;
     uint64_t started_ns, leased_ns;
 
-    struct hash volumes;     /* id -> struct managed_volume */
-    struct hash secondaries; /* id -> struct managed_group */
-    json_t *names;           /* A volume's name -> the id of the record that owns it */
+    struct hash volumes;        /* id -> struct managed_volume */
+    struct hash further_groups; /* id -> struct managed_group */
+    json_t *names;              /* A volume's name -> the id of the record that owns it */
     /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be
      * NULL. */
     json_t *founders;
@@ -358,13 +358,13 @@ struct requested_move {
     struct uuid from, to;
 };
 
-/* Visits the lead group, and then the listed and the unlisted secondary groups. */
+/* Visits the lead group, and then the listed and the unlisted further groups. */
 #define for_each_group(g, v) for (__typeof__(&(v)->first) g = &(v)->first; g; g = g->next)
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id);
 /* Finds or adds a group of the volume. */
 struct managed_group *group_get(struct managed_volume *v, uint64_t id);
-/* Returns a lead group or a secondary group as it was last seen, or NULL. */
+/* Returns a lead group or a further group as it was last seen, or NULL. */
 struct managed_group *group_peek(const struct manager *m, uint64_t id);
 /* Call it when the reports of a group have changed. */
 void group_notice(struct manager *m, uint64_t id);

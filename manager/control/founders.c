@@ -120,9 +120,9 @@ static struct membership first_membership(const struct managed_group *g)
     TEXT_SET(m.label.name, now->name);
     memcpy(m.label.span, now->span, sizeof now->span);
     if (g->index > 0) {
-        m = layout_found_secondary(managed_label(g->volume), g->index);
+        m = layout_found_further(managed_label(g->volume), g->index);
         m.label.generation = now->generation;
-        m.label.root_table_version = now->root_table_version;
+        m.label.lead_table_version = now->lead_table_version;
     }
     m.n_voters = g->membership.n_voters;
     memcpy(m.voter, g->membership.voter, sizeof m.voter);

@@ -20,8 +20,8 @@ void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
 
 struct managed_group *group_get(struct managed_volume *v, uint64_t id)
 {
-    struct hash *secondaries = &v->manager->term.secondaries;
-    struct managed_group *g = id == v->id ? &v->first : hash_get(secondaries, id);
+    struct hash *further_groups = &v->manager->term.further_groups;
+    struct managed_group *g = id == v->id ? &v->first : hash_get(further_groups, id);
     if (g)
         return g;
     g = must_calloc(1, sizeof *g);
@@ -29,14 +29,14 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id)
     g->index = LAYOUT_NO_INDEX;
     g->next = v->first.next;
     v->first.next = g;
-    hash_put(secondaries, id, g);
+    hash_put(further_groups, id, g);
     return g;
 }
 
 struct managed_group *group_peek(const struct manager *m, uint64_t id)
 {
     struct managed_volume *v = managed_peek(m, id);
-    return v ? &v->first : hash_get(&m->term.secondaries, id);
+    return v ? &v->first : hash_get(&m->term.further_groups, id);
 }
 
 void group_notice(struct manager *m, uint64_t id)
@@ -49,7 +49,7 @@ void group_notice(struct manager *m, uint64_t id)
         return;
     group_follow_reports(g);
     group_wake(g, 0);
-    if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many secondary groups. */
+    if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many further groups. */
         managed_wake(g->volume, RETRY_MIN_NS);
 }
 
@@ -74,15 +74,15 @@ struct part_name group_name(const struct managed_group *g)
 
 uint32_t groups_count(const struct manager *m)
 {
-    return m->term.volumes.n + m->term.secondaries.n;
+    return m->term.volumes.n + m->term.further_groups.n;
 }
 
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor)
 {
     struct managed_volume *v = managed_next(m, cursor);
     struct managed_group *g = v ? &v->first : NULL;
-    while (!g && *cursor - m->term.volumes.cap < m->term.secondaries.cap)
-        g = m->term.secondaries.slot[(*cursor)++ - m->term.volumes.cap].value;
+    while (!g && *cursor - m->term.volumes.cap < m->term.further_groups.cap)
+        g = m->term.further_groups.slot[(*cursor)++ - m->term.volumes.cap].value;
     return g;
 }
 
@@ -99,7 +99,7 @@ const struct inventory_member *group_members(const struct managed_group *g)
 
 /* A recovered lead group may list fewer groups than before. With encrypt-data off, a forged label
  * may list the catalog, which must not be moved or deleted with that volume. */
-static void index_secondaries(struct managed_volume *v)
+static void index_further_groups(struct managed_volume *v)
 {
     struct layout layout = layout_of(v->id, managed_label(v));
     for (uint32_t i = 1; i < layout.n_groups; i++)
@@ -120,7 +120,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     bool has_new_spans = g->index == 0 && memcmp(was->span, is->span, sizeof is->span) != 0;
     if (g->index > 0 && !membership_same_voters(&g->membership, committed) && group_move(g).exists)
         managed_wake(g->volume, 0);
-    if (g->index == 0 && (was->job != is->job || was->rollback_from != is->rollback_from)) {
+    if (g->index == 0 && (was->rewrite != is->rewrite || was->rollback_from != is->rollback_from)) {
         memset(&g->volume->progress, 0, sizeof g->volume->progress);
         g->volume->progress.moved_ns = manager_now(g->manager);
     }
@@ -129,7 +129,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     g->surveyed_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
     if (has_new_spans)
-        index_secondaries(g->volume);
+        index_further_groups(g->volume);
     member_create_listed(g);
 }
 
@@ -147,7 +147,7 @@ void group_follow_reports(struct managed_group *g)
 }
 
 /* The removal of a member does not count. It is safe at any time, and a bad disk may delay it.
- * A request does not keep a listed secondary group from healing, because it may be waiting for
+ * A request does not keep a listed further group from healing, because it may be waiting for
  * that. */
 bool group_is_busy(const struct managed_group *g)
 {

@@ -91,7 +91,8 @@ bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns)
     uint32_t n_idle = 0;
     for_each_group(g, v)
         n_idle += g->index != LAYOUT_NO_INDEX &&
-                  g->membership.label.epoch == managed_label(v)->epoch && part_is_idle(g, since_ns);
+                  g->membership.label.change_number == managed_label(v)->change_number &&
+                  part_is_idle(g, since_ns);
     return row && row->size_blocks == v->first.membership.size_blocks &&
            n_idle == layout_count_groups(managed_label(v));
 }
@@ -100,7 +101,7 @@ const struct snapshot_row *mirror_find_spare_snapshot(const struct managed_volum
 {
     const struct label *l = managed_label(v);
     for (unsigned i = 0;
-         l->mirror_role == MIRROR_PRIMARY && !l->job && i < table_n_rows(v->snapshots); i++) {
+         l->mirror_role == MIRROR_PRIMARY && !l->rewrite && i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (mirror_owns(row) && snapshot_has_data(row) &&
             table_count_pins(v->snapshots, row->ref.at.slot) == 0)

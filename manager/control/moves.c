@@ -137,7 +137,7 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
                               s->disks[m->disk->index].state == PLAN_DISK_UP;
         }
     }
-    /* Without the lead group, a secondary group has no holder. Its moves must not delay other
+    /* Without the lead group, a further group has no holder. Its moves must not delay other
      * volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)

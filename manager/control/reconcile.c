@@ -3,7 +3,7 @@
  *
  * The label is the truth, and the record follows it. reconcile_volume() runs when the volume or a
  * disk has changed. It sets the volume's timer only while work remains, so a healthy volume costs
- * nothing. A change of a secondary group runs only reconcile_secondary(), which does not visit the
+ * nothing. A change of a further group runs only reconcile_further(), which does not visit the
  * other groups. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -63,17 +63,17 @@ static void cancel_commands(struct managed_group *g)
     g->n_member_commands = 0;
 }
 
-static void forget_secondary(struct managed_group *secondary)
+static void forget_further(struct managed_group *further)
 {
-    assert(secondary != &secondary->volume->first);
-    struct managed_group **p = &secondary->volume->first.next;
-    cancel_commands(secondary);
-    while (*p != secondary)
+    assert(further != &further->volume->first);
+    struct managed_group **p = &further->volume->first.next;
+    cancel_commands(further);
+    while (*p != further)
         p = &(*p)->next;
-    *p = secondary->next;
-    hash_remove(&secondary->manager->term.secondaries, secondary->id);
-    timer_cancel(secondary->manager->reactor, &secondary->timer);
-    free(secondary);
+    *p = further->next;
+    hash_remove(&further->manager->term.further_groups, further->id);
+    timer_cancel(further->manager->reactor, &further->timer);
+    free(further);
 }
 
 static void free_volume(struct managed_volume *v)
@@ -81,7 +81,7 @@ static void free_volume(struct managed_volume *v)
     assert(v->n_operations == 0);
     cancel_commands(&v->first);
     while (v->first.next)
-        forget_secondary(v->first.next);
+        forget_further(v->first.next);
     timer_cancel(v->manager->reactor, &v->first.timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
@@ -94,9 +94,9 @@ void reconcile_forget_all(struct manager *m)
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         free_volume(v);
-    assert(m->term.secondaries.n == 0 && m->term.n_member_commands == 0);
+    assert(m->term.further_groups.n == 0 && m->term.n_member_commands == 0);
     hash_free(&m->term.volumes);
-    hash_free(&m->term.secondaries);
+    hash_free(&m->term.further_groups);
     json_decref(m->term.names);
     m->term.names = NULL;
 }
@@ -234,15 +234,15 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
     }
 }
 
-/* ---- unlisted secondary groups ---- */
+/* ---- unlisted further groups ---- */
 
 /* W16: the former size is lost, so the volume gets the largest size that it can have had. */
-static void list_lost_spans(struct managed_volume *v, const struct label *secondary)
+static void list_lost_spans(struct managed_volume *v, const struct label *further)
 {
     struct membership wanted = v->first.membership;
     MARK("manager: a recovered lead group lists its lost spans again");
-    memcpy(wanted.label.span, secondary->span, sizeof secondary->span);
-    wanted.size_blocks = layout_of(v->id, secondary).n_blocks;
+    memcpy(wanted.label.span, further->span, sizeof further->span);
+    wanted.size_blocks = layout_of(v->id, further).n_blocks;
     if (error_filter_admits(&v->manager->errors, manager_now(v->manager), managed_name(v)))
         log_warning("volume %s has lost a change of its size in a recovery; enlarging it to %s, so "
                     "that all its data can be read",
@@ -381,7 +381,7 @@ static bool can_be_held(const struct managed_group *g)
            rule_has_majority(g, 0);
 }
 
-static void reconcile_secondary(struct managed_group *g)
+static void reconcile_further(struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
     g->surveyed_until_ns = 0;
@@ -392,7 +392,7 @@ static void reconcile_secondary(struct managed_group *g)
         return;
     if (!reports) {
         if (g->index == LAYOUT_NO_INDEX)
-            forget_secondary(g);
+            forget_further(g);
         return;
     }
     remove_members(g, reports);
@@ -441,7 +441,7 @@ static void reconcile_volume(struct managed_volume *v)
         settle_spans(v);
     if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
         managed_fetch_snapshots(v);
-    if (v->id != m->term.group && (label->job || label->unsettled_from ||
+    if (v->id != m->term.group && (label->rewrite || label->unsettled_from ||
                                    label_untrimmed_end(label) || needs_holder(&v->first, reports)))
         keep_open(&v->first);
 }
@@ -453,5 +453,5 @@ void reconcile_group(struct managed_group *g)
     if (g == &g->volume->first)
         reconcile_volume(g->volume);
     else
-        reconcile_secondary(g);
+        reconcile_further(g);
 }

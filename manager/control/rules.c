@@ -51,7 +51,7 @@ bool rule_has_majority(const struct managed_group *g, uint32_t flags)
     return membership_has_quorum(&g->membership, count_voters(g, flags, NULL));
 }
 
-const struct managed_group *rule_find_stalled_secondary(const struct managed_volume *v)
+const struct managed_group *rule_find_stalled_further(const struct managed_volume *v)
 {
     const struct managed_group *g = v->first.next;
     while (g && (g->index == LAYOUT_NO_INDEX || rule_has_majority(g, 0)))
@@ -113,26 +113,26 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
            member->shard->listed_ns >= m->last_catalog.complete_since_ns;
 }
 
-/* A holder opens only the secondary groups that a committed label lists. */
-static bool was_opened(const struct managed_group *secondary)
+/* A holder opens only the further groups that a committed label lists. */
+static bool was_opened(const struct managed_group *further)
 {
-    for (const struct inventory_member *m = group_members(secondary); m; m = m->next)
+    for (const struct inventory_member *m = group_members(further); m; m = m->next)
         if (m->row.last > 0 || m->row.membership.slot > 0)
             return true;
     return false;
 }
 
-/* A secondary group's generation is the lead group's count of recoveries at its creation. */
-static bool predates_lead_recovery(const struct managed_group *secondary)
+/* A further group's generation is the lead group's count of recoveries at its creation. */
+static bool predates_lead_recovery(const struct managed_group *further)
 {
-    return secondary->membership.label.generation < managed_label(secondary->volume)->recoveries;
+    return further->membership.label.generation < managed_label(further->volume)->recoveries;
 }
 
 bool rule_may_become_listed(const struct managed_group *g)
 {
     const struct label *own = &g->membership.label, *lead = managed_label(g->volume);
     return own->generation > lead->recoveries ||
-           (own->generation == lead->recoveries && own->root_table_version >= lead->table_version);
+           (own->generation == lead->recoveries && own->lead_table_version >= lead->table_version);
 }
 
 const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
@@ -165,7 +165,7 @@ const char *rule_doubt_spans(const struct managed_volume *v)
 
 /* W14: the group of a failed growth may go once no delayed command can list it. After a recovery of
  * the lead group, a silent disk may have data in another group of the span, so all must report. */
-static bool secondary_stays_unlisted(const struct managed_group *g)
+static bool further_stays_unlisted(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
     if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) ||
@@ -176,7 +176,7 @@ static bool secondary_stays_unlisted(const struct managed_group *g)
 }
 
 /* W14: the lead group is created first, so it is gone if no later listing has it. */
-static bool secondary_has_no_volume(const struct managed_group *g)
+static bool further_has_no_volume(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
     if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_operations ||
@@ -235,7 +235,7 @@ bool rule_may_open_elsewhere(const struct managed_group *g)
     const struct manager *m = v->manager;
     /* A volume that is being rolled back has no clients to fence, and a recovery fences them
      * anyway. */
-    if (managed_label(v)->job == LABEL_JOB_ROLLBACK || rule_awaits_fence(g))
+    if (managed_label(v)->rewrite == LABEL_REWRITE_ROLLBACK || rule_awaits_fence(g))
         return true;
     uint64_t wait_ns = m->timing.reopen_ns;
     /* A holder that lives gets two leases to come back. */
@@ -388,7 +388,7 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
     const struct member_row *row = &member->row;
     if (group_is_given_up(g))
         return MEMBER_DROP;
-    if ((row->flags & MEMBER_UNUSED) && (secondary_stays_unlisted(g) || secondary_has_no_volume(g)))
+    if ((row->flags & MEMBER_UNUSED) && (further_stays_unlisted(g) || further_has_no_volume(g)))
         return MEMBER_DROP_UNUSED;
     if (rule_is_former_member(g, member))
         return evidence_for(g, member) == EVIDENCE_SUFFICIENT ? MEMBER_DROP : 0;
@@ -423,7 +423,7 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
 
 const char *rule_rewrite_obstacle(const struct managed_volume *v)
 {
-    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
+    if (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v))
         return "a majority of its replicas does not answer";
     if (!v->holder.opened_ns)
         return "no front end holds the volume";

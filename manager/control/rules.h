@@ -14,15 +14,15 @@ bool rule_has_majority(const struct managed_group *g, uint32_t flags);
 bool rule_is_working_copy(const struct managed_group *g, const struct inventory_member *member);
 /* Counts such voters. */
 unsigned rule_count_copies(const struct managed_group *g);
-/* Returns a listed secondary group without a majority, or NULL. */
-const struct managed_group *rule_find_stalled_secondary(const struct managed_volume *v);
+/* Returns a listed further group without a majority, or NULL. */
+const struct managed_group *rule_find_stalled_further(const struct managed_volume *v);
 /* M19: returns false if the group or its volume has a newer format, which a change could damage. */
 bool rule_knows_format(const struct managed_group *g);
 /* W16: returns true if a holder has yet to act upon a recovery of the group. */
 bool rule_awaits_fence(const struct managed_group *g);
-/* W14: returns true if a delayed command could still list this unlisted secondary group. */
+/* W14: returns true if a delayed command could still list this unlisted further group. */
 bool rule_may_become_listed(const struct managed_group *g);
-/* W16: returns a secondary group whose label has spans that a recovery of the lead group has lost,
+/* W16: returns a further group whose label has spans that a recovery of the lead group has lost,
  * or NULL. */
 const struct managed_group *rule_find_lost_spans(const struct managed_volume *v);
 /* W16: returns why a new span could take the place of a lost one, or NULL. */

@@ -86,9 +86,9 @@ static bool may_answer(const struct managed_group *g, const struct uuid *voter)
     return member ? inventory_member_works(member) : disk && disk->up;
 }
 
-/* ---- the space in the secondary groups ---- */
+/* ---- the space in the further groups ---- */
 
-/* If a secondary group does not answer, or the table has changed, the query goes on without the
+/* If a further group does not answer, or the table has changed, the query goes on without the
  * space. */
 static void end_sum(struct snapshots_query *q)
 {
@@ -109,10 +109,10 @@ static void end_sum(struct snapshots_query *q)
     free(space);
 }
 
-static void on_secondary_reply(void *user, const struct rpc_result *result);
+static void on_further_reply(void *user, const struct rpc_result *result);
 
 /* Returns false if no voter is left to ask. */
-static bool ask_secondary(struct space_call *call)
+static bool ask_further(struct space_call *call)
 {
     struct manager *m = call->query->manager;
     const struct managed_group *g = group_peek(m, call->group);
@@ -121,7 +121,7 @@ static bool ask_secondary(struct space_call *call)
     while (g && has_time && call->n_tried < g->membership.n_voters) {
         const struct uuid *voter = &g->membership.voter[call->n_tried++];
         if (may_answer(g, voter)) {
-            rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_secondary_reply, call);
+            rpc_call(m->rpc, voter, &msg, m->timing.command_ns / 2, on_further_reply, call);
             return true;
         }
     }
@@ -129,13 +129,13 @@ static bool ask_secondary(struct space_call *call)
 }
 
 /* Returns false if the sum is complete, or cannot be completed. */
-static bool ask_next_secondary(struct snapshots_query *q, struct space_call *call)
+static bool ask_next_further(struct snapshots_query *q, struct space_call *call)
 {
     struct space_sum *s = q->sum;
     if (s->next_index == s->layout.n_groups)
         return s->n_left > 0;
     *call = (struct space_call){.query = q, .group = layout_group(&s->layout, s->next_index++)};
-    return ask_secondary(call);
+    return ask_further(call);
 }
 
 static void add_space(struct space_sum *s, const struct table_reply *reply)
@@ -150,7 +150,7 @@ static void add_space(struct space_sum *s, const struct table_reply *reply)
     s->n_left--;
 }
 
-static void on_secondary_reply(void *user, const struct rpc_result *result)
+static void on_further_reply(void *user, const struct rpc_result *result)
 {
     struct space_call *call = user;
     struct snapshots_query *q = call->query;
@@ -163,7 +163,7 @@ static void on_secondary_reply(void *user, const struct rpc_result *result)
         (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
     if (counts)
         add_space(q->sum, reply);
-    if (!(counts ? ask_next_secondary(q, call) : ask_secondary(call)))
+    if (!(counts ? ask_next_further(q, call) : ask_further(call)))
         end_sum(q);
 }
 
@@ -179,7 +179,7 @@ static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
     add_space(s, lead);
     bool goes_on = true;
     for (unsigned i = 0; goes_on && i < GROUPS_ASKED_AT_ONCE; i++)
-        goes_on = ask_next_secondary(q, &s->call[i]);
+        goes_on = ask_next_further(q, &s->call[i]);
     if (!goes_on)
         end_sum(q);
 }
@@ -189,7 +189,7 @@ static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
 static void on_reply(void *user, const struct rpc_result *result);
 
 /* Counting the space is work for a member, so only one member at a time is asked for it. */
-static void ask_further(struct snapshots_query *q, const struct managed_volume *v)
+static void ask_more_voters(struct snapshots_query *q, const struct managed_volume *v)
 {
     struct manager *m = q->manager;
     struct msg msg = {.type = MSG_TABLE, .group = v->id, .u.table.wants_space = q->wants_space};
@@ -235,7 +235,7 @@ static void on_reply(void *user, const struct rpc_result *result)
             return;
         }
     }
-    ask_further(q, v);
+    ask_more_voters(q, v);
 }
 
 static void on_round(struct timer *timer)
@@ -251,7 +251,7 @@ static void on_round(struct timer *timer)
     else if (managed_knows_snapshots(v) && !(q->wants_space && table_count_snapshots(v->snapshots)))
         finish(q, 0, NULL);
     else
-        ask_further(q, v);
+        ask_more_voters(q, v);
 }
 
 void snapshots_query_start(struct snapshots_query *q, const struct managed_volume *v)

@@ -53,7 +53,7 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
     json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
     json_put_text(o, "rollback",
-                  l->job == LABEL_JOB_ROLLBACK         ? "running"
+                  l->rewrite == LABEL_REWRITE_ROLLBACK ? "running"
                   : l->rollback_state == ROLLBACK_DONE ? "done"
                                                        : "failed");
     return o;

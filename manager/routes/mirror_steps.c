@@ -75,14 +75,14 @@ static int demote_volume(struct change *c, struct membership *m)
 static int begin(struct change *c, struct membership *m)
 {
     m->label.mirror_role = MIRROR_RECEIVING;
-    m->label.job = LABEL_JOB_NONE;
+    m->label.rewrite = LABEL_REWRITE_NONE;
     return 0;
 }
 
 /* Like begin(), it also cancels the rollback of an earlier run. */
 static int fence(struct change *c, struct membership *m)
 {
-    m->label.job = LABEL_JOB_NONE;
+    m->label.rewrite = LABEL_REWRITE_NONE;
     return 0;
 }
 
@@ -91,7 +91,7 @@ static int roll_back(struct change *c, struct membership *m)
     if (!mirror_owns(row_of(c)))
         return change_refuse(c, -ENOENT, "the snapshot was deleted");
     m->label.mirror_role = MIRROR_RECEIVING;
-    m->label.job = LABEL_JOB_ROLLBACK;
+    m->label.rewrite = LABEL_REWRITE_ROLLBACK;
     m->label.rollback_to = row_of(c)->ref.at.slot;
     m->label.rollback_room_bytes = 0;
     return 0;

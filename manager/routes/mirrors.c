@@ -322,7 +322,7 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
     for (unsigned i = 0; i < s->volumes.n; i++) {
         const struct managed_volume *v = s->volumes.at[i];
-        if (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v))
+        if (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v))
             return why_set(why, "volume %s has no majority of its replicas; see `qbd status`",
                            managed_name(v));
     }

@@ -13,7 +13,7 @@
 
 struct rewrite {
     struct operation op;
-    enum label_job kind;
+    enum label_rewrite kind;
     int force;
     /* Only for a rollback: */
     int trial;
@@ -27,14 +27,14 @@ static void reply(struct operation *op, unsigned status)
 {
     const struct managed_volume *v = op->volume;
     const struct label *label = managed_label(v);
-    enum label_job kind = container_of(op, struct rewrite, op)->kind;
-    bool running = label->job == kind;
+    enum label_rewrite kind = container_of(op, struct rewrite, op)->kind;
+    bool running = label->rewrite == kind;
     /* A rewrite that was canceled or has failed is neither running nor done. */
     bool done =
-        kind == LABEL_JOB_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
+        kind == LABEL_REWRITE_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
     uint64_t total = running ? v->progress.total_bytes : 0;
     uint64_t left = total - min_u64(v->progress.done_bytes, total);
-    const char *trial = kind != LABEL_JOB_ROLLBACK         ? NULL
+    const char *trial = kind != LABEL_REWRITE_ROLLBACK     ? NULL
                         : rollback_trial_is_running(label) ? "running"
                         : rollback_trial_has_passed(label) ? "passed"
                                                            : NULL;
@@ -43,7 +43,7 @@ static void reply(struct operation *op, unsigned status)
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
                         running ? rule_rewrite_obstacle(v) : NULL, "rollback",
-                        kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL, "trial",
+                        kind == LABEL_REWRITE_ROLLBACK ? health_rollback(label) : NULL, "trial",
                         trial));
 }
 
@@ -58,7 +58,7 @@ static void reply_state(struct operation *op)
 }
 
 /* Returns NULL after it has ended the request. */
-static struct rewrite *start(struct api_request *rq, enum label_job kind, const char *action)
+static struct rewrite *start(struct api_request *rq, enum label_rewrite kind, const char *action)
 {
     struct managed_volume *v = request_volume(rq);
     if (!v)
@@ -79,10 +79,10 @@ static uint64_t room_bytes(const struct inventory_member *m)
 
 /* Estimates how much a rewrite writes to this part, relative to the other parts. A rollback copies
  * data that only snapshots hold, and a flatten copies the range of the base. */
-static double weight_of(const struct managed_group *g, enum label_job kind)
+static double weight_of(const struct managed_group *g, enum label_rewrite kind)
 {
     const struct label *label = managed_label(g->volume);
-    if (kind == LABEL_JOB_ROLLBACK)
+    if (kind == LABEL_REWRITE_ROLLBACK)
         return (double)inventory_space(group_reports(g)).snapshot_bytes + 1;
     struct layout layout = layout_of(g->volume->id, label);
     struct stripe_set set = layout_stripe_set_of(&layout, g->index);
@@ -121,8 +121,8 @@ static size_t count_shards(const struct manager *m)
 }
 
 /* Distributes `amount` over the shards as a rewrite of the volume distributes its data. */
-static void add_shares(struct bottleneck *all, const struct managed_volume *v, enum label_job kind,
-                       double amount)
+static void add_shares(struct bottleneck *all, const struct managed_volume *v,
+                       enum label_rewrite kind, double amount)
 {
     double total = 0;
     for_each_group(g, v)
@@ -184,7 +184,7 @@ static int check_room_for_list(struct change *c)
     json_array_foreach(r->volume_ids, i, id) {
         uint64_t need_bytes = trial_need_bytes(m, id, &v);
         if (need_bytes > 0)
-            add_shares(all, v, LABEL_JOB_ROLLBACK, (double)need_bytes / (double)total_bytes);
+            add_shares(all, v, LABEL_REWRITE_ROLLBACK, (double)need_bytes / (double)total_bytes);
     }
     struct bottleneck b = take_worst(m, all);
     if (!b.member || rewrite_room_bytes(b) >= total_bytes)
@@ -234,7 +234,7 @@ static int begin_flatten(struct change *c, struct membership *m)
         return err;
     if (!(m->label.flags & LABEL_CLONE))
         return change_refuse(c, -EINVAL, "it is not a clone");
-    if (!m->label.base.group || m->label.job == LABEL_JOB_FLATTEN)
+    if (!m->label.base.group || m->label.rewrite == LABEL_REWRITE_FLATTEN)
         return 0;
     const struct snapshot_row *spare = mirror_find_spare_snapshot(c->group->volume);
     if (spare) {
@@ -247,13 +247,13 @@ static int begin_flatten(struct change *c, struct membership *m)
                              "its own snapshots need its base; delete them first (see `qbd "
                              "snapshot list %s`)",
                              m->label.name);
-    m->label.job = LABEL_JOB_FLATTEN;
+    m->label.rewrite = LABEL_REWRITE_FLATTEN;
     return check_room(c, base_bytes(c->group->volume));
 }
 
 void route_flatten(struct api_request *rq)
 {
-    struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "flatten");
+    struct rewrite *r = start(rq, LABEL_REWRITE_FLATTEN, "flatten");
     if (!r || !request_unpack(rq, "{s?b}", "force", &r->force))
         return;
     r->op.change.needs_snapshots = true;
@@ -277,10 +277,10 @@ static int begin_rollback(struct change *c, struct membership *m)
     if (err < 0)
         return err;
     TEXT_SET(r->op.rq->second_argument, row->name); /* The event names the snapshot. */
-    if (r->trial && label->job == LABEL_JOB_ROLLBACK && !rollback_trial_is_running(label))
+    if (r->trial && label->rewrite == LABEL_REWRITE_ROLLBACK && !rollback_trial_is_running(label))
         return change_refuse(c, -EINVAL, "a trial cannot replace its rollback; wait for that");
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
-    if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
+    if (label->rewrite == LABEL_REWRITE_ROLLBACK && label->rollback_to == row->ref.at.slot &&
         rollback_trial_is_running(label) == (r->trial != 0) &&
         c->group->volume->progress.error != EDQUOT)
         return 0;
@@ -288,7 +288,7 @@ static int begin_rollback(struct change *c, struct membership *m)
     if (!r->token || r->token_slot != m->slot)
         r->token = manager_draw_token(c->group->manager);
     r->token_slot = m->slot;
-    label->job = LABEL_JOB_ROLLBACK;
+    label->rewrite = LABEL_REWRITE_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label_reset_attachments(label, "", r->token);
     struct bottleneck b = find_bottleneck(c);
@@ -315,7 +315,7 @@ static void command_rollback(struct operation *op)
 
 void route_rollback(struct api_request *rq)
 {
-    struct rewrite *r = start(rq, LABEL_JOB_ROLLBACK, "roll back");
+    struct rewrite *r = start(rq, LABEL_REWRITE_ROLLBACK, "roll back");
     int dry_run = 0;
     if (!r ||
         !request_unpack(rq, "{ss s?b s?b s?b s?o}", "snapshot", &r->snapshot, "force", &r->force,
@@ -340,12 +340,12 @@ void route_rollback(struct api_request *rq)
 static int end_rewrite(struct change *c, struct membership *m)
 {
     const struct rewrite *r = c->user;
-    if (m->label.job == r->kind)
-        m->label.job = LABEL_JOB_NONE;
+    if (m->label.rewrite == r->kind)
+        m->label.rewrite = LABEL_REWRITE_NONE;
     return 0;
 }
 
-static void cancel(struct api_request *rq, enum label_job kind, const char *action)
+static void cancel(struct api_request *rq, enum label_rewrite kind, const char *action)
 {
     struct rewrite *r = start(rq, kind, action);
     if (r)
@@ -354,12 +354,12 @@ static void cancel(struct api_request *rq, enum label_job kind, const char *acti
 
 void route_cancel_flatten(struct api_request *rq)
 {
-    cancel(rq, LABEL_JOB_FLATTEN, "stop flattening");
+    cancel(rq, LABEL_REWRITE_FLATTEN, "stop flattening");
 }
 
 void route_cancel_rollback(struct api_request *rq)
 {
-    cancel(rq, LABEL_JOB_ROLLBACK, "cancel the rollback of");
+    cancel(rq, LABEL_REWRITE_ROLLBACK, "cancel the rollback of");
 }
 
 /* ---- progress ---- */
@@ -370,7 +370,7 @@ static void on_asked(struct change *c, int err)
 }
 
 /* M4: watching is no reason to take a volume from its holder, so this is a single attempt. */
-static void get_progress(struct api_request *rq, enum label_job kind)
+static void get_progress(struct api_request *rq, enum label_rewrite kind)
 {
     struct rewrite *r = start(rq, kind, "read the progress of");
     if (!r)
@@ -378,7 +378,7 @@ static void get_progress(struct api_request *rq, enum label_job kind)
     struct operation *op = &r->op;
     if (!managed_has_label(op->volume)) {
         operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");
-    } else if (managed_label(op->volume)->job != kind ||
+    } else if (managed_label(op->volume)->rewrite != kind ||
                !rule_has_majority(&op->volume->first, 0)) {
         reply_state(op);
     } else {
@@ -389,10 +389,10 @@ static void get_progress(struct api_request *rq, enum label_job kind)
 
 void route_get_flatten(struct api_request *rq)
 {
-    get_progress(rq, LABEL_JOB_FLATTEN);
+    get_progress(rq, LABEL_REWRITE_FLATTEN);
 }
 
 void route_get_rollback(struct api_request *rq)
 {
-    get_progress(rq, LABEL_JOB_ROLLBACK);
+    get_progress(rq, LABEL_REWRITE_ROLLBACK);
 }

@@ -196,12 +196,12 @@ static int take(struct change *c, struct membership *m)
         return err;
     if (snapshots_check_caller(c, rq, &m->label, s->wanted.name) < 0)
         return -EACCES;
-    /* W11: until the volume has settled, a secondary group may have a deleted snapshot with this
+    /* W11: until the volume has settled, a further group may have a deleted snapshot with this
      * id. */
     s->was_ordered |= c->in_doubt;
     s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
     s->waits = row ? s->is_pending
-                   : m->label.unsettled_from || rule_find_stalled_secondary(c->group->volume) ||
+                   : m->label.unsettled_from || rule_find_stalled_further(c->group->volume) ||
                          mirror_is_in_round(c->group->volume);
     if (s->waits)
         return 0;
@@ -232,7 +232,7 @@ static void on_taken(struct operation *op)
             mirror_is_in_round(op->volume)
                 ? "a round of its mirror is unfinished"
                 : "a snapshot needs a majority of the replicas in every part of the volume";
-        if (!op->changed && rule_find_stalled_secondary(op->volume) &&
+        if (!op->changed && rule_find_stalled_further(op->volume) &&
             manager_now(op->manager) - op->started_ns > manager_outage_wait_ns(op->manager))
             operation_fail(op, 503, "unavailable", "%s; see `qbd status`", why);
         else

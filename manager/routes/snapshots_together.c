@@ -73,7 +73,7 @@ static int edit_snapshot(struct change *c, struct membership *m)
         return change_refuse(c, -EEXIST,
                              "it already has a snapshot with this name; choose another name, or "
                              "delete that snapshot");
-    if (m->label.unsettled_from || rule_find_stalled_secondary(p->volume))
+    if (m->label.unsettled_from || rule_find_stalled_further(p->volume))
         return change_refuse(c, -EAGAIN, "some of its parts have not followed its last change");
     if (mirror_is_in_round(p->volume))
         return change_refuse(c, -EAGAIN, "a round of its mirror is unfinished");
@@ -203,7 +203,7 @@ static void retry_or_fail(struct together *t)
         operation_fail_change(op, &(struct change){.why = t->failure.why},
                               err == -EIDRM ? -ENOENT : err);
     else if (err && has_waited &&
-             (!rule_has_majority(&v->first, 0) || rule_find_stalled_secondary(v)))
+             (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v)))
         operation_fail(op, 503, "unavailable",
                        "volume %s needs a majority of the replicas in every part; see `qbd status`",
                        managed_name(v));

@@ -162,7 +162,7 @@ static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYT
 static int check_resize(struct change *c, const struct membership *m, uint64_t size_blocks)
 {
     const struct alteration *a = c->user;
-    const struct managed_group *stalled = rule_find_stalled_secondary(c->group->volume);
+    const struct managed_group *stalled = rule_find_stalled_further(c->group->volume);
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(c, -EINVAL,
                              "it has %s, and a smaller size discards data; use --shrink to do that",
@@ -462,7 +462,7 @@ static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
     bool now = request_has_flag(d->op.rq, "now") || label_is(&m->label, IS_RESTORING);
-    now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_secondary(c->group->volume);
+    now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_further(c->group->volume);
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)
         return 0;

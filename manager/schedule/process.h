@@ -15,7 +15,7 @@ struct process_launcher {
     char cluster_option[PATH_MAX + 8]; /* "--root=DIR" or "--dir=DIR" */
 };
 
-/* tools/qbd/admin/cluster.h describes the host directory. If it or the program is missing,
+/* tools/lib/admin/cluster.h describes the host directory. If it or the program is missing,
  * each child fails with that reason. */
 void process_launcher_init(struct process_launcher *p, const char *host_dir);
 

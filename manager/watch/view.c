@@ -32,7 +32,7 @@ static const char *rewrite_obstacle(void *user, uint64_t group)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group);
-    if (!v || !managed_label(v)->job || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
+    if (!v || !managed_label(v)->rewrite || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
         return NULL;
     return rule_rewrite_obstacle(v);
 }

@@ -253,7 +253,7 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
      */
     if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) ||
                (volume_has_own_work(sv->volume) &&
-                volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
+                volume_membership(sv->volume)->label.rewrite == LABEL_REWRITE_ROLLBACK)))
         return sv;
     if (sv && sv->n_commands > 0) {
         export_answer_set(ret, EXPORT_WAIT, "it executes a command of the manager");
@@ -344,7 +344,7 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
         relay_add_own(&sv->relay, c);
 }
 
-/* A holder that cannot reach a secondary group offers the volume to others (W23). A front end
+/* A holder that cannot reach a further group offers the volume to others (W23). A front end
  * accepts the offer by naming itself as the holder. One that has handed the volume
  * over would only do so again. */
 static void answer_offer(const struct admission *a, struct export_answer *ret)

@@ -145,7 +145,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
         .budget = s->budget.limit_bytes ? &s->budget : NULL,
         .inflight_bytes = s->options.inflight_bytes,
         .fail_after_ns = s->options.fail_after_ns,
-        .secondary_idle_ns = s->options.secondary_idle_ns,
+        .further_idle_ns = s->options.further_idle_ns,
         .pool = s->connections,
     };
     struct volume_callbacks cb = {.on_state = on_state,

@@ -47,7 +47,7 @@ struct service_options {
     int pid;                      /* The process ID to show in the status. */
     uint64_t payload_limit_bytes; /* The limit for client data in memory. 0 selects the default. */
     uint64_t retain_bytes, inflight_bytes, fail_after_ns; /* See struct volume_options. */
-    uint64_t secondary_idle_ns;                           /* See struct volume_options. */
+    uint64_t further_idle_ns;                             /* See struct volume_options. */
     /* The limit for the retained entries of all volumes, or 0 for none. */
     uint64_t retain_total_bytes;
     /* The credentials for the other daemons and for operators. NULL selects plain text. */

@@ -18,11 +18,11 @@
 static int open_all_groups(struct volume *v, const char **why)
 {
     uint64_t now = io_now(v->reactor);
-    const struct secondary *f = secondaries_find_unopened(v);
+    const struct further_group *f = further_groups_find_unopened(v);
     if (!f)
         return 0;
     MARK("wide: a command waits until all groups were opened");
-    secondaries_open_all(v, now);
+    further_groups_open_all(v, now);
     bool is_lost = f->session && !f->session->state.attached;
     *why = is_lost ? f->session->state.text : "the parts of the volume are still being opened";
     /* The steps after a recovery are changes of the lead group, and must not wait for this one. */
@@ -91,7 +91,7 @@ static void change_begin(struct volume *v)
     }
     if (!v->change.is_own) {
         struct label *label = &c->command.membership.label;
-        label->epoch = from->label.epoch;
+        label->change_number = from->label.change_number;
         label->unsettled_from = from->label.unsettled_from;
         label->handled_recoveries = from->label.handled_recoveries;
     }
@@ -150,8 +150,8 @@ static void on_proposed(struct volume *v)
     /* C10: no write of a client that loses its token or its place in the list may get a slot after
      * this entry. */
     v->client_list_is_new |= !v->change.evicted && label_may_exclude(from, to);
-    if (v->client_list_is_new || v->change.evicted || from->job != to->job)
-        secondaries_drain(v);
+    if (v->client_list_is_new || v->change.evicted || from->rewrite != to->rewrite)
+        further_groups_drain(v);
 }
 
 void change_pump(struct volume *v)
@@ -235,12 +235,12 @@ void volume_group_command(struct volume *v, uint64_t group, const struct group_c
     } else if (!v->export.attached || v->env.fencing) {
         commands_refuse(v->lead, v->export.refused ? EREMOTE : ENOTCONN, v->export.state, done,
                         user);
-    } else if (index == LAYOUT_NO_INDEX || command->membership.label.root != v->lead->id) {
+    } else if (index == LAYOUT_NO_INDEX || command->membership.label.lead_group != v->lead->id) {
         commands_refuse(v->lead, ENOENT, "the volume has no such part", done, user);
     } else {
         struct group_session *g = volume_session(v, index, true);
         if (command->verb == COMMAND_OPEN)
-            secondary_hint(g->owner, &command->membership);
+            further_hint(g->owner, &command->membership);
         commands_submit(g, command, done, user);
     }
 }

@@ -42,15 +42,15 @@ void change_advance_rewrite(struct volume *v, const struct membership *next);
 
 /* ---- snapshot_recovery.c ---- */
 /* Notes the group's snapshots, if a lead group that was founded anew needs them. */
-void snapshot_recovery_collect(struct secondary *f);
+void snapshot_recovery_collect(struct further_group *f);
 /* Returns 1 and the next snapshot that the lead group must adopt, 0 if there is none, or -EAGAIN
- * while a secondary group has not given its table. The lead group's table must be current. */
+ * while a further group has not given its table. The lead group's table must be current. */
 MUST_USE int snapshot_recovery_next(struct volume *v, struct table_change *ret);
 void snapshot_recovery_end(struct volume *v);
 
 /* ---- settle.c ---- */
-/* Advances the secondary group's changes. It runs before its writes get slots. */
-void settle_pump_secondary(struct secondary *f);
+/* Advances the further group's changes. It runs before its writes get slots. */
+void settle_pump_further(struct further_group *f);
 /* Opens the groups that are needed, acts on recoveries, and records that the volume is settled. */
 void settle_pump(struct volume *v);
 

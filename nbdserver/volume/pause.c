@@ -57,7 +57,7 @@ bool pause_redeem(struct volume *v, uint64_t ticket)
     return true;
 }
 
-/* G2: the pause lasts until the snapshot has its slot. From then on, each secondary group waits
+/* G2: the pause lasts until the snapshot has its slot. From then on, each further group waits
  * until it has the snapshot too (W9). */
 bool pause_blocks_writes(const struct volume *v)
 {

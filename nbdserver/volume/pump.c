@@ -21,7 +21,7 @@ void volume_fail_all(struct volume *v, int error)
 
 static void volume_restart(struct volume *v)
 {
-    secondaries_close(v);
+    further_groups_close(v);
     snapshot_recovery_end(v);
     v->has_successor = false;
     v->shrink.state = SHRINK_IDLE;
@@ -46,28 +46,28 @@ static void volume_fence(struct volume *v)
         volume_restart(v);
 }
 
-/* ---- secondary groups ---- */
+/* ---- further groups ---- */
 
 /* Writes wait from the proposal of a change number until their group has it. A snapshot could
  * otherwise contain a write without an earlier one to another group (W9). */
-static bool may_write(const struct secondary *f)
+static bool may_write(const struct further_group *f)
 {
     const struct proposer *lead = f->volume->lead->proposer;
     const struct membership *latest = lead->has_uncommitted ? &lead->uncommitted : &lead->committed;
-    bool has_followed = f->session->membership.label.epoch == latest->label.epoch;
+    bool has_followed = f->session->membership.label.change_number == latest->label.change_number;
     MARK_IF(!has_followed && !list_empty(&f->session->writes.queue),
             "wide: writes wait for a change number");
-    return has_followed && secondary_may(f->session, SESSION_READ) &&
+    return has_followed && further_may(f->session, SESSION_READ) &&
            !f->volume->client_list_is_new && !commands_block_writes(f->session) &&
            !pause_blocks_writes(f->volume);
 }
 
 /* Returns false if the volume must be fenced. */
-static bool pump_session(struct secondary *f)
+static bool pump_session(struct further_group *f)
 {
     struct group_session *g = f->session;
     if (g->hint.label.recoveries > g->recoveries) {
-        MARK("wide: a secondary group was recovered");
+        MARK("wide: a further group was recovered");
         if (g->state.served)
             return false;
         session_restart(g);
@@ -80,18 +80,18 @@ static bool pump_session(struct secondary *f)
         session_update_state(g);
     g->state_changed = false;
     if (g->state.attached && !f->is_confirmed && list_empty(&f->unconfirmed_link))
-        secondary_ask_for_confirmation(f);
+        further_ask_for_confirmation(f);
     return !session_is_fenced(g);
 }
 
-static void pump_secondary(struct secondary *f)
+static void pump_further(struct further_group *f)
 {
     struct group_session *g = f->session;
     struct volume *v = f->volume;
     if (!session_has_begun(g)) {
-        secondary_look_up(f, io_now(v->reactor));
+        further_look_up(f, io_now(v->reactor));
     } else if (!pump_session(f)) {
-        MARK("wide: a secondary group fences the volume");
+        MARK("wide: a further group fences the volume");
         v->has_successor = true;
         return;
     }
@@ -101,7 +101,7 @@ static void pump_secondary(struct secondary *f)
     f->drains &= !list_empty(&g->writes.inflight);
     commands_answer_opens(g);
     snapshot_recovery_collect(f);
-    settle_pump_secondary(f);
+    settle_pump_further(f);
     if (may_write(f))
         write_pump(g);
     if (v->closing)
@@ -112,7 +112,7 @@ static void pump_secondary(struct secondary *f)
     v->env.pump_again |= g->links_are_stale && session_has_begun(g);
 }
 
-/* Returns a number that changes whenever the lead group may allow its secondary groups more. */
+/* Returns a number that changes whenever the lead group may allow its further groups more. */
 static uint64_t lead_condition(const struct volume *v)
 {
     const struct group_session *lead = v->lead;
@@ -122,9 +122,9 @@ static uint64_t lead_condition(const struct volume *v)
            (uint64_t)(lead->change.state == CHANGE_NONE) << 1 | v->client_list_is_new;
 }
 
-static void secondaries_pump(struct volume *v)
+static void further_groups_pump(struct volume *v)
 {
-    struct secondaries *all = &v->secondaries;
+    struct further_groups *all = &v->further_groups;
     if (v->layout.n_groups == 1 || v->closing)
         return;
     uint64_t condition = lead_condition(v);
@@ -132,18 +132,18 @@ static void secondaries_pump(struct volume *v)
         all->lead_condition = condition;
         all->settle_is_due = true;
         list_for_each(l, &all->open)
-            secondary_wake(container_of(l, struct secondary, open_link)->session);
+            further_wake(container_of(l, struct further_group, open_link)->session);
     }
-    secondaries_confirm(v);
+    further_groups_confirm(v);
     bool pump_again = v->env.pump_again;
     for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
-        struct secondary *f = container_of(l, struct secondary, work_link);
+        struct further_group *f = container_of(l, struct further_group, work_link);
         v->env.pump_again = false;
-        pump_secondary(f);
+        pump_further(f);
         if (v->closing)
             return;
         if (v->env.pump_again)
-            secondary_wake(f->session);
+            further_wake(f->session);
         pump_again |= v->env.pump_again;
     }
     v->env.pump_again = pump_again;
@@ -178,7 +178,7 @@ static void pump_lead(struct volume *v)
         write_pump(g);
     }
     read_engine_pump(&g->reads);
-    secondaries_pump(v);
+    further_groups_pump(v);
 }
 
 static void pump_once(struct volume *v)
@@ -192,7 +192,7 @@ static void pump_once(struct volume *v)
         return;
     MARK_IF(recovered, "volume: a recovery ends the session");
     if (session_is_fenced(v->lead) || v->has_successor ||
-        (recovered && (v->lead->state.served || v->secondaries.n_open > 0)))
+        (recovered && (v->lead->state.served || v->further_groups.n_open > 0)))
         volume_fence(v);
     else if (recovered)
         volume_restart(v);

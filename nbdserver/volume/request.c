@@ -43,7 +43,7 @@ void volume_op_finish(struct volume_op *op, int error)
     if (op->write.kind != 0)
         block_lock_release(&v->locks, &op->lock);
     if (op->write.state == WRITE_QUEUED)
-        secondary_wake(op->write.group);
+        further_wake(op->write.group);
     write_release(&op->write);
     list_remove(&op->of_request);
     list_push_front(&v->ops_free, &op->link);
@@ -231,7 +231,7 @@ const struct group_session *request_awaited_group(const struct volume *v, struct
         const struct group_read *read = volume_read_awaited(&op->read);
         const struct group_session *g = read ? session_of_read(read)
                                         : op->to.index > 0
-                                            ? secondary_at(op->volume, op->to.index)->session
+                                            ? further_at(op->volume, op->to.index)->session
                                             : v->lead;
         if (g && (!found || !session_has_lease(g)))
             found = g;

@@ -432,12 +432,13 @@ static uint64_t rewrite_end_block(const struct membership *m)
 {
     uint64_t base_end = m->label.base.size_blocks;
     base_end += base_end % label_unit_blocks(&m->label);
-    return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, base_end) : m->size_blocks;
+    return m->label.rewrite == LABEL_REWRITE_FLATTEN ? min_u64(m->size_blocks, base_end)
+                                                     : m->size_blocks;
 }
 
 static bool is_checking(const struct label *l)
 {
-    return l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING;
+    return l->rewrite == LABEL_REWRITE_ROLLBACK && l->rollback_state != ROLLBACK_COPYING;
 }
 
 /* Leaves v->rewrite NULL while the source is not known. */
@@ -445,7 +446,7 @@ static void rewrite_begin(struct volume *v)
 {
     const struct label *label = &v->lead->membership.label;
     struct clone_base source = label->base;
-    bool flattens = label->job == LABEL_JOB_FLATTEN;
+    bool flattens = label->rewrite == LABEL_REWRITE_FLATTEN;
     if (!flattens) {
         if (!snapshot_table_fetch(v->lead))
             return;
@@ -494,12 +495,13 @@ void rewrite_stop(struct volume *v)
 
 static bool has_rewrite(const struct label *l)
 {
-    return l->job != LABEL_JOB_NONE && l->state == LABEL_LIVE;
+    return l->rewrite != LABEL_REWRITE_NONE && l->state == LABEL_LIVE;
 }
 
 static bool keeps_rewrite(const struct label *from, const struct label *to)
 {
-    return has_rewrite(to) && to->job == from->job && to->rollback_from == from->rollback_from;
+    return has_rewrite(to) && to->rewrite == from->rewrite &&
+           to->rollback_from == from->rollback_from;
 }
 
 /* A write of a replaced rollback would be born above the new rewrite's range, and would stay. */
@@ -548,7 +550,7 @@ static void conclude_check(const struct volume_rewrite *j, struct membership *ne
     } else if (rollback_trial_is_running(l)) {
         l->rollback_state = ROLLBACK_CANCELED;
         l->rollback_need_bytes = ROLLBACK_TRIAL_PASSED + j->need_bytes;
-        l->job = LABEL_JOB_NONE;
+        l->rewrite = LABEL_REWRITE_NONE;
         return;
     } else {
         l->rollback_state = ROLLBACK_COPYING;
@@ -559,7 +561,7 @@ static void conclude_check(const struct volume_rewrite *j, struct membership *ne
     log_warning("volume %s: the rollback ends without a change, because %s; see qbd volume show",
                 j->volume->env.name,
                 j->unreadable.nblocks > 0 ? "its snapshot cannot be read" : "the disks lack room");
-    l->job = LABEL_JOB_NONE;
+    l->rewrite = LABEL_REWRITE_NONE;
 }
 
 static void conclude_copy(const struct volume_rewrite *j, struct label *next)
@@ -571,7 +573,7 @@ static void conclude_copy(const struct volume_rewrite *j, struct label *next)
         next->base = (struct clone_base){0};
     else
         next->rollback_state = ROLLBACK_DONE;
-    next->job = LABEL_JOB_NONE;
+    next->rewrite = LABEL_REWRITE_NONE;
 }
 
 void rewrite_pump(struct volume *v)
@@ -609,7 +611,7 @@ void rewrite_progress(const struct volume *v, struct command_reply *reply)
         return;
     reply->job_total_bytes = rewrite_end_block(&v->lead->membership) * BLOCK_SIZE;
     if (!j) {
-        if (label->job == LABEL_JOB_ROLLBACK &&
+        if (label->rewrite == LABEL_REWRITE_ROLLBACK &&
             table_version(v->lead->snapshot_table.copy) == label->table_version &&
             !table_find_slot(v->lead->snapshot_table.copy, label->rollback_to))
             reply->job_error = ENOENT;

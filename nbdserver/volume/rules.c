@@ -19,14 +19,15 @@ static int refuse(int error, const char *why, const char **ret_why)
 
 bool rules_starts_rollback(const struct label *from, const struct label *to)
 {
-    return to->job == LABEL_JOB_ROLLBACK &&
-           (from->job != LABEL_JOB_ROLLBACK || from->rollback_to != to->rollback_to ||
+    return to->rewrite == LABEL_REWRITE_ROLLBACK &&
+           (from->rewrite != LABEL_REWRITE_ROLLBACK || from->rollback_to != to->rollback_to ||
             from->token != to->token);
 }
 
 static bool starts_rewrite(const struct label *from, const struct label *to)
 {
-    return rules_starts_rollback(from, to) || (to->job != LABEL_JOB_NONE && to->job != from->job);
+    return rules_starts_rollback(from, to) ||
+           (to->rewrite != LABEL_REWRITE_NONE && to->rewrite != from->rewrite);
 }
 
 bool rules_ends_service(const struct label *from, const struct label *to)
@@ -68,7 +69,7 @@ static bool is_in_use(const struct label *l)
 /* A label without spans describes one group of any size, which no span can follow. */
 static bool keeps_spans(const struct label *a, const struct label *b)
 {
-    return a->root == b->root &&
+    return a->lead_group == b->lead_group &&
            memcmp(a->span, b->span, layout_of(0, a).n_spans * sizeof a->span[0]) == 0;
 }
 
@@ -101,9 +102,9 @@ static int check_new_rewrite(const struct membership *from, const struct group_t
     if (command->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
         return refuse(EINVAL, "a command that starts a job cannot also change the table or shrink",
                       why);
-    if (b->job == LABEL_JOB_FLATTEN && table_count_snapshots(table) > 0)
+    if (b->rewrite == LABEL_REWRITE_FLATTEN && table_count_snapshots(table) > 0)
         return refuse(EMLINK, "the snapshots of the clone need its base; delete them first", why);
-    if (b->job == LABEL_JOB_FLATTEN)
+    if (b->rewrite == LABEL_REWRITE_FLATTEN)
         return 0;
     const struct snapshot_row *row = table_find_slot(table, b->rollback_to);
     if (!row || row->state != SNAPSHOT_LIVE)
@@ -129,13 +130,13 @@ static int check_table_change(const struct label *a, const struct group_table *t
     if (adds && !is_in_use(b))
         return refuse(ENOENT, "the volume is being deleted", why);
     const struct snapshot_row *row = table_find_id(table, &c->id);
-    if (!adds && row && a->job == LABEL_JOB_ROLLBACK && row->ref.at.slot == a->rollback_to)
+    if (!adds && row && a->rewrite == LABEL_REWRITE_ROLLBACK && row->ref.at.slot == a->rollback_to)
         return refuse(EINPROGRESS,
                       "the volume is being rolled back to this snapshot; wait for that, or "
                       "cancel it",
                       why);
     int error = -table_check(table, c, why);
-    /* W11: a secondary group may still have a deleted snapshot with this id, and would keep its
+    /* W11: a further group may still have a deleted snapshot with this id, and would keep its
      * data. */
     if (!error && c->verb == TABLE_SNAPSHOT &&
         (a->unsettled_from != 0 || (label_is_newly_recovered(a) && layout_count_groups(a) > 1)))
@@ -162,7 +163,7 @@ int rules_check(const struct membership *from, const struct group_table *table,
  * because only the committed label tells whether blocks may have changed. */
 static void complete_rollback(const struct label *a, struct label *b)
 {
-    bool runs = a->job == LABEL_JOB_ROLLBACK;
+    bool runs = a->rewrite == LABEL_REWRITE_ROLLBACK;
     bool has_copied = runs && a->rollback_state != ROLLBACK_CHECKING;
     b->rollback_from = a->rollback_from;
     if (rules_starts_rollback(a, b)) {
@@ -173,7 +174,7 @@ static void complete_rollback(const struct label *a, struct label *b)
     b->rollback_to = a->rollback_to;
     b->rollback_room_bytes = a->rollback_room_bytes;
     b->rollback_state = a->rollback_state;
-    if (runs && b->job != LABEL_JOB_ROLLBACK)
+    if (runs && b->rewrite != LABEL_REWRITE_ROLLBACK)
         b->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
 }
 
@@ -182,9 +183,9 @@ void rules_complete(const struct membership *from, struct group_command *command
     struct label *b = &command->membership.label;
     b->table_version = from->label.table_version + (command->table_change.verb != TABLE_KEEP);
     /* No client will read a hidden volume, and its clones read only its snapshots. */
-    if ((b->flags & LABEL_HIDDEN) && b->job != LABEL_JOB_NONE) {
+    if ((b->flags & LABEL_HIDDEN) && b->rewrite != LABEL_REWRITE_NONE) {
         MARK("rewrite: ends because the volume is hidden");
-        b->job = LABEL_JOB_NONE;
+        b->rewrite = LABEL_REWRITE_NONE;
     }
     complete_rollback(&from->label, b);
 }
@@ -194,14 +195,14 @@ void rules_raise_change_number(const struct membership *from, struct group_comma
     const struct label *a = &from->label;
     struct label *b = &command->membership.label;
     uint32_t verb = command->table_change.verb;
-    bool concerns_secondaries = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
-                                rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
-                                a->base.group != b->base.group ||
-                                a->handled_recoveries != b->handled_recoveries;
+    bool concerns_further_groups = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
+                                   rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
+                                   a->base.group != b->base.group ||
+                                   a->handled_recoveries != b->handled_recoveries;
     /* An adopted snapshot must not be pending. The end of the adoption raises the change number. */
-    if (!concerns_secondaries || layout_count_groups(b) == 1 || snapshot_recovery_is_due(b))
+    if (!concerns_further_groups || layout_count_groups(b) == 1 || snapshot_recovery_is_due(b))
         return;
-    b->epoch = max_u64(a->epoch, label_first_change_number(a->recoveries)) + 1;
+    b->change_number = max_u64(a->change_number, label_first_change_number(a->recoveries)) + 1;
     /* After a recovery, the label may name a slot that the log has lost. */
     if (a->unsettled_from == 0 || a->unsettled_from > from->slot)
         b->unsettled_from = from->slot + 1;

@@ -25,7 +25,7 @@ MUST_USE int rules_check(const struct membership *from, const struct group_table
 /* Sets the fields of an allowed command that the holder decides, except a new rollback_from. */
 void rules_complete(const struct membership *from, struct group_command *command);
 
-/* W8: raises the change number if the secondary groups must repeat the command. */
+/* W8: raises the change number if the further groups must repeat the command. */
 void rules_raise_change_number(const struct membership *from, struct group_command *command);
 
 #endif

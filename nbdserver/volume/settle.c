@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * How the secondary groups repeat the lead group's changes, how the volume settles, and what
+ * How the further groups repeat the lead group's changes, how the volume settles, and what
  * follows a recovery (docs/internals/wide.md#snapshots-clones-and-rewrites).
  *
  * Each step is derived from the committed labels and tables, and is an ordinary command. Any holder
@@ -12,7 +12,7 @@
 #include "nbdserver/volume/control_internal.h"
 
 #define OPEN_AT_ONCE 32u /* Half of a thread's session starts. */
-/* A secondary group that takes longer than this no longer delays the opening of the next one. */
+/* A further group that takes longer than this no longer delays the opening of the next one. */
 #define OPEN_PATIENCE_NS (2 * NS_PER_S)
 #define RETRY_NS (100 * NS_PER_MS)
 
@@ -44,7 +44,7 @@ static bool may_command(struct own_commands *last, const struct group_session *g
 
 /* ---- repeating the changes of the lead group ---- */
 
-/* Returns the number of changes that the secondary group's table needs, and sets the first one.
+/* Returns the number of changes that the further group's table needs, and sets the first one.
  * Deletions come first, so that the table always has room. */
 static unsigned compare_tables(const struct volume *v, const struct group_table *own,
                                struct table_change *ret)
@@ -69,39 +69,39 @@ static unsigned compare_tables(const struct volume *v, const struct group_table 
                                      .owner = row->owner,
                                      .id = row->ref.id,
                                      .created_at = row->created_at};
-        /* A snapshot that the lead group has hidden keeps its name in a secondary group. */
+        /* A snapshot that the lead group has hidden keeps its name in a further group. */
         TEXT_SET(ret->name,
                  table_find_name(own, row->name) ? snapshot_id_text(&row->ref.id).s : row->name);
     }
     return n;
 }
 
-static void copy_change_number(const struct secondary *f, struct label *to)
+static void copy_change_number(const struct further_group *f, struct label *to)
 {
     const struct label *lead = lead_label(f->volume);
-    to->epoch = lead->epoch;
+    to->change_number = lead->change_number;
     to->handled_recoveries = to->recoveries;
     to->base = lead->base;
     TEXT_SET(to->name, lead->name);
-    if (lead->job != LABEL_JOB_ROLLBACK)
+    if (lead->rewrite != LABEL_REWRITE_ROLLBACK)
         return;
     const struct snapshot_row *row =
         table_find_slot(f->volume->lead->snapshot_table.copy, lead->rollback_to);
     row = row ? table_find_id(f->session->snapshot_table.copy, &row->ref.id) : NULL;
-    MARK_IF(!row, "wide: a secondary group lacks the snapshot of a rollback");
+    MARK_IF(!row, "wide: a further group lacks the snapshot of a rollback");
     to->token = lead->token;
     to->rollback_to = row ? row->ref.at.slot : 0;
 }
 
 /* W16: the clients from before a recovery must not see the group go back in time, and a pending
  * snapshot would no longer be one cut. */
-static bool recovery_is_fenced(const struct secondary *f)
+static bool recovery_is_fenced(const struct further_group *f)
 {
     return lead_label(f->volume)->token != f->token_at_recovery && !find_pending(f->volume) &&
            !f->volume->lead->proposer->has_uncommitted;
 }
 
-static void follow(struct secondary *f)
+static void follow(struct further_group *f)
 {
     struct group_session *g = f->session;
     bool has_lead_table = snapshot_table_fetch(f->volume->lead);
@@ -111,7 +111,7 @@ static void follow(struct secondary *f)
         return;
     struct group_command c = {.verb = COMMAND_CHANGE, .membership = g->membership};
     unsigned n = compare_tables(f->volume, g->snapshot_table.copy, &c.table_change);
-    MARK_IF(n > 1, "wide: a secondary group repeats several changes");
+    MARK_IF(n > 1, "wide: a further group repeats several changes");
     c.membership.label.table_version += n > 0;
     if (n <= 1)
         copy_change_number(f, &c.membership.label);
@@ -121,7 +121,7 @@ static void follow(struct secondary *f)
     }
 }
 
-static void observe(struct secondary *f)
+static void observe(struct further_group *f)
 {
     struct group_session *g = f->session;
     struct volume *v = f->volume;
@@ -130,15 +130,15 @@ static void observe(struct secondary *f)
         f->noticed_recoveries = own->recoveries;
         f->token_at_recovery = lead->token;
         f->durable_change_number = 0;
-        v->secondaries.settle_is_due = true;
+        v->further_groups.settle_is_due = true;
     }
-    if (own->epoch > lead->epoch) {
+    if (own->change_number > lead->change_number) {
         v->has_successor = true;
-    } else if (own->epoch < lead->epoch || label_is_newly_recovered(own)) {
+    } else if (own->change_number < lead->change_number || label_is_newly_recovered(own)) {
         follow(f);
-    } else if (f->durable_change_number != own->epoch && commands_confirm_membership(g)) {
-        f->durable_change_number = own->epoch;
-        v->secondaries.settle_is_due = true;
+    } else if (f->durable_change_number != own->change_number && commands_confirm_membership(g)) {
+        f->durable_change_number = own->change_number;
+        v->further_groups.settle_is_due = true;
     }
 }
 
@@ -158,11 +158,11 @@ static void begin_change(struct group_session *g)
                             "a command for a part of a volume can change only its members");
 }
 
-void settle_pump_secondary(struct secondary *f)
+void settle_pump_further(struct further_group *f)
 {
     struct group_session *g = f->session;
-    bool is_current = f->durable_change_number == lead_label(f->volume)->epoch &&
-                      g->membership.label.epoch == f->durable_change_number &&
+    bool is_current = f->durable_change_number == lead_label(f->volume)->change_number &&
+                      g->membership.label.change_number == f->durable_change_number &&
                       !label_is_newly_recovered(&g->membership.label);
     if (g->change.state == CHANGE_PROPOSED)
         commands_confirm_change(g);
@@ -176,15 +176,15 @@ void settle_pump_secondary(struct secondary *f)
 
 /* ---- recoveries and settling ---- */
 
-/* `f` is a secondary group that was recovered, or NULL for the lead group, whose recovery has drawn
+/* `f` is a further group that was recovered, or NULL for the lead group, whose recovery has drawn
  * a token. */
-static void handle_recovery(struct volume *v, const struct secondary *f)
+static void handle_recovery(struct volume *v, const struct further_group *f)
 {
     if (!snapshot_table_fetch(v->lead) || (f && recovery_is_fenced(f)))
         return;
     struct group_command c = {.flags = COMMAND_FORCE, .membership = v->lead->membership};
     int n_adopted = f ? 0 : snapshot_recovery_next(v, &c.table_change);
-    if (n_adopted < 0 || !may_command(&v->secondaries.own_commands, v->lead))
+    if (n_adopted < 0 || !may_command(&v->further_groups.own_commands, v->lead))
         return;
     struct label *to = &c.membership.label;
     const struct snapshot_row *pending = find_pending(v);
@@ -210,16 +210,16 @@ static void handle_recovery(struct volume *v, const struct secondary *f)
 static void open_needed(struct volume *v, uint64_t now)
 {
     uint32_t n_busy = 0;
-    list_for_each(l, &v->secondaries.open) {
-        struct secondary *f = container_of(l, struct secondary, open_link);
-        n_busy += secondary_is_needed(f, now) && now - f->opened_ns < OPEN_PATIENCE_NS;
-        if (secondary_awaits_fence(f))
+    list_for_each(l, &v->further_groups.open) {
+        struct further_group *f = container_of(l, struct further_group, open_link);
+        n_busy += further_is_needed(f, now) && now - f->opened_ns < OPEN_PATIENCE_NS;
+        if (further_awaits_fence(f))
             handle_recovery(v, f);
     }
     for (uint32_t i = 1; i < v->layout.n_groups && n_busy < OPEN_AT_ONCE; i++) {
-        struct secondary *f = secondary_at(v, i);
-        if (!f->session && secondary_is_needed(f, now)) {
-            secondary_open(v, i);
+        struct further_group *f = further_at(v, i);
+        if (!f->session && further_is_needed(f, now)) {
+            further_open(v, i);
             n_busy++;
         }
     }
@@ -229,9 +229,9 @@ static void open_needed(struct volume *v, uint64_t now)
 static void settle(struct volume *v)
 {
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (secondary_at(v, i)->durable_change_number != lead_label(v)->epoch)
+        if (further_at(v, i)->durable_change_number != lead_label(v)->change_number)
             return;
-    if (!may_command(&v->secondaries.own_commands, v->lead))
+    if (!may_command(&v->further_groups.own_commands, v->lead))
         return;
     MARK("wide: a volume settles");
     struct group_command c = {.membership = v->lead->membership};
@@ -241,7 +241,7 @@ static void settle(struct volume *v)
 
 void settle_pump(struct volume *v)
 {
-    v->secondaries.settle_is_due = false;
+    v->further_groups.settle_is_due = false;
     if (!session_has_lease(v->lead) || lead_label(v)->state == LABEL_DELETED)
         return;
     if (label_is_newly_recovered(lead_label(v))) {

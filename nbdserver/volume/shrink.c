@@ -16,7 +16,7 @@
 static uint64_t untrimmed_bytes(const struct volume *v)
 {
     const struct membership *m = &v->lead->membership;
-    /* A recovered lead group may have forgotten a later growth, whose data its secondary groups
+    /* A recovered lead group may have forgotten a later growth, whose data its further groups
      * still have. */
     if (label_is_newly_recovered(&m->label) && v->layout.n_groups > 1)
         return 0;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Collects the snapshots of the secondary groups for a lead group that was founded anew (W16).
+ * Collects the snapshots of the further groups for a lead group that was founded anew (W16).
  *
- * Invariant: no secondary group follows that lead group before it has adopted them all. The
- * secondary groups' tables therefore stay as they are, and any holder can continue the work.
+ * Invariant: no further group follows that lead group before it has adopted them all. The
+ * further groups' tables therefore stay as they are, and any holder can continue the work.
  */
 #include "base/proto/snapshot_recovery.h"
 
@@ -22,10 +22,10 @@ static void insert_by_age(struct group_table *t, const struct snapshot_row *row)
     t->row[i] = *row;
 }
 
-void snapshot_recovery_collect(struct secondary *f)
+void snapshot_recovery_collect(struct further_group *f)
 {
-    struct secondaries *all = &f->volume->secondaries;
-    if (!secondary_owes_table(f) || !f->is_confirmed || !f->session->state.attached ||
+    struct further_groups *all = &f->volume->further_groups;
+    if (!further_owes_table(f) || !f->is_confirmed || !f->session->state.attached ||
         !snapshot_table_fetch(f->session))
         return;
     const struct group_table *own = f->session->snapshot_table.copy;
@@ -42,9 +42,9 @@ void snapshot_recovery_collect(struct secondary *f)
 int snapshot_recovery_next(struct volume *v, struct table_change *ret)
 {
     const struct group_table *lead = v->lead->snapshot_table.copy,
-                             *all = v->secondaries.recovered_snapshots;
+                             *all = v->further_groups.recovered_snapshots;
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
-        if (secondary_owes_table(secondary_at(v, i)))
+        if (further_owes_table(further_at(v, i)))
             return -EAGAIN;
     for (unsigned i = 0; i < table_n_rows(all); i++) {
         const struct snapshot_row *row = &all->row[i];
@@ -64,6 +64,6 @@ int snapshot_recovery_next(struct volume *v, struct table_change *ret)
 
 void snapshot_recovery_end(struct volume *v)
 {
-    free(v->secondaries.recovered_snapshots);
-    v->secondaries.recovered_snapshots = NULL;
+    free(v->further_groups.recovered_snapshots);
+    v->further_groups.recovered_snapshots = NULL;
 }

@@ -130,8 +130,8 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
     struct report r = {.t_ns = io_now(v->reactor), .role = role_of(v)};
     describe_clients(v, clients, r.t_ns, &r);
     report_send(v->lead, &r);
-    list_for_each(l, &v->secondaries.open) {
-        struct group_session *g = container_of(l, struct secondary, open_link)->session;
+    list_for_each(l, &v->further_groups.open) {
+        struct group_session *g = container_of(l, struct further_group, open_link)->session;
         if (r.role != REPORT_SERVING) /* The lead group's report has the cause. */
             report_stopped(g);
         else if (session_has_begun(g))

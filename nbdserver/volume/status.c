@@ -159,13 +159,13 @@ static uint64_t count_in_flight(const struct proposer *p)
     return p->next > p->chosen ? p->next - 1 - p->chosen : 0;
 }
 
-/* Adds the traces of the secondary groups that are being written, as far as they fit into `room`
+/* Adds the traces of the further groups that are being written, as far as they fit into `room`
  * bytes. */
 static void put_parts(json_t *j, const struct volume *v, size_t room)
 {
     json_t *parts = json_array();
-    list_for_each(l, &v->secondaries.open) {
-        const struct group_session *g = container_of(l, struct secondary, open_link)->session;
+    list_for_each(l, &v->further_groups.open) {
+        const struct group_session *g = container_of(l, struct further_group, open_link)->session;
         uint64_t in_flight = count_in_flight(g->proposer);
         if (in_flight == 0 && (g->trace.n == 0 || io_now(v->reactor) > g->chosen_ns + TRACED_NS))
             continue;
@@ -227,7 +227,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "read_retries", v->env.n_retries);
     json_put_flag(j, "no_space", v->env.space.n_full > 0);
     json_put_count(j, "groups", v->layout.n_groups);
-    json_put_count(j, "groups_open", v->secondaries.n_open + 1);
+    json_put_count(j, "groups_open", v->further_groups.n_open + 1);
     put_membership(j, g, p);
     if (detail >= DETAIL_TRACE)
         json_object_set_new(j, "trace",

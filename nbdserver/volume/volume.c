@@ -38,13 +38,13 @@ static bool refuses_clients(const struct volume *v)
 {
     const struct label *label = &v->lead->membership.label;
     return change_has_evicted(v) || label->state == LABEL_DELETED ||
-           label->job == LABEL_JOB_ROLLBACK;
+           label->rewrite == LABEL_REWRITE_ROLLBACK;
 }
 
 static void submit_write(struct volume *v, struct export_request *r)
 {
     /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
-    secondaries_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
+    further_groups_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
     volume_write_submit(v, r);
 }
 
@@ -113,7 +113,7 @@ static void on_tick(struct timer *t)
     }
     v->ticked_ns = now;
     bool serving = session_tick(v->lead);
-    bool secondary_starts = secondaries_tick(v);
+    bool further_starts = further_groups_tick(v);
     requests_expire(v);
     if (book_digest(v->options.book) != v->book_digest ||
         v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
@@ -123,9 +123,8 @@ static void on_tick(struct timer *t)
     volume_pump(v);
     if (v->closing)
         return;
-    timer_set(
-        v->reactor, t,
-        min_u64(next_tick_ns(v, serving), secondary_starts ? now + TICK_BUSY_NS : UINT64_MAX));
+    timer_set(v->reactor, t,
+              min_u64(next_tick_ns(v, serving), further_starts ? now + TICK_BUSY_NS : UINT64_MAX));
 }
 
 /* ---- calls from a group ---- */
@@ -137,7 +136,7 @@ static struct volume *volume_of(const struct group_session *g)
 
 static void on_pump(struct group_session *g)
 {
-    secondary_wake(g);
+    further_wake(g);
     volume_pump(volume_of(g));
 }
 
@@ -176,7 +175,7 @@ static void on_session_closed(struct group_session *g)
 
 static const struct session_callbacks session_callbacks = {
     .pump = on_pump,
-    .may = secondary_may,
+    .may = further_may,
     .on_membership = on_membership,
     .complete_reply = complete_reply,
     .keeps_write = volume_write_is_wanted,
@@ -202,7 +201,7 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
                                       o->retain_bytes ? o->retain_bytes : RETAIN_DEFAULT_BYTES,
                                   .inflight_bytes = o->inflight_bytes};
     list_init(&v->env.sessions);
-    secondaries_init(v);
+    further_groups_init(v);
     TEXT_SET(v->env.name, o->hint->label.name);
     TEXT_SET(v->env.frontend_name, o->frontend_name);
     io_random(r, &v->env.random_state, sizeof v->env.random_state);
@@ -318,7 +317,7 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     volume_close_base(v);
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
-    secondaries_close(v);
+    further_groups_close(v);
     snapshot_recovery_end(v);
     session_close(v->lead);
     volume_update_state(v);
@@ -334,7 +333,7 @@ void volume_free(struct volume *v)
     pause_end(v);
     list_for_each_safe(l, &v->env.sessions)
         session_free(session_at(l));
-    secondaries_free(v);
+    further_groups_free(v);
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

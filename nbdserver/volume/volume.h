@@ -30,7 +30,7 @@ struct volume_budget {
 
 struct volume_options {
     const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
-    /* For secondary groups, a clone's base and rewrites, until volume_close(). The catalog needs
+    /* For further groups, a clone's base and rewrites, until volume_close(). The catalog needs
      * none. */
     struct rpc *rpc;
     struct connection_pool *pool; /* It must outlive the volume. */
@@ -50,7 +50,7 @@ struct volume_options {
      * 0, it waits forever.
      */
     uint64_t fail_after_ns;
-    uint64_t secondary_idle_ns; /* An unused secondary group closes after this time. 0 selects 5
+    uint64_t further_idle_ns; /* An unused further group closes after this time. 0 selects 5
                                    minutes. */
 };
 
@@ -103,11 +103,11 @@ void volume_defer_start(struct volume *v, uint64_t until_ns);
 bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers large messages. */
 bool volume_reaches_majority(const struct volume *v);
-/* Does the same for a secondary group, which a standby may ask too. The first call begins to
- * connect, so repeat it at least once a second. It returns false if there is no secondary group
+/* Does the same for a further group, which a standby may ask too. The first call begins to
+ * connect, so repeat it at least once a second. It returns false if there is no further group
  * with this index. */
 bool volume_reaches_part(struct volume *v, uint64_t index);
-/* Returns the index of a secondary group that this holder needs and has not reached for `for_ns`,
+/* Returns the index of a further group that this holder needs and has not reached for `for_ns`,
  * or 0. It chooses at random, because another front end may reach only some of them. */
 uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns);
 /*

@@ -4,7 +4,7 @@
  *
  * The volume cuts requests into ops, and the layout gives each op its group. The *lead group* group
  * decides about the volume: its label has the name, the size, the token, the base and the rewrite,
- * and its holder holds the volume. The other groups are *secondary groups*
+ * and its holder holds the volume. The other groups are *further groups*
  * (docs/internals/wide.md). All block numbers are the volume's.
  * Each file calls only the files to its right and below it. The I/O does not know about changes.
  *
@@ -12,7 +12,7 @@
  *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c >          control_internal.h
  *              shrink.c, pause.c
  *     I/O      write.c > request.c > read.c                                   this header
- *     groups   secondary.c > budget.c                                         this header
+ *     groups   further.c > budget.c                                         this header
  *
  * An op that writes first locks its blocks. A sub-block op then reads its block and merges the new
  * bytes. The op is then queued in its group. The request is answered when its last op is done.
@@ -116,8 +116,8 @@ struct own_commands {
     uint64_t slot, retry_ns;
 };
 
-/* What the holder knows about a secondary group. It is the `owner` of its open session. */
-struct secondary {
+/* What the holder knows about a further group. It is the `owner` of its open session. */
+struct further_group {
     struct volume *volume;
     uint32_t index;
     uint64_t group;
@@ -144,10 +144,10 @@ struct secondary {
     bool asks_disks;
 };
 
-struct secondaries {
-    struct secondary **by_index; /* The array and its elements are made on demand. */
+struct further_groups {
+    struct further_group **by_index; /* The array and its elements are made on demand. */
     struct list open, work, unconfirmed;
-    uint32_t n_open, n_lost; /* The members of a lost secondary group are being looked up. */
+    uint32_t n_open, n_lost; /* The members of a lost further group are being looked up. */
     struct timer confirm_timer;
     uint64_t lead_condition;
     uint64_t open_all_ns; /* From this time on, each group is opened once. 0 means never. */
@@ -165,7 +165,7 @@ struct volume {
     struct layout layout;
     struct session_env env;
     struct group_session *lead;
-    struct secondaries secondaries;
+    struct further_groups further_groups;
     struct volume_change change;
     struct volume_shrink shrink;
     struct volume_pause pause;
@@ -211,41 +211,41 @@ static inline void volume_wake(struct volume *v)
 /* Books the entries that the group retains, and applies its share of the memory. */
 void volume_share_budget(struct volume *v, struct group_session *g);
 
-/* ---- secondary.c ---- */
+/* ---- further.c ---- */
 /* Returns the session of a group, and opens it if necessary. It stays open for a while if it is for
  * data, and otherwise perhaps only while it has work. */
 struct group_session *volume_session(struct volume *v, uint32_t index, bool uses_data);
-struct secondary *secondary_at(struct volume *v, uint32_t index);
-struct secondary *secondary_open(struct volume *v, uint32_t index);
-void secondary_hint(struct secondary *f, const struct membership *hint); /* It must be open. */
+struct further_group *further_at(struct volume *v, uint32_t index);
+struct further_group *further_open(struct volume *v, uint32_t index);
+void further_hint(struct further_group *f, const struct membership *hint); /* It must be open. */
 /* Starts to look the members up, unless that was done a moment ago. */
-void secondary_look_up(struct secondary *f, uint64_t now);
+void further_look_up(struct further_group *f, uint64_t now);
 /* Makes the pump visit the session. It always visits the lead group. */
-void secondary_wake(struct group_session *g);
-bool secondary_may(const struct group_session *g, enum session_act act);
+void further_wake(struct group_session *g);
+bool further_may(const struct group_session *g, enum session_act act);
 /* A new session serves only after the lead group has answered a later beat. That shows that no
  * successor had taken the volume when the session started (W4). */
-void secondary_ask_for_confirmation(struct secondary *f);
-void secondaries_confirm(struct volume *v);
+void further_ask_for_confirmation(struct further_group *f);
+void further_groups_confirm(struct volume *v);
 /* Returns true if the group was recovered, and the holder has not finished acting on that. */
-bool secondary_awaits_fence(const struct secondary *f);
+bool further_awaits_fence(const struct further_group *f);
 /* Returns true if a snapshot recovery still needs the table of this group. */
-bool secondary_owes_table(const struct secondary *f);
+bool further_owes_table(const struct further_group *f);
 /* Returns true if the holder's own work needs the group to be open. */
-bool secondary_is_needed(const struct secondary *f, uint64_t now);
-/* Has every secondary group opened once in this session, from this time on. */
-void secondaries_open_all(struct volume *v, uint64_t at_ns);
-/* Returns a secondary group that was not usable in this session yet, or NULL. */
-struct secondary *secondaries_find_unopened(struct volume *v);
+bool further_is_needed(const struct further_group *f, uint64_t now);
+/* Has every further group opened once in this session, from this time on. */
+void further_groups_open_all(struct volume *v, uint64_t at_ns);
+/* Returns a further group that was not usable in this session yet, or NULL. */
+struct further_group *further_groups_find_unopened(struct volume *v);
 /* Makes each group serve nothing until its entries in flight are chosen or withdrawn. A new client
  * could otherwise see a block change under a write of a fenced client (W7). */
-void secondaries_drain(struct volume *v);
-/* Returns true if a secondary group that was just opened does not serve yet. */
-bool secondaries_tick(struct volume *v);
+void further_groups_drain(struct volume *v);
+/* Returns true if a further group that was just opened does not serve yet. */
+bool further_groups_tick(struct volume *v);
 /* Closes them all at the end of the lead group's session. They must have no reads or writes. */
-void secondaries_close(struct volume *v);
-void secondaries_init(struct volume *v);
-void secondaries_free(struct volume *v);
+void further_groups_close(struct volume *v);
+void further_groups_init(struct volume *v);
+void further_groups_free(struct volume *v);
 
 /* ---- read.c ---- */
 /* See group_read_begin(). Only a BLOCK_STATUS may cross a boundary of 1 MiB. */

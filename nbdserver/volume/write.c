@@ -34,7 +34,7 @@ static void op_enqueue(struct volume_op *op)
     op->write.may_use_emergency_space =
         !s->is_rewrite && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
     space_enqueue(&op->write);
-    secondary_wake(op->write.group);
+    further_wake(op->write.group);
     if (op->lock.exclusive) {
         block_lock_downgrade(&v->locks, &op->lock);
         v->env.pump_again = true;

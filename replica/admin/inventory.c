@@ -283,7 +283,7 @@ void inventory_find(struct replica *r, const struct find_request *request, struc
         const struct replica_group *g = container_of(l, struct replica_group, link);
         const struct label *label = &g->acceptor.committed.label;
         if ((!request->name[0] || strcmp(request->name, label->name) == 0) &&
-            label->state == LABEL_LIVE && !label_is_secondary(label) &&
+            label->state == LABEL_LIVE && !label_is_further(label) &&
             !(label->flags & LABEL_CATALOG) && g == replica_find_foremost(r, g->id))
             add_found(g, reply);
     }

@@ -147,8 +147,8 @@ void snapshot_table_serve(struct caller *c, const struct msg *m)
     const struct log_pos *at = &m->u.table.at;
     if (snapshots_are_served(g))
         reach(g, at);
-    /* A reader learns a snapshot's position in a secondary group only from this table. */
-    if (snapshots_are_served(g) && label_is_secondary(&g->acceptor.committed.label) &&
+    /* A reader learns a snapshot's position in a further group only from this table. */
+    if (snapshots_are_served(g) && label_is_further(&g->acceptor.committed.label) &&
         at->slot == 0 && !m->u.table.wants_space && !group_has_live_stream(g))
         behind_lacks(g, &(struct log_pos){0});
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);

@@ -200,7 +200,7 @@ void store_rewrite_table(struct store *s, uint64_t group)
 {
     struct group *g = store_existing_group(s, group);
     uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
-    if (blocks == 0 || blocks > budget_spare(&s->budget, LEVEL_OVERWRITE))
+    if (blocks == 0 || blocks > budget_spare(&s->budget, RESERVE_OVERWRITE))
         return;
     groups_set_table(&s->groups, g, table_copy(g->snapshots.table));
     groups_touch(&s->groups, g);

@@ -12,7 +12,7 @@ from pathlib import Path
 from loads import FIGURES, Line, fio, seconds
 from systems import MIB, call, temporary_dir
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib/cluster"))
 
 import qbdtest  # noqa: E402
 import wire  # noqa: E402

@@ -14,7 +14,7 @@ import signal
 import sys
 import time
 
-sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib/cluster"))
 import qbdtest
 from actions import ACTIONS, back_up
 from advice import Operator

@@ -16,7 +16,7 @@ import signal
 import sys
 import time
 
-sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib/cluster"))
 import qbdtest
 from clients import Client, Connection, read_export
 from faults import FAULTS, Fault, Partition

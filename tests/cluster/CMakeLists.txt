@@ -10,14 +10,16 @@ if(QBD_SANITIZE)
   set(QBD_TEST_SCALE 4 CACHE INTERNAL "how much longer tests may take")
 endif()
 
-# cluster_test(NAME SECONDS) adds test_NAME.py. The time limit is five times SECONDS, because the
-# machine may be busy, and some disks need minutes to free a few GiB of deleted files.
+# cluster_test(NAME SECONDS) adds SUBJECT/test_NAME.py. The time limit is five times SECONDS,
+# because the machine may be busy, and some disks need minutes to free a few GiB of deleted files.
 function(cluster_test name timeout)
   math(EXPR limit "5 * ${timeout} * ${QBD_TEST_SCALE}")
-  python_test(cluster/${name} ${limit} test_${name}.py)
+  file(GLOB script RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} */test_${name}.py)
+  python_test(cluster/${name} ${limit} ${script})
   # Leak detection is off, because a daemon does not free its memory before it exits.
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
-    QBD_SCALE=${QBD_TEST_SCALE} PYTHONDONTWRITEBYTECODE=1)
+    QBD_SCALE=${QBD_TEST_SCALE} PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster
+    PYTHONDONTWRITEBYTECODE=1)
   set_tests_properties(cluster/${name} PROPERTIES LABELS cluster ENVIRONMENT "${environment}")
 endfunction()
 

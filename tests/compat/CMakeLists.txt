@@ -15,7 +15,7 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
     list(APPEND tests compat/upgrade_${short})
   endforeach()
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
-    QBD_SCALE=${QBD_TEST_SCALE} PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/cluster
+    QBD_SCALE=${QBD_TEST_SCALE} PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster
     PYTHONDONTWRITEBYTECODE=1)
   set_tests_properties(${tests} PROPERTIES LABELS compat ENVIRONMENT "${environment}")
 endif()

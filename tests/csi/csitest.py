@@ -6,7 +6,7 @@
     driver.refuses("NOT_FOUND", "ControllerGetVolume", volume_id="99")
 
 The fields of a request are keyword arguments. A nested message is a dict, and an enum value is its
-name. Import this module before qbdtest, because it puts tests/cluster on the module path.
+name. Import this module before qbdtest, because it puts tests/lib/cluster on the module path.
 """
 import functools
 import os
@@ -21,7 +21,7 @@ import weakref
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-for folder in "kernel", "cluster":
+for folder in "kernel", "lib/cluster":
     sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", folder))
 
 from qbdtest import BIN, SCALE, Failure, require, wait_until

@@ -15,7 +15,7 @@ import tempfile
 import yaml
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path += [os.path.join(HERE, "..", "cluster"), os.path.join(HERE, "..", "kernel")]
+sys.path += [os.path.join(HERE, "../lib/cluster"), os.path.join(HERE, "..", "kernel")]
 
 from qbdtest import SCALE, SKIPPED, require, run, say, wait_until  # noqa: E402
 from vm import attempt, free_port  # noqa: E402

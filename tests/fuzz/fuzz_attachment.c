@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The file in which a host keeps an attachment. A valid file names a volume. */
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/device/attachment.h"
+#include "tools/device/attachment.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

@@ -2,7 +2,7 @@
 /* The map of a region in a backup. An accepted one stays inside the region, and is equal after it
  * is written and read again. */
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/backup/region.h"
+#include "tools/lib/transfer/region.h"
 
 #define N_BLOCKS 50000u
 

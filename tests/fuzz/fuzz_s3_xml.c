@@ -2,7 +2,7 @@
 /* A reply of an S3 server, read as a page of a listing and as an error. */
 #include "base/util/text.h"
 #include "tests/fuzz/fuzz.h"
-#include "tools/qbd/backup/io/s3_xml.h"
+#include "tools/lib/transfer/s3_xml.h"
 
 static void visit(void *user, const struct target_entry *e)
 {

@@ -15,7 +15,7 @@ import subprocess
 import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.append(os.path.join(HERE, "..", "cluster"))
+sys.path.append(os.path.join(HERE, "../lib/cluster"))
 
 from qbdtest import BIN, QBD, SCALE, Failure, require, run, say, wait_until  # noqa: E402
 from vm import VM, Kernel, free_port, initramfs, skip_without  # noqa: E402

@@ -16,7 +16,7 @@ import shutil
 import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
+sys.path.insert(0, os.path.join(HERE, "../lib/cluster"))
 
 from qbdtest import SKIPPED, main, say, wait_until  # noqa: E402
 from vm import VM, Kernel, free_port, initramfs  # noqa: E402

@@ -17,7 +17,7 @@ import urllib.parse
 import urllib.request
 
 ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
-sys.path.insert(0, os.path.join(ROOT, "tests", "cluster"))
+sys.path.insert(0, os.path.join(ROOT, "tests/lib/cluster"))
 
 from hosts import Host, loopback_address  # noqa: E402
 from qbdtest import SKIPPED, Failure, main, require, say, wait_until  # noqa: E402

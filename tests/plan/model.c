@@ -115,7 +115,7 @@ int model_grow_volume(struct model *m, struct membership *lead, uint64_t size_by
     err = plan_place_span(&m->in, lead, disks);
     uint32_t first = layout_count_groups(&lead->label) - span_n_groups(span);
     for (uint32_t i = 0; err == 0 && i < span_n_groups(span); i++) {
-        struct membership own = first + i ? layout_found_secondary(&lead->label, first + i) : *lead;
+        struct membership own = first + i ? layout_found_further(&lead->label, first + i) : *lead;
         assert(m->in.n_groups < m->groups_max);
         struct plan_group *g = &m->groups[m->in.n_groups++];
         plan_describe(g, span->first_group + i, &own);

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The storage plugin for Proxmox VE, with stand-ins for Proxmox (docs/internals/proxmox.md#tests).
 set(environment QBD_BIN=${CMAKE_BINARY_DIR}/bin PYTHONDONTWRITEBYTECODE=1
-  PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/cluster:${CMAKE_SOURCE_DIR}/tests/kernel)
+  PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster:${CMAKE_SOURCE_DIR}/tests/kernel)
 python_test(proxmox/storage 600 test_storage.py)
 python_test(proxmox/guests 3600 test_guests.py)
 python_test(proxmox/migration 3600 test_migration.py)

@@ -440,7 +440,7 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
                                 .retain_bytes = c->sizes.retain_bytes,
                                 .retain_total_bytes = c->sizes.retain_bytes,
                                 .inflight_bytes = c->sizes.inflight_bytes,
-                                .secondary_idle_ns = c->sizes.secondary_idle_ns,
+                                .further_idle_ns = c->sizes.further_idle_ns,
                                 .fail_after_ns = c->fail_after_ns};
     struct service_callbacks cb = {
         .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};

@@ -51,7 +51,7 @@ struct cluster_sizes {
     uint64_t retain_bytes, inflight_bytes;                       /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
     uint64_t resync_ceiling_bytes_per_s;                         /* 0 selects the default. */
-    uint64_t secondary_idle_ns;                                  /* 0 selects the default. */
+    uint64_t further_idle_ns;                                    /* 0 selects the default. */
     uint32_t lease_ms;                                           /* 0: drawn */
     struct span_plan plan;                                       /* Of the first volume. */
     bool threads;          /* Front ends and replicas have two reactors. */

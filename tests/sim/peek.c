@@ -75,8 +75,8 @@ const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
     const struct volume *v = peek_volume(f, group);
     if (!v || v->lead->id == group)
         return v ? v->lead->proposer : NULL;
-    list_for_each(l, &v->secondaries.open) {
-        const struct group_session *g = container_of(l, struct secondary, open_link)->session;
+    list_for_each(l, &v->further_groups.open) {
+        const struct group_session *g = container_of(l, struct further_group, open_link)->session;
         if (g->id == group && session_has_begun(g))
             return g->proposer;
     }

@@ -26,7 +26,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS csi.proto registr
 add_library(qbd_grpc STATIC call.c connection.c server.c service.c identity.c registration.c
   ${generated}/tools/csi/csi.pb-c.c ${generated}/tools/csi/registration.pb-c.c)
 target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
-target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
+target_link_libraries(qbd_grpc PUBLIC qbd_tools_lib PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
 
 # The Controller service.
 library(qbd_csi_controller controller USES qbd_grpc)

@@ -17,7 +17,7 @@
 #include "base/util/file.h"
 #include "base/log/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 #include "tools/csi/connection.h"
 
 #define ACCEPT_PAUSE_MS 1000u

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_CSI_SERVICE_H
 #define QBD_TOOLS_CSI_SERVICE_H
 
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 #include "tools/csi/call.h"
 #include "tools/csi/csi.pb-c.h"
 

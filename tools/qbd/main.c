@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd, the operator's command. This file only selects the subcommand. Each subcommand parses its
  * own arguments. */
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 
 #include "base/util/version.h"
 

@@ -241,7 +241,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
 {
     const struct label *label = &g->membership.label;
     static const char *const job[] = {
-        [LABEL_JOB_FLATTEN] = "flatten", [LABEL_JOB_ROLLBACK] = "rollback"};
+        [LABEL_REWRITE_FLATTEN] = "flatten", [LABEL_REWRITE_ROLLBACK] = "rollback"};
     struct inventory_space space = inventory_volume_space(in->inventory, g);
     struct problems p = {0};
     struct verdict v;
@@ -255,10 +255,11 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
         health_volume_level_name(v.level), "attached_to", json_text_or_null(label->attached_to),
         "disks", disks, "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
         json_text_or_null(v.leased ? v.holder : ""));
-    json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
-                                        "base", health_describe_base(in, &label->base), "job",
-                                        label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
-                                        "hidden", label->flags & LABEL_HIDDEN));
+    json_object_update_new(o,
+                           json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
+                                     "base", health_describe_base(in, &label->base), "job",
+                                     label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
+                                     "hidden", label->flags & LABEL_HIDDEN));
     health_count(o, "part_count", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));

@@ -89,7 +89,7 @@ bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_
         return !health_report_stall(v->serving, c);
     if (v->index == 0 || voters_heard(v))
         return voters_heard(v) >> (c - v->copy) & 1;
-    /* A served volume has closed secondary groups. Other groups may show that their disks run. */
+    /* A served volume has closed further groups. Other groups may show that their disks run. */
     return c->disk->holder_heard_ns != 0 && now_ns - c->disk->holder_heard_ns < REPORT_FRESH_NS;
 }
 

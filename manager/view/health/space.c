@@ -119,7 +119,7 @@ static struct users find_users(const struct health_input *in, const struct inven
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
         const struct inventory_group *g = in->inventory->groups[i];
         const struct label *label = &g->membership.label;
-        if (label_is_secondary(label) || (label->flags & LABEL_CATALOG))
+        if (label_is_further(label) || (label->flags & LABEL_CATALOG))
             continue;
         uint64_t amount = measure_on(in->inventory, g, disk, what);
         u.n += amount > 0;

@@ -40,7 +40,7 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
     t->n_snapshots += inventory_space(g).n_snapshots;
     t->n_clones += label->base.group != 0;
     t->n_hidden += hidden;
-    t->n_rollbacks += label->job == LABEL_JOB_ROLLBACK;
+    t->n_rollbacks += label->rewrite == LABEL_REWRITE_ROLLBACK;
     const struct group_table *table = NULL;
     if (!label->unsettled_from || !in->snapshots_of || !in->snapshots_of(in->user, g->id, &table))
         return;

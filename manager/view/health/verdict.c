@@ -11,7 +11,7 @@
 bool health_is_volume(const struct health_input *in, const struct inventory_group *g)
 {
     const struct label *label = &g->membership.label;
-    return label->state == LABEL_LIVE && !label_is_secondary(label) &&
+    return label->state == LABEL_LIVE && !label_is_further(label) &&
            !(label->flags & LABEL_CATALOG) && !(in->is_hidden && in->is_hidden(in->user, g));
 }
 

@@ -198,8 +198,8 @@ static void check_rewrite(const struct health_input *in, const struct verdict *v
 {
     const struct label *l = &v->group->membership.label;
     const char *why =
-        l->job && in->rewrite_obstacle ? in->rewrite_obstacle(in->user, v->group->id) : NULL;
-    const char *verb = l->job == LABEL_JOB_ROLLBACK ? "rollback" : "flatten";
+        l->rewrite && in->rewrite_obstacle ? in->rewrite_obstacle(in->user, v->group->id) : NULL;
+    const char *verb = l->rewrite == LABEL_REWRITE_ROLLBACK ? "rollback" : "flatten";
     if (why)
         problems_add(
             p, HEALTH_ERROR, "job_stalled", "",
@@ -423,7 +423,8 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
         check_undescribed(undescribed, p);
     }
     /* A stalled rewrite leaves the volume available, unless a rollback keeps clients out. */
-    bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
+    bool serves =
+        p->volume_level < HEALTH_ERROR && g->membership.label.rewrite != LABEL_REWRITE_ROLLBACK;
     check_rewrite(in, v, p);
     health_check_attachments(in, g, p); /* Other hosts could still use the volume. */
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;

@@ -54,7 +54,7 @@ enum collector_depth {
 void collector_refresh(struct collector *c, enum collector_depth depth, void (*done)(void *user),
                        void *user);
 /* Like COLLECT_HEALTH, but gets only the details of this lead group's members, and of the flagged
- * members of its secondary groups. */
+ * members of its further groups. */
 void collector_refresh_group(struct collector *c, uint64_t group, void (*done)(void *user),
                              void *user);
 /* Like COLLECT_ROWS, but polls only the disks of these voters. */

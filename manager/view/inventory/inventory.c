@@ -60,7 +60,7 @@ static uint64_t name_key(const char *name)
 
 static void link_name(struct inventory *inv, struct inventory_group *g)
 {
-    if (label_is_secondary(&g->membership.label))
+    if (label_is_further(&g->membership.label))
         return;
     uint64_t key = name_key(g->membership.label.name);
     g->next_named = hash_get(&inv->groups_by_name, key);
@@ -69,7 +69,7 @@ static void link_name(struct inventory *inv, struct inventory_group *g)
 
 static void unlink_name(struct inventory *inv, struct inventory_group *g)
 {
-    if (label_is_secondary(&g->membership.label))
+    if (label_is_further(&g->membership.label))
         return;
     uint64_t key = name_key(g->membership.label.name);
     struct inventory_group *first = hash_remove(&inv->groups_by_name, key), **p = &first;
@@ -143,7 +143,7 @@ static void choose_membership(struct inventory *inv, struct inventory_group *g)
         if (knows_better(&m->row, best))
             best = &m->row;
     bool renamed = strcmp(best->membership.label.name, g->membership.label.name) != 0 ||
-                   best->membership.label.root != g->membership.label.root;
+                   best->membership.label.lead_group != g->membership.label.lead_group;
     if (renamed)
         unlink_name(inv, g);
     g->membership = best->membership;

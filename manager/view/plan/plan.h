@@ -232,7 +232,7 @@ static inline unsigned plan_local_voters(const struct plan_input *in, const stru
 
 /* Sets id, volume, stripe set, is_coded, size_bytes and class_id from the group's own valid
  * membership. Only the lead group's label has the class, so the caller must then set the class_id
- * of a secondary group. */
+ * of a further group. */
 void plan_describe(struct plan_group *g, uint64_t id, const struct membership *m);
 
 /* Computes the next steps. Release *ret with plan_output_free(). */

@@ -345,7 +345,7 @@ bool commands_propose_change(struct group_session *g)
 }
 
 /* W11: the reply waits while the snapshot is pending, and other changes may go on meanwhile. */
-static void await_secondaries(struct group_session *g)
+static void await_further_groups(struct group_session *g)
 {
     struct member_change *c = &g->change;
     c->pending->slot = c->at.slot;
@@ -360,7 +360,7 @@ void commands_confirm_change(struct group_session *g)
     snapshot_table_apply(g, &g->change.command.table_change, &g->change.at);
     if (g->change.command.table_change.verb == TABLE_SNAPSHOT &&
         g->membership.slot == g->change.at.slot && g->membership.label.unsettled_from != 0)
-        await_secondaries(g);
+        await_further_groups(g);
     else if (commands_confirm_membership(g))
         commands_end_change(g, 0, "the change is committed");
     else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)

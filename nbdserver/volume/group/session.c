@@ -128,7 +128,7 @@ void session_step(struct group_session *g, struct proposer_event ev)
         return;
     ev.now_ns = io_now(g->reactor);
     ev.random = session_random(g);
-    /* Secondary groups, and groups whose starts keep failing, must leave places for the others. */
+    /* Further groups, and groups whose starts keep failing, must leave places for the others. */
     const struct proposer *p = g->proposer;
     uint32_t *n_starting = &g->env->pool->n_starting;
     ev.start_must_wait =

@@ -27,7 +27,7 @@ enum session_act {
 struct session_callbacks {
     /* Asks the owner to call session_pump() and to act on the recorded events. */
     void (*pump)(struct group_session *g);
-    /* Asked before a secondary group acts. After false, the owner runs the pump when that may
+    /* Asked before a further group acts. After false, the owner runs the pump when that may
      * change. */
     bool (*may)(const struct group_session *g, enum session_act act);
     void (*on_membership)(struct group_session *g); /* g->membership was set. */

@@ -51,7 +51,7 @@ struct source {
     uint32_t index;
     uint64_t group;
     struct membership membership;
-    struct snapshot_ref ref;   /* In the log of this group. A secondary group needs its table. */
+    struct snapshot_ref ref;   /* In the log of this group. A further group needs its table. */
     struct group_table *table; /* A table that has the snapshot, or NULL. */
     struct voter voter[MEMBERS_MAX];
     struct read_engine engine; /* It numbers the replicas as `membership` numbers the voters. */
@@ -64,7 +64,7 @@ struct snapshot_reader {
     struct snapshot_reader_options options;
     struct clone_base snapshot;
     struct layout layout; /* All zero until a label of the lead group covers the snapshot. */
-    struct source lead, **secondary; /* The secondary groups are made at their first use. */
+    struct source lead, **further; /* The further groups are made at their first use. */
     struct list reads;
     struct spread spread;
     unsigned depth; /* The number of layers above this one. */
@@ -115,10 +115,10 @@ static void cancel_attempts(struct source *s)
 static void take_layout(struct snapshot_reader *r, const struct label *lead)
 {
     struct layout layout = layout_of(r->lead.group, lead);
-    if (r->secondary || layout.n_blocks < r->snapshot.size_blocks)
+    if (r->further || layout.n_blocks < r->snapshot.size_blocks)
         return;
     r->layout = layout;
-    r->secondary = must_calloc(layout.n_groups, sizeof(struct source *));
+    r->further = must_calloc(layout.n_groups, sizeof(struct source *));
 }
 
 static void source_hint(struct source *s, const struct membership *hint)
@@ -159,11 +159,11 @@ static struct source *source_at(struct snapshot_reader *r, uint32_t index)
 {
     if (index == 0)
         return &r->lead;
-    if (!r->secondary[index]) {
-        r->secondary[index] = must_realloc(NULL, sizeof(struct source));
-        source_init(r->secondary[index], r, index, layout_group(&r->layout, index));
+    if (!r->further[index]) {
+        r->further[index] = must_realloc(NULL, sizeof(struct source));
+        source_init(r->further[index], r, index, layout_group(&r->layout, index));
     }
-    return r->secondary[index];
+    return r->further[index];
 }
 
 static void source_close(struct source *s)
@@ -290,7 +290,7 @@ static void enter_layer(struct snapshot_read *read, struct snapshot_reader *laye
 static uint16_t choose_source(struct snapshot_read *read)
 {
     struct snapshot_reader *r = read->layer;
-    if (!r->secondary)
+    if (!r->further)
         return MSG_TABLE;
     if (read->contents.ask != MSG_BLOCK_STATUS) {
         read->to = layout_map(&r->layout, read->range);
@@ -412,11 +412,11 @@ static uint32_t take_base(struct snapshot_reader *r, const struct msg *m)
         r->base->depth = r->depth + 1;
     }
     take_layout(r, &reply->membership.label);
-    if (!r->secondary)
+    if (!r->further)
         return DATA_BEHIND;
     if (!r->lead.table) {
         r->lead.table = table_copy(table_reply_table(reply));
-        r->change_number = reply->membership.label.epoch;
+        r->change_number = reply->membership.label.change_number;
     }
     return DATA_OK;
 }
@@ -433,7 +433,8 @@ static uint32_t take_table(struct source *s, const struct msg *m)
     const struct snapshot_row *row =
         table_find_id(table_reply_table(reply), &s->reader->lead.ref.id);
     if (!row)
-        return reply->membership.label.epoch >= s->reader->change_number ? DATA_GONE : DATA_BEHIND;
+        return reply->membership.label.change_number >= s->reader->change_number ? DATA_GONE
+                                                                                 : DATA_BEHIND;
     if (!s->table)
         s->table = table_copy(table_reply_table(reply));
     s->ref = row->ref;
@@ -679,11 +680,11 @@ void snapshot_reader_close(struct snapshot_reader *r)
         assert(list_empty(&r->reads));
         source_close(&r->lead);
         for (uint32_t i = 1; i < r->layout.n_groups; i++) {
-            if (r->secondary[i])
-                source_close(r->secondary[i]);
-            free(r->secondary[i]);
+            if (r->further[i])
+                source_close(r->further[i]);
+            free(r->further[i]);
         }
-        free(r->secondary);
+        free(r->further);
         free(r);
         r = base;
     }

@@ -57,7 +57,7 @@ struct snapshot_read {
     uint64_t needed[ENTRY_MAX_BLOCKS / 64]; /* For its query. */
     struct stripe_status status; /* A BLOCK_STATUS asks its groups one after the other. */
     uint64_t next, end; /* The layer was asked below `next`. No layer has data from `end` on. */
-    bool checks_lead;   /* The lead group is asked, because a secondary group does not answer. */
+    bool checks_lead;   /* The lead group is asked, because a further group does not answer. */
     uint32_t n_rounds;  /* How often no voter was left to ask. */
     uint64_t began_ns;
 };

@@ -33,7 +33,7 @@ void repairs_free(struct repairs *r)
 /* A block and its pages of the map may need new places. */
 static bool has_space(const struct repairs *r, const struct group *g, uint64_t block)
 {
-    return budget_spare(r->budget, LEVEL_OVERWRITE) >= 1 + blocks_put_pages(g) &&
+    return budget_spare(r->budget, RESERVE_OVERWRITE) >= 1 + blocks_put_pages(g) &&
            map_make_region(r->blocks->map, g->page, block / REGION_BLOCKS);
 }
 

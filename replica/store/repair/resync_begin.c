@@ -146,7 +146,7 @@ int resyncs_start_check(const struct resyncs *r, const struct group *g,
         return -EAGAIN;
     if (j->keep_log && !(slot_index_ballot(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
         return -EINVAL;
-    if (TABLE_COPIES * table_pages_count(j->table) > budget_spare(r->budget, LEVEL_FREEING))
+    if (TABLE_COPIES * table_pages_count(j->table) > budget_spare(r->budget, RESERVE_FREEING))
         return -ENOSPC;
     return check_listing(r, g, j);
 }

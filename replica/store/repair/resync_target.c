@@ -57,7 +57,7 @@ static bool may_empty(const struct resyncs *r, const struct region *region,
                       const struct chunk_view *v, uint64_t changed_at)
 {
     enum budget_level level =
-        region->row.heads.state == POINTER_DATA ? LEVEL_FREEING : LEVEL_CREDIT;
+        region->row.heads.state == POINTER_DATA ? RESERVE_FREEING : RESERVE_CREDIT;
     return changed_at <= v->resync_start && !v->newer && !v->older &&
            v->head.birth <= v->resync_start && budget_spare(r->budget, level) > 0;
 }
@@ -271,13 +271,13 @@ static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages
     /* While the store grows, writes of clients get the first new blocks. */
     bool grows = extents_can_grow(r->budget->extents);
     uint64_t need = c->most + pages + (grows ? CHARGE_MAX_BLOCKS : 0);
-    *ret_full = c->most == 0 || budget_spare(r->budget, LEVEL_CREDIT) < need;
+    *ret_full = c->most == 0 || budget_spare(r->budget, RESERVE_CREDIT) < need;
     if (!*ret_full)
         return true;
     if (c->most > 0 && c->in_place && !grows) {
         MARK("resync: blocks that have a place borrow from the reserve");
-        c->most =
-            (uint32_t)min_u64(c->most, minus_u64(budget_spare(r->budget, LEVEL_OVERWRITE), pages));
+        c->most = (uint32_t)min_u64(c->most,
+                                    minus_u64(budget_spare(r->budget, RESERVE_OVERWRITE), pages));
         return c->most > 0;
     }
     bool others = r->requested_bytes > 0 || r->blocks->overlay->active.need > 0 ||
@@ -286,7 +286,7 @@ static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages
         return false;
     MARK("resync: the disk is full, so a round only frees blocks");
     c->most = 0;
-    return budget_spare(r->budget, LEVEL_FREEING) >= pages;
+    return budget_spare(r->budget, RESERVE_FREEING) >= pages;
 }
 
 static bool has_memory(const struct resyncs *r, uint64_t bytes)

@@ -47,7 +47,7 @@ uint64_t budget_reserve(const struct budget *b)
 uint64_t budget_spare(const struct budget *b, enum budget_level level)
 {
     return minus_u64(allocator_available(allocator_of(b)),
-                     budget_reserved(b) + budget_reserve(b) * level / LEVEL_CREDIT);
+                     budget_reserved(b) + budget_reserve(b) * level / RESERVE_CREDIT);
 }
 
 bool budget_wants_slabs(const struct budget *b)
@@ -116,10 +116,10 @@ static enum budget_level level_of(const struct budget *b, const struct entry *e)
 {
     const struct group *g = groups_find(b->groups, e->group);
     if (g && (g->committed.label.flags & LABEL_CATALOG))
-        return LEVEL_TRIM; /* Volumes cannot be deleted without it. */
+        return RESERVE_TRIM; /* Volumes cannot be deleted without it. */
     if (e->kind == ENTRY_MEMBER) {
         uint32_t verb = e->u[0].table_change.verb;
-        return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? LEVEL_TRIM : LEVEL_FREEING;
+        return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? RESERVE_TRIM : RESERVE_FREEING;
     }
     if (e->kind != ENTRY_WRITE) {
         struct entry_ranges to = entry_ranges_of(e);
@@ -127,11 +127,11 @@ static enum budget_level level_of(const struct budget *b, const struct entry *e)
         for (unsigned k = 0; k < to.n; k++)
             lasting |= is_inside_stale_chunk(b, g, to.block[k]) ||
                        is_inside_stale_chunk(b, g, to.block[k] + to.nblocks);
-        return lasting ? LEVEL_LASTING : LEVEL_TRIM;
+        return lasting ? RESERVE_LASTING : RESERVE_TRIM;
     }
     /* T9: an overwrite at a data member is a new block at a witness. */
-    return (e->flags & ENTRY_FROM_RESERVE) && !(g && group_is_witness(g)) ? LEVEL_OVERWRITE
-                                                                          : LEVEL_WRITE;
+    return (e->flags & ENTRY_FROM_RESERVE) && !(g && group_is_witness(g)) ? RESERVE_OVERWRITE
+                                                                          : RESERVE_WRITE;
 }
 
 static uint32_t count_new_regions(const struct budget *b, const struct entry *e)
@@ -164,7 +164,7 @@ uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t 
 
 bool budget_admits_recovered(const struct budget *b, const struct entry *e)
 {
-    return e->kind == ENTRY_WRITE && entry_charge(e) <= budget_spare(b, LEVEL_LASTING) &&
+    return e->kind == ENTRY_WRITE && entry_charge(e) <= budget_spare(b, RESERVE_LASTING) &&
            count_new_regions(b, e) <= map_free_rows(b->map);
 }
 
@@ -189,7 +189,7 @@ bool budget_note_write(struct budget *b, struct group *g, const struct entry *e)
     if (entry_ranges_of(e).nblocks < SLAB_BLOCKS)
         return false;
     b->slabs_wanted_until_ns = now_of(b) + EXTENTS_IDLE_NS;
-    return budget_spare(b, LEVEL_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
+    return budget_spare(b, RESERVE_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
 }
 
 static uint64_t least_share(const struct budget *b, uint64_t blocks)
@@ -282,7 +282,7 @@ static uint64_t best_spare(const struct budget *b, enum budget_level level)
     uint64_t replaced = (uint64_t)(b->large->active.n + b->large->frozen.n) * SLAB_BLOCKS;
     return minus_u64(
         allocator_available(a) + a->pending_blocks + replaced + count_passing_fragments(b),
-        budget_reserved(b) - overlay_need(b) + budget_reserve(b) * level / LEVEL_CREDIT);
+        budget_reserved(b) - overlay_need(b) + budget_reserve(b) * level / RESERVE_CREDIT);
 }
 
 bool budget_expects_space(const struct budget *b)
@@ -293,7 +293,7 @@ bool budget_expects_space(const struct budget *b)
         return true;
     return !stays_out_of_rows(b) &&
            (extents_can_grow(b->extents) ||
-            least_share(b, best_spare(b, LEVEL_CREDIT)) >= CHARGE_MAX_BLOCKS ||
+            least_share(b, best_spare(b, RESERVE_CREDIT)) >= CHARGE_MAX_BLOCKS ||
             (trims && now_of(b) >= b->trims_futile_until_ns));
 }
 
@@ -302,9 +302,9 @@ bool budget_expects_space(const struct budget *b)
  * writes fail. The gap between the two limits keeps each overwrite from starting a checkpoint. */
 static bool is_emergency_space_lent(const struct budget *b)
 {
-    uint64_t eighth = budget_reserve(b) / LEVEL_CREDIT;
-    uint64_t best = best_spare(b, LEVEL_EMERGENCY);
-    return best > eighth / 4 && budget_spare(b, LEVEL_EMERGENCY) < min_u64(eighth / 2, best / 3);
+    uint64_t eighth = budget_reserve(b) / RESERVE_CREDIT;
+    uint64_t best = best_spare(b, RESERVE_EMERGENCY);
+    return best > eighth / 4 && budget_spare(b, RESERVE_EMERGENCY) < min_u64(eighth / 2, best / 3);
 }
 
 /* A write that follows a trim of its own volume must get the blocks which that trim frees, even if
@@ -328,17 +328,17 @@ void budget_credits(struct budget *b, const struct group *g, struct credits *ret
 {
     uint64_t rows = spare_rows(b) * ROW_CHARGE;
     age_writers(b);
-    ret->blocks = min_u64(share_of(b, g, budget_spare(b, LEVEL_CREDIT)), credit_by_rows(b, g));
+    ret->blocks = min_u64(share_of(b, g, budget_spare(b, RESERVE_CREDIT)), credit_by_rows(b, g));
     /* Few volumes use emergency credits at once, and each uses little. So they are not divided. */
-    ret->emergency_blocks = (uint32_t)min_u64(min_u64(budget_spare(b, LEVEL_EMERGENCY), rows),
-                                              budget_reserve(b) / LEVEL_CREDIT);
+    ret->emergency_blocks = (uint32_t)min_u64(min_u64(budget_spare(b, RESERVE_EMERGENCY), rows),
+                                              budget_reserve(b) / RESERVE_CREDIT);
     ret->growing = budget_expects_space(b) || is_emergency_space_lent(b) || has_unsaved_trim(b, g);
 }
 
 bool budget_is_low(const struct budget *b)
 {
     return !extents_can_grow(b->extents) &&
-           least_share(b, budget_spare(b, LEVEL_CREDIT)) < CHARGE_MAX_BLOCKS;
+           least_share(b, budget_spare(b, RESERVE_CREDIT)) < CHARGE_MAX_BLOCKS;
 }
 
 /* ---- checkpoints ---- */
@@ -366,7 +366,7 @@ bool budget_wants_checkpoint(const struct budget *b)
     if ((active->n_chunks == 0 && b->large->active.n == 0) || !budget_is_low(b))
         return false;
     return active->frees_space || b->env->caller_waits || budget_expects_space(b) ||
-           is_emergency_space_lent(b) || active->need > budget_reserve(b) / LEVEL_CREDIT;
+           is_emergency_space_lent(b) || active->need > budget_reserve(b) / RESERVE_CREDIT;
 }
 
 /* Writes wait while trims may free space. A stream of trims that free nothing must not make the

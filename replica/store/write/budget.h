@@ -27,13 +27,13 @@
 #include "replica/store/read/blocks.h"
 
 enum budget_level {
-    LEVEL_FREEING = 0,
-    LEVEL_TRIM = 1,
-    LEVEL_OVERWRITE = 2,
-    LEVEL_LASTING = 3, /* Only the catalog takes blocks below this level for good. */
-    LEVEL_EMERGENCY = 5,
-    LEVEL_WRITE = 6,
-    LEVEL_CREDIT = 8,
+    RESERVE_FREEING = 0,
+    RESERVE_TRIM = 1,
+    RESERVE_OVERWRITE = 2,
+    RESERVE_LASTING = 3, /* Only the catalog takes blocks below this level for good. */
+    RESERVE_EMERGENCY = 5,
+    RESERVE_WRITE = 6,
+    RESERVE_CREDIT = 8,
 };
 
 struct budget {

@@ -37,7 +37,7 @@ static uint64_t loose_limit(const struct checkpoint *c)
     uint64_t limit = min_u64(LOOSE_BLOCKS_MAX, c->log_space->ring_bytes / 2 / BLOCK_SIZE);
     if (extents_can_grow(c->extents))
         return limit;
-    uint64_t spare = budget_spare(c->budget, LEVEL_CREDIT) + c->extents->allocator->loose_blocks;
+    uint64_t spare = budget_spare(c->budget, RESERVE_CREDIT) + c->extents->allocator->loose_blocks;
     return min_u64(limit, spare / 4);
 }
 
@@ -113,7 +113,7 @@ static uint32_t erase_region(struct checkpoint *c, struct region *r)
 /* A group's page is freed by the checkpoint after the one that has erased its last region. */
 static void erase_dropped_groups(struct checkpoint *c)
 {
-    uint64_t spare = max_u64(budget_spare(c->budget, LEVEL_FREEING), 1);
+    uint64_t spare = max_u64(budget_spare(c->budget, RESERVE_FREEING), 1);
     uint64_t erased = 0, most = min_u64(spare, DROP_REGIONS_MAX);
     list_for_each(n, &groups_of(c)->dropped) {
         struct group *g = container_of(n, struct group, dropped_link);

@@ -13,7 +13,7 @@
 static uint64_t count_visits(const struct blocks *b, const struct budget *budget)
 {
     uint64_t by_memory = b->env->options.overlay_bytes / 16 / sizeof(struct overlay_chunk);
-    uint64_t by_space = budget_spare(budget, LEVEL_FREEING) / 2 / VISIT_PAGES;
+    uint64_t by_space = budget_spare(budget, RESERVE_FREEING) / 2 / VISIT_PAGES;
     return min_u64(min_u64(STEP_CHUNKS_MAX, max_u64(by_memory, 1)), by_space);
 }
 

@@ -546,7 +546,7 @@ static struct membership clone_membership(void)
     m.label.flags = LABEL_CLONE | LABEL_HIDDEN;
     m.label.base =
         (struct clone_base){.group = 2048, .snapshot = some_snapshot(), .size_blocks = 9};
-    m.label.job = LABEL_JOB_ROLLBACK;
+    m.label.rewrite = LABEL_REWRITE_ROLLBACK;
     m.label.rollback_to = 5;
     m.label.rollback_from = 8;
     return m;

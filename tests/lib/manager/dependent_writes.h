@@ -10,7 +10,7 @@
 #include "tests/lib/manager/cluster_rig.h"
 
 /* Writes to the volume db through fe2, and to wal through fe3. The script repeats, and has a letter
- * for each write: D and W are the lead groups of these volumes, and d and w are secondary groups.
+ * for each write: D and W are the lead groups of these volumes, and d and w are further groups.
  */
 void dependent_writes_start(const char *script);
 uint64_t dependent_writes_count(void); /* The writes that were answered. */

@@ -8,8 +8,8 @@
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/export.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/export.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot.h"
 
 /* Declares fake_NAME(), which the linker's --wrap puts in place of NAME(). */

@@ -5,7 +5,7 @@
 #ifndef QBD_TESTS_LIB_BACKUP_WORLD_H
 #define QBD_TESTS_LIB_BACKUP_WORLD_H
 
-#include "tools/qbd/backup/io/target.h"
+#include "tools/lib/transfer/target.h"
 
 #define WORLD_FILES 64u
 #define WORLD_OPERATIONS 1024u

@@ -30,7 +30,7 @@
  * - No scrub finds that replicas differ at equal slots, because nothing makes them differ under
  *   good checksums.
  * - No replica reports that committed logs contradict each other.
- * - The secondary groups of a volume have its holders in the lead group's order, and repeat only
+ * - The further groups of a volume have its holders in the lead group's order, and repeat only
  * what the lead group has chosen. Each snapshot is one cut through all groups.
  * - A group with a witness may lose any one disk.
  * - No disk gives up the last readable copy of a block that a volume or a snapshot needs.

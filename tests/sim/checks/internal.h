@@ -60,7 +60,7 @@ struct ck_ballot {
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
     uint64_t next_at_open; /* The proposer's next slot when it last opened a stream. */
-    /* The remaining fields are for a secondary group (wide.c). */
+    /* The remaining fields are for a further group (wide.c). */
     uint64_t lead_session; /* The slot at which its holder has taken over the lead group, or 0. */
     /* The proposer's next slot at the lead group's last snapshot or rollback, and its last new
      * token. */
@@ -255,7 +255,7 @@ struct ck_group {
     uint64_t forced_until_ns;
     struct ck_open *open;
     uint32_t n_open, cap_open;
-    /* For a secondary group: the newest holder in its log, and the change number of the lead
+    /* For a further group: the newest holder in its log, and the change number of the lead
      * group's last cut. */
     uint64_t lead_session, cut_change_number;
     /* The chunks whose map was ever damaged on some member, by their index in the region. */

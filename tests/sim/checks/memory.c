@@ -170,7 +170,7 @@ static bool could_announce(const struct volume *v, const struct group_session *g
         has_link |= g->proposer->replica[i].stream == STREAM_OPEN && g->link[i].n_beats == 0;
     return has_link && session_has_lease(g) && session_may(g, SESSION_READ) &&
            g->change.state == CHANGE_NONE && !v->lead->proposer->has_uncommitted &&
-           g->membership.label.epoch == v->lead->membership.label.epoch;
+           g->membership.label.change_number == v->lead->membership.label.change_number;
 }
 
 /* W21: chosen entries stay in the logs of the replicas until their commit is announced. */

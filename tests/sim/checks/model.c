@@ -17,9 +17,9 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
                          struct model_snapshot *base)
 {
     struct model *m = must_calloc(1, sizeof *m);
-    if (label_is_secondary(&first->label)) {
-        m->next_secondary = all->secondaries;
-        all->secondaries = m;
+    if (label_is_further(&first->label)) {
+        m->next_further = all->further_groups;
+        all->further_groups = m;
     } else {
         assert(all->n < MODELS_MAX);
         all->volume[all->n++] = m;
@@ -43,9 +43,9 @@ struct model *models_find(const struct models *all, uint64_t group)
     for (unsigned i = 0; i < all->n; i++)
         if (all->volume[i]->group == group)
             return all->volume[i];
-    struct model *m = all->secondaries;
+    struct model *m = all->further_groups;
     while (m && m->group != group)
-        m = m->next_secondary;
+        m = m->next_further;
     return m;
 }
 
@@ -128,7 +128,7 @@ static void add_version(struct model *m, uint64_t block, struct model_version v)
     /* A write to a part of a stripe repeats the other block. */
     bool is_repeated = model_is_coded(m) && model_own_crc(m, block, v.slot) == v.crc;
     b->version[b->n++] = v;
-    const struct model *lead = m->index ? models_find(m->all, m->membership.label.root) : m;
+    const struct model *lead = m->index ? models_find(m->all, m->membership.label.lead_group) : m;
     if (lead && lead->on_version && !is_repeated)
         lead->on_version(m->all->cluster->user, model_volume_block(m, block), v.crc);
 }
@@ -142,7 +142,7 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
                               .crc = CRC32C_ZERO_BLOCK,
                               .has_data = f->kind == ENTRY_WRITE};
     const struct label *l = &m->membership.label;
-    if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING)
+    if (l->rewrite == LABEL_REWRITE_ROLLBACK && l->rollback_state != ROLLBACK_COPYING)
         MODEL_FAIL(m, "block %llu changes during the check of a rollback",
                    (unsigned long long)f->block);
     if (model_is_coded(m) && (f->block | f->nblocks) % 2 != 0)
@@ -323,7 +323,7 @@ static void take_snapshot(struct model *m, const struct table_change *c)
     for (unsigned i = 0; i < m->n_snapshots; i++)
         if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name))
             MODEL_FAIL(m, "a second snapshot is named %s", c->name);
-    if (m->membership.label.job != LABEL_JOB_NONE || model_find_id(m, &c->id))
+    if (m->membership.label.rewrite != LABEL_REWRITE_NONE || model_find_id(m, &c->id))
         MODEL_FAIL(m, "snapshot %s is taken twice, or during a rewrite", c->name);
     assert(m->n_snapshots < MODEL_SNAPSHOTS_MAX);
     struct model_snapshot *s = &m->snapshot[m->n_snapshots++];
@@ -429,7 +429,7 @@ static void end_rollback(struct model *m)
         MODEL_FAIL(m, "the rollback ends in state %u, or with too small a volume", outcome);
     if (outcome == ROLLBACK_PARTIAL)
         return;
-    /* A secondary group may still choose earlier writes. wide.c checks that it gets no others. */
+    /* A further group may still choose earlier writes. wide.c checks that it gets no others. */
     for (uint64_t block = m->first_block; !done && block < m->end_block; block++)
         if (model_version_at(m, block, m->chosen) != model_version_at(m, block, m->locked_slot))
             MODEL_FAIL(m, "the rollback ends, and block %llu differs from its old contents",
@@ -458,7 +458,7 @@ static void check_n7(struct model *m)
     const struct label *l = &m->membership.label;
     if (l->state == LABEL_LIVE && l->base.group != 0 && !is_pinned(m, m->base->volume->chosen))
         MODEL_FAIL(m, "N7: the clone is live, and snapshot %s has no pin", m->base->name);
-    if (l->state == LABEL_LIVE && l->job == LABEL_JOB_ROLLBACK && m->rollback_to &&
+    if (l->state == LABEL_LIVE && l->rewrite == LABEL_REWRITE_ROLLBACK && m->rollback_to &&
         !model_has_data(m->rollback_to, m->chosen))
         MODEL_FAIL(m, "N7: snapshot %s is deleted during a rollback to it", m->rollback_to->name);
     for (unsigned i = 0; i < m->n_snapshots && l->state == LABEL_DELETED; i++)
@@ -487,12 +487,12 @@ static void apply_member(struct model *m, const uint8_t *tail)
     for (unsigned i = 0; i < m->n_snapshots && b->unsettled_from == 0; i++)
         if (m->snapshot[i].settled_at == 0)
             m->snapshot[i].settled_at = m->chosen;
-    if (a->job != LABEL_JOB_ROLLBACK)
+    if (a->rewrite != LABEL_REWRITE_ROLLBACK)
         m->locked_slot = m->chosen;
-    if (b->job == LABEL_JOB_ROLLBACK && (a->job != b->job || a->token != b->token))
+    if (b->rewrite == LABEL_REWRITE_ROLLBACK && (a->rewrite != b->rewrite || a->token != b->token))
         begin_rollback(m);
-    if (b->state != LABEL_DELETED && a->job == LABEL_JOB_ROLLBACK && b->job != a->job &&
-        m->rollback_to)
+    if (b->state != LABEL_DELETED && a->rewrite == LABEL_REWRITE_ROLLBACK &&
+        b->rewrite != a->rewrite && m->rollback_to)
         end_rollback(m);
     if (b->state != LABEL_DELETED && a->base.group != 0 && b->base.group == 0)
         drop_base(m);

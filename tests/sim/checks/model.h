@@ -63,7 +63,7 @@ struct model {
     uint64_t moved_at; /* The slot of the last change of the voters or learners. */
     struct layout layout;
     uint32_t index; /* In that layout. */
-    struct model *next_secondary;
+    struct model *next_further;
     uint64_t first_block, end_block; /* The group's part of the clients' range. */
     struct model_block *block;       /* See model_block(). */
     struct model_chunk *chunks;
@@ -88,7 +88,7 @@ struct models {
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
     struct model *volume[MODELS_MAX];
     unsigned n;
-    struct model *secondaries;
+    struct model *further_groups;
     uint64_t tick;
 };
 

@@ -9,10 +9,10 @@
 #include "base/util/mark.h"
 #include "tests/sim/checks/internal.h"
 
-/* Returns NULL unless the group is a secondary group whose lead group the checkers know. */
+/* Returns NULL unless the group is a further group whose lead group the checkers know. */
 static struct ck_group *lead_of(const struct ck_group *grp)
 {
-    uint64_t id = grp->model->membership.label.root;
+    uint64_t id = grp->model->membership.label.lead_group;
     struct ck_group *lead = id ? ck_find_volume(grp->checks, id) : NULL;
     return lead && !lead->forked && !grp->checks->models.stale ? lead : NULL;
 }
@@ -77,8 +77,9 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
     b->has_read_since_token |= h->type == MSG_READ;
     if (h->type == MSG_ACCEPT && shared_bytes_in_flight(p) > 0)
         check_in_flight(lead, f);
-    if (h->type == MSG_BLOCK_STATUS && lead->model->membership.label.job == LABEL_JOB_ROLLBACK &&
-        grp->model->membership.label.epoch < grp->cut_change_number && ck_leases_hold(lead))
+    if (h->type == MSG_BLOCK_STATUS &&
+        lead->model->membership.label.rewrite == LABEL_REWRITE_ROLLBACK &&
+        grp->model->membership.label.change_number < grp->cut_change_number && ck_leases_hold(lead))
         GROUP_FAIL(grp, "W13: %s asks for changes before the group knows the rollback", f->host);
     bool renews = h->type == MSG_BEAT && ((const struct wire_beat *)body)->lease_ns > 0;
     if ((renews || h->type == MSG_READ) && is_replaced(lead, f))
@@ -86,29 +87,28 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
                    renews ? "renews its lease" : "reads");
 }
 
-/* ---- entries of a secondary group ---- */
+/* ---- entries of a further group ---- */
 
 static void check_data(struct ck_group *grp, const struct model *lead, const struct ck_ballot *b,
                        const struct entry_format *f)
 {
     const struct label *l = &lead->membership.label;
     bool is_early = f->slot < b->next_at_cut;
-    bool is_in_snapshot = grp->model->membership.label.epoch < grp->cut_change_number;
-    MARK_IF(is_in_snapshot,
-            "checker: a secondary group chooses a write after the lead group's cut");
+    bool is_in_snapshot = grp->model->membership.label.change_number < grp->cut_change_number;
+    MARK_IF(is_in_snapshot, "checker: a further group chooses a write after the lead group's cut");
     if (is_in_snapshot && !is_early)
         GROUP_FAIL(
             grp,
             "not one cut: slot %llu was given to a write after the lead group's change number %llu",
             LLU(f->slot), LLU(grp->cut_change_number));
-    if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING && !is_early)
+    if (l->rewrite == LABEL_REWRITE_ROLLBACK && l->rollback_state != ROLLBACK_COPYING && !is_early)
         GROUP_FAIL(grp, "slot %llu changes blocks during the check of a rollback", LLU(f->slot));
     if (b->next_at_takeover != 0 && f->slot >= b->next_at_takeover)
         GROUP_FAIL(grp, "W6: slot %llu was given to a write after a takeover", LLU(f->slot));
     if (f->slot < b->next_at_token && b->has_read_since_token)
         GROUP_FAIL(grp, "W7: the fenced write in slot %llu is chosen after a new client's read",
                    LLU(f->slot));
-    /* The trim after a shrink opens the secondary group, which may choose a former holder's write
+    /* The trim after a shrink opens the further group, which may choose a former holder's write
      * first. check_beyond() demands that the trim removes it. */
     uint64_t untrimmed = label_untrimmed_end(l);
     if (model_volume_block(grp->model, f->block + f->nblocks - 1) >=
@@ -119,7 +119,7 @@ static void check_data(struct ck_group *grp, const struct model *lead, const str
 static void check_followed(struct ck_group *grp, struct model *lead)
 {
     const struct model *m = grp->model;
-    if (m->membership.label.epoch > lead->membership.label.epoch)
+    if (m->membership.label.change_number > lead->membership.label.change_number)
         GROUP_FAIL(grp, "W8: slot %llu has a change number that the lead group lacks",
                    LLU(m->chosen));
     for (const struct model_snapshot *s = m->snapshot; s < m->snapshot + m->n_snapshots; s++) {
@@ -131,11 +131,11 @@ static void check_followed(struct ck_group *grp, struct model *lead)
     }
 }
 
-static void on_secondary_entry(struct ck_group *grp, struct model *lead, const struct ck_ballot *b,
-                               const struct entry_format *f)
+static void on_further_entry(struct ck_group *grp, struct model *lead, const struct ck_ballot *b,
+                             const struct entry_format *f)
 {
     bool is_late = b->lead_session != 0 && b->lead_session < grp->lead_session;
-    MARK_IF(is_late, "checker: a former holder starts a session in a secondary group");
+    MARK_IF(is_late, "checker: a former holder starts a session in a further group");
     if (is_late && f->kind != ENTRY_SESSION)
         GROUP_FAIL(grp, "W4: slot %llu is from a former holder, and follows a later one's session",
                    LLU(f->slot));
@@ -204,10 +204,10 @@ static void check_settled(struct ck_group *grp, const struct model *lead)
     }
 }
 
-/* The secondary groups may have changed in any phase of a rollback but its first check. */
+/* The further groups may have changed in any phase of a rollback but its first check. */
 static void check_outcome(const struct ck_group *lead, const struct label *a, const struct label *b)
 {
-    if (a->job == LABEL_JOB_ROLLBACK && a->rollback_state != ROLLBACK_CHECKING &&
+    if (a->rewrite == LABEL_REWRITE_ROLLBACK && a->rollback_state != ROLLBACK_CHECKING &&
         (b->rollback_state == ROLLBACK_CHECKING || b->rollback_state >= ROLLBACK_CANCELED))
         GROUP_FAIL(lead, "a rollback has begun to copy, and slot %llu denies that",
                    LLU(lead->chosen_through));
@@ -218,16 +218,16 @@ static void on_lead_change(const struct ck_group *lead)
     const struct model *m = lead->model;
     const struct label *a = &lead->members[lead->n_members - 2].m.label, *b = &m->membership.label;
     bool cuts = (m->n_snapshots > 0 && m->snapshot[m->n_snapshots - 1].slot == m->chosen) ||
-                (b->job == LABEL_JOB_ROLLBACK && a->token != b->token);
+                (b->rewrite == LABEL_REWRITE_ROLLBACK && a->token != b->token);
     check_outcome(lead, a, b);
     for (uint32_t i = 1; i < m->layout.n_groups; i++) {
         struct ck_group *grp = ck_find_volume(lead->checks, layout_group(&m->layout, i));
         if (!grp || grp->forked)
             continue;
         if (cuts)
-            note_cut(grp, b->epoch);
+            note_cut(grp, b->change_number);
         if (a->token != b->token &&
-            a->job == LABEL_JOB_NONE) /* A rewrite's writes are not fenced. */
+            a->rewrite == LABEL_REWRITE_NONE) /* A rewrite's writes are not fenced. */
             note_token(grp, lead);
         if (b->unsettled_from == 0)
             check_settled(grp, m);
@@ -238,7 +238,7 @@ void ck_wide_chosen(struct ck_group *grp, const struct ck_ballot *b, const struc
 {
     struct ck_group *lead = lead_of(grp);
     if (lead)
-        on_secondary_entry(grp, lead->model, b, f);
+        on_further_entry(grp, lead->model, b, f);
     if (grp->model->index > 0 || grp->model->layout.n_groups == 1 || grp->checks->models.stale)
         return;
     if (f->kind == ENTRY_MEMBER)

@@ -294,12 +294,12 @@ static uint64_t surplus_bytes(const struct machine *n)
 
 void full_finish(struct trial *r)
 {
-    uint64_t n_secondaries = layout_count_groups(&r->cluster->members.label) - 1;
+    uint64_t n_further_groups = layout_count_groups(&r->cluster->members.label) - 1;
     uint64_t deadline_ns = sim_now(r->world) + RETURN_NS;
     for (unsigned i = 0; i < SIM_REPLICAS && r->faults->scenario_kind == SCENARIO_FULL; i++) {
         const struct machine *n = &r->cluster->node[i];
         /* No free block of an empty witness is in a used unit, which surplus_bytes() leaves out. */
-        uint64_t kept_bytes = KEPT_BYTES + n_secondaries * STREAM_LEAD_BYTES +
+        uint64_t kept_bytes = KEPT_BYTES + n_further_groups * STREAM_LEAD_BYTES +
                               (member_is_witness(&n->member) ? UNIT_BYTES : 0);
         while (!r->cluster->broken && surplus_bytes(n) > kept_bytes &&
                sim_now(r->world) < deadline_ns)

@@ -7,7 +7,7 @@
  * A coded group needs a second member, the keeper, which has missed nothing (E14).
  *
  * A client writes ascending values to the first block of each group. It requires that:
- * - the other groups serve while a secondary group has no majority, and lose nothing;
+ * - the other groups serve while a further group has no majority, and lose nothing;
  * - the recovered group serves only under a new token;
  * - a pending snapshot is deleted, and a settled one has its old contents or reads as EIO;
  * - a diff shows the blocks that went back, and a rollback refuses a snapshot that lacks a group;
@@ -188,7 +188,8 @@ static void await_rest(struct recovery *s)
     const struct label *l = &s->lead.label;
     for (unsigned i = 0; goes_on(s, "the volume does not settle"); i++)
         if (command(s, (struct group_command){.verb = COMMAND_OPEN}, ATTEMPT_NS) &&
-            l->unsettled_from == 0 && l->job == LABEL_JOB_NONE && !label_is_newly_recovered(l) &&
+            l->unsettled_from == 0 && l->rewrite == LABEL_REWRITE_NONE &&
+            !label_is_newly_recovered(l) &&
             call(s, &s->lead.voter[i % s->lead.n_voters],
                  (struct msg){.type = MSG_TABLE, .group = SIM_GROUP}, 50 * NS_PER_MS))
             return;
@@ -214,7 +215,7 @@ static enum rollback_state roll_back(struct recovery *s, const char *name)
 {
     struct label *l = &s->lead.label;
     for (uint64_t token = l->token + 1; !s->cluster->broken && l->token != token; await_rest(s)) {
-        l->job = LABEL_JOB_ROLLBACK;
+        l->rewrite = LABEL_REWRITE_ROLLBACK;
         l->rollback_to = table_find_name(s->table, name)->ref.at.slot;
         l->rollback_room_bytes = 0;
         l->token = token;
@@ -246,8 +247,8 @@ static int lose_group(struct recovery *s, uint64_t group)
     take_snapshot(s, "before");
     sim_run_for(s->run->world, s->cluster->lease_ms * NS_PER_MS);
     const struct acceptor *a = peek_acceptor(s->survivor, group);
-    if (a->committed.label.epoch != s->lead.label.epoch || a->committed.label.unsettled_from != 0 ||
-        a->needs_resync)
+    if (a->committed.label.change_number != s->lead.label.change_number ||
+        a->committed.label.unsettled_from != 0 || a->needs_resync)
         return 0;
     if (fault_chance(&s->g, 2))
         cluster_crash_node(s->survivor, SIM_KILL);
@@ -316,7 +317,7 @@ static bool recover_group(struct recovery *s, uint64_t group)
         sim_run_for(c->world, c->lease_ms * NS_PER_MS / 2);
     fault_tell(s->run, "group %llu is recovered on %s", (unsigned long long)group,
                s->survivor->host);
-    fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_LEAD : FAULT_RECOVERED_SECONDARY);
+    fault_count(s->run->faults, s->victim == 0 ? FAULT_RECOVERED_LEAD : FAULT_RECOVERED_FURTHER);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         sim_heal(c->world, c->frontend[i].host, s->survivor->host);
         if (s->keeper)

@@ -53,7 +53,7 @@ void wide_draw(struct faults *f)
     z->plan = wide_draw_spans(z, &g, SIM_GROUP, n_groups);
     z->scrub_interval_ns *= n_groups;
     if (!fault_chance(&g, 4))
-        z->secondary_idle_ns =
+        z->further_idle_ns =
             fault_draw_log(&g, 5 * NS_PER_MS, k == SCENARIO_WIDE ? 40 * NS_PER_MS : NS_PER_S);
     /* These scenarios count on three disks. */
     if (k != SCENARIO_FULL && k != SCENARIO_STATUS && k != SCENARIO_GUESTS && k != SCENARIO_WITNESS)
@@ -131,7 +131,7 @@ static void suspend(struct fault_action *a)
 void wide_stop_clock(struct faults *f, struct fault_rng *g)
 {
     const struct frontend *fe = cluster_serving(f->run->cluster, 0);
-    /* The holder may be in the middle of opening a secondary group, or of a snapshot. */
+    /* The holder may be in the middle of opening a further group, or of a snapshot. */
     bool is_busy = fault_chance(g, 3);
     uint64_t ns = is_busy ? f->run->cluster->lease_ms * NS_PER_MS / 3 : 0;
     if (!fe || sim_now(f->run->world) < f->suspended_until_ns)
@@ -154,19 +154,19 @@ static void kill_unsettled(struct fault_action *a)
     workload_hurry(r, 0);
 }
 
-/* A majority of one secondary group gets its entries late. If the disks allow it, the lead group
+/* A majority of one further group gets its entries late. If the disks allow it, the lead group
  * does not. */
 bool wide_delay_group(struct faults *f, struct fault_rng *g)
 {
     struct cluster *c = f->run->cluster;
     const struct model *slow = NULL;
     unsigned n = 0, n_late = 0;
-    for (const struct model *m = c->models->secondaries; m; m = m->next_secondary)
+    for (const struct model *m = c->models->further_groups; m; m = m->next_further)
         if (!model_is_deleted(m) && fault_chance(g, ++n))
             slow = m;
     if (!slow || sim_now(c->world) < f->suspended_until_ns)
         return false;
-    const struct model *lead = models_find(c->models, slow->membership.label.root);
+    const struct model *lead = models_find(c->models, slow->membership.label.lead_group);
     uint64_t lease_ns = c->lease_ms * NS_PER_MS;
     uint64_t late_ns = fault_draw_log(g, lease_ns / 8, 2 * lease_ns);
     fault_say(f, "group %llu is slow", (unsigned long long)slow->group);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The layouts of wide volumes, and the faults that aim at the rules across their groups. The
- * operator of workload/snapshot_work.h creates and moves the secondary groups. */
+ * operator of workload/snapshot_work.h creates and moves the further groups. */
 #ifndef QBD_TESTS_SIM_FAULTS_WIDE_H
 #define QBD_TESTS_SIM_FAULTS_WIDE_H
 
@@ -14,7 +14,7 @@ struct span_plan wide_draw_spans(const struct cluster_sizes *z, struct fault_rng
                                  unsigned n_groups);
 /* Suspends the holder's virtual machine, mostly together with its clock. */
 void wide_stop_clock(struct faults *f, struct fault_rng *g);
-/* Returns false if no secondary group exists. */
+/* Returns false if no further group exists. */
 bool wide_delay_group(struct faults *f, struct fault_rng *g);
 
 /* recovery.c: ends some wide runs with the loss and the recovery of one group (W16). */

@@ -145,7 +145,7 @@ static void note_token(struct managed *s, struct group *g, const struct membersh
 
 static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
 {
-    if (label_is_secondary(&wanted->label))
+    if (label_is_further(&wanted->label))
         return;
     if (!wanted->label.attached_to[0])
         note_token(s, g, wanted, wanted->label.token);
@@ -289,7 +289,7 @@ static void on_row(struct managed *s, const struct member_row *row)
     g->reported = true;
     learn(s, g, &row->membership);
     struct member *member = member_of(g, &row->identity);
-    /* The CREATE of a learner or a secondary group may arrive after the tombstone has gone (M14).
+    /* The CREATE of a learner or a further group may arrive after the tombstone has gone (M14).
      */
     s->may_have_orphans |=
         !member->reported && g->lead->membership.label.state == LABEL_DELETED &&

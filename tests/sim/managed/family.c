@@ -336,7 +336,8 @@ static void interrupt_rewrite(struct managed *s, const struct user_volume *v)
 {
     if (chance(s, 2))
         return;
-    MARK_IF(v->group->membership.label.job, "family: a rewrite loses its holder and the managers");
+    MARK_IF(v->group->membership.label.rewrite,
+            "family: a rewrite loses its holder and the managers");
     for_each_daemon(d, s)
         if (d->node.role != ROLE_REPLICA)
             daemon_crash(d, SIM_KILL,

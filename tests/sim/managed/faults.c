@@ -168,7 +168,7 @@ static bool is_fully_replicated(struct managed *s, const struct group *g)
 }
 
 /* The label "live" may be committed although no message has shown that yet, and a forced deletion
- * may still be refused. A new secondary group may be listed without a further look at its disks. */
+ * may still be refused. A new further group may be listed without a further look at its disks. */
 static bool may_be_live(struct managed *s, const struct group *g)
 {
     const struct user_volume *v = checker_volume_of(s, g->lead);

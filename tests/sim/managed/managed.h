@@ -78,7 +78,7 @@ struct admission {
 /* The facts about a group that the daemons' messages have proved. */
 struct group {
     struct group *next;
-    struct group *lead; /* The group itself, unless it is a secondary group. */
+    struct group *lead; /* The group itself, unless it is a further group. */
     uint64_t id;
     uint64_t created_ns;          /* When a CREATE was last sent. */
     bool abandoned;               /* A manager has dropped a sound member that it lists. */
@@ -217,7 +217,7 @@ void daemons_end_outages(struct managed *s);
 
 void checker_start(struct managed *s);
 struct group *checker_catalog(const struct managed *s); /* The newest catalog, or NULL. */
-/* Returns NULL for a catalog and for a secondary group. */
+/* Returns NULL for a catalog and for a further group. */
 struct user_volume *checker_volume_of(struct managed *s, const struct group *g);
 /* Returns true for the newest catalog, and for the listed groups of a live volume that was not
  * deleted by force. */

@@ -96,7 +96,7 @@ const char *pins_check_end(const struct managed *s, const struct group *g)
         return "it has not left the trash";
     if (label->unsettled_from)
         return "it has not settled";
-    if (label->job)
+    if (label->rewrite)
         return "its rewrite is not finished";
     if ((label->flags & LABEL_HIDDEN) && n_clones == 0)
         return "its deferred deletion is not finished";

@@ -67,7 +67,7 @@ static void draw_scale(struct managed *s)
     s->has_witnesses = !s->has_code && (s->options->seed % 5 < 2 || s->options->witness);
     s->has_witness_host = s->has_witnesses && chance(s, 2);
     z->managed_group_chunks = s->is_wide ? GROUP_CHUNKS : 0;
-    z->secondary_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
+    z->further_idle_ns = s->is_wide && chance(s, 2) ? 6 * NS_PER_S : 0;
     z->volume_bytes += s->fills_disks
                            ? FILLED_BLOCKS * BLOCK_SIZE
                            : (s->has_witnesses || s->has_code) * CHUNK_BLOCKS * BLOCK_SIZE;

@@ -313,7 +313,7 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
     if (io->error && !(full && changes_blocks(io->type)) &&
         !snapshot_work_excuse_error(cc->volume, io->error))
         wrong_block(cc, q->block, io->error == NBD_ENOSPC ? "gets ENOSPC" : "gets an error");
-    if (is_current && cc->volume->model->membership.label.job == LABEL_JOB_ROLLBACK)
+    if (is_current && cc->volume->model->membership.label.rewrite == LABEL_REWRITE_ROLLBACK)
         wrong_block(cc, q->block, "is served during a rollback");
     if (io->error == 0 && !may_be_stale && !changes_blocks(io->type))
         check_read(cc, q);

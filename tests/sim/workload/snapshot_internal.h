@@ -19,19 +19,19 @@ struct tended {
     struct model *model;
     struct tended *lead, *next; /* The list of all groups begins with the first volume. */
     struct span_plan plan;
-    struct clone_client *client; /* NULL for the first volume, and for a secondary group. */
+    struct clone_client *client; /* NULL for the first volume, and for a further group. */
     struct timer timer;
     unsigned frontend; /* The index of the front end that gets the next command. */
     bool is_waiting;   /* A command is in flight. */
     bool is_open;      /* The last command has succeeded. */
-    bool is_needed;    /* A secondary group needs the volume to be open. */
+    bool is_needed;    /* A further group needs the volume to be open. */
     struct group_command command;
     uint64_t ordered_after; /* The model's newest slot when that command was sent. */
     uint64_t confirmed;     /* The slot of the newest membership that a reply has confirmed. */
     uint64_t doubt_below;   /* A change has timed out that names a membership below this slot. */
     unsigned n_wishes;      /* The number of changes that the operator is about to try. */
     char error[DONE_TEXT_BYTES];
-    /* For a further volume or a secondary group. */
+    /* For a further volume or a further group. */
     struct membership founders;
     unsigned disks[SIM_NODES];   /* The number of each machine's disk that got a member, or 0. */
     uint8_t position[SIM_NODES]; /* Of that member. */
@@ -46,7 +46,7 @@ struct snapshot_work {
     struct fault_rng g;
     struct models *models;
     /* The operator's habits, which are drawn once. */
-    bool takes_none;       /* It only tends the secondary groups. */
+    bool takes_none;       /* It only tends the further groups. */
     unsigned n_names;      /* Snapshots take their names from a pool of this size. */
     unsigned n_kept;       /* It deletes more often when a volume has this many snapshots. */
     unsigned n_volumes;    /* It creates at most so many further volumes. */

@@ -133,7 +133,7 @@ static void give_command(struct tended *t, const struct group_command *command)
         fault_tell(r, "operator: %s at slot %llu: verb %u, snapshot %u %s, state %u, rewrite %u",
                    command->membership.label.name, LLU(command->membership.slot), c->verb,
                    c->id.b[0], c->name, command->membership.label.state,
-                   command->membership.label.job);
+                   command->membership.label.rewrite);
     /* The successor of a suspended holder should get commands at once. */
     if (r->faults->scenario_kind == SCENARIO_WIDE && cluster_of(t)->frontend[t->frontend].paused)
         t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
@@ -150,7 +150,7 @@ static void give_command(struct tended *t, const struct group_command *command)
              on_reply, t);
 }
 
-/* ---- the members of a further volume or a secondary group ---- */
+/* ---- the members of a further volume or a further group ---- */
 
 static struct uuid member_on(const struct tended *t, const struct machine *n)
 {
@@ -285,18 +285,18 @@ static bool place_founders(struct tended *t, unsigned first)
     return m->n_voters == SIM_REPLICAS;
 }
 
-/* ---- secondary groups ---- */
+/* ---- further groups ---- */
 
-static void add_secondary(struct tended *lead, const struct label *label, uint32_t index,
-                          uint64_t group)
+static void add_further(struct tended *lead, const struct label *label, uint32_t index,
+                        uint64_t group)
 {
     struct snapshot_work *all = lead->all;
     struct tended *t = must_calloc(1, sizeof *t);
     sim_bury(t);
     *t = (struct tended){.all = all,
                          .model = &(struct model){.group = group},
-                         .founders = layout_found_secondary(label, index)};
-    /* Most secondary groups have a majority on the disks that the first lead group does not use. */
+                         .founders = layout_found_further(label, index)};
+    /* Most further groups have a majority on the disks that the first lead group does not use. */
     uint64_t first = chance(t, 3) ? fault_draw(&all->g, 0, SIM_NODES - 1)
                                   : fault_draw(&all->g, SIM_REPLICAS - 1, SIM_REPLICAS);
     /* A volume must be able to grow even after the loss of a disk. */
@@ -313,7 +313,7 @@ static bool cover(struct tended *lead, struct membership *m)
     for (uint32_t i = 1; i < l.n_groups; i++) {
         struct tended *t = find_tended(lead->all, layout_group(&l, i));
         if (!t)
-            add_secondary(lead, &m->label, i, layout_group(&l, i));
+            add_further(lead, &m->label, i, layout_group(&l, i));
         all_exist &= t && (is_listed(t) || tend_members(t, true));
     }
     return all_exist;
@@ -371,7 +371,7 @@ static bool plan_clearing(struct tended *t, struct group_command *o)
         l->state = LABEL_DELETED;
         return !has_pins(m);
     }
-    bool flattens = t->wants_flatten && l->base.group != 0 && l->job == LABEL_JOB_NONE;
+    bool flattens = t->wants_flatten && l->base.group != 0 && l->rewrite == LABEL_REWRITE_NONE;
     for (unsigned i = 0; i < m->n_snapshots && (flattens || t->all->deletes_all); i++) {
         if (model_is_named(&m->snapshot[i], m->chosen)) {
             o->table_change = (struct table_change){.verb = TABLE_HIDE, .id = m->snapshot[i].id};
@@ -380,7 +380,7 @@ static bool plan_clearing(struct tended *t, struct group_command *o)
     }
     if (!flattens || has_pins(m))
         return false;
-    l->job = LABEL_JOB_FLATTEN;
+    l->rewrite = LABEL_REWRITE_FLATTEN;
     return true;
 }
 
@@ -488,11 +488,11 @@ static void wish_rollback(struct tended *t, const struct model_snapshot *s, stru
 {
     struct label *l = &o->membership.label;
     o->flags = chance(t, 4) ? 0 : COMMAND_FORCE;
-    l->job = LABEL_JOB_ROLLBACK;
+    l->rewrite = LABEL_REWRITE_ROLLBACK;
     l->rollback_to = s->slot;
     /* A rollback that replaces another one would wait for more room forever. EXEMPT(full_disk) */
     l->rollback_room_bytes =
-        t->model->membership.label.job == LABEL_JOB_NONE && chance(t, 4) ? BLOCK_SIZE : 0;
+        t->model->membership.label.rewrite == LABEL_REWRITE_NONE && chance(t, 4) ? BLOCK_SIZE : 0;
     l->token++;
     t->n_wishes += chance(t, 2) ? 3 : 0; /* Further wishes may interrupt the rollback. */
 }
@@ -507,12 +507,13 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s,
         l->state = LABEL_DELETED; /* This is forbidden. */
     } else if (x < 5 && s) {
         wish_rollback(t, s, o);
-    } else if (x < 5 || (x < 7 && l->job == LABEL_JOB_NONE && !chance(t, 4))) {
+    } else if (x < 5 || (x < 7 && l->rewrite == LABEL_REWRITE_NONE && !chance(t, 4))) {
         t->wants_flatten = x >= 4;
         return false;
     } else if (x < 7) { /* This cancels a rewrite, or asks for a flatten that may be forbidden. */
         t->wants_flatten = false;
-        l->job = l->job == LABEL_JOB_NONE && l->base.group ? LABEL_JOB_FLATTEN : LABEL_JOB_NONE;
+        l->rewrite = l->rewrite == LABEL_REWRITE_NONE && l->base.group ? LABEL_REWRITE_FLATTEN
+                                                                       : LABEL_REWRITE_NONE;
     } else if (x < 9) {
         t->wants_move = true;
         return false;
@@ -527,12 +528,12 @@ static bool wish_growth_or_token(struct tended *t, struct membership *m)
     if (t->client && t->model->n_snapshots > 0 && m->size_blocks < t->all->models->end_block) {
         m->size_blocks = t->all->models->end_block;
         m->label.token++; /* The client learns the size when it connects again. */
-        return cover(t, m) && m->label.job != LABEL_JOB_ROLLBACK;
+        return cover(t, m) && m->label.rewrite != LABEL_REWRITE_ROLLBACK;
     }
     if (!t->client)
         t->all->run->evicts_below = m->slot + 1;
     m->label.token++;
-    return m->label.job != LABEL_JOB_ROLLBACK;
+    return m->label.rewrite != LABEL_REWRITE_ROLLBACK;
 }
 
 static bool plan_wish(struct tended *t, struct group_command *o)
@@ -545,11 +546,11 @@ static bool plan_wish(struct tended *t, struct group_command *o)
         n += model_is_named(&t->model->snapshot[i], t->model->chosen);
     *o = (struct group_command){
         .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
-    if (o->membership.label.job == LABEL_JOB_ROLLBACK && !chance(t, 3)) {
+    if (o->membership.label.rewrite == LABEL_REWRITE_ROLLBACK && !chance(t, 3)) {
         if (s && chance(t, 2))
             wish_rollback(t, s, o);
         else
-            o->membership.label.job = LABEL_JOB_NONE;
+            o->membership.label.rewrite = LABEL_REWRITE_NONE;
         return true;
     }
     bool is_wide = sizes_are_wide(&all->run->scale.sizes);
@@ -596,7 +597,7 @@ static bool may_wish(const struct tended *t)
 static bool awaits_copy(struct tended *t)
 {
     const struct label *l = &t->model->membership.label;
-    return l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING &&
+    return l->rewrite == LABEL_REWRITE_ROLLBACK && l->rollback_state != ROLLBACK_COPYING &&
            l->rollback_from % 4 != 0 && !chance(t, 500);
 }
 
@@ -607,9 +608,9 @@ static void on_timer(struct timer *timer)
     if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
         return;
     bool members_done = tend_members(t, false), has_command = plan_duty(t, &o);
-    bool has_rewrite = t->model->membership.label.job != LABEL_JOB_NONE ||
+    bool has_rewrite = t->model->membership.label.rewrite != LABEL_REWRITE_NONE ||
                        t->model->membership.label.unsettled_from != 0;
-    /* Only the holder should open a new secondary group. */
+    /* Only the holder should open a new further group. */
     bool is_new = t != t->lead && t->model->chosen == 0 && !members_done && !has_command;
     if (tended_is_deleted(t) || !is_listed(t) || is_new) {
         has_command = has_rewrite = false;
@@ -644,7 +645,7 @@ bool operator_is_done(struct tended *t)
     const struct label *l = &t->model->membership.label;
     return tend_members(t, true) &&
            (tended_is_deleted(t) ||
-            (l->state == LABEL_LIVE && l->job == LABEL_JOB_NONE && l->unsettled_from == 0 &&
+            (l->state == LABEL_LIVE && l->rewrite == LABEL_REWRITE_NONE && l->unsettled_from == 0 &&
              !plan_duty(t, &o) && (!t->is_waiting || t->command.verb == COMMAND_OPEN)));
 }
 

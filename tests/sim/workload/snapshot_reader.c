@@ -152,7 +152,7 @@ static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapsh
     const struct model_version *v = model_version_by(s->volume, block, own->tick);
     if (v && v->slot > older->slot)
         return status == 1 || v->lowest_birth <= older->slot;
-    /* W12: a secondary group that lacks one of the two snapshots reports all its blocks. */
+    /* W12: a further group that lacks one of the two snapshots reports all its blocks. */
     bool lacks_one =
         own != s && (s->deleted_at != MODEL_NOT_YET || since->removed_at != MODEL_NOT_YET ||
                      (since->deleted_at != MODEL_NOT_YET && older->removed_at != MODEL_NOT_YET));

@@ -3,7 +3,7 @@
  * volumes, most of which are clones. It flattens, rolls back, moves and deletes those. Clients read
  * the snapshots, and read and write the further volumes.
  *
- * In a wide run, the operator also creates and moves the secondary groups of all volumes, changes
+ * In a wide run, the operator also creates and moves the further groups of all volumes, changes
  * tokens, and lets further volumes grow.
  *
  * The first volume is never rolled back, because its history needs unique values. */

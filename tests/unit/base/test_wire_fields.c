@@ -106,7 +106,7 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.group, 0),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.size_blocks, 0),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.snapshot.at.slot, 0),
-    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.job, LABEL_JOB_ROLLBACK + 1),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rewrite, LABEL_REWRITE_ROLLBACK + 1),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rollback_state, ROLLBACK_NO_SPACE + 1),
     BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rollback_to, 0),
     BAD_TABLE(TABLE_AT, group_table, n_rows, UINT16_MAX),

@@ -127,7 +127,7 @@ static struct label recover_rollback(struct rig *r, uint64_t snapshot)
                            .n_voters = 3,
                            .size_blocks = 70,
                            .voter = {r->identity, two, three},
-                           .label = {.job = LABEL_JOB_ROLLBACK,
+                           .label = {.rewrite = LABEL_REWRITE_ROLLBACK,
                                      .rollback_to = snapshot,
                                      .rollback_from = 4,
                                      .table_version = 7}};
@@ -142,14 +142,14 @@ static struct label recover_rollback(struct rig *r, uint64_t snapshot)
 TEST(test_a_rollback_goes_on_in_the_shorter_log)
 {
     struct label label = recover_rollback(*state, 2);
-    assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
+    assert_int_equal(label.rewrite, LABEL_REWRITE_ROLLBACK);
     assert_int_equal(label.rollback_from, 2);
 }
 
 TEST(test_a_rollback_ends_if_its_snapshot_is_cut)
 {
     struct label label = recover_rollback(*state, 3);
-    assert_int_equal(label.job, LABEL_JOB_NONE);
+    assert_int_equal(label.rewrite, LABEL_REWRITE_NONE);
     assert_int_equal(label.rollback_to | label.rollback_from, 0);
 }
 

@@ -65,12 +65,12 @@ static void recover(const char *disk, uint64_t group)
     pass_s(1);
 }
 
-/* Creates a secondary group on d1, as the growth of a former leader would. Returns its id. */
+/* Creates a further group on d1, as the growth of a former leader would. Returns its id. */
 static uint64_t leave_unlisted(struct label lead)
 {
     uint64_t id = manager_draw_group_id(manager());
     lead.span[1] = (struct span){.first_group = id, .group_chunks = 8, .n_rows = 1, .width = 1};
-    struct membership m = layout_found_secondary(&lead, 4);
+    struct membership m = layout_found_further(&lead, 4);
     m.voter[m.n_voters++] = daemon_named("d1")->node.identity;
     member_send_create(manager(), id, &m, &m.voter[0], ignore_reply, NULL);
     pass_s(10);
@@ -242,7 +242,7 @@ TEST(a_recovered_lead_regains_its_spans)
     expect_healthy();
 }
 
-TEST(secondaries_without_their_lead_are_one_orphan)
+TEST(further_groups_without_their_lead_are_one_orphan)
 {
     connect_client("fe1", "db");
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
@@ -396,7 +396,7 @@ TEST(two_front_ends_that_each_lack_a_part_do_not_alternate)
 
 TEST(a_tool_that_is_cut_off_believes_the_holder)
 {
-    cluster->sizes.secondary_idle_ns = 5 * NS_PER_S;
+    cluster->sizes.further_idle_ns = 5 * NS_PER_S;
     power_off("fe1");
     start("fe1");
     spread_and_attach();
@@ -406,7 +406,7 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
     sim_cut(cluster->world, "tool", "d4");
     for (unsigned i = 0; i < 20; i++, pass_s(1))
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
-    assert_int_equal(volume_at("fe1")->secondaries.n_open, 1);
+    assert_int_equal(volume_at("fe1")->further_groups.n_open, 1);
     assert_null(strstr(json_dumps(status(), 0), "no_majority"));
     power_off("d2"); /* The far parts now need d4, of which the lead group's reports say nothing. */
     for (unsigned i = 0; i < 20; i++, pass_s(1))
@@ -416,23 +416,23 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
     expect_problem("no_majority", "", "");
 }
 
-/* ---- closed secondary groups ---- */
+/* ---- closed further groups ---- */
 
 static void note_went_back(void *user, struct machine *n)
 {
     n->went_back = true;
 }
 
-TEST(a_closed_secondary_keeps_the_stamps_of_its_members)
+TEST(a_closed_further_group_keeps_the_stamps_of_its_members)
 {
-    cluster->sizes.secondary_idle_ns = NS_PER_S;
+    cluster->sizes.further_idle_ns = NS_PER_S;
     power_off("fe1");
     start("fe1");
     connect_client("fe1", "db");
     power_off("m1 m2 m3");
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
     pass_s(10);
-    struct secondary *f = secondary_at(volume_at("fe1"), 1);
+    struct further_group *f = further_at(volume_at("fe1"), 1);
     struct peer_stamp *kept = f->stamps.peer;
     assert_null(f->session);
     while (!uuid_equal(&kept->member, &member_on("d3", f->group)->identity))

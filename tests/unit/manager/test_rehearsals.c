@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The status reports failed rehearsals, and nothing else. tests/cluster/test_rehearsals.py has the
- * real file systems, addresses and certificates. */
+/* The status reports failed rehearsals, and nothing else. tests/cluster/status/test_rehearsals.py
+ * has the real file systems, addresses and certificates. */
 #include "tests/lib/manager/cluster_rig.h"
 
 #include <errno.h>

@@ -117,7 +117,7 @@ TEST(lead_groups_show_one_instant)
     take_with_late_commands("DW");
 }
 
-TEST(secondary_groups_show_one_instant)
+TEST(further_groups_show_one_instant)
 {
     take_with_late_commands("dw");
 }

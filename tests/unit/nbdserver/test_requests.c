@@ -262,7 +262,7 @@ TEST(a_read_obeys_its_time_limit_while_all_disks_hang)
 }
 
 /* A reader that discarded each request before its answer came would never finish. */
-TEST(a_snapshot_read_takes_a_slow_answer_of_a_secondary_group, WITH(rig_setup_wide, rig_teardown))
+TEST(a_snapshot_read_takes_a_slow_answer_of_a_further_group, WITH(rig_setup_wide, rig_teardown))
 {
     static uint8_t block[BLOCK_SIZE];
     ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);

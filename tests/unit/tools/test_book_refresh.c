@@ -9,7 +9,7 @@
 #include "base/util/file.h"
 #include "base/util/text.h"
 #include "tests/lib/test.h"
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/setup/credentials.h"
 
 #define MANAGERS 3

@@ -8,8 +8,8 @@
 #include <unistd.h>
 
 #include "tests/lib/test.h"
-#include "tools/qbd/common/process.h"
-#include "tools/qbd/common/program.h"
+#include "tools/lib/common/process.h"
+#include "tools/lib/common/program.h"
 
 /* A command inherits this setting from its caller. The kernel then discards the exit status, and
  * the command must not take a program that has failed for one that has succeeded. */

@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "tests/lib/test.h"
-#include "tools/qbd/admin/client.h"
+#include "tools/lib/admin/client.h"
 
 #define TIMEOUT_MS 20000u
 #define GO_BYTES 37u       /* the client's flags, and GO for "+device" with two information items */

@@ -12,8 +12,8 @@
 
 #include "base/util/bits.h"
 #include "tests/lib/test.h"
-#include "tools/qbd/backup/region.h"
-#include "tools/qbd/common/command.h"
+#include "tools/lib/transfer/region.h"
+#include "tools/lib/common/command.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define SIZE_BYTES (301 * MIB) /* It has two regions, and is enough for XFS. */

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "tests/lib/test.h"
-#include "tools/qbd/device/disk_user.h"
+#include "tools/device/disk_user.h"
 
 #define SIZE (1 << 20)
 

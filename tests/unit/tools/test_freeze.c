@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Freezes real file systems. One is on a partition of a loop device, and one is on a second loop
  * device that is stacked on the first. */
-#include "tools/qbd/device/freeze.h"
+#include "tools/device/freeze.h"
 
 #include <errno.h>
 #include <fcntl.h>

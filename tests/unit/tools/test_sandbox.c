@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 #include "tests/lib/test.h"
-#include "tools/qbd/common/sandbox.h"
+#include "tools/lib/common/sandbox.h"
 
 #define NOBODY 65534
 

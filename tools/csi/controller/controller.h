@@ -10,7 +10,7 @@
 #include <semaphore.h>
 
 #include "base/util/json.h"
-#include "tools/qbd/admin/api_client.h"
+#include "tools/lib/admin/api_client.h"
 #include "tools/csi/service.h"
 
 /* ---- api.c: requests to the managers ---- */

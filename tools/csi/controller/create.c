@@ -9,7 +9,7 @@
 #include "base/log/log.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
-#include "tools/qbd/device/mapping.h"
+#include "tools/device/mapping.h"
 
 #define SIZE_DEFAULT_BYTES (1024 * CONTROLLER_MIB)
 #define EXT4_MIN_BYTES (8 * CONTROLLER_MIB) /* A smaller file system gets no journal. */

@@ -9,7 +9,7 @@
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
-#include "tools/qbd/device/mapping.h"
+#include "tools/device/mapping.h"
 
 /* The figure `answering` also counts a disk that runs without the volume's data. Only a member
  * that has the volume's log can be `behind` by a number of entries. */

@@ -24,8 +24,8 @@
 #include "base/util/json.h"
 #include "base/log/log.h"
 #include "base/util/thread.h"
-#include "tools/qbd/device/device_service.h"
-#include "tools/qbd/common/program.h"
+#include "tools/device/device_service.h"
+#include "tools/lib/common/program.h"
 
 #define CLOSE_ATTEMPTS 20u /* udev opens a device briefly after it was written to. */
 #define CLOSE_RETRY_MS 200u

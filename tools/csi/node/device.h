@@ -7,7 +7,7 @@
 #define QBD_TOOLS_CSI_NODE_DEVICE_H
 
 #include "tools/csi/node/mounts.h"
-#include "tools/qbd/device/mapping.h"
+#include "tools/device/mapping.h"
 
 #define DEVICES_MAX 4096u
 

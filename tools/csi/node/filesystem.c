@@ -13,7 +13,7 @@
 #include <xfs/xfs.h>
 
 #include "base/util/file.h"
-#include "tools/qbd/common/program.h"
+#include "tools/lib/common/program.h"
 
 #define EXT4_IOC_RESIZE_FS _IOW('f', 16, uint64_t) /* Linux has no header for it before 6.5. */
 #define FSCK_UNCORRECTED 4                         /* A lower exit status means success. */

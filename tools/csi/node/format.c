@@ -20,8 +20,8 @@
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/region.h"
-#include "tools/qbd/common/program.h"
+#include "tools/lib/transfer/region.h"
+#include "tools/lib/common/program.h"
 
 /* The marker's distance from the end of the device. Both mkfs programs overwrite the last 128 KiB,
  * and leave free space before that. If one overwrites the marker, only the recovery is lost. */

@@ -10,7 +10,7 @@ struct format_request {
     const char *identity; /* A short text that no other volume has. */
     const char *type;     /* "ext4", "xfs", or "" to accept both and to create ext4. */
     bool read_only;       /* Nothing may be written. */
-    /* Sets the bit of each block of a region (tools/qbd/backup/region.h) unless it is known to be
+    /* Sets the bit of each block of a region (tools/lib/transfer/region.h) unless it is known to be
      * zero. The bits start cleared. Returns 0 or -1. */
     int (*find_data)(void *user, uint64_t region, uint32_t n_blocks, uint64_t *bits,
                      struct why *why);

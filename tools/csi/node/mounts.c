@@ -13,7 +13,7 @@
 
 #include "base/util/file.h"
 #include "base/util/must.h"
-#include "tools/qbd/device/mapping.h"
+#include "tools/device/mapping.h"
 
 /* A call for statistics keeps a mount busy for a moment. */
 #define UNMOUNT_TRIES 20u

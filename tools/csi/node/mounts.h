@@ -5,7 +5,7 @@
 #ifndef QBD_TOOLS_CSI_NODE_MOUNTS_H
 #define QBD_TOOLS_CSI_NODE_MOUNTS_H
 
-#include "tools/qbd/device/attachment.h"
+#include "tools/device/attachment.h"
 
 struct mount_entry {
     const char *path, *type;

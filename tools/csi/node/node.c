@@ -11,7 +11,7 @@
 #include <sys/statvfs.h>
 
 #include "base/log/log.h"
-#include "tools/qbd/device/device_service.h"
+#include "tools/device/device_service.h"
 #include "tools/csi/node/filesystem.h"
 
 /* A device has 5 connections, and a front end with one thread accepts 256. */

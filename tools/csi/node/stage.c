@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/log/log.h"
-#include "tools/qbd/attach/luks.h"
+#include "tools/device/luks.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
 

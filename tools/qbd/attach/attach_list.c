@@ -8,9 +8,9 @@
 #include <stdlib.h>
 
 #include "base/util/json.h"
-#include "tools/qbd/device/device.h"
-#include "tools/qbd/device/disk_user.h"
-#include "tools/qbd/device/mapping.h"
+#include "tools/device/device.h"
+#include "tools/device/disk_user.h"
+#include "tools/device/mapping.h"
 #include "tools/qbd/manage/output.h"
 
 #define PROBE_MS 3000u /* For the tokens of all attachments together. */

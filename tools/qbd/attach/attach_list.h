@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_ATTACH_ATTACH_LIST_H
 #define QBD_TOOLS_QBD_ATTACH_ATTACH_LIST_H
 
-#include "tools/qbd/device/frontend.h"
+#include "tools/device/frontend.h"
 
 /* Appends the objects of --list --json to `rows`. It waits timeout_ms for the front end, and at
  * most as long for the cluster. Returns 0, or -1 if the list is incomplete. */

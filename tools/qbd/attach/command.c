@@ -1,20 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
- * device and connects it (see tools/qbd/device/). */
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/device.h"
-#include "tools/qbd/device/attachment.h"
-#include "tools/qbd/device/link.h"
-#include "tools/qbd/common/outcome.h"
+ * device and connects it (see tools/device/). */
+#include "tools/lib/common/program.h"
+#include "tools/device/device.h"
+#include "tools/device/attachment.h"
+#include "tools/device/link.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/attach/attach_list.h"
 #include "tools/qbd/attach/detach.h"
-#include "tools/qbd/attach/luks.h"
+#include "tools/device/luks.h"
 
 #include "base/daemon/daemon.h"
 #include "base/log/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/terminal.h"
+#include "tools/lib/common/terminal.h"
 
 #include <errno.h>
 #include <fcntl.h>

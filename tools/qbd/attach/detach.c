@@ -4,11 +4,11 @@
 #include "tools/qbd/attach/detach.h"
 
 #include "base/process/child.h"
-#include "tools/qbd/device/device.h"
-#include "tools/qbd/device/disk_user.h"
-#include "tools/qbd/device/link.h"
-#include "tools/qbd/device/mapping.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/device/device.h"
+#include "tools/device/disk_user.h"
+#include "tools/device/link.h"
+#include "tools/device/mapping.h"
+#include "tools/lib/common/outcome.h"
 
 #include "base/util/json.h"
 #include "base/util/parse.h"

@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_ATTACH_DETACH_H
 #define QBD_TOOLS_QBD_ATTACH_DETACH_H
 
-#include "tools/qbd/device/attachment.h"
+#include "tools/device/attachment.h"
 
 /* Ends the attachment's device, but does not release it. Returns 0 or -1. */
 MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,

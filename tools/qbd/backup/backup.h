@@ -6,7 +6,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_BACKUP_H
 #define QBD_TOOLS_QBD_BACKUP_BACKUP_H
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/backup/repo.h"
 
 struct backup_request {

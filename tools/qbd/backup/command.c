@@ -9,8 +9,8 @@
 #include "base/util/text.h"
 #include "tools/qbd/backup/prune.h"
 #include "tools/qbd/backup/survey.h"
-#include "tools/qbd/backup/io/task.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/transfer/task.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_COPY_H
 #define QBD_TOOLS_QBD_BACKUP_COPY_H
 
-#include "tools/qbd/backup/export.h"
+#include "tools/lib/transfer/export.h"
 #include "tools/qbd/backup/repo.h"
 
 #define MAP_WORDS (MAP_BLOCKS / 64)

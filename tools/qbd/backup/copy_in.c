@@ -13,7 +13,7 @@
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 struct restoring {
     struct copy_in *c;

@@ -9,7 +9,7 @@
 #include "base/util/bits.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 struct backing_up {
     struct copy_out *c;

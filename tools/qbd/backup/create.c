@@ -19,9 +19,9 @@
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/copy.h"
 #include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
-#include "tools/qbd/common/process.h"
+#include "tools/lib/common/process.h"
 #include "tools/qbd/manage/snapshot.h"
 
 #define PARENTS_TRIED 4u

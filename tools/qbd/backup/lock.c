@@ -16,7 +16,7 @@
 #include "base/io/error.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 #define RENEW_MS 30000
 #define WAIT_MS 1000u

@@ -6,7 +6,7 @@
 #include <jansson.h>
 
 #include "tools/qbd/backup/ranges.h"
-#include "tools/qbd/backup/region.h"
+#include "tools/lib/transfer/region.h"
 
 #define MANIFEST_MAX_BYTES (TARGET_FILE_MAX_BYTES / 2)
 #define SEQUENCE_MAX (UINT64_C(1) << 53)

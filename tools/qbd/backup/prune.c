@@ -8,7 +8,7 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 /* A garbage collection removes this many files, and then asks again for locks and new backups. */
 #define BATCH_FILES 512u

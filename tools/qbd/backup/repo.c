@@ -8,7 +8,7 @@
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 #define CONFIG_KEY "qbd-backup.json"
 #define FORMAT 3

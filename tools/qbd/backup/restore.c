@@ -22,8 +22,8 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/io/task.h"
-#include "tools/qbd/common/process.h"
+#include "tools/lib/transfer/task.h"
+#include "tools/lib/common/process.h"
 
 #define RETRY_TIMEOUT_MS 600000u /* It outlasts the reboot of a host. */
 #define PAUSE_MS 500u

@@ -4,8 +4,8 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_SEAL_H
 #define QBD_TOOLS_QBD_BACKUP_SEAL_H
 
-#include "tools/qbd/backup/io/digest.h"
-#include "tools/qbd/backup/io/target.h"
+#include "tools/lib/transfer/digest.h"
+#include "tools/lib/transfer/target.h"
 
 #define SEAL_SECRET_MIN_BYTES 32u
 

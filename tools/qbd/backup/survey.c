@@ -7,7 +7,7 @@
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 
 struct backup_survey {
     const struct lineage *lineage;

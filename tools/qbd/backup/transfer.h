@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_TRANSFER_H
 #define QBD_TOOLS_QBD_BACKUP_TRANSFER_H
 
-#include "tools/qbd/backup/io/image.h"
+#include "tools/lib/transfer/image.h"
 #include "tools/qbd/manage/snapshot.h"
 
 /* Creates a volume from an open image. `properties` has members for POST /v1/volumes, and gets the

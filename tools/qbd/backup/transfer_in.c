@@ -11,7 +11,7 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/restore_internal.h"
 
 #define PAUSE_MS 250u

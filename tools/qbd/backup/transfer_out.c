@@ -11,9 +11,9 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/copy.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
-#include "tools/qbd/common/process.h"
+#include "tools/lib/common/process.h"
 #include "tools/qbd/manage/output.h"
 
 struct exporting {

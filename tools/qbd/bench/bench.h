@@ -15,7 +15,7 @@
 #include "base/util/units.h"
 #include "tools/qbd/bench/journal.h"
 #include "tools/qbd/bench/histogram.h"
-#include "tools/qbd/common/meter.h"
+#include "tools/lib/common/meter.h"
 
 #define BENCH_CONNECTIONS_MAX 64u
 #define BENCH_DEPTH_MAX 1024u

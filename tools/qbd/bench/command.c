@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. bench.h lists the other files. */
-#include "tools/qbd/admin/pinned_tls.h"
+#include "tools/lib/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
-#include "tools/qbd/common/terminal.h"
+#include "tools/lib/common/terminal.h"
 #include "tools/qbd/local/local.h"
 
 #include <inttypes.h>

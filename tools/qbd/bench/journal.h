@@ -20,7 +20,7 @@
 #ifndef QBD_TOOLS_QBD_BENCH_JOURNAL_H
 #define QBD_TOOLS_QBD_BENCH_JOURNAL_H
 
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 
 #define JOURNAL_PENDING_MAX 3u
 #define JOURNAL_SEGMENTS_PER_BLOCK 4u /* in an unaligned journal */

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "tools/qbd/common/text_table.h"
+#include "tools/lib/common/text_table.h"
 
 #define BAR_MAX 36u /* With its figures, the longest bar ends in column 80. */
 

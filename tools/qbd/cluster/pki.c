@@ -3,7 +3,7 @@
 #include "base/tls/pki.h"
 
 #include "base/util/parse.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 
 #include <stdio.h>
 

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command line of qbd recover. tools/qbd/admin/recovery.c does the work. */
+/* The command line of qbd recover. tools/lib/admin/recovery.c does the work. */
 #include <errno.h>
 
 #include <stdio.h>
 
 #include "base/util/uuid.h"
-#include "tools/qbd/admin/cluster.h"
-#include "tools/qbd/admin/recovery.h"
-#include "tools/qbd/admin/survey.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/admin/cluster.h"
+#include "tools/lib/admin/recovery.h"
+#include "tools/lib/admin/survey.h"
+#include "tools/lib/common/outcome.h"
 
 /* The daemons of this host add a new disk to their address books within a few seconds. */
 #define BOOK_WAIT_MS 5000u

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_HOST_COMMAND_H
 #define QBD_TOOLS_QBD_HOST_COMMAND_H
 
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 
 int command_cluster_init(int argc, char **argv);
 int command_cluster_join(int argc, char **argv);

@@ -8,7 +8,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
-#include "tools/qbd/device/attachment.h"
+#include "tools/device/attachment.h"
 
 #define STATUS_MS 5000u
 #define RESTART_S 30u /* A front end on a busy host stops and serves again within this time. */

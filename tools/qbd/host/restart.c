@@ -6,8 +6,8 @@
 
 #include "base/util/json.h"
 #include "base/util/text.h"
-#include "tools/qbd/admin/api_client.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/admin/api_client.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/host/disruption.h"
 #include "tools/qbd/setup/service.h"
 

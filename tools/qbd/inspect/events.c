@@ -2,7 +2,7 @@
 /* The command qbd events prints the cluster's event log (docs/guide/events.md). */
 #include <stdlib.h>
 
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 
 #define LIMIT_DEFAULT 50u

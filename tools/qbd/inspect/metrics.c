@@ -3,7 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "tools/qbd/admin/report.h"
+#include "tools/lib/admin/report.h"
 
 static int print_metrics(struct cluster_handle *c, struct why *why)
 {

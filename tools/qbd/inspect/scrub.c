@@ -8,11 +8,11 @@
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/units.h"
-#include "tools/qbd/admin/cluster.h"
-#include "tools/qbd/admin/survey.h"
-#include "tools/qbd/common/meter.h"
-#include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/text_table.h"
+#include "tools/lib/admin/cluster.h"
+#include "tools/lib/admin/survey.h"
+#include "tools/lib/common/meter.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/text_table.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -239,7 +239,7 @@ static bool stores_volume(const struct inventory *inv, const struct found_group 
 }
 
 /* Fills `t` with the disks of the volume's voters, or with all disks if `v` is NULL. Returns their
- * number. `inv` may be NULL unless the volume has secondary groups. */
+ * number. `inv` may be NULL unless the volume has further groups. */
 static uint32_t choose(const struct book *book, const struct inventory *inv,
                        const struct found_group *v, struct target *t)
 {

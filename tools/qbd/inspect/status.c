@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
-#include "tools/qbd/admin/report.h"
-#include "tools/qbd/common/process.h"
+#include "tools/lib/admin/report.h"
+#include "tools/lib/common/process.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/inspect/status_text.h"
 

@@ -4,9 +4,9 @@
 #include "base/util/json.h"
 #include "base/util/units.h"
 #include "manager/view/metrics/trace.h"
-#include "tools/qbd/admin/cluster.h"
-#include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/text_table.h"
+#include "tools/lib/admin/cluster.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/text_table.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -11,8 +11,8 @@
 #include "base/process/child.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/link.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/link.h"
 #include "tools/qbd/libvirt/volumes.h"
 #include "tools/qbd/manage/verb.h"
 

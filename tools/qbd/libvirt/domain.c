@@ -9,7 +9,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/device/link.h"
+#include "tools/device/link.h"
 
 #define OWN_ELEMENT DOMAIN_NAMESPACE " guest"
 

@@ -14,9 +14,9 @@
 
 #include "base/util/file.h"
 #include "base/util/json.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/disk_user.h"
-#include "tools/qbd/device/link.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/disk_user.h"
+#include "tools/device/link.h"
 
 /* libvirt starts a guest only once at boot, and the other hosts may need this long to boot. */
 #define BOOT_S 600

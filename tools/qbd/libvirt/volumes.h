@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_LIBVIRT_VOLUMES_H
 #define QBD_TOOLS_QBD_LIBVIRT_VOLUMES_H
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/libvirt/domain.h"
 
 /* It has the claims on volumes, and the announced migrations. */

@@ -4,8 +4,8 @@
 
 #include "base/daemon/daemon.h"
 #include "base/util/parse.h"
-#include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/terminal.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/terminal.h"
 
 #include <errno.h>
 #include <signal.h>

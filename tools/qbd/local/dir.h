@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The directory of a local cluster. It is a host directory (tools/qbd/admin/cluster.h) with
+ * The directory of a local cluster. It is a host directory (tools/lib/admin/cluster.h) with
  * these additions:
  *
  *   DIR/local.json       the number of components, and the options of the first start
@@ -17,7 +17,7 @@
 #ifndef QBD_TOOLS_QBD_LOCAL_DIR_H
 #define QBD_TOOLS_QBD_LOCAL_DIR_H
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/setup/nodes.h"
 #include "tools/qbd/setup/service.h"
 

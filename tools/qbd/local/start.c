@@ -9,7 +9,7 @@
 #include "base/proto/client_list.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/local/local.h"
 
 #define PROBE_TIMEOUT_MS 2000

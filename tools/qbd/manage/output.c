@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
-#include "tools/qbd/common/removal.h"
+#include "tools/lib/common/removal.h"
 
 #define FIELD_INDENT 14
 

@@ -4,7 +4,7 @@
 #define QBD_TOOLS_QBD_MANAGE_OUTPUT_H
 
 #include "base/util/units.h"
-#include "tools/qbd/common/text_table.h"
+#include "tools/lib/common/text_table.h"
 #include "tools/qbd/manage/verb.h"
 
 /* A list of fields ends with a zeroed element. A key that ends in "_bytes" is shown as a size. */

@@ -5,8 +5,8 @@
 #include <inttypes.h>
 #include <unistd.h>
 
-#include "tools/qbd/common/meter.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/meter.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 
 #define BAR_WIDTH 20

@@ -10,8 +10,8 @@
 #include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/device/attachment.h"
-#include "tools/qbd/device/freeze.h"
+#include "tools/device/attachment.h"
+#include "tools/device/freeze.h"
 
 /* A manager that hangs must not stop the applications for long. */
 #define FREEZE_LIMIT_MS 10000u

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_MANAGE_SNAPSHOT_USE_H
 #define QBD_TOOLS_QBD_MANAGE_SNAPSHOT_USE_H
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 
 /* Returns NULL if no thread can start. The command can continue without it. `c` must stay open. */
 struct snapshot_use *snapshot_use_begin(const struct cluster_handle *c, const char *volume_id,

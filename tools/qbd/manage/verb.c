@@ -9,8 +9,8 @@
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/terminal.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/terminal.h"
 #include "tools/qbd/manage/output.h"
 
 static struct verb_numbers numbers;

@@ -5,7 +5,7 @@
 #define QBD_TOOLS_QBD_MANAGE_VERB_H
 
 #include "base/util/json.h"
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 
 enum verb_option {
     VERB_JSON,

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 
 #include "base/util/parse.h"
-#include "tools/qbd/common/meter.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/meter.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 #include "tools/qbd/mirror/process.h"

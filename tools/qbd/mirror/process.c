@@ -7,8 +7,8 @@
 #include <stdlib.h>
 
 #include "base/util/text.h"
-#include "tools/qbd/backup/export.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/transfer/export.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/mirror/run.h"
 #include "tools/qbd/mirror/site.h"
 

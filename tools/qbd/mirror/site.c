@@ -9,8 +9,8 @@
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/admin/printable.h"
-#include "tools/qbd/backup/io/task.h"
+#include "tools/lib/admin/printable.h"
+#include "tools/lib/transfer/task.h"
 
 #define CONNECT_S 10L
 #define SILENCE_S 45L /* Longer than a manager's own limit for a request. */

@@ -11,7 +11,7 @@
 #include "base/io/error.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/process.h"
+#include "tools/lib/common/process.h"
 
 /* The first ports that are tried. All ports are below the ephemeral range, so that no outgoing
  * connection takes the port of a stopped daemon. */

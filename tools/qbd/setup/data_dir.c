@@ -16,8 +16,8 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/disk_user.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/disk_user.h"
 #include "tools/qbd/setup/service.h"
 
 #define ZFS_SUPER_MAGIC 0x2fc12fc1

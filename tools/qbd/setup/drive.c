@@ -20,9 +20,9 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/common/outcome.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/disk_user.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/disk_user.h"
 #include "tools/qbd/setup/service.h"
 
 #define LABEL "qbd-drive"

@@ -17,7 +17,7 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/common/program.h"
+#include "tools/lib/common/program.h"
 
 #define FSTAB "/etc/fstab"
 #define FSTAB_LOCK "/run/qbd-fstab.lock" /* Several hosts can share a machine. */

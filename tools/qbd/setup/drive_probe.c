@@ -10,7 +10,7 @@
 
 #include "base/rpc/findings.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 
 #define READ_BYTES 4096
 #define WAIT_MS 200u

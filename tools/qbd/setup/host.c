@@ -21,7 +21,7 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "base/util/version.h"
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 
 #define BOOK_WAIT_MS 6000u
 #define BOOK_POLL_MS 100u

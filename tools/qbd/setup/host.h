@@ -8,7 +8,7 @@
 #include <sys/types.h>
 
 #include "base/daemon/node_dir.h"
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 
 #define HOST_DEFAULT_SOCKETS "/run/qbd/volumes" /* Or run/volumes in another host directory. */
 #define HOST_DIR_MAX 400

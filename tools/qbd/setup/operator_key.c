@@ -16,7 +16,7 @@
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
-#include "tools/qbd/admin/api_client.h"
+#include "tools/lib/admin/api_client.h"
 
 #define REQUEST \
     "operator-request" /* It is in the host directory, where only root can replace it. */

@@ -19,7 +19,7 @@
 #include "base/util/text.h"
 #include "base/util/thread.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/device/device_service.h"
+#include "tools/device/device_service.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/drive_probe.h"
 

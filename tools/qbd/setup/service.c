@@ -18,8 +18,8 @@
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/device_service.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/device_service.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/operator_key.h"
 

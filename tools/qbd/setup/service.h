@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_SETUP_SERVICE_H
 #define QBD_TOOLS_QBD_SETUP_SERVICE_H
 
-#include "tools/qbd/common/process.h"
+#include "tools/lib/common/process.h"
 #include "tools/qbd/setup/host.h"
 
 /* Checks that the daemons can be started, and creates their user if the host uses systemd. */

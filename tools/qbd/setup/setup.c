@@ -11,7 +11,7 @@
 #include "base/util/text.h"
 #include "base/util/version.h"
 #include "base/util/units.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/data_dir.h"

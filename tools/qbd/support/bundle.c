@@ -20,7 +20,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/setup/host.h"
 #include "tools/qbd/support/redact.h"
 #include "tools/qbd/support/subtask.h"

@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_SUPPORT_BUNDLE_H
 #define QBD_TOOLS_QBD_SUPPORT_BUNDLE_H
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 
 /* Creates the file `path`, which must not exist, as a tar archive with gzip. Gathering the parts
  * takes at most timeout_ms. Returns {file, size_bytes, parts: [{name, missing}]}, which the caller

@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/util/json.h"
-#include "tools/qbd/device/link.h"
+#include "tools/device/link.h"
 #include "tools/qbd/attach/attach_list.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
@@ -17,25 +17,26 @@
 /* The states of qbd attach --list. */
 static const struct verdict {
     const char *state;
-    enum level level;
+    enum severity level;
     const char *text, *advice;
 } verdicts[] = {
-    {"connected", LEVEL_OK, "is connected", ""},
-    {"no-client", LEVEL_OK, "has no client", ""},
-    {"fenced", LEVEL_ERROR, "is fenced, so this host can no longer use it",
+    {"connected", SEVERITY_OK, "is connected", ""},
+    {"no-client", SEVERITY_OK, "has no client", ""},
+    {"fenced", SEVERITY_ERROR, "is fenced, so this host can no longer use it",
      "Unmount it or stop its user. Then run `qbd detach` for it, or attach it again."},
-    {"waiting", LEVEL_ERROR, "is stuck, because its requests get no answer",
+    {"waiting", SEVERITY_ERROR, "is stuck, because its requests get no answer",
      "See `qbd status` and the paths of this host. `qbd detach --force` fails the requests."},
-    {"refused", LEVEL_WARNING, "has refused its last client",
+    {"refused", SEVERITY_WARNING, "has refused its last client",
      "Run the same `qbd attach` command again, which prints the reason."},
-    {"no-socket", LEVEL_ERROR, "is not served by this host's front end",
+    {"no-socket", SEVERITY_ERROR, "is not served by this host's front end",
      "Start the front end, or see its log."},
-    {"no-agent", LEVEL_ERROR, "is not kept connected, so it will hang when the front end restarts",
+    {"no-agent", SEVERITY_ERROR,
+     "is not kept connected, so it will hang when the front end restarts",
      "Run the same `qbd attach` command again, which starts the service qbd-devices."},
-    {"no-device", LEVEL_WARNING, "is attached to this host, but has no device",
+    {"no-device", SEVERITY_WARNING, "is attached to this host, but has no device",
      "Attach it again, or run `qbd detach` for it, so that other hosts can attach it."},
-    {"locked", LEVEL_WARNING, "is encrypted and not open", "Attach it with --key-file again."},
-    {"incomplete", LEVEL_WARNING, "is only partly detached", "Run `qbd detach` for it again."},
+    {"locked", SEVERITY_WARNING, "is encrypted and not open", "Attach it with --key-file again."},
+    {"incomplete", SEVERITY_WARNING, "is only partly detached", "Run `qbd detach` for it again."},
 };
 
 static void report(json_t *row)
@@ -50,7 +51,7 @@ static void report(json_t *row)
     for (const struct verdict *v = verdicts; v < verdicts + ARRAY_LEN(verdicts); v++) {
         if (strcmp(v->state, state) == 0)
             finding_add(t, v->level,
-                        is_for_pods && v->level != LEVEL_OK
+                        is_for_pods && v->level != SEVERITY_OK
                             ? "See `qbd status`, and the log of the node plugin of qbd-csi."
                             : v->advice,
                         "the volume %s (%s) %s", t.subject, json_text_or(row, "path", ""), v->text);
@@ -60,7 +61,7 @@ static void report(json_t *row)
     why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
             swap);
     finding_add(
-        t, LEVEL_ERROR, advice.text,
+        t, SEVERITY_ERROR, advice.text,
         "the volume %s is used as swap, which can freeze this host, because a write to a volume "
         "needs memory",
         t.subject);
@@ -127,7 +128,7 @@ static void check_guests(json_t *guests)
     size_t i;
     if (access("/run/udev/control", F_OK) == 0 && access("/lib/" UDEV_RULES, F_OK) < 0 &&
         access("/usr/local/lib/" UDEV_RULES, F_OK) < 0 && access("/etc/" UDEV_RULES, F_OK) < 0)
-        finding_add(t, LEVEL_WARNING, "Install the qbd package, or copy that file from it.",
+        finding_add(t, SEVERITY_WARNING, "Install the qbd package, or copy that file from it.",
                     "udev may activate the contents of guests' disks, because /lib/" UDEV_RULES
                     " is missing");
     if (!read_lvm_config(config))
@@ -136,7 +137,7 @@ static void check_guests(json_t *guests)
         if (filter_hides(config, "\tglobal_filter=", row) || filter_hides(config, "\tfilter=", row))
             continue;
         finding_add(
-            t, LEVEL_WARNING,
+            t, SEVERITY_WARNING,
             "Add \"r|^/dev/nbd|\" and \"r|^/dev/mapper/qbd-|\" to global_filter in "
             "/etc/lvm/lvm.conf. If this "
             "host has its own LVM on a volume, put \"a|^/dev/qbd/VOLUME$|\" before them.",
@@ -157,7 +158,7 @@ void doctor_check_attachments(const struct examination *e, const char *subject)
     if (frontend_find(e->cluster, &f, &why) < 0)
         return; /* doctor_check_frontend() reports that. */
     if (attach_list_collect(e->cluster, &f, e->step_ms, rows, &why) < 0)
-        finding_add((struct topic){"attachment", ""}, LEVEL_WARNING,
+        finding_add((struct topic){"attachment", ""}, SEVERITY_WARNING,
                     geteuid() ? "Run the command as root."
                               : "Remove the file, and attach its volume again.",
                     "an attachment was not checked: %s", why.text);

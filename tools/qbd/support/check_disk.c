@@ -19,7 +19,7 @@
 #include "base/util/file.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
-#include "tools/qbd/device/disk_user.h"
+#include "tools/device/disk_user.h"
 #include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/nodes.h"
 #include "tools/qbd/support/checks.h"
@@ -96,17 +96,18 @@ static void check_space(const struct place *p)
 {
     uint64_t total = (uint64_t)p->space.f_blocks * p->space.f_frsize, left = free_bytes(p);
     const char *advice = "";
-    enum level level = LEVEL_OK;
+    enum severity level = SEVERITY_OK;
     struct why text;
     why_set(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
             p->mount_point, units_size(left).s, units_size(total).s);
     if (total > 0 && !p->is_formatted && left < NEW_DISK_BYTES) {
-        level = left < SMALLEST_DISK_BYTES ? LEVEL_ERROR : LEVEL_WARNING;
-        advice = level == LEVEL_ERROR ? "Use a larger file system."
-                                      : "Use a larger file system, or give a smaller --wal-size.";
+        level = left < SMALLEST_DISK_BYTES ? SEVERITY_ERROR : SEVERITY_WARNING;
+        advice = level == SEVERITY_ERROR
+                     ? "Use a larger file system."
+                     : "Use a larger file system, or give a smaller --wal-size.";
         why_append(&text, "a new disk takes %s before it holds data", units_size(NEW_DISK_BYTES).s);
     } else if (left < total / 100 * LOW_SPACE_PERCENT) {
-        level = LEVEL_WARNING;
+        level = SEVERITY_WARNING;
         advice = "Free space on the file system, enlarge it, or add a disk.";
         why_append(&text, "it is almost full");
     }
@@ -119,17 +120,17 @@ static void check_file_system(const struct place *p, bool is_local)
 {
     const char *path = p->topic.subject, *is_volatile = check_volatile_dir(p->dir.s);
     if (is_volatile)
-        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "%s %s", path, is_volatile);
+        finding_add(p->topic, SEVERITY_WARNING, USE_EXT4, "%s %s", path, is_volatile);
     else if (strcmp(p->type, "ext4") != 0 && strcmp(p->type, "xfs") != 0)
-        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "%s is on %s, with which qbd is not tested",
-                    path, p->type);
+        finding_add(p->topic, SEVERITY_WARNING, USE_EXT4,
+                    "%s is on %s, with which qbd is not tested", path, p->type);
     else if (strcmp(p->mount_point, "/") == 0 && !is_local)
-        finding_add(p->topic, LEVEL_WARNING, "Mount a file system of its own there.",
+        finding_add(p->topic, SEVERITY_WARNING, "Mount a file system of its own there.",
                     "%s is on the root file system, which a growing disk can fill", path);
     if (p->skips_flushes)
-        finding_add(p->topic, LEVEL_ERROR, "Remove the option from /etc/fstab, and mount it again.",
-                    "%s is mounted with nobarrier, so a power cut can lose acknowledged writes",
-                    path);
+        finding_add(
+            p->topic, SEVERITY_ERROR, "Remove the option from /etc/fstab, and mount it again.",
+            "%s is mounted with nobarrier, so a power cut can lose acknowledged writes", path);
 }
 
 static void try_operations(const struct place *p, int fd)
@@ -141,16 +142,16 @@ static void try_operations(const struct place *p, int fd)
     uint64_t took_ms = clock_now_ms() - began_ms;
     int error = n < 0 ? errno : EIO;
     if (n != BLOCK_SIZE)
-        finding_add(p->topic, LEVEL_ERROR,
+        finding_add(p->topic, SEVERITY_ERROR,
                     error == ENOSPC ? "Free space on the file system."
                                     : "See dmesg for disk errors.",
                     "cannot write to %s: %s", path, error_text(-error));
     else if (fallocate(fd, 0, BLOCK_SIZE, BLOCK_SIZE) < 0)
-        finding_add(p->topic, LEVEL_ERROR, USE_EXT4,
+        finding_add(p->topic, SEVERITY_ERROR, USE_EXT4,
                     "%s cannot allocate space in advance (fallocate): %s", path,
                     error_text(-errno));
     else if (fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, 0, BLOCK_SIZE) < 0)
-        finding_add(p->topic, LEVEL_WARNING, USE_EXT4,
+        finding_add(p->topic, SEVERITY_WARNING, USE_EXT4,
                     "%s cannot punch holes (%s), so freed space does not return to the file system",
                     path, strerror(errno));
     else
@@ -167,10 +168,10 @@ static void check_features(const struct place *p)
         try_operations(p, fd);
         close(fd);
     } else if (error == EOPNOTSUPP) {
-        finding_add(p->topic, LEVEL_WARNING, USE_EXT4, "cannot test %s with a temporary file: %s",
-                    path, strerror(error));
+        finding_add(p->topic, SEVERITY_WARNING, USE_EXT4,
+                    "cannot test %s with a temporary file: %s", path, strerror(error));
     } else {
-        finding_add(p->topic, LEVEL_ERROR,
+        finding_add(p->topic, SEVERITY_ERROR,
                     error == EINVAL ? USE_EXT4 : "Check its mount options, its space and dmesg.",
                     "cannot create a file in %s: %s", path, error_text_dev_open(-error));
     }
@@ -185,7 +186,7 @@ static void check_capacity(const struct examination *e, const struct place *p)
         label.limit_bytes >= total)
         return;
     why_set(&advice, "Run qbd disk grow %s.", label.name);
-    finding_add(p->topic, label.has_capacity ? LEVEL_OK : LEVEL_WARNING,
+    finding_add(p->topic, label.has_capacity ? SEVERITY_OK : SEVERITY_WARNING,
                 label.has_capacity ? "" : advice.text,
                 "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
                 units_size(label.limit_bytes).s, units_size(total).s);
@@ -209,7 +210,7 @@ static void check_contents(const struct examination *e, const struct place *p)
         *remedy = '\0';
         why_set(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
     }
-    finding_add(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
+    finding_add(p->topic, SEVERITY_ERROR, advice.text, "%s", why.text);
 }
 
 /* Returns true if every path from this directory of sysfs down to a drive passes dm-crypt. */
@@ -258,12 +259,12 @@ void doctor_check_disk(const struct examination *e, const char *subject)
         return;
     }
     if (drive_mount_find(subject, &m) && drive_mount_check(&m, &why) < 0) {
-        finding_add(p.topic, LEVEL_ERROR, "Connect the drive, and run qbd cluster start.",
+        finding_add(p.topic, SEVERITY_ERROR, "Connect the drive, and run qbd cluster start.",
                     "cannot use %s: %s", subject, why.text);
         return;
     }
     if (locate(&p, subject, &why) < 0) {
-        finding_add(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.",
+        finding_add(p.topic, SEVERITY_ERROR, "Check the path, and that its file system is mounted.",
                     "%s", why.text);
         return;
     }
@@ -271,8 +272,8 @@ void doctor_check_disk(const struct examination *e, const char *subject)
     doctor_check_encryption(e, subject);
     check_file_system(&p, e->cluster && e->cluster->local);
     if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
-        finding_add(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",
-                    subject);
+        finding_add(p.topic, SEVERITY_WARNING, "Run the command as root.",
+                    "this user may not test %s", subject);
         return;
     }
     check_contents(e, &p);

@@ -12,8 +12,8 @@
 #include "base/daemon/sizing.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
-#include "tools/qbd/common/program.h"
-#include "tools/qbd/device/frontend.h"
+#include "tools/lib/common/program.h"
+#include "tools/device/frontend.h"
 #include "tools/qbd/setup/service.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
@@ -36,7 +36,7 @@ static void check_io_uring(const struct examination *e)
     if (service_check_io_uring(&e->host, &why) == 0)
         finding_ok(t, "io_uring works");
     else
-        finding_add(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s",
+        finding_add(t, SEVERITY_ERROR, "Allow io_uring, because no daemon starts without it.", "%s",
                     why.text);
 }
 
@@ -49,7 +49,7 @@ void doctor_check_kernel(const struct examination *e, const char *subject)
     if (strverscmp(u.release, "6.1") >= 0)
         finding_ok(t, "Linux %s on %s", u.release, u.machine);
     else
-        finding_add(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
+        finding_add(t, SEVERITY_WARNING, "Install Linux 6.1 or newer.",
                     "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
     check_io_uring(e);
 }
@@ -74,7 +74,7 @@ void doctor_check_modules(const struct examination *e, const char *subject)
     else if (module_is_installed(e, "nbd"))
         finding_ok(nbd, "the module nbd is installed, and qbd attach loads it");
     else
-        finding_add(nbd, LEVEL_WARNING, install,
+        finding_add(nbd, SEVERITY_WARNING, install,
                     "the kernel has no module nbd, and qbd attach needs it");
 }
 
@@ -89,7 +89,7 @@ void doctor_check_frontend(const struct examination *e, const char *subject)
         frontend_sync(&f, "0.json", e->step_ms, &state, &why) == 0)
         finding_ok(t, "%s serves the volumes that this host attaches", f.name);
     else
-        finding_add(t, LEVEL_ERROR,
+        finding_add(t, SEVERITY_ERROR,
                     geteuid() ? "Run the command as root." : "Start the front end, or see its log.",
                     "this host cannot use attached volumes: %s", why.text);
 }
@@ -126,7 +126,7 @@ unsigned doctor_check_limits_of(const char *name, pid_t pid)
         why_set(&advice, "Set `ulimit %s %s` in the shell, or %s=%s in the systemd unit.",
                 limits[i].option, counts_files ? "65536" : "unlimited", limits[i].setting,
                 counts_files ? "65536" : "infinity");
-        finding_add((struct topic){"limits", pid ? name : ""}, LEVEL_WARNING, advice.text,
+        finding_add((struct topic){"limits", pid ? name : ""}, SEVERITY_WARNING, advice.text,
                     "%s has a limit of %s for %s, which a daemon can exceed", name, value.s,
                     limits[i].what);
         n++;
@@ -141,7 +141,7 @@ static void check_inherited_limits(void)
         finding_ok(t, "the limits of this shell suffice for the daemons that it starts");
     if (daemon_lock_memory() < 0)
         finding_add(
-            t, LEVEL_WARNING,
+            t, SEVERITY_WARNING,
             "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
             "daemons that this shell starts cannot lock their memory, so a volume that is "
             "attached here can hang when memory is short");
@@ -156,7 +156,7 @@ void doctor_check_resources(const struct examination *e, const char *subject)
     if (bytes >= needed_bytes)
         finding_ok(t, "the host has %s of memory", units_size(bytes).s);
     else
-        finding_add(t, LEVEL_WARNING, "Add memory, or move disks to other hosts.",
+        finding_add(t, SEVERITY_WARNING, "Add memory, or move disks to other hosts.",
                     "the host has %s of memory, but its daemons can need %s", units_size(bytes).s,
                     units_size(needed_bytes).s);
     if (e->host.systemd)
@@ -175,11 +175,11 @@ void doctor_check_clock(const struct examination *e, const char *subject)
     char source[64];
     if (!file_read_text(source, sizeof source,
                         "/sys/devices/system/clocksource/clocksource0/current_clocksource"))
-        finding_add(t, LEVEL_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
+        finding_add(t, SEVERITY_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
                     "the clock source is unknown");
     else if (strcmp(source, "kvm-clock") == 0 && !is_client(e))
         finding_add(
-            t, LEVEL_WARNING,
+            t, SEVERITY_WARNING,
             "Add clocksource=tsc to the kernel's command line, or never pause this machine.",
             "the clock source kvm-clock stops while this virtual machine is paused, so a front "
             "end could return old data after a pause");
@@ -190,7 +190,7 @@ void doctor_check_clock(const struct examination *e, const char *subject)
         finding_ok(time, "the time is synchronized, to within %ld ms", state.maxerror / 1000 + 1);
     else
         finding_add(
-            time, LEVEL_WARNING, "Run a time service, such as systemd-timesyncd or chrony.",
+            time, SEVERITY_WARNING, "Run a time service, such as systemd-timesyncd or chrony.",
             "no time service sets the clock; certificates, tokens and schedules depend on it");
 }
 
@@ -202,10 +202,10 @@ static void report_expiry(struct expiry x)
     struct why advice;
     why_set(&advice, "Check the host's time. If it is right, %s.", x.remedy);
     if (x.days < 0)
-        finding_add(t, LEVEL_ERROR, advice.text, "the %s has expired, so new connections fail",
+        finding_add(t, SEVERITY_ERROR, advice.text, "the %s has expired, so new connections fail",
                     x.name);
     else if (x.is_near)
-        finding_add(t, LEVEL_WARNING, advice.text, "the %s expires in %lld days", x.name,
+        finding_add(t, SEVERITY_WARNING, advice.text, "the %s expires in %lld days", x.name,
                     (long long)x.days);
     else if (x.days != INT64_MAX)
         finding_ok(t, "the %s is valid for %lld more days", x.name, (long long)x.days);
@@ -218,7 +218,7 @@ void doctor_check_credentials(const struct examination *e, const char *subject)
     struct why why;
     struct tls *tls;
     if (tls_new(&options, &tls, &why) < 0) {
-        finding_add((struct topic){"certificates", ""}, LEVEL_ERROR,
+        finding_add((struct topic){"certificates", ""}, SEVERITY_ERROR,
                     geteuid() ? "Run the command as root."
                               : "See docs/reference/tls.md for the files.",
                     "%s", why.text);
@@ -261,7 +261,7 @@ void doctor_check_programs(const struct examination *e, const char *subject)
             continue;
         if (compare_program(daemons[i], until_ms, &why) == 0)
             continue;
-        finding_add((struct topic){"version", daemons[i]}, LEVEL_ERROR,
+        finding_add((struct topic){"version", daemons[i]}, SEVERITY_ERROR,
                     "Install all programs of qbd from the same build.", "%s", why.text);
         good = false;
     }

@@ -213,18 +213,19 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
     struct topic t = {"path", n->name};
     struct unit_text waited = units_duration(v->examination->step_ms * NS_PER_MS);
     if (a->outcome == NO_CONNECTION)
-        finding_add(t, LEVEL_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
+        finding_add(t, SEVERITY_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
     else if (a->outcome == FAILED)
-        finding_add(t, LEVEL_ERROR,
+        finding_add(t, SEVERITY_ERROR,
                     "Read the daemon's log. Compare the time and `qbd --version` of both hosts.",
                     "%s at %s: %s", n->name, address, a->why.text);
     else if (mtu)
-        finding_add(t, LEVEL_WARNING,
+        finding_add(t, SEVERITY_WARNING,
                     "Check the load of its host, and the network for lost packets.",
                     "%s at %s did not answer within %s, but answered a second request", n->name,
                     address, waited.s);
     else
-        finding_add(t, LEVEL_ERROR, "Check whether the daemon is stopped, or waits for its disk.",
+        finding_add(t, SEVERITY_ERROR,
+                    "Check whether the daemon is stopped, or waits for its disk.",
                     "%s at %s accepts connections, but does not answer within %s%s", n->name,
                     address, waited.s, a->route_mtu ? ", even with small packets" : "");
 }
@@ -237,7 +238,7 @@ static void report_black_hole(const struct visit *v, unsigned mtu, unsigned rout
             "messages for path MTU discovery. Until then, lower the MTU of both hosts to %u.",
             mtu);
     finding_add(
-        (struct topic){"mtu", v->host}, LEVEL_ERROR, advice.text,
+        (struct topic){"mtu", v->host}, SEVERITY_ERROR, advice.text,
         "the path to %s is an MTU black hole: packets of %u bytes arrive, but the full size of "
         "%u bytes is dropped without notice",
         v->host, mtu, route_mtu);
@@ -255,7 +256,7 @@ static void report_failures(const struct visit *v)
 {
     unsigned hole_mtu = UINT_MAX, route_mtu = 0;
     if (v->n > 1 && !is_this_host(v) && count_outcome(v, NO_CONNECTION) == v->n) {
-        finding_add((struct topic){"path", v->host}, LEVEL_ERROR,
+        finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Check that the host and its daemons run, and open its ports in the firewalls "
                     "(docs/guide/deploy.md#network).",
                     "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
@@ -263,7 +264,7 @@ static void report_failures(const struct visit *v)
     }
     if (v->first->outcome == FAILED && strstr(v->first->why.text, "refused: ") &&
         strstr(v->first->why.text, "its host was removed")) {
-        finding_add((struct topic){"path", v->host}, LEVEL_ERROR,
+        finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
                     "%s refuses this host, which was removed from the cluster or replaced",
                     v->host);
@@ -302,7 +303,7 @@ static void report_time(const struct visit *v, int64_t ahead_s)
     if (offset_s < OFFSET_WARNING_S)
         finding_ok(t, "the clock of %s agrees with this host's clock", v->host);
     else
-        finding_add(t, offset_s < OFFSET_ERROR_S ? LEVEL_WARNING : LEVEL_ERROR,
+        finding_add(t, offset_s < OFFSET_ERROR_S ? SEVERITY_WARNING : SEVERITY_ERROR,
                     "Run a time service on both hosts, such as systemd-timesyncd or chrony.",
                     "the clock of %s is %s %s this host's clock", v->host,
                     units_duration(min_u64((uint64_t)offset_s, UINT32_MAX) * NS_PER_S).s,
@@ -321,7 +322,7 @@ static void report_daemon(const struct visit *v, const struct attempt *a)
 {
     const char *name = a->port->node.name;
     if (a->version[0] && strcmp(a->version, QBD_VERSION) != 0)
-        finding_add((struct topic){"version", name}, LEVEL_WARNING,
+        finding_add((struct topic){"version", name}, SEVERITY_WARNING,
                     "Install the same version on all hosts, and restart their daemons "
                     "(docs/guide/upgrade.md).",
                     "%s runs version %s, but this command has version " QBD_VERSION, name,

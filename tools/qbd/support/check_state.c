@@ -23,7 +23,7 @@ static int print_failed_rehearsals(const void *argument, struct why *why)
         for (size_t k = 0; k < ARRAY_LEN(codes); k++)
             if (strcmp(json_text_or(p, "code", ""), codes[k]) == 0 &&
                 strcmp(json_text_or(p, "subject", ""), e->host.name) == 0)
-                finding_add((struct topic){"rehearsal", e->host.name}, LEVEL_WARNING,
+                finding_add((struct topic){"rehearsal", e->host.name}, SEVERITY_WARNING,
                             json_text_or(p, "advice", ""), "%s", json_text_or(p, "message", ""));
     return 0;
 }
@@ -35,7 +35,7 @@ void doctor_check_state(const struct examination *e, const char *subject)
     struct why why;
     int err = write_check(e->host.dir, &why);
     if (err)
-        finding_add(t, LEVEL_ERROR,
+        finding_add(t, SEVERITY_ERROR,
                     err == -EACCES && geteuid() ? "Run the command as root." : WRITE_CHECK_ADVICE,
                     "%s", why.text);
     else

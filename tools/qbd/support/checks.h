@@ -9,7 +9,7 @@
 
 #include <sys/types.h>
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/setup/host.h"
 
 /* The host under examination. */
@@ -27,14 +27,14 @@ struct topic {
     const char *check, *subject; /* The subject is a disk, a host or a daemon, or "". */
 };
 
-enum level { LEVEL_OK, LEVEL_WARNING, LEVEL_ERROR };
+enum severity { SEVERITY_OK, SEVERITY_WARNING, SEVERITY_ERROR };
 
 /* Returns a finding, which the caller owns. `advice` is "" if there is nothing to do. */
-json_t *finding_new(struct topic t, enum level level, const char *advice, const char *message);
+json_t *finding_new(struct topic t, enum severity level, const char *advice, const char *message);
 /* Prints a finding, and takes its reference. */
 void finding_print(json_t *finding);
 void finding_ok(struct topic t, const char *format, ...) PRINTF_LIKE(2, 3);
-void finding_add(struct topic t, enum level level, const char *advice, const char *format, ...)
+void finding_add(struct topic t, enum severity level, const char *advice, const char *format, ...)
     PRINTF_LIKE(4, 5);
 
 /* ---- the checks; `subject` is that of their findings ---- */

@@ -10,7 +10,7 @@
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
-#include "tools/qbd/common/terminal.h"
+#include "tools/lib/common/terminal.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 
@@ -30,7 +30,7 @@ struct doctor {
     json_t *findings;
 };
 
-static void note(struct doctor *d, struct topic t, enum level level, const char *advice,
+static void note(struct doctor *d, struct topic t, enum severity level, const char *advice,
                  const struct why *message)
 {
     json_array_append_new(d->findings, finding_new(t, level, advice, message->text));
@@ -78,7 +78,7 @@ static void identify_host(struct doctor *d, const struct cluster_option *where)
     else if (!err && (err = open_cluster(d, where, &text)) == 0)
         why_set(&text, "this is the host %s of the cluster %s", d->cluster.host,
                 uuid_format(&h->cluster, id));
-    note(d, t, err ? LEVEL_ERROR : LEVEL_OK,
+    note(d, t, err ? SEVERITY_ERROR : SEVERITY_OK,
          err ? "Check --root or --dir, and run the command as root." : "", &text);
 }
 
@@ -98,7 +98,7 @@ static void add_paths(struct doctor *d)
     /* Without credentials, every path would fail for the reason that the check above reports. */
     if (stream_load_tls(&why) < 0) {
         why_set(&why, "the paths to the daemons were not checked");
-        note(d, (struct topic){"path", ""}, LEVEL_WARNING,
+        note(d, (struct topic){"path", ""}, SEVERITY_WARNING,
              "Solve the problem with the certificates.", &why);
         return;
     }
@@ -117,7 +117,7 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
     add_check(d, "clock_source", doctor_check_clock, "");
     add_check(d, "encryption", doctor_check_encryption, d->examination.host.dir);
     if (d->examination.cluster && host_each_node(&d->examination.host, add_own_disk, d, &why) < 0)
-        note(d, (struct topic){"cluster", ""}, LEVEL_ERROR,
+        note(d, (struct topic){"cluster", ""}, SEVERITY_ERROR,
              "Run the command as root. If the file is damaged, the daemon cannot start.", &why);
     for (unsigned i = 0; i < rq->n_dirs; i++)
         add_check(d, "disk", doctor_check_disk, rq->dirs[i]);
@@ -154,7 +154,7 @@ static void check_sharing(struct doctor *d, json_t *finding, json_t *devices)
     }
     why_set(&text, "%s is on the same file system as %s, so its free space counts twice", dir,
             other);
-    note(d, (struct topic){"disk", dir}, LEVEL_WARNING, "Give each disk its own file system.",
+    note(d, (struct topic){"disk", dir}, SEVERITY_WARNING, "Give each disk its own file system.",
          &text);
 }
 
@@ -178,7 +178,7 @@ static void collect(struct doctor *d, struct check *c, uint64_t until_ms, json_t
     else
         why_set(&text, "the check%s%s is incomplete: %s", c->subject[0] ? " of " : "", c->subject,
                 c->task.why.text);
-    note(d, (struct topic){c->name, c->subject}, LEVEL_ERROR,
+    note(d, (struct topic){c->name, c->subject}, SEVERITY_ERROR,
          disk_hangs ? "See dmesg for disk errors, and check whether the file system is frozen."
                     : "Check the load of the host, and try again with a longer --timeout.",
          &text);

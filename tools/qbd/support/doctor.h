@@ -5,7 +5,7 @@
 
 #include <stdio.h>
 
-#include "tools/qbd/admin/cluster.h"
+#include "tools/lib/admin/cluster.h"
 
 struct doctor_request {
     struct cluster_option where; /* The host need not have joined a cluster. */

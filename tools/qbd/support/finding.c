@@ -15,7 +15,7 @@ static json_t *printable(const char *text)
     return json_lossy_string(line);
 }
 
-json_t *finding_new(struct topic t, enum level level, const char *advice, const char *message)
+json_t *finding_new(struct topic t, enum severity level, const char *advice, const char *message)
 {
     static const char *const names[] = {"ok", "warning", "error"};
     return json_pack("{s:s, s:o, s:s, s:o, s:o}", "check", t.check, "subject", printable(t.subject),
@@ -31,7 +31,7 @@ void finding_print(json_t *finding)
     json_decref(finding);
 }
 
-static void print_formatted(struct topic t, enum level level, const char *advice,
+static void print_formatted(struct topic t, enum severity level, const char *advice,
                             const char *format, va_list ap)
 {
     char message[WHY_MAX];
@@ -43,11 +43,11 @@ void finding_ok(struct topic t, const char *format, ...)
 {
     va_list ap;
     va_start(ap, format);
-    print_formatted(t, LEVEL_OK, "", format, ap);
+    print_formatted(t, SEVERITY_OK, "", format, ap);
     va_end(ap);
 }
 
-void finding_add(struct topic t, enum level level, const char *advice, const char *format, ...)
+void finding_add(struct topic t, enum severity level, const char *advice, const char *format, ...)
 {
     va_list ap;
     va_start(ap, format);

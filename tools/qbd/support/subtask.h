@@ -8,7 +8,7 @@
 
 #include <sys/types.h>
 
-#include "tools/qbd/common/command.h"
+#include "tools/lib/common/command.h"
 
 struct subtask {
     /* The results, after subtask_finish(). The caller frees `output`. */

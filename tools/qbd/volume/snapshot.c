@@ -4,7 +4,7 @@
 #include <time.h>
 
 #include "base/util/parse.h"
-#include "tools/qbd/common/outcome.h"
+#include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/volume/together.h"
 

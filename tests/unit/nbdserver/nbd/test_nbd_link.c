@@ -401,7 +401,7 @@ TEST(an_idle_link_disconnects_cleanly)
 }
 
 /* Whoever sits between the two can say no to STARTTLS, and hears nothing for it. What comes behind
- * a yes takes real sockets: tests/cluster/test_tls.py. */
+ * a yes takes real sockets: tests/cluster/security/test_tls.py. */
 TEST(a_link_with_credentials_requires_tls)
 {
     struct nbd_option_header said[] = {{htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_STARTTLS), 0},

@@ -379,7 +379,7 @@ TEST(a_rollback_keeps_the_volume_open_and_clients_out)
     uint64_t slot = write_and_take(0, pattern, MIB, "a");
     write_and_take(0, pattern + 1, MIB, "b");
     struct group_command o = draft();
-    o.membership.label.job = LABEL_JOB_ROLLBACK;
+    o.membership.label.rewrite = LABEL_REWRITE_ROLLBACK;
     o.membership.label.rollback_to = slot;
     o.membership.label.token++;
     enter(&a, 0, "vol0+ro");

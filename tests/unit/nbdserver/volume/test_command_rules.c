@@ -11,7 +11,7 @@
 static struct label during_rollback(uint8_t flags)
 {
     const struct membership from = {.label = {.state = LABEL_LIVE,
-                                              .job = LABEL_JOB_ROLLBACK,
+                                              .rewrite = LABEL_REWRITE_ROLLBACK,
                                               .rollback_state = ROLLBACK_COPYING,
                                               .rollback_to = 5,
                                               .rollback_from = 9}};
@@ -24,14 +24,14 @@ static struct label during_rollback(uint8_t flags)
 TEST(hiding_a_volume_ends_its_rewrite)
 {
     struct label label = during_rollback(LABEL_HIDDEN);
-    assert_int_equal(label.job, LABEL_JOB_NONE);
+    assert_int_equal(label.rewrite, LABEL_REWRITE_NONE);
     assert_int_equal(label.rollback_state, ROLLBACK_PARTIAL);
 }
 
 TEST(another_command_keeps_the_rewrite)
 {
     struct label label = during_rollback(0);
-    assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
+    assert_int_equal(label.rewrite, LABEL_REWRITE_ROLLBACK);
     assert_int_equal(label.rollback_to, 5);
     assert_int_equal(label.rollback_from, 9);
 }
@@ -46,7 +46,7 @@ static int take_snapshot(struct label label)
     return rules_check(&command.membership, NULL, &command, &why);
 }
 
-TEST(a_snapshot_waits_while_a_secondary_may_have_its_id)
+TEST(a_snapshot_waits_while_a_further_group_may_have_its_id)
 {
     assert_int_equal(take_snapshot((struct label){.unsettled_from = 5}), EAGAIN);
     assert_int_equal(take_snapshot((struct label){.recoveries = 1}), EAGAIN);

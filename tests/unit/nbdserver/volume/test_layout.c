@@ -79,10 +79,10 @@ TEST(the_addresses_of_each_group_are_dense)
         assert_int_equal(stripe_set_volume_block(&set, to.index, to.block), block);
     }
     for (uint32_t i = 1; i < l.n_groups; i++) {
-        struct membership secondary = layout_found_secondary(&wide.label, i);
-        struct layout own = layout_of(layout_group(&l, i), &secondary.label);
-        assert_true(layout_is_valid(&secondary));
-        assert_int_equal(secondary.size_blocks, next[i]);
+        struct membership further = layout_found_further(&wide.label, i);
+        struct layout own = layout_of(layout_group(&l, i), &further.label);
+        assert_true(layout_is_valid(&further));
+        assert_int_equal(further.size_blocks, next[i]);
         assert_int_equal(layout_index(&own, layout_group(&l, i)), i);
     }
     assert_int_equal(layout_index(&l, 1024 + 6), LAYOUT_NO_INDEX);
@@ -97,7 +97,7 @@ TEST(impossible_spans_are_refused)
     m[3].label.span[3] = (struct span){8192, 0, 1, 1};
     m[4].label.span[4] = (struct span){8192, 1, 1, 1};
     m[5].label.span[3] = (struct span){8192, 1, 127, 8};
-    m[6].label.root = 2048;
+    m[6].label.lead_group = 2048;
     assert_true(layout_is_valid(&wide));
     for (size_t i = 0; i < ARRAY_LEN(m); i++)
         assert_false(layout_is_valid(&m[i]));

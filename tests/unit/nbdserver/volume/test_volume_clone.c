@@ -72,7 +72,7 @@ static const struct label *label_of(struct rig *rig)
 
 static bool has_no_rewrite(void *rig)
 {
-    return label_of(rig)->job == LABEL_JOB_NONE &&
+    return label_of(rig)->rewrite == LABEL_REWRITE_NONE &&
            volume_admits(((struct rig *)rig)->frontend[0].volume);
 }
 
@@ -82,13 +82,13 @@ static void await_rewrite(struct rig *rig)
     sim_run_for(rig->world, 20 * NS_PER_MS); /* The holder confirms its own command. */
 }
 
-static int set_rewrite(struct rig *rig, enum label_job rewrite, uint64_t rollback_to)
+static int set_rewrite(struct rig *rig, enum label_rewrite rewrite, uint64_t rollback_to)
 {
     struct group_command o = command_draft(rig);
-    o.membership.label.job = rewrite;
+    o.membership.label.rewrite = rewrite;
     o.membership.label.rollback_to = rollback_to;
     o.membership.label.rollback_from = 0;
-    o.membership.label.token += rewrite == LABEL_JOB_ROLLBACK;
+    o.membership.label.token += rewrite == LABEL_REWRITE_ROLLBACK;
     return command_run(rig, &o);
 }
 
@@ -280,7 +280,7 @@ TEST(flattening_keeps_what_clients_write_meanwhile)
         change_often(origin, image, 10);
         struct rig *clone = rig_clone(origin);
         set_read_time(origin, 10 * NS_PER_MS);
-        assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+        assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
         for (unsigned i = 0; !has_no_rewrite(clone); i++) {
             assert_true(i < 2000);
             if (i == 5 && seed % 2)
@@ -303,7 +303,7 @@ TEST(flattening_waits_for_a_write_in_flight)
     write_value(origin, 0, MIB, 1);
     struct rig *clone = rig_clone(origin);
     set_read_time(origin, 20 * NS_PER_MS);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     for (unsigned i = 0; i < REPLICAS; i++)
         clone->replica[i].durable_ns = (struct sim_range){300 * NS_PER_MS, 300 * NS_PER_MS};
     write_value(clone, 0, BLOCK_SIZE, 2);
@@ -323,7 +323,7 @@ TEST(a_read_outlasts_the_flattening)
     struct request *q = submit(clone->frontend, EXPORT_READ, 0, BLOCK_SIZE, NULL, 0, 0);
     sim_run_for(origin->world, 200 * NS_PER_MS);
     set_read_time(origin, NS_PER_MS);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     await_rewrite(clone);
     assert_true(q->done && q->error == 0 && q->data[0] == 1);
     rig_free(clone);
@@ -334,13 +334,13 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
 {
     struct rig *origin = rig_attached(22);
     write_value(origin, 2 * MIB, MIB, 1);
-    assert_int_equal(set_rewrite(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
+    assert_int_equal(set_rewrite(origin, LABEL_REWRITE_FLATTEN, 0), EINVAL);
     struct rig *clone = rig_clone(origin);
     struct group_command o = command_draft(clone);
     o.membership.label.base = (struct clone_base){0};
     assert_int_equal(command_run(clone, &o), EINVAL);
     offer(clone, 0, 0, false);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     sim_run_for(clone->world, 3 * NS_PER_S);
     struct command_reply reply = progress(clone);
     assert_int_equal(reply.job_error, ENOSPC);
@@ -348,12 +348,12 @@ TEST(flattening_excludes_snapshots_and_waits_for_space)
     assert_int_equal(change_table(clone, TABLE_SNAPSHOT, "a", 0), EINPROGRESS);
     assert_int_equal(resize(clone, 10), EINPROGRESS);
 
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_NONE, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_NONE, 0), 0);
     assert_false(volume_has_own_work(clone->frontend[0].volume));
     take_snapshot(clone, "a");
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), EMLINK);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), EMLINK);
     assert_int_equal(change_table(clone, TABLE_BOOKMARK, "a", 0), 0);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     offer(clone, 10000, 0, false);
     await_rewrite(clone);
     check_value(clone, 2 * MIB, MIB, 1);
@@ -374,7 +374,7 @@ TEST(flattening_waits_for_memory)
     while (arena_used_bytes(arena) + 3 * MIB < arena_limit_bytes(arena))
         taken[n_taken++] = buf_alloc_must(arena, MIB);
     uint64_t used_bytes = arena_used_bytes(arena);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     sim_run_for(clone->world, NS_PER_S);
     assert_false(has_no_rewrite(clone));
     assert_true(arena_used_bytes(arena) < used_bytes + MIB);
@@ -397,7 +397,7 @@ TEST(retained_entries_of_a_rewrite_keep_only_their_own_blocks)
     struct rig_frontend *f = &clone->frontend[0];
     uint64_t used_bytes = arena_used_bytes(f->reactor->arena);
     cut(clone, 0, 2);
-    assert_int_equal(set_rewrite(clone, LABEL_JOB_FLATTEN, 0), 0);
+    assert_int_equal(set_rewrite(clone, LABEL_REWRITE_FLATTEN, 0), 0);
     await_rewrite(clone);
     assert_true(f->volume->lead->proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
     assert_true(arena_used_bytes(f->reactor->arena) < used_bytes + MIB);
@@ -424,12 +424,12 @@ TEST(a_rollback_is_continued_or_replaced_at_any_time)
     for (unsigned round = 0; round < 12; round++) {
         unsigned to = round % 2;
         change_often(rig, image, 20);
-        assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot[to]), 0);
+        assert_int_equal(set_rewrite(rig, LABEL_REWRITE_ROLLBACK, slot[to]), 0);
         sim_run_for(rig->world, round * NS_PER_MS / 4);
         n_interrupted += !has_no_rewrite(rig);
         if (round % 3 == 0)
             reopen(rig);
-        else if (set_rewrite(rig, LABEL_JOB_ROLLBACK, slot[!to]) == 0)
+        else if (set_rewrite(rig, LABEL_REWRITE_ROLLBACK, slot[!to]) == 0)
             to = !to;
         await_rewrite(rig);
         check_image(rig, saved[to]);
@@ -449,12 +449,12 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
     uint64_t slot = take_snapshot(rig, "a").ref.at.slot;
     assert_int_equal(resize(rig, 256), 0);
     take_snapshot(rig, "b");
-    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot + 1), ENOENT);
+    assert_int_equal(set_rewrite(rig, LABEL_REWRITE_ROLLBACK, slot + 1), ENOENT);
     rig->frontend[0].has_writers = true;
-    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), EUSERS);
+    assert_int_equal(set_rewrite(rig, LABEL_REWRITE_ROLLBACK, slot), EUSERS);
     rig->frontend[0].has_writers = false;
     offer(rig, 0, 0, false);
-    assert_int_equal(set_rewrite(rig, LABEL_JOB_ROLLBACK, slot), 0);
+    assert_int_equal(set_rewrite(rig, LABEL_REWRITE_ROLLBACK, slot), 0);
     reopen(rig);
     assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, 0, 1, NULL, 0, 0)), ESHUTDOWN);
     sim_run_for(rig->world, NS_PER_S);
@@ -472,7 +472,7 @@ TEST(a_rollback_serves_no_client_and_keeps_its_snapshot)
 static void roll_back_within(struct rig *rig, uint64_t slot, uint64_t room_bytes)
 {
     struct group_command o = command_draft(rig);
-    o.membership.label.job = LABEL_JOB_ROLLBACK;
+    o.membership.label.rewrite = LABEL_REWRITE_ROLLBACK;
     o.membership.label.rollback_to = slot;
     o.membership.label.rollback_room_bytes = room_bytes;
     o.membership.label.token++;
@@ -528,7 +528,7 @@ TEST(only_a_cancellation_opens_a_partly_restored_volume)
     roll_back_within(rig, slot, 0);
     assert_int_equal(progress(rig).job_error, EIO);
     set_bad(rig, CHUNK_BLOCKS, false);
-    assert_int_equal(set_rewrite(rig, LABEL_JOB_NONE, 0), 0);
+    assert_int_equal(set_rewrite(rig, LABEL_REWRITE_NONE, 0), 0);
     assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_PARTIAL);
     offer(rig, 10000, 0, false);
     check_value(rig, MIB, MIB, 2);

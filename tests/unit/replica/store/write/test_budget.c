@@ -72,7 +72,7 @@ static uint64_t eighths(unsigned n)
 static void leave(uint64_t blocks)
 {
     budget.resync_reserved = 0;
-    budget.resync_reserved = budget_spare(&budget, LEVEL_FREEING) - blocks;
+    budget.resync_reserved = budget_spare(&budget, RESERVE_FREEING) - blocks;
 }
 
 static struct credits credits_of(uint64_t id)

@@ -1,0 +1,224 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See device_service.h. tools/device/devices.c is the service. */
+#include "tools/device/device_service.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/util/json.h"
+#include "tools/lib/common/program.h"
+
+#define POLL_MS 20u
+#define ANSWER_MS 30000u /* The time that the service gets to follow a request. */
+
+static int pause_fd = -1, agent_fd = -1;
+
+int device_service_open(const struct cluster_handle *c)
+{
+    char path[PATH_MAX + 16];
+    snprintf(path, sizeof path, "%s/attach", c->host_dir);
+    return open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+}
+
+static unsigned read_flags(const struct cluster_handle *c, uint32_t index)
+{
+    FILE_FD dir = device_service_open(c);
+    return device_flags(dir, index);
+}
+
+/* ---- the agents of qbd 0.2 ---- */
+
+/* An agent locks these bytes of a file. A worker locks the first one too, so that it excludes an
+ * agent, and so that the commands of qbd 0.2 find it. */
+enum { BYTE_RUNNING, BYTE_WAITING };
+
+static int open_agent_file(uint32_t index, int flags)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/run/qbd-attach-nbd%u", (unsigned)index);
+    return open(path, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
+}
+
+static pid_t holder_of(uint32_t index, off_t byte)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = byte, .l_len = 1};
+    FILE_FD fd = open_agent_file(index, O_RDONLY);
+    bool held = fd >= 0 && fcntl(fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+    return held ? lock.l_pid : 0;
+}
+
+unsigned device_service_flags(const struct cluster_handle *c, uint32_t index)
+{
+    return read_flags(c, index) | (holder_of(index, BYTE_RUNNING) ? DEVICE_KEPT : 0) |
+           (holder_of(index, BYTE_WAITING) ? DEVICE_WAITING : 0);
+}
+
+static bool lock_agent_file(uint32_t index)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = BYTE_RUNNING, .l_len = 1};
+    agent_fd = open_agent_file(index, O_RDWR | O_CREAT);
+    return agent_fd < 0 || fcntl(agent_fd, F_SETLK, &lock) == 0;
+}
+
+/* Each side sets its flag before it reads the other flags, so two sides never both continue. */
+bool device_service_claim(int dir, uint32_t index)
+{
+    device_flag_set(dir, index, DEVICE_KEPT, true);
+    if (dir < 0 || device_flags(dir, index) & (DEVICE_KEPT | DEVICE_PAUSED))
+        return false;
+    return lock_agent_file(index);
+}
+
+/* ---- pausing ---- */
+
+int device_service_pause(const struct cluster_handle *c, uint32_t index, struct why *why)
+{
+    int err = 0;
+    if (pause_fd < 0)
+        pause_fd = device_service_open(c);
+    device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
+    device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
+    for (uint64_t start_ms = clock_now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
+         clock_sleep_ms(POLL_MS)) {
+        pid_t holder = holder_of(index, BYTE_RUNNING);
+        if (holder > 0)
+            kill(holder, clock_now_ms() - start_ms < DEVICE_SERVICE_KILL_MS ? SIGTERM : SIGKILL);
+        if (clock_now_ms() - start_ms > ANSWER_MS)
+            err = why_set(why,
+                          "the device service has not released /dev/nbd%u within %u s; see dmesg. "
+                          "It is safe to run the same command again",
+                          (unsigned)index, ANSWER_MS / 1000);
+    }
+    device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, false);
+    return err;
+}
+
+int device_service_reserve(const struct cluster_handle *c, uint32_t index, struct why *why)
+{
+    /* The worker of an earlier device with this number may still run, also for another cluster. */
+    if (read_flags(c, index) & DEVICE_KEPT && device_service_pause(c, index, why) < 0)
+        return -1;
+    for (uint64_t until_ms = clock_now_ms() + DEVICE_SERVICE_KILL_MS;
+         holder_of(index, BYTE_RUNNING) && clock_now_ms() < until_ms;)
+        clock_sleep_ms(POLL_MS);
+    if (lock_agent_file(index))
+        return 0;
+    return why_set(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
+                   (unsigned)index);
+}
+
+void device_service_resume(void)
+{
+    if (pause_fd >= 0)
+        close(pause_fd);
+    if (agent_fd >= 0)
+        close(agent_fd);
+    pause_fd = agent_fd = -1;
+}
+
+/* ---- starting ---- */
+
+/* It is false in a container, which cannot reach the systemd of its host. */
+static bool uses_systemd(const struct cluster_handle *c)
+{
+    json_auto_t *host = NULL;
+    struct why ignored;
+    bool has_units = node_json_load(c->host_dir, "host.json", &host, &ignored) == 0 &&
+                     json_is_true(json_object_get(host, "systemd"));
+    return has_units && access("/run/systemd/system", F_OK) == 0;
+}
+
+int device_service_start(const struct cluster_handle *c, const struct attachment *a,
+                         struct why *why)
+{
+    char qbd[PATH_MAX];
+    struct why cause;
+    bool is_staged = a->staged_at[0];
+    if (read_flags(c, DEVICES_HOST) & (DEVICES_SERVED | (is_staged ? DEVICES_STAGED_SERVED : 0)))
+        return 0;
+    if (program_find(NULL, "qbd", qbd, why) < 0)
+        return -1;
+    const char *as_unit[] = {"systemctl", "start", DEVICE_SERVICE_UNIT, NULL};
+    const char *directly[] = {qbd,
+                              "devices",
+                              "--background",
+                              c->local ? "--dir" : "--root",
+                              c->host_dir,
+                              is_staged ? "--staged" : NULL,
+                              NULL};
+    if (program_run(uses_systemd(c) ? as_unit : directly, &cause) == 0)
+        return 0;
+    return why_set(why, "cannot start the device service, which keeps %s connected: %s", a->volume,
+                   cause.text);
+}
+
+int device_service_await(const struct cluster_handle *c, const struct attachment *a,
+                         struct why *why)
+{
+    FILE_FD dir = device_service_open(c);
+    int err = 0;
+    device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
+    for (uint64_t until_ms = clock_now_ms() + ANSWER_MS; !err; clock_sleep_ms(POLL_MS)) {
+        err = device_service_start(c, a, why);
+        if (device_service_flags(c, a->index) & DEVICE_KEPT || !attachment_has_device(c, a))
+            break;
+        if (clock_now_ms() > until_ms)
+            err = why_set(why,
+                          "%s is attached as %s, but the device service does not keep it "
+                          "connected; see journalctl -u " DEVICE_SERVICE_UNIT
+                          " or %s/logs/devices.log",
+                          a->volume, attachment_device(a).s, c->host_dir);
+    }
+    return err;
+}
+
+static int stop_service(const struct cluster_handle *c, struct why *why)
+{
+    FILE_FD dir = device_service_open(c);
+    int err = 0;
+    device_flag_set(dir, DEVICES_HOST, DEVICES_RESTART, true);
+    for (uint64_t until_ms = clock_now_ms() + ANSWER_MS;
+         !err && device_flags(dir, DEVICES_HOST) & DEVICES_SERVED; clock_sleep_ms(POLL_MS))
+        if (clock_now_ms() > until_ms)
+            err = why_set(why, "the device service does not stop; kill the processes of qbd "
+                               "devices, and run the same command again");
+    return err;
+}
+
+static int take_over(const struct cluster_handle *c, struct attachment *a, bool anew,
+                     struct why *why)
+{
+    a->staged_at[0] = '\0'; /* The caller runs on the host, so it starts the host's service. */
+    int err = device_service_start(c, a, why);
+    if (!err && anew && !(read_flags(c, a->index) & DEVICE_KEPT))
+        err = device_service_pause(c, a->index, why);
+    device_service_resume();
+    return err ? -1 : device_service_await(c, a, why);
+}
+
+int device_service_await_all(const char *host_dir, bool anew, struct why *why)
+{
+    static struct cluster_handle c; /* stream.h keeps a pointer into it. */
+    struct attachment *all;
+    struct why ignored;
+    size_t n;
+    char records[PATH_MAX + 16];
+    snprintf(records, sizeof records, "%s/attach", host_dir);
+    if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0 || access(records, F_OK) < 0)
+        return 0;
+    if (cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, why) < 0)
+        return -1;
+    int err = anew && !uses_systemd(&c) ? stop_service(&c, why) : 0;
+    (void)!attachment_list(&c, &all, &n, &ignored); /* The service logs a damaged record. */
+    for (size_t i = 0; !err && i < n; i++)
+        if (attachment_has_device(&c, &all[i]))
+            err = take_over(&c, &all[i], anew, why);
+    free(all);
+    cluster_close(&c);
+    return err;
+}

@@ -1,0 +1,176 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See disk_user.h. */
+#include "tools/device/disk_user.h"
+
+#include <fcntl.h>
+#include <limits.h>
+#include <mntent.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+#include <unistd.h>
+
+#include "base/util/file.h"
+
+#define STACK_DEPTH_MAX 16u
+
+/* ---- processes ---- */
+
+/*
+ * Looks up the device by number, because its node may have any name. For example,
+ * /sys/dev/block/43:1 links to .../block/nbd0/nbd0p1.
+ */
+static bool is_of_disk(dev_t device, const char *disk)
+{
+    char link[64], path[PATH_MAX], *rest;
+    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(device), minor(device));
+    ssize_t n = readlink(link, path, sizeof path - 1);
+    path[n > 0 ? n : 0] = '\0';
+    for (const char *part = strtok_r(path, "/", &rest); part; part = strtok_r(NULL, "/", &rest))
+        if (strcmp(part, disk) == 0)
+            return true;
+    return false;
+}
+
+/* It uses only cached attributes. stat() would wait for the server of each open file, so one dead
+ * NFS server would stop the search. */
+static bool has_open(const char *pid, const char *disk)
+{
+    struct statx st;
+    FILE_WALK w = file_walk("/proc/%s/fd", pid);
+    while (file_walk_next(&w))
+        if (statx(AT_FDCWD, w.path, AT_STATX_DONT_SYNC, STATX_TYPE, &st) == 0 &&
+            S_ISBLK(st.stx_mode) && is_of_disk(makedev(st.stx_rdev_major, st.stx_rdev_minor), disk))
+            return true;
+    return false;
+}
+
+static void read_name(struct disk_user *u)
+{
+    if (!file_read_text(u->name, sizeof u->name, "/proc/%d/comm", (int)u->pid))
+        snprintf(u->name, sizeof u->name, "a process");
+}
+
+bool disk_user_find(const char *disk, struct disk_user *ret)
+{
+    FILE_WALK w = file_walk("/proc");
+    while (file_walk_next(&w)) {
+        ret->pid = (pid_t)atoi(w.name); /* 0 for an entry that is not a process */
+        if (ret->pid > 0 && ret->pid != getpid() && has_open(w.name, disk)) {
+            read_name(ret);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* ---- stacked devices and swap ---- */
+
+static bool read_attribute(dev_t device, const char *name, char text[PATH_MAX])
+{
+    return file_read_text(text, PATH_MAX, "/sys/dev/block/%u:%u/%s", major(device), minor(device),
+                          name);
+}
+
+/* Returns the device whose number is in the attribute, or 0. */
+static dev_t read_device(dev_t device, const char *name)
+{
+    char text[PATH_MAX], *end;
+    read_attribute(device, name, text);
+    unsigned long first = strtoul(text, &end, 10);
+    return *end == ':' ? makedev(first, strtoul(end + 1, NULL, 10)) : 0;
+}
+
+dev_t disk_at(const char *path)
+{
+    struct stat st;
+    return stat(path, &st) == 0 && S_ISBLK(st.st_mode) ? st.st_rdev : 0;
+}
+
+/* It uses the table of mounts, because a look at the file would wait for a volume that is stuck,
+ * and because btrfs has device numbers of its own. */
+static dev_t disk_of_file(const char *path)
+{
+    FILE *mounts = setmntent("/proc/self/mounts", "re");
+    char text[4 * PATH_MAX];
+    size_t longest = 0;
+    dev_t device = 0;
+    for (struct mntent m; mounts && getmntent_r(mounts, &m, text, sizeof text);) {
+        size_t len = strcmp(m.mnt_dir, "/") == 0 ? 0 : strlen(m.mnt_dir);
+        if (len < longest || strncmp(path, m.mnt_dir, len) != 0 || path[len] != '/')
+            continue;
+        longest = len;
+        device = strncmp(m.mnt_fsname, "/dev/", 5) == 0 ? disk_at(m.mnt_fsname) : 0;
+    }
+    if (mounts)
+        endmntent(mounts);
+    return device;
+}
+
+/* NOLINTNEXTLINE(misc-no-recursion) */
+static bool rests_on(dev_t device, dev_t disk, bool through_files, unsigned depth)
+{
+    char text[PATH_MAX];
+    if (device == disk || !device || depth == STACK_DEPTH_MAX)
+        return device == disk;
+    if (read_attribute(device, "partition", text))
+        return rests_on(read_device(device, "../dev"), disk, through_files, depth + 1);
+    if (read_attribute(device, "loop/backing_file", text))
+        return rests_on(strncmp(text, "/dev/", 5) == 0 ? disk_at(text)
+                        : through_files                ? disk_of_file(text)
+                                                       : 0,
+                        disk, through_files, depth + 1);
+    FILE_WALK w = file_walk("/sys/dev/block/%u:%u/slaves", major(device), minor(device));
+    while (file_walk_next(&w)) {
+        snprintf(text, sizeof text, "slaves/%s/dev", w.name);
+        if (rests_on(read_device(device, text), disk, through_files, depth + 1))
+            return true;
+    }
+    return false;
+}
+
+bool disk_rests_on(dev_t device, dev_t disk)
+{
+    return rests_on(device, disk, false, 0);
+}
+
+static dev_t nbd_disk(uint32_t index)
+{
+    char path[32];
+    snprintf(path, sizeof path, "/dev/nbd%u", (unsigned)index);
+    return disk_at(path);
+}
+
+bool disk_stacked_find(const char *device, char ret[PATH_MAX])
+{
+    char name[NAME_MAX];
+    dev_t disk = disk_at(device);
+    FILE_WALK w = file_walk("/sys/block");
+    bool found = false;
+    while (disk && !found && file_walk_next(&w)) {
+        snprintf(ret, PATH_MAX, "/dev/%s", w.name);
+        found = disk_at(ret) != disk && disk_rests_on(disk_at(ret), disk);
+        if (found && file_read_text(name, sizeof name, "/sys/block/%s/dm/name", w.name))
+            snprintf(ret, PATH_MAX, "/dev/mapper/%s", name);
+    }
+    return found;
+}
+
+/* /proc/swaps escapes its paths like the table of mounts, and begins with the path and the type. */
+bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
+{
+    char text[4 * PATH_MAX];
+    dev_t disk = nbd_disk(index);
+    FILE *swaps = disk ? setmntent("/proc/swaps", "re") : NULL;
+    bool found = false;
+    for (struct mntent m; swaps && !found && getmntent_r(swaps, &m, text, sizeof text);) {
+        snprintf(ret, PATH_MAX, "%s", m.mnt_fsname);
+        found = ret[0] == '/' &&
+                rests_on(strcmp(m.mnt_dir, "file") == 0 ? disk_of_file(ret) : disk_at(ret), disk,
+                         true, 0);
+    }
+    if (swaps)
+        endmntent(swaps);
+    return found;
+}

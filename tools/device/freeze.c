@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See freeze.h. */
+#include "tools/device/freeze.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/fs.h>
+#include <mntent.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/util/must.h"
+#include "tools/device/disk_user.h"
+#include "tools/lib/common/outcome.h"
+#include "tools/lib/common/process.h"
+
+#define LOCK_POLL_MS 5u
+
+/* ---- finding the file systems ---- */
+
+/* Other mount points are not touched, because a network file system may hang. */
+static dev_t device_of_mount(const struct mntent *m)
+{
+    struct stat st;
+    if (m->mnt_fsname[0] != '/' || m->mnt_fsname[1] == '/')
+        return 0;
+    dev_t device = disk_at(m->mnt_fsname);
+    return device || stat(m->mnt_dir, &st) < 0 ? device : st.st_dev;
+}
+
+static int add_mount(struct freeze *f, const struct mntent *m, dev_t device, struct why *why)
+{
+    struct stat st;
+    for (unsigned i = 0; i < f->n; i++)
+        if (f->fs[i].device == device)
+            return 0;
+    int fd = open(m->mnt_dir, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return why_set(why, "cannot open %s to freeze it: %s", m->mnt_dir, strerror(errno));
+    /* Another file system may be mounted over this one. btrfs has device numbers of its own. */
+    if (fstat(fd, &st) < 0 ||
+        (st.st_dev != device && (major(st.st_dev) || strcmp(m->mnt_type, "btrfs") != 0))) {
+        close(fd);
+        return 0;
+    }
+    f->fs = must_realloc(f->fs, (f->n + 1) * sizeof *f->fs);
+    struct frozen_fs *fs = &f->fs[f->n++];
+    *fs = (struct frozen_fs){.device = device, .fd = fd, .socket = -1};
+    snprintf(fs->path, sizeof fs->path, "%s", m->mnt_dir);
+    return 0;
+}
+
+static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
+{
+    FILE *mounts = setmntent("/proc/self/mounts", "re");
+    char text[4 * PATH_MAX];
+    struct mntent m;
+    int err = mounts ? 0 : why_set(why, "cannot read /proc/self/mounts: %s", strerror(errno));
+    while (!err && getmntent_r(mounts, &m, text, sizeof text)) {
+        dev_t device = device_of_mount(&m);
+        if (disk_rests_on(device, disk))
+            err = add_mount(f, &m, device, why);
+    }
+    if (mounts)
+        endmntent(mounts);
+    return err;
+}
+
+/* ---- the guard ---- */
+
+static void send_result(int socket, int error)
+{
+    send(socket, &error, sizeof error, MSG_NOSIGNAL);
+}
+
+/* Returns the guard's next errno or 0, or ECHILD if it was killed. */
+static int receive_result(const struct frozen_fs *fs)
+{
+    int error;
+    ssize_t n = TEMP_FAILURE_RETRY(recv(fs->socket, &error, sizeof error, 0));
+    return n == sizeof error ? error : ECHILD;
+}
+
+/* The program that has frozen the file system may thaw it at any time. Returns 0 if it is still
+ * frozen, and otherwise EINVAL or the errno of a failed thaw. Only a freeze can find that out. */
+static int confirm_frozen(int fd)
+{
+    if (ioctl(fd, FIFREEZE, 0) < 0)
+        return errno == EBUSY ? 0 : EINVAL;
+    return ioctl(fd, FITHAW, 0) < 0 ? errno : EINVAL;
+}
+
+/* It uses only system calls, because its parent may have threads. It closes the parent's ends of
+ * all sockets, so that it sees the parent die. It keeps the lock until it has thawed. */
+static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
+{
+    setsid();
+    dup2(fd, 0);
+    dup2(socket, 1);
+    closefrom(dup2(lock, 2) < 0 ? 2 : 3);
+    int error = ioctl(0, FIFREEZE, 0) < 0 ? errno : 0;
+    if (error == EOPNOTSUPP && syncfs(0) < 0)
+        error = errno;
+    send_result(1, error);
+    if (error == EBUSY) {
+        TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, -1));
+        send_result(1, confirm_frozen(0));
+    }
+    if (error)
+        _exit(0);
+    int asked = TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, (int)limit_ms));
+    error = ioctl(0, FITHAW, 0) < 0 ? errno : 0;
+    send_result(1, error ? error : asked > 0 ? 0 : ETIMEDOUT);
+    _exit(0);
+}
+
+static int start_guard(struct frozen_fs *fs, int lock, unsigned limit_ms, struct why *why)
+{
+    int ends[2];
+    sigset_t all, previous;
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
+        return why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno));
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, &previous);
+    fs->guard = fork();
+    if (fs->guard == 0)
+        guard(fs->fd, ends[1], lock, limit_ms);
+    int err = fs->guard < 0 ? why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
+    pthread_sigmask(SIG_SETMASK, &previous, NULL);
+    close(ends[1]);
+    fs->socket = ends[0];
+    return err;
+}
+
+static int await_frozen(struct frozen_fs *fs, struct why *why)
+{
+    int error = receive_result(fs);
+    fs->must_thaw = error == 0 || error == ECHILD;
+    fs->is_frozen = error == 0 || error == EBUSY;
+    if (fs->is_frozen || error == EOPNOTSUPP)
+        return 0;
+    return why_set(why, "cannot freeze %s: %s", fs->path,
+                   error == EPERM ? "that needs root (CAP_SYS_ADMIN)" : strerror(error));
+}
+
+static int await_thawed(struct frozen_fs *fs, struct why *why)
+{
+    int error = fs->must_thaw || fs->is_frozen ? receive_result(fs) : 0;
+    if (error == ECHILD && !fs->must_thaw)
+        error = confirm_frozen(fs->fd);
+    else if (error == ECHILD)
+        error = ioctl(fs->fd, FITHAW, 0) < 0 ? errno : 0;
+    if (fs->guard > 0)
+        TEMP_FAILURE_RETRY(waitpid(fs->guard, NULL, 0));
+    fs->is_frozen &= error == 0;
+    if (error == ETIMEDOUT || error == EINVAL)
+        return why_set(why, "%s was thawed before the manager answered", fs->path);
+    if (error)
+        return why_set(why, "cannot thaw %s (%s); run fsfreeze --unfreeze %s", fs->path,
+                       strerror(error), shell_word(fs->path).s);
+    return 0;
+}
+
+int freeze_end(struct freeze *f, struct why *why)
+{
+    int err = 0;
+    for (unsigned i = 0; i < f->n; i++)
+        if (f->fs[i].socket >= 0)
+            shutdown(f->fs[i].socket, SHUT_WR);
+    for (unsigned i = 0; i < f->n; i++) {
+        err |= await_thawed(&f->fs[i], why);
+        if (f->fs[i].socket >= 0)
+            close(f->fs[i].socket);
+        close(f->fs[i].fd);
+    }
+    return err;
+}
+
+void freeze_free(struct freeze *f)
+{
+    free(f->fs);
+    *f = (struct freeze){0};
+}
+
+/* The freeze of another qbd command may end at any moment, so this command waits for its own turn.
+ * Returns the lock, or -errno. A freeze without the lock still reports an early thaw. */
+static int await_turn(dev_t disk, unsigned limit_ms)
+{
+    for (uint64_t until_ms = clock_now_ms() + limit_ms;; clock_sleep_ms(LOCK_POLL_MS)) {
+        int lock = process_lock("qbd/freeze-%u:%u", major(disk), minor(disk));
+        if (lock != -EADDRINUSE || clock_now_ms() >= until_ms)
+            return lock;
+    }
+}
+
+int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *why)
+{
+    struct freeze f = {0};
+    struct why second;
+    int lock = await_turn(disk, limit_ms), err = find_mounts(&f, disk, why);
+    for (unsigned i = 0; !err && i < f.n; i++)
+        err = start_guard(&f.fs[i], lock, limit_ms, why);
+    if (lock >= 0)
+        close(lock);
+    for (unsigned i = 0; i < f.n && f.fs[i].guard > 0; i++)
+        err |= await_frozen(&f.fs[i], why);
+    if (!err) {
+        *ret = f;
+        return 0;
+    }
+    if (freeze_end(&f, &second) < 0)
+        why_append(why, "%s", second.text);
+    freeze_free(&f);
+    return -1;
+}

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See frontend.h. nbdserver/attachments.c is the other side. */
+#include "tools/device/frontend.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <sys/file.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/io/error.h"
+#include "base/util/file.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
+
+int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, struct why *why)
+{
+    struct node_config config;
+    struct stat st;
+    bool found = false;
+    FILE_WALK w = file_walk("%s/nodes", c->host_dir);
+    while (!found && file_walk_next(&w))
+        found = node_config_load(w.path, &config, why) == 0 && config.sockets[0] &&
+                stat(w.path, &st) == 0;
+    if (!found)
+        return why_set(
+            why, "%s/nodes has no front end that serves attachments; run qbd cluster join again",
+            c->host_dir);
+    *ret =
+        (struct host_frontend){.user = st.st_uid,
+                               .group = st.st_gid,
+                               .start_command = c->local ? "qbd local start" : "qbd cluster start"};
+    TEXT_SET(ret->name, config.node.name);
+    TEXT_SET(ret->sockets, config.sockets);
+    ret->short_fd = node_short_path(ret->sockets, ret->short_dir);
+    return 0;
+}
+
+bool frontend_share_directory(const struct host_frontend *f, int fd)
+{
+    struct stat st;
+    if (fstat(fd, &st) < 0)
+        return false;
+    /* The file system may be read-only. */
+    if (st.st_uid == f->user || (st.st_gid == f->group && (st.st_mode & 0777) == 0750))
+        return true;
+    return fchown(fd, st.st_uid, f->group) == 0 && fchmod(fd, 0750) == 0;
+}
+
+struct socket_path frontend_path(const struct host_frontend *f, const char *socket)
+{
+    struct socket_path p;
+    snprintf(p.s, sizeof p.s, "%s/%s", f->sockets, socket);
+    return p;
+}
+
+void frontend_address(const struct host_frontend *f, const char *socket,
+                      char ret[ADDRESS_MAX_BYTES])
+{
+    if (snprintf(ret, ADDRESS_MAX_BYTES, "unix:%s/%s", f->short_dir, socket) >= ADDRESS_MAX_BYTES)
+        ret[0] = '\0';
+}
+
+/* Returns the reply, or NULL with errno set. A signal interrupts the wait. */
+static json_t *exchange(int fd, const char *path, const char *request, unsigned timeout_ms)
+{
+    struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = timeout_ms % 1000 * 1000 + 1};
+    char text[2 * WHY_MAX];
+    if (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) < 0 ||
+        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) < 0 ||
+        file_connect(fd, path) < 0 || send(fd, request, strlen(request), MSG_NOSIGNAL) < 0)
+        return NULL;
+    ssize_t n = recv(fd, text, sizeof text, MSG_WAITALL);
+    if (n < 0)
+        return NULL;
+    json_t *reply = json_loadb(text, (size_t)n, 0, NULL);
+    errno = n ? EBADMSG : ECONNRESET;
+    return reply;
+}
+
+int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
+                  struct socket_state *state, struct why *why)
+{
+    struct socket_path path;
+    snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
+    FILE_FD fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    json_auto_t *reply = fd < 0 ? NULL : exchange(fd, path.s, record, timeout_ms);
+    int cause = errno == EAGAIN ? ETIMEDOUT : errno;
+    *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
+                                   .has_answered = reply != NULL,
+                                   .has_timed_out = !reply && cause == ETIMEDOUT,
+                                   .is_open = json_is_true(json_object_get(reply, "open")),
+                                   .waits = json_is_true(json_object_get(reply, "waits")),
+                                   .was_refused = json_is_true(json_object_get(reply, "refused")),
+                                   .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
+                                   .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
+                                   .clients = (unsigned)json_number_or(reply, "clients", 0)};
+    if (state->is_down)
+        return why_set(why,
+                       "this host's front end %s does not listen in %s; run %s, or see its log if "
+                       "it already runs",
+                       f->name, f->sockets, f->start_command);
+    if (!reply)
+        return why_set(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
+                       f->sockets, error_text(-cause),
+                       cause == EACCES ? "run the command as root" : "see its log");
+    const char *error = json_text_or(reply, "error", "");
+    return error[0] ? why_set(why, "this host's front end %s reports: %s", f->name, error) : 0;
+}
+
+/* ---- resizing ---- */
+
+static int lock_shared(const char *sockets)
+{
+    struct socket_path p;
+    snprintf(p.s, sizeof p.s, "%s/" NODE_RESIZE_LOCK, sockets);
+    int fd = file_open(p.s, O_RDONLY | O_NONBLOCK);
+    if (fd < 0 || flock(fd, LOCK_SH | LOCK_NB) == 0)
+        return fd;
+    close(fd);
+    return -1;
+}
+
+int frontend_begin_resize(const struct host_frontend *f)
+{
+    return lock_shared(f->sockets);
+}
+
+bool frontend_is_resizing(const char *sockets)
+{
+    int fd = lock_shared(sockets);
+    if (fd < 0)
+        return false;
+    bool is_shared = flock(fd, LOCK_EX | LOCK_NB) < 0;
+    close(fd);
+    return is_shared;
+}

@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Controls the Linux nbd driver through its generic netlink family (linux/nbd-netlink.h).
+ *
+ * A device has one socket and no request timeout, so the driver never drops a live socket. When the
+ * socket dies, requests wait until a new one is offered.
+ *
+ * Functions that return int return 0 or -errno. Those that take `why` also store the reason there.
+ */
+#ifndef QBD_TOOLS_DEVICE_NETLINK_H
+#define QBD_TOOLS_DEVICE_NETLINK_H
+
+#include "tools/lib/common/command.h"
+
+#define NBD_BACKEND_BYTES 176u
+
+struct mnl_socket;
+
+struct nbd_driver {
+    struct mnl_socket *calls;
+    uint16_t family;
+    uint32_t sequence;
+};
+
+/* The desired settings of a device. */
+struct nbd_setup {
+    uint32_t index; /* N of /dev/nbdN */
+    uint64_t size_bytes;
+    uint32_t block_bytes;
+    uint16_t flags;            /* NBD's transmission flags */
+    uint64_t socket_timeout_s; /* How long new requests wait for a socket before they fail. */
+    /* Identifies the backend. A process that offers sockets later must give the same string. */
+    char backend[NBD_BACKEND_BYTES];
+};
+
+MUST_USE int nbd_driver_open(struct nbd_driver *d, struct why *why);
+void nbd_driver_close(struct nbd_driver *d);
+
+/* Attaches the device. Returns -EBUSY if it is attached or open. The caller still closes fd. */
+MUST_USE int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, int fd);
+/* Offers a new socket. The driver ignores it, and reports success, unless its own socket is dead.
+ * The caller still closes fd. */
+MUST_USE int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd);
+/*
+ * Updates the size. The socket must stay alive meanwhile: Linux 6.9 and newer first wait for all
+ * requests in flight, and no socket can be offered during that wait.
+ */
+MUST_USE int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s);
+/*
+ * Does the same for a device whose requests are about to end. If they do not, they fail after a few
+ * seconds, and the device then waits for a new socket. It resets queue/io_timeout. It returns no
+ * error of the driver, and `d` can only be closed afterwards.
+ */
+MUST_USE int nbd_driver_resize_drained(struct nbd_driver *d, const struct nbd_setup *s);
+/*
+ * Disconnects the device. While a process has it open, it continues to exist and would accept new
+ * sockets: see nbd_driver_void.
+ */
+MUST_USE int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index);
+/*
+ * Sets the size of a disconnected device that is still open to 0, so that it has no data even if it
+ * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway (Linux 6.1).
+ */
+MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
+/* Closes `fd`, a descriptor of the device, and disconnects the device if that was its last opener.
+ * Returns -EBUSY, and leaves the device as it is, if a process or the kernel still uses it. */
+MUST_USE int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd);
+/* Returns true if a device that is still open was disconnected, and will never work again. */
+bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index);
+
+bool nbd_device_is_attached(uint32_t index);
+/* Returns true if the device is attached and has size 0. */
+bool nbd_device_is_void(uint32_t index);
+uint64_t nbd_device_size_bytes(uint32_t index);
+/* The I/O counters of a device since its creation. */
+struct nbd_work {
+    uint64_t requests;  /* completed requests */
+    uint64_t under_way; /* requests in flight now */
+};
+struct nbd_work nbd_device_work(uint32_t index);
+/* Makes the kernel forget the partitions of an open device. The data does not change. */
+void nbd_device_remove_partitions(int fd);
+/* Makes udev read the device again. Linux 6.1 announces a device before it has its backend. */
+void nbd_device_announce(uint32_t index);
+/*
+ * Stores the backend identifier of an attached device in `ret`. It is empty if none was set, as
+ * with another NBD client.
+ */
+void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES]);
+/* Parses the number in /dev/nbdN or nbdN. */
+MUST_USE int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why);
+
+#endif

@@ -1,0 +1,121 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See queue.h. */
+#include "tools/device/queue.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/process/child.h"
+#include "base/util/file.h"
+#include "base/log/log.h"
+
+#define DEPTH_MIN 4u   /* The kernel accepts no less. */
+#define DEPTH_MAX 128u /* The driver's own depth. */
+/* The kernel accepts no less than a page, which may have this size. */
+#define REQUEST_MIN_KIB 64u
+
+struct queue_shape queue_shape_for(struct rate_limit limit)
+{
+    uint64_t depth = DEPTH_MAX, request_kib = QUEUE_REQUEST_KIB;
+    if (limit.iops)
+        depth = min_u64(depth, limit.iops * (uint64_t)QUEUE_TIMER_MS / 2 / 1000);
+    if (limit.kib_per_s) {
+        uint64_t queue_kib = limit.kib_per_s * (uint64_t)QUEUE_TIMER_MS / 2 / 1000;
+        while (request_kib > REQUEST_MIN_KIB && DEPTH_MIN * request_kib > queue_kib)
+            request_kib /= 2;
+        depth = min_u64(depth, queue_kib / request_kib);
+    }
+    return (struct queue_shape){(unsigned)max_u64(depth, DEPTH_MIN), (unsigned)request_kib};
+}
+
+/* A write to sysfs. */
+struct setting {
+    char path[64], value[16];
+};
+
+static struct setting setting_of(uint32_t index, const char *name, unsigned value)
+{
+    struct setting s;
+    snprintf(s.path, sizeof s.path, "/sys/block/nbd%u/queue/%s", (unsigned)index, name);
+    snprintf(s.value, sizeof s.value, "%u\n", value);
+    return s;
+}
+
+static void write_or_exit(const struct setting *s)
+{
+    char present[sizeof s->value] = "";
+    int fd = open(s->path, O_RDWR | O_CLOEXEC);
+    if (fd < 0 || read(fd, present, sizeof present - 1) < 0 ||
+        (strcmp(present, s->value) != 0 && pwrite(fd, s->value, strlen(s->value), 0) < 0))
+        _exit(errno);
+}
+
+static void warn(const struct device_queue *q, int error)
+{
+    log_warning("/dev/nbd%u: cannot set up its queue (%s); write %u to io_timeout, %u to "
+                "nr_requests and %u to max_sectors_kb in /sys/block/nbd%u/queue",
+                (unsigned)q->index, strerror(error), QUEUE_TIMER_MS, q->shape.depth,
+                q->shape.request_kib, (unsigned)q->index);
+}
+
+bool queue_is_stable(struct device_queue *q)
+{
+    int status = 0;
+    if (q->writer && !child_wait(q->writer, 0, &status))
+        return false;
+    q->writer = 0;
+    if (WIFEXITED(status) && WEXITSTATUS(status))
+        warn(q, WEXITSTATUS(status));
+    return true;
+}
+
+/*
+ * The kernel waits for all requests in flight before it changes the queue. These may need a new
+ * connection from the worker, so another process does the waiting.
+ */
+void queue_fit(struct device_queue *q, struct queue_shape shape)
+{
+    bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
+    if (!queue_is_stable(q) || (!is_new && !q->is_altered))
+        return;
+    struct setting timer = setting_of(q->index, "io_timeout", QUEUE_TIMER_MS),
+                   depth = setting_of(q->index, "nr_requests", shape.depth),
+                   size = setting_of(q->index, "max_sectors_kb", shape.request_kib);
+    q->shape = shape;
+    q->is_altered = false;
+    if (is_new)
+        log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
+                 shape.request_kib);
+    pid_t pid = child_fork((struct child_setup){0});
+    if (pid == 0) {
+        write_or_exit(&timer);
+        write_or_exit(&depth);
+        write_or_exit(&size);
+        _exit(0);
+    }
+    if (pid < 0)
+        warn(q, errno);
+    else
+        q->writer = pid;
+}
+
+/* Every kernel freezes the queue for a new depth. */
+void queue_freeze(struct device_queue *q)
+{
+    q->is_altered = true;
+    pid_t pid = child_fork((struct child_setup){0});
+    if (pid == 0) {
+        char text[16];
+        file_read_text(text, sizeof text, "/sys/block/nbd%u/queue/nr_requests", (unsigned)q->index);
+        unsigned present = (unsigned)strtoul(text, NULL, 10);
+        struct setting depth =
+            setting_of(q->index, "nr_requests", present > DEPTH_MIN ? present - 1 : DEPTH_MIN + 1);
+        write_or_exit(&depth);
+        _exit(0);
+    }
+    q->writer = pid < 0 ? 0 : pid;
+}

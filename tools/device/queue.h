@@ -1,0 +1,46 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Sets the request timer of a device, and fits its queue to the volume's limits on IOPS and
+ * bandwidth. The driver logs each request that is in flight when its timer fires, so the limit
+ * should pass a full queue sooner. Requests that find the queue full wait in the kernel without a
+ * timer.
+ */
+#ifndef QBD_TOOLS_DEVICE_QUEUE_H
+#define QBD_TOOLS_DEVICE_QUEUE_H
+
+#include <sys/types.h>
+
+#include "base/proto/membership.h"
+
+/*
+ * The maximum request size, in place of the driver's 128 KiB. Each request costs CPU time in every
+ * daemon. Requests longer than a log entry would save little more, and would delay small requests.
+ */
+#define QUEUE_REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
+/* The driver repeats a request that was lost with its socket only when this timer fires. */
+#define QUEUE_TIMER_MS 3000u
+
+struct queue_shape {
+    unsigned depth;
+    unsigned request_kib;
+};
+
+/* Returns the largest queue that the limit passes in half of that time, or else the smallest. */
+struct queue_shape queue_shape_for(struct rate_limit limit);
+
+struct device_queue {
+    uint32_t index; /* The device's number. The caller sets it, and zeroes the other fields. */
+    struct queue_shape shape;
+    bool is_altered; /* queue_freeze() has changed that shape. */
+    pid_t writer;    /* The child process that is changing the queue, or 0. */
+};
+
+/* Returns true if no change of the queue is in progress. */
+bool queue_is_stable(struct device_queue *q);
+/* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
+void queue_fit(struct device_queue *q, struct queue_shape shape);
+/* Starts a change that freezes a stable queue: new requests wait until the present ones have
+ * ended. It never waits. The next queue_fit() undoes the change. */
+void queue_freeze(struct device_queue *q);
+
+#endif

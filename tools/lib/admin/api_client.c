@@ -1,0 +1,211 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See api_client.h. */
+#include "tools/lib/admin/api_client.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/api/manager_curl.h"
+#include "base/util/text.h"
+#include "tools/lib/admin/printable.h"
+
+#define CONNECT_MS 3000L
+#define ANSWER_S 45L /* Longer than the manager's own limit for a request. */
+#define PROBE_MS 1500L
+#define RETRY_MS 100u
+#define ANNOUNCE_MS 1000u
+#define REPLY_MAX_BYTES ((size_t)256 << 20)
+
+struct exchange {
+    const char *method, *path;
+    char *body, *text;
+    size_t len;
+    long timeout_ms; /* For the whole exchange. With 0, only silence ends it. */
+    long extra_ms;   /* Grows while no manager answers, because this host may just be slow. */
+    json_t *reply;
+};
+
+static size_t on_data(char *data, size_t size, size_t n, void *user)
+{
+    struct exchange *x = user;
+    char *text = n <= REPLY_MAX_BYTES - x->len ? realloc(x->text, x->len + n + 1) : NULL;
+    if (!text)
+        return 0;
+    memcpy(text + x->len, data, n);
+    x->text = text;
+    x->len += n;
+    return n;
+}
+
+static size_t on_header(char *line, size_t size, size_t n, void *user)
+{
+    static const char name[] = "Set-Cookie: ";
+    struct api_client *c = user;
+    const char *end = memchr(line, ';', n);
+    if (end && !c->unverified && strncasecmp(line, name, strlen(name)) == 0)
+        snprintf(c->cookie, sizeof c->cookie, "%.*s", (int)(end - line) - (int)strlen(name),
+                 line + strlen(name));
+    return n;
+}
+
+static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
+{
+    if (manager_curl_pin(curl, c->keys ? c->keys : c->book, NULL) && c->renews)
+        curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
+    if (c->tls_dir)
+        return manager_curl_credentials(curl, c->tls_dir, !c->renews, why);
+    if (c->authority) {
+        struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
+        curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
+    } else if (c->unverified) {
+        curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
+    }
+    return true;
+}
+
+/* Sets c->status if the manager at c->manager answers. Returns true if the request was sent. */
+static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
+{
+    char url[2048], error[CURL_ERROR_SIZE] = "";
+    snprintf(url, sizeof url, "https://" PKI_MANAGER_NAME "%s", x->path);
+    struct manager_route route;
+    struct curl_slist origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
+                      headers = {.data = (char *)"Content-Type: application/json"};
+    /* If it is NULL, all of the following calls fail. */
+    CURL *curl = c->curl ? c->curl : curl_easy_init();
+    manager_curl_route(curl, c->manager, &route);
+    bool has_credentials = set_tls(curl, c, why);
+    if (c->cookie[0]) {
+        curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
+        headers.next = &origin; /* A manager accepts no change with a cookie alone. */
+    }
+    curl_easy_setopt(curl, CURLOPT_URL, url);
+    curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, x->method);
+    curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
+    if (x->body)
+        curl_easy_setopt(curl, CURLOPT_POSTFIELDS, x->body);
+    curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT_MS, CONNECT_MS + x->extra_ms);
+    curl_easy_setopt(curl, CURLOPT_TIMEOUT_MS, x->timeout_ms);
+    manager_curl_limit_silence(curl, ANSWER_S);
+    curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
+    curl_easy_setopt(curl, CURLOPT_WRITEDATA, x);
+    curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
+    curl_easy_setopt(curl, CURLOPT_HEADERDATA, c);
+    curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
+    long sent_bytes = 0, cause = 0;
+    CURLcode result = has_credentials ? curl_easy_perform(curl) : CURLE_SSL_CERTPROBLEM;
+    curl_easy_getinfo(curl, CURLINFO_REQUEST_SIZE, &sent_bytes);
+    curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
+    c->has_timed_out |= result == CURLE_OPERATION_TIMEDOUT;
+    if (result == CURLE_OK)
+        curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
+    else if (has_credentials)
+        why_set(
+            why, "the manager at %s does not answer: %s", c->manager,
+            result == CURLE_SSL_PINNEDPUBKEYNOTMATCH
+                ? "the server there does not have the key of a known manager, so nothing was sent"
+            : cause    ? error_text((int)-cause)
+            : error[0] ? error
+                       : curl_easy_strerror(result));
+    if (c->curl)
+        curl_easy_reset(curl);
+    else
+        curl_easy_cleanup(curl);
+    return sent_bytes > 0;
+}
+
+/* A hung manager accepts connections. It would delay the real request for long, and would make the
+ * outcome of a change unknown. Any answer to this cheap request shows that the manager runs. */
+static bool responds(struct api_client *c, long extra_ms, struct why *why)
+{
+    struct exchange x = {.method = "GET",
+                         .path = "/v1/catalog",
+                         .timeout_ms = PROBE_MS + extra_ms,
+                         .extra_ms = extra_ms};
+    c->status = 0;
+    transfer(c, &x, why);
+    free(x.text);
+    return c->status != 0;
+}
+
+/* Asks c->manager. Returns true if the result is final. */
+static bool ask(struct api_client *c, struct exchange *x, struct why *why)
+{
+    if (!c->renews && !responds(c, x->extra_ms, why))
+        return false;
+    c->status = 0;
+    x->len = 0;
+    bool had_key = manager_curl_has_operator_key(c->tls_dir);
+    bool sent = transfer(c, x, why);
+    /* The daemons' key has lost its role during this request, which has changed nothing. */
+    if (c->status == 403 && !had_key && manager_curl_has_operator_key(c->tls_dir))
+        return ask(c, x, why);
+    if (!c->status) {
+        bool unknown = sent && !c->renews && strcmp(x->method, "GET") != 0;
+        TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");
+        if (unknown)
+            why_append(why, "the outcome is unknown");
+        return unknown;
+    }
+    json_auto_t *json = printable_json(json_loadb(x->text, x->len, 0, NULL));
+    const char *code = "invalid", *message = "the manager's reply is not valid";
+    if (c->status / 100 == 2)
+        x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
+    else
+        json_unpack(json, "{s{ss ss}}", "error", "code", &code, "message", &message);
+    TEXT_SET(c->code, x->reply ? "" : code);
+    if (!x->reply)
+        TEXT_SET(why->text, message);
+    return strcmp(c->code, "no_leader") != 0;
+}
+
+/* The manager's own clock may be wrong, so another manager may admit the request. */
+static bool is_expired(const struct api_client *c)
+{
+    return strcmp(c->code, "certificate_expired") == 0;
+}
+
+static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
+{
+    struct node n;
+    char refuser[ADDRESS_MAX_BYTES] = "";
+    if (c->manager[0] && ask(c, x, why) && (c->renews || !is_expired(c)))
+        return true;
+    for (uint32_t cursor = 0; !c->renews && book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
+        TEXT_SET(c->manager, n.client_address);
+        if (!ask(c, x, why))
+            continue;
+        if (!is_expired(c))
+            return true;
+        TEXT_SET(refuser, c->manager);
+    }
+    TEXT_SET(c->manager, refuser);
+    return refuser[0] && ask(c, x, why);
+}
+
+json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,
+                        struct why *why)
+{
+    struct exchange x = {.method = method, .path = path, .body = json_dumps(body, JSON_COMPACT)};
+    x.timeout_ms = c->answer_ms;
+    json_decref(body);
+    c->status = 0;
+    TEXT_SET(c->code, "no_leader");
+    why_set(why, "this host knows no manager");
+    bool announces = c->command;
+    for (uint64_t began = clock_now_ms();
+         !ask_all(c, &x, why) && clock_now_ms() < began + c->wait_ms;) {
+        if (announces && clock_now_ms() >= began + ANNOUNCE_MS) {
+            fprintf(stderr,
+                    "%s: waiting up to %u s for a leading manager; qbd status works without one\n",
+                    c->command, c->wait_ms / 1000);
+            announces = false;
+        }
+        x.extra_ms = (long)(clock_now_ms() - began) / 2;
+        clock_sleep_ms(RETRY_MS);
+    }
+    free(x.body);
+    free(x.text);
+    return x.reply;
+}

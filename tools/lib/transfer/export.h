@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An NBD connection to a volume or a snapshot, for one thread at a time. It connects on first use.
+ * If a request fails, it repeats the request through the next front end.
+ *
+ * The functions return 0, or -1 with the reason in `why`. */
+#ifndef QBD_TOOLS_LIB_TRANSFER_EXPORT_H
+#define QBD_TOOLS_LIB_TRANSFER_EXPORT_H
+
+#include "base/api/mirror_batch.h"
+#include "tools/lib/admin/cluster.h"
+#include "tools/lib/transfer/region.h"
+
+/* export_read() returns this value if the volume works, but cannot read one of the blocks. */
+#define EXPORT_UNREADABLE 1
+/* The length of an NBD request has 32 bits. */
+#define EXPORT_SCAN_REGIONS (UINT32_MAX / MAP_BYTES)
+
+/* All connections of a command share this description. */
+struct export_spec {
+    const struct cluster_handle *cluster;
+    char title[2 * NAME_MAX_BYTES]; /* For messages. */
+    char volume[NAME_MAX_BYTES], volume_id[NAME_MAX_BYTES];
+    char token[NAME_MAX_BYTES]; /* The volume's token in hex, or "" to select the snapshot. */
+    struct uuid snapshot_id;
+    /* A writer must use only one link, because a link repeats writes after it has connected again.
+     */
+    bool writes;
+    uint64_t size_bytes;
+    char bitmap[64]; /* The context of the dirty bitmap, or "". */
+};
+
+/* The caller sets `spec`, and zeroes the rest. */
+struct export_link {
+    const struct export_spec *spec;
+    struct nbd_handle *nbd;
+    unsigned turn;
+    bool was_refused; /* A front end has refused the export or not known it, and none serves it. */
+};
+
+void export_close(struct export_link *l);
+/* Connects anew. Returns 1 if the server offers spec->bitmap, and 0 if not. */
+MUST_USE int export_offers_bitmap(struct export_link *l, struct why *why);
+
+/* Sets a bit for each block of the region that may hold data, and for each that is dirty. The
+ * bitmaps have MAP_BLOCKS bits, and the caller zeroes them. `dirty` may be NULL without
+ * spec->bitmap. */
+MUST_USE int export_status(struct export_link *l, uint64_t region, uint32_t n_blocks,
+                           uint64_t *allocated, uint64_t *dirty, struct why *why);
+/* Counts the regions without data from `region` on, with a single request. The count ends at the
+ * first region that may have data, and after EXPORT_SCAN_REGIONS. */
+MUST_USE int export_count_empty(struct export_link *l, uint64_t region, uint8_t *ret_n,
+                                struct why *why);
+/* These functions transfer the blocks of the pack that have a place in the region. `data` has
+ * pack->n_blocks blocks. */
+MUST_USE int export_read(struct export_link *l, uint64_t region, const struct pack *pack,
+                         uint8_t *data, struct why *why);
+MUST_USE int export_write(struct export_link *l, uint64_t region, const struct pack *pack,
+                          uint8_t *data, struct why *why);
+/* Makes n_blocks blocks of the region read as zeroes, from its block `first` on. */
+MUST_USE int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t n_blocks,
+                         struct why *why);
+/* Writes the data and the zeroes of a decoded batch. */
+MUST_USE int export_write_batch(struct export_link *l, const struct mirror_batch *batch,
+                                const uint8_t *data, struct why *why);
+MUST_USE int export_flush(struct export_link *l, struct why *why);
+
+#endif
