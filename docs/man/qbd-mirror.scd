@@ -12,7 +12,7 @@ interrupted. Both can be given again.
 Fetch two volumes from site a every ten seconds:
 
 ```
-qbd mirror add db,wal --site a --every 10s
+qbd mirror add db,wal --from a --every 10s
 ```
 
 Use them after site a is lost:

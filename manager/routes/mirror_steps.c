@@ -454,7 +454,7 @@ void route_site_step(struct api_request *rq)
     if (!record) {
         api_fail(rq, 404, "not_found",
                  "it does not offer these volumes; run `qbd mirror add` there, with the same list "
-                 "and --site %s",
+                 "and --to %s",
                  rq->site);
         return;
     }

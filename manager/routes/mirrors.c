@@ -227,11 +227,46 @@ static bool has_token_for(const struct api_request *rq, const char *site)
     return false;
 }
 
+/* A demoted volume fits both directions: the other site reads it, and it follows that site. */
+static int check_offer(struct api_request *rq, const struct selection *s, const char *site,
+                       struct why *why)
+{
+    if (!catalog_get(rq->catalog, SITE_KIND, site) && !has_token_for(rq, site))
+        return why_set(why, "there is no site %s; run `qbd cluster token --role site --name %s`",
+                       site, site);
+    if (s->volumes.missing)
+        return why_set(why, "there is no volume %s; to fetch it from site %s, use --from",
+                       s->volumes.missing, site);
+    for (unsigned i = 0; i < s->volumes.n; i++) {
+        unsigned role = managed_label(s->volumes.at[i])->mirror_role;
+        if (role != MIRROR_PRIMARY && role != MIRROR_DEMOTED)
+            return why_set(why, "volume %s is a secondary; use --from, or promote it first",
+                           managed_name(s->volumes.at[i]));
+    }
+    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) && s->volumes.roles != ROLE_BIT(PRIMARY))
+        return why_set(why, "only some of the volumes are demoted; promote those first");
+    return 0;
+}
+
+static int check_fetch(struct api_request *rq, const struct selection *s, const char *site,
+                       struct why *why)
+{
+    if (!catalog_get(rq->catalog, SITE_KIND, site))
+        return why_set(why, "there is no site %s; run `qbd site add %s TOKEN`", site, site);
+    for (unsigned i = 0; i < s->volumes.n; i++)
+        if (managed_label(s->volumes.at[i])->mirror_role == MIRROR_PRIMARY)
+            return why_set(why,
+                           "this site has its own volume %s; rename it first. To replace its "
+                           "contents with those of site %s, use --to and then `qbd mirror demote`",
+                           managed_name(s->volumes.at[i]), site);
+    return 0;
+}
+
 static int decide_addition(struct api_request *rq, struct selection *s, struct why *why)
 {
-    const char *site = json_text(rq->body, "site"), *old_site = json_text(s->record, "site");
-    bool is_paired = catalog_get(rq->catalog, SITE_KIND, site),
-         has_primary = s->volumes.roles & ROLE_BIT(PRIMARY);
+    bool offers = json_object_get(rq->body, "to");
+    const char *site = json_text(rq->body, offers ? "to" : "from"),
+               *old_site = json_text(s->record, "site");
     if (*json_text(s->record, "order"))
         return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
     if (check_action(s, false, ACTION_MIRROR, why) < 0)
@@ -241,19 +276,8 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     if (!s->record && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
         return why_set(why, "the cluster has %u mirrors; put several volumes into one",
                        MIRRORS_MAX);
-    if (!is_paired && !has_token_for(rq, site))
-        return why_set(why,
-                       "there is no site %s; at the primary run `qbd cluster token --role site "
-                       "--name %s`, or at the secondary run `qbd site add %s TOKEN`",
-                       site, site, site);
-    if (s->volumes.missing && (has_primary || !is_paired))
-        return why_set(
-            why, "there is no volume %s, and a secondary cannot be created for it, because %s",
-            s->volumes.missing,
-            has_primary ? "other volumes of the list are primaries here"
-                        : "`qbd site add` has not paired the site");
-    if (has_primary && s->volumes.roles != ROLE_BIT(PRIMARY))
-        return why_set(why, "only some of the volumes are secondaries; promote those first");
+    if ((offers ? check_offer : check_fetch)(rq, s, site, why) < 0)
+        return -1;
     json_put_text(s->changes, "site", site);
     if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure"))
         json_object_update_new(
@@ -273,14 +297,18 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
 void route_add_mirror(struct api_request *rq)
 {
     json_int_t every_s = MIRROR_EVERY_MIN_S, rate_bytes = 0, replicas = 1;
-    const char *site, *class = "";
-    if (!request_unpack(rq, "{so ss s?I s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "site", &site,
-                        "every_seconds", &every_s, "rate_bytes", &rate_bytes, "replicas", &replicas,
-                        "class", &class, "erasure", &(const char *){0}) ||
+    const char *to = NULL, *from = NULL, *class = "";
+    if (!request_unpack(rq, "{so s?s s?s s?I s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "to",
+                        &to, "from", &from, "every_seconds", &every_s, "rate_bytes", &rate_bytes,
+                        "replicas", &replicas, "class", &class, "erasure", &(const char *){0}) ||
         !volumes_check_erasure(rq) || !volumes_check_replicas(rq, replicas) ||
-        !request_check_name(rq, "site", site) || !check_level(rq))
+        ((to || from) && !request_check_name(rq, "site", to ? to : from)) || !check_level(rq))
         return;
-    if (every_s < MIRROR_EVERY_MIN_S || every_s > MIRROR_EVERY_MAX_S)
+    if (!to == !from)
+        api_fail(rq, 400, "invalid",
+                 "name the other site either with `to` at the primary, or with `from` at the "
+                 "secondary");
+    else if (every_s < MIRROR_EVERY_MIN_S || every_s > MIRROR_EVERY_MAX_S)
         api_fail(rq, 400, "invalid", "the interval of a mirror must be from 5s to 7d");
     else if (!class_is_valid(class_of_volume(class)))
         api_fail(rq, 400, "invalid", CLASS_RULE);

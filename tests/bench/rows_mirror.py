@@ -42,7 +42,7 @@ def lag_s(site):
 
 def run_round(site, every):
     """The command begins a round at once. A new record has no lag until that round has ended."""
-    site.qbd("mirror", "add", "main", "--site", "a", "--every", every)
+    site.qbd("mirror", "add", "main", "--from", "a", "--every", every)
     end = time.monotonic() + START_S
     while lag_s(site) is None:
         if time.monotonic() > end:
@@ -72,7 +72,7 @@ def mirror(run, stack):
     token = a.qbd("cluster", "token", "--role", "site", "--name", "b")
     link = Link(json.loads(b.qbd("site", "add", "a", token, "--json"))["addresses"][0])
     b.qbd("site", "add", "a", token, link.address)
-    a.qbd("mirror", "add", "main", "--site", "b")
+    a.qbd("mirror", "add", "main", "--to", "b")
     busy_ms, lags = [], {"main": [], "plain": []}
 
     def command_ms():

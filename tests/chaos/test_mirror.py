@@ -165,7 +165,8 @@ class Pair:
                 "cluster", "token", "--role", "site", "--name", site.name
             )
             site.desk.insist("site", "add", site.other.name, token)
-            site.desk.insist("mirror", "add", LIST, "--site", site.other.name, "--every", "5s")
+            direction = "--to" if site is self.primary else "--from"
+            site.desk.insist("mirror", "add", LIST, direction, site.other.name, "--every", "5s")
         self.application = Application(self.primary, [0] * N_BLOCKS * len(VOLUMES))
 
     def begin_faults(self, rng):

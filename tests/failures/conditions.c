@@ -64,9 +64,8 @@ const struct expectation expectations[] = {
                             "n . . n . . . . . . . . . . ."},
     {"schedule",            "n R R n R . . . . . . . . . R"},
     {"schedule-delete",     "n n n n n . . . . . . . . . n"},
-    /* The name of a deleted volume is free, so its mirror is that of a future secondary. */
-    {"mirror",              "x x x . R . . . . . . . . . R"},
-    {"mirror-remove",       "n n n . n . . . . . . . . . n"},
+    {"mirror",              "x x x x R . . . . . . . . . R"},
+    {"mirror-remove",       "n n n n n . . . . . . . . . n"},
     {"mirror-demote",       "x x x x x . . R R R R . . R x"},
     {"mirror-promote",      "x x x x . . . . . . . . . . ."},
     {"mirror-snapshot",     "n n n n n . x x x R R . . . n"},

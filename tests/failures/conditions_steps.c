@@ -56,6 +56,8 @@ json_t *db_try(const char *request)
     /* Only the mirror of a secondary has runs. */
     if (!(db_conditions() & SECONDARY) || !(db_conditions() & CONDITION(IS_MIRRORED)))
         request = replace(request, "$run", "none");
+    if (db_conditions() & SECONDARY)
+        request = replace(request, "'to':'b'", "'from':'b'");
     return operator_try(replace(request, "'db'", name), NULL);
 }
 

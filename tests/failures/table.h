@@ -115,7 +115,7 @@ void add_orphan(void);
 /* ---- mirror.c ---- */
 
 #define ADD_SITE "POST /v1/sites {'name':'b','token':'$token'}"
-#define ADD_MIRROR "POST /v1/mirrors {'volumes':['db'],'site':'b'}"
+#define ADD_MIRROR "POST /v1/mirrors {'volumes':['db'],'to':'b'}"
 #define DEMOTE "POST /v1/mirrors/demote {'volumes':['db'],'force':true}"
 #define RUN_STEP "POST /v1/run-steps {'run':'$run','volume':'db','token':'$token',"
 

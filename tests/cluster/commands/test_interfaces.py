@@ -249,12 +249,13 @@ def use_mirror(t, call):
     call("POST", "/v1/sites", {"name": "there", "token": token, "address": f"{other.address}:7400"})
     call("POST", "/v1/volumes", {"name": "mirrored", "size_bytes": MIB})
     volumes = {"volumes": ["mirrored"]}
-    choices = {"site": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}
+    choices = {"to": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}
     mirror = call("POST", "/v1/mirrors", volumes | choices)["id"]
-    call("POST", "/v1/mirrors", volumes | {"site": "there", "erasure": "2+1"})
+    call("POST", "/v1/mirrors", volumes | {"to": "there", "erasure": "2+1"})
     for order in "demote", "promote":
         call("POST", f"/v1/mirrors/{order}", volumes | {"force": True})
         wait_until("the order ends", lambda: not call("GET", "/v1/mirrors")[0]["order"])
+        call("POST", "/v1/mirrors", volumes | {"from" if order == "demote" else "to": "there"})
     call("GET", "/v1/status")
     call("GET", "/v1/sites")
     call("DELETE", "/v1/mirrors/{mirror}", mirror=mirror)

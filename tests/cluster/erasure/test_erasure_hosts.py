@@ -39,8 +39,8 @@ def mirror_into_a_coded_volume(t, a, b):
     """The second round changes only halves of stripes. Site.mirror() takes the first by name."""
     b.qbd("volume", "create", "copy", "4M", "--replicas", 1)
     t.write_random(b.uri("copy"), "copy", 1)
-    b.qbd("mirror", "add", "copy", "--site", "a")
-    a.qbd("mirror", "add", "copy", "--site", "b", "--every", "5s", CODE)
+    b.qbd("mirror", "add", "copy", "--to", "a")
+    a.qbd("mirror", "add", "copy", "--from", "b", "--every", "5s", CODE)
     a.catch_up()
     run(["qemu-io", "-f", "raw", "-c", "write 4k 4k", "-c", "discard 16k 4k", b.uri("copy")])
     a.catch_up()
@@ -55,8 +55,8 @@ def scenario(t):
     for change in ("replicas", 1), ("replicas", 3), ("erasure", "none"):
         refused(a.qbd("volume", "set", "db", *change, check=False), "clone it")
     follow_guide("Pair the sites", a, b)
-    a.qbd("mirror", "add", "db", "--site", "b")
-    b.qbd("mirror", "add", "db", "--site", "a", "--every", "5s", "--replicas", 1)
+    a.qbd("mirror", "add", "db", "--to", "b")
+    b.qbd("mirror", "add", "db", "--from", "a", "--every", "5s", "--replicas", 1)
     wait_status(a, "the health is ok", lambda status: status["health"] == "ok")
     for absent, desk in zip(a.hosts, a.hosts[1:] + a.hosts):
         switch_off(t, absent, desk)

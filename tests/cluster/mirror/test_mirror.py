@@ -23,15 +23,15 @@ def refuse_mistakes(t, a, b):
     def fails(site, command, words):
         refused(site.qbd(*command.split(), check=False), words)
 
-    fails(a, "mirror add db --site b", "there is no site b")
+    fails(a, "mirror add db --to b", "there is no site b")
     token = a.hosts[0].token("--role", "site", "--name", "c")
     fails(a, f"site add a {token}", "add it at the other site")
     fails(b, f"site add a {token} {b.hosts[0].address}:7400", "unknown key")
     fails(b, f"site add a {a.hosts[0].token()}", "no token of a site")
     b.qbd("site", "add", "a", token)
     a.hosts[0].token("--role", "site", "--name", "b")
-    a.qbd("mirror", "add", "db,wal", "--site", "b")
-    fails(b, "mirror add db,wal --site a", "does not offer these volumes")
+    a.qbd("mirror", "add", "db,wal", "--to", "b")
+    fails(b, "mirror add db,wal --from a", "does not offer these volumes")
     require(not b.json("mirror", "list"), "the failed command has left a mirror")
     require(token not in str([b.json("site", "list"), b.json("events")]), "the token is shown")
 
@@ -42,7 +42,8 @@ def seed_from_backups(t, a, b):
         a.qbd("snapshot", "create", f"{volume}@seed")
         a.qbd("backup", "create", f"{volume}@seed", t.path("backups"))
         b.qbd("backup", "restore", t.path("backups"), f"{volume}@seed", volume, "--replicas", 1)
-    follow_guide("Add the mirror", a, b)
+    refused(b.qbd("mirror", "add", "db,wal", "--from", "a", check=False), "its own volume db")
+    b.qbd("mirror", "add", "db,wal", "--to", "a", "--every", "5s")
     b.qbd("mirror", "demote", "db,wal")
     b.catch_up()
     sent = b.mirror()["received_bytes"]
@@ -53,7 +54,7 @@ def fetch_through_a_standby_with_a_limit(t, a, b):
     standby = next(h for h in a.hosts if not a.json("status")["leader"].startswith(h.name))
     token = standby.token("--role", "site", "--name", "b")
     b.qbd("site", "add", "a", token, f"{standby.address}:7400")
-    b.qbd("mirror", "add", "db,wal", "--site", "a", "--rate", "512K")
+    b.qbd("mirror", "add", "db,wal", "--from", "a", "--rate", "512K")
     with open(t.path("image"), "wb") as f:
         f.write(os.urandom(6 * MIB) + bytes(MIB))
     began = time.monotonic()
@@ -82,9 +83,9 @@ def revoke_and_remove(t, a, b):
 
 def create_a_single_copy(t, a, b):
     a.qbd("volume", "create", "small", "1M", "--sector-size", 512)
-    a.qbd("mirror", "add", "small", "--site", "b")
-    refused(b.qbd("mirror", "add", "small", "--site", "a", check=False), "--replicas")
-    b.qbd("mirror", "add", "small", "--site", "a", "--replicas", 1)
+    a.qbd("mirror", "add", "small", "--to", "b")
+    refused(b.qbd("mirror", "add", "small", "--from", "a", check=False), "--replicas")
+    b.qbd("mirror", "add", "small", "--from", "a", "--replicas", 1)
     b.qbd("mirror", "remove", "small")
     b.qbd("volume", "delete", "small", "--yes")
 

@@ -11,10 +11,12 @@ from sites import Site
 PASSWORD = "correct horse"
 
 
-def submit(browser, button, confirm, result, fields={}):
+def submit(browser, button, confirm, result, fields={}, choices={}):
     browser.press(button)
     for label, text in fields.items():
         browser.fill(label, text)
+    for name, value in choices.items():
+        browser.script(f"document.querySelector('select[name={name}]').value = '{value}'")
     browser.press(confirm)
     browser.see(result)
 
@@ -23,7 +25,7 @@ def scenario(t):
     a, b = Site(t, "a", 1), Site(t, "b", 1)
     token = a.hosts[0].token("--role", "site", "--name", "b")
     a.qbd("volume", "create", "db", "4M", "--replicas", 1)
-    a.qbd("mirror", "add", "db", "--site", "b")
+    a.qbd("mirror", "add", "db", "--to", "b")
     add_user = [QBD, "user", "add", "ann", "--root", b.hosts[0].dir]
     subprocess.run(add_user, input=PASSWORD, text=True, check=True)
     with Chromium(t) as browser:
@@ -34,7 +36,7 @@ def scenario(t):
         browser.press("Mirrors")
         submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
         fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
-        submit(browser, "Add mirror", "Save", "Secondary", fields)
+        submit(browser, "Add mirror", "Save", "Secondary", fields, {"direction": "from"})
         submit(browser, "Promote: db", "Promote", "site a is not demoted")
         a.qbd("mirror", "demote", "db")
         submit(browser, "Promote: db", "Promote", "Primary")

@@ -40,15 +40,15 @@ def run_until_the_disaster(a, b, stack):
     db.run("pgbench", "-n", "-t", 50)
     mirrored = db.transactions()
     b.catch_up()
-    b.qbd("mirror", "add", "db,wal", "--site", "a", "--every", "1h", "--rate", "64K")
+    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "1h", "--rate", "64K")
     wait_until("that round ends", lambda: not any(map(has_run, b.hosts)), 300, 0.5)
     db.run("pgbench", "-n", "-t", 800)
     last, complete = db.transactions(), newest_round(b)
-    before = b.json("mirror", "add", "db,wal", "--site", "a")["received_bytes"]
+    before = b.json("mirror", "add", "db,wal", "--from", "a")["received_bytes"]
     wait_until("the round has begun", lambda: b.mirror()["received_bytes"] > before, 300, 0.1)
     a.kill()
     require(newest_round(b) == complete, "the round has ended before the site was killed")
-    b.qbd("mirror", "add", "db,wal", "--site", "a", "--every", "5s", "--rate", 0)
+    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "5s", "--rate", 0)
     return drill, (mirrored, last - 1), (last, last + CLIENTS)
 
 
@@ -72,7 +72,7 @@ def scenario(t):
     for site in a, b:
         wait_until("two primaries", lambda: "mirror_two_primaries" in site.problems(), 120, 1)
     follow_guide("When the first site returns", a, b)
-    a.qbd("mirror", "add", "db,wal", "--site", "b", "--every", "5s")
+    a.qbd("mirror", "add", "db,wal", "--from", "b", "--every", "5s")
     a.catch_up()
     b.qbd("snapshot", "create", "db,wal@last")
     follow_guide("Switch without a loss", a, b)

@@ -436,7 +436,7 @@ int mirror_setup_unmirrored(void **state)
         for (unsigned cell = 0; cell < CELLS; cell++)
             write_cell(A, v, cell);
     }
-    ask("POST /v1/mirrors {'volumes':['db','wal'],'site':'b'}");
+    ask("POST /v1/mirrors {'volumes':['db','wal'],'to':'b'}");
     return 0;
 }
 
@@ -444,7 +444,7 @@ int mirror_setup(void **state)
 {
     mirror_setup_unmirrored(state);
     assert_null(
-        refusal_of(B, "POST /v1/mirrors {'volumes':['db','wal'],'site':'a','every_seconds':5}"));
+        refusal_of(B, "POST /v1/mirrors {'volumes':['db','wal'],'from':'a','every_seconds':5}"));
     must_run_at(B);
     return 0;
 }

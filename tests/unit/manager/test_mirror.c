@@ -95,7 +95,7 @@ static void set_clock_ahead(unsigned site, int64_t seconds)
 static void offer_new_volume(void)
 {
     assert_null(refusal_of(A, "POST /v1/volumes {'name':'new','size_bytes':4096}"));
-    ask("POST /v1/mirrors {" LONG_LIST ",'site':'b'}");
+    ask("POST /v1/mirrors {" LONG_LIST ",'to':'b'}");
 }
 
 /* ---- rounds ---- */
@@ -104,7 +104,7 @@ TEST(a_coded_secondary_follows_and_takes_over, WITH(mirror_setup_unmirrored, mir
 {
     uint64_t size_bytes = last_written[A].size_bytes[0];
     assert_null(
-        refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5,'erasure':'2+1'}"));
+        refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5,'erasure':'2+1'}"));
     for (unsigned i = 0; i < 2; i++) { /* At its creation, and at its growth. */
         resize_volume(A, 0, size_bytes += BLOCK_SIZE);
         assert_false(run_at(B));
@@ -180,6 +180,15 @@ TEST(a_secondary_admits_no_client_and_no_change)
     expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"), "wal");
 }
 
+TEST(the_direction_must_fit_the_volumes)
+{
+    expect_words(refusal_of(B, "POST /v1/mirrors {" LIST ",'to':'a'}"), "is a secondary");
+    expect_words(refusal_of(A, "POST /v1/mirrors {" LIST ",'from':'b'}"), "its own volume");
+    expect_words(refusal_of(A, "POST /v1/mirrors {'volumes':['typo'],'to':'b'}"), "no volume typo");
+    expect_words(refusal_of(A, "POST /v1/mirrors {" LIST "}"), "either");
+    expect_words(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b','from':'b'}"), "either");
+}
+
 TEST(a_volume_is_replaced_by_its_clone_only_outside_a_mirror)
 {
     uint64_t old = volume_id(A, "db");
@@ -191,8 +200,8 @@ TEST(a_volume_is_replaced_by_its_clone_only_outside_a_mirror)
     }
     assert_null(refusal_of(A, "PATCH " VOLUME " {'name':'old'}", old));
     ask("POST /v1/volumes {'name':'db','from':{'volume_id':'%" PRIu64 "','snapshot':'good'}}", old);
-    ask("POST /v1/mirrors {" LIST ",'site':'b'}");
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}"));
+    ask("POST /v1/mirrors {" LIST ",'to':'b'}");
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5}"));
     write_both(A, 1);
     catch_up(B);
 }
@@ -226,8 +235,8 @@ TEST(a_clone_is_mirrored_and_can_be_flattened, WITH(mirror_setup_unmirrored, mir
     ask("PATCH " VOLUME " {'name':'origin'}", origin);
     ask("POST " VOLUME "/snapshots {'name':'s'}", origin);
     ask("POST /v1/volumes {'name':'db','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", origin);
-    ask("POST /v1/mirrors {" LIST ",'site':'b'}");
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}"));
+    ask("POST /v1/mirrors {" LIST ",'to':'b'}");
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5}"));
     catch_up(B);
     trim_cell(A, 0, 4);
     ask("POST " VOLUME "/flatten {}", volume_id(A, "db"));
@@ -285,7 +294,9 @@ TEST(a_seeded_secondary_fetches_only_the_differences,
             assert_int_equal(transfer(NBD_CMD_WRITE, i << 19, block, BLOCK_SIZE, 60), 0);
         }
     }
-    ask("POST /v1/mirrors {" LIST ",'site':'a'}");
+    expect_words(refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a'}"), "its own volume db");
+    assert_null(mirror_at(B));
+    ask("POST /v1/mirrors {" LIST ",'to':'a'}");
     must_order(B, "demote", false);
     write_cell(A, 0, 0);
     catch_up(B);
@@ -344,7 +355,7 @@ TEST(the_old_list_stays_promotable_until_a_new_volume_has_a_round)
     catch_up(B);
     expect_words(json_text(mirror_at(A), "error"), "lacks volume new");
     assert_string_equal(json_text(mirror_at(A), "state"), "starting");
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'from':'a'}"));
     write_both(A, 1);
     die_at(B, "commit", "wal");
     ask("POST /v1/mirrors/promote {" LONG_LIST ",'force':true}");
@@ -360,7 +371,7 @@ TEST(a_new_volume_joins_the_history_of_the_others)
         "','%" PRIu64 "']}",
         id, id, volume_id(B, "wal"));
     offer_new_volume();
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'from':'a'}"));
     catch_up(B);
     json_t *schedule = ask("GET " VOLUME "/schedule?name=history", volume_id(B, "new"));
     assert_int_equal(json_array_size(json_object_get(schedule, "volume_ids")), 3);
@@ -370,14 +381,14 @@ TEST(a_new_volume_joins_the_history_of_the_others)
 TEST(a_volume_that_was_taken_out_can_return)
 {
     offer_new_volume();
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'from':'a'}"));
     catch_up(B);
     ask("DELETE /v1/mirrors/%s", json_text(mirror_at(B), "id"));
-    ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}");
+    ask("POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5}");
     write_both(A, 1);
     catch_up(B);
     const char *common = newest(B, "name");
-    ask("POST /v1/mirrors {" LONG_LIST ",'site':'a'}");
+    ask("POST /v1/mirrors {" LONG_LIST ",'from':'a'}");
     for (unsigned i = 0; i < 2; i++) {
         write_both(A, 2);
         die_at(B, "commit", "wal");
@@ -399,7 +410,7 @@ TEST(a_mirror_that_never_ends_a_round_is_behind)
         catch_up(B);
     }
     assert_string_equal(json_text(mirror_at(A), "state"), "behind");
-    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'site':'a'}"));
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LONG_LIST ",'from':'a'}"));
     for (unsigned i = 0; i < 3; i++)
         die_at(B, "commit", "new");
     assert_string_equal(json_text(mirror_at(B), "state"), "behind");
@@ -488,10 +499,10 @@ static void await_repair(void)
     for (unsigned day = 0; json_array_size(events("mirror_differs")) == 0; day++) {
         assert_true(day < 33);
         set_clock_ahead(B, (int64_t)day * 86400);
-        ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':86400}");
+        ask("POST /v1/mirrors {" LIST ",'from':'a','every_seconds':86400}");
         must_run_at(B);
     }
-    ask("POST /v1/mirrors {" LIST ",'site':'a','every_seconds':5}");
+    ask("POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5}");
     catch_up(B);
 }
 
@@ -737,7 +748,7 @@ TEST(an_interrupted_promotion_continues_with_the_same_snapshot)
             ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
         must_run_at(site);
         expect_one_instant(site);
-        ask("POST /v1/mirrors {" LIST ",'site':'%s'}", site == A ? "b" : "a");
+        ask("POST /v1/mirrors {" LIST ",'to':'%s'}", site == A ? "b" : "a");
         bring_back(!site);
     }
 }
@@ -898,7 +909,7 @@ TEST(a_new_volume_does_not_hide_the_lag_of_the_others)
 {
     rig_select(B);
     pass_s(60);
-    ask("POST /v1/mirrors {'volumes':['db','wal','new'],'site':'a'}");
+    ask("POST /v1/mirrors {'volumes':['db','wal','new'],'from':'a'}");
     assert_string_equal(json_text(mirror_at(B), "state"), "starting");
     pass_s(20);
     assert_string_equal(json_text(mirror_at(B), "state"), "behind");

@@ -111,7 +111,7 @@ static int withdraw_missing(struct invocation *in, json_t *mirror)
         if (!json_has_text(json_object_get(mirror, "missing_volumes"), json_string_value(name)))
             json_array_append(existing, name);
     json_auto_t *body =
-        json_pack("{so ss}", "volumes", existing, "site", output_text(mirror, "site"));
+        json_pack("{so ss}", "volumes", existing, "from", output_text(mirror, "site"));
     json_t *reply =
         json_array_size(existing) > 0
             ? verb_call(in, "POST", json_incref(body), "/v1/mirrors")
@@ -122,16 +122,16 @@ static int withdraw_missing(struct invocation *in, json_t *mirror)
 
 static int add_mirror(struct invocation *in)
 {
-    const char *site = in->option[VERB_SITE], *every = in->option[VERB_EVERY],
-               *rate = in->option[VERB_LINK_RATE];
+    const char *to = in->option[VERB_TO_SITE], *from = in->option[VERB_FROM_SITE],
+               *every = in->option[VERB_EVERY], *rate = in->option[VERB_LINK_RATE];
     uint64_t every_ns = 0;
-    if (!site)
-        options_fail("name the other site with --site");
+    if (!to == !from)
+        options_fail("give either --to SITE at the primary, or --from SITE at the secondary");
     if (every && parse_duration(every, &every_ns) < 0)
         options_fail("--every needs a time such as 10s or 5m");
     json_auto_t *names = list_argument(in);
-    json_t *body = json_pack("{sO ss ss* ss*}", "volumes", names, "site", site, "class",
-                             in->option[VERB_CLASS], "erasure", in->option[VERB_ERASURE]);
+    json_t *body = json_pack("{sO ss* ss* ss* ss*}", "volumes", names, "to", to, "from", from,
+                             "class", in->option[VERB_CLASS], "erasure", in->option[VERB_ERASURE]);
     if (in->option[VERB_REPLICAS])
         json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
     if (every)
@@ -146,12 +146,12 @@ static int add_mirror(struct invocation *in)
         if (fetch_mirror(in, names, &mirror) == 0 && !mirror)
             why_set(&in->why, "the mirror was removed meanwhile");
     }
-    if (json_text_is(mirror, "role", "primary"))
-        return output_result(in, mirror, "site %s may now read %s; run qbd mirror add there too",
-                             site, in->argument[0]);
+    if (to)
+        return output_result(in, mirror, "site %s may now read %s; run qbd mirror add --from there",
+                             to, in->argument[0]);
     return output_result(
         in, mirror, "the mirror fetches %s from site %s every %s; qbd mirror list shows its lag",
-        in->argument[0], site, units_duration(json_count(mirror, "every_seconds") * NS_PER_S).s);
+        in->argument[0], from, units_duration(json_count(mirror, "every_seconds") * NS_PER_S).s);
 }
 
 static void put_duration(json_t *o, const char *key, const char *from)
@@ -269,12 +269,13 @@ int command_mirror(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
-         .options = TAKES(JSON) | TAKES(SITE) | TAKES(EVERY) | TAKES(LINK_RATE) | TAKES(REPLICAS) |
-                    TAKES(ERASURE) | TAKES(CLASS),
+         .options = TAKES(JSON) | TAKES(TO_SITE) | TAKES(FROM_SITE) | TAKES(EVERY) |
+                    TAKES(LINK_RATE) | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS),
          .details =
-             "LIST is one volume, or several as in db,wal. Run the command at the primary, and "
-             "then at the other site, where it creates the secondaries. --every (default: 1m) and "
-             "--rate count at the secondary. Run it again to change them, or to add a volume."},
+             "LIST is one volume, or several as in db,wal. Run the command with --to at the "
+             "primary, and then with --from at the other site, where it creates the secondaries. "
+             "--every (default: 1m) and --rate count at the secondary. Run it again to change "
+             "them, or to add a volume."},
         {"list", "", "List the mirrors and their lag", list_mirrors,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"demote", "LIST", "End the role of primary", give_order,
