@@ -41,32 +41,31 @@ function remove(name, url, consequence) {
 
 function setMirror(old) {
     ask({
-        title : old ? `Change the mirror of ${old.name}` : "Add a mirror",
-        confirm : "Save",
-        body : () =>
-            [field("Volumes", {name : "volumes", value : old?.name},
-                   "Such as db,wal. Add them at the primary first, and then at the other site."),
-             choice("Direction", "direction", old && old.role !== "primary" ? "from" : "to",
-                    [ [ "to", "To the other site" ], [ "from", "From the other site" ] ]),
-             field("Other site", {name : "site", value : old?.site}),
-             h("div.pair",
-               field("Seconds between rounds", {name : "every", value : old?.every_seconds ?? 60}),
-               optionalField(
-                   "Limit per second",
-                   {name : "rate", value : old?.rate_bytes ? `${old.rate_bytes / 1024}K` : ""},
-                   "Such as 50M."),
-               optionalField("Replicas of new secondaries", {name : "replicas"},
-                             "A number, or the erasure code 2+1."),
-               optionalField("Their class", {name : "diskClass"})),
-    ],
-        async submit({volumes, direction, site, every, rate, replicas, diskClass}) {
+        title: old ? `Change the mirror of ${old.name}` : "Add a mirror",
+        confirm: "Save",
+        body: () => [
+            field("Volumes", { name: "volumes", value: old?.name },
+                "Such as db,wal. Add them at the primary first, and then at the other site."),
+            choice("Direction", "direction", old && old.role !== "primary" ? "from" : "to",
+                [["to", "To the other site"], ["from", "From the other site"]]),
+            field("Other site", { name: "site", value: old?.site }),
+            h("div.pair",
+                field("Seconds between rounds", { name: "every", value: old?.every_seconds ?? 60 }),
+                optionalField("Limit per second",
+                    { name: "rate", value: old?.rate_bytes ? `${old.rate_bytes / 1024}K` : "" },
+                    "Such as 50M."),
+                optionalField("Replicas of new secondaries", { name: "replicas" },
+                    "A number, or the erasure code 2+1."),
+                optionalField("Their class", { name: "diskClass" })),
+        ],
+        async submit({ volumes, direction, site, every, rate, replicas, diskClass }) {
             await request("POST", "/v1/mirrors", {
-                volumes : volumes.split(",").map((name) => name.trim()),
-                [direction] : site,
+                volumes: volumes.split(",").map((name) => name.trim()),
+                [direction]: site,
                 ...parseRedundancy(replicas),
-                class : diskClass || undefined,
-                every_seconds : Number(every),
-                rate_bytes : rate ? format.parseSize(rate) : 0,
+                class: diskClass || undefined,
+                every_seconds: Number(every),
+                rate_bytes: rate ? format.parseSize(rate) : 0,
             });
             return `The mirror of ${volumes} was saved.`;
         },
