@@ -30,4 +30,12 @@ MUST_USE int device_disable(const struct host_frontend *f, const struct attachme
 /* Logs "volume NAME (DEVICE) TEXT", and also shows it on the console. */
 void device_tell_console(const struct attachment *a, const char *text);
 
+/* ---- shutdown.c (docs/internals/attach.md#shutdown) ---- */
+
+/* Asks systemd, and may wait for it. */
+bool shutdown_has_begun(void);
+/* Flushes and disconnects the kernel's devices of all clusters. Their records and attachments stay
+ * for the next boot. Returns 0, or -1 if a device was not flushed or not disconnected. */
+MUST_USE int shutdown_devices(const struct cluster_option *option, struct why *why);
+
 #endif

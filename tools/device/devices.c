@@ -21,7 +21,6 @@
 #include "base/process/child.h"
 #include "base/util/must.h"
 #include "tools/device/device.h"
-#include "tools/device/shutdown.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See shutdown.h. Each device has its own processes, because no signal interrupts a flush. */
-#include "tools/device/shutdown.h"
+/* Ends the devices of a host that shuts down. Each device has its own processes, because no signal
+ * interrupts a flush. */
+#include "tools/device/device.h"
 
 #include <fcntl.h>
 #include <glob.h>
@@ -14,7 +15,6 @@
 #include "base/process/child.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
-#include "tools/device/device.h"
 #include "tools/device/freeze.h"
 #include "tools/lib/common/program.h"
 
