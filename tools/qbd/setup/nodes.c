@@ -412,9 +412,15 @@ static int format(const struct host *h, const struct node_config *c, const struc
     if (!h->local)
         printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
     outcome_flush_stdout();
-    /* If an interrupted command has completed the format, the refusal names this identity. */
-    return service_run(h, "qbd-replica format", argv, why) == 0 || strstr(why->text, identity) ? 0
-                                                                                               : -1;
+    if (service_run(h, "qbd-replica format", argv, why) == 0)
+        return 0;
+    /* An interrupted command may have completed the format. */
+    struct data_dir_label found;
+    struct why ignored;
+    return data_dir_read(h, c->data, &found, &ignored) == 0 &&
+                   uuid_equal(&found.identity, &c->node.identity)
+               ? 0
+               : -1;
 }
 
 /* A name is not used twice, so that it always means the same disk. */
