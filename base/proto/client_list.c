@@ -180,10 +180,10 @@ int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why
                            i + 1);
         if (find(list, element))
             continue;
-        if (len + (len > 0) + strlen(element) >= LABEL_CLIENTS_BYTES)
+        if (len + (len > 0) + strlen(element) > CLIENT_LIST_MAX)
             return why_set(why,
                            "a list of clients has at most %d characters; remove some, or use all",
-                           LABEL_CLIENTS_BYTES - 1);
+                           CLIENT_LIST_MAX);
         stpcpy(stpcpy(list + len, len ? "," : ""), element);
     }
     return 0;
@@ -316,7 +316,7 @@ static bool rewrite_field(struct label *l, const char *list, const char *removed
             used = append_grant(text, used, l, list, &t);
     if (added)
         used = append_grant(text, used, l, list, added);
-    if (used + strlen(list) >= sizeof text)
+    if (used + strlen(list) > max_u64(CLIENT_LIST_MAX, strlen(l->clients)))
         return false;
     memcpy(text + used, list, strlen(list) + 1);
     TEXT_SET(l->clients, text);

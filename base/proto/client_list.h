@@ -19,6 +19,11 @@
 #include "base/proto/membership.h"
 #include "base/util/why.h"
 
+/* The end of the field is left to later format levels, because a label has no other spare byte. A
+ * longer list of version 0.2 stays valid, and may become shorter. */
+#define LABEL_SPARE_BYTES 64
+#define CLIENT_LIST_MAX (LABEL_CLIENTS_BYTES - LABEL_SPARE_BYTES - 1)
+
 #define CLIENT_ALL "all"
 #define CLIENT_PSK "psk:"
 #define CLIENT_PLAIN "plain:"

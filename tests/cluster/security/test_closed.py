@@ -129,7 +129,7 @@ def new_volumes(t, a, guest):
     require(clients(*restore, "r2", "--clients", "b") == "b", "the option of a restore")
     require(clients("volume", "clone", "vol1@s", "c", "--clients", "") == "", "an empty list")
     require(clients("volume", "create", "long", "4M", "--clients", long) == long, "a long list")
-    refused(a.qbd("volume", "allow", "long", long.upper(), check=False), "at most 2127")
+    refused(a.qbd("volume", "allow", "long", long.upper(), check=False), "at most 2063")
     a.qbd("cluster", "stop")
     a.qbd("cluster", "start")
     wait_until("the last element admits its client", lambda: admits(secure(a, "long", guest)))

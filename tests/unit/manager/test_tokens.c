@@ -117,12 +117,27 @@ TEST(an_attachment_whose_token_does_not_fit_is_refused)
 {
     ask("PATCH /v1/volumes/%" PRIu64 " {'clients':['all']}", db);
     char members[128];
-    for (unsigned i = 0; i < 31; i++) {
+    for (unsigned i = 0; i < 30; i++) {
         snprintf(members, sizeof members, "'host':'h%062u','shared':true", i);
         attach(members);
     }
-    snprintf(members, sizeof members, "/attachment {'host':'h%062u','shared':true}", 31);
+    snprintf(members, sizeof members, "/attachment {'host':'h%062u','shared':true}", 30);
     expect_refusal("POST", members, "no room for a token");
+}
+
+TEST(a_long_list_of_version_0_2_may_shrink_but_not_grow, WITH(NULL, NULL))
+{
+    struct label l = {0};
+    char list[LABEL_CLIENTS_BYTES] = "";
+    memset(list, 'c', CLIENT_LIST_MAX + 1);
+    assert_false(label_set_clients(&l, list));
+    memset(l.clients, 'c', sizeof l.clients - 1);
+    memcpy(list, l.clients, sizeof list);
+    assert_true(label_set_clients(&l, list));
+    list[sizeof list - 2] = '\0';
+    assert_true(label_set_clients(&l, list));
+    list[sizeof list - 2] = 'c';
+    assert_false(label_set_clients(&l, list));
 }
 
 TEST(a_full_label_keeps_its_tokens, WITH(NULL, NULL))
