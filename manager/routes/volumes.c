@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that change and delete volumes. */
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/proto/draft.h"
@@ -12,6 +14,7 @@
 #include "base/util/uuid.h"
 #include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)
 {
@@ -117,6 +120,14 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
     "a volume cannot change between replicas and erasure coding; clone it with --replicas or " \
     "--erasure, and flatten the clone"
 
+/* Schedules and claims refer to a volume's id, and Proxmox VE to its name. The user who renames or
+ * deletes the volume is told what that means for them. */
+struct referrers {
+    char volume[NAME_MAX_BYTES];
+    char schedules[SCHEDULES_PER_VOLUME_MAX * (NAME_MAX_BYTES + 2)]; /* Their names, or "". */
+    bool has_claim;
+};
+
 struct alteration {
     struct operation op;
     const char *name;
@@ -125,6 +136,7 @@ struct alteration {
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
+    struct referrers referrers; /* Before a rename. */
 };
 
 static bool asks_for(const struct alteration *a, const char *key)
@@ -254,13 +266,53 @@ static void warn_of_level(const struct operation *op, json_t *warnings)
     move_survey_free(&s);
 }
 
+static void find_referrers(const struct operation *op, struct referrers *ret)
+{
+    const struct managed_volume *v = op->volume;
+    const struct label *label = managed_label(v);
+    json_auto_t *schedules =
+        scheduler_describe(op->manager->scheduler, op->rq->catalog, group_key(v->id).text);
+    json_t *schedule;
+    size_t i, used = 0;
+    *ret = (struct referrers){.has_claim = (label->flags & LABEL_CSI) && label_is_visible(label) &&
+                                           !claim_is_deleted(label, v->id)};
+    TEXT_SET(ret->volume, managed_name(v));
+    json_array_foreach(schedules, i, schedule)
+        if (used < sizeof ret->schedules)
+            used += (size_t)snprintf(ret->schedules + used, sizeof ret->schedules - used, "%s%s",
+                                     used ? ", " : "", json_text(schedule, "name"));
+}
+
+/* `fate` says what happens to the schedules. */
+static void warn_of_referrers(const struct referrers *r, const char *fate, json_t *warnings)
+{
+    if (*r->schedules)
+        json_array_append_new(warnings,
+                              json_sprintf("its schedules (%s) %s; a new volume named %s gets no "
+                                           "snapshots or backups until you run `qbd schedule set`",
+                                           r->schedules, fate, r->volume));
+    if (r->has_claim)
+        json_array_append_new(warnings,
+                              json_sprintf("the CSI driver manages it, and its claim refers to its "
+                                           "id; the claim will not use a new volume named %s",
+                                           r->volume));
+    if (fnmatch("*.vm-[1-9]*-*", r->volume, 0) == 0 ||
+        fnmatch("*.base-[1-9]*-*", r->volume, 0) == 0)
+        json_array_append_new(warnings,
+                              json_sprintf("Proxmox VE finds a disk and its snapshots by the name "
+                                           "%s, so a guest that has this disk loses both",
+                                           r->volume));
+}
+
 static void reply_altered(struct operation *op)
 {
+    const struct alteration *a = container_of(op, struct alteration, op);
     struct view v;
     view_take(op->manager, &v);
     json_t *volume = view_volume(&v, op->volume);
     json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
     warn_of_level(op, json_object_get(volume, "warnings"));
+    warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
     api_reply(op->rq, 200, volume);
     view_free(&v);
 }
@@ -390,6 +442,8 @@ void route_change_volume(struct api_request *rq)
     /* An import resizes its draft. That of version 0.2 does not say that it is one. */
     if (a->restore || book_settings(rq->manager->book).level == LEVEL_MIN)
         a->op.change.owned = CONDITION(IS_RESTORING);
+    if (a->name && strcmp(a->name, managed_name(v)) != 0)
+        find_referrers(&a->op, &a->referrers);
     if (a->name)
         reserve_name(a);
     else if (a->shrink)
@@ -422,22 +476,30 @@ void route_undelete_volume(struct api_request *rq)
 struct deletion {
     struct operation op;
     bool hides; /* The last command has left the label live. */
+    struct referrers referrers;
 };
 
-static void reply_deleted(struct api_request *rq, struct managed_volume *v)
+/* `referrers` may be NULL. */
+static void reply_deleted(struct api_request *rq, struct managed_volume *v,
+                          const struct referrers *referrers)
 {
     if (!request_check_stored(rq, managed_write_tombstone(v)))
         return;
     log_info("volume %s was deleted", managed_name(v));
+    json_t *warnings = json_array();
+    if (referrers)
+        warn_of_referrers(referrers, "end for it", warnings);
     api_reply_when_durable(rq, 200,
-                           json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", false));
+                           json_pack("{ss sb so}", "id", group_key(v->id).text, "deferred", false,
+                                     "warnings", warnings));
 }
 
 static void on_deleted(struct operation *op)
 {
     struct managed_volume *v = op->volume;
-    if (managed_label(v)->state == LABEL_DELETED || !container_of(op, struct deletion, op)->hides) {
-        reply_deleted(op->rq, v);
+    const struct deletion *d = container_of(op, struct deletion, op);
+    if (managed_label(v)->state == LABEL_DELETED || !d->hides) {
+        reply_deleted(op->rq, v, &d->referrers);
         return;
     }
     json_t *changes = json_pack("{ss sn}", "name", managed_name(v), "new_name");
@@ -445,16 +507,17 @@ static void on_deleted(struct operation *op)
         return;
     const struct label *label = managed_label(v);
     const struct inventory_node *full = shortage_find_disk(v);
-    json_t *reply =
-        json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", !label_is_in_trash(label));
+    json_t *warnings = json_array();
+    json_t *reply = json_pack("{ss sb so}", "id", group_key(v->id).text, "deferred",
+                              !label_is_in_trash(label), "warnings", warnings);
+    warn_of_referrers(&d->referrers, label_is_in_trash(label) ? "pause for it" : "end for it",
+                      warnings);
     if (label_is_in_trash(label))
         json_put_count(reply, "trash_seconds", label->trash.keep_s);
     if (label_is_in_trash(label) && full)
-        json_object_set_new(
-            reply, "warnings",
-            json_pack("[o]",
-                      json_sprintf("disk %s is nearly full, so the trash may lose the volume early",
-                                   full->node.name)));
+        json_array_append_new(
+            warnings, json_sprintf("disk %s is nearly full, so the trash may lose the volume early",
+                                   full->node.name));
     api_reply(op->rq, 200, reply);
 }
 
@@ -487,6 +550,8 @@ static int mark_deleted(struct change *c, struct membership *m)
 
 static void delete_volume(struct operation *op)
 {
+    struct deletion *d = container_of(op, struct deletion, op);
+    find_referrers(op, &d->referrers);
     op->change.needs_snapshots = true;
     if (rule_has_majority(&op->volume->first, 0))
         operation_change(op, mark_deleted, on_deleted);
@@ -496,14 +561,14 @@ static void delete_volume(struct operation *op)
             "a majority of its replicas does not answer; start their disks, or use --force");
     else if (expect_verify(op->rq,
                            expect_describe_volume(op->volume, &op->volume->first.membership)))
-        reply_deleted(op->rq, op->volume);
+        reply_deleted(op->rq, op->volume, &d->referrers);
 }
 
 void route_delete_volume(struct api_request *rq)
 {
     struct managed_volume *v = find_argument(rq);
     if (v && v->record_state == RECORD_DELETED) {
-        reply_deleted(rq, v);
+        reply_deleted(rq, v, NULL);
     } else if (request_volume(rq)) {
         struct operation *op =
             operation_start(rq, sizeof(struct deletion), "delete volume %s", managed_name(v));
@@ -531,7 +596,7 @@ static void delete_orphan_pin(struct api_request *rq, const struct managed_volum
     json_t *record = json_pack("{ss ss ss}", "state", "deleted", "name", rq->argument, "base",
                                group_key(origin->id).text);
     if (request_check_stored(rq, managed_update_record(v, record)))
-        reply_deleted(rq, v);
+        reply_deleted(rq, v, NULL);
 }
 
 /* Returns false unless the request names former members that are kept. */
@@ -580,7 +645,7 @@ static void delete_orphan(struct operation *op)
     const struct managed_volume *origin =
         find_pinned(op->manager, group_key_parse(op->rq->argument));
     if (v && v->orphan && !rule_has_majority(&v->first, 0))
-        reply_deleted(op->rq, v);
+        reply_deleted(op->rq, v, NULL);
     else if (origin)
         delete_orphan_pin(op->rq, origin);
     else if (give_up_former_member(op->rq))

@@ -3,14 +3,23 @@
 import json
 import os
 import re
+import socket
+import subprocess
 import sys
+from pathlib import Path
 
-from qbdtest import SKIPPED, require, run, say
+from qbdtest import QBD, SKIPPED, require, run, say
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 PLUGIN_DIR = os.path.normpath(f"{HERE}/../../tools/proxmox")
 PERL = ["perl", "-T", f"-I{HERE}", f"-I{PLUGIN_DIR}"]
 DRIVER = f"{HERE}/driver.pl"
+# The plugin runs this script as qbd. The file "fault" can replace a command.
+WRAPPER = """#!/bin/sh
+qbd() {{ {qbd} "$@" --root {root}; }}
+. {root}/fault
+qbd "$@"
+"""
 
 
 def need_perl():
@@ -94,3 +103,32 @@ class Node:
             f"cd {self.config_dir}/nodes; rm -f */*/{guest}.conf; mkdir -p {self.name}/{kind}\n"
             f"echo '{text}' >{self.name}/{kind}/{guest}.conf"
         )
+
+
+class LocalNode(Node):
+    """A node without devices, on a host of the test's own machine."""
+
+    def __init__(self, t, host, cluster="pve"):
+        self.name, self.host, self.config_dir = host.name, host, t.path(cluster)
+        os.makedirs(f"{self.config_dir}/nodes/{self.name}")
+        Path(self.config_dir, "pve-root-ca.pem").write_text(cluster)
+        wrapper = Path(host.dir, "qbd")
+        wrapper.write_text(WRAPPER.format(qbd=QBD, root=host.dir))
+        wrapper.chmod(0o755)
+        self.fault()
+        ours, theirs = socket.socketpair()
+        argv = [*PERL, DRIVER, self.name, wrapper, self.config_dir, host.dir]
+        t.processes.append(
+            subprocess.Popen(argv, stdin=theirs, stdout=theirs, start_new_session=True)
+        )
+        theirs.close()
+        self.connect(ours.makefile("rw"))
+
+    def sh(self, script):
+        run(["sh", "-ec", script])
+
+    def fault(self, command="none", script=""):
+        Path(self.host.dir, "fault").write_text(f'case "$*" in "{command}"*) {script};; esac')
+
+    def leave_attached(self, disk):
+        self.host.attach_socket(self.volume(disk))

@@ -5,48 +5,12 @@
 Sockets take the place of the devices that other tasks have left attached.
 """
 import os
-import socket
 import struct
-import subprocess
 from pathlib import Path
 
-from pve import DRIVER, PERL, Node, equal, need_perl, run_steps
-from qbdtest import MIB, QBD, main, require, run, wait_until
+from pve import LocalNode, equal, need_perl, run_steps
+from qbdtest import MIB, main, require, wait_until
 from two_servers import TwoServers, stop
-
-# The plugin runs this script as qbd. The file "fault" can replace a command.
-WRAPPER = """#!/bin/sh
-qbd() {{ {qbd} "$@" --root {root}; }}
-. {root}/fault
-qbd "$@"
-"""
-
-
-class LocalNode(Node):
-    def __init__(self, t, host, cluster="pve"):
-        self.name, self.host, self.config_dir = host.name, host, t.path(cluster)
-        os.makedirs(f"{self.config_dir}/nodes/{self.name}")
-        Path(self.config_dir, "pve-root-ca.pem").write_text(cluster)
-        wrapper = Path(host.dir, "qbd")
-        wrapper.write_text(WRAPPER.format(qbd=QBD, root=host.dir))
-        wrapper.chmod(0o755)
-        self.fault()
-        ours, theirs = socket.socketpair()
-        argv = [*PERL, DRIVER, self.name, wrapper, self.config_dir, host.dir]
-        t.processes.append(
-            subprocess.Popen(argv, stdin=theirs, stdout=theirs, start_new_session=True)
-        )
-        theirs.close()
-        self.connect(ours.makefile("rw"))
-
-    def sh(self, script):
-        run(["sh", "-ec", script])
-
-    def fault(self, command="none", script=""):
-        Path(self.host.dir, "fault").write_text(f'case "$*" in "{command}"*) {script};; esac')
-
-    def leave_attached(self, disk):
-        self.host.attach_socket(self.volume(disk))
 
 
 def write(c, volume, byte):

@@ -87,6 +87,7 @@ set(rows
   "cluster/snapshot_postgres    full     -        -     100"
   "cluster/together             nightly  nightly  -     20"
   "cluster/together_postgres    nightly  -        -     120"
+  "cluster/recipes              nightly  -        -     150"
   "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/wide                 nightly  -        -     90"

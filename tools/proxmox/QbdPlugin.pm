@@ -122,6 +122,7 @@ sub try_qbd {
     }
     waitpid($pid, 0);
     return (undef, $errors || "qbd @arguments was killed, so its outcome is unknown\n") if $?;
+    $errors =~ s/^.*: Proxmox VE finds a disk .*\n//mg; # That warning is for commands by hand.
     warn $errors if $errors;
     return ((any { $_ eq '--json' } @arguments) ? decode_json($output) : $output, undef);
 }
