@@ -202,12 +202,21 @@ static int detach(struct grpc_call *call, const struct volume_view *v, const cha
     return a.json || answer_is(&a, "attached") || answer_is(&a, "not_found") ? 0 : -1;
 }
 
-/* An empty list admits every storage host, so the last nodes must lose their token first. Only a
- * change of the attachment draws a new one. */
+/* Only a change of the attachment draws a new token. The driver may not attach a volume exclusively
+ * to a node that has left the cluster. */
+static bool renew_token(struct grpc_call *call, const struct volume_view *v, const char *node)
+{
+    struct answer a = attach(call, v, json_pack("{ss sb}", "host", node, "force", true));
+    if (!a.json && grpc_code(call) == GRPC_PERMISSION_DENIED)
+        a = attach(call, v, json_pack("{ss sb sb}", "host", node, "force", true, "shared", true));
+    return a.json;
+}
+
+/* An empty list admits every storage host, so the last nodes must lose their token first. */
 static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v, const char *node)
 {
     bool is_shared = !*v->attached_to;
-    if ((is_shared && !attach(call, v, json_pack("{ss sb}", "host", node, "force", true)).json) ||
+    if ((is_shared && !renew_token(call, v, node)) ||
         store_nodes(call, v, controller_keep(call, json_array())) < 0)
         return -1;
     return is_shared ? detach(call, v, node) : 0;
