@@ -50,7 +50,7 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
                "its contents with `qbd volume rename`"},
     [IS_MIRRORED] = {"mirrored",
         SETTINGS | HISTORY | USE | REWRITE | ACTION_SNAPSHOT | ACTION_SHRINK | ACTION_ROLL_BACK |
-            ACTION_DEMOTE,
+            ACTION_DEMOTE | DELETE,
         ROUND,
         EINVAL, "it belongs to a mirror; run `qbd mirror remove` at both sites first"},
     [IS_DEMOTED] = {"demoted",

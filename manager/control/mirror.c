@@ -17,6 +17,35 @@ struct managed_volume *mirror_volume(const struct manager *m, const json_t *reco
                : NULL;
 }
 
+struct managed_volume *mirror_deleted_volume(const struct manager *m, const json_t *record,
+                                             const char *name)
+{
+    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    struct managed_volume *v = id ? managed_peek(m, id) : NULL;
+    return v && (v->record_state == RECORD_DELETED || managed_is_hidden(v)) ? v : NULL;
+}
+
+enum mirror_pause mirror_pause_of(const struct managed_volume *v)
+{
+    return managed_label(v)->mirror_role == MIRROR_PRIMARY
+               ? PAUSE_NONE
+               : (enum mirror_pause)json_count(managed_record(v), "mirror_pause");
+}
+
+void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause)
+{
+    if (v->record_state == RECORD_LIVE && json_count(managed_record(v), "mirror_pause") != pause &&
+        managed_update_record(
+            v, json_pack("{so}", "mirror_pause", pause ? json_integer(pause) : json_null())) < 0)
+        log_error("cannot record whether the mirror of volume %s pauses", managed_name(v));
+}
+
+/* A record without a site exists only for an order, which has named its volumes. */
+bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v)
+{
+    return *json_text(record, "site") && mirror_pause_of(v) == PAUSE_ALONE;
+}
+
 struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record)
 {
     struct mirror_volumes all = {0};
@@ -24,12 +53,16 @@ struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *reco
     json_t *id;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         struct managed_volume *v = mirror_volume(m, record, name);
-        if (!v || all.n == MIRROR_VOLUMES_MAX) {
+        if (mirror_deleted_volume(m, record, name)) {
+            all.n_deleted++;
+        } else if (!v || all.n == MIRROR_VOLUMES_MAX) {
             all.missing = name;
-            continue;
+        } else if (mirror_has_left_behind(record, v)) {
+            all.n_alone++;
+        } else {
+            all.at[all.n++] = v;
+            all.roles |= 1u << managed_label(v)->mirror_role;
         }
-        all.at[all.n++] = v;
-        all.roles |= 1u << managed_label(v)->mirror_role;
     }
     return all;
 }

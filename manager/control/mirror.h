@@ -14,6 +14,8 @@
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *
+ * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause.
+ *
  * The key of a site is its name. Its members are token and address. */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
 #define QBD_MANAGER_CONTROL_MIRROR_H
@@ -32,11 +34,19 @@ static inline uint32_t mirror_owned_conditions(bool force)
     return CONDITIONS_OF_MIRROR | (force ? CONDITION(IS_ATTACHED) | CONDITION(IS_SHARED) : 0);
 }
 
+/* Y13: the other site no longer offers a paused secondary, or it has left its list. */
+enum mirror_pause {
+    PAUSE_NONE = 0,
+    PAUSE_WITH_OTHERS = 1, /* No volume of its mirror has had a round since. */
+    PAUSE_ALONE = 2,       /* The others have gone on, so it shows an older instant. */
+};
+
 /* The local volumes of a mirror. It is valid until the caller returns to the loop. */
 struct mirror_volumes {
-    unsigned n;
+    unsigned n; /* It leaves out the deleted volumes, and those with PAUSE_ALONE. */
     struct managed_volume *at[MIRROR_VOLUMES_MAX];
-    unsigned roles;      /* A ROLE_BIT() for each role among them. */
+    unsigned roles; /* A ROLE_BIT() for each role among them. */
+    unsigned n_deleted, n_alone;
     const char *missing; /* The name of one that does not exist, or that no disk reports. */
 };
 
@@ -44,7 +54,14 @@ struct mirror_volumes {
  * name a recovery has changed counts as missing, because another one may have that name now. */
 struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
                                      const char *name);
+/* Returns the volume that had this name in the mirror if it is in the trash or destroyed. */
+struct managed_volume *mirror_deleted_volume(const struct manager *m, const json_t *record,
+                                             const char *name);
 struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record);
+enum mirror_pause mirror_pause_of(const struct managed_volume *v);
+void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause);
+/* Returns true if a mirror has the volume, and an order must leave it out. */
+bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v);
 /* Returns the record of the volume's mirror, or NULL. */
 json_t *mirror_of(const struct managed_volume *v);
 /* Returns true while any volume of its mirror is receiving. Other snapshots must wait then. */

@@ -49,6 +49,7 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
     if (op->rq->site[0])
         return o;
     json_put_text(o, "id", group_key(v->id).text);
+    json_put_flag(o, "is_left_behind", mirror_has_left_behind(mirror_of(v), v));
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
     json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
@@ -86,17 +87,23 @@ static void reply_listing(struct operation *op)
     struct manager *m = op->manager;
     json_t *record = catalog_get(m->term.catalog, MIRROR_KIND, l->key), *id;
     json_auto_t *volumes = json_object();
+    json_auto_t *deleted = json_array();
     struct join_token token = {0};
     char text[JOIN_TOKEN_TEXT_MAX];
     const char *name;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         if (json_string_length(id) == 0)
             continue;
+        if (mirror_deleted_volume(m, record, name)) {
+            json_array_append_new(deleted, json_string(name));
+            continue;
+        }
         if (!is_ready(op, record, name, reply_listing))
             return;
         json_object_set_new(volumes, name, describe_volume(op, mirror_volume(m, record, name)));
     }
-    json_t *reply = json_pack("{so sI}", "volumes", volumes, "now_ms", (json_int_t)l->began_ms);
+    json_t *reply = json_pack("{so sO sI}", "volumes", volumes, "deleted", deleted, "now_ms",
+                              (json_int_t)l->began_ms);
     volumes = NULL;
     if (!op->rq->site[0]) {
         json_object_set_new(reply, "mirror", json_deep_copy(record));

@@ -312,6 +312,13 @@ static void take_report(struct api_request *rq, const json_t *record, struct mir
     json_t *changes = json_object(), *memory = json_object_get(rq->body, "memory");
     update_site(rq, json_text(record, "site"));
     note_round(s, rq, changes);
+    for (size_t i = 0; i < json_array_size(json_object_get(rq->body, "current")); i++) {
+        const char *name =
+            json_string_value(json_array_get(json_object_get(rq->body, "current"), i));
+        struct managed_volume *v = name ? mirror_volume(m, record, name) : NULL;
+        if (v)
+            mirror_set_pause(v, PAUSE_NONE);
+    }
     if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
         json_object_set_new(changes, "memory", json_deep_copy(memory));
     if (*json_text(rq->body, "difference"))
@@ -325,13 +332,42 @@ static void take_report(struct api_request *rq, const json_t *record, struct mir
     api_reply(rq, 200, json_object());
 }
 
+/* Y13: the next round leaves out all volumes but those in `remaining`. The other site has those in
+ * `deleted` in its trash, and no longer lists the rest. */
+static void take_pause(struct api_request *rq, const json_t *record)
+{
+    struct manager *m = rq->manager;
+    const json_t *remaining = json_object_get(rq->body, "remaining");
+    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    const char *name;
+    json_t *id;
+    json_object_foreach(volumes, name, id) {
+        struct managed_volume *v = mirror_volume(m, find_run(rq), name);
+        struct managed_volume *deleted = mirror_deleted_volume(m, find_run(rq), name);
+        if (json_has_text(remaining, name) || (!v && !deleted))
+            continue;
+        if (json_array_size(remaining) == 0) {
+            if (v && !mirror_pause_of(v))
+                mirror_set_pause(v, PAUSE_WITH_OTHERS);
+        } else if (deleted || json_has_text(json_object_get(rq->body, "deleted"), name)) {
+            mirror_set_pause(v ? v : deleted, PAUSE_ALONE);
+        } else {
+            mirror_take_out(m, find_run(rq), name);
+        }
+    }
+    api_reply_when_durable(rq, 200, json_object());
+}
+
 /* The other site decides how much data arrives, so it must not be able to fill this one. */
 static void take_progress(struct api_request *rq, const json_t *record)
 {
-    struct mirror_volumes volumes = mirror_volumes(rq->manager, record);
     const struct inventory_node *full = NULL;
-    for (unsigned i = 0; !full && i < volumes.n; i++)
-        full = mirror_find_full_disk(volumes.at[i]);
+    const char *name;
+    json_t *id;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        const struct managed_volume *v = mirror_volume(rq->manager, record, name);
+        full = full || !v ? full : mirror_find_full_disk(v);
+    }
     if (full)
         api_fail(rq, 507, "no_space",
                  "the secondary's disk %s is at least %u %% full; free space, or add a disk",
@@ -362,6 +398,8 @@ void route_run_step(struct api_request *rq)
         json_object_del(rq->body, "step");
         json_object_del(rq->body, "run");
         route_create_volume(rq);
+    } else if (step_is(rq, "pause")) {
+        take_pause(rq, record);
     } else if (step_is(rq, "progress")) {
         take_progress(rq, record);
     } else if (step_is(rq, "report") || step_is(rq, "end")) {
@@ -404,12 +442,17 @@ static void take_site_report(struct api_request *rq, const json_t *record, struc
     struct why error;
     const char *name;
     json_t *id;
-    if (mirror_volumes(rq->manager, record).roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE)))
+    struct mirror_volumes volumes = mirror_volumes(rq->manager, record);
+    if (volumes.n == 0 || (volumes.roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE))))
         return;
     why_set(&error, "%s", json_text(rq->body, "error"));
     json_object_foreach(json_object_get(record, "volumes"), name, id)
-        if (!json_has_text(json_object_get(rq->body, "volumes"), name))
-            why_set(&error, "its mirror lacks volume %s; run `qbd mirror add` there", name);
+        if (!json_has_text(json_object_get(rq->body, "volumes"), name) &&
+            !mirror_deleted_volume(rq->manager, record, name))
+            why_set(&error,
+                    "its mirror lacks volume %s; give both sites the same list with `qbd mirror "
+                    "add`, or undelete the volume there",
+                    name);
     json_t *changes = json_pack("{so}", "peer_error", mirror_error(error.text));
     json_put_count(changes, "peer_every_s",
                    min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S));
@@ -420,21 +463,25 @@ static void take_site_report(struct api_request *rq, const json_t *record, struc
     mirror_update(rq->manager, record, changes);
 }
 
-/* Returns the mirror that offers all volumes of the request to the caller, or NULL. */
+/* Returns the mirror that offers all volumes of the request to the caller, or NULL. For a listing,
+ * some of them suffice, so that the caller can learn of a shorter list. */
 static const json_t *find_offer(const struct api_request *rq)
 {
     const json_t *names = json_object_get(rq->body, "volumes");
     const char *key, *name;
-    json_t *record, *id;
+    json_t *record, *id, *found = NULL;
+    size_t n_found = 0;
     json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record) {
         json_t *volumes = json_object_get(record, "volumes");
         size_t n = 0;
         json_object_foreach(json_text_is(record, "site", rq->site) ? volumes : NULL, name, id)
             n += json_has_text(names, name);
-        if (n > 0 && n == json_array_size(names))
-            return record;
+        if (n > n_found) {
+            found = record;
+            n_found = n;
+        }
     }
-    return NULL;
+    return n_found == json_array_size(names) || step_is(rq, "list") ? found : NULL;
 }
 
 void route_site_step(struct api_request *rq)
@@ -452,10 +499,10 @@ void route_site_step(struct api_request *rq)
     bool is_short = json_array_size(json_object_get(rq->body, "volumes")) <= MIRROR_VOLUMES_MAX;
     const json_t *record = is_short ? find_offer(rq) : NULL;
     if (!record) {
-        api_fail(rq, 404, "not_found",
-                 "it does not offer these volumes; run `qbd mirror add` there, with the same list "
-                 "and --to %s",
-                 rq->site);
+        if (step_is(rq, "list"))
+            api_reply(rq, 200, json_pack("{s{} ss}", "volumes", "name", rq->site));
+        else
+            api_fail(rq, 404, "not_found", "it does not offer these volumes");
         return;
     }
     struct mirror_state *s = mirror_state(rq->manager->mirrors, record);

@@ -119,45 +119,52 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
     if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
     const struct managed_volume *v = managed_name_user(rq->manager, name);
-    json_t *record = find_by_name(rq, name);
+    bool is_deleted = v && managed_is_hidden(v) && mirror_of(v);
+    json_t *record = is_deleted ? mirror_of(v) : find_by_name(rq, name);
     if (record && s->record && record != s->record)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
     if (json_object_get(volumes, name))
         return why_set(why, "the list has volume %s twice", name);
+    const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, record, name);
+    s->record = record ? record : s->record;
+    if (is_deleted || (deleted && !v))
+        return 0;
+    if (deleted)
+        return why_set(why,
+                       "this volume %s is not mirrored, because a mirror keeps the name for a "
+                       "volume in the trash; to free the name, run `qbd volume delete %s --now`",
+                       name, managed_name(deleted));
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
     if (v ? mirror_of(v) != record : *json_text(json_object_get(record, "volumes"), name) != '\0')
         return why_set(why,
                        "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
-                       "remove that mirror first",
+                       "take that out first",
                        name);
     if (v && !record && json_object_get(managed_record(v), "new_name"))
         return why_set(why, "volume %s is being renamed; try again later", name);
-    s->record = record ? record : s->record;
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
     if (v && !mirror_volume(rq->manager, s->changes, name))
         return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
     return 0;
 }
 
-/* Only a forced promotion may leave out a volume that exists, and only before its first round. */
-static int check_whole(struct api_request *rq, const struct selection *s, struct why *why)
+/* A deleted volume stays in its list, whether the request names it or not. */
+static int keep_deleted(struct api_request *rq, struct selection *s, struct why *why)
 {
-    bool is_forced = rq->route->handle == route_promote_mirror && json_flag(rq->body, "force");
+    json_t *volumes = json_object_get(s->changes, "volumes"), *id;
+    size_t bytes = 0;
     const char *name;
-    json_t *id;
-    json_object_foreach(json_object_get(s->record, "volumes"), name, id) {
-        const struct managed_volume *v = mirror_volume(rq->manager, s->record, name);
-        bool is_new = v && managed_label(v)->mirror_role == MIRROR_RECEIVING &&
-                      (!managed_label(v)->table_version || managed_knows_snapshots(v)) &&
-                      !mirror_newest_row(v->snapshots);
-        if (json_string_length(id) && !(is_new && is_forced) &&
-            !json_object_get(json_object_get(s->changes, "volumes"), name))
-            return why_set(
-                why,
-                "the mirror also has volume %s; name all its volumes, or remove the mirror first",
-                name);
-    }
-    return 0;
+    json_object_foreach(json_object_get(s->record, "volumes"), name, id)
+        if (mirror_deleted_volume(rq->manager, s->record, name))
+            json_object_set_new(volumes, name, json_copy(id));
+    json_object_foreach(volumes, name, id)
+        bytes += strlen(name) + sizeof(struct group_key) + strlen("'':'',") - 1;
+    if (json_object_size(volumes) > MIRROR_VOLUMES_MAX)
+        return why_set(why, "a mirror has at most %u volumes, including those in the trash",
+                       MIRROR_VOLUMES_MAX);
+    return bytes > LIST_MAX_BYTES
+               ? why_set(why, "the names of the volumes are too long together; shorten some")
+               : 0;
 }
 
 static int select_all(struct api_request *rq, struct selection *s, struct why *why)
@@ -169,12 +176,44 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
     for (size_t i = 0; i < json_array_size(names); i++)
         if (select_volume(rq, s, json_string_value(json_array_get(names, i)), why) < 0)
             return -1;
-    if (json_dumpb(names, NULL, 0, JSON_COMPACT) +
-            json_array_size(names) * (sizeof(struct group_key) + 2) >
-        LIST_MAX_BYTES)
-        return why_set(why, "the names of the volumes are too long together; shorten some");
     s->volumes = mirror_volumes(rq->manager, s->changes);
-    return check_whole(rq, s, why);
+    return keep_deleted(rq, s, why);
+}
+
+/* In an order, any volume of a mirror names the whole mirror. */
+static int select_mirror(struct api_request *rq, struct selection *s, struct why *why)
+{
+    const char *name;
+    json_t *id;
+    if (!s->record)
+        return 0;
+    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
+        if (!json_object_get(json_object_get(s->record, "volumes"), name))
+            return why_set(
+                why, "the mirror has no volume %s; leave it out, or run `qbd mirror add`", name);
+    json_object_del(s->changes, "volumes");
+    s->volumes = mirror_volumes(rq->manager, s->record);
+    if (s->volumes.n == 0 && !s->volumes.missing)
+        return why_set(
+            why,
+            "all volumes of the mirror are paused; undelete one, or run `qbd mirror remove` first");
+    return 0;
+}
+
+/* The volumes that an addition has left out keep their data. The only ones of a new mirror are
+ * behind no others. */
+static void follow_list(struct manager *m, const json_t *old_volumes, const json_t *record)
+{
+    json_t *volumes = json_object_get(record, "volumes"), *id;
+    const char *name;
+    json_object_foreach((json_t *)old_volumes, name, id)
+        if (json_string_length(id) && !json_object_get(volumes, name))
+            mirror_release(managed_peek(m, group_key_parse(json_string_value(id))));
+    json_object_foreach(old_volumes ? NULL : volumes, name, id) {
+        struct managed_volume *v = mirror_volume(m, record, name);
+        if (v && mirror_pause_of(v))
+            mirror_set_pause(v, PAUSE_WITH_OTHERS);
+    }
 }
 
 /* Ends the request. `decide` checks the selection, and completes its changes. */
@@ -192,10 +231,12 @@ static void change_mirror(struct api_request *rq,
         return;
     }
     TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
+    json_auto_t *old_volumes = json_deep_copy(json_object_get(s.record, "volumes"));
     json_object_update_new(s.changes, json_pack("{sn sn sn}", "error", "order_error", "failures"));
     if (!request_check_stored(rq, catalog_update(rq->catalog, MIRROR_KIND, key, s.changes)))
         return;
     const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
+    follow_list(m, old_volumes, record);
     mirror_restart(m->mirrors, record);
     api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, record));
 }
@@ -266,7 +307,8 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
 {
     bool offers = json_object_get(rq->body, "to");
     const char *site = json_text(rq->body, offers ? "to" : "from"),
-               *old_site = json_text(s->record, "site");
+               *old_site = json_text(s->record, "site"), *name;
+    json_t *id;
     if (*json_text(s->record, "order"))
         return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
     if (check_action(s, false, ACTION_MIRROR, why) < 0)
@@ -289,8 +331,9 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
         json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
     if (json_object_get(rq->body, "rate_bytes"))
         json_put_count(s->changes, "rate_bytes", json_count(rq->body, "rate_bytes"));
-    if (!json_equal(json_object_get(s->changes, "volumes"), json_object_get(s->record, "volumes")))
-        json_put_flag(s->changes, "has_new_volumes", true);
+    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
+        if (!json_object_get(json_object_get(s->record, "volumes"), name))
+            json_put_flag(s->changes, "has_new_volumes", true);
     return 0;
 }
 
@@ -339,13 +382,14 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
 {
     bool force = json_flag(rq->body, "force"), repeats = json_text_is(s->record, "order", order);
     struct uuid id;
-    if (s->volumes.missing)
-        return why_set(why, "there is no volume %s; see `qbd mirror list`", s->volumes.missing);
-    for (unsigned i = 0; *json_text(s->record, "site") && i < s->volumes.n; i++)
-        if (!mirror_of(s->volumes.at[i]))
-            return why_set(why,
-                           "the mirror has no volume %s; leave it out, or run `qbd mirror add`",
-                           managed_name(s->volumes.at[i]));
+    /* A promotion does without the secondaries that are not created yet. */
+    if (s->volumes.missing &&
+        (s->volumes.n == 0 || !*json_text(s->record, "site") || strcmp(order, "promote") != 0 ||
+         *json_text(json_object_get(s->record, "volumes"), s->volumes.missing)))
+        return why_set(why,
+                       "there is no volume %s; see `qbd mirror list`, and take a lost volume out "
+                       "with `qbd mirror add`",
+                       s->volumes.missing);
     if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
     for (unsigned i = 0; i < s->volumes.n; i++) {
@@ -364,6 +408,8 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
 
 static int decide_demotion(struct api_request *rq, struct selection *s, struct why *why)
 {
+    if (select_mirror(rq, s, why) < 0)
+        return -1;
     if (!*json_text(s->record, "site"))
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
@@ -406,9 +452,9 @@ static int check_companions(const struct manager *m, const struct selection *s, 
 /* A forced promotion needs no record, because the catalog may have been rebuilt. */
 static int decide_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
-    bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
-    if (!s->record && check_companions(rq->manager, s, why) < 0)
+    if ((s->record ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
         return -1;
+    bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
     if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
         (s->record && is_primary))
         return set_order(rq, s, "promote", why);

@@ -21,7 +21,7 @@ static const char *host_volume_name(void *user, const char *key)
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
     if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
-        claim_is_deleted(managed_label(v), v->id))
+        claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v))
         return NULL;
     return managed_name(v);
 }
@@ -34,7 +34,7 @@ static const char *host_paused_name(void *user, const char *key)
     const struct label *label = managed_label(v);
     if (label_is_in_trash(label))
         return label->trash.name;
-    return claim_is_deleted(label, v->id) ? label->name : NULL;
+    return claim_is_deleted(label, v->id) || mirror_pause_of(v) ? label->name : NULL;
 }
 
 static bool host_has_problem(void *user, const char *key)

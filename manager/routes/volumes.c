@@ -120,11 +120,12 @@ void volumes_set_properties(const struct api_request *rq, struct label *label)
     "a volume cannot change between replicas and erasure coding; clone it with --replicas or " \
     "--erasure, and flatten the clone"
 
-/* Schedules and claims refer to a volume's id, and Proxmox VE to its name. The user who renames or
- * deletes the volume is told what that means for them. */
+/* Schedules, mirrors and claims refer to a volume's id, and Proxmox VE to its name. The user who
+ * renames or deletes the volume is told what that means for them. */
 struct referrers {
     char volume[NAME_MAX_BYTES];
     char schedules[SCHEDULES_PER_VOLUME_MAX * (NAME_MAX_BYTES + 2)]; /* Their names, or "". */
+    char site[NAME_MAX_BYTES];                                       /* Of its mirror, or "". */
     bool has_claim;
 };
 
@@ -277,13 +278,14 @@ static void find_referrers(const struct operation *op, struct referrers *ret)
     *ret = (struct referrers){.has_claim = (label->flags & LABEL_CSI) && label_is_visible(label) &&
                                            !claim_is_deleted(label, v->id)};
     TEXT_SET(ret->volume, managed_name(v));
+    TEXT_SET(ret->site, json_text(mirror_of(v), "site"));
     json_array_foreach(schedules, i, schedule)
         if (used < sizeof ret->schedules)
             used += (size_t)snprintf(ret->schedules + used, sizeof ret->schedules - used, "%s%s",
                                      used ? ", " : "", json_text(schedule, "name"));
 }
 
-/* `fate` says what happens to the schedules. */
+/* `fate` says what happens to the schedules and to the rounds of the mirror. */
 static void warn_of_referrers(const struct referrers *r, const char *fate, json_t *warnings)
 {
     if (*r->schedules)
@@ -291,6 +293,11 @@ static void warn_of_referrers(const struct referrers *r, const char *fate, json_
                               json_sprintf("its schedules (%s) %s; a new volume named %s gets no "
                                            "snapshots or backups until you run `qbd schedule set`",
                                            r->schedules, fate, r->volume));
+    if (*r->site)
+        json_array_append_new(
+            warnings, json_sprintf("the rounds of its mirror with site %s %s; that site keeps its "
+                                   "own volume, and a new volume named %s is not mirrored",
+                                   r->site, fate, r->volume));
     if (r->has_claim)
         json_array_append_new(warnings,
                               json_sprintf("the CSI driver manages it, and its claim refers to its "
@@ -304,6 +311,27 @@ static void warn_of_referrers(const struct referrers *r, const char *fate, json_
                                            r->volume));
 }
 
+/* The other site knows the volume only by its former name. */
+static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings)
+{
+    const json_t *record = mirror_of(op->volume);
+    const char *name;
+    json_t *id;
+    if (op->rq->route->handle != route_undelete_volume)
+        return;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        if (group_key_parse(json_string_value(id)) != op->volume->id ||
+            strcmp(name, managed_name(op->volume)) == 0)
+            continue;
+        json_array_append_new(warnings,
+                              json_sprintf("with its new name, the volume has left its mirror with "
+                                           "site %s; see `qbd mirror add`",
+                                           json_text(record, "site")));
+        mirror_take_out(op->manager, record, name);
+        return;
+    }
+}
+
 static void reply_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
@@ -313,6 +341,7 @@ static void reply_altered(struct operation *op)
     json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
     warn_of_level(op, json_object_get(volume, "warnings"));
     warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
+    leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
     api_reply(op->rq, 200, volume);
     view_free(&v);
 }

@@ -91,6 +91,85 @@ static bool has_mixed_roles(const struct mirror_volumes *v)
     return (v->roles & ROLE_BIT(PRIMARY)) && v->roles != ROLE_BIT(PRIMARY);
 }
 
+/* ---- leaving a list ---- */
+
+static void leave_history(struct catalog *c, const char *id)
+{
+    struct schedule_key key = schedule_find_key(c, id, MIRROR_HISTORY);
+    struct schedule s;
+    if (!schedule_find(c, key.text, &s) || !*s.list)
+        return;
+    json_auto_t *rest = json_array();
+    for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
+        if (strcmp(schedule_volume(&s, i).text, id) != 0)
+            json_array_append_new(rest, json_string(schedule_volume(&s, i).text));
+    if (json_array_size(rest) == 0)
+        return;
+    struct schedule_key heir =
+        schedule_key(json_string_value(json_array_get(rest, 0)), MIRROR_HISTORY);
+    if (strcmp(heir.text, key.text) == 0 || schedule_move(c, key, heir) == 0)
+        schedule_update(c, heir.text, json_pack("{so}", "list", schedule_encode_list(rest)));
+}
+
+void mirror_release(struct managed_volume *v)
+{
+    if (!v)
+        return;
+    leave_history(v->manager->term.catalog, group_key(v->id).text);
+    if (managed_label(v)->mirror_role != MIRROR_PRIMARY)
+        mirror_set_pause(v, PAUSE_ALONE);
+}
+
+void mirror_take_out(struct manager *m, const json_t *record, const char *name)
+{
+    char key[NAME_MAX_BYTES];
+    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    uint64_t id = group_key_parse(json_text(volumes, name));
+    TEXT_SET(key, json_text(record, "key"));
+    json_object_del(volumes, name);
+    if (json_object_size(volumes) > 0)
+        mirror_update(m, record, json_pack("{sO}", "volumes", volumes));
+    else
+        catalog_delete(m->term.catalog, MIRROR_KIND, key);
+    mirror_release(id ? managed_peek(m, id) : NULL);
+}
+
+/* The record becomes invalid. */
+static void take_out_if(struct mirrors *all, const struct mirror_state *s,
+                        bool (*leaves)(const struct manager *m, const json_t *record,
+                                       const char *name))
+{
+    json_auto_t *volumes = json_incref(json_object_get(record_of(all, s), "volumes"));
+    const char *name;
+    json_t *id;
+    json_object_foreach(volumes, name, id)
+        if (leaves(all->manager, record_of(all, s), name))
+            mirror_take_out(all->manager, record_of(all, s), name);
+}
+
+static bool is_destroyed(const struct manager *m, const json_t *record, const char *name)
+{
+    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    const struct managed_volume *v = mirror_deleted_volume(m, record, name);
+    if (!v) /* The manager forgets a destroyed volume when no disk reports it any more. */
+        return id && !managed_peek(m, id);
+    return v->record_state == RECORD_DELETED || !label_is_in_trash(managed_label(v));
+}
+
+/* Y13: a volume that has missed an order would return with the opposite role. */
+static bool has_missed_demotion(const struct manager *m, const json_t *record, const char *name)
+{
+    return mirror_deleted_volume(m, record, name);
+}
+
+static bool has_missed_promotion(const struct manager *m, const json_t *record, const char *name)
+{
+    const struct managed_volume *v = mirror_volume(m, record, name);
+    return v ? managed_label(v)->mirror_role != MIRROR_PRIMARY
+             : mirror_deleted_volume(m, record, name) ||
+                   !*json_text(json_object_get(record, "volumes"), name);
+}
+
 /* ---- runs ---- */
 
 static void wake(struct mirrors *all, uint64_t delay_ns)
@@ -140,6 +219,8 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
     struct manager *m = all->manager;
     struct mirror_state *s = mirror_state(all, record);
     struct mirror_volumes volumes = mirror_volumes(m, record);
+    bool has_switched = *json_text(record, "order") && !*error,
+         promotes = json_text_is(record, "order", "promote");
     json_t *changes = json_pack("{so sI}", "error", mirror_error(error), "received_bytes",
                                 (json_int_t)(json_count(record, "received_bytes") + s->run_bytes));
     s->run = (struct group_key){""};
@@ -156,7 +237,10 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
     if (*json_text(record, "order") && !(*error && has_mixed_roles(&volumes)))
         end_order(all, record, error, changes);
     mirror_update(m, record, changes);
-    if (!*error && !*json_text(record_of(all, s), "site")) /* It existed only for its order. */
+    if (has_switched)
+        take_out_if(all, s, promotes ? has_missed_promotion : has_missed_demotion);
+    if (!*error && record_of(all, s) &&
+        !*json_text(record_of(all, s), "site")) /* It existed only for its order. */
         catalog_delete(m->term.catalog, MIRROR_KIND, s->key);
 }
 
@@ -217,6 +301,8 @@ static bool gives_way(const struct manager *m, const struct mirror_state *s,
 static bool wants_round(const struct manager *m, const struct mirror_state *s, const json_t *record)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
+    if (volumes.n_deleted == json_object_size(json_object_get(record, "volumes")))
+        return false;
     if (volumes.roles == ROLE_BIT(PRIMARY))
         return !s->peer_ns || s->peer_is_primary || manager_now(m) - s->peer_ns > PEER_ROLE_NS;
     return !gives_way(m, s, &volumes);
@@ -306,12 +392,16 @@ void mirrors_tick(struct mirrors *all)
     void *next;
     json_object_foreach_safe(catalog_all(m->term.catalog, MIRROR_KIND), next, key, record)
     {
-        mirror_state(all, record);
+        const struct mirror_state *s = mirror_state(all, record);
         if (json_count(record, "synced_ms") > now_ms) /* The wall clock has gone back. */
             mirror_update(m, record, json_pack("{sI}", "synced_ms", (json_int_t)now_ms));
+        take_out_if(all, s, is_destroyed);
     }
-    for (uint32_t i = 0; (v = managed_next(m, &i));)
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
         free_snapshot(all, v);
+        if (managed_has_label(v) && managed_label(v)->mirror_role == MIRROR_PRIMARY)
+            mirror_set_pause(v, PAUSE_NONE);
+    }
     if (!list_empty(&all->states))
         wake(all, 0);
 }
@@ -349,19 +439,32 @@ void mirrors_free(struct mirrors *all)
 
 /* ---- descriptions ---- */
 
+static bool is_all_paused(const struct mirror_volumes *volumes)
+{
+    return volumes->n == 0 && !volumes->missing;
+}
+
 static json_t *describe_volumes(const struct manager *m, const json_t *record,
                                 const struct mirror_volumes *volumes)
 {
     char list[MIRROR_VOLUMES_MAX * NAME_MAX_BYTES + 1] = "";
-    json_t *names = json_array(), *diverged = json_array(), *missing = json_array(), *id;
+    json_t *names = json_array(), *diverged = json_array(), *missing = json_array();
+    json_t *paused = json_array(), *id;
     const char *name;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
-        const char *shown = v ? managed_name(v) : name;
+        const struct managed_volume *deleted = mirror_deleted_volume(m, record, name);
+        /* Another volume may have the former name of a deleted one. */
+        const char *shown = deleted ? managed_name(deleted) : name;
+        bool is_paused = deleted || (v && mirror_has_left_behind(record, v));
         size_t len = strlen(list);
-        snprintf(list + len, sizeof list - len, "%s%s", len ? "," : "", shown);
-        json_array_append_new(names, json_string(shown));
-        if (!v)
+        if (is_paused)
+            json_array_append_new(paused, json_string(shown));
+        if (!is_paused || is_all_paused(volumes)) {
+            snprintf(list + len, sizeof list - len, "%s%s", len ? "," : "", shown);
+            json_array_append_new(names, json_string(shown));
+        }
+        if (!v && !deleted)
             json_array_append_new(missing, json_string(shown));
         for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
             if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
@@ -370,10 +473,10 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
     const char *role = has_mixed_roles(volumes)              ? "mixed"
                        : volumes->roles == ROLE_BIT(PRIMARY) ? "primary"
                        : volumes->roles == ROLE_BIT(DEMOTED) ? "demoted"
-                       : volumes->n                          ? "secondary"
+                       : volumes->n + volumes->n_alone       ? "secondary"
                                                              : "unknown";
-    return json_pack("{ss so ss so so}", "name", list, "volumes", names, "role", role, "diverged",
-                     diverged, "missing_volumes", missing);
+    return json_pack("{ss so ss so so so}", "name", list, "volumes", names, "role", role,
+                     "diverged", diverged, "missing_volumes", missing, "paused_volumes", paused);
 }
 
 /* Returns why the mirror makes no progress, or null. */
@@ -414,6 +517,7 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     /* Rounds that always fail make progress too, but must not count as a start forever. */
     bool keeps_failing = is_starting && json_count(record, "failures") >= FAILURES_MAX;
     bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*json_text(record, "site");
+    bool is_paused = is_all_paused(&volumes);
     bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
                    now_ns - s->peer_ns < PEER_ROLE_NS;
     json_t *o = describe_volumes(m, record, &volumes);
@@ -421,16 +525,20 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     json_object_set_new(o, "site", json_text_or_null(json_text(record, "site")));
     json_put_text(o, "state",
                   has_two       ? "two_primaries"
+                  : is_paused   ? "paused"
                   : is_behind   ? "behind"
                   : is_starting ? "starting"
                                 : "ok");
     json_object_set_new(o, "lag_seconds",
-                        synced_ms ? json_integer((json_int_t)lag_s) : json_null());
+                        synced_ms && !is_paused ? json_integer((json_int_t)lag_s) : json_null());
     json_put_count(o, "every_seconds", every_s);
     json_put_count(o, "rate_bytes", json_count(record, "rate_bytes"));
     json_put_count(o, "round_bytes", json_count(record, "round_bytes"));
     json_put_count(o, "received_bytes", json_count(record, "received_bytes") + s->run_bytes);
-    json_object_set_new(o, "error", find_cause(m, record, s, volumes.roles, is_behind));
+    json_object_set_new(o, "error",
+                        is_paused && !volumes.n_alone
+                            ? json_null()
+                            : find_cause(m, record, s, volumes.roles, is_behind));
     json_object_set_new(o, "order", json_text_or_null(json_text(record, "order")));
     json_object_set_new(o, "order_error", json_text_or_null(json_text(record, "order_error")));
     return o;

@@ -8,6 +8,7 @@
 #include "manager/control/mirror.h"
 #include "manager/schedule/launcher.h"
 
+#define MIRROR_HISTORY "history" /* The schedule that a run sets at a secondary. */
 #define MIRROR_EVERY_MIN_S 5u
 #define MIRROR_EVERY_MAX_S 604800u
 
@@ -51,6 +52,11 @@ void mirror_restart(struct mirrors *all, const json_t *record);
 void mirror_end_run(struct mirrors *all, const json_t *record, const char *error);
 /* Like catalog_update(). The bounds of all members make it fit. The record becomes invalid. */
 void mirror_update(struct manager *m, const json_t *record, json_t *changes);
+/* Takes a volume out of the list and out of the history, and removes a mirror that has no other
+ * volume. The volume keeps its data and its snapshots. The record becomes invalid. */
+void mirror_take_out(struct manager *m, const json_t *record, const char *name);
+/* The same for a volume that the caller has already taken out of the record. `v` may be NULL. */
+void mirror_release(struct managed_volume *v);
 /* Adds a failed round to the changes of the record. */
 void mirror_count_failure(const json_t *record, json_t *changes);
 /* Returns a text from a run or from the other site as a record stores it, or null for "". */

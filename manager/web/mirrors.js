@@ -8,7 +8,8 @@ import { action, badge, card, empty, heading, list, muted, prose, show } from ".
 import { Source } from "./state.js";
 import { parseRedundancy } from "./volume_actions.js";
 
-const TONES = { ok: "ok", starting: "busy", behind: "warning", two_primaries: "error" };
+const TONES = { ok: "ok", starting: "busy", paused: "busy", behind: "warning",
+    two_primaries: "error" };
 
 function addSite() {
     ask({
@@ -44,8 +45,10 @@ function setMirror(old) {
         title: old ? `Change the mirror of ${old.name}` : "Add a mirror",
         confirm: "Save",
         body: () => [
-            field("Volumes", { name: "volumes", value: old?.name },
-                "Such as db,wal. Add them at the primary first, and then at the other site."),
+            field("Volumes", { name: "volumes",
+                value: old && [...new Set([...old.volumes, ...old.paused_volumes])].join() },
+            "Such as db,wal. Add them at the primary first, and then at the other site. " +
+                "A volume that you leave out is no longer mirrored."),
             choice("Direction", "direction", old && old.role !== "primary" ? "from" : "to",
                 [["to", "To the other site"], ["from", "From the other site"]]),
             field("Other site", { name: "site", value: old?.site }),
@@ -109,8 +112,9 @@ function mirrorActions(m) {
     ];
 }
 
-function remarks({ name, site, error, order, order_error: orderError }) {
+function remarks({ name, site, error, order, order_error: orderError, paused_volumes: paused }) {
     return [h("span.name", name), site && muted(` with site ${site}`),
+        paused.length > 0 && h("p.remark", `Paused after a deletion: ${paused.join(", ")}`),
         order && h("p.remark", `The order to ${order} is under way.`),
         orderError && h("p.remark", "The last order has failed: ", prose(orderError)),
         error && h("p.remark", prose(error))];

@@ -330,6 +330,8 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
     json_array_foreach(in->mirrors, i, m) {
         const char *name = json_text(m, "name");
         const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
+        const char *paused =
+            json_string_value(json_array_get(json_object_get(m, "paused_volumes"), 0));
         const json_t *diverged = json_array_get(json_object_get(m, "diverged"), 0);
         if (json_text_is(m, "state", "two_primaries"))
             problems_add(p, HEALTH_ERROR, "mirror_two_primaries", first,
@@ -342,6 +344,13 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                          "Remove the cause, and the mirror continues by itself. `qbd mirror list` "
                          "shows the lag at each site.",
                          "the mirror of %s is behind: %s", name, json_text(m, "error"));
+        if (paused && json_text_is(m, "role", "secondary"))
+            problems_add(p, HEALTH_WARNING, "mirror_paused", paused,
+                         "Run `qbd volume undelete` at the site that has deleted it, or destroy it "
+                         "there. Until then, its copy and its history stay as they are.",
+                         "the mirror with site %s pauses for volume %s, because that is in the "
+                         "trash or has had no round since its return; a promotion leaves it out",
+                         json_text(m, "site"), paused);
         if (diverged)
             problems_add(
                 p, HEALTH_WARNING, "mirror_diverged", first,

@@ -238,7 +238,7 @@ static void put_mirrors(struct page *p)
         struct metric_labels labels = metrics_label(&p->cluster, "volume", first);
         labels = metrics_label(&labels, "site", json_text(m, "site"));
         put(p, METRIC_MIRROR_OK, &labels,
-            has_text(m, "state", "ok") || has_text(m, "state", "starting"));
+            !has_text(m, "state", "behind") && !has_text(m, "state", "two_primaries"));
         put_table(p, METRICS_MIRROR, &labels, m);
     }
 }

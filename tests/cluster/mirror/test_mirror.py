@@ -74,8 +74,8 @@ def revoke_and_remove(t, a, b):
         a.qbd("cluster", "token", "--revoke", token["id"])
     wait_until("the round fails", lambda: "revoked" in b.qbd("mirror", "list").stdout, 60, 0.5)
     refused(b.qbd("mirror", "promote", "db,wal", check=False), "use --force")
-    refused(b.qbd("mirror", "remove", "db", check=False), "name exactly those")
-    b.qbd("mirror", "remove", "wal,db")
+    refused(b.qbd("mirror", "remove", "db,test-db", check=False), "no volume test-db")
+    require("db,wal" in b.qbd("mirror", "remove", "wal").stdout, "it does not name the mirror")
     b.qbd("site", "remove", "a")
     b.qbd("mirror", "promote", "db,wal", "--force")
     require_equal(t, a, b, ["db", "wal"])
@@ -86,8 +86,13 @@ def create_a_single_copy(t, a, b):
     a.qbd("mirror", "add", "small", "--to", "b")
     refused(b.qbd("mirror", "add", "small", "--from", "a", check=False), "--replicas")
     b.qbd("mirror", "add", "small", "--from", "a", "--replicas", 1)
-    b.qbd("mirror", "remove", "small")
-    b.qbd("volume", "delete", "small", "--yes")
+    a.qbd("volume", "create", "extra", "1M")
+    a.qbd("mirror", "add", "small,extra", "--to", "b")
+    require("extra has left" in a.qbd("mirror", "add", "small", "--to", "b").stderr, "no warning")
+    require("site b pause for it" in a.qbd("volume", "delete", "small", "--yes").stderr, "silent")
+    require("is paused" in a.qbd("mirror", "list").stdout, "the list does not show the pause")
+    b.qbd("volume", "delete", "small", "--now", "--yes")
+    wait_until("the mirror ends with its volume", lambda: len(b.json("mirror", "list")) == 1)
 
 
 def scenario(t):

@@ -27,10 +27,10 @@ EXPECTED = {
     "roll back": (KEPT, KEPT, KEPT, KEPT),
     "replace": (REFUSED, SAID, SAID, SAID),
     "delete a snapshot": (KEPT, KEPT, KEPT, KEPT),
-    "undelete": (REFUSED, KEPT, KEPT, KEPT),
-    "convert": (REFUSED, SAID, SAID, SAID),
+    "undelete": (KEPT, KEPT, KEPT, KEPT),
+    "convert": (SAID, SAID, SAID, SAID),
     "restore beside it": (KEPT, KEPT, KEPT, KEPT),
-    "restore in its place": (REFUSED, SAID, SAID, SAID),
+    "restore in its place": (SAID, SAID, SAID, SAID),
 }
 
 
@@ -118,7 +118,7 @@ class Mirrored:
 
     def end(self):
         for site in self.a, self.b:
-            site.qbd("mirror", "remove", self.list, "--yes")
+            site.qbd("mirror", "remove", f"{self.name}-wal")
 
 
 class Scheduled:

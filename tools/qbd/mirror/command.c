@@ -87,19 +87,53 @@ static json_t *list_argument(struct invocation *in)
     return names;
 }
 
-/* Replaces *mirror with the mirror of that volume, or with NULL if there is none. */
-static int fetch_mirror(struct invocation *in, const json_t *names, json_t **mirror)
+static bool has_volume(const json_t *mirror, const char *name)
+{
+    return json_has_text(json_object_get(mirror, "volumes"), name) ||
+           json_has_text(json_object_get(mirror, "paused_volumes"), name);
+}
+
+/* Returns the mirror of the first of these volumes that has one, or NULL. */
+static json_t *find_mirror(json_t *all, const json_t *names)
+{
+    json_t *mirror;
+    size_t i;
+    for (size_t k = 0; k < json_array_size(names); k++)
+        json_array_foreach(all, i, mirror)
+            if (*output_text(mirror, "id") &&
+                has_volume(mirror, json_string_value(json_array_get(names, k))))
+                return mirror;
+    return NULL;
+}
+
+/* Replaces *mirror with its present state, or with NULL if it was removed. */
+static int refresh_mirror(struct invocation *in, json_t **mirror)
 {
     json_auto_t *all = cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/mirrors");
+    json_auto_t *old = *mirror;
     json_t *one;
     size_t i;
-    json_decref(*mirror);
     *mirror = NULL;
     json_array_foreach(all, i, one)
-        if (!*mirror && json_has_text(json_object_get(one, "volumes"),
-                                      json_string_value(json_array_get(names, 0))))
+        if (json_text_is(one, "id", output_text(old, "id")))
             *mirror = json_incref(one);
     return all ? 0 : -1;
+}
+
+static void warn_of_departures(struct invocation *in, json_t *before, json_t *after)
+{
+    json_auto_t *names = json_array();
+    json_t *name;
+    size_t i;
+    json_array_extend(names, json_object_get(before, "volumes"));
+    json_array_foreach(json_object_get(before, "paused_volumes"), i, name)
+        json_add_unique(names, json_incref(name));
+    json_array_foreach(names, i, name)
+        if (after && !has_volume(after, json_string_value(name)))
+            fprintf(stderr,
+                    "%s: warning: volume %s has left the mirror and its history; it keeps its "
+                    "role, its data and its snapshots\n",
+                    in->name, json_string_value(name));
 }
 
 /* A misspelled name must not stall the other volumes of the mirror. */
@@ -110,6 +144,8 @@ static int withdraw_missing(struct invocation *in, json_t *mirror)
     json_array_foreach(json_object_get(mirror, "volumes"), i, name)
         if (!json_has_text(json_object_get(mirror, "missing_volumes"), json_string_value(name)))
             json_array_append(existing, name);
+    json_array_foreach(json_object_get(mirror, "paused_volumes"), i, name)
+        json_array_append(existing, name);
     json_auto_t *body =
         json_pack("{so ss}", "volumes", existing, "from", output_text(mirror, "site"));
     json_t *reply =
@@ -130,6 +166,9 @@ static int add_mirror(struct invocation *in)
     if (every && parse_duration(every, &every_ns) < 0)
         options_fail("--every needs a time such as 10s or 5m");
     json_auto_t *names = list_argument(in);
+    json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
+    if (!all)
+        return -1;
     json_t *body = json_pack("{sO ss* ss* ss* ss*}", "volumes", names, "to", to, "from", from,
                              "class", in->option[VERB_CLASS], "erasure", in->option[VERB_ERASURE]);
     if (in->option[VERB_REPLICAS])
@@ -139,11 +178,12 @@ static int add_mirror(struct invocation *in)
     if (rate)
         json_put_count(body, "rate_bytes", in->number.rate_bytes);
     json_auto_t *mirror = json_incref(verb_call(in, "POST", body, "/v1/mirrors"));
+    warn_of_departures(in, find_mirror(all, names), mirror);
     while (json_array_size(json_object_get(mirror, "missing_volumes")) > 0) {
         if (*output_text(mirror, "error"))
             return withdraw_missing(in, mirror);
         clock_sleep_ms(POLL_MS);
-        if (fetch_mirror(in, names, &mirror) == 0 && !mirror)
+        if (refresh_mirror(in, &mirror) == 0 && !mirror)
             why_set(&in->why, "the mirror was removed meanwhile");
     }
     if (to)
@@ -182,37 +222,41 @@ static int list_mirrors(struct invocation *in)
         put_duration(mirror, "every", "every_seconds");
     }
     output_table(all, columns);
-    json_array_foreach(all, i, mirror)
+    json_array_foreach(all, i, mirror) {
+        json_t *name;
+        size_t k;
         if (*output_text(mirror, "error"))
             printf("\n%s: %s\n", output_text(mirror, "name"), output_text(mirror, "error"));
+        json_array_foreach(json_object_get(mirror, "paused_volumes"), k, name)
+            printf("\n%s: volume %s is paused after a deletion, and gets no rounds\n",
+                   output_text(mirror, "name"), json_string_value(name));
+    }
     return 0;
 }
 
 static int remove_mirror(struct invocation *in)
 {
     json_auto_t *names = list_argument(in);
-    json_auto_t *mirror = NULL;
-    if (cluster_open(&in->cluster, &in->where, &in->why) < 0 ||
-        fetch_mirror(in, names, &mirror) < 0)
-        return -1;
-    if (!*output_text(mirror, "id"))
-        return why_set(&in->why, "%s has no mirror; see qbd mirror list", in->argument[0]);
-    const json_t *all = json_object_get(mirror, "volumes");
-    for (size_t i = 0; i < json_array_size(all); i++)
-        if (json_array_size(all) != json_array_size(names) ||
-            !json_has_text(names, json_string_value(json_array_get(all, i))))
-            return why_set(&in->why, "the mirror has the volumes %s; name exactly those",
-                           output_text(mirror, "name"));
+    json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors"), *mirror = find_mirror(all, names),
+           *name;
+    size_t i;
+    if (!mirror)
+        return all ? why_set(&in->why, "%s has no mirror; see qbd mirror list", in->argument[0])
+                   : -1;
+    json_array_foreach(names, i, name)
+        if (!has_volume(mirror, json_string_value(name)))
+            return why_set(&in->why, "the mirror of %s has no volume %s; leave it out",
+                           output_text(mirror, "name"), json_string_value(name));
     return output_result(
         in, verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
-        "removed the mirror of %s at this site%s", in->argument[0],
+        "removed the mirror of %s at this site%s", output_text(mirror, "name"),
         json_text_is(mirror, "role", "primary")
             ? ""
             : "; the volumes stay secondaries until you delete them, or promote them with --force");
 }
 
 /* Returns 0 when the order has ended, and -1 if it has failed or is stuck. */
-static int await_order(struct invocation *in, const json_t *names, json_t **mirror)
+static int await_order(struct invocation *in, json_t **mirror)
 {
     struct meter meter = {stderr, .interval_ms = METER_LINE_MS};
     uint64_t before = json_count(*mirror, "received_bytes"), began_ms = clock_now_ms();
@@ -224,7 +268,7 @@ static int await_order(struct invocation *in, const json_t *names, json_t **mirr
                 &meter, "waiting; received %s",
                 units_size(max_u64(json_count(*mirror, "received_bytes"), before) - before).s);
         clock_sleep_ms(POLL_MS);
-        err = fetch_mirror(in, names, mirror);
+        err = refresh_mirror(in, mirror);
     }
     meter_erase(&meter);
     if (err)
@@ -244,8 +288,9 @@ static int give_order(struct invocation *in)
     json_t *accepted = verb_call(in, "POST", json_pack("{sO sb}", "volumes", names, "force", force),
                                  "/v1/mirrors/%s", in->verb->name);
     json_auto_t *mirror = json_incref(accepted);
-    if (!mirror || await_order(in, names, &mirror) < 0)
+    if (!mirror || await_order(in, &mirror) < 0)
         return -1;
+    warn_of_departures(in, accepted, mirror);
     if (!mirror) { /* Only primaries are in no list. */
         mirror = json_copy(accepted);
         json_object_update_new(mirror,
@@ -257,9 +302,9 @@ static int give_order(struct invocation *in)
     if (promotes && json_text_is(accepted, "role", "primary"))
         return output_result(in, mirror,
                              "this site was already the primary of %s, so nothing was fetched",
-                             in->argument[0]);
+                             output_text(mirror, "name"));
     return output_result(
-        in, mirror, "%sd %s; %s", in->verb->name, in->argument[0],
+        in, mirror, "%sd %s; %s", in->verb->name, output_text(mirror, "name"),
         !promotes ? "this site follows the other one as soon as that is the primary"
         : force   ? "if the old primary returns, demote it before its applications start"
                   : "no write was lost");
@@ -275,7 +320,7 @@ int command_mirror(int argc, char **argv)
              "LIST is one volume, or several as in db,wal. Run the command with --to at the "
              "primary, and then with --from at the other site, where it creates the secondaries. "
              "--every (default: 1m) and --rate count at the secondary. Run it again to change "
-             "them, or to add a volume."},
+             "them, or with a longer or shorter list."},
         {"list", "", "List the mirrors and their lag", list_mirrors,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"demote", "LIST", "End the role of primary", give_order,

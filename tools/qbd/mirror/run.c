@@ -6,10 +6,11 @@
  *   here, there   the counts of recoveries of both sites at the last round
  *   verified_s    the time whose slice of the volumes was compared last
  *   repairs       a comparison has found a difference, so the next round uses no base
- *   history       the number of volumes for which the schedule was set */
+ *   history       a checksum of the volumes for which the schedule was set */
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "tools/qbd/mirror/run_internal.h"
 
@@ -126,6 +127,24 @@ static bool was_recovered(struct run *r, enum side side)
     return count_recoveries(r, side) != json_count(r->memory, side == HERE ? "here" : "there");
 }
 
+/* Keeps the volumes for which `takes_part` holds, and derives what depends on all of them. */
+static void select_volumes(struct run *r, bool (*takes_part)(const struct run_volume *v))
+{
+    unsigned n = 0;
+    json_array_clear(r->names);
+    for_each_volume(v, r) {
+        if (takes_part && !takes_part(v))
+            continue;
+        json_array_append_new(r->names, json_string(v->name));
+        r->volume[n++] = *v;
+    }
+    r->n = n;
+    for_each_volume(v, r)
+        v->contents =
+            has_role(v, HERE, MIRROR_RECEIVING) || was_recovered(r, HERE) ? "" : last_id(v, HERE);
+    r->newest = find_newest_common(r);
+}
+
 static int list_here(struct run *r, struct why *why)
 {
     json_t *listing = step(r, HERE, "list", json_object(), why), *id;
@@ -135,22 +154,19 @@ static int list_here(struct run *r, struct why *why)
     r->listing[HERE] = listing;
     r->record = json_object_get(listing, "mirror");
     json_object_update_missing(r->memory, json_object_get(r->record, "memory"));
-    json_array_clear(r->names);
     r->n = 0;
     json_object_foreach(json_object_get(r->record, "volumes"), name, id) {
+        if (json_has_text(json_object_get(listing, "deleted"), name))
+            continue;
         assert(r->n < MIRROR_VOLUMES_MAX);
         struct run_volume *v = &r->volume[r->n++];
         *v = (struct run_volume){.name = name, .contents = "", .base = ""};
         v->at[HERE] = json_object_get(json_object_get(listing, "volumes"), name);
         v->size_blocks = json_count(v->at[HERE], "size_blocks");
         TEXT_SET(v->token, json_text(v->at[HERE], "token"));
-        json_array_append_new(r->names, json_string(name));
     }
-    for_each_volume(v, r)
-        if (!has_role(v, HERE, MIRROR_RECEIVING) && !was_recovered(r, HERE))
-            v->contents = last_id(v, HERE);
-    r->newest = find_newest_common(r);
-    return r->n > 0 ? 0 : why_set(why, "the mirror was removed");
+    select_volumes(r, NULL);
+    return r->n > 0 ? 0 : why_set(why, "the mirror was removed, or its volumes were deleted");
 }
 
 /* The base is not newer than r->newest, so the other site keeps only one snapshot. */
@@ -167,19 +183,34 @@ static const char *find_base(const struct run *r, const struct run_volume *v)
     return base;
 }
 
-static int list_there(struct run *r, struct why *why)
+static int ask_for_listing(struct run *r, struct why *why)
 {
-    const char *site = json_text(r->record, "site");
     r->listing[THERE] =
         step(r, THERE, "list",
              json_pack("{sb}", "is_primary", count_role(r, HERE, MIRROR_PRIMARY) > 0), why);
-    if (!r->listing[THERE])
-        return -1;
-    for_each_volume(v, r) {
+    for_each_volume(v, r)
         v->at[THERE] = json_object_get(json_object_get(r->listing[THERE], "volumes"), v->name);
+    return r->listing[THERE] ? 0 : -1;
+}
+
+static int check_listing(struct run *r, struct why *why)
+{
+    const char *site = json_text(r->record, "site");
+    for_each_volume(v, r) {
+        if (!v->at[THERE] && json_has_text(json_object_get(r->listing[THERE], "deleted"), v->name))
+            return why_set(why,
+                           "site %s has volume %s in its trash; run `qbd volume undelete` there",
+                           site, v->name);
+        if (*json_text(r->listing[THERE], "name"))
+            return why_set(why,
+                           "site %s does not offer these volumes; run `qbd mirror add` there, with "
+                           "the same list and --to %.63s",
+                           site, json_text(r->listing[THERE], "name"));
         if (!json_is_array(rows_of(v, THERE)) ||
             json_array_size(rows_of(v, THERE)) > TABLE_ROWS_MAX)
-            return why_set(why, "site %s has no volume %s", site, v->name);
+            return why_set(why,
+                           "site %s does not offer volume %s; run `qbd mirror add` there first",
+                           site, v->name);
         if (v->at[HERE] &&
             json_count(v->at[HERE], "sector_bytes") != json_count(v->at[THERE], "sector_bytes"))
             return why_set(why,
@@ -191,9 +222,48 @@ static int list_there(struct run *r, struct why *why)
     return 0;
 }
 
+static int list_there(struct run *r, struct why *why)
+{
+    return ask_for_listing(r, why) < 0 ? -1 : check_listing(r, why);
+}
+
+/* A name that neither site has is a mistake, which check_listing() reports. */
+static bool is_offered(const struct run_volume *v)
+{
+    return v->at[THERE] || !v->at[HERE];
+}
+
+static bool is_followed(struct run *r)
+{
+    return count_role(r, THERE, MIRROR_RECEIVING) + count_role(r, THERE, MIRROR_COMPLETE) > 0;
+}
+
+/* Y13: like list_there(), but the run goes on without the volumes that its source no longer offers.
+ * The manager learns of them before a round leaves them behind. */
+static int list_offered(struct run *r, struct why *why)
+{
+    json_auto_t *remaining = json_array();
+    if (ask_for_listing(r, why) < 0)
+        return -1;
+    if (count_role(r, HERE, MIRROR_PRIMARY) > 0 || is_followed(r))
+        return check_listing(r, why);
+    for_each_volume(v, r)
+        if (v->at[THERE])
+            json_array_append_new(remaining, json_string(v->name));
+    if (json_array_size(remaining) < json_object_size(json_object_get(r->record, "volumes")) &&
+        !step(r, HERE, "pause",
+              json_pack("{sO sO*}", "remaining", remaining, "deleted",
+                        json_object_get(r->listing[THERE], "deleted")),
+              why))
+        return -1;
+    if (json_array_size(remaining) > 0)
+        select_volumes(r, is_offered);
+    return check_listing(r, why);
+}
+
 static int list_both(struct run *r, struct why *why)
 {
-    return list_here(r, why) < 0 ? -1 : list_there(r, why);
+    return list_here(r, why) < 0 ? -1 : list_offered(r, why);
 }
 
 static int check_one_instant(struct run *r, struct why *why)
@@ -202,8 +272,8 @@ static int check_one_instant(struct run *r, struct why *why)
         if (is_established(v) && (!*r->newest || (has_role(v, HERE, MIRROR_DEMOTED) &&
                                                   strcmp(last_id(v, HERE), r->newest) != 0)))
             return why_set(why,
-                           "volume %s has no snapshot of the same instant as the others; remove "
-                           "the mirror, and give it a mirror of its own or delete it",
+                           "volume %s has no snapshot of the same instant as the others; shorten "
+                           "the list with `qbd mirror add`, or remove the mirror",
                            v->name);
     return 0;
 }
@@ -424,7 +494,9 @@ static int report_round(struct run *r, const uint64_t synced_ms[2], struct why *
     json_auto_t *body = json_pack("{sI sI}", "bytes", (json_int_t)r->bytes, "every_s",
                                   (json_int_t)json_count(r->listing[HERE], "every_s"));
     json_put_count(body, "synced_ms", synced_ms[HERE]);
-    if (!step(r, HERE, "report", json_copy(body), why))
+    json_t *local = json_copy(body);
+    json_object_set_new(local, "current", json_copy(r->names));
+    if (!step(r, HERE, "report", local, why))
         return -1;
     json_put_count(body, "synced_ms", synced_ms[THERE]);
     step(r, THERE, "report", json_copy(body), &ignored);
@@ -460,11 +532,15 @@ static const json_t *find_history(const json_t *schedules, const char *id)
     return NULL;
 }
 
-/* The other site cannot delete these snapshots. An operator's choices for the schedule stay. */
+/* The other site cannot delete these snapshots. An operator's choices for the schedule stay,
+ * and so does its deletion. The manager takes out the volumes that leave the list. */
 static int keep_history(struct run *r, struct why *why)
 {
     char path[2 * NAME_MAX_BYTES];
-    if (json_count(r->memory, "history") == r->n)
+    uint64_t checksum = 0;
+    for_each_volume(v, r)
+        checksum += crc32c(json_text(v->at[HERE], "id"), strlen(json_text(v->at[HERE], "id")));
+    if (json_count(r->memory, "history") == checksum)
         return 0;
     json_auto_t *all = r->io->call(r->io, 0, "GET", "/v1/schedules", NULL, why);
     json_auto_t *body = json_pack("{ss si s[]}", "every", "1h", "keep", 48, "volume_ids");
@@ -479,7 +555,7 @@ static int keep_history(struct run *r, struct why *why)
         else
             json_array_append(ids, json_object_get(v->at[HERE], "id"));
     }
-    if (json_array_size(ids) > 0) {
+    if (json_array_size(ids) > 0 && (existing || !json_count(r->memory, "history"))) {
         if (existing)
             extend_schedule(body, existing);
         snprintf(path, sizeof path, "/v1/volumes/%s/schedule?name=history",
@@ -488,7 +564,7 @@ static int keep_history(struct run *r, struct why *why)
         if (!reply)
             return -1;
     }
-    json_put_count(r->memory, "history", r->n);
+    json_put_count(r->memory, "history", checksum);
     return 0;
 }
 
@@ -602,11 +678,9 @@ static int follow(struct run *r, struct why *why)
     unsigned n_primaries = count_role(r, HERE, MIRROR_PRIMARY);
     if (n_primaries > 0 && n_primaries < r->n)
         return why_set(why, "only some volumes are primaries; repeat the promotion or demotion");
-    if (list_there(r, why) < 0)
+    if (list_offered(r, why) < 0)
         return -1;
-    bool is_followed =
-        count_role(r, THERE, MIRROR_RECEIVING) + count_role(r, THERE, MIRROR_COMPLETE) > 0;
-    if (n_primaries > 0 || (is_followed && count_role(r, HERE, MIRROR_DEMOTED) == r->n))
+    if (n_primaries > 0 || (is_followed(r) && count_role(r, HERE, MIRROR_DEMOTED) == r->n))
         return 0;
     int n_rounds = create_secondaries(r, why) < 0 ? -1 : catch_up(r, why);
     if (n_rounds < 0 || (n_rounds > 0 && list_both(r, why) < 0))
@@ -615,6 +689,11 @@ static int follow(struct run *r, struct why *why)
 }
 
 /* ---- orders ---- */
+
+static bool is_current(const struct run_volume *v)
+{
+    return !json_flag(v->at[HERE], "is_left_behind");
+}
 
 static int demote(struct run *r, struct why *why)
 {
@@ -652,7 +731,7 @@ static int check_still_demoted(struct run *r, struct why *why)
 /* Y7: a planned promotion first fetches the last writes from a demoted site. */
 static int prepare_switch(struct run *r, struct why *why)
 {
-    if (list_there(r, why) < 0)
+    if (list_offered(r, why) < 0)
         return why_append(why, "if that site is lost, use --force");
     if (count_role(r, THERE, MIRROR_DEMOTED) < r->n)
         return why_set(why,
@@ -664,7 +743,10 @@ static int prepare_switch(struct run *r, struct why *why)
                        "the mirror has more volumes at site %s; run `qbd mirror add` here with the "
                        "list that `qbd mirror list` shows there",
                        json_text(r->record, "site"));
-    return catch_up(r, why) < 0 || list_here(r, why) < 0 ? -1 : check_still_demoted(r, why);
+    if (create_secondaries(r, why) < 0 || catch_up(r, why) < 0 || list_here(r, why) < 0)
+        return -1;
+    select_volumes(r, is_current);
+    return check_still_demoted(r, why);
 }
 
 /* Y10: all volumes return to the newest snapshot that all have. Newer snapshots are deleted, so
@@ -687,12 +769,17 @@ static int promote(struct run *r, struct why *why)
     bool has_begun = count_role(r, HERE, MIRROR_PRIMARY) > 0;
     if (!has_begun && !json_flag(r->record, "force") && prepare_switch(r, why) < 0)
         return -1;
+    /* A mirror leaves its new volumes out. Without one, the operator has named each volume. */
+    select_volumes(r, is_current);
     for_each_volume(v, r)
-        if (!is_established(v) && !has_role(v, HERE, MIRROR_PRIMARY))
+        if (!is_established(v) && !has_role(v, HERE, MIRROR_PRIMARY) &&
+            (!*json_text(r->record, "site") || (!*r->newest && !has_begun)))
             return why_set(why,
                            "volume %s has not ended its first round, so it has no usable data; "
-                           "leave it out of the list",
+                           "run `qbd mirror remove`, and promote only the other volumes",
                            v->name);
+    if (r->n == 0)
+        return why_set(why, "all volumes of the mirror are paused; see `qbd mirror list`");
     if (check_one_instant(r, why) < 0)
         return -1;
     /* The new tokens prove that the listing is still true, and end the commands of earlier runs. */

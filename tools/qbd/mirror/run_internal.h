@@ -24,7 +24,7 @@ struct run {
     json_t *replies; /* It keeps the replies into which the other fields point. */
     json_t *listing[2];
     json_t *record; /* Of the mirror (manager/control/mirror.h). */
-    json_t *names;  /* An array of the volumes' names. */
+    json_t *names;  /* An array of the names of the volumes that take part. */
     json_t *memory;
     unsigned n;
     struct run_volume volume[MIRROR_VOLUMES_MAX];
