@@ -5,7 +5,7 @@ with *qbd site add* first. A secondary admits no client, and *qbd volume clone* 
 complete round.
 
 The leading manager carries out *promote* and *demote*, so they continue if the command is
-interrupted. Both can be given again.
+interrupted. Both can be given again. In all commands but *add*, any volume names its whole mirror.
 
 # EXAMPLES
 

@@ -105,6 +105,7 @@ static void reply_listing(struct operation *op)
     json_t *reply = json_pack("{so sO sI}", "volumes", volumes, "deleted", deleted, "now_ms",
                               (json_int_t)l->began_ms);
     volumes = NULL;
+    json_put_flag(reply, "has_order", *json_text(record, "order"));
     if (!op->rq->site[0]) {
         json_object_set_new(reply, "mirror", json_deep_copy(record));
         json_put_count(reply, "every_s", mirror_every_s(m, record));

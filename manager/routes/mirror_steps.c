@@ -223,6 +223,7 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
         operation_start(rq, sizeof *s, "%s volume %s", steps[i].action, managed_name(v));
     (void)!snapshot_id_parse(json_text(rq->body, "snapshot"), &s->id);
     s->edit = steps[i].edit;
+    mirror_state(rq->manager->mirrors, record)->has_promoted |= s->edit == promote_volume;
     s->token = manager_draw_token(rq->manager);
     s->op.change.flags = s->edit != demote_volume || json_flag(record, "force") ? COMMAND_FORCE : 0;
     s->op.change.only_checks = json_flag(rq->body, "dry_run");
@@ -463,6 +464,17 @@ static void take_site_report(struct api_request *rq, const json_t *record, struc
     mirror_update(rq->manager, record, changes);
 }
 
+/* Y7: from now on, this site cannot take its demotion back without the other one. */
+static void hand_over(struct api_request *rq, const json_t *record)
+{
+    if (*json_text(record, "order")) {
+        api_fail(rq, 409, "refused", "it is calling the switch off, or its demotion is unfinished");
+        return;
+    }
+    mirror_update(rq->manager, record, json_pack("{sn}", "may_call_off"));
+    api_reply_when_durable(rq, 200, json_object());
+}
+
 /* Returns the mirror that offers all volumes of the request to the caller, or NULL. For a listing,
  * some of them suffice, so that the caller can learn of a shorter list. */
 static const json_t *find_offer(const struct api_request *rq)
@@ -519,6 +531,8 @@ void route_site_step(struct api_request *rq)
     } else if (step_is(rq, "report")) {
         take_site_report(rq, record, s);
         api_reply(rq, 200, json_object());
+    } else if (step_is(rq, "hand-over")) {
+        hand_over(rq, record);
     } else if (step_is(rq, "snapshot")) {
         s->active_ns = manager_now(rq->manager); /* Y5 would otherwise free them at once. */
         take_snapshots(rq, record);

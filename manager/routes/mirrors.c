@@ -5,6 +5,7 @@
 #include "base/proto/disk_class.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
+#include "manager/history/events.h"
 #include "manager/routes/routes.h"
 
 #define RATE_MIN_BYTES 65536
@@ -100,6 +101,7 @@ struct selection {
     json_t *record;  /* The mirror that has some of the volumes, or NULL. */
     json_t *changes; /* For the record. Its member `volumes` has the listed volumes. */
     struct mirror_volumes volumes;
+    bool is_named; /* The list has more than the former names of deleted volumes. */
 };
 
 static json_t *find_by_name(const struct api_request *rq, const char *name)
@@ -127,6 +129,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
         return why_set(why, "the list has volume %s twice", name);
     const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, record, name);
     s->record = record ? record : s->record;
+    s->is_named |= v || !deleted;
     if (is_deleted || (deleted && !v))
         return 0;
     if (deleted)
@@ -176,6 +179,9 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
     for (size_t i = 0; i < json_array_size(names); i++)
         if (select_volume(rq, s, json_string_value(json_array_get(names, i)), why) < 0)
             return -1;
+    if (!s->is_named)
+        return why_set(why, "volume %s was deleted; see `qbd mirror list`",
+                       json_string_value(json_array_get(names, 0)));
     s->volumes = mirror_volumes(rq->manager, s->changes);
     return keep_deleted(rq, s, why);
 }
@@ -414,6 +420,8 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
         return -1;
+    if (s->volumes.roles == ROLE_BIT(PRIMARY))
+        json_put_flag(s->changes, "may_call_off", true);
     return set_order(rq, s, "demote", why);
 }
 
@@ -466,20 +474,55 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
     return set_order(rq, s, "promote", why);
 }
 
-static bool unpack_order(struct api_request *rq)
+static int end_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
-    return request_unpack(rq, "{so s?b}", "volumes", &(json_t *){0}, "force", &(int){0}) &&
-           check_level(rq);
+    struct manager *m = rq->manager;
+    struct why text;
+    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) || mirror_state(m->mirrors, s->record)->has_promoted)
+        return why_set(why, "the promotion has begun to change the roles; wait for it, and then "
+                            "run `qbd mirror demote`");
+    json_auto_t *shown = mirror_describe(m->mirrors, s->record);
+    why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
+    events_add(
+        m->reactor, rq->catalog,
+        &(struct event){.severity = "info", .code = "mirror_order_ended", .message = text.text});
+    rq->without_event = true;
+    json_object_update_new(s->changes, json_pack("{sn sn}", "order", "force"));
+    return 0;
+}
+
+/* It ends the promotion at this site, or else takes the demotion of this site back (Y7). */
+static int decide_cancellation(struct api_request *rq, struct selection *s, struct why *why)
+{
+    if (select_mirror(rq, s, why) < 0)
+        return -1;
+    if (json_flag(s->record, "calls_off"))
+        return set_order(rq, s, "promote", why);
+    if (json_text_is(s->record, "order", "promote"))
+        return end_promotion(rq, s, why);
+    if (!*json_text(s->record, "site") || s->volumes.roles != ROLE_BIT(DEMOTED))
+        return why_set(why, "this site is neither demoted nor being promoted, so there is nothing "
+                            "to cancel; see `qbd mirror list`");
+    json_put_flag(s->changes, "calls_off", true);
+    return set_order(rq, s, "promote", why);
 }
 
 void route_demote_mirror(struct api_request *rq)
 {
-    if (unpack_order(rq))
+    if (request_unpack(rq, "{so s?b}", "volumes", &(json_t *){0}, "force", &(int){0}) &&
+        check_level(rq))
         change_mirror(rq, decide_demotion);
 }
 
 void route_promote_mirror(struct api_request *rq)
 {
-    if (unpack_order(rq))
-        change_mirror(rq, decide_promotion);
+    int force = false, cancel = false;
+    if (!request_unpack(rq, "{so s?b s?b}", "volumes", &(json_t *){0}, "force", &force, "cancel",
+                        &cancel) ||
+        !check_level(rq))
+        return;
+    if (force && cancel)
+        api_fail(rq, 400, "invalid", "a promotion is either forced or canceled");
+    else
+        change_mirror(rq, cancel ? decide_cancellation : decide_promotion);
 }

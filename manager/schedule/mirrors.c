@@ -205,8 +205,8 @@ static void end_order(struct mirrors *all, const json_t *record, const char *err
                &(struct event){.severity = *error ? "warning" : "info",
                                .code = "mirror_order_ended",
                                .message = text.text});
-    json_object_update_new(changes,
-                           json_pack("{sn sn sn sn}", "order", "force", "error", "peer_error"));
+    json_object_update_new(changes, json_pack("{sn sn sn sn sn}", "order", "force", "calls_off",
+                                              "error", "peer_error"));
     if (promotes && json_flag(record, "force") && !*error)
         json_object_set_new(changes, "synced_ms", json_null());
     mirror_restart(all, record);
@@ -269,6 +269,7 @@ static void start_run(struct mirrors *all, struct mirror_state *s, const json_t 
     bool is_primary = mirror_volumes(m, record).roles == ROLE_BIT(PRIMARY);
     s->run = group_key(manager_draw_token(m));
     s->run_bytes = 0;
+    s->has_promoted = false;
     s->heard_ns = manager_now(m);
     s->due_ns = s->heard_ns + (is_primary ? RETRY_NS : mirror_every_s(m, record) * NS_PER_S);
     /* Other users of the host can read the arguments of a process, but not its environment. */
@@ -504,6 +505,17 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
                         site);
 }
 
+/* Without the time of a round, the age of the newest snapshots is the best estimate. */
+static json_t *estimate_age(const struct mirror_volumes *volumes, uint64_t now_s)
+{
+    uint64_t oldest_s = UINT64_MAX;
+    for (unsigned i = 0; i < volumes->n; i++) {
+        const struct snapshot_row *row = mirror_newest_row(volumes->at[i]->snapshots);
+        oldest_s = row ? min_u64(oldest_s, row->created_at) : oldest_s;
+    }
+    return oldest_s <= now_s ? json_integer((json_int_t)(now_s - oldest_s)) : json_null();
+}
+
 /* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
 static json_t *describe(const struct manager *m, const json_t *record, const struct mirror_state *s)
 {
@@ -531,6 +543,11 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
                                 : "ok");
     json_object_set_new(o, "lag_seconds",
                         synced_ms && !is_paused ? json_integer((json_int_t)lag_s) : json_null());
+    json_object_set_new(o, "age_seconds",
+                        volumes.roles == ROLE_BIT(PRIMARY) ? json_null()
+                        : synced_ms && !is_paused && volumes.roles != ROLE_BIT(DEMOTED)
+                            ? json_integer((json_int_t)lag_s)
+                            : estimate_age(&volumes, now_ms / 1000));
     json_put_count(o, "every_seconds", every_s);
     json_put_count(o, "rate_bytes", json_count(record, "rate_bytes"));
     json_put_count(o, "round_bytes", json_count(record, "round_bytes"));

@@ -26,6 +26,7 @@ struct mirror_state {
     uint64_t run_bytes;   /* What the present run has received. */
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
     bool peer_is_primary;
+    bool has_promoted; /* The present run has asked for the first change of a role. */
 };
 
 struct mirrors {

@@ -87,25 +87,60 @@ const ORDERS = {
     },
 };
 
-function giveOrder({ name, volumes }, order) {
+function ageText({ name, age_seconds: s }) {
+    return h("p", s === null ? `The age of the data of ${name} is unknown.`
+        : `The data of ${name} is ${format.duration(1000 * s)} old.`);
+}
+
+/* An order that is refused does not hold the others back. */
+async function sendOrders(mirrors, order, options) {
+    const results = await Promise.allSettled(mirrors.map(({ volumes }) =>
+        request("POST", path`/v1/mirrors/${order}`, { volumes, ...options })));
+    const failure = results.find(({ status }) => status === "rejected");
+    if (failure)
+        throw failure.reason;
+    return "The order has begun. The list shows its outcome.";
+}
+
+function giveOrder(name, order, isChosen) {
     const { text, ways } = ORDERS[order];
     ask({
         title: `${format.capitalize(order)} ${name}`,
         confirm: format.capitalize(order),
-        body: () => [h("p", text), choice("How", "way", "planned", Object.entries(ways))],
-        async submit({ way }) {
-            await request("POST", path`/v1/mirrors/${order}`, { volumes, force: way === "forced" });
-            return "The order has begun. The list shows its outcome.";
+        async prepare() {
+            const chosen = (await get("/v1/mirrors")).filter(isChosen);
+            if (chosen.length === 0)
+                throw new Error("No mirror needs this order.");
+            return chosen;
         },
+        body: (chosen) => [h("p", text), order === "promote" && chosen.map(ageText),
+            choice("How", "way", "planned", Object.entries(ways))],
+        submit: ({ way }, chosen) => sendOrders(chosen, order, { force: way === "forced" }),
     });
 }
 
+function callOff(m) {
+    ask({
+        title: `Call off the switch of ${m.name}`,
+        confirm: "Call off",
+        body: () => h("p", m.order ? "The promotion ends, and this site keeps its role."
+            : "This site becomes the primary again, unless the other one may have been promoted."),
+        submit: () => sendOrders([m], "promote", { cancel: true }),
+    });
+}
+
+const canTakeOver = (m) => m.site && m.role !== "primary" && m.state !== "paused";
+
 function mirrorActions(m) {
     const options = { kind: "small quiet", subject: m.name };
+    const isThis = ({ name }) => name === m.name;
     return [
-        m.role !== "primary" && action("Promote", () => giveOrder(m, "promote"), options),
+        m.role !== "primary" &&
+            action("Promote", () => giveOrder(m.name, "promote", isThis), options),
+        (m.role === "demoted" || m.order === "promote") &&
+            action("Call off", () => callOff(m), options),
         ["primary", "mixed"].includes(m.role) &&
-            action("Demote", () => giveOrder(m, "demote"), options),
+            action("Demote", () => giveOrder(m.name, "demote", isThis), options),
         action("Change", () => setMirror(m), options),
         m.id && action("Remove", () => remove(`the mirror of ${m.name}`, path`/v1/mirrors/${m.id}`,
             "The rounds stop. The volumes keep their data and their role."), options),
@@ -146,6 +181,7 @@ export function openMirrors() {
     const sites = new Source(() => get("/v1/sites"), 5000);
     const describe = () => [
         heading("Mirrors", "A disaster would lose the writes of the time that the lag shows.",
+            action("Promote all", () => giveOrder("all mirrors", "promote", canTakeOver)),
             action("Add mirror", () => setMirror(), { kind: "primary" })),
         h("section.card", show(mirrors, (all) => (all.length === 0
             ? empty("mirror", "No mirror", "A mirror keeps a copy of volumes in another cluster.")

@@ -216,7 +216,7 @@ class Pair:
 
     def take_over(self, what, bring_back):
         old, site = self.application, self.primary
-        self.promote(what, old.mirrored, "--force")
+        self.promote(what, old.mirrored, "--force", "--yes")
         old.stop(abandons=True)
         bring_back(site)
         site.desk.insist("mirror", "demote", LIST, "--force", unless="is the secondary")

@@ -3,6 +3,7 @@
 """The commands and the transport of a mirror. unit/manager/test_mirror has its protocol."""
 import filecmp
 import os
+import re
 import time
 
 from hosts import refused
@@ -68,6 +69,16 @@ def fetch_through_a_standby_with_a_limit(t, a, b):
         require("longest lag" in site.qbd("status", check=False).stdout, "the status has no lag")
 
 
+def call_off_and_switch_all(t, a, b):
+    a.qbd("mirror", "demote", "wal")
+    require("db,wal again" in a.qbd("mirror", "promote", "db", "--cancel").stdout, "no primary")
+    early = b.qbd("mirror", "promote", "--all", check=False)
+    require(early.returncode == 1 and "site a is not demoted" in early.stderr, str(early))
+    for old, new in (a, b), (b, a):
+        old.qbd("mirror", "demote", "db")
+        require([m["role"] for m in new.json("mirror", "promote", "--all")] == ["primary"], "role")
+
+
 def revoke_and_remove(t, a, b):
     require("already" in a.qbd("mirror", "promote", "db,wal").stdout, "it claims a switch")
     for token in a.json("cluster", "token", "--list"):
@@ -77,7 +88,11 @@ def revoke_and_remove(t, a, b):
     refused(b.qbd("mirror", "remove", "db,test-db", check=False), "no volume test-db")
     require("db,wal" in b.qbd("mirror", "remove", "wal").stdout, "it does not name the mirror")
     b.qbd("site", "remove", "a")
-    b.qbd("mirror", "promote", "db,wal", "--force")
+    unasked = b.qbd("mirror", "promote", "db,wal", "--force", check=False)
+    require(unasked.returncode == 1 and "add --yes" in unasked.stderr, str(unasked))
+    require("leaves out db" in b.qbd("mirror", "promote", "--all", "--force").stderr, "no warning")
+    shown = b.qbd("mirror", "promote", "db,wal", "--force", "--yes").stderr
+    require(re.search(r"data of wal is \d.* old", shown), f"it shows no age: {shown}")
     require_equal(t, a, b, ["db", "wal"])
 
 
@@ -105,6 +120,7 @@ def scenario(t):
         refuse_mistakes,
         seed_from_backups,
         fetch_through_a_standby_with_a_limit,
+        call_off_and_switch_all,
         create_a_single_copy,
         revoke_and_remove,
     ):

@@ -55,4 +55,5 @@ def follow_guide(heading, a, b):
     for line in guide("mirror", heading)[0].splitlines():
         command, comment = line.split("# at ")
         site = {"a": a, "b": b}[comment[0]]
-        output = site.qbd(*command.replace("TOKEN", output).split()[1:], timeout=300).stdout.strip()
+        words = command.replace("TOKEN", output).split()[1:] + ["--yes"] * ("--force" in command)
+        output = site.qbd(*words, timeout=300).stdout.strip()

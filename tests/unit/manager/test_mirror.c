@@ -492,6 +492,7 @@ TEST(a_new_volume_with_the_name_of_a_deleted_one_is_not_mirrored)
     uint64_t id = volume_id(A, "wal");
     struct image before = last_written[A];
     delete_volume(A, id, "");
+    expect_words(refusal_of(A, "POST /v1/mirrors {'volumes':['wal'],'to':'b'}"), "was deleted");
     ask("POST /v1/volumes {'name':'wal','size_bytes':4096}");
     expect_words(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b'}"), "not mirrored");
     expect_words(refusal_of(A, "POST /v1/mirrors/demote {'volumes':['wal']}"), "not mirrored");
@@ -780,6 +781,55 @@ TEST(a_switch_that_is_called_off_makes_no_second_primary)
     must_order(A, "promote", true);
     write_both(A, 2);
     catch_up(B);
+}
+
+#define CANCEL "POST /v1/mirrors/promote {'volumes':['wal'],'cancel':true}"
+
+TEST(a_switch_is_called_off_without_the_link)
+{
+    expect_words(refusal_of(A, CANCEL), "nothing to cancel");
+    write_both(A, 1);
+    must_order(A, "demote", false);
+    assert_null(refusal_of(A, CANCEL));
+    assert_false(order_at(B, "promote", false));
+    expect_words(run_result.why.text, "calling the switch off");
+    assert_null(refusal_of(A, CANCEL));
+    run_faults.is_link_down = true;
+    must_run_at(A);
+    write_both(A, 2);
+    catch_up(B);
+}
+
+TEST(a_switch_is_called_off_after_the_hand_over_only_if_the_other_site_confirms_it)
+{
+    must_order(A, "demote", false);
+    run_faults.dies_at_step = "promote";
+    assert_false(order_at(B, "promote", false));
+    ask("POST /v1/mirrors/promote {" LIST "}");
+    for (unsigned is_down = 0; is_down < 2; is_down++) {
+        assert_null(refusal_of(A, CANCEL));
+        run_faults.is_link_down = is_down;
+        assert_false(run_at(A));
+        expect_words(run_result.why.text, "may have been promoted");
+    }
+    assert_null(refusal_of(B, CANCEL));
+    assert_null(refusal_of(A, CANCEL));
+    must_run_at(A);
+    deliver_late_action();
+    write_both(A, 2);
+    catch_up(B);
+}
+
+TEST(a_finished_switch_cannot_be_called_off)
+{
+    must_order(A, "demote", false);
+    assert_null(refusal_of(B, "POST /v1/mirrors/promote {" LIST "}"));
+    die_at(B, "promote", "wal");
+    expect_words(refusal_of(B, CANCEL), "has begun");
+    must_run_at(B);
+    assert_null(refusal_of(A, CANCEL));
+    assert_false(run_at(A));
+    expect_words(run_result.why.text, "is the primary now");
 }
 
 static unsigned count_partial_snapshots(void)

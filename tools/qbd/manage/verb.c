@@ -50,6 +50,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                         .size_bytes = &numbers.rate_bytes},
     [VERB_TO_SITE] = {"to", "SITE", .help = "Let SITE read these volumes"},
     [VERB_FROM_SITE] = {"from", "SITE", .help = "Fetch the volumes from SITE"},
+    [VERB_ALL_MIRRORS] = {"all", .help = "Take all mirrors of which this site is not the primary"},
     [VERB_KEEP] = {"keep", "N", .help = "Keep the newest N, and delete the others"},
     [VERB_FULL] = {"full", .help = "Read all data, and write every object again"},
     [VERB_SALVAGE] = {"salvage",

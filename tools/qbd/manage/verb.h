@@ -31,6 +31,7 @@ enum verb_option {
     VERB_LINK_RATE,
     VERB_TO_SITE,
     VERB_FROM_SITE,
+    VERB_ALL_MIRRORS,
     VERB_KEEP,
     VERB_FULL,
     VERB_SALVAGE,

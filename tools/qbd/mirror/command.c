@@ -281,14 +281,17 @@ static int await_order(struct invocation *in, json_t **mirror)
     return 0;
 }
 
-static int give_order(struct invocation *in)
+/* `accepted` is the reply to the order. */
+static int finish_order(struct invocation *in, json_t *accepted)
 {
-    bool promotes = strcmp(in->verb->name, "promote") == 0, force = in->option[VERB_FORCE];
-    json_auto_t *names = list_argument(in);
-    json_t *accepted = verb_call(in, "POST", json_pack("{sO sb}", "volumes", names, "force", force),
-                                 "/v1/mirrors/%s", in->verb->name);
+    bool promotes = strcmp(in->verb->name, "promote") == 0, cancels = in->option[VERB_CANCEL];
+    if (cancels && !*output_text(accepted, "order"))
+        return output_result(in, accepted,
+                             "canceled the promotion of %s; to use the other site again, run qbd "
+                             "mirror promote --cancel there",
+                             output_text(accepted, "name"));
     json_auto_t *mirror = json_incref(accepted);
-    if (!mirror || await_order(in, &mirror) < 0)
+    if (await_order(in, &mirror) < 0)
         return -1;
     warn_of_departures(in, accepted, mirror);
     if (!mirror) { /* Only primaries are in no list. */
@@ -296,18 +299,121 @@ static int give_order(struct invocation *in)
         json_object_update_new(mirror,
                                json_pack("{ss sn sn}", "role", "primary", "order", "error"));
     }
+    const char *name = output_text(mirror, "name");
     if (json_text_is(mirror, "role", "primary") != promotes ||
         json_text_is(mirror, "role", "mixed"))
         return why_set(&in->why, "another command has ended the order; see qbd mirror list");
-    if (promotes && json_text_is(accepted, "role", "primary"))
+    if (cancels)
         return output_result(in, mirror,
-                             "this site was already the primary of %s, so nothing was fetched",
-                             output_text(mirror, "name"));
-    return output_result(
-        in, mirror, "%sd %s; %s", in->verb->name, output_text(mirror, "name"),
-        !promotes ? "this site follows the other one as soon as that is the primary"
-        : force   ? "if the old primary returns, demote it before its applications start"
-                  : "no write was lost");
+                             "called the switch off; this site is the primary of %s again", name);
+    if (promotes && json_text_is(accepted, "role", "primary"))
+        return output_result(
+            in, mirror, "this site was already the primary of %s, so nothing was fetched", name);
+    return output_result(in, mirror, "%sd %s; %s", in->verb->name, name,
+                         !promotes
+                             ? "this site follows the other one as soon as that is the primary"
+                         : in->option[VERB_FORCE]
+                             ? "if the old primary returns, demote it before its applications start"
+                             : "no write was lost");
+}
+
+static json_t *send_order(struct invocation *in, json_t *names)
+{
+    json_t *body =
+        json_pack("{sO sb so*}", "volumes", names, "force", in->option[VERB_FORCE] != NULL,
+                  "cancel", in->option[VERB_CANCEL] ? json_true() : NULL);
+    return verb_call(in, "POST", body, "/v1/mirrors/%s", in->verb->name);
+}
+
+static int give_order(struct invocation *in)
+{
+    json_auto_t *names = list_argument(in);
+    json_t *accepted = send_order(in, names);
+    return accepted ? finish_order(in, accepted) : -1;
+}
+
+/* `names` is NULL for --all. That leaves out the secondaries without a mirror, because only the
+ * operator knows which of them belong together, and which are obsolete. */
+static json_t *choose_mirrors(struct invocation *in, json_t *all, const json_t *names)
+{
+    json_t *chosen = json_array(), *mirror;
+    size_t i;
+    json_array_foreach(all, i, mirror) {
+        bool is_chosen =
+            !names && (!in->option[VERB_CANCEL] || json_text_is(mirror, "role", "demoted") ||
+                       json_text_is(mirror, "order", "promote"));
+        for (size_t k = 0; k < json_array_size(names); k++)
+            is_chosen |= has_volume(mirror, json_string_value(json_array_get(names, k)));
+        if (!is_chosen || json_text_is(mirror, "role", "primary"))
+            continue;
+        if (names || (*output_text(mirror, "site") && !json_text_is(mirror, "state", "paused")))
+            json_array_append(chosen, mirror);
+        else
+            fprintf(stderr, "%s: warning: --all leaves out %s, which is paused or has no mirror\n",
+                    in->name, output_text(mirror, "name"));
+    }
+    return chosen;
+}
+
+static int confirm_force(struct invocation *in, json_t *chosen)
+{
+    json_t *mirror;
+    size_t i;
+    if (!in->option[VERB_FORCE] || json_array_size(chosen) == 0)
+        return 0;
+    json_array_foreach(chosen, i, mirror) {
+        put_duration(mirror, "age", "age_seconds");
+        if (*output_text(mirror, "age"))
+            fprintf(stderr, "The data of %s is %s old.\n", output_text(mirror, "name"),
+                    output_text(mirror, "age"));
+        else
+            fprintf(stderr, "The age of the data of %s is unknown.\n", output_text(mirror, "name"));
+    }
+    return verb_confirm(
+        in, "continues without the later writes of the other site, and does not stop that site");
+}
+
+static void report_failure(struct invocation *in, json_t *mirror)
+{
+    fprintf(stderr, "%s: %s: %s\n", in->name, output_text(mirror, "name"), in->why.text);
+}
+
+/* All orders run at once, and one that fails does not hold the others back. */
+static int promote_all(struct invocation *in, json_t *chosen)
+{
+    json_auto_t *orders = json_array();
+    size_t i, n_done = 0, n = json_array_size(chosen);
+    json_t *mirror;
+    if (n == 0)
+        return output_result(in, chosen, "no mirror of this site needs that; see qbd mirror list");
+    in->results = json_array();
+    json_array_foreach(chosen, i, mirror)
+        if (json_array_append(orders, send_order(in, json_object_get(mirror, "volumes"))) < 0)
+            report_failure(in, mirror);
+    json_array_foreach(orders, i, mirror) {
+        if (finish_order(in, mirror) == 0)
+            n_done++;
+        else
+            report_failure(in, mirror);
+    }
+    return n_done == n
+               ? 0
+               : why_set(&in->why, "%zu of the %zu mirrors have failed; see qbd mirror list",
+                         n - n_done, n);
+}
+
+static int promote(struct invocation *in)
+{
+    if (!in->argument[0] == !in->option[VERB_ALL_MIRRORS])
+        options_fail("give either a volume of the mirror, or --all");
+    if (in->option[VERB_FORCE] && in->option[VERB_CANCEL])
+        options_fail("specify either --force or --cancel");
+    json_auto_t *names = in->argument[0] ? list_argument(in) : NULL;
+    json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
+    json_auto_t *chosen = choose_mirrors(in, all, names);
+    if (!all || confirm_force(in, chosen) < 0)
+        return -1;
+    return names ? give_order(in) : promote_all(in, chosen);
 }
 
 int command_mirror(int argc, char **argv)
@@ -326,11 +432,13 @@ int command_mirror(int argc, char **argv)
         {"demote", "LIST", "End the role of primary", give_order,
          .options = TAKES(JSON) | TAKES(FORCE),
          .details = "The volumes then admit no client. --force also fences the attached hosts."},
-        {"promote", "LIST", "Make the volumes of this site the primary", give_order,
-         .options = TAKES(JSON) | TAKES(FORCE),
+        {"promote", "[LIST]", "Make the volumes of this site the primary", promote,
+         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES) | TAKES(ALL_MIRRORS) | TAKES(CANCEL),
          .details =
              "It first fetches the last writes from the other site, which must be demoted. With "
-             "--force it does not ask that site, and continues from the last complete round."},
+             "--force it does not ask that site, and continues from the last complete round. "
+             "--cancel ends an unfinished promotion. At the demoted site, it calls the switch off, "
+             "and makes that site the primary again."},
         {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
          .options = TAKES(JSON)},
         {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run,

@@ -714,10 +714,11 @@ static int demote(struct run *r, struct why *why)
     return 0;
 }
 
-/* Y7: the last round may take hours, during which an operator may call the switch off. */
+/* Y7: the last round may take hours, during which an operator may call the switch off. The
+ * hand-over prevents that from now on, and the listing shows whether it has happened before. */
 static int check_still_demoted(struct run *r, struct why *why)
 {
-    if (list_there(r, why) < 0)
+    if (!step(r, THERE, "hand-over", json_object(), why) || list_there(r, why) < 0)
         return why_append(why, "if that site is lost, use --force");
     for_each_volume(v, r)
         if (!has_role(v, THERE, MIRROR_DEMOTED) || strcmp(last_id(v, THERE), r->newest) != 0)
@@ -749,6 +750,27 @@ static int prepare_switch(struct run *r, struct why *why)
     return check_still_demoted(r, why);
 }
 
+/* Y7: while this order exists, the other site gets no hand-over. If it has had one, it must confirm
+ * that its promotion has ended without an effect. */
+static int check_call_off(struct run *r, struct why *why)
+{
+    const char *site = json_text(r->record, "site");
+    bool has_answered = ask_for_listing(r, why) == 0;
+    unsigned n_secondaries =
+        count_role(r, THERE, MIRROR_RECEIVING) + count_role(r, THERE, MIRROR_COMPLETE);
+    if (count_role(r, THERE, MIRROR_PRIMARY) > 0)
+        return why_set(
+            why, "site %s is the primary now; to switch back, demote it, and promote this site",
+            site);
+    if (json_flag(r->record, "may_call_off") ||
+        (n_secondaries == r->n && !json_flag(r->listing[THERE], "has_order")))
+        return 0;
+    return why_set(why, "site %s may have been promoted; %s", site,
+                   has_answered
+                       ? "cancel its promotion first, or switch back with `qbd mirror promote`"
+                       : "it does not answer, so try again, or use --force if it is lost");
+}
+
 /* Y10: all volumes return to the newest snapshot that all have. Newer snapshots are deleted, so
  * that a later run chooses the same one for the volumes that this run leaves. */
 static int prepare_volume(struct run *r, struct run_volume *v, struct why *why)
@@ -767,7 +789,8 @@ static int prepare_volume(struct run *r, struct run_volume *v, struct why *why)
 static int promote(struct run *r, struct why *why)
 {
     bool has_begun = count_role(r, HERE, MIRROR_PRIMARY) > 0;
-    if (!has_begun && !json_flag(r->record, "force") && prepare_switch(r, why) < 0)
+    if (!has_begun && !json_flag(r->record, "force") &&
+        (json_flag(r->record, "calls_off") ? check_call_off : prepare_switch)(r, why) < 0)
         return -1;
     /* A mirror leaves its new volumes out. Without one, the operator has named each volume. */
     select_volumes(r, is_current);
