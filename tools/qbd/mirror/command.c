@@ -250,7 +250,7 @@ static int remove_mirror(struct invocation *in)
     return output_result(
         in, verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
         "removed the mirror of %s at this site%s", output_text(mirror, "name"),
-        json_text_is(mirror, "role", "primary")
+        json_text_is(mirror, "role", "primary") || json_text_is(mirror, "role", "unknown")
             ? ""
             : "; the volumes stay secondaries until you delete them, or promote them with --force");
 }
