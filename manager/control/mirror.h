@@ -70,6 +70,8 @@ json_t *mirror_of(const struct managed_volume *v);
 bool mirror_is_in_round(const struct managed_volume *v);
 /* Returns a disk of the volume that is too full for a round, or NULL. */
 const struct inventory_node *mirror_find_full_disk(const struct managed_volume *v);
+const struct inventory_node *mirror_find_full_disk_of_list(const struct manager *m,
+                                                           const json_t *record);
 /* Returns true if reports from since_ns on show that no acknowledged write has followed the
  * mirror's newest snapshot. */
 bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns);

@@ -362,16 +362,11 @@ static void take_pause(struct api_request *rq, const json_t *record)
 /* The other site decides how much data arrives, so it must not be able to fill this one. */
 static void take_progress(struct api_request *rq, const json_t *record)
 {
-    const struct inventory_node *full = NULL;
-    const char *name;
-    json_t *id;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
-        const struct managed_volume *v = mirror_volume(rq->manager, record, name);
-        full = full || !v ? full : mirror_find_full_disk(v);
-    }
+    const struct inventory_node *full = mirror_find_full_disk_of_list(rq->manager, record);
     if (full)
         api_fail(rq, 507, "no_space",
-                 "the secondary's disk %s is at least %u %% full; free space, or add a disk",
+                 "the secondary's disk %s is at least %u %% full; free space, add a disk, or "
+                 "lower --keep of the schedule history",
                  full->node.name, FILL_NO_VOLUMES_PERCENT);
     else
         api_reply(rq, 200, json_object());

@@ -62,6 +62,12 @@ static bool host_is_in_round(void *user, const char *key)
     return v && mirror_is_in_round(v);
 }
 
+static bool host_round_lacks_space(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    return v && mirror_find_full_disk_of_list(user, mirror_of(v));
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     router_submit(user, rq);
@@ -72,7 +78,7 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
     struct scheduler_host host = {
         host_catalog,           host_volume_name, host_submit,      m,
         *book_cluster(m->book), host_paused_name, host_has_problem, host_lacks_snapshot,
-        host_is_in_round};
+        host_is_in_round, host_round_lacks_space};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 
@@ -206,6 +212,10 @@ void route_set_schedule(struct api_request *rq)
             return;
         }
     }
+    /* The mirror may wait for this space. A run whose snapshot exists only applies the retention. */
+    if (exists && !*old.pending && json_count(changes, "keep") < old.keep &&
+        managed_label(v)->mirror_role != MIRROR_PRIMARY)
+        json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
     struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
     if (!exists) /* An unreadable record must not leave any of its members. */
         catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);

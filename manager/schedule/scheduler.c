@@ -123,14 +123,18 @@ bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c
     return false;
 }
 
+bool scheduler_is_in_round(const struct scheduler *s, const struct schedule *schedule)
+{
+    return s->host.is_in_round && s->host.is_in_round(s->host.user, schedule->volume.text);
+}
+
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
 static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
                      struct shortlist *snapshots, struct shortlist *backups)
 {
     bool due = c->due_s <= now_s;
-    if (wants_snapshot(c, now_s) &&
-        !(s->host.is_in_round && s->host.is_in_round(s->host.user, c->volume.text)) &&
-        !count_snapshot_runs(s, c->key))
+    bool awaits_round = !due && c->retry_s && scheduler_is_in_round(s, c);
+    if (wants_snapshot(c, now_s) && !awaits_round && !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
         schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))

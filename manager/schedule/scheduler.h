@@ -38,6 +38,8 @@ struct scheduler_host {
     bool (*lacks_snapshot)(void *user, const char *key, const char *name);
     /* Optional. Returns true while a round of the volume's mirror allows no snapshot. */
     bool (*is_in_round)(void *user, const char *key);
+    /* It is set with is_in_round. Returns true if a disk is too full for that round. */
+    bool (*round_lacks_space)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */
@@ -53,6 +55,7 @@ struct snapshot_run {
     /* It continues the run when the awaited event has come. */
     void (*step)(struct snapshot_run *run, const struct schedule *s);
     bool waiting, resumed, forced;
+    bool defers; /* It applies only the retention, and its snapshot follows after the round. */
     struct api_request rq;
     char path[192];
     unsigned volume; /* The index of the volume to which the retention is being applied. */
@@ -114,6 +117,7 @@ json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalo
 /* ---- for the runs ---- */
 
 void scheduler_wake(struct scheduler *s);
+bool scheduler_is_in_round(const struct scheduler *s, const struct schedule *schedule);
 struct schedule_ref schedule_ref(const struct schedule *s);
 /* Returns false if the schedule was deleted, or if its volumes have changed. */
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,

@@ -8,6 +8,8 @@
  * - While the volume has unreadable blocks, the oldest `keep` snapshots stay as well as the newest.
  * - On nearly full disks the number of snapshots does not grow. Those from before that time still
  *   stay for `keep` runs.
+ * - During a round of a mirror, a run applies only the retention. If the round lacks space, the run
+ *   counts as a snapshot, so the old ones expire on time.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
@@ -94,6 +96,8 @@ static void finish(struct snapshot_run *run, const struct schedule *s)
 {
     if (run->why.text[0])
         scheduler_note_failure(run->scheduler, s, "error", "retry_s", &run->why);
+    else if (run->defers)
+        update(run, json_pack("{sI}", "retry_s", (json_int_t)now_s(run)));
     else
         update(run, json_pack("{sn sn sn sn}", "pending", "pending_s", "retry_s", "error"));
     snapshot_run_end(run);
@@ -157,6 +161,8 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
 static bool is_kept(const struct schedule *s, size_t i, size_t n)
 {
     uint64_t keep = s->forced_keep ? min_u64(s->forced_keep, s->keep) : s->keep;
+    if (s->n_skipped && n - i + s->n_skipped > s->keep)
+        return false;
     /* Until the oldest snapshot has had its time, a forced snapshot replaces the one before it. */
     if (s->forced_keep && s->forced_keep + s->n_forced - 1 <= s->keep)
         return i + 1 < keep || i + 1 == n;
@@ -230,7 +236,7 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
 static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
 {
     bool is_new = run->rq.response.status == 201;
-    json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
+    json_t *changes = json_pack("{sn ss sI}", "n_skipped", "snapshot", s->pending, "snapshot_s",
                                 (json_int_t)(is_new ? now_s(run) : s->pending_s));
     if (run->forced || (!is_new && s->n_forced))
         json_put_count(changes, "n_forced", s->n_forced + 1);
@@ -280,6 +286,16 @@ static void on_taken(struct snapshot_run *run, const struct schedule *s)
     }
 }
 
+static void defer(struct snapshot_run *run, const struct schedule *s)
+{
+    const struct scheduler_host *host = &run->scheduler->host;
+    run->defers = true;
+    if (!run->resumed && host->round_lacks_space(host->user, s->volume.text))
+        update(run, json_pack("{sI}", "n_skipped",
+                              (json_int_t)min_u64(s->n_skipped + 1, SCHEDULE_KEEP_MAX)));
+    call(run, "GET", "", NULL, on_listed);
+}
+
 /* The name makes the request idempotent. An id must not: if an operator has deleted the snapshot in
  * the meantime, its id would return with other contents. */
 static void take(struct snapshot_run *run, const struct schedule *s)
@@ -288,6 +304,8 @@ static void take(struct snapshot_run *run, const struct schedule *s)
     TEXT_SET(run->old_bookmark, s->bookmark);
     if (run->resumed && strcmp(s->pending, s->snapshot) == 0)
         call(run, "GET", "", NULL, on_listed);
+    else if (scheduler_is_in_round(run->scheduler, s))
+        defer(run, s);
     else
         order(run, s);
 }

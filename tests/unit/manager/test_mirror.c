@@ -631,15 +631,61 @@ TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
     expect_healthy();
 }
 
-TEST(rounds_stop_before_they_fill_the_secondary)
+static void fill_secondary(double percent)
 {
     rig_select(B);
     ask("POST /v1/volumes {'name':'ballast','size_bytes':67108864}");
     connect_client("fe1", "ballast");
     for (uint64_t at = 0;
-         json_number_value(json_object_get(ask("GET /v1/disks/d1"), "fill_percent")) < 86;
+         json_number_value(json_object_get(ask("GET /v1/disks/d1"), "fill_percent")) < percent;
          at += SIM_MIB, pass_s(2))
         assert_int_equal(write_bytes(at, SIM_MIB), 0);
+}
+
+static void set_history(unsigned keep)
+{
+    uint64_t id = volume_id(B, "db");
+    ask("PUT " VOLUME "/schedule?name=history {'every':'1h','keep':%u,'volume_ids':['%" PRIu64
+        "','%" PRIu64 "']}",
+        id, keep, id, volume_id(B, "wal"));
+    pass_s(5);
+}
+
+static size_t count_history(void)
+{
+    return json_array_size(snapshots_named(B, "wal", "auto-"));
+}
+
+TEST(the_history_expires_during_a_round_that_lacks_space)
+{
+    int64_t hours = 0;
+    while (count_history() < 5)
+        set_clock_ahead(B, ++hours * 3600);
+    set_history(4);
+    assert_int_equal(count_history(), 4);
+    write_both(A, 1);
+    die_at(B, "commit", "db");
+    set_clock_ahead(B, ++hours * 3600);
+    assert_int_equal(count_history(), 4);
+    set_history(3);
+    assert_int_equal(count_history(), 3);
+    fill_secondary(86);
+    for (size_t n = 3; n-- > 0;) { /* A jump of the clock counts as one run. */
+        set_clock_ahead(B, (hours += 100) * 3600);
+        assert_int_equal(count_history(), n);
+    }
+    disconnect_client();
+    ask("DELETE " VOLUME, volume_id(B, "ballast"));
+    pass_s(20);
+    catch_up(B);
+    pass_s(5);
+    assert_int_equal(count_history(), 1);
+    expect_consistent_snapshots(B);
+}
+
+TEST(rounds_stop_before_they_fill_the_secondary)
+{
+    fill_secondary(86);
     write_both(A, 1);
     assert_false(run_at(B));
     expect_words(json_text(mirror_at(A), "error"), "85 % full");

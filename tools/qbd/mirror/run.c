@@ -342,14 +342,22 @@ static int delete_rows(struct run *r, const struct run_volume *v, enum side side
     return 0;
 }
 
+/* A partial snapshot serves only the run that has taken it, and keeps blocks that are obsolete. */
+static int delete_partial_snapshots(struct run *r, struct why *why)
+{
+    for_each_volume(v, r)
+        if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0)
+            return -1;
+    return 0;
+}
+
 /* Y5: only the base and the newest snapshot that all local volumes have are kept. If they have
  * none in common, the oldest one stays, because some of them may share it. */
 static int tidy(struct run *r, struct why *why)
 {
     bool may_delete_there = count_role(r, THERE, MIRROR_PRIMARY) == r->n;
     for_each_volume(v, r)
-        if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0 ||
-            delete_rows(r, v, HERE, rows_of(v, HERE), *r->newest ? 0 : 1, why) < 0 ||
+        if (delete_rows(r, v, HERE, rows_of(v, HERE), *r->newest ? 0 : 1, why) < 0 ||
             (may_delete_there && delete_rows(r, v, THERE, rows_of(v, THERE), 0, why) < 0))
             return -1;
     return 0;
@@ -460,7 +468,8 @@ static int run_round(struct run *r, struct why *why)
     const char *source = last_id(r->volume, THERE);
     bool is_primary = has_role(r->volume, THERE, MIRROR_PRIMARY);
     uint64_t recoveries = count_recoveries(r, THERE);
-    if (!step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
+    if (delete_partial_snapshots(r, why) < 0 ||
+        !step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         keep_diverged(r, why) < 0)
         return -1;
     /* Complete volumes stay so if the primary refuses the snapshot, so their backups continue. */
@@ -684,6 +693,8 @@ static int follow(struct run *r, struct why *why)
         return 0;
     int n_rounds = create_secondaries(r, why) < 0 ? -1 : catch_up(r, why);
     if (n_rounds < 0 || (n_rounds > 0 && list_both(r, why) < 0))
+        return -1;
+    if (delete_partial_snapshots(r, why) < 0)
         return -1;
     return tidy(r, why) < 0 || verify_slice(r, why) < 0 ? -1 : keep_history(r, why);
 }
