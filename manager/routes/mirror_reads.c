@@ -57,6 +57,8 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
                   l->rewrite == LABEL_REWRITE_ROLLBACK ? "running"
                   : l->rollback_state == ROLLBACK_DONE ? "done"
                                                        : "failed");
+    if (l->rollback_state == ROLLBACK_NO_SPACE)
+        json_put_count(o, "need_bytes", l->rollback_need_bytes);
     return o;
 }
 

@@ -93,7 +93,7 @@ static int roll_back(struct change *c, struct membership *m)
     m->label.mirror_role = MIRROR_RECEIVING;
     m->label.rewrite = LABEL_REWRITE_ROLLBACK;
     m->label.rollback_to = row_of(c)->ref.at.slot;
-    m->label.rollback_room_bytes = 0;
+    m->label.rollback_room_bytes = rewrite_room_for_rollback(c->group->volume);
     return 0;
 }
 

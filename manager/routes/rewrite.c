@@ -151,6 +151,14 @@ static struct bottleneck take_worst(const struct manager *m, struct bottleneck *
     return worst;
 }
 
+uint64_t rewrite_room_for_rollback(const struct managed_volume *v)
+{
+    struct bottleneck *all = must_calloc(count_shards(v->manager), sizeof *all);
+    add_shares(all, v, LABEL_REWRITE_ROLLBACK, 1);
+    struct bottleneck b = take_worst(v->manager, all);
+    return b.member ? max_u64(rewrite_room_bytes(b), 1) : 0;
+}
+
 static struct bottleneck find_bottleneck(const struct change *c)
 {
     const struct rewrite *r = c->user;
@@ -291,10 +299,9 @@ static int begin_rollback(struct change *c, struct membership *m)
     label->rewrite = LABEL_REWRITE_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label_reset_attachments(label, "", r->token);
-    struct bottleneck b = find_bottleneck(c);
     label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
-                                 : b.member ? max_u64(rewrite_room_bytes(b), 1)
-                                            : 0;
+                                 : r->force ? 0
+                                            : rewrite_room_for_rollback(c->group->volume);
     return 0;
 }
 

@@ -125,6 +125,11 @@ void changes_list(struct api_request *rq, const struct managed_volume *v, const 
 void mirror_step_list(struct api_request *rq, const json_t *record);
 void mirror_step_read(struct api_request *rq, const struct managed_volume *v);
 
+/* ---- rewrite.c ---- */
+
+/* Returns the value for the label's rollback_room_bytes. */
+uint64_t rewrite_room_for_rollback(const struct managed_volume *v);
+
 /* ---- progress.c ---- */
 
 /* Describes how far the members have left a disk. If `only` is set, other volumes are ignored. With

@@ -76,9 +76,9 @@ static void host_submit(void *user, struct api_request *rq)
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
-        host_catalog,           host_volume_name, host_submit,      m,
-        *book_cluster(m->book), host_paused_name, host_has_problem, host_lacks_snapshot,
-        host_is_in_round, host_round_lacks_space};
+        host_catalog,           host_volume_name,      host_submit,      m,
+        *book_cluster(m->book), host_paused_name,      host_has_problem, host_lacks_snapshot,
+        host_is_in_round,       host_round_lacks_space};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 
@@ -212,7 +212,8 @@ void route_set_schedule(struct api_request *rq)
             return;
         }
     }
-    /* The mirror may wait for this space. A run whose snapshot exists only applies the retention. */
+    /* The mirror may wait for this space. A run whose snapshot exists only applies the retention.
+     */
     if (exists && !*old.pending && json_count(changes, "keep") < old.keep &&
         managed_label(v)->mirror_role != MIRROR_PRIMARY)
         json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));

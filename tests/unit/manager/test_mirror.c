@@ -900,6 +900,60 @@ TEST(a_forced_promotion_frees_the_unfinished_round_before_its_rollback)
     force_promotion(B);
 }
 
+/* It writes or trims the whole volume, and keeps the cells of the model valid. */
+static void rewrite_volume(unsigned volume, bool trims)
+{
+    rig_select(A);
+    connect_client("fe1", volume ? "wal" : "db");
+    for (uint64_t at = 0; at < last_written[A].size_bytes[volume]; at += SIM_MIB / 2)
+        assert_int_equal(
+            trims ? transfer(NBD_CMD_TRIM, at + BLOCK_SIZE, NULL, SIM_MIB / 2 - BLOCK_SIZE, 60)
+                  : write_bytes(at + BLOCK_SIZE, SIM_MIB / 2 - BLOCK_SIZE),
+            0);
+    write_cell(A, volume, 0);
+}
+
+/* db has ended a round that wal has not, and the disks are full. */
+static void interrupt_on_full_disks(bool trims)
+{
+    rewrite_volume(0, false);
+    catch_up(B);
+    rewrite_volume(0, trims);
+    die_at(B, "commit", "wal");
+    rig_select(B);
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'ballast','size_bytes':16777216}"));
+    connect_client("fe1", "ballast");
+    for (unsigned i = 0;; i++, pass_s(2)) {
+        const json_t *disk = ask("GET /v1/disks/d1");
+        if (json_count(disk, "used_bytes") + 3 * SIM_MIB > json_count(disk, "capacity_bytes"))
+            break;
+        if (i % 16 == 0)
+            ask("POST " VOLUME "/snapshots {'name':'s%u','force':true}", id, i);
+        assert_int_equal(write_bytes(i % 16 * SIM_MIB, SIM_MIB), 0);
+    }
+    disconnect_client();
+}
+
+TEST(a_forced_promotion_uses_the_space_of_a_newer_snapshot)
+{
+    interrupt_on_full_disks(false);
+    ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
+    die_at(B, "roll-back", "db");
+    assert_int_equal(json_array_size(snapshots_named(B, "db", "mirror-")), 1);
+    force_promotion(B);
+    assert_int_not_equal(last_written[B].cell[0][0], last_written[A].cell[0][0]);
+}
+
+TEST(a_forced_promotion_that_lacks_room_to_undo_a_trim_says_so)
+{
+    interrupt_on_full_disks(true);
+    assert_false(order_at(B, "promote", true));
+    expect_words(json_text(mirror_at(B), "order_error"), "delete snapshots or volumes");
+    ask("DELETE " VOLUME, volume_id(B, "ballast"));
+    pass_s(20);
+    force_promotion(B);
+}
+
 TEST(a_planned_switch_leaves_no_volume_behind)
 {
     offer_new_volume();

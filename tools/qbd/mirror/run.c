@@ -12,10 +12,14 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "tools/qbd/mirror/run_internal.h"
 
 #define DIVERGED_MAX 8u
 #define ROLLBACK_POLL_MS 200u
+/* The disks return the space of a deleted snapshot only after a while. */
+#define ROLLBACK_ATTEMPTS 4u
+#define ROLLBACK_PAUSE_MS 3000u
 #define DAY_S UINT64_C(86400)
 #define VERIFY_ALL_S (30 * DAY_S)
 #define VERIFY_MIN_S 60u /* A shorter slice is not worth its requests. */
@@ -299,6 +303,7 @@ static int resize(struct run *r, struct run_volume *v, uint64_t size_blocks, str
     return change(r, v, "resize", "", why);
 }
 
+/* Returns 1 if the rollback has changed nothing for lack of space. */
 static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
 {
     for (;; r->io->sleep(r->io, ROLLBACK_POLL_MS)) {
@@ -309,11 +314,18 @@ static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
         v->size_blocks = json_count(now, "size_blocks");
         if (json_text_is(now, "rollback", "done"))
             return 0;
-        if (!json_text_is(now, "rollback", "running"))
+        if (json_text_is(now, "rollback", "running"))
+            continue;
+        if (!json_count(now, "need_bytes"))
             return why_set(why,
                            "volume %s cannot be rolled back to its last round; see `qbd volume "
                            "show %s`, and clone an older snapshot if that one is damaged",
                            v->name, v->name);
+        why_set(why,
+                "the disks lack room for %s that an unfinished round has trimmed in volume %s; "
+                "add a disk, or delete snapshots or volumes, and try again",
+                units_size(json_count(now, "need_bytes")).s, v->name);
+        return 1;
     }
 }
 
@@ -323,8 +335,15 @@ static int restore_newest(struct run *r, struct run_volume *v, struct why *why)
     const char *newest = newest_of(r, v);
     if (strcmp(v->contents, newest) == 0)
         return 0;
-    if (change(r, v, "fence", "", why) < 0 || change(r, v, "roll-back", newest, why) < 0 ||
-        await_rollback(r, v, why) < 0)
+    int result = 1;
+    for (unsigned i = 0; result > 0 && i < ROLLBACK_ATTEMPTS; i++) {
+        if (i > 0)
+            r->io->sleep(r->io, ROLLBACK_PAUSE_MS);
+        if (change(r, v, "fence", "", why) < 0 || change(r, v, "roll-back", newest, why) < 0)
+            return -1;
+        result = await_rollback(r, v, why);
+    }
+    if (result != 0)
         return -1;
     v->contents = newest;
     return resize(r, v, size_of(v, HERE, newest), why);
@@ -783,16 +802,16 @@ static int check_call_off(struct run *r, struct why *why)
 }
 
 /* Y10: all volumes return to the newest snapshot that all have. Newer snapshots are deleted, so
- * that a later run chooses the same one for the volumes that this run leaves. */
-static int prepare_volume(struct run *r, struct run_volume *v, struct why *why)
+ * that a later run chooses the same one for the volumes that this run leaves, and so that the
+ * rollback can overwrite their blocks. */
+static int delete_newer_snapshots(struct run *r, struct run_volume *v, struct why *why)
 {
     const json_t *rows = rows_of(v, HERE);
     size_t newer = json_array_size(rows);
     while (newer > 0 && strcmp(id_at(rows, newer - 1), r->newest) != 0)
         newer--;
-    /* A partial snapshot would keep the blocks that the rollback has to free. */
-    if (delete_rows(r, v, HERE, json_object_get(v->at[HERE], "partial"), 0, why) < 0 ||
-        restore_newest(r, v, why) < 0)
+    /* A later run would take a complete volume for equal to its newest remaining snapshot. */
+    if (newer < json_array_size(rows) && change(r, v, "begin", "", why) < 0)
         return -1;
     return delete_rows(r, v, HERE, rows, newer, why);
 }
@@ -820,8 +839,13 @@ static int promote(struct run *r, struct why *why)
     for_each_volume(v, r)
         if (is_established(v) && change(r, v, "fence", "", why) < 0)
             return -1;
+    if (delete_partial_snapshots(r, why) < 0)
+        return -1;
     for_each_volume(v, r)
-        if (is_established(v) && prepare_volume(r, v, why) < 0)
+        if (is_established(v) && delete_newer_snapshots(r, v, why) < 0)
+            return -1;
+    for_each_volume(v, r)
+        if (is_established(v) && restore_newest(r, v, why) < 0)
             return -1;
     for_each_volume(v, r)
         if (is_established(v) && change(r, v, "promote", "", why) < 0)
