@@ -7,6 +7,7 @@
 #include <openssl/evp.h>
 #include <stdio.h>
 
+#include "base/util/parse.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 
@@ -114,4 +115,24 @@ void join_token_secret(const struct join_token *t, char text[JOIN_SECRET_TEXT_BY
 {
     for (size_t i = 0; i < sizeof t->secret; i++)
         snprintf(text + 2 * i, 3, "%02x", t->secret[i]);
+}
+
+bool join_token_set_addresses(struct join_token *t, const char *list)
+{
+    struct join_token next = *t;
+    next.n_managers = 0;
+    for (bool has_more = *list; has_more; list += has_more) {
+        size_t len = strcspn(list, ",");
+        if (next.n_managers == JOIN_MANAGERS_MAX || len >= ADDRESS_MAX_BYTES)
+            return false;
+        char *address = next.manager[next.n_managers++];
+        snprintf(address, ADDRESS_MAX_BYTES, "%.*s", (int)len, list);
+        if (parse_host_port(address, &(struct host_port){0}) < 0)
+            return false;
+        list += len;
+        has_more = *list;
+    }
+    if (next.n_managers > 0)
+        *t = next;
+    return true;
 }

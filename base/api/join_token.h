@@ -29,6 +29,10 @@ struct join_token {
 void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX]);
 /* Parses untrusted text. Returns NULL, or a static description of the error. */
 MUST_USE const char *join_token_parse(const char *text, struct join_token *ret);
+/* Replaces the addresses by those of an untrusted list with commas, unless that is "". Returns
+ * false if the list is not valid. */
+MUST_USE bool join_token_set_addresses(struct join_token *t, const char *list);
+#define JOIN_ADDRESSES_RULE "a site can have up to three addresses, each as HOST:PORT"
 /* Formats the secret as the API expects it. */
 void join_token_secret(const struct join_token *t, char text[JOIN_SECRET_TEXT_BYTES]);
 

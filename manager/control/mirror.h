@@ -13,12 +13,13 @@
  *   has_new_volumes  that round lacks some of the volumes
  *   error, round_bytes, received_bytes        the results of the runs
  *   failures         the failed rounds since the last command, up to a limit
+ *   is_one_way       the runs of this primary fail although the other site reaches it
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *
  * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause.
  *
- * The key of a site is its name. Its members are token and address. */
+ * The key of a site is its name. Its members are token, and addresses (separated by commas). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
 #define QBD_MANAGER_CONTROL_MIRROR_H
 

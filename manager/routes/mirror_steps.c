@@ -514,6 +514,8 @@ void route_site_step(struct api_request *rq)
     }
     struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
     note_peer(s, rq, "is_primary");
+    if (!s->called_ns)
+        s->called_ns = manager_now(rq->manager);
     if (step_is(rq, "changes") || step_is(rq, "blocks"))
         s->active_ns = manager_now(rq->manager);
     else if (!rights_check_rate(rq, step_is(rq, "delete")

@@ -26,13 +26,43 @@ static json_t *describe_site(const json_t *record)
 {
     struct join_token t = {0};
     char cluster[37];
-    const char *address = json_text(record, "address");
-    json_t *addresses = json_pack("[s*]", *address ? address : NULL);
+    const char *fixed = json_text(record, "addresses");
+    json_t *addresses = json_array();
     (void)!join_token_parse(json_text(record, "token"), &t);
-    for (unsigned i = 0; !*address && i < t.n_managers; i++)
+    (void)!join_token_set_addresses(&t, fixed);
+    for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(addresses, json_lossy_string(t.manager[i]));
-    return json_pack("{ss ss so}", "name", json_text(record, "key"), "cluster",
-                     uuid_format(&t.cluster, cluster), "addresses", addresses);
+    return json_pack("{ss ss so sb}", "name", json_text(record, "key"), "cluster",
+                     uuid_format(&t.cluster, cluster), "addresses", addresses,
+                     "has_fixed_addresses", *fixed != '\0');
+}
+
+/* Returns the request's addresses as a record stores them, or NULL after it has ended the request.
+ */
+static json_t *request_addresses(struct api_request *rq)
+{
+    const json_t *all = json_object_get(rq->body, "addresses");
+    char list[JOIN_MANAGERS_MAX * ADDRESS_MAX_BYTES + 1] = "", *end = list;
+    bool is_valid = (!all || json_is_array(all)) && json_array_size(all) <= JOIN_MANAGERS_MAX;
+    for (size_t i = 0; is_valid && i < json_array_size(all); i++) {
+        const char *address = json_string_value(json_array_get(all, i));
+        is_valid =
+            address && *address && strlen(address) < ADDRESS_MAX_BYTES && !strchr(address, ',');
+        if (is_valid)
+            end = stpcpy(stpcpy(end, i ? "," : ""), address);
+    }
+    if (is_valid && join_token_set_addresses(&(struct join_token){0}, list))
+        return json_text_or_null(list);
+    api_fail(rq, 400, "invalid", JOIN_ADDRESSES_RULE);
+    return NULL;
+}
+
+static const json_t *request_site(struct api_request *rq)
+{
+    const json_t *record = catalog_get(rq->catalog, SITE_KIND, rq->argument);
+    if (!record)
+        api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
+    return record;
 }
 
 void route_list_sites(struct api_request *rq)
@@ -55,40 +85,57 @@ static void restart_mirrors_of(struct api_request *rq, const char *site)
 
 void route_add_site(struct api_request *rq)
 {
-    const char *name, *text, *address = NULL;
+    const char *name, *text;
     struct join_token t, old;
-    if (!request_unpack(rq, "{ss ss s?s}", "name", &name, "token", &text, "address", &address) ||
+    if (!request_unpack(rq, "{ss ss s?o}", "name", &name, "token", &text, "addresses",
+                        &(json_t *){0}) ||
         !request_check_name(rq, "site", name) || !check_level(rq))
+        return;
+    json_auto_t *addresses = request_addresses(rq);
+    if (!addresses)
         return;
     const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
     if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
                  "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
                  "other site");
-    } else if (address && (strlen(address) >= ADDRESS_MAX_BYTES ||
-                           parse_host_port(address, &(struct host_port){0}) < 0)) {
-        api_fail(rq, 400, "invalid", "the address of a site must be HOST:PORT");
     } else if (uuid_equal(&t.cluster, book_cluster(rq->manager->book))) {
         api_fail(rq, 400, "invalid", "this cluster has made the token; add it at the other site");
     } else if (!join_token_parse(stored, &old) && !uuid_equal(&old.cluster, &t.cluster)) {
         api_fail(rq, 409, "name_taken",
                  "site %s is another cluster; to replace it, run `qbd site remove %s` first", name,
                  name);
-    } else if (request_check_stored(
-                   rq, catalog_update(rq->catalog, SITE_KIND, name,
-                                      json_pack("{ss ss?}", "token", text, "address", address)))) {
+    } else if (request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, name,
+                                                       json_pack("{ss sO}", "token", text,
+                                                                 "addresses", addresses)))) {
         restart_mirrors_of(rq, name);
         api_reply_when_durable(rq, 200, describe_site(catalog_get(rq->catalog, SITE_KIND, name)));
     }
 }
 
+void route_change_site(struct api_request *rq)
+{
+    json_t *given = NULL;
+    if (!request_site(rq) || !request_unpack(rq, "{s?o}", "addresses", &given))
+        return;
+    json_auto_t *addresses = request_addresses(rq);
+    if (!addresses)
+        return;
+    json_t *changes = json_pack("{sO*}", "addresses", given ? addresses : NULL);
+    bool moves = given && strcmp(json_text(changes, "addresses"),
+                                 json_text(request_site(rq), "addresses")) != 0;
+    if (!request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, rq->argument, changes)))
+        return;
+    if (moves)
+        restart_mirrors_of(rq, rq->argument);
+    api_reply_when_durable(rq, 200, describe_site(request_site(rq)));
+}
+
 void route_remove_site(struct api_request *rq)
 {
-    const json_t *record = catalog_get(rq->catalog, SITE_KIND, rq->argument);
-    if (!record) {
-        api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
+    const json_t *record = request_site(rq);
+    if (!record)
         return;
-    }
     json_t *reply = describe_site(record);
     catalog_delete(rq->catalog, SITE_KIND, rq->argument);
     restart_mirrors_of(rq, rq->argument);

@@ -212,6 +212,21 @@ static void end_order(struct mirrors *all, const json_t *record, const char *err
     mirror_restart(all, record);
 }
 
+/* Y14: a failure counts only if the other site has called since an earlier one. A dead link or site
+ * has its own warning. */
+static void note_way_back(struct mirror_state *s, uint64_t now_ns, bool has_failed, json_t *changes)
+{
+    if (!has_failed) {
+        s->failed_ns = s->called_ns = 0;
+        json_object_set_new(changes, "is_one_way", json_null());
+    } else if (!s->failed_ns) {
+        s->failed_ns = now_ns;
+        s->called_ns = 0;
+    } else if (s->called_ns && s->called_ns < s->began_ns) {
+        json_put_flag(changes, "is_one_way", true);
+    }
+}
+
 /* An order that has failed is repeated only if it has changed some roles. Otherwise it could take
  * effect long after the operator has given up. */
 void mirror_end_run(struct mirrors *all, const json_t *record, const char *error)
@@ -229,6 +244,9 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
         s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
     if (*error && !(volumes.roles & ROLE_BIT(PRIMARY)))
         mirror_count_failure(record, changes);
+    note_way_back(s, manager_now(m),
+                  *error && volumes.roles == ROLE_BIT(PRIMARY) && !*json_text(record, "order"),
+                  changes);
     if (*error && !*json_text(record, "error"))
         log_warning("a run of the mirror with site %s has failed: %s", json_text(record, "site"),
                     error);
@@ -270,10 +288,12 @@ static void start_run(struct mirrors *all, struct mirror_state *s, const json_t 
     s->run = group_key(manager_draw_token(m));
     s->run_bytes = 0;
     s->has_promoted = false;
-    s->heard_ns = manager_now(m);
-    s->due_ns = s->heard_ns + (is_primary ? RETRY_NS : mirror_every_s(m, record) * NS_PER_S);
+    s->began_ns = s->heard_ns = manager_now(m);
+    /* Y14: a primary runs to learn the role and the managers of the other site. */
+    s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
+                                      is_primary ? PEER_ROLE_NS / 2 : UINT64_MAX);
     /* Other users of the host can read the arguments of a process, but not its environment. */
-    why_set(&variable, "QBD_SITE=%s %s", json_text(site, "token"), json_text(site, "address"));
+    why_set(&variable, "QBD_SITE=%s %s", json_text(site, "token"), json_text(site, "addresses"));
     struct launch launch = {.noun = "mirror",
                             .arguments = {"run", s->run.text},
                             .variable = variable.text,
@@ -298,14 +318,11 @@ static bool gives_way(const struct manager *m, const struct mirror_state *s,
     return false;
 }
 
-/* A primary runs only to learn whether the other site is a primary too. */
 static bool wants_round(const struct manager *m, const struct mirror_state *s, const json_t *record)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
     if (volumes.n_deleted == json_object_size(json_object_get(record, "volumes")))
         return false;
-    if (volumes.roles == ROLE_BIT(PRIMARY))
-        return !s->peer_ns || s->peer_is_primary || manager_now(m) - s->peer_ns > PEER_ROLE_NS;
     return !gives_way(m, s, &volumes);
 }
 
@@ -516,6 +533,17 @@ static json_t *estimate_age(const struct mirror_volumes *volumes, uint64_t now_s
     return oldest_s <= now_s ? json_integer((json_int_t)(now_s - oldest_s)) : json_null();
 }
 
+/* Y14: returns why this primary could not follow the other site after a switch, or null. */
+static json_t *find_way_back_error(const struct manager *m, const json_t *record, unsigned roles)
+{
+    const char *site = json_text(record, "site");
+    if (roles != ROLE_BIT(PRIMARY) || !json_count(record, "synced_ms"))
+        return json_null();
+    if (!catalog_get(m->term.catalog, SITE_KIND, site))
+        return json_sprintf("this cluster has no token for site %s", site);
+    return json_text_or_null(json_flag(record, "is_one_way") ? json_text(record, "error") : "");
+}
+
 /* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
 static json_t *describe(const struct manager *m, const json_t *record, const struct mirror_state *s)
 {
@@ -556,6 +584,7 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
                         is_paused && !volumes.n_alone
                             ? json_null()
                             : find_cause(m, record, s, volumes.roles, is_behind));
+    json_object_set_new(o, "way_back_error", find_way_back_error(m, record, volumes.roles));
     json_object_set_new(o, "order", json_text_or_null(json_text(record, "order")));
     json_object_set_new(o, "order_error", json_text_or_null(json_text(record, "order_error")));
     return o;

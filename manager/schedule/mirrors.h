@@ -19,6 +19,7 @@ struct mirror_state {
     struct child *child;  /* NULL unless a process exists. */
     struct group_key run; /* The random id of the present run, or "". */
     uint64_t due_ns;      /* When the next run begins. */
+    uint64_t began_ns;    /* When the last run began. */
     uint64_t ended_ns;    /* When the last process ended. */
     uint64_t heard_ns;    /* The last request of the present run. */
     uint64_t active_ns;   /* When a round last made progress, at either site. */
@@ -27,6 +28,8 @@ struct mirror_state {
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
     bool peer_is_primary;
     bool has_promoted; /* The present run has asked for the first change of a role. */
+    /* At a primary: when its runs began to fail, and the other site's first request after that. */
+    uint64_t failed_ns, called_ns;
 };
 
 struct mirrors {

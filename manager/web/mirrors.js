@@ -11,6 +11,26 @@ import { parseRedundancy } from "./volume_actions.js";
 const TONES = { ok: "ok", starting: "busy", paused: "busy", behind: "warning",
     two_primaries: "error" };
 
+const addressField = (value) => optionalField("Addresses", { name: "addresses", value },
+    "Up to three as HOST:PORT with commas, if the site is behind NAT.");
+const splitAddresses = (text) => text.split(",").map((a) => a.trim()).filter(Boolean);
+
+function changeSite(site) {
+    ask({
+        title: `Change the site ${site.name}`,
+        confirm: "Save",
+        body: () => [
+            addressField(site.has_fixed_addresses ? site.addresses.join(",") : ""),
+        ],
+        async submit({ addresses }) {
+            await request("PATCH", path`/v1/sites/${site.name}`, {
+                addresses: splitAddresses(addresses),
+            });
+            return `The site ${site.name} was saved.`;
+        },
+    });
+}
+
 function addSite() {
     ask({
         title: "Add a site",
@@ -19,10 +39,11 @@ function addSite() {
             field("Name", { name: "name" }),
             field("Token", { name: "token" },
                 prose("Run `qbd cluster token --role site` at the other site.")),
-            optionalField("Address", { name: "address" }, "HOST:PORT, if the site is behind NAT."),
+            addressField(),
         ],
-        async submit({ name, token, address }) {
-            await request("POST", "/v1/sites", { name, token, address: address || undefined });
+        async submit({ name, token, addresses }) {
+            await request("POST", "/v1/sites",
+                { name, token, addresses: splitAddresses(addresses) });
             return `The site ${name} was added.`;
         },
     });
@@ -147,11 +168,13 @@ function mirrorActions(m) {
     ];
 }
 
-function remarks({ name, site, error, order, order_error: orderError, paused_volumes: paused }) {
+function remarks({ name, site, error, order, order_error: orderError, paused_volumes: paused,
+    way_back_error: wayBack }) {
     return [h("span.name", name), site && muted(` with site ${site}`),
         paused.length > 0 && h("p.remark", `Paused after a deletion: ${paused.join(", ")}`),
         order && h("p.remark", `The order to ${order} is under way.`),
         orderError && h("p.remark", "The last order has failed: ", prose(orderError)),
+        wayBack && h("p.remark", "After a switch, this site could not follow: ", prose(wayBack)),
         error && h("p.remark", prose(error))];
 }
 
@@ -167,13 +190,20 @@ const MIRROR_COLUMNS = [
     { title: "Actions", kind: "buttons", cell: mirrorActions },
 ];
 
+function siteActions(site) {
+    const { name } = site, options = { kind: "small quiet", subject: name };
+    return [
+        action("Change", () => changeSite(site), options),
+        action("Remove", () => remove(`the site ${name}`, path`/v1/sites/${name}`,
+            "This cluster forgets the token, and its secondaries of that site fall behind."),
+        options),
+    ];
+}
+
 const SITE_COLUMNS = [
     { title: "Site", kind: "text long", sort: "name", cell: (s) => h("span.name", s.name) },
     { title: "Addresses", kind: "text optional", cell: (s) => muted(s.addresses.join(", ")) },
-    { title: "Actions", kind: "buttons", cell: ({ name }) => action("Remove",
-        () => remove(`the site ${name}`, path`/v1/sites/${name}`,
-            "This cluster forgets the token, and its secondaries of that site fall behind."),
-        { kind: "small quiet", subject: name }) },
+    { title: "Actions", kind: "buttons", cell: siteActions },
 ];
 
 export function openMirrors() {

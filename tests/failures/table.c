@@ -121,6 +121,8 @@ const struct command commands[] = {
     /* Sites and mirrors */
     {"site", ADD_SITE,
         {"/v1/sites", "'b'"}, .prepare = make_site_token},
+    {"site-set", "PATCH /v1/sites/b {'addresses':['192.0.2.9:1']}",
+        {"/v1/sites", "'192.0.2.9:1'"}, .prepare = add_site},
     {"site-remove", "DELETE /v1/sites/b",
         {"/v1/sites", "!'b'"}, .prepare = add_site},
     {"mirror", ADD_MIRROR,

@@ -344,6 +344,13 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                          "Remove the cause, and the mirror continues by itself. `qbd mirror list` "
                          "shows the lag at each site.",
                          "the mirror of %s is behind: %s", name, json_text(m, "error"));
+        else if (*json_text(m, "way_back_error"))
+            problems_add(p, HEALTH_WARNING, "mirror_no_way_back", first,
+                         "Run `qbd cluster token --role site` at the other site, and `qbd site "
+                         "add` here with that token and a working address. `qbd mirror list` must "
+                         "show the same volumes at both sites.",
+                         "after a switch, this site could not fetch %s: %s", name,
+                         json_text(m, "way_back_error"));
         if (paused && json_text_is(m, "role", "secondary"))
             problems_add(p, HEALTH_WARNING, "mirror_paused", paused,
                          "Run `qbd volume undelete` at the site that has deleted it, or destroy it "

@@ -246,7 +246,9 @@ def use_mirror(t, call):
     other = Host(t, "other")
     other.init()
     token = other.token("--role", "site", "--name", "here")
-    call("POST", "/v1/sites", {"name": "there", "token": token, "address": f"{other.address}:7400"})
+    settings = {"addresses": [f"{other.address}:7400"]}
+    call("POST", "/v1/sites", {"name": "there", "token": token} | settings)
+    call("PATCH", "/v1/sites/{site}", settings, site="there")
     call("POST", "/v1/volumes", {"name": "mirrored", "size_bytes": MIB})
     volumes = {"volumes": ["mirrored"]}
     choices = {"to": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}

@@ -54,7 +54,12 @@ def seed_from_backups(t, a, b):
 def fetch_through_a_standby_with_a_limit(t, a, b):
     standby = next(h for h in a.hosts if not a.json("status")["leader"].startswith(h.name))
     token = standby.token("--role", "site", "--name", "b")
-    b.qbd("site", "add", "a", token, f"{standby.address}:7400")
+    b.qbd("site", "add", "a", token, f"{standby.address}:1,{standby.address}:7400")
+    b.qbd("site", "set", "a", "address", "auto")
+    require(len(b.json("site", "list")[0]["addresses"]) == 3, "the managers are unknown")
+    invalid = b.qbd("site", "set", "a", "address", "x:1,", check=False)
+    require("HOST:PORT" in invalid.stderr, "an empty address was accepted")
+    b.qbd("site", "set", "a", "address", f"{standby.address}:1,{standby.address}:7400")
     b.qbd("mirror", "add", "db,wal", "--from", "a", "--rate", "512K")
     with open(t.path("image"), "wb") as f:
         f.write(os.urandom(6 * MIB) + bytes(MIB))

@@ -35,6 +35,7 @@ def scenario(t):
         browser.press("Log in")
         browser.press("Mirrors")
         submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
+        submit(browser, "Change: a", "Save", "The site a was saved")
         fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
         submit(browser, "Add mirror", "Save", "Secondary", fields, {"direction": "from"})
         submit(browser, "Promote: db", "Promote", "site a is not demoted")

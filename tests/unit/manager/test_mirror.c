@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/api/join_token.h"
 #include "base/api/mirror_batch.h"
 #include "base/util/must.h"
 #include "tests/lib/manager/mirror_rig.h"
@@ -629,6 +630,66 @@ TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
     catch_up(B);
     assert_int_equal(run_result.n_compared, 2);
     expect_healthy();
+}
+
+static void report_new_manager(const char *step, char **reply, size_t *bytes)
+{
+    struct join_token token = {
+        .cluster = {{1}}, .n_managers = 1, .manager = {"192.0.2.2:1"}, .n_keys = 1};
+    char text[JOIN_TOKEN_TEXT_MAX];
+    json_t *json = json_loadb(*reply, *bytes, 0, NULL);
+    join_token_format(&token, text);
+    json_put_text(json, "managers", text);
+    *reply = json_dumps(json, 0);
+    *bytes = strlen(*reply);
+}
+
+TEST(a_primary_learns_the_managers_of_a_secondary_that_keeps_calling)
+{
+    for (unsigned i = 0; i < 2; i++) /* The first run has begun with the default interval. */
+        must_run_at(A);
+    catch_up(B);
+    run_faults.edit_reply = report_new_manager;
+    must_run_at(A);
+    expect_words(json_dumps(ask("GET /v1/sites"), 0), "192.0.2.2:1");
+    assert_in_range(json_count(mirror_at(A), "lag_seconds"), 0, 20);
+}
+
+static void fail_to_reach_secondary(void)
+{
+    run_faults.is_link_down = true;
+    assert_false(run_at(A));
+}
+
+/* Advice: mirror_no_way_back */
+TEST(a_primary_warns_if_it_could_not_follow_after_a_switch)
+{
+    struct join_token token = {
+        .cluster = {{1}}, .n_managers = 1, .manager = {"192.0.2.2:1"}, .n_keys = 1};
+    char text[JOIN_TOKEN_TEXT_MAX];
+    join_token_format(&token, text);
+    for (unsigned i = 0; i < 3; i++) /* The link is down in both directions. */
+        fail_to_reach_secondary();
+    assert_true(json_is_null(json_object_get(mirror_at(A), "way_back_error")));
+    for (unsigned has_token = 2; has_token-- > 0;) {
+        catch_up(B);
+        if (has_token) {
+            fail_to_reach_secondary();
+            fail_to_reach_secondary();
+        } else {
+            assert_null(refusal_of(A, "DELETE /v1/sites/b"));
+        }
+        expect_words(
+            json_text(expect_problem("mirror_no_way_back", "db", "qbd site add"), "message"),
+            has_token ? "connection is lost" : "no token");
+        ask("POST /v1/sites {'name':'b','token':'%s','addresses':['x:1','y:1']}", text);
+        must_run_at(A);
+        expect_healthy();
+    }
+    static const char *const invalid[] = {"'x:1'", "[1]",         "['']",
+                                          "['x']", "['x:1,y:1']", "['a:1','b:1','c:1','d:1']"};
+    for (size_t i = 0; i < ARRAY_LEN(invalid); i++)
+        expect_words(refusal_of(A, "PATCH /v1/sites/b {'addresses':%s}", invalid[i]), "HOST:PORT");
 }
 
 static void fill_secondary(double percent)

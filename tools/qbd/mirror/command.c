@@ -29,6 +29,17 @@ static int greet_site(const char *token, const char *address, struct why *why)
     return err;
 }
 
+static json_t *split_addresses(const char *list)
+{
+    struct join_token t = {0};
+    json_t *all = json_array();
+    if (!join_token_set_addresses(&t, list))
+        options_fail(JOIN_ADDRESSES_RULE);
+    for (unsigned i = 0; i < t.n_managers; i++)
+        json_array_append_new(all, json_lossy_string(t.manager[i]));
+    return all;
+}
+
 static int add_site(struct invocation *in)
 {
     const char *name = in->argument[0], *token = in->argument[1], *address = in->argument[2];
@@ -39,10 +50,23 @@ static int add_site(struct invocation *in)
     }
     if (greet_site(token, address, &in->why) < 0)
         return -1;
-    json_t *body = json_pack("{ss ss ss*}", "name", name, "token", token, "address", address);
+    json_t *body = json_pack("{ss ss so*}", "name", name, "token", token, "addresses",
+                             address ? split_addresses(address) : NULL);
     return output_result(in, verb_call(in, "POST", body, "/v1/sites"),
                          "added site %s; this cluster can now mirror the volumes that it offers",
                          name);
+}
+
+static int set_site(struct invocation *in)
+{
+    const char *name = in->argument[0], *key = in->argument[1], *value = in->argument[2];
+    json_t *body = json_object();
+    if (strcmp(key, "address") == 0)
+        json_object_set_new(body, "addresses", split_addresses(strcmp(value, "auto") ? value : ""));
+    else
+        options_fail("a site has no setting %s; see qbd site set --help", key);
+    return output_result(in, verb_call(in, "PATCH", body, "/v1/sites/%s", name),
+                         "the %s of site %s is now %s", key, name, value);
 }
 
 static int list_sites(struct invocation *in)
@@ -68,7 +92,10 @@ int command_site(int argc, char **argv)
          .options = TAKES(JSON),
          .details = "Get TOKEN at the other site, with qbd cluster token --role site. If it is -, "
                     "it is read from standard input. Give ADDRESS as HOST:PORT if the other site's "
-                    "managers are behind NAT or a TCP proxy."},
+                    "managers are behind NAT or a TCP proxy. Separate up to three with commas."},
+        {"set", "NAME KEY VALUE", "Change a setting of a site", set_site, .options = TAKES(JSON),
+         .details = "address is ADDRESS as in qbd site add, or auto for the addresses that the "
+                    "site's managers report."},
         {"list", "", "List the other sites", list_sites, .options = TAKES(JSON) | TAKES(WIDE)},
         {"remove", "NAME", "Forget the token of a site", remove_site, .options = TAKES(JSON),
          .details = "Its mirrors stay, and fall behind."},
@@ -227,6 +254,9 @@ static int list_mirrors(struct invocation *in)
         size_t k;
         if (*output_text(mirror, "error"))
             printf("\n%s: %s\n", output_text(mirror, "name"), output_text(mirror, "error"));
+        else if (*output_text(mirror, "way_back_error"))
+            printf("\n%s: after a switch, this site could not follow: %s\n",
+                   output_text(mirror, "name"), output_text(mirror, "way_back_error"));
         json_array_foreach(json_object_get(mirror, "paused_volumes"), k, name)
             printf("\n%s: volume %s is paused after a deletion, and gets no rounds\n",
                    output_text(mirror, "name"), json_string_value(name));

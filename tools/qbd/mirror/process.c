@@ -100,14 +100,14 @@ int mirror_process_run(struct invocation *in)
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
     why_set(&site, "%s", variable);
-    char *address = site.text, *token = strsep(&address, " ");
+    char *addresses = site.text, *token = strsep(&addresses, " ");
     for (uint32_t cursor = 0; book_next(in->cluster.book, ROLE_MANAGER, &cursor, &n);)
         if (strcmp(n.host, in->cluster.host) == 0) /* The leader has started this process. */
             TEXT_SET(in->cluster.api.manager, n.client_address);
     for (unsigned i = 0; i < TASK_THREADS; i++) {
         p.api[i] = in->cluster.api;
         p.api[i].curl = curl_easy_init();
-        (void)!site_open(&p.site[i], token, address, &in->why); /* An order may need no site. */
+        (void)!site_open(&p.site[i], token, addresses, &in->why); /* An order may need no site. */
     }
     int err = mirror_run(&p.io, in->argument[0], &in->why);
     for (unsigned i = 0; i < TASK_THREADS; i++) {

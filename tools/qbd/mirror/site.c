@@ -22,16 +22,14 @@ struct reply {
     size_t len;
 };
 
-int site_open(struct site_client *ret, const char *token, const char *address, struct why *why)
+int site_open(struct site_client *ret, const char *token, const char *addresses, struct why *why)
 {
     *ret = (struct site_client){0};
     if (join_token_parse(token, &ret->token) || ret->token.n_keys == 0 || ret->token.storage)
         return why_set(why, "this is no token of a site; run qbd cluster token --role site --name "
                             "NAME at the other site");
-    if (address && *address) {
-        snprintf(ret->token.manager[0], ADDRESS_MAX_BYTES, "%s", address);
-        ret->token.n_managers = 1;
-    }
+    if (addresses && !join_token_set_addresses(&ret->token, addresses))
+        return why_set(why, JOIN_ADDRESSES_RULE);
     return 0;
 }
 

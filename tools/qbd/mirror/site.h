@@ -15,8 +15,8 @@ struct site_client {
     void *curl;    /* It keeps the connection, and is NULL before the first request. */
 };
 
-/* `address` replaces the token's addresses, unless it is NULL or "". Returns 0 or -1. */
-MUST_USE int site_open(struct site_client *ret, const char *token, const char *address,
+/* `addresses` is NULL, or a list for join_token_set_addresses(). Returns 0 or -1. */
+MUST_USE int site_open(struct site_client *ret, const char *token, const char *addresses,
                        struct why *why);
 void site_close(struct site_client *c);
 /* Returns the bytes of the reply, which the caller frees, or NULL. A step may arrive twice. */
