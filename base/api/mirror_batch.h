@@ -12,6 +12,7 @@
 #include "base/util/types.h"
 
 #define BATCH_BLOCKS_MAX 1024u
+#define BATCHES_PER_TURN 8u   /* A run asks for at most so many at once. */
 #define BATCH_HASH_DIGITS 32u /* The start of a block's SHA-256 hash, in hex. */
 #define BATCH_BUFFER_BYTES ((size_t)BATCH_BLOCKS_MAX * (BLOCK_SIZE + 1))
 

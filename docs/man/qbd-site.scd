@@ -12,6 +12,12 @@ Add site a with a token from a file:
 qbd site add a - < token
 ```
 
+Fetch at most 50 MiB per second from it:
+
+```
+qbd site set a rate 50M
+```
+
 # SEE ALSO
 
 *qbd*(8), *qbd-mirror*(8), *qbd-cluster*(8)

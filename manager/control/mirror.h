@@ -5,7 +5,7 @@
  * The key of a mirror is random. Its members are:
  *
  *   volumes          the name at both sites -> the local id, or "" until the secondary exists
- *   site, every_s, rate_bytes, replicas, class    the operator's choices
+ *   site, every_s, replicas, class                the operator's choices
  *   order, force, order_id, order_error       an unfinished promotion or demotion, or its failure
  *   calls_off        that promotion takes this site's own demotion back
  *   may_call_off     no site has been told to go ahead with a promotion since the demotion (Y7)
@@ -19,7 +19,7 @@
  *
  * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause.
  *
- * The key of a site is its name. Its members are token, and addresses (separated by commas). */
+ * The key of a site is its name. Its members are token, rate_bytes and addresses (with commas). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
 #define QBD_MANAGER_CONTROL_MIRROR_H
 

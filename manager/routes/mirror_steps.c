@@ -359,17 +359,40 @@ static void take_pause(struct api_request *rq, const json_t *record)
     api_reply_when_durable(rq, 200, json_object());
 }
 
-/* The other site decides how much data arrives, so it must not be able to fill this one. */
-static void take_progress(struct api_request *rq, const json_t *record)
+static uint64_t site_rate_bytes(const struct api_request *rq, const struct mirror_state *s)
 {
+    return json_count(catalog_get(rq->catalog, SITE_KIND, s->turn.site), "rate_bytes");
+}
+
+static void reply_turn(struct api_request *rq, const struct mirror_state *s, bool has_turn,
+                       unsigned wait_ms)
+{
+    api_reply(rq, 200,
+              json_pack("{sb si sI}", "has_turn", has_turn, "wait_ms", (int)wait_ms, "rate_bytes",
+                        (json_int_t)site_rate_bytes(rq, s)));
+}
+
+static void ask_for_turn(struct api_request *rq, struct mirror_state *s)
+{
+    unsigned wait_ms = turn_ask(&rq->manager->mirrors->turns, &s->turn, s->heard_ns);
+    s->active_ns = s->heard_ns; /* The wait is no fault of the other site. */
+    reply_turn(rq, s, wait_ms == 0, wait_ms);
+}
+
+/* The other site decides how much data arrives, so it must not be able to fill this one. */
+static void take_progress(struct api_request *rq, const json_t *record, struct mirror_state *s,
+                          uint64_t new_bytes)
+{
+    struct list *turns = &rq->manager->mirrors->turns;
+    unsigned wait_ms = turn_pay(turns, &s->turn, s->heard_ns, new_bytes, site_rate_bytes(rq, s));
     const struct inventory_node *full = mirror_find_full_disk_of_list(rq->manager, record);
-    if (full)
+    if (full && !json_flag(rq->body, "only_compares"))
         api_fail(rq, 507, "no_space",
                  "the secondary's disk %s is at least %u %% full; free space, add a disk, or "
                  "lower --keep of the schedule history",
                  full->node.name, FILL_NO_VOLUMES_PERCENT);
     else
-        api_reply(rq, 200, json_object());
+        reply_turn(rq, s, turn_continues(turns, &s->turn, s->heard_ns), wait_ms);
 }
 
 void route_run_step(struct api_request *rq)
@@ -381,6 +404,7 @@ void route_run_step(struct api_request *rq)
         return;
     }
     struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+    uint64_t old_bytes = s->run_bytes;
     s->heard_ns = manager_now(rq->manager);
     if (json_count(rq->body, "bytes") > s->run_bytes) {
         s->run_bytes = json_count(rq->body, "bytes");
@@ -397,7 +421,9 @@ void route_run_step(struct api_request *rq)
     } else if (step_is(rq, "pause")) {
         take_pause(rq, record);
     } else if (step_is(rq, "progress")) {
-        take_progress(rq, record);
+        take_progress(rq, record, s, s->run_bytes - old_bytes);
+    } else if (step_is(rq, "turn")) {
+        ask_for_turn(rq, s);
     } else if (step_is(rq, "report") || step_is(rq, "end")) {
         take_report(rq, record, s);
     } else {

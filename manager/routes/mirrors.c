@@ -27,14 +27,16 @@ static json_t *describe_site(const json_t *record)
     struct join_token t = {0};
     char cluster[37];
     const char *fixed = json_text(record, "addresses");
+    json_int_t rate_bytes = (json_int_t)json_count(record, "rate_bytes");
     json_t *addresses = json_array();
     (void)!join_token_parse(json_text(record, "token"), &t);
     (void)!join_token_set_addresses(&t, fixed);
     for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(addresses, json_lossy_string(t.manager[i]));
-    return json_pack("{ss ss so sb}", "name", json_text(record, "key"), "cluster",
-                     uuid_format(&t.cluster, cluster), "addresses", addresses,
-                     "has_fixed_addresses", *fixed != '\0');
+    return json_pack("{ss ss so so sb}", "name", json_text(record, "key"), "cluster",
+                     uuid_format(&t.cluster, cluster), "addresses", addresses, "rate_bytes",
+                     rate_bytes ? json_integer(rate_bytes) : json_null(), "has_fixed_addresses",
+                     *fixed != '\0');
 }
 
 /* Returns the request's addresses as a record stores them, or NULL after it has ended the request.
@@ -116,12 +118,19 @@ void route_add_site(struct api_request *rq)
 void route_change_site(struct api_request *rq)
 {
     json_t *given = NULL;
-    if (!request_site(rq) || !request_unpack(rq, "{s?o}", "addresses", &given))
+    json_int_t rate_bytes = 0;
+    if (!request_site(rq) ||
+        !request_unpack(rq, "{s?o s?I}", "addresses", &given, "rate_bytes", &rate_bytes))
         return;
+    if (rate_bytes != 0 && rate_bytes < RATE_MIN_BYTES) {
+        api_fail(rq, 400, "invalid", "the rate of a site must be at least 64K, or 0 for no limit");
+        return;
+    }
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
-    json_t *changes = json_pack("{sO*}", "addresses", given ? addresses : NULL);
+    json_t *changes = json_pack("{sO* sO*}", "addresses", given ? addresses : NULL, "rate_bytes",
+                                json_object_get(rq->body, "rate_bytes"));
     bool moves = given && strcmp(json_text(changes, "addresses"),
                                  json_text(request_site(rq), "addresses")) != 0;
     if (!request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, rq->argument, changes)))
@@ -382,8 +391,6 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     json_object_set_new(s->changes, "class", json_copy(json_object_get(rq->body, "class")));
     if (json_object_get(rq->body, "every_seconds"))
         json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
-    if (json_object_get(rq->body, "rate_bytes"))
-        json_put_count(s->changes, "rate_bytes", json_count(rq->body, "rate_bytes"));
     json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
         if (!json_object_get(json_object_get(s->record, "volumes"), name))
             json_put_flag(s->changes, "has_new_volumes", true);
@@ -392,11 +399,11 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
 
 void route_add_mirror(struct api_request *rq)
 {
-    json_int_t every_s = MIRROR_EVERY_MIN_S, rate_bytes = 0, replicas = 1;
+    json_int_t every_s = MIRROR_EVERY_MIN_S, replicas = 1;
     const char *to = NULL, *from = NULL, *class = "";
-    if (!request_unpack(rq, "{so s?s s?s s?I s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "to",
-                        &to, "from", &from, "every_seconds", &every_s, "rate_bytes", &rate_bytes,
-                        "replicas", &replicas, "class", &class, "erasure", &(const char *){0}) ||
+    if (!request_unpack(rq, "{so s?s s?s s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "to", &to,
+                        "from", &from, "every_seconds", &every_s, "replicas", &replicas, "class",
+                        &class, "erasure", &(const char *){0}) ||
         !volumes_check_erasure(rq) || !volumes_check_replicas(rq, replicas) ||
         ((to || from) && !request_check_name(rq, "site", to ? to : from)) || !check_level(rq))
         return;
@@ -408,9 +415,6 @@ void route_add_mirror(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the interval of a mirror must be from 5s to 7d");
     else if (!class_is_valid(class_of_volume(class)))
         api_fail(rq, 400, "invalid", CLASS_RULE);
-    else if (rate_bytes != 0 && rate_bytes < RATE_MIN_BYTES)
-        api_fail(rq, 400, "invalid",
-                 "the rate of a mirror must be at least 64K, or 0 for no limit");
     else
         change_mirror(rq, decide_addition);
 }

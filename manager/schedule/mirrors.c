@@ -12,7 +12,7 @@
 
 #define EVERY_DEFAULT_S 60u
 #define PARTS_PER_S 20u     /* A snapshot costs an entry in each part, which limits the interval. */
-#define MIRROR_RUNS_MAX 32u /* Orders do not wait for this limit. */
+#define MIRROR_RUNS_MAX 32u /* Orders and large rounds do not count. */
 #define POLL_NS (50 * NS_PER_MS)
 #define RETRY_NS (10 * NS_PER_S)
 #define TURN_NS (15 * NS_PER_S) /* A round waits this long for other snapshots. */
@@ -37,6 +37,7 @@ struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
     TEXT_SET(s->key, key);
     s->active_ns = s->due_ns = manager_now(all->manager);
     list_push_back(&all->states, &s->link);
+    list_push_back(&all->turns, &s->turn.link);
     return s;
 }
 
@@ -180,6 +181,7 @@ static void wake(struct mirrors *all, uint64_t delay_ns)
 static void stop_run(struct mirrors *all, struct mirror_state *s)
 {
     s->run = (struct group_key){""};
+    turn_end(&s->turn);
     if (s->child)
         all->launcher->stop(s->child, true);
 }
@@ -240,6 +242,7 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
                                 (json_int_t)(json_count(record, "received_bytes") + s->run_bytes));
     s->run = (struct group_key){""};
     s->run_bytes = 0;
+    turn_end(&s->turn);
     if (*error)
         s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
     if (*error && !(volumes.roles & ROLE_BIT(PRIMARY)))
@@ -274,6 +277,7 @@ static void reap(struct mirrors *all, struct mirror_state *s)
     why.text[strcspn(why.text, "\n")] = '\0';
     all->launcher->free(s->child);
     s->child = NULL;
+    turn_end(&s->turn);
     s->ended_ns = manager_now(all->manager);
     if (s->run.text[0] && record_of(all, s))
         mirror_end_run(all, record_of(all, s), why.text[0] ? why.text : "the run has ended early");
@@ -288,6 +292,7 @@ static void start_run(struct mirrors *all, struct mirror_state *s, const json_t 
     s->run = group_key(manager_draw_token(m));
     s->run_bytes = 0;
     s->has_promoted = false;
+    TEXT_SET(s->turn.site, json_text(record, "site"));
     s->began_ns = s->heard_ns = manager_now(m);
     /* Y14: a primary runs to learn the role and the managers of the other site. */
     s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
@@ -356,7 +361,7 @@ static unsigned reap_all(struct mirrors *all)
         if (manager_now(m) - s->heard_ns > ABANDONED_NS)
             all->launcher->stop(s->child, true);
         reap(all, s);
-        n_runs += s->child != NULL;
+        n_runs += s->child && !s->turn.is_large;
         if (!s->child) {
             list_remove(l);
             list_push_back(&all->states, l);
@@ -372,10 +377,13 @@ static void on_timer(struct timer *timer)
     unsigned n_runs = reap_all(all);
     list_for_each_safe(l, &all->states) {
         struct mirror_state *s = container_of(l, struct mirror_state, link);
-        if (s->child)
+        if (s->child) {
+            wake(all, POLL_NS);
             continue;
+        }
         if (!m->term.leading || !record_of(all, s)) {
             list_remove(l);
+            list_remove(&s->turn.link);
             free(s);
         } else if (all->launcher && manager_leads(m) && !m->on_closed) {
             consider(all, s, n_runs < MIRROR_RUNS_MAX);
@@ -429,6 +437,7 @@ struct mirrors *mirrors_new(struct manager *m, struct launcher *launcher)
     struct mirrors *all = must_calloc(1, sizeof *all);
     *all = (struct mirrors){.manager = m, .launcher = launcher, .timer.fn = on_timer};
     list_init(&all->states);
+    list_init(&all->turns);
     return all;
 }
 
@@ -516,7 +525,8 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
     if (!is_behind)
         return json_null();
     if (is_active && s->peer_ns)
-        return json_string("a round takes longer than the interval; raise --rate or --every");
+        return json_string("a round takes longer than the interval; raise --every, or the rate "
+                           "with `qbd site set`");
     return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
                               : "no data arrives from site %s",
                         site);
@@ -577,7 +587,6 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
                             ? json_integer((json_int_t)lag_s)
                             : estimate_age(&volumes, now_ms / 1000));
     json_put_count(o, "every_seconds", every_s);
-    json_put_count(o, "rate_bytes", json_count(record, "rate_bytes"));
     json_put_count(o, "round_bytes", json_count(record, "round_bytes"));
     json_put_count(o, "received_bytes", json_count(record, "received_bytes") + s->run_bytes);
     json_object_set_new(o, "error",

@@ -7,6 +7,7 @@
 
 #include "manager/control/mirror.h"
 #include "manager/schedule/launcher.h"
+#include "manager/schedule/turns.h"
 
 #define MIRROR_HISTORY "history" /* The schedule that a run sets at a secondary. */
 #define MIRROR_EVERY_MIN_S 5u
@@ -28,6 +29,7 @@ struct mirror_state {
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
     bool peer_is_primary;
     bool has_promoted; /* The present run has asked for the first change of a role. */
+    struct turn turn;
     /* At a primary: when its runs began to fail, and the other site's first request after that. */
     uint64_t failed_ns, called_ns;
 };
@@ -35,7 +37,7 @@ struct mirror_state {
 struct mirrors {
     struct manager *manager;
     struct launcher *launcher; /* Without one, no run starts. */
-    struct list states;
+    struct list states, turns;
     struct timer timer;
     struct rpc *rpc;    /* Blocks have their own connections, so that they delay no command. */
     unsigned n_batches; /* The requests for blocks that are being read. */

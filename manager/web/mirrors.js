@@ -21,10 +21,14 @@ function changeSite(site) {
         confirm: "Save",
         body: () => [
             addressField(site.has_fixed_addresses ? site.addresses.join(",") : ""),
+            optionalField("Limit per second",
+                { name: "rate", value: site.rate_bytes ? `${site.rate_bytes / 1024}K` : "" },
+                "For all mirrors that fetch from the site, such as 50M."),
         ],
-        async submit({ addresses }) {
+        async submit({ addresses, rate }) {
             await request("PATCH", path`/v1/sites/${site.name}`, {
                 addresses: splitAddresses(addresses),
+                rate_bytes: rate ? format.parseSize(rate) : 0,
             });
             return `The site ${site.name} was saved.`;
         },
@@ -75,21 +79,17 @@ function setMirror(old) {
             field("Other site", { name: "site", value: old?.site }),
             h("div.pair",
                 field("Seconds between rounds", { name: "every", value: old?.every_seconds ?? 60 }),
-                optionalField("Limit per second",
-                    { name: "rate", value: old?.rate_bytes ? `${old.rate_bytes / 1024}K` : "" },
-                    "Such as 50M."),
                 optionalField("Replicas of new secondaries", { name: "replicas" },
                     "A number, or the erasure code 2+1."),
                 optionalField("Their class", { name: "diskClass" })),
         ],
-        async submit({ volumes, direction, site, every, rate, replicas, diskClass }) {
+        async submit({ volumes, direction, site, every, replicas, diskClass }) {
             await request("POST", "/v1/mirrors", {
                 volumes: volumes.split(",").map((name) => name.trim()),
                 [direction]: site,
                 ...parseRedundancy(replicas),
                 class: diskClass || undefined,
                 every_seconds: Number(every),
-                rate_bytes: rate ? format.parseSize(rate) : 0,
             });
             return `The mirror of ${volumes} was saved.`;
         },
@@ -203,6 +203,8 @@ function siteActions(site) {
 const SITE_COLUMNS = [
     { title: "Site", kind: "text long", sort: "name", cell: (s) => h("span.name", s.name) },
     { title: "Addresses", kind: "text optional", cell: (s) => muted(s.addresses.join(", ")) },
+    { title: "Limit", kind: "number optional",
+        cell: (s) => (s.rate_bytes ? `${format.size(s.rate_bytes)}/s` : muted("None")) },
     { title: "Actions", kind: "buttons", cell: siteActions },
 ];
 

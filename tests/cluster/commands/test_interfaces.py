@@ -248,10 +248,10 @@ def use_mirror(t, call):
     token = other.token("--role", "site", "--name", "here")
     settings = {"addresses": [f"{other.address}:7400"]}
     call("POST", "/v1/sites", {"name": "there", "token": token} | settings)
-    call("PATCH", "/v1/sites/{site}", settings, site="there")
+    call("PATCH", "/v1/sites/{site}", settings | {"rate_bytes": 0}, site="there")
     call("POST", "/v1/volumes", {"name": "mirrored", "size_bytes": MIB})
     volumes = {"volumes": ["mirrored"]}
-    choices = {"to": "there", "every_seconds": 60, "rate_bytes": 0, "replicas": 1, "class": "any"}
+    choices = {"to": "there", "every_seconds": 60, "replicas": 1, "class": "any"}
     mirror = call("POST", "/v1/mirrors", volumes | choices)["id"]
     call("POST", "/v1/mirrors", volumes | {"to": "there", "erasure": "2+1"})
     for order in "demote", "promote":

@@ -60,7 +60,8 @@ def fetch_through_a_standby_with_a_limit(t, a, b):
     invalid = b.qbd("site", "set", "a", "address", "x:1,", check=False)
     require("HOST:PORT" in invalid.stderr, "an empty address was accepted")
     b.qbd("site", "set", "a", "address", f"{standby.address}:1,{standby.address}:7400")
-    b.qbd("mirror", "add", "db,wal", "--from", "a", "--rate", "512K")
+    refused(b.qbd("site", "set", "a", "rate", "1K", check=False), "at least 64K")
+    b.qbd("site", "set", "a", "rate", "512K")
     with open(t.path("image"), "wb") as f:
         f.write(os.urandom(6 * MIB) + bytes(MIB))
     began = time.monotonic()

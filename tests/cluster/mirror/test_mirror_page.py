@@ -35,7 +35,8 @@ def scenario(t):
         browser.press("Log in")
         browser.press("Mirrors")
         submit(browser, "Add site", "Add", "The site a was added", {"Name": "a", "Token": token})
-        submit(browser, "Change: a", "Save", "The site a was saved")
+        submit(browser, "Change: a", "Save", "The site a was saved", {"Limit per second": "50M"})
+        require(b.json("site", "list")[0]["rate_bytes"] == 50 << 20, "the site has no limit")
         fields = {"Volumes": "db", "Other site": "a", "Replicas of new secondaries": "1"}
         submit(browser, "Add mirror", "Save", "Secondary", fields, {"direction": "from"})
         submit(browser, "Promote: db", "Promote", "site a is not demoted")

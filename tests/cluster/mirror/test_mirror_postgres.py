@@ -40,7 +40,8 @@ def run_until_the_disaster(a, b, stack):
     db.run("pgbench", "-n", "-t", 50)
     mirrored = db.transactions()
     b.catch_up()
-    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "1h", "--rate", "64K")
+    b.qbd("site", "set", "a", "rate", "64K")
+    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "1h")
     wait_until("that round ends", lambda: not any(map(has_run, b.hosts)), 300, 0.5)
     db.run("pgbench", "-n", "-t", 800)
     last, complete = db.transactions(), newest_round(b)
@@ -48,7 +49,8 @@ def run_until_the_disaster(a, b, stack):
     wait_until("the round has begun", lambda: b.mirror()["received_bytes"] > before, 300, 0.1)
     a.kill()
     require(newest_round(b) == complete, "the round has ended before the site was killed")
-    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "5s", "--rate", 0)
+    b.qbd("site", "set", "a", "rate", 0)
+    b.qbd("mirror", "add", "db,wal", "--from", "a", "--every", "5s")
     return drill, (mirrored, last - 1), (last, last + CLIENTS)
 
 

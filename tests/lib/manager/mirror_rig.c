@@ -210,16 +210,16 @@ static int write_batch(struct mirror_io *io, const struct mirror_target *t,
     return write_action(&a) ? 0 : why_set(why, "a write has failed");
 }
 
-static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, uint64_t rate_bytes,
-                struct why *why)
+static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, struct why *why)
 {
     return worker(user, 0, why);
 }
 
 static void sleep_ms(struct mirror_io *io, unsigned ms)
 {
+    run_result.slept_ms += ms;
     rig_select(rig.site);
-    pass_s(1);
+    pass_s(max_u64(ms / 1000, 1));
 }
 
 /* ---- processes ---- */

@@ -31,6 +31,7 @@ extern struct run_result {
     bool has_died;
     unsigned n_blocks;   /* The blocks with data that have crossed the link. */
     unsigned n_compared; /* The blocks that it has asked for. */
+    unsigned slept_ms;
     struct why why;
 } run_result;
 

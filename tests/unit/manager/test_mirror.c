@@ -974,6 +974,27 @@ static void rewrite_volume(unsigned volume, bool trims)
     write_cell(A, volume, 0);
 }
 
+static void delay_at_the_secondary(const char *step)
+{
+    rig_select(B);
+    if (strcmp(step, "blocks") == 0)
+        pass_s(2);
+}
+
+TEST(a_long_round_keeps_the_rate_of_its_site)
+{
+    assert_null(refusal_of(B, "PATCH /v1/sites/a {'rate_bytes':65536}"));
+    rig_select(A);
+    connect_client("fe1", "db");
+    write_data(BLOCK_SIZE, 100 * BLOCK_SIZE);
+    write_both(A, 1);
+    run_faults.before = delay_at_the_secondary;
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 102);
+    uint64_t due_ms = json_count(mirror_at(B), "round_bytes") * 1000 / 65536;
+    assert_in_range(run_result.slept_ms, max_u64(due_ms, 11) - 10, due_ms);
+}
+
 /* db has ended a round that wal has not, and the disks are full. */
 static void interrupt_on_full_disks(bool trims)
 {

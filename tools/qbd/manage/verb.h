@@ -28,7 +28,6 @@ enum verb_option {
     VERB_QUIET,
     VERB_KEY_FILE,
     VERB_RATE,
-    VERB_LINK_RATE,
     VERB_TO_SITE,
     VERB_FROM_SITE,
     VERB_ALL_MIRRORS,

@@ -61,10 +61,16 @@ static int set_site(struct invocation *in)
 {
     const char *name = in->argument[0], *key = in->argument[1], *value = in->argument[2];
     json_t *body = json_object();
-    if (strcmp(key, "address") == 0)
+    uint64_t rate_bytes;
+    if (strcmp(key, "rate") == 0) {
+        if (parse_size(value, &rate_bytes) < 0 || rate_bytes > INT64_MAX)
+            options_fail("the rate needs a size such as 50M, or 0 for no limit");
+        json_put_count(body, "rate_bytes", rate_bytes);
+    } else if (strcmp(key, "address") == 0) {
         json_object_set_new(body, "addresses", split_addresses(strcmp(value, "auto") ? value : ""));
-    else
-        options_fail("a site has no setting %s; see qbd site set --help", key);
+    } else {
+        options_fail("a site has no setting %s; use rate or address", key);
+    }
     return output_result(in, verb_call(in, "PATCH", body, "/v1/sites/%s", name),
                          "the %s of site %s is now %s", key, name, value);
 }
@@ -73,6 +79,7 @@ static int list_sites(struct invocation *in)
 {
     static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
                                             {"ADDRESSES", "addresses", COLUMN_HIGH},
+                                            {"RATE", "rate_bytes", COLUMN_HIGH},
                                             {"CLUSTER", "cluster", COLUMN_LOW},
                                             {0}};
     return output_list(in, "/v1/sites", columns);
@@ -94,7 +101,9 @@ int command_site(int argc, char **argv)
                     "it is read from standard input. Give ADDRESS as HOST:PORT if the other site's "
                     "managers are behind NAT or a TCP proxy. Separate up to three with commas."},
         {"set", "NAME KEY VALUE", "Change a setting of a site", set_site, .options = TAKES(JSON),
-         .details = "address is ADDRESS as in qbd site add, or auto for the addresses that the "
+         .details = "rate limits the bytes per second that all mirrors together fetch from the "
+                    "site, such as 50M. 0 means no limit. address is ADDRESS as in qbd site add, "
+                    "or auto for the addresses that the "
                     "site's managers report."},
         {"list", "", "List the other sites", list_sites, .options = TAKES(JSON) | TAKES(WIDE)},
         {"remove", "NAME", "Forget the token of a site", remove_site, .options = TAKES(JSON),
@@ -186,7 +195,7 @@ static int withdraw_missing(struct invocation *in, json_t *mirror)
 static int add_mirror(struct invocation *in)
 {
     const char *to = in->option[VERB_TO_SITE], *from = in->option[VERB_FROM_SITE],
-               *every = in->option[VERB_EVERY], *rate = in->option[VERB_LINK_RATE];
+               *every = in->option[VERB_EVERY];
     uint64_t every_ns = 0;
     if (!to == !from)
         options_fail("give either --to SITE at the primary, or --from SITE at the secondary");
@@ -202,8 +211,6 @@ static int add_mirror(struct invocation *in)
         json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
     if (every)
         json_put_count(body, "every_seconds", every_ns / NS_PER_S);
-    if (rate)
-        json_put_count(body, "rate_bytes", in->number.rate_bytes);
     json_auto_t *mirror = json_incref(verb_call(in, "POST", body, "/v1/mirrors"));
     warn_of_departures(in, find_mirror(all, names), mirror);
     while (json_array_size(json_object_get(mirror, "missing_volumes")) > 0) {
@@ -451,12 +458,12 @@ int command_mirror(int argc, char **argv)
     static const struct verb verbs[] = {
         {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
          .options = TAKES(JSON) | TAKES(TO_SITE) | TAKES(FROM_SITE) | TAKES(EVERY) |
-                    TAKES(LINK_RATE) | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS),
+                    TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS),
          .details =
              "LIST is one volume, or several as in db,wal. Run the command with --to at the "
              "primary, and then with --from at the other site, where it creates the secondaries. "
-             "--every (default: 1m) and --rate count at the secondary. Run it again to change "
-             "them, or with a longer or shorter list."},
+             "--every (default: 1m) counts at the secondary. Run it again to change "
+             "that, or with a longer or shorter list."},
         {"list", "", "List the mirrors and their lag", list_mirrors,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"demote", "LIST", "End the role of primary", give_order,

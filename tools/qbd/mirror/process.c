@@ -12,6 +12,8 @@
 #include "tools/qbd/mirror/run.h"
 #include "tools/qbd/mirror/site.h"
 
+static_assert(BATCHES_PER_TURN <= TASK_THREADS, "each worker has a thread");
+
 struct process {
     struct mirror_io io;
     struct api_client api[TASK_THREADS];
@@ -37,11 +39,8 @@ static json_t *call(struct mirror_io *io, unsigned thread, const char *method, c
 static void *ask(struct mirror_io *io, unsigned thread, json_t *body, size_t *ret_bytes,
                  struct why *why)
 {
-    void *reply = site_ask(&process_of(io)->site[thread], body, ret_bytes, why);
-    if (reply && task_pace(*ret_bytes + strlen(json_text(body, "hashes")), why) == 0)
-        return reply;
-    free(reply);
-    return NULL;
+    return task_check(why) < 0 ? NULL
+                               : site_ask(&process_of(io)->site[thread], body, ret_bytes, why);
 }
 
 static int write_batch(struct mirror_io *io, const struct mirror_target *t,
@@ -65,8 +64,7 @@ static int run_worker(void *user, uint64_t i, unsigned thread, struct why *why)
     return p->worker(p->user, thread, why);
 }
 
-static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, uint64_t rate_bytes,
-                struct why *why)
+static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, struct why *why)
 {
     struct process *p = process_of(io);
     p->worker = worker;
@@ -75,8 +73,8 @@ static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, uint
         p->site[i].turn = p->site[0].turn;
         TEXT_SET(p->api[i].manager, p->api[0].manager);
     }
-    task_begin(PROGRESS_NONE, rate_bytes);
-    int err = task_run(TASK_THREADS, run_worker, p, why);
+    task_begin(PROGRESS_NONE, 0);
+    int err = task_run(BATCHES_PER_TURN, run_worker, p, why);
     export_close(&p->link);
     return err;
 }

@@ -30,10 +30,8 @@ struct mirror_io {
     /* Writes the data and the zeroes of a decoded batch durably. */
     int (*write)(struct mirror_io *io, const struct mirror_target *t, const struct mirror_batch *b,
                  const uint8_t *data, struct why *why);
-    /* Runs one or more workers at once. Together they receive at most rate_bytes per second from
-     * the other site, unless that is 0. All their writes are for one target. */
-    int (*work)(struct mirror_io *io, mirror_worker_fn *worker, void *user, uint64_t rate_bytes,
-                struct why *why);
+    /* Runs up to BATCHES_PER_TURN workers at once. All their writes are for one target. */
+    int (*work)(struct mirror_io *io, mirror_worker_fn *worker, void *user, struct why *why);
     void (*sleep)(struct mirror_io *io, unsigned ms);
 };
 

@@ -30,6 +30,9 @@ struct run {
     struct run_volume volume[MIRROR_VOLUMES_MAX];
     const char *newest;     /* The id of the newest snapshot that all local volumes have, or "". */
     _Atomic uint64_t bytes; /* The blocks and hashes that have crossed the link. */
+    /* These fields have the leader's last answers. */
+    _Atomic bool has_turn;
+    _Atomic uint64_t rate_bytes;
 };
 
 #define for_each_volume(v, r) \

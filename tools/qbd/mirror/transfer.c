@@ -7,7 +7,6 @@
 #include "base/util/must.h"
 #include "tools/qbd/mirror/run_internal.h"
 
-#define BATCHES_PER_REPORT 4u
 #define BATCHES_PER_S 16u /* Under a rate limit, smaller batches keep the bursts short. */
 #define NO_BLOCK UINT64_MAX
 
@@ -111,11 +110,9 @@ struct work {
     struct run *run;
     const struct run_volume *volume;
     struct transfer *transfer;
-    uint32_t batch_blocks;
     pthread_mutex_t lock; /* For the following fields. */
     struct cursor cursor[2];
-    uint64_t n_batches;
-    bool has_failed;
+    bool has_failed, is_done;
 };
 
 /* Y3: a round takes the blocks that have changed at either site. Returns 1 if the batch has a local
@@ -124,13 +121,17 @@ static int fill_batch(struct work *w, struct mirror_batch *b, unsigned thread, s
 {
     struct cursor *here = &w->cursor[HERE], *there = &w->cursor[THERE];
     uint64_t end = w->transfer->end_block;
+    uint64_t rate_bytes = w->run->rate_bytes;
+    uint64_t most = min_u64(rate_bytes ? rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16 : UINT64_MAX,
+                            BATCH_BLOCKS_MAX);
     bool has_local_change = false;
-    for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < w->batch_blocks;) {
+    for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < most;) {
         if (advance(w->run, w->volume, here, end, thread, why) < 0 ||
             advance(w->run, w->volume, there, end, thread, why) < 0)
             return -1;
         uint64_t block = min_u64(here->block, there->block);
-        if (block >= end)
+        w->is_done = block >= end;
+        if (w->is_done || !w->run->has_turn)
             break;
         b->block[b->n++] = block;
         has_local_change |= here->block == block;
@@ -165,7 +166,22 @@ static int fetch_batch(struct work *w, struct mirror_batch *b, bool compares, ui
                : blame_site(w->run, "its blocks are not valid", why);
 }
 
-/* Returns 1 after a batch, and 0 if none is left. */
+/* Sends a step whose reply says how this run may use the link. Returns 1 if it has the turn. */
+static int ask_leader(struct run *r, unsigned thread, const char *step, json_t *body,
+                      struct why *why)
+{
+    json_auto_t *reply = run_send(r, HERE, thread, step, body, why);
+    if (!reply)
+        return -1;
+    r->rate_bytes = json_count(reply, "rate_bytes");
+    if (!json_flag(reply, "has_turn"))
+        r->has_turn = false;
+    if (json_count(reply, "wait_ms"))
+        r->io->sleep(r->io, (unsigned)json_count(reply, "wait_ms"));
+    return json_flag(reply, "has_turn");
+}
+
+/* Returns 1 after a batch, and 0 if none is left or the turn is over. */
 static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct why *why)
 {
     struct run *r = w->run;
@@ -176,7 +192,6 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
     struct mirror_batch b;
     pthread_mutex_lock(&w->lock);
     int has_local_change = fill_batch(w, &b, thread, why);
-    bool reports = ++w->n_batches % BATCHES_PER_REPORT == 0;
     w->has_failed |= has_local_change < 0;
     pthread_mutex_unlock(&w->lock);
     if (has_local_change < 0 || b.n == 0)
@@ -187,10 +202,9 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
         t->n_different += b.state[i] != BATCH_EQUAL;
     if (!t->only_compares && r->io->write(r->io, &target, &b, data, why) < 0)
         return -1;
-    json_auto_t *reply = reports ? run_send(r, HERE, thread, "progress",
-                                            json_pack("{sI}", "bytes", (json_int_t)r->bytes), why)
-                                 : json_null();
-    return reply ? 1 : -1;
+    json_t *body =
+        json_pack("{sI sb}", "bytes", (json_int_t)r->bytes, "only_compares", t->only_compares);
+    return ask_leader(r, thread, "progress", body, why) < 0 ? -1 : 1;
 }
 
 static int transfer_batches(void *user, unsigned thread, struct why *why)
@@ -203,16 +217,24 @@ static int transfer_batches(void *user, unsigned thread, struct why *why)
     return result;
 }
 
+static int await_turn(struct run *r, struct why *why)
+{
+    int result = 0;
+    while (result == 0)
+        result = ask_leader(r, 0, "turn", json_object(), why);
+    r->has_turn = result > 0;
+    return result < 0 ? -1 : 0;
+}
+
+/* A range without changes needs no turn. The run keeps its turn for the next volume. */
 int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t, struct why *why)
 {
-    uint64_t rate_bytes = json_count(r->record, "rate_bytes");
-    struct work w = {r, v, t, BATCH_BLOCKS_MAX, .lock = PTHREAD_MUTEX_INITIALIZER};
-    if (rate_bytes)
-        w.batch_blocks =
-            (uint32_t)min_u64(rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16, BATCH_BLOCKS_MAX);
+    struct work w = {r, v, t, .lock = PTHREAD_MUTEX_INITIALIZER};
     w.cursor[HERE] = (struct cursor){HERE, t->local, t->base, .next_page = t->first_block};
     w.cursor[THERE] = (struct cursor){THERE, t->source, t->base, .next_page = t->first_block};
-    int err = r->io->work(r->io, transfer_batches, &w, rate_bytes, why);
+    int err = r->io->work(r->io, transfer_batches, &w, why);
+    while (!err && !w.is_done)
+        err = await_turn(r, why) < 0 ? -1 : r->io->work(r->io, transfer_batches, &w, why);
     json_decref(w.cursor[HERE].page);
     json_decref(w.cursor[THERE].page);
     return err;
