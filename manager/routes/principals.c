@@ -154,8 +154,15 @@ static void add_manager(const struct book *book, const struct node *manager, con
     if (t->n_managers == JOIN_MANAGERS_MAX || (except && strcmp(manager->host, except) == 0))
         return;
     text_set(t->manager[t->n_managers++], manager->client_address, ADDRESS_MAX_BYTES);
-    if (principal_find_host(book, manager->host, &host))
-        memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
+    if (!principal_find_host(book, manager->host, &host))
+        return;
+    /* The one host of a local cluster has a second key, for its replicas. */
+    struct node other;
+    for (uint32_t cursor = 0;
+         host.principal.role != PRINCIPAL_MANAGER && principal_next(book, &cursor, &other);)
+        if (other.principal.role == PRINCIPAL_MANAGER && strcmp(other.name, manager->host) == 0)
+            host = other;
+    memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
 }
 
 /* The host `name` may be reinstalled after a break-in. */

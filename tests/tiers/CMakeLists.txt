@@ -104,6 +104,7 @@ set(rows
   "cluster/health               full     -        -     45"
   "cluster/wiped                full     -        -     35"
   "cluster/mirror               full     nightly  -     45"
+  "cluster/mirror_trial         full     -        -      5"
   "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
   "cluster/client_host          nightly  -        -     100"
