@@ -51,7 +51,7 @@ struct record {
     char address[ADDRESS_MAX_BYTES]; /* "" if the attachment has no socket. */
     char export[EXPORT_NAME_MAX_BYTES];
     uid_t owner;
-    bool is_shared;
+    bool is_shared, is_guest;
 };
 
 struct open_socket {
@@ -127,6 +127,7 @@ static void read_record(const struct attachments *a, const char *file, struct re
     TEXT_SET(r->export, json_text_or(json, "export", ""));
     r->owner = (uid_t)json_number_or(json, "owner", 0);
     r->is_shared = json_is_true(json_object_get(json, "shared"));
+    r->is_guest = json_is_true(json_object_get(json, "guest"));
     if (err && err != -ENOENT)
         why_set(&rq->why, "%s", why.text);
     else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
@@ -191,6 +192,8 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
         return NULL;
     }
     attachment_socket_guard(socket, processes_users(a->processes), !r->is_shared);
+    if (r->is_guest)
+        attachment_socket_wait_for_space(socket);
     struct open_socket *k = must_calloc(1, sizeof *k);
     *k = (struct open_socket){.record = *r, .socket = socket};
     list_push_back(&a->sockets, &k->link);
@@ -207,7 +210,8 @@ static void close_outdated(struct attachments *a, const struct record *r)
         if (!same_file && !same_address)
             continue;
         if (same_file && same_address && k->record.owner == r->owner &&
-            k->record.is_shared == r->is_shared && strcmp(k->record.export, r->export) == 0)
+            k->record.is_shared == r->is_shared && k->record.is_guest == r->is_guest &&
+            strcmp(k->record.export, r->export) == 0)
             continue;
         if (!r->address[0])
             attachment_socket_fence(k->socket);

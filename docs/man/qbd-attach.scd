@@ -15,6 +15,7 @@ have an exclusive volume, attaching it again needs one of these options.
 
 With *--guest*, udev does not examine the device, and the partitions that the kernel finds are
 removed. The attachment keeps this option. *qbd doctor* checks that LVM commands ignore the device.
+The device's writes also wait while the cluster is full, instead of failing.
 
 Requests pass through this host's front end. They wait while it is stopped or the volume is
 unavailable. With *--fail-after* they fail instead, and if the front end itself is away for that

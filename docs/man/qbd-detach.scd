@@ -14,6 +14,14 @@ exclusive to this host. Run it again later.
 
 The unit *qbd-attach@*_VOLUME_ attaches the volume again at the next boot, unless you disable it.
 
+After a flush has failed, the device needs *--force*, and *qbd attach --list --json* shows
+_lost_writes_ for it.
+
+# EXIT STATUS
+
+0 on success, 3 if the device or socket is in use, 1 after any other failure, and 2 if the command
+line is wrong.
+
 # EXAMPLES
 
 Detach a volume for good:

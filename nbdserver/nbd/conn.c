@@ -44,6 +44,7 @@ struct nbd_request *nbd_request_get(struct nbd_server *s)
     r->conn = NULL;
     r->volume = NULL;
     r->charge = 0;
+    r->waits_for_space = r->is_held = false;
     s->requests_out++;
     return r;
 }
@@ -263,6 +264,7 @@ void nbd_client_count(const struct export_client *client, struct nbd_waiters *su
     uint64_t since = waiting_since(c);
     sum->n_connected += !client->asked.standby && !(client->asked.watcher && c->export);
     sum->waits_for_memory |= waits_for_memory(c);
+    sum->waits_for_space |= c->space.n_waiting > 0;
     if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
         sum->oldest_ns = since;
 }

@@ -26,6 +26,7 @@ struct nbd_binding {
     struct socket_users *users; /* NULL if the socket does not tell processes apart. */
     struct socket_key key;
     bool has_one_writer;
+    bool waits_for_space;  /* Its writes wait instead of failing with ENOSPC. */
     atomic_uint refs;      /* The socket and each connection hold a reference. */
     atomic_uint n_clients; /* The connections in the transmission phase. */
     /* When a client was last seen to have waited for seconds, or 0. */
@@ -70,6 +71,7 @@ struct nbd_server {
     uint32_t connections_max; /* For each stage. */
     uint64_t handshake_timeout_ns;
     uint64_t attach_wait_ns;   /* How long a client waits for its export to be attached. */
+    uint64_t fail_after_ns;    /* How long a write waits for space by default. 0 is no limit. */
     uint64_t unsent_max_bytes; /* A connection with more unsent bytes than this is not read. */
     /*
      * A connection with this many requests in flight is not read. The limit is lower while other
@@ -85,7 +87,8 @@ struct nbd_server {
     uint64_t refused_ns;    /* The time when a client was last refused for lack of room. */
     int refused_error;      /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
     uint64_t payload_bytes;
-    uint64_t busy_counted_ns; /* The time when the exports' n_busy was last counted. */
+    uint64_t space_waiters_bytes; /* The part of it that the writes have which wait for space. */
+    uint64_t busy_counted_ns;     /* The time when the exports' n_busy was last counted. */
     bool shutting_down;
     uint64_t requests, errors; /* Counters for the status. */
     struct traffic traffic;    /* A forwarded request counts only at the standby. */

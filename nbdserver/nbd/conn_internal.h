@@ -12,6 +12,7 @@
  * - fairness.c: each connection's share of an export.
  * - party.c: each party's share of the connections and of the log.
  * - limit.c: the volume's limits on IOPS and bandwidth.
+ * - space.c: the writes of guests that wait for space.
  * - reply.c: replies.
  *
  * Invariants:
@@ -119,7 +120,9 @@ struct nbd_request {
     struct nbd_party *party; /* Likewise. It is valid if `volume` is set. */
     struct nbd_header header;
     uint64_t submitted_ns;
-    uint64_t charge; /* The bytes counted in server->payload_bytes. */
+    uint64_t charge;               /* The bytes counted in server->payload_bytes. */
+    bool waits_for_space, is_held; /* See space.c. */
+    uint64_t refused_ns;           /* While it is held: the time of its last refusal, or 0. */
 };
 
 /* The contexts that a LIST_META_CONTEXT or SET_META_CONTEXT asks for. */
@@ -200,6 +203,12 @@ struct nbd_conn {
     const char *drain_why;
     /* the volume's limit */
     struct limiter_waiter limit_waiter;
+    /* the writes that wait for space */
+    struct {
+        uint32_t n_waiting;
+        uint32_t n_tries; /* So many of them may be submitted at once, because others have ended. */
+        struct timer timer;
+    } space;
     /* the stall check */
     uint64_t stall_mark, stall_since_ns;
 };
@@ -321,6 +330,13 @@ void nbd_party_unref(struct nbd_party *p);
  * connection, and admits the request later.
  */
 bool nbd_limit_admits(struct nbd_conn *c);
+
+/* ---- nbdserver/nbd/space.c ---- */
+/* Each takes a request in c->requests. With true, it will submit or complete the request later. */
+bool nbd_space_delays(struct nbd_conn *c, struct nbd_request *r); /* Before its submission. */
+bool nbd_space_keeps(struct nbd_conn *c, struct nbd_request *r);  /* After its completion. */
+/* For a request that leaves its connection. If it is held, the caller must release it. */
+void nbd_space_forget(struct nbd_conn *c, struct nbd_request *r);
 
 /* ---- nbdserver/nbd/reply.c ---- */
 /* Sends the reply for the result in r->x.error. For BLOCK_STATUS, it is that of one context. */

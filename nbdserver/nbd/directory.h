@@ -103,6 +103,7 @@ struct nbd_waiters {
     /* The time since which the oldest request or handshake has waited for the server, or 0. */
     uint64_t oldest_ns;
     bool waits_for_memory; /* A request waits for admission. */
+    bool waits_for_space;  /* A write was refused for lack of space, and will be repeated. */
 };
 void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum);
 

@@ -74,7 +74,10 @@ void nbd_orphan_requests(struct nbd_conn *c)
         r->conn = NULL;
         r->x.abandoned = !keeps_writes || !writes;
         nbd_share_give(c, &r->header);
-        if (writes) {
+        nbd_space_forget(c, r);
+        if (r->is_held) {
+            nbd_request_put(r);
+        } else if (writes) {
             list_push_back(&c->server->orphans, &r->link);
             r->volume->n_orphans++;
         }

@@ -151,6 +151,8 @@ static void on_done(struct export_request *x)
     if (r->conn && !x->error && !nbd_is_last_context(&r->header) && next_context(r))
         return;
     struct nbd_conn *c = r->conn;
+    if (c && nbd_space_keeps(c, r))
+        return;
     if (c) {
         list_remove(&r->link);
         nbd_share_give(c, &r->header);
@@ -187,7 +189,8 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
-    pass_to_export(c, r);
+    if (!nbd_space_delays(c, r))
+        pass_to_export(c, r);
 }
 
 /* "There is no reply to an NBD_CMD_DISC." "The server MUST handle all outstanding requests", then
@@ -286,6 +289,10 @@ static bool has_room(const struct nbd_conn *c, const struct export *volume, uint
         return false;
     if (c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
         return true;
+    /* One full disk stops many guests at once, and their writes may keep the memory for days. */
+    if (c->space.n_waiting > 0 && c->header.type == NBD_CMD_WRITE &&
+        s->space_waiters_bytes + bytes > s->payload_limit_bytes / 4)
+        return false;
     if (volume->waits_for_memory)
         return false;
     /* Do not wait for the memory of small requests, because they bypass the queue. */

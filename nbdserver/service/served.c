@@ -47,6 +47,7 @@ void served_report(struct served_volume *sv)
         .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
         .oldest_ns = w.oldest_ns,
         .waits_for_memory = w.waits_for_memory,
+        .waits_for_space = w.waits_for_space,
         .failed_ns = session->failed_ns,
         .error = session->failed_error,
         .accept_error = service_accept_error(s),

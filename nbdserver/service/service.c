@@ -253,6 +253,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     s->nbd.directory = &s->directory;
     if (o->connections_max)
         s->nbd.connections_max = o->connections_max;
+    s->nbd.fail_after_ns = o->fail_after_ns;
     if (o->payload_limit_bytes)
         s->nbd.payload_limit_bytes = o->payload_limit_bytes;
 }

@@ -59,6 +59,11 @@ void attachment_socket_guard(struct attachment_socket *k, struct socket_users *u
                                  .snapshot = b->name.snapshot_id};
 }
 
+void attachment_socket_wait_for_space(struct attachment_socket *k)
+{
+    k->binding->waits_for_space = true;
+}
+
 void attachment_socket_fence(struct attachment_socket *k)
 {
     if (k->binding->users)

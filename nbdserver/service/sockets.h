@@ -25,6 +25,8 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
  */
 void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
                              bool is_exclusive);
+/* Makes the writes of a new socket wait for space, instead of failing with ENOSPC. */
+void attachment_socket_wait_for_space(struct attachment_socket *k);
 /* Fences the socket's processes, even if the next attachment has the same token. */
 void attachment_socket_fence(struct attachment_socket *k);
 /* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */

@@ -63,7 +63,7 @@ static const char *failure_cause(int error)
 {
     switch (error) {
     case ENOSPC:
-        return "no majority of the replicas has free space";
+        return "no majority of the replicas has free space; the writes of guests wait for it";
     case EIO:
         return "no replica has an intact copy of a block, or the replicas did not answer within "
                "--fail-after";
@@ -116,7 +116,9 @@ static void describe_clients(const struct volume *v, const struct volume_clients
     ret->accept_error = (uint32_t)c->accept_error;
     /* A relay does not update its copy of the state while the session stays attached, as it does
      * when it loses its majority. */
-    if (ret->role != REPORT_SERVING)
+    if (c->waits_for_space && ret->waiting_ns >= REPORT_STALL_NS && ret->role != REPORT_WAITING)
+        cause = "a guest's writes need space, and too few of the replicas have any";
+    else if (ret->role != REPORT_SERVING)
         cause = v->export.attached ? v->export.state : c->export->state;
     else if (ret->waiting_ns >= REPORT_STALL_NS)
         cause = wait_cause(v, c, &room);

@@ -161,7 +161,7 @@ struct volume_clients {
     const struct export *export;
     uint32_t n_connected;
     uint64_t oldest_ns; /* The time since which the oldest request or handshake has waited. */
-    bool waits_for_memory;
+    bool waits_for_memory, waits_for_space;
     uint64_t failed_ns; /* The time when a request last failed. */
     int error;          /* The errno of that failure. */
     int accept_error;   /* See struct report. */

@@ -19,7 +19,6 @@
 #define RANGE_OPS_MAX 64u /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
 #define SURVEYS_MAX 16u   /* The same limit if each op can lead to one more for each group. */
 #define SURVEY_EXTENTS 256u
-#define EMERGENCY_WRITE_MAX_BYTES (64u << 10) /* See group/space.c. */
 
 /* ---- from the lock to the queue ---- */
 
@@ -32,7 +31,7 @@ static void op_enqueue(struct volume_op *op)
     op->write.nblocks = op->to.nblocks;
     op->write.arrived_ns = s->submitted_ns;
     op->write.may_use_emergency_space =
-        !s->is_rewrite && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
+        !s->is_rewrite && (op->sub_block || op->request->length <= EXPORT_EMERGENCY_MAX_BYTES);
     space_enqueue(&op->write);
     further_wake(op->write.group);
     if (op->lock.exclusive) {

@@ -158,10 +158,10 @@ def perl_files():
     return [path for path in run([*PERL, *modules, "-e", script]).stdout.split() if path[0] == "/"]
 
 
-def set_up(t, *programs):
+def set_up(t, *programs, disk_options=()):
     """Returns the servers and the two nodes, which have the storage "tank"."""
     need_perl()
-    c = TwoServers(t, "--fixed-address", disk_options=["--fixed-address"])
+    c = TwoServers(t, "--fixed-address", disk_options=["--fixed-address", *disk_options])
     c.qbd("cluster", "set", "default-clients", "")
     vm = NodeVm(t, c.small, ["perl", QEMU, *programs])
     for path in DRIVER, *perl_files(), *glob.glob("/usr/lib/*/qemu/accel-tcg-x86_64.so"):

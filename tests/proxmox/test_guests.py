@@ -5,9 +5,11 @@
 Each step calls the plugin in the order of a Proxmox task, and omits the deactivations that Proxmox
 omits.
 """
+import nbd
+
 from nodes import SLOT_BYTES, require_hosts, set_up
 from pve import equal, run_steps
-from qbdtest import MIB, main, require
+from qbdtest import MIB, main, require, wait_until
 
 TPM_READ_CLOCK = "80010000000a00000181"
 
@@ -16,6 +18,74 @@ def new_guest(node, guest, **kw):
     disk = node.alloc(guest, **kw)
     node.configure(guest, disk)
     return disk, node.start(guest, disk)
+
+
+def fill_cluster(c):
+    """Returns a client that keeps the volume in use."""
+    c.qbd("volume", "create", "filler", "1G", "--clients", "all,plain:0.0.0.0/0")
+    client, end = c.connect("filler"), [0]
+
+    def is_full():
+        try:
+            while True:
+                client.pwrite(b"x" * MIB, end[0])
+                end[0] += MIB
+        except nbd.Error as e:
+            equal(e.errno, "ENOSPC")
+        return has_no_space(c)
+
+    wait_until("the cluster is full", is_full, 300, 1)
+    return client
+
+
+def has_no_space(c):
+    return any(p["code"] == "no_space" for p in c.json("status")["problems"])
+
+
+def wait_until_writes_wait(node, disk):
+    def waits():
+        return {r["volume"]: r["state"] for r in node.attachments()}[node.volume(disk)] == "waiting"
+
+    wait_until(f"the writes to {disk} wait", waits, 300, 1)
+
+
+def full_cluster(c, a, b):
+    doomed, qemu = new_guest(a, 170)
+    patient, failing = a.alloc(171), a.alloc(172)
+    a.sh(f"qbd attach {a.volume(failing)}")  # Without --guest, its writes do not wait.
+    a.activate(patient)
+    filler = fill_cluster(c)
+
+    def copy_to(disk):
+        """As in the move of a disk, the copy is never synced."""
+        return f"yes $(printf %04095d 0) | dd bs=1M count=4 iflag=fullblock of={a.path(disk)}"
+
+    a.sh(copy_to(failing))
+    a.deactivate(failing, fails="cannot flush")
+    a.deactivate(failing, fails="an earlier flush")
+
+    qemu.send("human-monitor-command", command_line='qemu-io disk "write 0 4M"')
+    wait_until_writes_wait(a, doomed)
+    a.sh(f"kill -9 $(cat {a.run_dir}/qemu-server/170.pid)")
+    a.deactivate(doomed, limits={"closing": 0}, fails="in use")
+    a.call("free_image", doomed)
+    qemu.monitor.read()
+    a.call("free_image", failing)
+    equal(a.images(), [patient])
+
+    a.sh(f"({copy_to(patient)}; touch /run/copied) >/dev/null 2>&1 &")
+    wait_until_writes_wait(a, patient)
+    wait_until("the cluster is still full", lambda: has_no_space(c), 300, 1)
+    filler.shutdown()
+    c.qbd("volume", "delete", "filler", "--now", "--yes", "--force")
+    a.vm.expect("test -e /run/copied")
+    a.deactivate(patient)
+    c.qbd("volume", "allow", a.volume(patient), "plain:0.0.0.0/0")
+    reader = c.connect(a.volume(patient))
+    require(reader.pread(4 * MIB, 0) == (b"0" * 4095 + b"\n") * 1024, "the copy is incomplete")
+    reader.shutdown()
+    a.call("free_image", patient)
+    c.wait_healthy()
 
 
 def snapshot_with_memory_and_growth(c, a, b):
@@ -207,6 +277,7 @@ def reused_guest_number(c, a, b):
 
 def scenario(t):
     steps = (
+        full_cluster,
         snapshot_with_memory_and_growth,
         rollback_of_a_linked_clone,
         move_between_storages,
@@ -215,7 +286,8 @@ def scenario(t):
         container_backup_after_a_killed_one,
         reused_guest_number,
     )
-    run_steps(steps, *set_up(t, "swtpm", "mkfs.ext4", "resize2fs"))
+    programs = "swtpm", "mkfs.ext4", "resize2fs"
+    run_steps(steps, *set_up(t, *programs, disk_options=["--capacity", "256M"]))
 
 
 main(scenario)

@@ -25,7 +25,7 @@ struct attachment {
     uid_t owner;           /* This user may connect to the socket too. */
     uint32_t fail_after_s; /* With 0, requests wait indefinitely. */
     bool shared;
-    bool is_guest;     /* This host does not look inside the device (link_prepare()). */
+    bool is_guest;     /* This host does not look inside the device, and writes wait for space. */
     bool is_encrypted; /* It is used through a mapping (mapping.h). */
     /*
      * The path at which qbd-csi has staged the volume, or "". The CSI controller grants and ends

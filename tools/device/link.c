@@ -94,6 +94,24 @@ int link_prepare(const struct cluster_handle *c, const struct attachment *a, str
     return mark_as_guest(mapping_path(a).s, a->index, why);
 }
 
+static struct link_path lost_writes_name(uint32_t index)
+{
+    struct link_path name;
+    snprintf(name.s, sizeof name.s, ".lost-writes-nbd%u", (unsigned)index);
+    return name;
+}
+
+void link_note_lost_writes(uint32_t index)
+{
+    struct why ignored;
+    (void)!create(lost_writes_name(index).s, index, &ignored);
+}
+
+bool link_has_lost_writes(uint32_t index)
+{
+    return target_of(lost_writes_name(index).s) == index;
+}
+
 void link_remove(uint32_t index)
 {
     FILE_WALK w = file_walk(LINK_DIR);

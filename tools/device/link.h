@@ -20,6 +20,9 @@ MUST_USE int link_check(const struct cluster_handle *c, const struct attachment 
 MUST_USE int link_prepare(const struct cluster_handle *c, const struct attachment *a,
                           struct why *why);
 MUST_USE int link_create(const struct attachment *a, struct why *why);
+/* The kernel reports a failed write-back only once. A hidden link records that for a device. */
+void link_note_lost_writes(uint32_t index);
+bool link_has_lost_writes(uint32_t index);
 /* Removes the links to /dev/nbd<index>. */
 void link_remove(uint32_t index);
 /* Returns true if the link leads to a device that some cluster has attached under this name. */

@@ -29,6 +29,7 @@ use constant {
     API_MAX => 15,
     ATTEMPTS => 3,
     BLOCK_BYTES => 4096,
+    EXIT_IN_USE => 3, # of qbd detach
     NAME_MAX => 63,
     STREAM_FORMAT => 'raw+size',
     TEMPLATE_SNAPSHOT => 'template',
@@ -101,6 +102,7 @@ sub stop_child {
 }
 
 # Returns the output and the error, of which one is undefined. The output of --json is decoded.
+# After an error, a third result is the exit status, if qbd has exited.
 # The first argument may be a hash with limit_s, and with the handles stdin and stdout.
 sub try_qbd {
     my %how = ref($_[0]) ? shift->%* : ();
@@ -121,7 +123,8 @@ sub try_qbd {
             . " unknown; see qbd status\n");
     }
     waitpid($pid, 0);
-    return (undef, $errors || "qbd @arguments was killed, so its outcome is unknown\n") if $?;
+    return (undef, $errors || "qbd @arguments was killed, so its outcome is unknown\n", $? >> 8)
+        if $?;
     $errors =~ s/^.*: Proxmox VE finds a disk .*\n//mg; # That warning is for commands by hand.
     warn $errors if $errors;
     return ((any { $_ eq '--json' } @arguments) ? decode_json($output) : $output, undef);
@@ -377,17 +380,44 @@ sub activate_volume {
     }
 }
 
-# It fails if the device stays in use.
-sub detach {
+# Returns the error, if any. It repeats the command only while the device is in use.
+sub try_detach {
     my ($export) = @_;
-    my ($lock, $until) = (lock_volume($export), now_s() + $LIMIT_S{closing});
-    my $error;
-    while ((!$error && -b "/dev/qbd/$export") || any { $_->{volume} eq $export } attachments()) {
-        die $error if $error && now_s() > $until;
-        (undef, $error) = try_qbd('detach', $export);
-        return if !$error;
+    return undef if !-b "/dev/qbd/$export" && !any { $_->{volume} eq $export } attachments();
+    my $until = now_s() + $LIMIT_S{closing};
+    while (1) {
+        my (undef, $error, $status) = try_qbd('detach', $export);
+        return $error if ($status // 0) != EXIT_IN_USE || now_s() > $until;
         sleep(0.5);
     }
+}
+
+sub detach {
+    my ($export) = @_;
+    my $lock = lock_volume($export);
+    my $error = try_detach($export);
+    die $error if $error;
+}
+
+# Returns true if a stopped guest has left writes in its device that wait, or that have failed.
+sub has_stuck_writes {
+    my ($disk) = @_;
+    return 0 if any { qemu_runs_here($_->{id}) } guests_of($disk);
+    return any { $_->{state} eq 'waiting' || $_->{lost_writes} }
+        grep { $_->{volume} eq $disk->{volume} } attachments();
+}
+
+# Detaches a disk whose contents are no longer wanted, even if the cluster is full. The flush of
+# the first attempt may be what makes the writes wait.
+sub discard_device {
+    my ($disk) = @_;
+    my $lock = lock_volume($disk->{volume});
+    if (!has_stuck_writes($disk)) {
+        my $error = try_detach($disk->{volume}) or return;
+        die $error if !has_stuck_writes($disk);
+    }
+    warn "discarding the writes to $disk->{volume} that have not reached the cluster\n";
+    qbd(qw(detach --force), "/dev/qbd/$disk->{volume}");
 }
 
 sub deactivate_volume {
@@ -398,11 +428,11 @@ sub deactivate_volume {
 
 # Proxmox leaves volumes active, even on a node that their guest has left.
 sub detach_everywhere {
-    my ($disk, $volume) = @_;
+    my ($disk, $volume, %how) = @_;
     my @others = other_hosts($volume);
     check_may_fence($disk, @others);
     my @here = grep { /\A\Q$disk->{volume}\E(?:@|\z)/ } map { $_->{volume} } attachments();
-    detach($_) for @here;
+    $how{discard} && $_ eq $disk->{volume} ? discard_device($disk) : detach($_) for @here;
     for my $host (@others) {
         check_may_fence($disk, $host); # The steps before this one may have taken long.
         qbd('detach', $disk->{volume}, "--host=$host", '--force');
@@ -610,7 +640,7 @@ sub free_image {
     my $disk = disk_of($storeid, $scfg, $volname);
     # If the volume is gone, --now would destroy an entry of the trash that had its name.
     my $volume = find_volume($disk->{volume}) // return undef;
-    detach_everywhere($disk, $volume);
+    detach_everywhere($disk, $volume, discard => 1);
     # Proxmox reserves this exact form for the scratch data of a backup. A user's disk may have any
     # other name, even that of saved memory.
     my $is_temporary = $disk->{image} =~ /\Avm-[0-9]+-fleece-[0-9]+\z/;
@@ -695,7 +725,7 @@ sub volume_snapshot_rollback {
     my $disk = disk_of($storeid, $scfg, $volname);
     my $export = export_of($disk, $snapname);
     my ($size, $volume) = (get_snapshot($export)->{size_bytes}, get_volume($disk->{volume}));
-    detach_everywhere($disk, $volume);
+    detach_everywhere($disk, $volume, discard => 1);
     qbd({ limit_s => 0 }, qw(volume rollback --yes --quiet), $export);
     # The guest's configuration and its saved memory expect the old size.
     qbd(qw(volume resize --shrink --yes), $disk->{volume}, $size) if $volume->{size_bytes} > $size;

@@ -73,9 +73,9 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     bool is_full = v->n_full > 0 && (v->may_fail < 0 || has_full_copy_beside_witness(v));
     if (has_majority && is_full && !health_check_witness_full(v, p))
         problems_add(p, HEALTH_ERROR, "no_space", "",
-                     "Make room on the disks that the other problems name, or add a disk with `qbd "
-                     "disk add DRIVE`.",
-                     "no space: writes fail with ENOSPC");
+                     "Make room on the disks that the other problems name: delete snapshots, or "
+                     "run `qbd volume delete NAME --now`. Or add a disk with `qbd disk add DRIVE`.",
+                     "no space: writes fail with ENOSPC, or wait if they are a guest's");
     else if (has_majority)
         return;
     else if (membership_has_quorum(&v->group->membership,

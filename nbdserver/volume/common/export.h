@@ -45,6 +45,9 @@ static inline bool export_op_writes(enum export_op op)
 /* Reads and writes are cut at multiples of 256 KiB, because no request can overtake a frame. */
 #define EXPORT_PIECE_BLOCKS 64u
 
+/* A write of at most this length may use emergency space (docs/internals/full-volume.md). */
+#define EXPORT_EMERGENCY_MAX_BYTES (64u << 10)
+
 #define EXPORT_FUA 1u     /* Has no effect, because every acknowledged write is durable. */
 #define EXPORT_NO_HOLE 2u /* For ZERO: keep the space allocated. */
 

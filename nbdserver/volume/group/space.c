@@ -257,8 +257,8 @@ static int refuse_or_wait(struct session_write *w)
     }
     if (g->env->space.n_full == 0)
         log_error("volume %s: no space: too few of its replicas have free space; "
-                  "writes to unallocated blocks fail until you trim the volume or add space "
-                  "(qbd status gives details)",
+                  "writes to unallocated blocks fail or wait until you trim the volume or add "
+                  "space (qbd status gives details)",
                   g->env->name);
     set_full(g, true);
     return -ENOSPC;

@@ -44,7 +44,7 @@ def lost_and_damaged(a, b):
     (record,) = glob.glob(f"{b.dir}/attach/*.json")
     for harm in os.unlink, lambda path: os.truncate(path, 9):
         harm(record)
-        refused(b.qbd("detach", "db", check=False), "is in use")
+        refused(b.qbd("detach", "db", check=False), "is in use", status=3)
         write(user)
     user.shutdown()
     for command in ("attach", "db", "--socket"), ("detach", "db"):

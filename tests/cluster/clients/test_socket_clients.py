@@ -62,7 +62,7 @@ def scenario(t):
     expect_state(a, "connected")
     require("volume db" in client.qbd("host", "restart").stderr, "the restart gives no warning")
     require(not another_process_writes(uri), "a restart has freed the socket")
-    refused(client.qbd("detach", "db", check=False), f"process {os.getpid()} has lost")
+    refused(client.qbd("detach", "db", check=False), f"process {os.getpid()} has lost", 3)
 
     say("it stays fenced after the next attachment")
     a.qbd("detach", "db", "--force")

@@ -59,7 +59,7 @@ def failover(t, uri, client, a, b):
     load.wait_progress(20)
     connects = load.connects()
     expect_states(client, {"db": "connected"})
-    refused(client.qbd("detach", "db", check=False), "is in use")
+    refused(client.qbd("detach", "db", check=False), "is in use", status=3)
     a.kill_frontend()
     load.wait_progress(20)
     require(load.connects() == connects, "the holder's death has disconnected a local client")

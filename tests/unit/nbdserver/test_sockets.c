@@ -231,3 +231,158 @@ TEST(a_socket_shows_the_code_of_its_last_refusal)
     admit_only("another-host");
     expect_code((struct export_name){0}, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
 }
+
+/* ---- the writes of guests on full disks ---- */
+
+static uint64_t filler;
+
+/* Returns the socket of a guest for db, whose first MiB has data. No disk has space left. */
+static struct attachment_socket *fill_disks(struct service *s, struct export_name name)
+{
+    struct nbd_client *c = enter("fe1", "db");
+    fill(c, 0, MIB, 1);
+    filler = id_of(ask("POST /v1/volumes {'name':'filler','size_bytes':134217728}"));
+    struct nbd_client *other = enter("fe1", "filler");
+    for (unsigned round = 0, at = 0; round < 3; round++, pass_s(20))
+        while (result_of(send_write(other, at, MIB / 8, 1)) == 0)
+            at += MIB / 8;
+    hang_up(other);
+    /* Each volume has its own credit, and a checkpoint returns some space. */
+    for (unsigned round = 0, at = 3 * MIB; round < 3; round++, pass_s(20))
+        while (result_of(send_write(c, at, MIB / 8, 1)) == 0)
+            at += MIB / 8;
+    struct attachment_socket *k = open_socket(s, name);
+    attachment_socket_wait_for_space(k);
+    return k;
+}
+
+static void make_room(void)
+{
+    ask("DELETE /v1/volumes/%" PRIu64, filler); /* The manager must empty the trash. */
+}
+
+static void check_that_writes_wait(struct service *s)
+{
+    struct request *q[16];
+    struct attachment_socket *k = fill_disks(s, (struct export_name){.volume = "db"});
+    struct nbd_client *c = enter(SOCKET, "");
+    for (unsigned i = 0; i < ARRAY_LEN(q); i++)
+        q[i] = send_write(c, MIB + i * (MIB / 8), MIB / 8, 2);
+    pass_s(30);
+    assert_true(attachment_socket_status(k).waits);
+    expect_problem("no_space", "", "qbd volume delete NAME --now");
+    if (s != app)
+        assert_non_null(strstr(
+            json_text_or(expect_problem("requests_wait", s->options.name, ""), "message", ""),
+            "need space"));
+    fill(c, 0, MIB / 8, 3);
+    expect_bytes(c, 0, MIB / 8, 3);
+    assert_int_equal(run_request(c, NBD_CMD_FLUSH, 0, 0), 0);
+    assert_int_equal(run_request(c, NBD_CMD_TRIM, 4 * MIB - BLOCK_SIZE, BLOCK_SIZE), 0);
+    struct request *later = send_request(c, NBD_CMD_WRITE_ZEROES, MIB, BLOCK_SIZE);
+    if (s == app) {
+        power_off(holder());
+        pass_s(20);
+    }
+    pass_s(5);
+    for (unsigned i = 0; i < ARRAY_LEN(q); i++)
+        assert_false(q[i]->is_done || later->is_done);
+
+    make_room();
+    uint64_t first_ns = UINT64_MAX;
+    for (unsigned i = 0; i < ARRAY_LEN(q); i++) {
+        assert_int_equal(result_of(q[i]), 0);
+        first_ns = min_u64(first_ns, q[i]->sent_ns + q[i]->took_ns);
+    }
+    assert_in_range(now_ns() - first_ns, 0, 3 * NS_PER_S);
+    assert_int_equal(result_of(later), 0);
+    expect_bytes(c, MIB, BLOCK_SIZE, 0);
+    expect_bytes(c, MIB + BLOCK_SIZE, 2 * MIB - BLOCK_SIZE, 2);
+    assert_int_equal(s->nbd.space_waiters_bytes, 0);
+}
+
+TEST(the_writes_of_a_guest_wait_for_space_at_the_holder)
+{
+    check_that_writes_wait(service_of("fe1"));
+}
+
+TEST(the_writes_of_a_guest_wait_for_space_at_a_standby)
+{
+    check_that_writes_wait(service_of("fe2"));
+}
+
+TEST(the_writes_of_a_guest_wait_for_space_at_a_client_host_across_a_failover)
+{
+    check_that_writes_wait(app);
+}
+
+TEST(a_wait_for_space_ends_with_its_time_limit_or_a_shrink)
+{
+    fill_disks(app, (struct export_name){.volume = "db"});
+    struct request *patient = send_write(enter(SOCKET, ""), 3 * MIB, MIB, 2);
+    struct request *q = send_write(enter(SOCKET, "+fail-after=20"), MIB, MIB, 2);
+    assert_int_equal(result_of(q), NBD_ENOSPC);
+    assert_in_range(q->took_ns, 20 * NS_PER_S, 22 * NS_PER_S);
+    assert_false(patient->is_done);
+    struct group_command change = draft_change();
+    change.membership.size_blocks /= 2;
+    assert_int_equal(run_change(&change), 0);
+    assert_int_equal(result_of(patient), NBD_ENOSPC);
+}
+
+TEST(a_write_that_waits_for_space_ends_unanswered_with_its_connection)
+{
+    struct attachment_socket *k = fill_disks(app, (struct export_name){.volume = "db"});
+    for (unsigned way = 0; way < 4; way++) {
+        struct nbd_client *c = enter(SOCKET, "");
+        struct request *q = send_write(c, 2 * MIB, MIB, 2);
+        pass_s(10);
+        if (way == 0) {
+            hang_up(c);
+        } else if (way == 1) {
+            struct label before = draft_change().membership.label;
+            admit_only("fe1");
+            expect_disconnected(c);
+            admit_only(before.clients);
+            pass_s(10);
+        } else if (way == 2) {
+            attachment_socket_close(k);
+            attachment_socket_wait_for_space(
+                open_socket(app, (struct export_name){.volume = "db"}));
+        } else {
+            nbd_server_shutdown(&app->nbd, NULL);
+        }
+        assert_int_equal(result_of(q), UNANSWERED);
+        pass_s(1);
+        assert_true(app->nbd.requests_out == 0 && app->nbd.space_waiters_bytes == 0);
+    }
+    make_room();
+    pass_s(60);
+    expect_bytes(enter("fe1", "db"), 2 * MIB, MIB, 0);
+}
+
+TEST(writes_that_wait_for_space_leave_the_memory_to_other_volumes)
+{
+    fill_disks(app, (struct export_name){.volume = "db"});
+    app->nbd.payload_limit_bytes = 4 * MIB;
+    struct nbd_client *c = enter(SOCKET, "");
+    struct request *last = NULL;
+    for (unsigned i = 0; i < 24; i++, pass_s(1))
+        last = send_write(c, MIB + i * (MIB / 8), MIB / 8, 2);
+    assert_in_range(app->nbd.payload_bytes, 1, MIB);
+    make_room();
+    assert_int_equal(result_of(last), 0);
+}
+
+TEST(writes_that_wait_for_space_leave_the_emergency_space_to_other_volumes)
+{
+    fill_disks(app, (struct export_name){.volume = "db"});
+    struct nbd_client *c = enter(SOCKET, "");
+    for (unsigned i = 0; i < 8; i++)
+        send_write(c, MIB + i * (MIB / 8), MIB / 8, 2);
+    struct request *small = NULL;
+    for (unsigned at = 2 * MIB; !small || small->is_done; at += 16384, pass_ms(1000))
+        small = send_write(c, at, 16384, 2);
+    pass_s(60);
+    assert_false(small->is_done);
+}

@@ -10,6 +10,7 @@
 #include "base/util/json.h"
 #include "tools/device/device.h"
 #include "tools/device/disk_user.h"
+#include "tools/device/link.h"
 #include "tools/device/mapping.h"
 #include "tools/qbd/manage/output.h"
 
@@ -58,12 +59,13 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
     json_t *path = json_lossy_string(is_device ? mapping_path(a).s : frontend_path(f, a->socket).s);
     json_t *owner =
         user ? json_lossy_string(user->pw_name) : json_sprintf("%u", (unsigned)a->owner);
-    return json_pack("{ss so ss so so sb sb sI si ss sb sb sb so}", "volume", a->volume, "id",
+    return json_pack("{ss so ss so so sb sb sI si ss sb sb sb sb so}", "volume", a->volume, "id",
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
                      "path", path, "owner", owner, "shared", a->shared, "encrypted",
                      a->is_encrypted, "fail_after_seconds", (json_int_t)a->fail_after_s,
                      "connections", (int)socket->clients, "state", state, "guest",
                      a->is_guest || a->is_raw, "csi", a->staged_at[0] != 0, "fenced", is_fenced,
+                     "lost_writes", attachment_has_device(c, a) && link_has_lost_writes(a->index),
                      "swap", has_swap ? json_lossy_string(swap) : json_null());
 }
 

@@ -99,7 +99,7 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
          .valid_name = &a->beside},
         {"guest", NULL,
          "The device is a disk of a virtual machine. Keep this host from using the partitions, LVM "
-         "and RAID inside it",
+         "and RAID inside it, and let its writes wait while the cluster is full",
          .flag = &a->guest},
         {"key-file", "FILE",
          "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME",

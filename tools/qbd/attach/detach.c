@@ -24,6 +24,7 @@
 #define BRIEF_OPEN_MS 2000u
 #define RETRY_MS 200u
 #define SILENCE_S 5u
+#define EXIT_IN_USE 3
 
 struct detach_arguments {
     struct cluster_option cluster;
@@ -33,6 +34,11 @@ struct detach_arguments {
     bool force;
     bool is_path; /* The volume was given by a path of this host. */
 };
+
+/* The command has failed because the device or socket has a user, so a later attempt may work. */
+static bool was_in_use;
+
+#define refuse_in_use(why, ...) (was_in_use = true, why_set(why, __VA_ARGS__))
 
 static void parse_command_line(struct detach_arguments *a, int argc, char **argv)
 {
@@ -82,8 +88,9 @@ static int check_unused(const char *device, struct why *why)
     for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS; disk_user_find(disk, &u);
          clock_sleep_ms(20))
         if (clock_now_ms() > until)
-            return why_set(why, "%s is in use: %s (pid %d) has it open; stop that process first",
-                           device, u.name, (int)u.pid);
+            return refuse_in_use(why,
+                                 "%s is in use: %s (pid %d) has it open; stop that process first",
+                                 device, u.name, (int)u.pid);
     return 0;
 }
 
@@ -120,30 +127,43 @@ static int explain_use(const char *device, const char *otherwise, struct why *wh
     char user[PATH_MAX];
     uint32_t index;
     if (nbd_device_parse(device, &index, why) == 0 && disk_swap_find(index, user))
-        return why_set(why, "%s is in use as swap; run swapoff %s first", device, user);
+        return refuse_in_use(why, "%s is in use as swap; run swapoff %s first", device, user);
     if (disk_stacked_find(device, user))
+        return refuse_in_use(
+            why,
+            "%s is in use by %s; unmount and remove that device first, with losetup -d, "
+            "vgchange -an or mdadm --stop",
+            device, user);
+    return refuse_in_use(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+}
+
+static int flush(int fd, uint32_t index, const char *device, struct why *why)
+{
+    if (fsync(fd) < 0) {
+        int error = errno;
+        link_note_lost_writes(index);
+        return why_set(why, "cannot flush %s: %s; use --force to discard the unflushed writes",
+                       device, strerror(error));
+    }
+    if (link_has_lost_writes(index))
         return why_set(why,
-                       "%s is in use by %s; unmount and remove that device first, with losetup -d, "
-                       "vgchange -an or mdadm --stop",
-                       device, user);
-    return why_set(why, "%s is in use: %s (see lsblk %s)", device, otherwise, device);
+                       "an earlier flush of %s has failed, so the volume lacks some writes; check "
+                       "its contents, and use --force to detach it",
+                       device);
+    return 0;
 }
 
 /* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
  * -1. The device cannot be mounted until the caller closes the descriptor. */
-static int quiesce(const char *device, struct why *why)
+static int quiesce(uint32_t index, const char *device, struct why *why)
 {
     int fd = open(device, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
         return explain_use(device, "unmount it first, also in containers", why);
     if (fd < 0)
         return why_set(why, "cannot open %s: %s", device, strerror(errno));
-    if (check_unused(device, why) == 0) {
-        if (fsync(fd) == 0)
-            return fd;
-        why_set(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
-                strerror(errno));
-    }
+    if (check_unused(device, why) == 0 && flush(fd, index, device, why) == 0)
+        return fd;
     close(fd);
     return -1;
 }
@@ -153,7 +173,7 @@ static int close_mapping(uint32_t index, struct why *why)
     struct mapping m;
     if (!mapping_find(index, &m))
         return 0;
-    int fd = quiesce(m.device.s, why);
+    int fd = quiesce(index, m.device.s, why);
     if (fd < 0)
         return -1;
     close(fd);
@@ -168,7 +188,7 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
         clock_sleep_ms(i ? RETRY_MS : 0);
         if (!nbd_device_is_attached(index))
             return 0;
-        int fd = quiesce(device, why);
+        int fd = quiesce(index, device, why);
         if (fd < 0)
             return -1;
         rc = nbd_driver_disconnect_unused(d, index, fd);
@@ -330,12 +350,12 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
             (!state.absent_pid || attachment_check_token(&f, t, FRONTEND_SYNC_MS) == TOKEN_ENDED))
             return 0;
         if (state.clients == 0 && clock_now_ms() > until)
-            return why_set(why,
-                           "%s is in use: process %d has lost its connection to %s, and may "
-                           "connect again; stop it first, or use --force",
-                           t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
+            return refuse_in_use(why,
+                                 "%s is in use: process %d has lost its connection to %s, and may "
+                                 "connect again; stop it first, or use --force",
+                                 t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
         if (clock_now_ms() > until)
-            return why_set(
+            return refuse_in_use(
                 why, "%s is in use: a client is connected to %s; stop it first, or use --force",
                 t->volume, frontend_path(&f, t->socket).s);
     }
@@ -399,7 +419,7 @@ static int end_leftovers(const struct cluster_handle *c, struct attachment *t, b
     if (frontend_find(c, &f, why) == 0)
         (void)!attachment_sync(&f, t, &state, why);
     if (state.clients && !force)
-        return why_set(
+        return refuse_in_use(
             why, "%s is in use: a client is connected to its socket; stop it first, or use --force",
             t->volume);
     return attachment_forget(c, t, why) < 0 && state.is_open ? -1 : state.is_open;
@@ -440,5 +460,6 @@ int command_detach(int argc, char **argv)
     parse_command_line(&a, argc, argv);
     int err = detach(&cluster, &a, &why);
     cluster_close(&cluster);
-    return command_end("qbd detach", err, &why);
+    int status = command_end("qbd detach", err, &why);
+    return err && was_in_use ? EXIT_IN_USE : status;
 }
