@@ -36,7 +36,7 @@ With *--json*, the verbs print these results:
 	null), _verified_bytes_, _swept_, _sweep_error_ (a text or null) and _freed_bytes_.
 
 *restore*
-	The new volume.
+	The new volume. Its _warnings_ say if it lacks the layout or the class of the original.
 
 Progress then goes to standard error, as an object with _done_bytes_ and _total_bytes_ of the
 current phase. A line appears at most once a second, and only if the command has advanced.

@@ -7,7 +7,7 @@ import { ask, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { NAME_HINT, clientsField, splitClients } from "./volume_actions.js";
-import { parseRedundancy, replicasField } from "./volume_actions.js";
+import { parseRedundancy, restoredReplicasField } from "./volume_actions.js";
 
 const JOB_POLL_MS = 300;
 
@@ -83,7 +83,7 @@ export function restore(backup) {
                 "name when it has all data."),
             field("Name of the new volume", { name: "name", value: `${backup.volume}-restored` },
                 NAME_HINT),
-            replicasField(),
+            restoredReplicasField(),
             clientsField({ placeholder: "The setting default-clients" }),
         ],
         async submit({ name, replicas, clients }) {

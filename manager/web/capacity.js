@@ -15,11 +15,14 @@ function usage({ capacity, disks }) {
     const snapshots = Math.min(used, capacity.snapshot_bytes);
     const trash = Math.min(used - snapshots, capacity.trash_bytes);
     const data = used - snapshots - trash;
-    const leftFor = ({ replicas }) => ` left for data with ${format.plural(replicas, "replica")}`;
+    const leftFor = ({ replicas, erasure }) => " left for data with " +
+        (erasure ? `the erasure code ${erasure}` : format.plural(replicas, "replica"));
+    const [first = capacity, ...others] = capacity.layouts ?? [];
     const entry = (tone, label, bytes) =>
         h("li", swatch(tone), muted(label), format.size(bytes));
     return h("div.usage",
-        h("p", h("span.value", format.size(capacity.available_bytes)), muted(leftFor(capacity))),
+        h("p", h("span.value", format.size(first.available_bytes)), muted(leftFor(first))),
+        others.map((one) => h("p", `or ${format.size(one.available_bytes)}`, muted(leftFor(one)))),
         classes.length > 1 && h("ul.legend", classes.map((one) =>
             h("li", h("strong", one.name), format.size(one.available_bytes), muted(leftFor(one))))),
         bar(total, [data, "data"], [snapshots, "snapshots"], [trash, "trash"]),

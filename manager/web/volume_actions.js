@@ -27,10 +27,13 @@ export const REPLICA_CHOICES = [[1, "1 (lost if its disk fails)"],
 
 const NEW_CHOICES = [...REPLICA_CHOICES, ["2+1", "Erasure code 2+1 (any 1 may fail)"]];
 
-/* The field of a new volume. */
-export function replicasField() {
+function replicasField() {
     const usual = state.status.value?.capacity.replicas === 2 ? 2 : 3;
     return choice("Replicas", "replicas", usual, NEW_CHOICES);
+}
+
+export function restoredReplicasField() {
+    return choice("Replicas", "replicas", "", [["", "As in the original"], ...NEW_CHOICES]);
 }
 
 /* Takes a number of copies, a code or "", and returns the members of a request. */

@@ -67,6 +67,8 @@ static json_t *member_json(const struct health_input *in, const struct disk_shar
                                   : "voter",
                   "state", copy_state_name(c->state));
     health_count(o, "part_count", s->n_parts);
+    if (s->n_parts == 1 && member_position(c->identity) == POSITION_PARITY)
+        json_put_flag(o, "parity", true);
     if (!c->member) {
         if (c->disk && !c->disk->up)
             json_put_text(o, "error", health_silence_cause(in, c->disk));

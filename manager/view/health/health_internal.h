@@ -118,8 +118,10 @@ void health_check_leftovers(const struct health_input *in, struct problems *p);
 
 void health_check_space(const struct health_input *in, struct problems *p);
 
-/* Sets `available_bytes`, `replicas` and `classes` in the capacity of the status. */
-void health_add_available(const struct health_input *in, json_t *capacity);
+/* In a set of layouts, bit N stands for N replicas, and this bit for the erasure code. */
+#define LAYOUT_BIT_CODED 0u
+/* Sets `available_bytes`, `replicas`, `classes` and `layouts` in the capacity of the status. */
+void health_add_available(const struct health_input *in, uint32_t layouts, json_t *capacity);
 
 /* ---- usage.c ---- */
 

@@ -3,6 +3,8 @@
  * each warning is given once, for the worst disk. */
 #include "manager/view/health/health_internal.h"
 
+#include "base/proto/erasure.h"
+
 #define WEEK_S (7.0 * 86400)
 /* With this many hosts or fewer, a lost host's replicas have no other place whatever the space. */
 #define HOSTS_WITHOUT_SPARE 3u
@@ -340,7 +342,30 @@ static uint64_t usual_replicas(const struct health_input *in, json_t *hosts)
 }
 
 /* While a host is away, the volumes go on with the replicas on the other hosts. */
-static void set_available(const struct health_input *in, const char *disk_class, json_t *o)
+static uint64_t room_for_replicas(json_t *rooms, uint64_t witness_room, uint64_t n_replicas)
+{
+    json_auto_t *all = json_copy(rooms);
+    /* Beside a single server, new data must also fit on the witnesses. */
+    if (n_replicas == 2 && json_object_size(all) == 1)
+        json_object_set_new(all, "", json_integer((json_int_t)witness_room));
+    return health_usable_bytes(all, min_u64(n_replicas, max_u64(json_object_size(all), 2)));
+}
+
+static json_t *describe_layout(json_t *rooms, uint64_t witness_room, unsigned bit)
+{
+    bool is_coded = bit == LAYOUT_BIT_CODED;
+    uint64_t bytes = room_for_replicas(rooms, witness_room, is_coded ? ERASURE_MEMBERS : bit);
+    /* Without the third host, the other two also keep temporary fragments. */
+    if (is_coded && json_object_size(rooms) >= ERASURE_MEMBERS)
+        bytes *= STRIPE_BLOCKS;
+    json_t *o =
+        is_coded ? json_pack("{ss}", "erasure", ERASURE_NAME) : json_pack("{si}", "replicas", bit);
+    health_count(o, "available_bytes", bytes);
+    return o;
+}
+
+static void set_available(const struct health_input *in, const char *disk_class, uint32_t layouts,
+                          json_t *o)
 {
     json_t *hosts = json_object(), *racks = json_object();
     json_t *by_host = json_object(), *by_rack = json_object();
@@ -366,20 +391,19 @@ static void set_available(const struct health_input *in, const char *disk_class,
     }
     json_t *rooms = json_object_size(racks) >= 3 ? by_rack : by_host;
     uint64_t n_replicas = usual_replicas(in, hosts);
-    /* Beside a single server, new data must also fit on the witnesses. */
-    if (n_replicas == 2 && json_object_size(rooms) == 1)
-        health_count(rooms, "", witness_room);
     health_count(o, "replicas", n_replicas);
-    health_count(
-        o, "available_bytes",
-        health_usable_bytes(rooms, min_u64(n_replicas, max_u64(json_object_size(rooms), 2))));
+    health_count(o, "available_bytes", room_for_replicas(rooms, witness_room, n_replicas));
+    for (unsigned bit = 0; bit <= MEMBERS_MAX; bit++)
+        if (layouts >> bit & 1)
+            json_array_append_new(json_object_get(o, "layouts"),
+                                  describe_layout(rooms, witness_room, bit));
     json_decref(hosts);
     json_decref(racks);
     json_decref(by_host);
     json_decref(by_rack);
 }
 
-void health_add_available(const struct health_input *in, json_t *capacity)
+void health_add_available(const struct health_input *in, uint32_t layouts, json_t *capacity)
 {
     json_t *counts = json_object(), *classes = json_array(), *n_disks;
     const char *name;
@@ -390,10 +414,11 @@ void health_add_available(const struct health_input *in, json_t *capacity)
     }
     json_object_foreach(counts, name, n_disks) {
         json_t *one = json_pack("{ss sO}", "name", name, "disks", n_disks);
-        set_available(in, name, one);
+        set_available(in, name, 0, one);
         json_array_append_new(classes, one);
     }
     json_decref(counts);
-    set_available(in, "", capacity);
+    json_object_set_new(capacity, "layouts", json_array());
+    set_available(in, "", layouts, capacity);
     json_object_set_new(capacity, "classes", health_sort(classes));
 }

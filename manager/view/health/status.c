@@ -15,6 +15,7 @@
 struct totals {
     uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_with_clients, n_plain;
     uint64_t size_bytes, provisioned_bytes;
+    uint32_t layouts; /* See LAYOUT_BIT_CODED. */
     uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
     uint64_t n_trashed, trash_bytes;
@@ -125,6 +126,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->n_with_clients += v->leased && v->n_clients > 0;
     t->n_plain += client_list_count(label_clients(&m->label), ELEMENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
+    t->layouts |= 1u << (verdict_is_coded(v) ? LAYOUT_BIT_CODED : m->label.n_replicas % 32);
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
                             label_unit_blocks(&m->label);
     do
@@ -491,7 +493,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
             count_rate(resync, "bytes_per_second", &disk->shard[k].resync);
         }
     }
-    health_add_available(in, capacity);
+    health_add_available(in, t->layouts, capacity);
     json_object_set_new(status, "disks", disks);
     json_object_set_new(status, "capacity", capacity);
     json_object_set_new(status, "resync", resync);

@@ -278,11 +278,13 @@ def use_erasure(t, call, a, target):
     a.qbd("volume", "import", image, "imported", "--erasure", "2+1")
     a.qbd("volume", "clone", "odd,wal", "cloned,wal2", "--erasure", "2+1")
     restore = {"action": "restore", "name": "from-backup", "erasure": "2+1"}
-    for body in {"action": "create"}, restore:
-        job = call("POST", "/v1/backup-jobs", body | target | {"backup": "odd"})["id"]
-        path = "/v1/backup-jobs/{job}"
-        wait_until("the job ends", lambda: call("GET", path, job=job)["ended_at"])
-    for name in "imported", "cloned", "from-backup":
+    inherit = {"action": "restore", "name": "like-backup"}
+    for volume, last in ("odd", restore), ("imported", inherit):
+        for body in {"action": "create"}, last:
+            job = call("POST", "/v1/backup-jobs", body | target | {"backup": volume})["id"]
+            path = "/v1/backup-jobs/{job}"
+            wait_until("the job ends", lambda: call("GET", path, job=job)["ended_at"])
+    for name in "imported", "cloned", "from-backup", "like-backup":
         require(re.search(r"erasure code: +2\+1", a.qbd("volume", "show", name).stdout), name)
         a.qbd("volume", "export", name, t.path(name))
         require(Path(t.path(name)).read_bytes() == data + bytes(4096), f"{name} differs")

@@ -2,6 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The lists say where a volume is, who uses it, how busy it is, and how much more data fits."""
 import http.client
+import json
 
 from hosts import SMALL, Api, Host, refused
 from qbdtest import MIB, main, require, say, wait_until
@@ -97,6 +98,27 @@ def plain_http(a):
             require((reply.status, reply.getheader("Location")) == expected, reply.headers)
 
 
+def restored_layouts(t):
+    def restore(backup, name, *options):
+        done = c.tool("backup", "restore", target, backup, name, "--json", *options)
+        volume = json.loads(done.stdout)
+        warns = "could not give" in done.stderr
+        require(warns == ("could not give" in str(volume["warnings"])), done)
+        return volume["erasure"] or volume["replicas"], warns
+
+    target, c = t.path("layouts"), t.cluster()
+    c.small()
+    for name, *layout in ("one", *ONE), ("coded", "--erasure", "2+1"):
+        c.tool("volume", "create", name, "1M", *layout)
+        c.tool("backup", "create", name, target)
+    require("left for data with the erasure code" in c.tool("status").stdout, "no layout")
+    require(restore("one", "single") == (1, False), "the replicas are not inherited")
+    require(restore("coded", "same") == ("2+1", False), "the code is not inherited")
+    require(restore("coded", "copies", "--replicas", 3) == (3, False), "--replicas has no effect")
+    c.tool("disk", "set", "replica-3", "class", "witness")
+    require(restore("coded", "two") == (2, True), "a missing host needs a warning")
+
+
 def scenario(t):
     a = Host(t, "a")
     a.init("--class", "slow")
@@ -106,6 +128,7 @@ def scenario(t):
     script_with_token(t, a)
     plain_http(a)
     restored_classes(t, a)
+    restored_layouts(t)
 
 
 main(scenario)

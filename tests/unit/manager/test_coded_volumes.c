@@ -459,3 +459,23 @@ TEST(temporary_fragments_only_borrow_rows_of_the_region_table, WITH(setup_huge, 
     pass_s(20);
     assert_true(write_regions() < n);
 }
+
+TEST(the_status_has_the_free_space_for_each_layout_in_use)
+{
+    ask("POST /v1/volumes {'name':'single','size_bytes':1048576,'replicas':1}");
+    pass_s(10);
+    json_t *capacity = json_object_get(status(), "capacity");
+    json_t *layouts = json_object_get(capacity, "layouts");
+    json_t *coded = json_array_get(layouts, 0), *single = json_array_get(layouts, 1);
+    uint64_t with_three = json_count(capacity, "available_bytes");
+    assert_true(with_three > 0 && json_array_size(layouts) == 2);
+    assert_true(json_text_is(coded, "erasure", "2+1") && json_count(single, "replicas") == 1);
+    assert_int_equal(json_count(coded, "available_bytes"), 2 * with_three);
+    assert_true(json_count(single, "available_bytes") >= 3 * with_three);
+
+    json_t *members = json_object_get(ask("GET " VOLUME, db), "members"), *m;
+    size_t i;
+    json_array_foreach(members, i, m)
+        assert_int_equal(json_is_true(json_object_get(m, "parity")),
+                         position_on(db, json_text_or(m, "disk", "")) == POSITION_PARITY);
+}

@@ -34,11 +34,11 @@ struct restore_request {
     struct repo *repo;
     const struct backup *backup; /* It is loaded. */
     const char *name;
-    int n_replicas; /* With 0, the manager chooses. */
+    int n_replicas; /* With 0 and without `erasure`, the volume gets the layout of the backup. */
     bool salvage;
     const char *clients;    /* NULL selects the setting default-clients. */
     const char *disk_class; /* NULL selects the class of the backup. */
-    const char *erasure;    /* NULL selects copies. */
+    const char *erasure;
 };
 
 /* Returns the size that the volume gets for so many bytes: whole blocks, or whole stripes. */

@@ -77,6 +77,7 @@ static int find_volume(struct creation *c, struct why *why)
     TEXT_SET(c->m->volume, name);
     TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
+    manifest_take_layout(c->m, json_array_get(list, 0));
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
     if (!parse_is_valid_name(c->m->volume_id))
         return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/erasure.h"
 #include "base/proto/membership.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
@@ -16,6 +17,13 @@ void manifest_clear(struct manifest *m)
     free(m->older);
     ranges_clear(&m->lost);
     *m = (struct manifest){0};
+}
+
+void manifest_take_layout(struct manifest *m, json_t *json)
+{
+    json_int_t n = json_text_or(json, "erasure", NULL) ? 0 : json_number_or(json, "replicas", 0);
+    m->is_coded = json_text_is(json, "erasure", ERASURE_NAME);
+    m->n_replicas = n > 0 && n <= MEMBERS_MAX ? (unsigned)n : 0;
 }
 
 void manifest_add_older(struct manifest *m, const struct uuid *id)
@@ -52,6 +60,9 @@ struct blob manifest_encode(const struct manifest *m)
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
         must_fail();
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
+        must_fail();
+    if ((m->n_replicas && json_object_set_new(json, "replicas", json_integer(m->n_replicas))) ||
+        (m->is_coded && json_object_set_new(json, "erasure", json_string(ERASURE_NAME))))
         must_fail();
     char *text = json_dumps(json, JSON_COMPACT);
     if (!text)
@@ -121,6 +132,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
     json_auto_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
+    manifest_take_layout(&m, j);
     bool ok = take_name(j, "cluster", m.cluster) && take_name(j, "volume_id", m.volume_id) &&
               take_name(j, "volume", m.volume) && take_name(j, "snapshot", m.snapshot) &&
               hex_parse(json_text_or(j, "snapshot_id", ""), &m.snapshot_id, sizeof m.snapshot_id) &&

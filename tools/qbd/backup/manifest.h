@@ -26,7 +26,9 @@ struct manifest {
     uint64_t size_bytes;
     uint64_t sector_bytes;
     char disk_class[NAME_MAX_BYTES]; /* The volume's, or "". */
-    uint64_t data_bytes;             /* The blocks that are not zero. */
+    unsigned n_replicas;             /* The volume's, or 0 if it is coded or unknown. */
+    bool is_coded;
+    uint64_t data_bytes; /* The blocks that are not zero. */
     /* The regions that have data, in ascending order. */
     struct region_ref *region;
     size_t n_regions;
@@ -40,6 +42,9 @@ void manifest_clear(struct manifest *m);
 /* The caller frees the result. */
 struct blob manifest_encode(const struct manifest *m);
 MUST_USE bool manifest_decode(const struct blob *b, struct manifest *ret);
+
+/* Takes the layout from a manifest or a VOLUME of the API. An unknown layout counts as none. */
+void manifest_take_layout(struct manifest *m, json_t *json);
 
 void manifest_add_older(struct manifest *m, const struct uuid *id);
 bool manifest_has_older(const struct manifest *m, const struct uuid *id);

@@ -18,6 +18,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
+#include "base/proto/erasure.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
@@ -77,40 +78,82 @@ static json_t *with_clients(const struct restore *r, json_t *body)
     return body;
 }
 
-/* The manager answers with an existing volume if that has the same properties. */
-static json_t *create_draft(struct restore *r, const char *disk_class, struct why *why)
+/* The properties of the backup that a draft is to get, unless the request has its own. */
+enum { LIKE_CLASS = 1, LIKE_LAYOUT = 2 };
+
+static unsigned inherited_properties(const struct restore_request *rq)
 {
-    json_t *body = json_pack("{s:s, s:I, s:I, s:o*, s:s*, s:s*}", "name", r->draft.volume,
-                             "size_bytes", (json_int_t)r->draft.size_bytes, "sector_size_bytes",
-                             (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
-                             r->rq->n_replicas ? json_integer(r->rq->n_replicas) : NULL, "class",
-                             disk_class, "erasure", r->rq->erasure);
+    const struct manifest *m = &rq->backup->manifest;
+    return (!rq->disk_class && m->disk_class[0] ? LIKE_CLASS : 0) |
+           (!rq->n_replicas && !rq->erasure && (m->n_replicas || m->is_coded) ? LIKE_LAYOUT : 0);
+}
+
+/* The manager answers with an existing volume if that has the same properties. */
+static json_t *create_draft(struct restore *r, unsigned like, struct why *why)
+{
+    const struct restore_request *rq = r->rq;
+    const struct manifest *m = &rq->backup->manifest;
+    json_int_t n_replicas = like & LIKE_LAYOUT ? (int)m->n_replicas : rq->n_replicas;
+    json_t *body =
+        json_pack("{s:s, s:I, s:I, s:o*, s:s*, s:s*}", "name", r->draft.volume, "size_bytes",
+                  (json_int_t)r->draft.size_bytes, "sector_size_bytes", (json_int_t)m->sector_bytes,
+                  "replicas", n_replicas ? json_integer(n_replicas) : NULL, "class",
+                  like & LIKE_CLASS ? m->disk_class : rq->disk_class, "erasure",
+                  (like & LIKE_LAYOUT) && m->is_coded ? ERASURE_NAME : rq->erasure);
     return restore_call(r, "POST", "", with_clients(r, body), why);
 }
 
-/* Another cluster may lack the class of the backup, which must not prevent a restore. An earlier
- * command may have left a draft without the class for that reason. */
+/* The cluster may lack the hosts, the format level or the version for a property. An earlier
+ * command may have left a draft without the property for that reason. */
+static bool may_work_with_less(const char *code)
+{
+    return strcmp(code, "too_few_hosts") == 0 || strcmp(code, "refused") == 0 ||
+           strcmp(code, "invalid") == 0 || strcmp(code, "name_taken") == 0;
+}
+
+/* No property of the backup may prevent a restore. The class is given up before the layout. */
 static json_t *create_draft_like_backup(struct restore *r, struct why *why)
 {
-    const char *disk_class = r->rq->backup->manifest.disk_class;
-    json_t *volume = create_draft(r, disk_class[0] ? disk_class : NULL, why);
-    const char *code = r->cluster->api.code;
-    if (volume || !disk_class[0] ||
-        (strcmp(code, "too_few_hosts") != 0 && strcmp(code, "name_taken") != 0))
-        return volume;
-    volume = create_draft(r, NULL, why);
-    if (volume)
-        fprintf(stderr,
-                "qbd backup restore: warning: too few hosts had a disk of the class %s, so %s may "
-                "use every disk; qbd volume set %s class CLASS changes that\n",
-                disk_class, r->rq->name, r->rq->name);
-    return volume;
+    unsigned all = inherited_properties(r->rq);
+    for (unsigned like = all;; like = (like - 1) & all) {
+        json_t *volume = create_draft(r, like, why);
+        if (volume || like == 0 || !may_work_with_less(r->cluster->api.code))
+            return volume;
+    }
+}
+
+/* Returns an array with a text for each property of the backup that the volume lacks. */
+static json_t *list_differences(const struct restore_request *rq, json_t *volume)
+{
+    const struct manifest *m = &rq->backup->manifest;
+    unsigned all = inherited_properties(rq);
+    struct manifest own = {0};
+    char layout[32] = "the erasure code " ERASURE_NAME;
+    json_t *texts = json_array();
+    manifest_take_layout(&own, volume);
+    if (!m->is_coded)
+        snprintf(layout, sizeof layout, "%u replica%s", m->n_replicas,
+                 m->n_replicas == 1 ? "" : "s");
+    if ((all & LIKE_LAYOUT) && own.n_replicas && own.n_replicas != m->n_replicas)
+        json_array_append_new(
+            texts, json_sprintf("this cluster could not give %s %s, which the original had, so it "
+                                "has %u replica%s; --replicas or --erasure selects another layout",
+                                rq->name, layout, own.n_replicas, own.n_replicas == 1 ? "" : "s"));
+    if ((all & LIKE_CLASS) && !json_text_is(volume, "class", m->disk_class))
+        json_array_append_new(
+            texts, json_sprintf("too few hosts had a disk of the class %s, so %s may use every "
+                                "disk; qbd volume set %s class CLASS changes that",
+                                m->disk_class, rq->name, rq->name));
+    return texts;
 }
 
 static int open_draft(struct restore *r, struct why *why)
 {
-    json_auto_t *volume = r->rq->disk_class ? create_draft(r, r->rq->disk_class, why)
-                                            : create_draft_like_backup(r, why);
+    json_auto_t *volume = create_draft_like_backup(r, why);
+    json_auto_t *differences = volume ? list_differences(r->rq, volume) : NULL;
+    for (size_t i = 0; i < json_array_size(differences); i++)
+        fprintf(stderr, "qbd backup restore: warning: %s\n",
+                json_string_value(json_array_get(differences, i)));
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
@@ -329,6 +372,10 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         ranges_clear(&r.copy.lost);
         return -1;
     }
+    /* A job of the manager shows only its result. */
+    json_t *warnings = list_differences(rq, r.volume);
+    json_array_extend(warnings, json_object_get(r.volume, "warnings"));
+    json_object_set_new(r.volume, "warnings", warnings);
     *ret_volume = r.volume;
     *ret_lost = r.copy.lost;
     return 0;

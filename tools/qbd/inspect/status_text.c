@@ -97,20 +97,27 @@ static void print_versions(FILE *f, json_t *status)
 
 static void print_available(FILE *f, json_t *o)
 {
-    fprintf(f, "%s left for data with %" PRIu64 " replica%s\n",
-            units_size(number(o, "available_bytes")).s, number(o, "replicas"),
-            plural(number(o, "replicas")));
+    fprintf(f, "%s left for data with ", units_size(number(o, "available_bytes")).s);
+    if (json_text_or(o, "erasure", NULL))
+        fprintf(f, "the erasure code %s\n", json_text_or(o, "erasure", ""));
+    else
+        fprintf(f, "%" PRIu64 " replica%s\n", number(o, "replicas"), plural(number(o, "replicas")));
 }
 
 static void print_space(FILE *f, json_t *o)
 {
     uint64_t used = number(o, "used_bytes"), capacity = number(o, "capacity_bytes");
     json_t *classes = json_object_get(o, "classes"), *one;
+    json_t *layouts = json_object_get(o, "layouts");
     size_t i;
     if (capacity == 0)
         return;
     fputs("space:     ", f);
-    print_available(f, o);
+    print_available(f, json_array_size(layouts) > 0 ? json_array_get(layouts, 0) : o);
+    for (i = 1; i < json_array_size(layouts); i++) {
+        fputs("           or ", f);
+        print_available(f, json_array_get(layouts, i));
+    }
     json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
         fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
                 number(one, "disks"), plural(number(one, "disks")));

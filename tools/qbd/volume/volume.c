@@ -269,7 +269,13 @@ static void print_members(json_t *volume)
         {"BEHIND_BY", "behind", COLUMN_HIGH},
         {"TO_COPY", "resync_left_bytes", COLUMN_HIGH},
         {0}};
-    output_table(json_object_get(volume, "members"), columns);
+    json_t *members = json_object_get(volume, "members"), *m;
+    size_t i;
+    json_array_foreach(members, i, m)
+        if (json_is_true(json_object_get(m, "parity")))
+            json_object_set_new(m, "role",
+                                json_sprintf("%s (parity)", json_text_or(m, "role", "")));
+    output_table(members, columns);
 }
 
 static void print_attachments(json_t *volume)
