@@ -21,6 +21,7 @@
 #include "base/util/thread.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
+#include "replica/export/export_command.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
 
@@ -29,11 +30,13 @@
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
-enum verb { VERB_RUN, VERB_FORMAT, VERB_INSPECT, VERB_GROW, VERB_QUARANTINE, VERBS };
-static const char *const verb_names[VERBS] = {"", "format", "inspect", "grow", "quarantine"};
+enum verb { VERB_RUN, VERB_FORMAT, VERB_INSPECT, VERB_GROW, VERB_QUARANTINE, VERB_EXPORT, VERBS };
+static const char *const verb_names[VERBS] = {"",     "format",     "inspect",
+                                              "grow", "quarantine", "export"};
 
 struct arguments {
     enum verb verb;
+    char **words; /* The arguments after the verb. NULL follows them. */
     const char *dir, *name;
     struct uuid cluster, identity;
     bool have_cluster, have_identity, keep_space, no_polling;
@@ -97,8 +100,8 @@ static const struct option_row options[] = {
      "Spread the shards over N threads, at most one thread per shard (default: as in the state "
      "directory, or by the host's cores and disks)",
      .u32 = &given.size.threads, .min = 1, .max = REACTORS_MAX},
-    {"dir", "DIR", "Use the data directory DIR (required with a verb)", .text = &given.dir,
-     .letter = 'd', .group = 1},
+    {"dir", "DIR", "Use the data directory DIR (required with a verb other than export)",
+     .text = &given.dir, .letter = 'd', .group = 1},
     {"name", "NAME", "Set the disk's name (for format; required)", .valid_name = &given.name,
      .letter = 'n'},
     {"cluster", "UUID", "Set the ID of the cluster that the disk belongs to (for format; required)",
@@ -128,18 +131,28 @@ static struct arguments parse_command_line(int argc, char **argv)
 {
     struct command_line line = {
         .options = options,
-        .arguments = "[format|inspect|grow|quarantine]",
-        .arguments_max = 1,
+        .arguments = "[format|inspect|grow|quarantine]\nexport VOLUME[@SNAPSHOT] IMAGE DIR...",
+        .arguments_max = OPTIONS_ANY_ARGUMENTS,
         .help = "Run a qbd replica, which stores volumes on one disk. With `format`, create the "
-                "data directory and print its identity. The other verbs are steps of qbd disk "
-                "adopt and qbd disk grow: `inspect` describes the directory, `grow` raises its "
-                "capacity, and `quarantine` gives it a new identity."};
-    const char *verb = *daemon_parse_options(line, argc, argv, &given.common);
+                "data directory and print its identity. With `export`, write a raw image of a "
+                "volume from the data directories of stopped disks. The other verbs are steps of "
+                "qbd disk adopt and qbd disk grow: `inspect` describes the directory, `grow` "
+                "raises its capacity, and `quarantine` gives it a new identity."};
+    char **words = daemon_parse_options(line, argc, argv, &given.common);
+    const char *verb = words[0];
     for (enum verb v = VERB_FORMAT; verb && v < VERBS; v++)
         if (strcmp(verb, verb_names[v]) == 0)
             given.verb = v;
     if (verb && given.verb == VERB_RUN)
         options_fail("unexpected argument '%s'", verb);
+    given.words = words + 1;
+    if (given.verb == VERB_EXPORT) {
+        if (!words[1] || !words[2] || !words[3] || given.dir)
+            options_fail("export needs the arguments VOLUME[@SNAPSHOT] IMAGE DIR..., and no --dir");
+        return given;
+    }
+    if (verb && words[1])
+        options_fail("unexpected argument '%s'", words[1]);
     if ((given.have_cluster && uuid_is_zero(&given.cluster)) ||
         (given.have_identity && uuid_is_zero(&given.identity)))
         options_fail("the UUID of --cluster or --identity cannot be all zeroes");
@@ -309,7 +322,8 @@ static void note_lost_state(struct daemon *d, const char *evidence)
     snprintf(
         d->lost, sizeof d->lost,
         "state lost, does not vote: %s. Add an empty disk with `qbd disk add DRIVE`, and run `qbd "
-        "rebuild %s`",
+        "rebuild %s`. If a volume needs this disk's data, first copy the volume out with "
+        "`qbd-replica export`",
         evidence, d->arguments->name);
     log_error("%s", d->lost);
 }
@@ -647,6 +661,8 @@ int main(int argc, char **argv)
     daemon_prepare();
     if (a.verb != VERB_INSPECT && daemon_become(a.common.user, a.dir ? a.dir : a.common.state) < 0)
         return 1;
+    if (a.verb == VERB_EXPORT)
+        return export_command_run(a.words[0], a.words[1], a.words + 2);
     if (a.verb != VERB_RUN)
         return run_verb(&a);
     signal(SIGPIPE, SIG_IGN);

@@ -341,6 +341,11 @@ void uring_dir_close(struct dir *d)
     free(d);
 }
 
+void uring_dir_set_read_only(struct dir *d)
+{
+    ((struct uring_dir *)d)->is_read_only = true;
+}
+
 bool uring_name_is_valid(const char *name)
 {
     const char *slash = strchr(name, '/');
@@ -368,10 +373,10 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
 
 /* A killed daemon's lock is released only when its last I/O has completed. Waiting for the lock
  * prevents reading too early (docs/internals/store.md, "On disk"). */
-static int lock(int fd, unsigned wait_ms)
+static int lock(int fd, int kind, unsigned wait_ms)
 {
     for (unsigned waited_ms = 0;;) {
-        if (flock(fd, LOCK_EX | LOCK_NB) == 0)
+        if (flock(fd, kind | LOCK_NB) == 0)
             return 0;
         if (errno != EWOULDBLOCK && errno != EINTR)
             return -errno;
@@ -402,7 +407,11 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     struct uring_dir *d = (struct uring_dir *)dir;
     if (!uring_name_is_valid(name))
         return -EINVAL;
-    int fd = openat(d->fd, name, O_RDWR | O_DIRECT | O_CLOEXEC);
+    /* Without O_NONBLOCK, opening a pipe for reading would wait for a writer. */
+    int flags = (d->is_read_only ? O_RDONLY | O_NONBLOCK : O_RDWR | O_DIRECT) | O_CLOEXEC;
+    int fd = openat(d->fd, name, flags);
+    if (fd >= 0 && d->is_read_only && fcntl(fd, F_SETFL, O_DIRECT) < 0)
+        (void)fcntl(fd, F_SETFL, 0);
     if (fd < 0) {
         struct stat st;
         int err = -errno;
@@ -414,7 +423,7 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     }
     uint64_t size = 0;
     bool is_block_device = false;
-    int err = lock(fd, lock_wait_ms);
+    int err = lock(fd, d->is_read_only ? LOCK_SH : LOCK_EX, lock_wait_ms);
     if (err == 0)
         err = device_size(fd, &size, &is_block_device);
     if (err < 0) {

@@ -68,6 +68,9 @@ void uring_pool_free(struct uring_pool *t);
  * may still be in flight. It then fails with -EWOULDBLOCK. */
 MUST_USE int uring_dir_open(struct reactor *r, const char *path, struct dir **ret);
 void uring_dir_close(struct dir *d);
+/* Makes uring_dev_open() open files only for reading, with a shared lock. They then need no file
+ * system with direct I/O. */
+void uring_dir_set_read_only(struct dir *d);
 MUST_USE int uring_dev_open(struct dir *d, const char *name, unsigned lock_wait_ms,
                             struct dev **ret);
 /* Makes dev_read_cached() use the page cache instead of direct I/O. Returns false if descriptors

@@ -138,6 +138,7 @@ void uring_creations_free(struct uring *u);
 struct uring_dir {
     struct dir dir; /* must be first */
     int fd;
+    bool is_read_only;
     char check_path[PATH_MAX]; /* the path that dir_check() resolves */
 };
 

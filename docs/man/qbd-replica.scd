@@ -10,6 +10,36 @@ verifies a checksum for every block that it reads, and repairs a damaged block f
 *Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has
 forgotten writes that it acknowledged.
 
+# EXPORT
+
+*qbd-replica export* _VOLUME_[@_SNAPSHOT_] _IMAGE_ _DIR_... writes a sparse raw image from the data
+directories of stopped disks. It needs no cluster, only reads the directories, and skips damaged
+pages. _VOLUME_ and _SNAPSHOT_ are names or ids. An unknown name lists those that the disks have.
+_IMAGE_ must not exist. It is called _IMAGE_.partial until it is finished.
+
+Standard output gets one line for each range that may be wrong: its offset and its length in bytes,
+and one of these reasons.
+
+*missing*
+	These disks have no intact version of the range. The image has zeroes.
+
+*outdated*
+	The image has the newest intact version, but damage or an unfinished resync may hide a newer
+	one.
+
+*unconfirmed*
+	These disks are no majority of the range's replicas. Other disks may have newer data.
+
+*unfinished*
+	A rollback, a restore or a round of a mirror was replacing the volume's contents.
+
+Damage to the last records of a disk's log looks like a power failure. The writes in those records
+are then missing without being listed, unless another disk has them. The command warns if that is
+possible.
+
+The exit status is 0 for a complete image, 3 for an image with listed ranges, 1 if there is no
+image, and 2 for a wrong command line.
+
 # SIGNALS
 
 *SIGTERM*, *SIGINT*
@@ -35,7 +65,13 @@ echo 'OPTIONS=--map-cache 2G --memory 4G' >/etc/qbd/host-1-disk1.env
 qbd host restart
 ```
 
-Follow its log:
+Copy the volume db out of two stopped disks:
+
+```
+qbd-replica export db db.raw /mnt/disk1 /mnt/disk2 >ranges.txt
+```
+
+Follow a disk's log:
 
 ```
 journalctl -fu qbd-replica@host-1-disk1

@@ -17,6 +17,7 @@
 #include "base/io/error.h"
 #include "base/util/file.h"
 #include "base/log/log.h"
+#include "base/util/must.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "replica/store/disk/meta_grow.h"
@@ -49,7 +50,7 @@ static const char *shard_name(const char *what, unsigned shard, unsigned n_shard
 
 static const char *extent_name(const char *folder, uint32_t number, char to[32])
 {
-    snprintf(to, 32, "%s/%05u", folder, number);
+    snprintf(to, 32, "%.15s/%05u", folder, number);
     return to;
 }
 
@@ -784,6 +785,74 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
     open_cached(&d, path);
     *ret = d;
     return 0;
+}
+
+/* The superblock's file stands in for a file that cannot be opened. Its pages fail the checksums,
+ * so the store passes over them like over other damage. */
+static int open_remains(struct dir *dir, const char *path, const char *name, uint64_t size_bytes,
+                        struct dev **ret, struct why *why)
+{
+    int err = open_dev(dir, path, name, ret, why);
+    if (err == -ENOENT || io_is_medium_error(err) || err == -EUCLEAN) {
+        log_warning("%s", why->text);
+        err = open_dev(dir, path, "superblock", ret, why);
+    }
+    if (!err)
+        (*ret)->size_bytes = size_bytes;
+    return err;
+}
+
+static int open_shard_read_only(struct datadir *data, unsigned shard, const char *path,
+                                struct why *why)
+{
+    struct store_devices *d = &data->shard[shard];
+    struct dir *dir = data->shard[0].dir;
+    struct superblock sb;
+    struct stat st;
+    char name[24], file[32];
+    unsigned n = data->superblock.shard_count;
+    superblock_of_shard(&data->superblock, shard, &sb);
+    struct meta_paths meta = meta_paths(&data->superblock, path, shard);
+    bool is_grown = access(meta.grown, F_OK) == 0 && stat(meta.current, &st) == 0 &&
+                    (uint64_t)st.st_size < meta_file_bytes(&sb.meta);
+    d->shard = shard;
+    d->extents = must_calloc(sb.n_extents, sizeof(struct dev *));
+    snprintf(file, sizeof file, "%s%s", shard_name("meta", shard, n, name),
+             is_grown ? ".grown" : "");
+    int err = open_remains(dir, path, file, meta_file_bytes(&sb.meta), &d->meta, why);
+    if (!err)
+        err =
+            open_remains(dir, path, shard_name("wal", shard, n, name), sb.wal_bytes, &d->wal, why);
+    for (shard_name("extents", shard, n, name); !err && d->n_extents < sb.n_extents; d->n_extents++)
+        err = open_remains(dir, path, extent_name(name, d->n_extents, file), sb.extent_bytes,
+                           &d->extents[d->n_extents], why);
+    return err;
+}
+
+int datadir_open_read_only(struct reactor *r, const char *path, struct datadir *ret,
+                           struct why *why)
+{
+    struct datadir d = {0};
+    int err = open_dir(&d, 0, r, path, why);
+    if (err)
+        return err;
+    uring_dir_set_read_only(d.shard[0].dir);
+    err = open_dev(d.shard[0].dir, path, "superblock", &d.shard[0].superblock, why);
+    const char *text =
+        err ? NULL : read_superblock(d.shard[0].superblock, &d.superblock, &(bool){0});
+    if (text) {
+        why_set(why, "%s has no usable superblock (%s); leave this disk out", path, text);
+        err = -EBADMSG;
+    } else if (err == -ENOENT) {
+        why_append(why, "name the data directory of a disk, and check that its drive is mounted");
+    }
+    for (unsigned i = 0; !err && i < d.superblock.shard_count; i++)
+        err = open_shard_read_only(&d, i, path, why);
+    if (err)
+        datadir_close(&d);
+    else
+        *ret = d;
+    return err;
 }
 
 bool datadir_peek(const char *path, struct superblock *ret)

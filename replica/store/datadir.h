@@ -48,6 +48,11 @@ unsigned datadir_count_shards(const char *path);
 MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
                           const struct uuid *cluster, const char *name, struct datadir *ret,
                           struct why *why);
+/* Like datadir_open(), for stores that salvage. It changes nothing, and accepts any owner. The
+ * reads of a missing or truncated file fail later. Returns 0, or -errno with a sentence in `why`.
+ */
+MUST_USE int datadir_open_read_only(struct reactor *r, const char *path, struct datadir *ret,
+                                    struct why *why);
 /* Closes all files and releases the lock. A second call does nothing. */
 void datadir_close(struct datadir *d);
 

@@ -32,12 +32,34 @@ static const char *load_regions(struct store *s, uint32_t index, const struct re
     return map_load_page(&s->map, index, p);
 }
 
+/* The rows of a group whose page is damaged must not take the other rows of the page with them. */
+static const char *salvage_regions(struct store *s, uint32_t index, struct regions_page p)
+{
+    for (struct region_row *row = p.row; row < p.row + ROWS_PER_PAGE; row++)
+        if (row->group_page >= s->groups.n_pages || !s->groups.by_page[row->group_page])
+            *row = (struct region_row){0};
+    return load_regions(s, index, &p);
+}
+
+void opening_skip_pages(void *user, uint32_t first, uint32_t n)
+{
+    struct store *s = user;
+    const struct meta_geometry *g = &s->meta.geometry;
+    s->opening.n_skipped++;
+    s->opening.lacks_rows |= first < meta_clients_page0(g) && first + n > meta_regions_page0(g);
+}
+
 const char *opening_load_page(void *user, uint32_t page, const void *bytes)
 {
     struct store *s = user;
     const struct meta_geometry *g = &s->meta.geometry;
     if (page < meta_bitmap_page0(g))
         return load_group(s, page, bytes);
+    if (s->env.options.salvages) /* It needs neither the bitmap nor the lists of clients. */
+        return page >= meta_regions_page0(g) && page < meta_clients_page0(g)
+                   ? salvage_regions(s, page - meta_regions_page0(g),
+                                     *(const struct regions_page *)bytes)
+                   : NULL;
     /* An extent is used only after the superblock counts it. With an older superblock the store
      * would create that extent again, over its data. */
     if (page < meta_regions_page0(g))
@@ -60,6 +82,12 @@ static void on_table(struct table_reader *r, int err)
     struct store *s = container_of(r, struct store, opening.tables);
     struct group *g = s->groups.by_page[s->opening.table_page++];
     env_end_operation(&s->env);
+    if (err && s->env.options.salvages) {
+        g->salvage.lacks_table = true;
+        s->opening.n_skipped++;
+        load_tables(s);
+        return;
+    }
     if (err) {
         replay_refuse(s, err, "extents: the table of snapshots of group %llu %s",
                       (unsigned long long)g->id,
@@ -138,6 +166,11 @@ static void on_superblock_flushed(struct superblock_writer_request *q)
  * and later state would then refer to an extent that is not counted. */
 void opening_begin(struct store *s)
 {
+    if (s->env.options.salvages) {
+        s->allocator.has_no_bitmap = true;
+        meta_load(&s->meta);
+        return;
+    }
     s->opening.flush.op = SUPERBLOCK_WRITER_FLUSH;
     s->opening.flush.fn = on_superblock_flushed;
     superblock_writer_submit(s->superblock_writer, s->env.reactor, &s->opening.flush);

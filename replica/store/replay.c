@@ -84,6 +84,11 @@ static uint32_t ballot_index(struct group *g, const struct ballot *e)
     return r->n_ballots++;
 }
 
+struct log_pos replay_position(const struct group *g, uint64_t slot)
+{
+    return (struct log_pos){slot, g->replay->ballot[slot_at(&g->log, slot)->ballot]};
+}
+
 /* Returns NULL if the slot is at or below the floor, or impossibly high. */
 static struct slot_info *slot_for(struct group *g, uint64_t slot)
 {
@@ -185,6 +190,30 @@ static void apply_what_can_be(struct store *s, struct group *g)
     store_apply(s, g, through);
 }
 
+/* ---- batches that are lost without a description, in a store that salvages ---- */
+
+static void on_unknown_batches(void *user)
+{
+    struct store *s = user;
+    s->opening.n_skipped++;
+    for_each_group(g, s)
+        g->salvage.lacks_end = g->salvage.lacks_table = true;
+}
+
+/* Takes note of a record that names an entry after such batches. They may have cut any uncommitted
+ * entry of another ballot. Only an append shows where the log has continued. */
+static void resume_log(struct store *s, struct group *g, const struct log_pos *pos, bool is_append)
+{
+    if (!g->salvage.lacks_end || wal_replay_is_covered(s->wal) || pos->slot <= group_commit(g))
+        return;
+    g->salvage.lacks_end = !is_append;
+    if (is_append)
+        groups_cut(&s->groups, g, pos->slot);
+    for (uint64_t slot = group_commit(g) + 1; slot <= g->log.last; slot++)
+        if (slot_at(&g->log, slot)->ballot != ballot_index(g, &pos->e))
+            groups_clear_slot(&s->groups, g, slot);
+}
+
 /* ---- the WAL's callbacks ---- */
 
 /* Returns the group to which the current record belongs, or NULL. */
@@ -268,8 +297,14 @@ static void on_entry(void *user, struct entry *e, struct wal_place place, const 
     struct group *g = group_of_record(s, e->group);
     if (!g && !wal_replay_is_covered(s->wal))
         s->opening.unknown_group = e->group;
+    if (g)
+        resume_log(s, g, &(struct log_pos){e->slot, e->e}, !refill);
     struct slot_info *i = g && !is_dead(s, g, e->slot, &e->e) ? slot_for(g, e->slot) : NULL;
     if (!i)
+        return;
+    /* A store that salvages also gets damaged values. They must not replace an earlier copy. */
+    if (s->env.options.salvages && i->entry && ballot_equal(&i->entry->e, &e->e) && e->payload &&
+        entry_verify(e) >= 0)
         return;
     MARK_IF(i->state == SLOT_LOST, "replay: the WAL has what the checkpoint named");
     groups_clear_slot(&s->groups, g, e->slot);
@@ -290,6 +325,7 @@ static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, ui
         return;
     if (cut)
         replay_cut(user, g, cut);
+    resume_log(user, g, &(struct log_pos){first, *e}, false);
     for (uint64_t n = 0; last - first < REPLAY_SLOTS_MAX && n <= last - first; n++)
         if (!is_dead(user, g, first + n, e))
             set_lost(user, g, first + n, e);
@@ -300,7 +336,7 @@ static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, ui
 static void on_commit(void *user, uint64_t group, uint64_t slot)
 {
     struct group *g = group_of_record(user, group);
-    if (!g)
+    if (!g || g->salvage.lacks_end)
         return;
     g->replayed_commit = max_u64(g->replayed_commit, slot);
     apply_what_can_be(user, g);
@@ -550,6 +586,10 @@ static void settle_positions(struct store *s)
 static void on_done(void *user, int err, const char *why)
 {
     struct store *s = user;
+    if (s->env.options.salvages) { /* The store never becomes ready, so it never writes. */
+        s->cb.on_ready(s->cb.user, s->env.dead ? -EBADMSG : 0, "wal: an entry cannot be applied");
+        return;
+    }
     if (s->env.dead) /* Applying an entry has failed. */
         return;
     if (err || s->opening.problem) {
@@ -594,10 +634,15 @@ void replay_begin(struct store *s)
         .on_lost = on_lost,
         .on_commit = on_commit,
         .on_needs_resync = on_needs_resync,
+        .on_unknown_batches = s->env.options.salvages ? on_unknown_batches : NULL,
         .slab_place = slab_place,
         .slab_dev = slab_dev,
         .on_done = on_done,
         .user = s,
     };
+    for_each_group(g, s) {
+        g->salvage.checkpointed = g->applied;
+        g->salvage.lacks_writes = s->opening.lacks_rows;
+    }
     wal_recover(s->wal, s->meta.header, &replay);
 }

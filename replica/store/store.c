@@ -196,6 +196,7 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
 {
     meta_init(&s->meta, &s->env, d->meta, sb, d->shard,
               &(struct meta_callbacks){.load_page = opening_load_page,
+                                       .skip_pages = opening_skip_pages,
                                        .on_loaded = opening_on_loaded,
                                        .fill_page = fill_meta_page,
                                        .user = s});

@@ -3,7 +3,8 @@
  *  - store.c connects the modules, and runs them at the end of each iteration.
  *  - store_log.c persists and applies entries.
  *  - store_requests.c passes requests to the modules.
- *  - opening.c and replay.c recover the store. */
+ *  - opening.c and replay.c recover the store.
+ *  - salvage.c reads a store that may be damaged. */
 #ifndef QBD_REPLICA_STORE_STORE_INTERNAL_H
 #define QBD_REPLICA_STORE_STORE_INTERNAL_H
 
@@ -32,6 +33,9 @@ struct opening {
     uint64_t fill_slot;
     bool provisioning; /* Replay has ended, and the store waits for its first free space. */
     struct why why;
+    /* Only for a store that salvages. */
+    uint32_t n_skipped; /* Damaged pages of meta, tables of snapshots, and ranges of the WAL. */
+    bool lacks_rows;    /* A page of the region table is among them. */
 };
 
 struct store {
@@ -103,6 +107,7 @@ void store_apply_join(struct store *s, struct group *g, const struct wal_group *
 void opening_begin(struct store *s);
 /* The callbacks for meta_load(). */
 const char *opening_load_page(void *user, uint32_t page, const void *bytes);
+void opening_skip_pages(void *user, uint32_t first, uint32_t n);
 void opening_on_loaded(void *user, int err, const char *why);
 /* Adds this start to the list of starts, once replay has ended. */
 void opening_note_start(struct store *s);
@@ -113,6 +118,9 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p);
 /* Completes the client lists of a loaded group. Returns false if they are invalid. */
 bool replay_seed_clients(struct group *g, const struct clients_page *p);
 void replay_begin(struct store *s);
+/* Returns the position of a slot that has a value or is LOST, while the replay lasts. In a store
+ * that salvages, it lasts until store_free(). */
+struct log_pos replay_position(const struct group *g, uint64_t slot);
 /* Reports the groups and calls on_ready. */
 void replay_finish(struct store *s);
 /* Ends recovery with an error. */

@@ -14,8 +14,7 @@ static struct dev *open_disk(struct sim_reactor *r, struct sim_dir *dir, const c
     return dev;
 }
 
-/* The list of extents is valid until the next call. */
-static struct store_devices open_devices(struct sim_reactor *r, const struct daemon_dirs *dirs,
+struct store_devices daemon_open_devices(struct sim_reactor *r, const struct daemon_dirs *dirs,
                                          unsigned shard, const struct superblock *all)
 {
     static struct dev *extents[4096];
@@ -46,7 +45,7 @@ void daemon_create_shard(struct sim_world *w, struct sim_dir *dir, const struct 
 void daemon_format_shard(struct sim_reactor *r, const struct daemon_dirs *dirs, unsigned shard,
                          const struct superblock *sb, void (*done)(void *user, int err), void *user)
 {
-    struct store_devices d = open_devices(r, dirs, shard, sb);
+    struct store_devices d = daemon_open_devices(r, dirs, shard, sb);
     store_format(sim_reactor_io(r), &d, sb, done, user);
 }
 
@@ -67,7 +66,7 @@ int daemon_open_shards(struct shards *shards, struct sim_reactor *const r[],
     int err = 0;
     shards_init(shards, o.superblock->shard_count, cb);
     for (unsigned i = 0; i < shards->n && !err; i++) {
-        o.devices = open_devices(r[i], dirs, i, o.superblock);
+        o.devices = daemon_open_devices(r[i], dirs, i, o.superblock);
         err = shards_open_one(shards, sim_reactor_io(r[i]), &o);
     }
     return err;

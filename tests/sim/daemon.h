@@ -20,6 +20,9 @@ void daemon_format_shard(struct sim_reactor *r, const struct daemon_dirs *dirs, 
 /* Returns NULL, or the reason why no copy of the superblock is valid. */
 const char *daemon_read_superblock(struct sim_reactor *r, const struct daemon_dirs *dirs,
                                    struct superblock *ret);
+/* Opens the files of one shard. The list of extents is valid until the next call. */
+struct store_devices daemon_open_devices(struct sim_reactor *r, const struct daemon_dirs *dirs,
+                                         unsigned shard, const struct superblock *all);
 /* Opens shard i on reactor r[i], and ignores o.devices. Returns 0 or a negative errno. */
 int daemon_open_shards(struct shards *shards, struct sim_reactor *const r[],
                        const struct daemon_dirs *dirs, struct replica_options o,

@@ -20,6 +20,7 @@ set(rows
   "unit/tools/*_backup_faults   full     nightly  -     20"
   "unit/manager/*_schedule_year full     nightly  -     6"
   "unit/manager/test_mirror     full     nightly  -     60"
+  "unit/replica/test_export     full     nightly  -     12"
   "unit/replica/*               quick    full     -     5"
   "unit/*                       quick    full     -     2"
   "fuzz/*                       quick    full     -     1"

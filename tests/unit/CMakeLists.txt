@@ -56,7 +56,7 @@ foreach(layer disk space map log write)
 endforeach()
 unit_tests(replica reports USES qbd_replica)
 unit_tests(replica behind catchup repair USES replica_scenario)
-unit_tests(replica recover_pair USES cluster_rig)
+unit_tests(replica export recover_pair USES cluster_rig)
 unit_tests(replica replica_peers replica_resync USES resync_sources)
 unit_tests(replica replica* USES replica_harness)
 

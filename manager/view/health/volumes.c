@@ -12,14 +12,18 @@ static bool is_catalog(const struct verdict *v)
     return v->group->membership.label.flags & LABEL_CATALOG;
 }
 
+static const char advice_to_export[] = " As a last resort, `qbd-replica export` copies the volume "
+                                       "out of stopped disks, even damaged or full ones.";
+
 static struct advice advice_to_recover(const struct verdict *v)
 {
     const struct copy *best = NULL;
+    const char *way_out = is_catalog(v) ? "" : advice_to_export;
     if (verdict_is_coded(v))
         return advice_format(
             "One disk has only half of the data. If a second one still has its fragments, even in "
-            "quarantine, start it and run `qbd recover --volume %s`. Otherwise restore a backup.",
-            v->lead->membership.label.name);
+            "quarantine, start it and run `qbd recover --volume %s`. Otherwise restore a backup.%s",
+            v->lead->membership.label.name, way_out);
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct copy *c = &v->copy[i];
         if (c->stores_data && c->member && (c->member->row.flags & MEMBER_COMPLETE) &&
@@ -28,10 +32,12 @@ static struct advice advice_to_recover(const struct verdict *v)
     }
     if (!best && v->n_witnesses > 0)
         return advice_format("A witness has no copy of the data. Start a disk that still has a "
-                             "copy for `qbd recover`, or restore a backup.");
+                             "copy for `qbd recover`, or restore a backup.%s",
+                             way_out);
     if (!best)
-        return advice_format("Start a disk that still has the data. `qbd recover` needs it. As a "
-                             "last resort, it accepts a replica that has not finished its resync.");
+        return advice_format("Start a disk that still has the data. `qbd recover` needs it. If "
+                             "necessary, it accepts a replica that has not finished its resync.%s",
+                             way_out);
     const struct label *label = &v->lead->membership.label;
     struct advice from = advice_format("--from %s ", best->name);
     return advice_format("If their data cannot be restored, check what a recovery would lose: run "
@@ -89,7 +95,8 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
         problems_add(p, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v).s,
                      "a majority is lost: too many replicas have lost their data");
     else if (!health_check_witness_alone(v, p))
-        problems_add(p, HEALTH_ERROR, "no_majority", "", bring_back,
+        problems_add(p, HEALTH_ERROR, "no_majority", "",
+                     advice_format("%s%s", bring_back, advice_to_export).s,
                      "requests wait, because no majority of the replicas is up to date");
 }
 

@@ -23,6 +23,7 @@ struct store_options {
     bool keep_space;           /* Free space is not returned to the host's file system. */
     /* See wal_set_small_in_flight(). The default is WAL_IN_FLIGHT_MAX. */
     unsigned wal_small_in_flight;
+    bool salvages; /* The store writes nothing, and passes over damage (salvage.h). */
 };
 
 struct store_env {

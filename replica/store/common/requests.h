@@ -24,6 +24,8 @@ struct store_read_filter {
     uint32_t most;
     bool takes_stale; /* Return the local version of a stale block, and do not call it bad. */
     /* The results. */
+    /* Only a store that salvages sets these bits. It returns every stale block as it has it. */
+    uint64_t stale[ENTRY_MAX_BLOCKS / 64];
     uint64_t exact_through; /* No block has changed after its birth through this slot. */
     uint64_t omitted[ENTRY_MAX_BLOCKS / 64]; /* The block has data, which was not read. */
     /* For a bad or lost block it is an upper bound, or 0 if none is known. */

@@ -2,7 +2,8 @@
 /* Loads and commits the pages of meta (see meta.h, and docs/internals/store.md#recovery).
  *
  * If a page is damaged, the store refuses to open. A replica that does not know its promises or the
- * owners of its blocks must not guess, and has to be rebuilt from its peers. */
+ * owners of its blocks must not guess, and has to be rebuilt from its peers. Only a store that
+ * salvages continues without the page. */
 #include "replica/store/disk/meta.h"
 
 #include <stdarg.h>
@@ -146,7 +147,8 @@ static void read_window(struct meta *m);
 static void on_window(struct tolerant_read *v)
 {
     struct meta *m = container_of(v, struct meta, tolerant_read);
-    if (v->err) {
+    bool salvages = m->env->options.salvages; /* The checksums then decide about each page. */
+    if (v->err && !salvages) {
         refuse(m, v->err,
                "meta: cannot read the checkpoint: %s; if the error persists, replace the disk "
                "(qbd rebuild)",
@@ -158,7 +160,11 @@ static void on_window(struct tolerant_read *v)
         struct meta_stored p;
         const char *why =
             stored_at(m, position, &p) ? take_page(m, &p, m->window + (p.offset - start)) : NULL;
-        if (why) {
+        if (why && salvages) {
+            bool is_index = p.page == UINT32_MAX;
+            m->cb.skip_pages(m->cb.user, is_index ? (position - 1) * INDEX_ENTRIES : p.page,
+                             is_index ? INDEX_ENTRIES : 1);
+        } else if (why) {
             refuse(m, -EBADMSG, "meta: %s %u of checkpoint %llu %s",
                    p.page == UINT32_MAX ? "index page" : "page",
                    p.page == UINT32_MAX ? position - 1 : p.page,
@@ -252,7 +258,10 @@ void meta_load(struct meta *m)
 {
     m->window = store_alloc_pages(2 * WINDOW_PAGES);
     m->op.fn = on_load_flushed;
-    dev_flush(m->dev, &m->op);
+    if (m->env->options.salvages)
+        on_load_flushed(&m->op);
+    else
+        dev_flush(m->dev, &m->op);
 }
 
 /* ---- committing ---- */

@@ -21,6 +21,8 @@ struct meta_callbacks {
     /* Passes a stored page to its owner, in ascending order. Returns NULL, or what is wrong with
      * the page. */
     const char *(*load_page)(void *user, uint32_t page, const void *bytes);
+    /* Only in a store that salvages: n logical pages from `first` on are damaged or invalid. */
+    void (*skip_pages)(void *user, uint32_t first, uint32_t n);
     /* Ends meta_load(). -EBADMSG means that the checkpoint is damaged, and other errors that the
      * device could not be read. `why` is a sentence, or NULL on success. */
     void (*on_loaded)(void *user, int err, const char *why);

@@ -111,6 +111,14 @@ struct group {
     } checkpoint;
 
     struct group_replay *replay; /* NULL after recovery. */
+
+    /* Only for a store that salvages. */
+    struct {
+        uint64_t checkpointed; /* The applied slot of the group's page. */
+        bool lacks_end;        /* The log may have continued in batches that are lost. */
+        bool lacks_table;      /* The table of snapshots may lack changes. */
+        bool lacks_writes;     /* A chunk that looks unwritten may have been written. */
+    } salvage;
 };
 
 struct groups {
@@ -197,7 +205,7 @@ static inline uint64_t group_omits_through(const struct group *g, uint64_t regio
  * fragment only completes an own one, which tells the holes. */
 static inline bool group_records_zeroes(const struct group *g, uint64_t block)
 {
-    return group_is_witness(g) ||
+    return group_is_witness(g) || g->salvage.lacks_writes ||
            (group_is_clone(g) && !group_is_temporary(g, block / REGION_BLOCKS));
 }
 

@@ -247,6 +247,11 @@ static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *
 {
     struct store_read_filter *filter = rd->r->filter;
     const struct group_resync *resync = &rd->op.group->resync;
+    if (s->condition == BLOCK_STALE && rd->op.blocks->env->options.salvages) {
+        bool is_known = s->pointer.state == POINTER_DATA || pointer_reads_zero(&s->pointer);
+        s->condition = is_known ? BLOCK_GOOD : BLOCK_LOST;
+        bit_set(filter->stale, i);
+    }
     if (s->condition == BLOCK_STALE && filter->takes_stale && s->pointer.state == POINTER_DATA) {
         s->condition = BLOCK_GOOD;
         filter->exact_through = min_u64(filter->exact_through, resync->since);

@@ -223,7 +223,8 @@ static uint16_t bit_of(uint64_t place)
 bool allocator_is_mapped(const struct allocator *a, uint64_t place)
 {
     return exists(a, place) &&
-           mapped_mask(zone_of(a, slab_of(place)), slab_of(place)) & bit_of(place);
+           (a->has_no_bitmap ||
+            mapped_mask(zone_of(a, slab_of(place)), slab_of(place)) & bit_of(place));
 }
 
 /* ---- taking and releasing blocks ---- */

@@ -66,6 +66,7 @@ struct zone_list {
 };
 
 struct allocator {
+    bool has_no_bitmap; /* It was not loaded, so every place counts as mapped. */
     /* Called when the on-disk contents of a bitmap page change. */
     void (*on_dirty)(void *user, uint32_t zone);
     void *user;

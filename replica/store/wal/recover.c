@@ -62,7 +62,7 @@ struct lost_run {
 struct wal_recovery {
     struct wal *w;
     struct wal_replay replay;
-    uint64_t limit_lsn; /* one lap from the tail */
+    uint64_t limit_lsn; /* one lap from the tail; in a salvage, from the redo position */
     uint64_t checkpoint_redo_lsn;
 
     /* The walk. */
@@ -132,6 +132,11 @@ void wal_recovery_free(struct wal_recovery *r)
     free(r);
 }
 
+static bool salvages(const struct wal_recovery *r)
+{
+    return r->replay.on_unknown_batches;
+}
+
 /* Ends recovery, with success or with an error. */
 static void finish(struct wal_recovery *r, int err)
 {
@@ -139,7 +144,11 @@ static void finish(struct wal_recovery *r, int err)
     struct wal_replay replay = r->replay;
     struct why why = r->why;
     w->recovery = NULL;
-    w->state = err ? WAL_DEAD : WAL_RUNNING;
+    w->state = err || salvages(r) ? WAL_DEAD : WAL_RUNNING;
+    if (err && salvages(r)) {
+        replay.on_unknown_batches(replay.user);
+        err = 0;
+    }
     wal_recovery_free(r);
     replay.on_done(replay.user, err, err ? why.text : NULL);
 }
@@ -575,13 +584,13 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
 static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
-    if (b->redo_lsn > r->checkpoint_redo_lsn) {
+    if (b->redo_lsn > r->checkpoint_redo_lsn && !salvages(r)) {
         refuse_stale_checkpoint(r, b->lsn);
         return false;
     }
     if (r->gap && !report_gap(r, b))
         return false;
-    if (!replay_records(r, b, rotten))
+    if (!replay_records(r, b, rotten && !salvages(r)))
         return false;
     w->stats.rotten_batches += rotten;
     if (!(b->flags & WAL_START))
@@ -624,6 +633,10 @@ static void walk_end(struct wal_recovery *r)
     for (uint32_t i = 0; i < r->n_sightings; i++)
         if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
             w->stats.torn_batches++;
+    if (salvages(r)) {
+        finish(r, 0);
+        return;
+    }
     w->head = r->next;
     /* Rot in the newest batches, which no header confirms, has reached below the checkpoint's
      * position. */
@@ -670,6 +683,18 @@ void wal_started(struct wal *w)
         finish(r, 0);
 }
 
+/* Returns the first batch beyond r->next that no earlier recovery has cut off, or NULL. */
+static const struct sighting *find_follower(const struct wal_recovery *r)
+{
+    const struct sighting *first = NULL;
+    for (uint32_t i = 0; i < r->n_sightings; i++) {
+        const struct sighting *s = &r->sighting[i];
+        if (!s->stale && s->lsn > r->next.lsn && (!first || s->lsn < first->lsn))
+            first = s;
+    }
+    return first;
+}
+
 /* The batch at r->next was durable, and its descriptors are unreadable. Continues at its successor,
  * whose front describes it. Returns false if recovery has failed. */
 static bool skip_rotten(struct wal_recovery *r)
@@ -680,6 +705,9 @@ static bool skip_rotten(struct wal_recovery *r)
         if (!s->stale && s->prev_lsn == r->next.lsn && s->seq == r->next.seq + 1)
             next = s;
     }
+    if (!next && salvages(r) && (next = find_follower(r)) &&
+        next->prev_lsn > r->checkpoint_redo_lsn)
+        r->replay.on_unknown_batches(r->replay.user);
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
         /* It is better for this replica not to serve than to forget its promises. */
@@ -714,13 +742,11 @@ static bool reaches_beyond(const struct wal_recovery *r, const struct wal_batch 
     return b->lsn + wal_batch_bytes(b) > r->limit_lsn;
 }
 
-/* Returns true if the survey found a batch beyond r->next that no earlier recovery has cut off. */
-static bool is_followed(const struct wal_recovery *r)
+/* Returns true if the invalid page at r->next is unreadable, or has a part of the right header. */
+static bool was_header(const struct wal_recovery *r, const struct wal_batch *b)
 {
-    for (uint32_t i = 0; i < r->n_sightings; i++)
-        if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
-            return true;
-    return false;
+    return tolerant_read_is_filler((const uint8_t *)b) || b->lsn == r->next.lsn ||
+           (b->seq == r->next.seq && b->prev_lsn == r->next.prev_lsn);
 }
 
 /* Returns true if the last batch that the checkpoint header confirms begins with a single bad
@@ -798,7 +824,7 @@ static void walk(struct wal_recovery *r)
             return;
         }
         good = good && (!refers || r->refs.good);
-        bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !is_followed(r);
+        bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !find_follower(r);
         if (!good && (!confirmed || in_checkpoint)) { /* a torn tail */
             if (refuse_lost_end(r, checkpoint_confirms(r, r->next.seq, incarnation)))
                 return;
@@ -806,7 +832,7 @@ static void walk(struct wal_recovery *r)
             MARK("recovery: torn tail cut");
             MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
             MARK_IF(ok, "recovery: torn batch with whole descriptors");
-            r->w->stats.torn_batches += ok;
+            r->w->stats.torn_batches += ok || (salvages(r) && was_header(r, b));
             /* This refuses, because the front that describes the previous batch is lost. */
             if (r->gap && !ok)
                 skip_rotten(r);
@@ -899,7 +925,7 @@ static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, siz
 {
     const struct wal *w = r->w;
     uint64_t lsn = ((const struct wal_batch *)(const void *)page)->lsn;
-    return lsn > r->survey_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 &&
+    return lsn >= r->limit_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 &&
            wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
 }
 
@@ -954,6 +980,7 @@ void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_
     r->w = w;
     r->replay = *replay;
     r->next = w->tail;
-    r->limit_lsn = w->tail.lsn + w->wal_bytes;
+    /* If the newest checkpoint header is damaged, later batches may have overwritten this tail. */
+    r->limit_lsn = (salvages(r) ? w->redo_lsn : w->tail.lsn) + w->wal_bytes;
     window_load(r, r->next.lsn, walk);
 }

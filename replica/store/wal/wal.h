@@ -62,6 +62,10 @@ struct wal_replay {
                     const struct ballot *e);
     void (*on_commit)(void *user, uint64_t group, uint64_t slot);
     void (*on_needs_resync)(void *user, const struct wal_needs_resync *n);
+    /* If it is not NULL, recovery salvages: it writes nothing, never fails, and leaves the WAL
+     * dead. It reports an entry even if its payload is damaged. It calls this function where
+     * batches from the redo position on are lost, and no front describes them. */
+    void (*on_unknown_batches)(void *user);
     /* Stores a slab's device and byte offset. Returns false if there is no such slab. */
     bool (*slab_place)(void *user, uint32_t slab, struct dev **ret_dev, uint64_t *ret_off);
     /* Returns the i-th device that holds slabs, or NULL after the last device. */

@@ -61,7 +61,7 @@ static void on_stop(struct rig *r)
 static int load_as(const struct superblock *sb, unsigned shard)
 {
     meta_init(&meta, &rig.env, rig.meta_dev, sb, shard,
-              &(struct meta_callbacks){load_page, on_loaded, fill_page, NULL});
+              &(struct meta_callbacks){load_page, NULL, on_loaded, fill_page, NULL});
     memset(&loaded, 0, sizeof loaded);
     load_state.done = false;
     load_state.last_page = -1;
