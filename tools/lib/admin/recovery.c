@@ -20,6 +20,9 @@ static const char outcome_unknown[] =
     "the recovery may still take effect, so do not start the disks that were given up. It is safe "
     "to run the same command again";
 
+static const char advice_to_export[] =
+    "stop the disks and copy the volume out with `qbd-replica export`";
+
 struct recovery {
     const struct inventory *inv;
     const struct recovery_request *request;
@@ -92,17 +95,55 @@ static bool has_working_witness(const struct recovery *r)
     return false;
 }
 
-/* An incomplete copy and the witness have all data together, although neither is a survivor. */
+static bool is_coded(const struct recovery *r)
+{
+    return r->group && label_is_coded(&r->group->membership.label);
+}
+
+/* Returns an incomplete voter of a coded group if another voter is complete, or else NULL. That one
+ * has both fragments of all writes that the first one lacks. */
+static const struct inventory_member *find_fetching_voter(const struct recovery *r)
+{
+    const struct inventory_member *fetching = NULL;
+    bool has_source = false;
+    for (const struct inventory_member *m = is_coded(r) ? r->group->members : NULL; m;
+         m = m->next) {
+        if (!inventory_member_works(m) ||
+            !membership_has_voter(&r->group->membership, &m->row.identity))
+            continue;
+        has_source |= has_all_data(m);
+        fetching = has_all_data(m) ? fetching : m;
+    }
+    return has_source ? fetching : NULL;
+}
+
+static bool lacks_room(const struct recovery *r, const struct inventory_member *m)
+{
+    json_auto_t *status = ask_member(r, m, &(struct why){""});
+    return (m->shard->summary.flags & SHARD_FULL) ||
+           json_is_true(json_object_get(json_object_get(status, "resync"), "waits_for_space"));
+}
+
+/* A recovered coded group needs its resync as much as before. An incomplete copy and the witness
+ * have all data together, although neither is a survivor. */
 static int check_no_resync(const struct recovery *r, struct why *why)
 {
+    const struct inventory_member *fetching = find_fetching_voter(r);
+    if (fetching && lacks_room(r, fetching))
+        return why_set(why,
+                       "%s is too full for the writes of %s that it has missed, and a recovery "
+                       "cannot change that. Enlarge it with `qbd disk grow %s`, or %s",
+                       fetching->disk->node.name, r->name.s, fetching->disk->node.name,
+                       advice_to_export);
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next)
         if (inventory_member_works(m) && !has_all_data(m) && has_working_witness(r) &&
             membership_stores_data(&r->group->membership, &m->row.identity))
             return why_set(why,
                            "%s is fetching the newer writes of %s from the witness; wait for that, "
                            "because it loses nothing. If qbd status says that it cannot finish, "
-                           "stop the disk of the witness and run this command again",
-                           m->disk->node.name, r->name.s);
+                           "%s. To give up those writes instead, stop the disk of the witness and "
+                           "run this command again",
+                           m->disk->node.name, r->name.s, advice_to_export);
     return 0;
 }
 
@@ -125,23 +166,19 @@ static bool change_is_stuck(const struct recovery *r)
     return n > 0 && working <= n / 2;
 }
 
-static bool is_coded(const struct recovery *r)
+/* A recovery of a coded group can only end a resync's wait for the third voter. If the member lacks
+ * room, check_no_resync() gives the reason later, so that --all reports it too. */
+static int check_no_coded_resync(const struct recovery *r, struct why *why)
 {
-    return r->group && label_is_coded(&r->group->membership.label);
-}
-
-/* A complete voter of a coded group has both fragments of all writes that another voter lacks. */
-static int check_no_coded_resync(const struct recovery *r, unsigned n_complete, struct why *why)
-{
-    for (const struct inventory_member *m = r->group->members; m; m = m->next)
-        if (n_complete > 0 && inventory_member_works(m) && !has_all_data(m) &&
-            membership_has_voter(&r->group->membership, &m->row.identity))
-            return why_set(why,
-                           "%s is fetching the newer writes of %s; wait for that, because the "
-                           "volume then has a majority. If qbd status says that it cannot finish, "
-                           "add --from with the other disk",
-                           m->disk->node.name, r->name.s);
-    return 0;
+    const struct inventory_member *m = find_fetching_voter(r);
+    bool has_third = r->group->membership.n_voters == ERASURE_MEMBERS;
+    if (!m || (r->disk && has_third) || lacks_room(r, m))
+        return 0;
+    return why_set(why,
+                   "%s is fetching the newer writes of %s; wait for that, because the volume then "
+                   "has a majority. If qbd status says that it cannot finish, %s",
+                   m->disk->node.name, r->name.s,
+                   has_third ? "add --from with the other disk" : advice_to_export);
 }
 
 static int check_need(const struct recovery *r, struct why *why)
@@ -153,8 +190,8 @@ static int check_need(const struct recovery *r, struct why *why)
         return 0;
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
-    if (is_coded(r) && !r->disk && !membership_has_quorum(m, working))
-        return check_no_coded_resync(r, working, why);
+    if (is_coded(r) && !membership_has_quorum(m, working))
+        return check_no_coded_resync(r, why);
     if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
@@ -526,6 +563,11 @@ static int describe_pair(const struct recovery *r, struct why *why)
             printf("%s: warning: the log of %s ends at slot %llu, and its newer writes are "
                    "discarded\n",
                    r->name.s, m->disk->node.name, (unsigned long long)m->row.last);
+    if ((r->partner->shard->summary.flags & SHARD_FULL) &&
+        exact_through(other) < r->survivor->row.last)
+        printf("%s: warning: %s is full, and the volume does not serve until that disk has stored "
+               "the writes that it has missed. If they do not fit, run `qbd disk grow %s`, or %s\n",
+               r->name.s, partner, partner, advice_to_export);
     if (exact_through(other) < json_count(own, "stable_slot"))
         printf("%s: warning: %s is outdated, so the stripes that were last written in the slots "
                "%llu to %llu may have only one fragment. Reads of them fail until they are "
@@ -597,11 +639,13 @@ static int perform_pair(const struct recovery *r, struct why *why)
 
 static int recover_pair(const struct recovery *r, struct why *why)
 {
+    if (check_no_resync(r, why) < 0)
+        return -1;
     if (!r->partner)
         return why_set(why,
                        "%s is coded, and no two disks that answer have matching fragments of it; "
-                       "start its other disks, or restore a backup",
-                       r->name.s);
+                       "start its other disks, or restore a backup. If a disk refuses to start, %s",
+                       r->name.s, advice_to_export);
     if (describe_pair(r, why) < 0)
         return -1;
     outcome_flush_stdout();
@@ -715,10 +759,10 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
     if (!r->request->zeroes_lost)
         return why_set(why,
                        "%s of part %u of %s; start its disks, or give up its data with --volume %s "
-                       "--zero-lost",
+                       "--zero-lost. If a disk refuses to start, first %s",
                        is_coded(r) ? "no two disks that answer have matching fragments"
                                    : "no disk that answers has data",
-                       index, name, name);
+                       index, name, name, advice_to_export);
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
            "lost\n",
            name, index, lead->label.base.group ? "the base of the clone" : "zeroes");
