@@ -47,6 +47,27 @@ static enum member_position position_of_voter(const struct allocation *a, unsign
     return k == a->lead.label.n_replicas ? POSITION_WITNESS : POSITION_COPY;
 }
 
+static bool is_usable(const struct plan_disk *d)
+{
+    return d->state == PLAN_DISK_UP && d->condition == PLAN_DISK_SOUND;
+}
+
+static bool is_full(const struct plan_disk *d, uint64_t group)
+{
+    return d->n_shards > 0 &&
+           !space_admits(&d->shard[shard_of_group(group, d->n_shards)], SPACE_FOR_WRITES);
+}
+
+/* A full disk is treated like one that is away, unless the group needs it for a majority. */
+static bool skips_full_disks(const struct allocation *a, const struct move_survey *s,
+                             const uint32_t *disks, uint64_t group)
+{
+    unsigned n = 0;
+    for (unsigned k = 0; k < count_voters(a); k++)
+        n += is_usable(&s->disks[disks[k]]) && !is_full(&s->disks[disks[k]], group);
+    return membership_is_majority(count_voters(a), n);
+}
+
 static int place(struct allocation *a, const struct move_survey *s)
 {
     struct manager *m = a->op->manager;
@@ -55,12 +76,13 @@ static int place(struct allocation *a, const struct move_survey *s)
     a->group = must_calloc(a->n_groups, sizeof *a->group);
     for (uint32_t i = 0; err == 0 && i < a->n_groups; i++) {
         struct new_group *g = &a->group[i];
+        bool skips_full = skips_full_disks(a, s, disks[i], a->first_group + i);
         g->allocation = a;
         for (unsigned k = 0; k < count_voters(a); k++) {
             const struct plan_disk *d = &s->disks[disks[i][k]];
             g->voter[k] = member_draw_identity(
                 m, &m->inventory->disks.at[disks[i][k]]->node.identity, position_of_voter(a, k));
-            g->is_skipped[k] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
+            g->is_skipped[k] = !is_usable(d) || (skips_full && is_full(d, a->first_group + i));
             a->is_degraded |= g->is_skipped[k];
             if (g->is_skipped[k] && founder_reserve(m, &g->voter[k]) < 0)
                 err = -EDQUOT;
@@ -163,8 +185,7 @@ void allocation_refuse(struct operation *op, int err)
             op, 507, "no_space",
             "too few disks have room (a disk takes no new volume when it is %u %% full); add "
             "a disk or delete volumes",
-            plan_fill_max_percent(
-                &(struct plan_group){.is_new_clone = label->flags & LABEL_CLONE}));
+            space_limit_percent(plan_claim_of_new(label->flags & LABEL_CLONE)));
 }
 
 /* ---- creating ---- */

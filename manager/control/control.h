@@ -202,6 +202,7 @@ struct term {
 
     uint64_t planned_ns;
     enum plan_guard guard;
+    struct plan_purge purge;
     bool rebalancing, localizing; /* As in the last plan_output. */
     uint64_t users_ns;            /* When user_tick() last ran, or 0. */
     bool may_have_trash;
@@ -594,11 +595,15 @@ bool trash_can_free(const struct managed_volume *v);
 struct shortage {
     struct managed_volume *entry; /* The next volume to purge. NULL if no purge would help. */
     const struct inventory_node *disk;
-    bool stops_writes;
+    bool stops_writes, stops_healing;
 };
 struct shortage shortage_find(struct manager *m);
 /* Returns a nearly full disk that has a member of the volume, or NULL. */
 const struct inventory_node *shortage_find_disk(const struct managed_volume *v);
+/* Returns a disk that the volume's writes need and that is too full for a snapshot, or NULL. */
+const struct inventory_node *shortage_refuses_snapshot(const struct managed_volume *v);
+/* Sets the trash's share in each shard. `disks` has the indexes of the inventory. */
+void shortage_count_trash(const struct manager *m, struct plan_disk *disks);
 
 /* ---- user.c ---- */
 
@@ -627,6 +632,9 @@ void move_survey_take(struct manager *m, struct move_survey *ret);
 void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */
 struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
+/* Like health_shard_space(), but with the limit at which the shard was recently full. */
+struct plan_shard moves_shard_space(const struct manager *m, const struct inventory_node *disk,
+                                    uint32_t shard);
 uint8_t moves_default_copies(struct manager *m, const char *disk_class);
 void moves_on_timer(struct timer *timer);
 

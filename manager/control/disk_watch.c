@@ -159,7 +159,7 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
 {
     if (!(s->flags & SHARD_FULL))
         return;
-    if (s->used_bytes >= s->capacity_bytes / 100 * FILL_NO_HEALING_PERCENT ||
+    if (s->used_bytes >= space_share(s->capacity_bytes, SPACE_FOR_HEALING) ||
         health_shard_lacks_rows(s)) {
         *limit = (struct hidden_limit){0};
         return;

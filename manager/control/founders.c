@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Creates the founding voters whose disk was away when their group began (M25).
+/* Creates the founding voters whose disk was away or full when their group began (M25).
  *
  * To its group, such a voter is like one that has received no message yet. It catches up from any
  * other voter, even from a witness alone. A learner could not be listed without a majority.
@@ -82,13 +82,22 @@ static bool needs_every_voter(const struct managed_group *g)
            !rule_has_majority(g, 0);
 }
 
+/* A voter on a full disk would stop the writes of a coded group, or of a group with a witness. */
+static bool has_room(const struct managed_group *g, const struct inventory_node *disk)
+{
+    const struct inventory_shard *shard = &disk->shard[shard_of_group(g->id, disk->n_shards)];
+    return space_admits_fill(health_shard_fill_percent(disk, shard), SPACE_FOR_WRITES);
+}
+
 bool founder_is_due(const struct managed_group *g, const struct uuid *voter)
 {
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, voter);
     if (!disk || !is_uncreated(g, voter))
         return false;
     struct judgment j = disk_judgment(g->manager, disk);
-    return j.plan == PLAN_DISK_UP && (j.condition == PLAN_DISK_SOUND || needs_every_voter(g));
+    return j.plan == PLAN_DISK_UP && disk->n_shards > 0 &&
+           (has_room(g, disk) || !rule_has_majority(g, 0)) &&
+           (j.condition == PLAN_DISK_SOUND || needs_every_voter(g));
 }
 
 /* Returns true when this term's claim is durable. */
@@ -142,7 +151,7 @@ void founders_create(struct managed_group *g)
             !is_uncreated(g, voter))
             continue;
         struct founder_key key = key_of(*voter);
-        if (!founder_is_due(g, voter)) { /* No event tells that a disk is sound again. */
+        if (!founder_is_due(g, voter)) { /* No event tells that a disk is usable again. */
             group_wake(g, m->timing.poll_ns);
             continue;
         }

@@ -89,16 +89,6 @@ bool mirror_is_in_round(const struct managed_volume *v)
             (mirror_volumes(v->manager, mirror_of(v)).roles & ROLE_BIT(RECEIVING)));
 }
 
-const struct inventory_node *mirror_find_full_disk(const struct managed_volume *v)
-{
-    for_each_group(g, v)
-        for (const struct inventory_member *m = group_members(g); m; m = m->next)
-            if (rule_is_working_copy(g, m) &&
-                health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)
-                return m->disk;
-    return NULL;
-}
-
 const struct inventory_node *mirror_find_full_disk_of_list(const struct manager *m,
                                                            const json_t *record)
 {
@@ -107,7 +97,7 @@ const struct inventory_node *mirror_find_full_disk_of_list(const struct manager 
     json_t *id;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
-        full = full || !v ? full : mirror_find_full_disk(v);
+        full = full || !v ? full : shortage_refuses_snapshot(v);
     }
     return full;
 }

@@ -20,8 +20,8 @@ static uint32_t number_of(json_t *numbers, const char *name)
     return (uint32_t)json_count(numbers, name);
 }
 
-static struct plan_shard survey_shard(const struct manager *m, const struct inventory_node *disk,
-                                      uint32_t shard)
+struct plan_shard moves_shard_space(const struct manager *m, const struct inventory_node *disk,
+                                    uint32_t shard)
 {
     struct plan_shard space = health_shard_space(disk, &disk->shard[shard]);
     const struct hidden_limit *limit =
@@ -48,11 +48,12 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->state = judgment.plan;
         d->condition = judgment.condition;
         d->draining = facts.draining;
-        d->declared_lost = facts.lost || inventory_is_removed(disk);
+        d->is_removed = inventory_is_removed(disk);
+        d->declared_lost = facts.lost || d->is_removed;
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
         for (uint32_t k = 0; k < disk->n_shards; k++)
-            d->shard[k] = survey_shard(m, disk, k);
+            d->shard[k] = moves_shard_space(m, disk, k);
     }
     json_decref(racks);
 }
@@ -237,6 +238,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
     g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->memory.localizes &= g->memory.rebalances;
     g->surveyed.memory = g->memory;
+    g->surveyed.is_deleted = managed_is_hidden(g->volume) && trash_can_free(g->volume);
     const struct volume_user *user = &g->volume->user;
     json_t *host = user->locality ? json_object_get(s->hosts, user->host.s) : NULL;
     g->surveyed.locality = host ? user->locality : PLAN_LOCALITY_NONE;
@@ -261,6 +263,7 @@ void move_survey_take(struct manager *m, struct move_survey *s)
                                    .rebalancing = m->term.rebalancing,
                                    .seed = manager_random(m)};
     survey_disks(m, s);
+    shortage_count_trash(m, s->disks);
     uint64_t now_ns = manager_now(m);
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));)
@@ -348,6 +351,7 @@ void moves_on_timer(struct timer *timer)
     move_survey_take(m, &s);
     plan(&s.input, &out);
     m->term.guard = out.guard;
+    m->term.purge = out.purge;
     m->term.rebalancing = out.rebalancing;
     m->term.localizing = out.localizing;
 
@@ -363,6 +367,8 @@ void moves_on_timer(struct timer *timer)
     }
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];
+        MARK_IF(g->surveyed.is_coded && out.steps[i].reason == PLAN_SHRINK,
+                "manager: a lost voter leaves a coded group early");
         user_note_step(g->volume, &s.input, &out.steps[i]);
         g->memory = plan_remember(&g->surveyed, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Decides which volume must leave the trash before its time (docs/internals/cluster.md#the-trash).
- * It changes nothing.
+/* Applies the rules of manager/view/plan/space.h to the trash and to snapshots. It decides which
+ * volume must leave the trash before its time (docs/internals/cluster.md#the-trash), and changes
+ * nothing.
  *
  * Invariant: a volume is chosen only if it and older entries together end a shortage, and those
  * older entries alone do not (M20). Space whose amount is unknown counts as none. */
@@ -30,9 +31,10 @@ struct gain {
 struct need {
     const struct inventory_node *disk;
     const struct inventory_shard *shard;
-    bool is_for_writes;     /* Room for a write suffices. Otherwise the fill must fall. */
-    uint64_t lacking_bytes; /* Members that are behind take this much of the freed space. */
-    uint64_t most_rows;     /* The rows that all members of the shard could have. */
+    bool is_for_writes;           /* Room for a write suffices. Otherwise the fill must fall. */
+    uint64_t lacking_bytes;       /* Members that are behind take this much of the freed space. */
+    uint64_t most_rows;           /* The rows that all members of the shard could have. */
+    const struct manager *healer; /* If it is set, room for its term.purge suffices. */
 };
 
 /* ---- the entries ---- */
@@ -78,6 +80,11 @@ static uint64_t stored_bytes(const struct inventory_member *m)
     return m->row.used_bytes + m->row.snapshot_bytes;
 }
 
+static uint64_t least_rows(const struct inventory_member *m)
+{
+    return (m->row.used_bytes + REGION_BYTES - 1) / REGION_BYTES;
+}
+
 static uint64_t most_rows(const struct inventory_member *m)
 {
     return (m->row.membership.size_blocks + REGION_BLOCKS - 1) / REGION_BLOCKS;
@@ -106,8 +113,9 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
                 sum->bytes_of_other_shards += m->disk == need->disk ? inventory_member_bytes(m) : 0;
                 continue;
             }
-            sum->bytes += inventory_member_bytes(m) + (need->is_for_writes ? 0 : lacking_bytes(m));
-            sum->least_rows += (m->row.used_bytes + REGION_BYTES - 1) / REGION_BYTES;
+            sum->bytes += inventory_member_bytes(m) +
+                          (need->is_for_writes || need->healer ? 0 : lacking_bytes(m));
+            sum->least_rows += least_rows(m);
             sum->most_rows += most_rows(m);
             sum->parts++;
         }
@@ -123,7 +131,9 @@ static bool shards_share_space(const struct inventory_shard *full)
 
 static bool suffices(const struct need *need, const struct gain *gain)
 {
-    struct plan_shard s = health_shard_space(need->disk, need->shard);
+    struct plan_shard s =
+        need->healer ? moves_shard_space(need->healer, need->disk, need->healer->term.purge.shard)
+                     : health_shard_space(need->disk, need->shard);
     /* Members do not report their rows. The entries have at least those that the others cannot. */
     uint64_t rows =
         max_u64(gain->least_rows, minus_u64(s.regions, need->most_rows - gain->most_rows));
@@ -135,8 +145,14 @@ static bool suffices(const struct need *need, const struct gain *gain)
     s.used_bytes = minus_u64(s.used_bytes + need->lacking_bytes, gain->bytes);
     s.others_used_bytes = minus_u64(s.others_used_bytes, gain->bytes_of_other_shards);
     s.regions = (uint32_t)minus_u64(s.regions, rows);
+    if (need->healer) {
+        /* The remaining entries count as free for the limit, but the new member must fit now. */
+        struct space_demand demand = need->healer->term.purge.demand;
+        demand.claim = SPACE_FOR_WRITES;
+        return space_ask(&s, demand) == SPACE_GRANTED;
+    }
     s.groups = (uint32_t)minus_u64(s.groups + 1, gain->parts);
-    return plan_fill_percent(&s) < FILL_NO_VOLUMES_PERCENT;
+    return space_admits(&s, SPACE_FOR_VOLUME);
 }
 
 /* Returns the newest of the oldest entries that together suffice, or NULL. After its purge, the
@@ -147,7 +163,7 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
     list_for_each(l, &need.shard->members) {
         const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
         need.most_rows += most_rows(m);
-        need.lacking_bytes += need.is_for_writes ? 0 : lacking_bytes(m);
+        need.lacking_bytes += need.is_for_writes || need.healer ? 0 : lacking_bytes(m);
     }
     for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
         add_gain(&need, e->at[i], &sum);
@@ -157,7 +173,13 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
     return NULL;
 }
 
-/* ---- the two kinds of shortage ---- */
+/* ---- the kinds of shortage ---- */
+
+/* T9, E7: beside a witness or in a coded group, each copy that is up to date needs room. */
+static bool needs_each_copy(const struct membership *m)
+{
+    return membership_count_witnesses(m) > 0 || label_is_coded(&m->label);
+}
 
 /* Finds a purge that lets a group in use write again. */
 static struct shortage find_for_writes(const struct entries *e, const struct inventory_group *g)
@@ -182,9 +204,7 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
         n_relieved += v != NULL;
         if (v && (!found.entry || by_age(&v, &found.entry) < 0))
             found = (struct shortage){v, m->disk, .stops_writes = true};
-        /* T9, E7: beside a witness or in a coded group, each copy that is up to date needs room. */
-        if ((membership_count_witnesses(voters) == 0 && !label_is_coded(&voters->label)) ||
-            member_is_witness(&m->row.identity) || !is_current(m))
+        if (!needs_each_copy(voters) || member_is_witness(&m->row.identity) || !is_current(m))
             continue;
         of_copy = (struct shortage){v, m->disk, .stops_writes = v != NULL};
         if (!v)
@@ -201,7 +221,7 @@ static bool is_short(const struct inventory_shard *shard)
 {
     const struct shard_summary *s = &shard->summary;
     return shard->up && ((s->flags & SHARD_FULL) ||
-                         100 * (s->groups + 1) >= FILL_NO_VOLUMES_PERCENT * s->groups_max);
+                         !space_admits_members(s->groups + 1, s->groups_max, SPACE_FOR_VOLUME));
 }
 
 static struct shortage find_on_shard(const struct entries *e, const struct inventory_node *disk,
@@ -215,7 +235,17 @@ static struct shortage find_on_shard(const struct entries *e, const struct inven
         if (found.entry)
             return found;
     }
-    return (struct shortage){choose(e, (struct need){.disk = disk, .shard = shard}), disk, false};
+    return (struct shortage){choose(e, (struct need){.disk = disk, .shard = shard}), .disk = disk};
+}
+
+static struct shortage find_for_healing(struct manager *m, const struct entries *e)
+{
+    const struct plan_purge *purge = &m->term.purge;
+    const struct inventory_node *disk = m->inventory->disks.at[purge->disk];
+    if (purge->shard >= disk->n_shards || !disk->shard[purge->shard].up)
+        return (struct shortage){0};
+    struct need need = {disk, &disk->shard[purge->shard], .healer = m};
+    return (struct shortage){choose(e, need), disk, .stops_healing = true};
 }
 
 struct shortage shortage_find(struct manager *m)
@@ -234,6 +264,12 @@ struct shortage shortage_find(struct manager *m)
                 best = found;
         }
     }
+    if (m->term.purge.is_needed && !best.stops_writes) {
+        if (!e.at)
+            e = list_entries(m);
+        struct shortage found = find_for_healing(m, &e);
+        best = found.entry ? found : best;
+    }
     free(e.at);
     return best;
 }
@@ -243,7 +279,88 @@ const struct inventory_node *shortage_find_disk(const struct managed_volume *v)
     for_each_group(g, v)
         for (const struct inventory_member *m = group_members(g); m; m = m->next)
             if (is_short(m->shard) ||
-                health_shard_fill_percent(m->disk, m->shard) >= FILL_NO_VOLUMES_PERCENT)
+                !space_admits_fill(health_shard_fill_percent(m->disk, m->shard), SPACE_FOR_VOLUME))
                 return m->disk;
     return NULL;
+}
+
+/* ---- the space that the trash can give up ---- */
+
+static void count_member(const struct inventory_member *m, struct plan_disk *d)
+{
+    for (uint32_t i = 0; i < d->n_shards; i++) {
+        bool is_own = m->shard == &m->disk->shard[i];
+        *(is_own ? &d->shard[i].trash_bytes : &d->shard[i].others_trash_bytes) +=
+            inventory_member_bytes(m);
+        d->shard[i].trash_regions += is_own ? (uint32_t)least_rows(m) : 0;
+    }
+}
+
+void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
+{
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        if (!trash_can_free(v))
+            continue;
+        for_each_group(g, v)
+            for (const struct inventory_member *each = group_members(g); each; each = each->next)
+                count_member(each, &disks[each->disk->index]);
+    }
+}
+
+/* ---- snapshots ---- */
+
+static bool takes_snapshot(const struct inventory_member *m, const struct plan_disk *with_trash)
+{
+    struct plan_shard s = with_trash ? with_trash[m->disk->index].shard[m->shard - m->disk->shard]
+                                     : health_shard_space(m->disk, m->shard);
+    struct space_demand demand = {.claim = SPACE_FOR_SNAPSHOT, .counts_freed = true};
+    return member_is_witness(&m->row.identity) || space_ask(&s, demand) != SPACE_REFUSED;
+}
+
+/* After a snapshot, overwrites need space. They go on without a minority of the voters, unless each
+ * copy that is up to date needs room (T9, E7). */
+static const struct inventory_node *find_needed_disk(const struct managed_group *g,
+                                                     const struct plan_disk *with_trash)
+{
+    const struct membership *voters = &g->membership;
+    const struct inventory_node *full = NULL;
+    unsigned n_with_room = 0;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (!inventory_member_works(m) || !membership_has_voter(voters, &m->row.identity))
+            continue;
+        if (takes_snapshot(m, with_trash))
+            n_with_room++;
+        else if (needs_each_copy(voters) && is_current(m))
+            return m->disk;
+        else
+            full = m->disk;
+    }
+    return membership_has_quorum(voters, n_with_room) ? NULL : full;
+}
+
+static const struct inventory_node *find_refusing_disk(const struct managed_volume *v,
+                                                       const struct plan_disk *with_trash)
+{
+    const struct inventory_node *full = NULL;
+    for_each_group(g, v)
+        if (!full && group_is_wanted(g))
+            full = find_needed_disk(g, with_trash);
+    return full;
+}
+
+/* Counting the trash visits all volumes, so it is only done if it can change the answer. */
+const struct inventory_node *shortage_refuses_snapshot(const struct managed_volume *v)
+{
+    const struct inventory_nodes *all = &v->manager->inventory->disks;
+    if (!find_refusing_disk(v, NULL))
+        return NULL;
+    struct plan_disk *disks = must_calloc(all->n, sizeof *disks);
+    for (uint32_t i = 0; i < all->n; i++)
+        for (uint32_t *k = &disks[i].n_shards; *k < all->at[i]->n_shards; ++*k)
+            disks[i].shard[*k] = health_shard_space(all->at[i], &all->at[i]->shard[*k]);
+    shortage_count_trash(v->manager, disks);
+    const struct inventory_node *full = find_refusing_disk(v, disks);
+    free(disks);
+    return full;
 }

@@ -234,9 +234,12 @@ static void make_room(struct manager *m)
     if (s.entry->trash.announced != managed_label(s.entry)->token)
         m->term.trash_purged_ns = manager_now(m);
     m->term.shortage_since_ns = 0;
+    MARK_IF(s.stops_healing, "manager: the trash makes room for healing");
     MARK("manager: an entry of the trash ends a shortage");
     why_set(&reason, "disk %s is %s", s.disk->node.name,
-            s.stops_writes ? "full, and writes need the space" : "full or takes no more volumes");
+            s.stops_writes    ? "full, and writes need the space"
+            : s.stops_healing ? "too full for a replica that healing needs"
+                              : "full or takes no more volumes");
     purge(s.entry, "warning", reason.text);
 }
 

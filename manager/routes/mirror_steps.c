@@ -390,7 +390,7 @@ static void take_progress(struct api_request *rq, const json_t *record, struct m
         api_fail(rq, 507, "no_space",
                  "the secondary's disk %s is at least %u %% full; free space, add a disk, or "
                  "lower --keep of the schedule history",
-                 full->node.name, FILL_NO_VOLUMES_PERCENT);
+                 full->node.name, space_limit_percent(SPACE_FOR_SNAPSHOT));
     else
         reply_turn(rq, s, turn_continues(turns, &s->turn, s->heard_ns), wait_ms);
 }

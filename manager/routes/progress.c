@@ -25,11 +25,18 @@ struct volume_progress {
     const char *to, *obstacle; /* Those of one part, or NULL. */
 };
 
+/* E15: a lost voter may leave before its successor is listed. */
+static bool awaits_successor(const struct progress *p, const struct managed_group *g)
+{
+    return p->is_emptied && p->survey.disks[p->disk->index].state == PLAN_DISK_LOST &&
+           label_is_coded(&g->membership.label) && g->membership.n_voters < ERASURE_MEMBERS;
+}
+
 /* A member that was voted out still counts, until a disk that works has dropped it. */
 static bool is_on_disk(const struct progress *p, const struct managed_group *g)
 {
     const struct inventory_node *disk = p->disk;
-    if (group_lists_disk(g, &disk->node.identity))
+    if (group_lists_disk(g, &disk->node.identity) || awaits_successor(p, g))
         return true;
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m->disk == disk && rule_member_obeys(m) &&
@@ -75,6 +82,8 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
                "rebuild` for it";
+    if (awaits_successor(p, g) && g->unplaced)
+        return "no disk can take it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
     bool is_catalog = managed_label(g->volume)->flags & LABEL_CATALOG;

@@ -90,28 +90,16 @@ struct taking {
     bool waits; /* The last attempt found parts that are not ready. */
 };
 
-static int check_part_fill(struct change *c, const struct managed_group *g)
-{
-    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        if (!inventory_member_works(m) || !membership_stores_data(&g->membership, &m->row.identity))
-            continue;
-        double percent = health_shard_fill_percent(m->disk, m->shard);
-        if (percent >= FILL_NO_VOLUMES_PERCENT)
-            return change_refuse(
-                c, -ENOSPC,
-                "its disk %s is %.0f %% full, and takes no new snapshots from %u "
-                "%%; `qbd status` names what takes the space; delete that, or add a disk",
-                m->disk->node.name, percent, FILL_NO_VOLUMES_PERCENT);
-    }
-    return 0;
-}
-
 static int check_fill(struct change *c)
 {
-    for_each_group(g, c->group->volume)
-        if (group_is_wanted(g) && check_part_fill(c, g) < 0)
-            return -ENOSPC;
-    return 0;
+    const struct inventory_node *full = shortage_refuses_snapshot(c->group->volume);
+    if (!full)
+        return 0;
+    return change_refuse(c, -ENOSPC,
+                         "its disk %s is %.0f %% full, and takes no new snapshots from %u %%; `qbd "
+                         "status` names what takes the space; delete that, or add a disk",
+                         full->node.name, health_disk_fill_percent(full),
+                         space_limit_percent(SPACE_FOR_SNAPSHOT));
 }
 
 static bool may_snapshot(const struct api_request *rq, const struct label *label)

@@ -404,7 +404,7 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
         return;
     const json_t *record = mirror_of(v);
     if (!record || now_ns - mirror_state(all, record)->active_ns > ABANDONED_NS ||
-        mirror_find_full_disk(v))
+        shortage_refuses_snapshot(v))
         change_make_bookmark(v, &row->ref.id);
 }
 

@@ -151,6 +151,8 @@ static void send_command(void)
     bool was_done = interrupts && !has_code(reply, "outcome_unknown") && probe_holds(c->effect) &&
                     (!c->may_be_in_effect || has_code(reply, "login_required"));
     awaits_upgrade = strstr(json_dumps(reply, 0), "run `qbd cluster upgrade`");
+    if (cell.wait_text && !strstr(json_dumps(reply, 0), cell.wait_text))
+        cell_fail("the reply does not say why the command waits");
     if (!cell.refusal && (!*message || was_done))
         return;
     if (!*message)
@@ -209,7 +211,7 @@ void cell_run(void)
     send_command();
     if (cell.refusal)
         check_no_effect();
-    else
+    else if (!cell.wait_text)
         await_probe(c->effect);
     if (serves)
         check_data(writes ? WRITES : READS);

@@ -70,6 +70,80 @@ static void make_room(void)
     cluster_reset_room(d2());
 }
 
+/* ---- a disk is declared lost; no disk can replace it, unless the command has added one ---- */
+
+static void lose_disk(void)
+{
+    power_off("d2");
+    pass_s(5);
+    ask("POST /v1/disks/d2/lost {}"); /* operator_must() would replace $id. */
+}
+
+static bool disk_is_lost(void)
+{
+    return probe_holds((struct probe){"/v1/disks/d2", "'state':'lost'"});
+}
+
+/* The volumes with one copy need this very disk. */
+static void find_disk(void)
+{
+    operator_must("DELETE /v1/disks/d2/lost");
+    start("d2");
+}
+
+/* ---- all disks are nearly full: they report further data, and keep their free space ---- */
+
+static unsigned reported_percent;
+static bool only_spare_is_full;
+
+static void report_more_data(struct msg *m)
+{
+    struct shard_summary *s = (struct shard_summary *)&m->u.inventory_reply->shard;
+    uint64_t free_bytes = s->capacity_bytes - s->used_bytes;
+    uint64_t more = minus_u64(free_bytes * 100 / (100 - reported_percent), s->capacity_bytes);
+    s->capacity_bytes += more;
+    s->limit_bytes += more;
+    s->used_bytes += more;
+}
+
+static void report_more_data_with_spare(struct msg *m)
+{
+    if (!only_spare_is_full)
+        report_more_data(m);
+}
+
+/* A spare disk is the first to fill and the last to get room, so that no volume moves to it. */
+static void fill_all_disks(unsigned percent)
+{
+    reported_percent = percent;
+    tamper("d4", NULL, MSG_INVENTORY_REPLY, report_more_data);
+    pass_s(2);
+    tamper("d1 d2 d3", NULL, MSG_INVENTORY_REPLY, report_more_data_with_spare);
+    pass_s(2);
+}
+
+static void empty_all_disks(void)
+{
+    only_spare_is_full = true;
+    pass_s(2);
+    release_messages();
+}
+
+static void fill_to_88(void)
+{
+    fill_all_disks(88);
+}
+
+static void fill_to_95(void)
+{
+    fill_all_disks(95);
+}
+
+static bool disks_are_nearly_full(void)
+{
+    return status_has(reported_percent == 88 ? ": 88 % of" : ": 95 % of");
+}
+
 /* ---- a disk hangs ---- */
 
 static void hang_disk(void)
@@ -182,7 +256,14 @@ static void start_m1(void)
 const struct failure failures[] = {
     {"host-down", stop_h2, host_is_down, start_h2, .stops_d2 = true},
     {"third-host-down", stop_h3, host_is_down, start_h3}, /* With two copies, it has the witness. */
-    {"disk-full", fill_disk, disk_is_full, make_room, end_maintenance, .fills_d2 = true},
+    {"disk-full", fill_disk, disk_is_full, make_room, end_maintenance, .fills_d2 = true,
+     .is_like_absence = true},
+    /* The failure itself has the effect of three commands. Under maintenance, d2 could not get back
+     * a member that it has lost. */
+    {"disk-lost", lose_disk, disk_is_lost, find_disk, .stops_d2 = true, .is_like_absence = true,
+     .excludes = "move drain lost maintenance"},
+    {"all-at-88", fill_to_88, disks_are_nearly_full, empty_all_disks},
+    {"all-at-95", fill_to_95, disks_are_nearly_full, empty_all_disks},
     {"disk-hung", hang_disk, disk_hangs, reset_disk, .stops_d2 = true},
     {"disk-damaged", damage_disk, disk_is_damaged, repair_disk, .damages_d2 = true},
     {"disk-resyncing", begin_resync, disk_resyncs, hasten_resync},

@@ -42,7 +42,9 @@ static bool names_cell(const char *command, const char *layout, const char *fail
 static bool is_selected(void)
 {
     long diagonal =
-        (cell.command - commands) + 3 * (cell.layout - layouts) + (cell.failure - failures);
+        (cell.command - commands) + 5 * (cell.layout - layouts) + (cell.failure - failures);
+    if (cell.failure->excludes && lists(cell.failure->excludes, cell.command->name))
+        return false;
     return diagonal % every == 0 && names_cell(selection[0], selection[1], selection[2]);
 }
 
@@ -79,6 +81,40 @@ static void check_refusals(void)
     }
 }
 
+static bool is_refused_with(const char *failure)
+{
+    const struct failure *present = cell.failure;
+    for (cell.failure = failures; strcmp(cell.failure->name, failure) != 0; cell.failure++)
+        continue;
+    bool is_refused = find_refusal();
+    cell.failure = present;
+    return is_refused;
+}
+
+/* A full or lost disk must not block more than the same disk switched off. A command that is also
+ * refused beside unnoticed damage is refused in a healthy cluster, and not because of the disk. */
+static void check_against_absence(void)
+{
+    const struct refusal *r = find_refusal();
+    if (!r || is_refused_with("host-down") || is_refused_with("disk-damaged"))
+        return;
+    if (r->is_for_new_data && cell.failure->fills_d2 &&
+        (cell.layout->is_coded || cell.layout->n_copies == 2))
+        return;
+    printf("%s of %s is refused with %s, but not with host-down\n", cell.command->name,
+           cell.layout->name, cell.failure->name);
+    has_failed = true;
+}
+
+static void check_full_and_lost_disks(void)
+{
+    for (cell.layout = layouts; cell.layout->name; cell.layout++)
+        for (cell.command = commands; cell.command->name; cell.command++)
+            for (cell.failure = failures; cell.failure->name; cell.failure++)
+                if (cell.failure->is_like_absence)
+                    check_against_absence();
+}
+
 static void in_child(void (*work)(void))
 {
     int status;
@@ -103,7 +139,9 @@ static bool has_preparation(void)
 
 static void run_command(void)
 {
-    cell.refusal = find_refusal();
+    const struct refusal *r = find_refusal();
+    cell.refusal = r && !r->only_waits ? r : NULL;
+    cell.wait_text = r && r->only_waits ? r->message : NULL;
     cell_run();
 }
 
@@ -151,6 +189,7 @@ int main(int argc, char **argv)
     setvbuf(stdout, NULL, _IOLBF, 0);
     setenv("CMOCKA_TEST_ABORT", "1", 1); /* Otherwise the rig's assertions print nothing. */
     check_refusals();
+    check_full_and_lost_disks();
     for (cell.layout = layouts; every > 0 && cell.layout->name; cell.layout++) {
         unsigned n = count_cells(NULL);
         cell.command = commands;

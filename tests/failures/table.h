@@ -62,13 +62,18 @@ struct failure {
     bool interrupts;      /* It begins when the command's outcome is in doubt, and not before. */
     const char *frontend; /* The data is checked through it. The default is fe1. */
     bool stops_d2, fills_d2, damages_d2;
+    /* It may refuse only the cells that host-down refuses too. See check_against_absence(). */
+    bool is_like_absence;
+    const char *excludes; /* Optional. These commands have no cell, for the reason in failures.c. */
 };
 
 /* The first three fields are lists of names, which may have wildcards. */
 struct refusal {
     const char *commands, *layouts, *failures;
-    const char *message; /* A part of the error message. */
-    const char *reason;  /* Why the command cannot succeed. */
+    const char *message;  /* A part of the error message. */
+    const char *reason;   /* Why the command cannot succeed. */
+    bool only_waits;      /* The command is accepted with this text, and acts after the failure. */
+    bool is_for_new_data; /* New data needs each copy of a coded volume, or beside a witness. */
 };
 
 /* Each array ends with a zeroed element. */
@@ -83,6 +88,7 @@ extern struct cell {
     const struct volume_layout *layout;
     const struct failure *failure;
     const struct refusal *refusal; /* NULL if the command must succeed. */
+    const char *wait_text;         /* From a refusal with only_waits, or NULL. */
 } cell;
 
 /* ---- cell.c: the steps of a cell, in their order; a failed check ends the process ---- */

@@ -311,7 +311,7 @@ static bool names_obstacle(const struct health_input *in, const struct inventory
 bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
                               enum fit fit, const struct problems *p)
 {
-    /* With a nearly full witness, the planner does not wait until the disk is gone. */
+    /* With a full witness, the planner does not wait until the disk is gone. */
     bool heals_early = membership_count_witnesses(&g->membership) > 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct inventory_node *n =

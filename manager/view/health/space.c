@@ -198,7 +198,7 @@ static void check_fill(const struct health_input *in, struct problems *p)
         for (uint32_t k = 0; k < disk->n_shards; k++)
             check_full(in, disk, &disk->shard[k], p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
-            health_disk_fill_percent(disk) < FILL_WARNING_PERCENT)
+            space_admits_fill(health_disk_fill_percent(disk), SPACE_FOR_BALANCE))
             continue;
         n++;
         if (!worst || health_disk_fill_percent(disk) > health_disk_fill_percent(worst))
@@ -212,10 +212,10 @@ static void check_fill(const struct health_input *in, struct problems *p)
     enum resource resource = scarcest(worst, fullest_shard(worst));
     problems_add(p, HEALTH_WARNING, "space_low", "", advice_for(in, worst, resource).s,
                  "%" PRIu32 " %s at least %u %% full (%s: %.0f %% of %s); a disk takes no new "
-                 "volumes or snapshots from %u %%, and no healing from %u %%",
-                 n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
-                 health_disk_fill_percent(worst), names[resource], FILL_NO_VOLUMES_PERCENT,
-                 FILL_NO_HEALING_PERCENT);
+                 "volumes or snapshots from %u %%, and only urgent healing from %u %%",
+                 n, n == 1 ? "disk is" : "disks are", space_limit_percent(SPACE_FOR_BALANCE),
+                 worst->node.name, health_disk_fill_percent(worst), names[resource],
+                 space_limit_percent(SPACE_FOR_VOLUME), space_limit_percent(SPACE_FOR_HEALING));
 }
 
 static void check_growth(const struct health_input *in, struct problems *p)
@@ -264,7 +264,7 @@ static void check_largest_host(const struct health_input *in, struct problems *p
             host = disk->node.host;
         }
     }
-    uint64_t room = (capacity - largest) / 100 * FILL_NO_HEALING_PERCENT;
+    uint64_t room = space_share(capacity - largest, SPACE_FOR_HEALING);
     if (json_object_size(by_host) > HOSTS_WITHOUT_SPARE && used > room)
         problems_add(p, HEALTH_WARNING, "no_room_to_heal", "", make_room,
                      "if the host %s fails, the other hosts lack %s to replace its replicas", host,

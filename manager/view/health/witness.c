@@ -203,7 +203,8 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
     if (!absent || copy_is_full(verdict_witness(v)) ||
         (absent->state == COPY_BEHIND && !verdict_witness(v)->member->row.used_bytes))
         return;
-    bool is_urgent = health_disk_fill_percent(verdict_witness(v)->disk) >= FILL_NO_HEALING_PERCENT;
+    bool is_urgent =
+        !space_admits_fill(health_disk_fill_percent(verdict_witness(v)->disk), SPACE_FOR_HEALING);
     bool is_described = problems_have(p, "one_copy_reachable", absent->name);
     problems_add(p, HEALTH_WARNING, "one_copy_reachable", absent->name,
                  advice_format("%s Writes fail when the witness is full.%s",

@@ -188,10 +188,10 @@ static struct rank rank_to_pack(const struct choice *c, const struct plan_group 
     for (uint32_t i = 0; i < d->n_shards; i++) {
         *(&d->shard[i] == shard ? &filled.used_bytes : &filled.others_used_bytes) +=
             own->size_bytes[i] - own->used_bytes[i];
-        left_over -= (double)d->shard[i].capacity_bytes * FILL_NO_VOLUMES_PERCENT / 100 -
+        left_over -= (double)space_share(d->shard[i].capacity_bytes, SPACE_FOR_VOLUME) -
                      (double)d->shard[i].used_bytes;
     }
-    if (plan_fill_percent(&filled) >= FILL_NO_VOLUMES_PERCENT)
+    if (!space_admits(&filled, SPACE_FOR_VOLUME))
         return (struct rank){{[OVERFLOWS] = share_on(c, g, disk, g->size_bytes)}};
     if (own->in_volume > 0)
         return (struct rank){0};
@@ -429,7 +429,7 @@ void choose_gather(struct planner *p, const struct plan_group *lead)
     for (const struct placement *o = NULL; fits && (o = index_next(p, &all, SAME_VOLUME, o));) {
         if (o->disks.disk[0] != from)
             continue;
-        struct search s = place_successor(o->group, 0, FILL_NO_VOLUMES_PERCENT);
+        struct search s = place_successor(o->group, 0, SPACE_FOR_VOLUME);
         s.n_avoided = o->group->memory.n_avoided;
         uint32_t to = find_gathering_disk(&c, &s);
         struct plan_group arriving = {

@@ -11,9 +11,7 @@
 
 /* The local copies alone may fill a shard to so many percentage points above the mean fill. */
 #define ARRIVAL_POINTS 8
-#define FILL_MAX_PERCENT 68u
 _Static_assert(ARRIVAL_POINTS < REBALANCE_START_POINTS, "rebalancing would undo the move");
-_Static_assert(FILL_MAX_PERCENT < FILL_WARNING_PERCENT, "room_relieve() would undo the move");
 
 /* Returns by how many percentage points these bytes would fill the shard above the mean. */
 static double points_above_mean(struct planner *p, const struct plan_group *g, uint32_t disk,
@@ -52,12 +50,20 @@ static bool may_arrive(struct planner *p, const struct plan_group *g, uint32_t d
            rebalance_stripe_set_excess(p, g, disk) < 0;
 }
 
+/* The same distance keeps small changes of the fill from making room_relieve() undo the move. */
+static bool fits_with_margin(const struct planner *p, struct search s, uint32_t to)
+{
+    s.claim = SPACE_FOR_BALANCE;
+    s.extra_bytes += planner_shard(p, s.group, to)->capacity_bytes / 100 *
+                     (REBALANCE_START_POINTS - ARRIVAL_POINTS);
+    return place_fit(p, &s, to) == FIT_OK;
+}
+
 /* The group then has three copies, until a new witness replaces one of the two old copies. */
 static bool can_replace_witness(struct planner *p, const struct plan_group *g, uint32_t to)
 {
     struct search s = place_search(g, planner_witness_mask(g), 3);
-    s.fill_max_percent = FILL_MAX_PERCENT;
-    bool can = place_fit(p, &s, to) == FIT_OK;
+    bool can = fits_with_margin(p, s, to);
     for (unsigned i = 0; can && i < s.kept.n; i++) {
         struct search later = place_witness_search(g, (struct disk_set){2, {s.kept.disk[i], to}});
         can = witness_choose(p, &later, &(struct plan_step){0}) >= FIT_BUSY;
@@ -85,10 +91,10 @@ static struct candidate rate(struct planner *p, const struct plan_group *g, unsi
                              uint32_t to)
 {
     struct candidate c = {PLAN_NONE, to, NO_MOVE, -plan_fill_percent(planner_shard(p, g, to))};
-    struct search s = place_successor(g, voter, FILL_MAX_PERCENT);
+    struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
     if (g->voter[voter].is_witness) {
         c.merit = can_replace_witness(p, g, to) ? REPLACES_WITNESS : NO_MOVE;
-    } else if (place_fit(p, &s, to) == FIT_OK) {
+    } else if (fits_with_margin(p, s, to)) {
         c.from = g->voter[voter].disk;
         c.fill_difference += plan_fill_percent(planner_shard(p, g, c.from));
         c.merit = rebalance_stripe_set_excess(p, g, c.from) >= 1 ? SPREADS_STRIPE_SET

@@ -9,25 +9,7 @@
 #include "manager/view/plan/index.h"
 
 #define RANDOM_PROBES 8u
-#define EMPTY_MEMBER_BYTES (64u << 10) /* Even a member without data needs some pages. */
-#define RACKS_NEEDED 3u                /* With fewer racks, one of them must have a majority. */
-
-static double at_least(double percent, uint64_t used, uint64_t capacity)
-{
-    double other = used >= capacity ? 100 : 100.0 * (double)used / (double)capacity;
-    return other > percent ? other : percent;
-}
-
-double plan_fill_percent(const struct plan_shard *s)
-{
-    double percent = at_least(0, s->used_bytes, max_u64(s->capacity_bytes, s->limit_bytes));
-    if (s->limit_bytes > s->capacity_bytes)
-        percent = at_least(percent, s->used_bytes + s->others_used_bytes,
-                           s->capacity_bytes + s->others_capacity_bytes);
-    if (s->groups_max)
-        percent = at_least(percent, s->groups, s->groups_max);
-    return s->regions_max ? at_least(percent, s->regions, s->regions_max) : percent;
-}
+#define RACKS_NEEDED 3u /* With fewer racks, one of them must have a majority. */
 
 struct disk_set place_members(const struct plan_group *g, unsigned without)
 {
@@ -56,7 +38,7 @@ struct search place_search(const struct plan_group *g, unsigned without, unsigne
                            .kept = place_copies(g, without),
                            .witness = place_members(g, without | ~planner_witness_mask(g)),
                            .n_copies = n_copies,
-                           .fill_max_percent = FILL_NO_HEALING_PERCENT,
+                           .claim = SPACE_FOR_HEALING,
                            .resyncs = true};
 }
 
@@ -66,18 +48,18 @@ struct search place_witness_search(const struct plan_group *g, struct disk_set c
                            .kept = copies,
                            .n_copies = 2,
                            .for_witness = true,
-                           .fill_max_percent = WITNESS_FILL_MAX_PERCENT,
+                           .claim = SPACE_FOR_HEALING,
                            .resyncs = true};
 }
 
-struct search place_successor(const struct plan_group *g, unsigned voter, unsigned fill_max_percent)
+struct search place_successor(const struct plan_group *g, unsigned voter, enum space_claim claim)
 {
     struct search s = place_search(g, 1u << voter, planner_copies(g));
     s.for_witness = g->voter[voter].is_witness;
-    s.fill_max_percent = fill_max_percent;
+    s.claim = claim;
     /* The temporary fragments are kept for a voter that is away, so its successor needs none. */
     if (g->is_coded && g->voter[voter].state == PLAN_MEMBER_COMPLETE)
-        s.temporary_bytes = g->witness_bytes;
+        s.extra_bytes = g->witness_bytes;
     return s;
 }
 
@@ -186,31 +168,67 @@ static enum fit fit_of_members(const struct planner *p, const struct search *s, 
     return fit;
 }
 
-bool place_has_room(const struct search *s, struct plan_shard shard)
+/* Returns the space that a shard with a complete copy uses beside the data of its members. */
+static uint64_t overhead_of_source(const struct planner *p, const struct plan_group *g)
 {
-    shard.used_bytes += max_u64(planner_bytes(s->group, s->for_witness), EMPTY_MEMBER_BYTES);
-    shard.used_bytes += s->temporary_bytes;
-    shard.groups++;
+    for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
+        if (m->state == PLAN_MEMBER_COMPLETE && !m->is_witness && planner_is_up(p, m->disk))
+            return minus_u64(planner_shard(p, g, m->disk)->used_bytes,
+                             planner_load(p, g, m->disk)->stored_bytes);
+    return 0;
+}
+
+static struct space_demand demand_of(const struct planner *p, const struct search *s)
+{
+    uint64_t bytes = planner_bytes(s->group, s->for_witness) + s->extra_bytes;
+    return (struct space_demand){
+        .claim = s->claim,
+        .bytes = bytes,
+        .map_bytes = space_map_bytes(bytes, s->group->size_bytes, overhead_of_source(p, s->group)),
+        .adds_member = true,
+        .counts_freed = s->counts_freed};
+}
+
+bool place_has_room(const struct planner *p, const struct search *s, struct plan_shard shard)
+{
+    if (s->tolerated >= TOLERATE_FULL)
+        return true;
+    if (s->tolerated == TOLERATE_NEARLY_FULL)
+        return space_admits(&shard, SPACE_FOR_WRITES);
     if (s->group->ignores_data)
-        return at_least(0, shard.groups, shard.groups_max) < s->fill_max_percent;
-    return shard.groups <= shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
+        return space_admits_members(shard.groups + 1, shard.groups_max, s->claim);
+    return space_ask(&shard, demand_of(p, s)) >=
+           (s->accepts_purge ? SPACE_AFTER_PURGE : SPACE_GRANTED);
+}
+
+struct plan_purge place_purge(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    return (struct plan_purge){.is_needed = true,
+                               .disk = disk,
+                               .shard = shard_of_group(s->group->id, p->in->disks[disk].n_shards),
+                               .demand = demand_of(p, s)};
 }
 
 static enum fit fit_of_space(const struct planner *p, const struct search *s, uint32_t disk)
 {
     struct plan_shard shard = *planner_shard(p, s->group, disk);
     const struct shard_load *own = planner_load(p, s->group, disk), *all = p->load[disk].shard;
+    uint64_t released = s->accepts_release ? own->releasable_bytes : 0;
+    shard.used_bytes = minus_u64(shard.used_bytes, released);
+    /* A new group does not count on them, because the voter that they wait for may stay away. */
+    if (s->is_required)
+        shard.transient_bytes = minus_u64(own->temporary_bytes, released) + own->leaving_bytes;
     for (unsigned i = 0; s->vacated >> i; i++)
         if ((s->vacated >> i & 1) && s->group->voter[i].disk == disk)
             shard.used_bytes -=
                 min_u64(shard.used_bytes, planner_bytes(s->group, s->group->voter[i].is_witness));
-    if (!place_has_room(s, shard))
+    if (!place_has_room(p, s, shard))
         return FIT_NO_ROOM;
     for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)
         *(l == own ? &shard.used_bytes : &shard.others_used_bytes) += l->arriving_bytes;
     shard.groups += own->arriving_groups;
     bool at_limit = s->resyncs && p->load[disk].moves_into >= PLAN_MOVES_INTO_DISK;
-    return at_limit || !place_has_room(s, shard) ? FIT_BUSY : FIT_OK;
+    return at_limit || !place_has_room(p, s, shard) ? FIT_BUSY : FIT_OK;
 }
 
 static enum fit fit_of_state(const struct planner *p, const struct search *s, uint32_t disk)
@@ -218,17 +236,24 @@ static enum fit fit_of_state(const struct planner *p, const struct search *s, ui
     bool is_suspect = p->in->disks[disk].condition != PLAN_DISK_SOUND;
     for (unsigned i = 0; i < s->n_avoided; i++)
         is_suspect |= s->group->memory.avoided[i] == disk;
-    if (!planner_is_up(p, disk))
-        return FIT_DOWN;
-    return is_suspect ? FIT_SUSPECT : p->in->disks[disk].maintenance ? FIT_MAINTENANCE : FIT_OK;
+    if (!planner_is_up(p, disk)) {
+        enum tolerance needed = p->load[disk].has_voters ? TOLERATE_DOWN : TOLERATE_EMPTIED;
+        return s->tolerated >= needed ? FIT_OK : FIT_DOWN;
+    }
+    if (is_suspect && s->tolerated < TOLERATE_SUSPECT)
+        return FIT_SUSPECT;
+    if (p->in->disks[disk].maintenance && s->tolerated < TOLERATE_MAINTENANCE)
+        return FIT_MAINTENANCE;
+    return fit_of_space(p, s, disk);
 }
 
 static enum fit fit_without_drain(const struct planner *p, const struct search *s, uint32_t disk)
 {
-    if (p->in->disks[disk].state == PLAN_DISK_LOST)
+    const struct plan_disk *d = &p->in->disks[disk];
+    if (d->state == PLAN_DISK_LOST && (d->is_removed || s->tolerated < TOLERATE_LOST))
         return FIT_LEAVING;
     bool suits = place_suits_member(p, s->group, disk, s->for_witness);
-    if (!suits && p->in->disks[disk].only_witnesses)
+    if (!suits && d->only_witnesses)
         return FIT_LEAVING;
     enum fit of_members = fit_of_members(p, s, disk);
     if (of_members == FIT_HAS_MEMBER)
@@ -239,14 +264,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
         return FIT_OTHER_CLASS;
     if (kept_neighbors(p, s, DOMAIN_RACK, disk) >= voters_per_rack(p, s->group, s->n_copies))
         return FIT_SAME_RACK;
-    if (of_members != FIT_OK)
-        return of_members;
-    enum fit fit = fit_of_state(p, s, disk);
-    if (fit < (s->tolerated ? s->tolerated : FIT_OK))
-        return fit;
-    if (fit == FIT_DOWN)
-        return p->load[disk].has_voters || s->tolerates_emptied ? FIT_OK : FIT_DOWN;
-    return fit_of_space(p, s, disk);
+    return of_members != FIT_OK ? of_members : fit_of_state(p, s, disk);
 }
 
 /* An operator's move lasts until all parts have left the disk. It would undo an optional move to
@@ -313,21 +331,21 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
 }
 
 /* A clone is the way back to a snapshot if the disks have no room for a rollback. */
-unsigned plan_fill_max_percent(const struct plan_group *g)
+enum space_claim plan_claim_of_new(bool is_clone)
 {
-    return g->is_new_clone ? FILL_NO_HEALING_PERCENT : FILL_NO_VOLUMES_PERCENT;
+    return is_clone ? SPACE_FOR_HEALING : SPACE_FOR_VOLUME;
 }
 
-/* The group starts degraded, and heals when these disks are back. */
+/* The group starts degraded, and heals when these disks are back or are replaced. A disk that is
+ * too full or lost must not block more than a disk that is switched off. */
 static enum fit choose_impaired(struct planner *p, struct search *s, struct plan_step *step)
 {
-    for (s->tolerated = FIT_MAINTENANCE; s->tolerated >= FIT_DOWN; s->tolerated--)
-        if (place_choose(p, s, step) == FIT_OK)
-            return FIT_OK;
-    /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
-    s->tolerated = FIT_DOWN;
-    s->tolerates_emptied = true;
-    return place_choose(p, s, step);
+    enum fit fit = FIT_LEAVING;
+    while (fit != FIT_OK && s->tolerated < TOLERATE_LOST) {
+        s->tolerated++;
+        fit = place_choose(p, s, step);
+    }
+    return fit;
 }
 
 /* The parity serves few reads, so each disk should have its share of that position. */
@@ -347,8 +365,12 @@ static int place_group(struct planner *p, const struct plan_group *g,
                        uint32_t ret_disk[MEMBERS_MAX])
 {
     struct plan_step step = {0};
-    struct search s = {
-        .group = g, .n_copies = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
+    /* A new group has no data. The trash gives up its space when writes need it. */
+    struct search s = {.group = g,
+                       .n_copies = g->n_wanted,
+                       .claim = plan_claim_of_new(g->is_new_clone),
+                       .counts_freed = true,
+                       .accepts_purge = true};
     struct search witness = s;
     assert(g->n_wanted <= MEMBERS_MAX);
     witness.for_witness = g->n_wanted == 2;
@@ -386,7 +408,7 @@ unsigned plan_default_copies(const struct plan_input *in, uint32_t class_id)
     const struct planner p = {.in = in};
     struct disk_set set = {0};
     for (uint32_t d = 0; d < in->n_disks && set.n < 3; d++)
-        if (in->disks[d].state != PLAN_DISK_LOST && !in->disks[d].draining &&
+        if (!in->disks[d].is_removed && !in->disks[d].draining &&
             place_suits_class(&p, class_id, d) &&
             neighbors(&p, DOMAIN_HOST, d, set.disk, set.n) == 0)
             set.disk[set.n++] = d;
@@ -416,7 +438,7 @@ static bool lacks_groups(const struct planner *p, const struct plan_group *g)
 {
     const struct plan_shard *s = planner_shard(p, g, p->obstacle.disk);
     uint32_t n = s->groups + planner_load(p, g, p->obstacle.disk)->arriving_groups + 1;
-    return at_least(0, n, s->groups_max) >= plan_fill_max_percent(g);
+    return !space_admits_members(n, s->groups_max, plan_claim_of_new(g->is_new_clone));
 }
 
 int plan_place_span(const struct plan_input *in, const struct membership *lead,

@@ -4,7 +4,8 @@
  * Invariants:
  * - A group gets a step only while a majority of its voters is complete, and keeps that majority.
  * - A copy leaves only for a complete copy, or because fewer copies are wanted.
- * - A voter of a coded group leaves only for a learner at its position (E13).
+ * - A voter of a coded group leaves only for a learner at its position (E13), unless it is lost
+ *   and healing needs the space of the temporary fragments (E15).
  * - All learners of a group are promoted in one step.
  * - A group is left with two voters only if the third one is lost, and no disk can replace it. */
 #include <stdlib.h>
@@ -13,7 +14,6 @@
 #include "manager/view/plan/index.h"
 
 #define CATALOG_VOTERS_MAX 5u
-#define LEARNER_FILL_MAX_PERCENT 97u /* A resync must leave space for the clients of its shard. */
 
 /* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. */
 enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
@@ -46,7 +46,7 @@ static bool blocks_writes(const struct planner *p, const struct plan_group *g,
         return false;
     for (const struct plan_member *w = g->voter; w < g->voter + g->n_voters; w++)
         if ((w->is_witness || g->is_coded) && planner_is_up(p, w->disk) &&
-            plan_fill_percent(planner_shard(p, g, w->disk)) >= LEARNER_FILL_MAX_PERCENT)
+            !space_admits(planner_shard(p, g, w->disk), SPACE_FOR_WRITES))
             return true;
     return false;
 }
@@ -82,6 +82,30 @@ static unsigned count_complete_copies(const struct plan_group *g, unsigned witho
 static bool is_degraded(const struct plan_group *g)
 {
     return count_complete(g->voter, g->n_voters, 0) < plan_count_voters(planner_wanted(g));
+}
+
+static bool is_dependable(const struct planner *p, const struct plan_member *m)
+{
+    return m->state == PLAN_MEMBER_COMPLETE &&
+           (m->disk == PLAN_NONE || p->in->disks[m->disk].condition != PLAN_DISK_FAILING);
+}
+
+/* Returns the claim of a new member for which the group has no dependable voter yet. The catalog is
+ * small, and all volumes need it. */
+static enum space_claim claim_of_missing(const struct planner *p, const struct plan_group *g)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        n += is_dependable(p, &g->voter[i]);
+    return g->is_catalog || n <= membership_quorum_size(g->n_voters) ? SPACE_FOR_REDUNDANCY
+                                                                     : SPACE_FOR_HEALING;
+}
+
+static enum space_claim claim_of_successor(const struct planner *p, const struct plan_group *g,
+                                           unsigned voter)
+{
+    return is_dependable(p, &g->voter[voter]) && !g->is_catalog ? SPACE_FOR_HEALING
+                                                                : claim_of_missing(p, g);
 }
 
 static bool needs_successor(const struct planner *p, const struct plan_group *g)
@@ -242,8 +266,8 @@ static bool has_place_without_move(const struct planner *p, const struct plan_gr
 {
     struct plan_group settled = *g;
     settled.n_learners = 0;
-    struct search s = place_successor(&settled, voter, FILL_NO_HEALING_PERCENT);
-    s.is_required = true;
+    struct search s = place_successor(&settled, voter, claim_of_successor(p, g, voter));
+    s.is_required = s.counts_freed = true;
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
         if (place_fit(p, &s, disk) == FIT_OK)
             return true;
@@ -300,14 +324,27 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
     }
 }
 
+/* A full shard refuses the clients' writes before it refuses a resync. Only a group without
+ * redundancy may use that last space, and only if no other disk has room. */
+static bool yields_to_writes(const struct planner *p, const struct plan_group *g,
+                             const struct plan_member *learner)
+{
+    if (space_admits(planner_shard(p, g, learner->disk), SPACE_FOR_WRITES))
+        return false;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (g->voter[i].position == learner->position && !is_dependable(p, &g->voter[i]) &&
+            claim_of_missing(p, g) == SPACE_FOR_REDUNDANCY)
+            return has_place_without_move(p, g, i);
+    return g->n_voters != 2;
+}
+
 static bool learner_cannot_finish(const struct planner *p, const struct plan_group *g,
                                   const struct plan_member *m)
 {
     if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || must_leave_disk(p, g, m))
         return true;
     return m->state != PLAN_MEMBER_COMPLETE && planner_is_up(p, m->disk) &&
-           (g->memory.is_stalled ||
-            plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT);
+           (g->memory.is_stalled || yields_to_writes(p, g, m));
 }
 
 /* A move for locality ends if it could delay a repair, or if its host no longer counts. If a voter
@@ -355,13 +392,27 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
 /* ---- starting a move ---- */
 
 /* The targets of failed moves come last, the oldest failure first. */
-static enum fit choose_learners(struct planner *p, struct search *s, struct plan_step *step)
+static enum fit choose_avoiding(struct planner *p, struct search *s, struct plan_step *step)
 {
     enum fit fit;
-    s->is_required = true;
     s->n_avoided = s->group->memory.n_avoided;
     while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
         s->n_avoided--;
+    return fit;
+}
+
+/* The claim is only used if no disk stays below the limit for healing as it is now. An optional
+ * move has nothing more to claim. */
+static enum fit choose_learners(struct planner *p, struct search *s, enum space_claim claim,
+                                struct plan_step *step)
+{
+    s->is_required = true;
+    enum fit fit = choose_avoiding(p, s, step);
+    if (fit == FIT_NO_ROOM && claim != SPACE_FOR_BALANCE) {
+        s->claim = claim;
+        s->counts_freed = true;
+        fit = choose_avoiding(p, s, step);
+    }
     if (fit < FIT_BUSY && s->group->awaits_drop && planner_copies(s->group) == 2)
         return FIT_BUSY; /* A disk may be changing its role. */
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
@@ -373,8 +424,9 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
 {
     const struct plan_member *m = &g->voter[voter];
     bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
-    struct search s = place_successor(
-        g, voter, m->is_witness && has_failed ? WITNESS_FILL_MAX_PERCENT : FILL_NO_HEALING_PERCENT);
+    bool is_optional = !has_failed && step->reason != PLAN_HEAL && !must_leave_disk(p, g, m);
+    enum space_claim claim = claim_of_successor(p, g, voter);
+    struct search s = place_successor(g, voter, SPACE_FOR_HEALING);
     step->position = m->position;
     if (step->reason == PLAN_MOVE && g->move_to != PLAN_NONE) {
         step->add[step->n_add++] = g->move_to;
@@ -382,7 +434,7 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
         p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
         return p->obstacle.fit;
     }
-    enum fit fit = choose_learners(p, &s, step);
+    enum fit fit = choose_learners(p, &s, is_optional ? SPACE_FOR_BALANCE : claim, step);
     has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
     if (fit >= FIT_BUSY || step->reason == PLAN_SPREAD)
         return fit;
@@ -392,8 +444,11 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     /* An accepted move must remain possible when its source returns, or its drain is canceled. */
     if (p->only_checks && step->reason == PLAN_MOVE)
         reason = PLAN_MOVE;
-    enum fit other = witness_make_way(p, g, voter, reason, step);
-    return other >= FIT_BUSY ? other : fit;
+    enum fit other =
+        witness_make_way(p, g, voter, reason, is_optional ? SPACE_FOR_HEALING : claim, step);
+    if (other >= FIT_BUSY)
+        return other;
+    return fit == FIT_NO_ROOM && room_reclaim(p, &s) ? FIT_BUSY : fit;
 }
 
 /* Finds the members that the group lacks for n_copies, if these voters leave. */
@@ -401,11 +456,16 @@ static enum fit find_learners(struct planner *p, const struct plan_group *g, uns
                               unsigned n_copies, struct plan_step *step)
 {
     struct search s = place_search(g, without, n_copies);
-    enum fit fit = choose_learners(p, &s, step);
-    if (fit != FIT_OK || n_copies != 2)
-        return fit;
-    s = place_witness_search(g, s.kept);
-    return choose_learners(p, &s, step);
+    bool lacks_voter = g->n_voters == 2;
+    enum fit fit = choose_learners(
+        p, &s, lacks_voter || g->is_catalog ? SPACE_FOR_REDUNDANCY : SPACE_FOR_HEALING, step);
+    if (fit == FIT_OK && n_copies == 2) {
+        /* A new witness is empty. It gives the group redundancy, or frees the space of a copy. */
+        s = place_witness_search(g, s.kept);
+        fit = choose_learners(p, &s, SPACE_FOR_REDUNDANCY, step);
+    }
+    bool is_last = lacks_voter && plan_count_voters(n_copies) == 3 && step->n_add == 0;
+    return fit == FIT_NO_ROOM && is_last && room_reclaim(p, &s) ? FIT_BUSY : fit;
 }
 
 /* Returns true if the step starts, or only waits for other moves to end. */
@@ -621,9 +681,10 @@ void plan(const struct plan_input *in, struct plan_output *ret)
         p.repairs |= has_work && is_degraded(g);
         moving |= g->n_learners > 0;
     }
+    room_release(&p);
     /* Optional moves could take the room that a degraded group needs. */
     bool waits = healing || p.out.guard;
-    room_relieve(&p, in->rebalance && !waits ? FILL_WARNING_PERCENT : FILL_NO_HEALING_PERCENT);
+    room_relieve(&p, in->rebalance && !waits ? SPACE_FOR_BALANCE : SPACE_FOR_HEALING);
     if (in->rebalance)
         p.out.rebalancing = waits ? in->rebalancing : rebalance(&p, moving);
     p.out.localizing = in->rebalance && !waits && !p.out.rebalancing && !any_is_degraded(in);
@@ -767,7 +828,8 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         settled.n_leftovers = 0;
     }
     /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
-    settled.voter[voter].state = PLAN_MEMBER_COMPLETE;
+    if (settled.voter[voter].state == PLAN_MEMBER_FAILED)
+        settled.voter[voter].state = PLAN_MEMBER_INCOMPLETE;
     planner_init(&p, in);
     p.only_checks = true;
     enum fit fit = find_successor(&p, &settled, voter, &(struct plan_step){.reason = PLAN_MOVE});

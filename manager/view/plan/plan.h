@@ -8,16 +8,13 @@
 #define QBD_MANAGER_VIEW_PLAN_PLAN_H
 
 #include "base/proto/disk_class.h"
+#include "manager/view/plan/space.h"
 
 #define PLAN_NONE UINT32_MAX
 #define PLAN_SHARDS_MAX 16u
 #define PLAN_MOVES_INTO_DISK 2u
 #define PLAN_MOVES_FROM_DISK 4u
 #define PLAN_COPYSETS_PER_DISK 32u
-/* The fill of a shard, in percent of its blocks, of its region rows or of its groups. */
-#define FILL_WARNING_PERCENT 70u
-#define FILL_NO_VOLUMES_PERCENT 85u
-#define FILL_NO_HEALING_PERCENT 90u
 
 enum plan_disk_state {
     PLAN_DISK_UP,   /* Its report is fresh. */
@@ -33,16 +30,6 @@ enum plan_disk_condition {
     PLAN_DISK_FAILING, /* It is also emptied. The guards against mass failure apply. */
 };
 
-struct plan_shard {
-    uint64_t capacity_bytes, used_bytes;
-    /* If it is above the capacity, the shard can grow to this size with the free space of the
-     * disk's other shards. The next two fields are the sums of those shards. */
-    uint64_t limit_bytes;
-    uint64_t others_capacity_bytes, others_used_bytes;
-    uint32_t regions, regions_max;
-    uint32_t groups, groups_max;
-};
-
 struct plan_disk {
     uint32_t host;     /* A number below plan_input.n_disks. */
     uint32_t rack;     /* Likewise, or PLAN_NONE if the host has no rack. */
@@ -52,6 +39,7 @@ struct plan_disk {
     bool only_witnesses; /* It has DISK_CLASS_WITNESS, and also takes the catalog. */
     bool draining;
     bool declared_lost; /* By an operator. */
+    bool is_removed;    /* It has left the cluster, and is also declared lost. */
     bool maintenance;   /* Its host is under maintenance. */
     uint32_t n_shards;  /* May be 0 unless the disk is up. */
     struct plan_shard shard[PLAN_SHARDS_MAX];
@@ -102,6 +90,7 @@ struct plan_group {
     uint32_t class_id;      /* The class of the disks that it may use, or 0 for all. */
     bool is_catalog;        /* The planner chooses its number of voters: 1, 3 or 5. */
     bool is_coded;          /* Its members count as three copies, but each has a position (E13). */
+    bool is_deleted;        /* It is part of the trash, so no purge makes room for it. */
     bool busy;              /* A command is under way, or the reports are stale. It gets no step. */
     uint8_t n_wanted;       /* The copies that the operator wants, or 0 to keep the present ones. */
     uint8_t n_voters, n_learners, n_leftovers;
@@ -193,11 +182,19 @@ struct plan_unplaced {
 /* The guard that keeps disks in the state GONE from being healed. */
 enum plan_guard { PLAN_GUARD_NONE, PLAN_GUARD_RACK_AWAY, PLAN_GUARD_MANY_DISKS };
 
+/* A shard on which healing can begin when the trash has given up enough space. */
+struct plan_purge {
+    bool is_needed;
+    uint32_t disk, shard;
+    struct space_demand demand;
+};
+
 struct plan_output {
     struct plan_step *steps; /* The most urgent step is first. */
     uint32_t n_steps;
     struct plan_unplaced *unplaced; /* The groups that need a member and have no place for it. */
     uint32_t n_unplaced;
+    struct plan_purge purge; /* For the most urgent group that waits for one. */
     enum plan_guard guard;
     bool rebalancing;
     bool localizing; /* No other work has kept the moves for locality waiting. */
@@ -242,15 +239,15 @@ void plan_output_free(struct plan_output *out);
 struct plan_memory plan_remember(const struct plan_group *g, const struct plan_step *step);
 
 /* Chooses the disks of a new group, from its id, size_bytes and n_wanted. The disk of a witness
- * comes last. If there is no other choice, a minority of them is down, suspect or under
- * maintenance. Returns 0, or:
+ * comes last. If there is no other choice, a minority of them is under maintenance, suspect, down,
+ * too full or lost. Returns 0, or:
  * - -ENODEV: too few hosts or racks have a disk that is up.
  * - -ENOSPC: too few of those disks have room. */
 MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,
                         uint32_t ret_disk[MEMBERS_MAX]);
 
 /* Returns 2 if exactly two hosts have a disk for copies of this class, and otherwise 3. A disk
- * that is away counts, so that an outage does not lower the default. */
+ * that is away or lost counts, so that a failure does not lower the default. */
 unsigned plan_default_copies(const struct plan_input *in, uint32_t class_id);
 
 /* The preferred sizes of groups, in chunks of 1 MiB. Each is at least 1. */
@@ -305,9 +302,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
 
 /* Returns 0 for NULL and for "". */
 uint32_t plan_class_id(const char *name);
-/* Returns how full a shard is, from 0 to 100, in blocks, in region rows or in groups. */
-double plan_fill_percent(const struct plan_shard *s);
-/* Returns the fill from which plan_place() passes over a disk. */
-unsigned plan_fill_max_percent(const struct plan_group *g);
+/* Returns the claim with which plan_place() asks for the space of a new group. */
+enum space_claim plan_claim_of_new(bool is_clone);
 
 #endif

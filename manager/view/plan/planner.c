@@ -105,6 +105,24 @@ bool planner_has_majority(const struct plan_group *g)
     return membership_is_majority(g->n_voters, n_complete);
 }
 
+unsigned planner_lost_voters(const struct planner *p, const struct plan_group *g)
+{
+    unsigned mask = 0;
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        uint32_t disk = g->voter[i].disk;
+        mask |= (unsigned)(disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST) << i;
+    }
+    return mask;
+}
+
+bool planner_can_release(const struct planner *p, const struct plan_group *g)
+{
+    unsigned lost = planner_lost_voters(p, g), n_complete = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        n_complete += !(lost >> i & 1) && g->voter[i].state == PLAN_MEMBER_COMPLETE;
+    return g->is_coded && n_complete == STRIPE_BLOCKS && g->n_voters == STRIPE_BLOCKS + (lost != 0);
+}
+
 void planner_count_position(struct planner *p, uint32_t disk, unsigned position)
 {
     if (disk != PLAN_NONE)
@@ -119,6 +137,11 @@ static void count_group(struct planner *p, const struct plan_group *g)
             p->load[g->voter[i].disk].has_voters = true;
         if (g->is_coded)
             planner_count_position(p, g->voter[i].disk, g->voter[i].position);
+        if ((g->is_coded || g->voter[i].is_witness) && g->voter[i].state == PLAN_MEMBER_COMPLETE &&
+            planner_is_up(p, g->voter[i].disk))
+            planner_load(p, g, g->voter[i].disk)->temporary_bytes += g->witness_bytes;
+        if (g->witness_bytes && planner_is_up(p, g->voter[i].disk) && planner_can_release(p, g))
+            planner_load(p, g, g->voter[i].disk)->releasable_bytes += g->witness_bytes;
     }
     p->makes_room |=
         g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);

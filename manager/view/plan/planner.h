@@ -6,16 +6,17 @@
 #include "base/proto/msg.h"
 #include "manager/view/plan/plan.h"
 
-#define WITNESS_FILL_MAX_PERCENT 95u /* For a group that has no working witness. */
 /* Rebalancing starts at this distance from the mean fill, in percentage points. */
 #define REBALANCE_START_POINTS 10
 
 struct shard_load {
     /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
     uint64_t weight_bytes;
-    uint64_t witnessed_bytes; /* The weight of the groups whose witness it has. */
-    uint64_t stored_bytes;    /* The data of its members, after all moves. */
-    uint64_t local_bytes;     /* Likewise, of its local copies. */
+    uint64_t witnessed_bytes;  /* The weight of the groups whose witness it has. */
+    uint64_t stored_bytes;     /* The data of its members, after all moves. */
+    uint64_t local_bytes;      /* Likewise, of its local copies. */
+    uint64_t temporary_bytes;  /* What its voters keep for voters that are away. */
+    uint64_t releasable_bytes; /* The part of that for which planner_can_release() holds. */
     /* What the moves under way, and those planned so far, will bring and take. */
     uint64_t arriving_bytes, leaving_bytes;
     uint32_t arriving_groups, leaving_groups;
@@ -24,6 +25,7 @@ struct shard_load {
 struct disk_load {
     uint32_t moves_into, moves_from;
     bool has_voters;
+    bool needs_release;    /* Healing waits until its releasable bytes are free. */
     int32_t parity_excess; /* It is positive if over a third of its coded voters keep parity. */
     struct shard_load shard[PLAN_SHARDS_MAX];
 };
@@ -141,6 +143,10 @@ uint32_t planner_source(const struct planner *p, const struct plan_group *g);
 uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n);
 /* Returns true if a majority of the voters is complete. */
 bool planner_has_majority(const struct plan_group *g);
+/* Returns a mask of the voters on disks that are lost or removed. */
+unsigned planner_lost_voters(const struct planner *p, const struct plan_group *g);
+/* E15: returns true if no voter of the coded group will ever need its temporary fragments. */
+bool planner_can_release(const struct planner *p, const struct plan_group *g);
 /* Appends the step, and counts its new learners against the limits. */
 void planner_add_step(struct planner *p, const struct plan_group *g, struct plan_step step);
 /* Appends a step with one learner, whose purpose is to free space on `from`. */
@@ -149,6 +155,19 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
 
 /* ---- place.c ---- */
 
+/* The disks that a new group accepts for a minority of its voters. Each value includes the earlier
+ * ones. A dead disk without voters comes late, because a voter makes it count for the guards. */
+enum tolerance {
+    TOLERATE_NOTHING,
+    TOLERATE_MAINTENANCE,
+    TOLERATE_SUSPECT,
+    TOLERATE_DOWN,
+    TOLERATE_NEARLY_FULL,
+    TOLERATE_FULL,
+    TOLERATE_EMPTIED,
+    TOLERATE_LOST,
+};
+
 struct search {
     const struct plan_group *group;
     /* The new member must not share a failure domain with these copies, or with the witness. */
@@ -156,13 +175,15 @@ struct search {
     unsigned n_copies; /* After the change. */
     bool for_witness;  /* The search is for one witness instead of the missing copies. */
     unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
-    unsigned fill_max_percent;
-    uint64_t temporary_bytes; /* The temporary fragments that the member has to take over. */
-    bool is_required;         /* The group lacks this member, or a voter must leave. */
-    bool resyncs;             /* The limit of moves into a disk applies. */
-    unsigned n_avoided;       /* This many of the group's avoided disks are passed over. */
-    enum fit tolerated; /* If it is not 0, a disk with this obstacle or a later one is accepted. */
-    bool tolerates_emptied; /* This also holds for a disk that is down and has no voter. */
+    enum space_claim claim;
+    bool counts_freed;    /* As in space_demand. */
+    bool accepts_purge;   /* A disk fits even if the trash must first give up space. */
+    bool accepts_release; /* Likewise, for its releasable bytes. */
+    uint64_t extra_bytes; /* The member needs this much beside its data. */
+    bool is_required;     /* The group lacks this member, or a voter must leave. */
+    bool resyncs;         /* The limit of moves into a disk applies. */
+    unsigned n_avoided;   /* This many of the group's avoided disks are passed over. */
+    enum tolerance tolerated;
 };
 
 /* Returns the search for the copies that the group lacks without these voters. */
@@ -170,15 +191,16 @@ struct search place_search(const struct plan_group *g, unsigned without, unsigne
 /* Returns the search for a witness beside these copies. */
 struct search place_witness_search(const struct plan_group *g, struct disk_set copies);
 /* Returns the search for the successor of a voter. */
-struct search place_successor(const struct plan_group *g, unsigned voter,
-                              unsigned fill_max_percent);
+struct search place_successor(const struct plan_group *g, unsigned voter, enum space_claim claim);
 /* Returns a number below 2 * n_disks for the disk's rack, or for its host if racks do not count. */
 uint32_t place_domain(const struct planner *p, uint32_t disk);
 /* Returns true if the disk may have copies of a volume with this class. */
 bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk);
 bool place_suits_member(const struct planner *p, const struct plan_group *g, uint32_t disk,
                         bool is_witness);
-bool place_has_room(const struct search *s, struct plan_shard shard);
+bool place_has_room(const struct planner *p, const struct search *s, struct plan_shard shard);
+/* Returns the purge after which the disk has room for the search. */
+struct plan_purge place_purge(const struct planner *p, const struct search *s, uint32_t disk);
 /* Returns the disks of the voters that are not in `without`, and those of the learners. */
 struct disk_set place_members(const struct plan_group *g, unsigned without);
 /* Likewise, but without witnesses. */
@@ -223,17 +245,23 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
 /* Begins to replace a copy whose successor fits only on the witness's host or rack. The reason is
  * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one only moves the witness. */
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          enum plan_reason reason, struct plan_step *step);
+                          enum plan_reason reason, enum space_claim claim, struct plan_step *step);
 
 /* ---- room.c ---- */
 
 /* Adds moves of other groups, after which a disk has room for the search. Returns true if the
  * caller should wait for such moves. */
 bool room_make(struct planner *p, const struct search *s);
-/* Adds moves from shards above one of the fill thresholds to shards that stay below it. */
-void room_relieve(struct planner *p, unsigned lowest_threshold);
-/* Returns the lowest threshold above this fill, or the highest threshold. */
-unsigned room_next_threshold(double fill_percent);
+/* Asks for temporary fragments to be released, or else for a purge of the trash, if a disk then has
+ * room for the search. Returns true if the caller should wait. */
+bool room_reclaim(struct planner *p, const struct search *s);
+/* Adds the steps that release those fragments. Call it after all calls of room_reclaim(). */
+void room_release(struct planner *p);
+/* Adds moves from shards that refuse a claim to shards that will still admit it. It considers the
+ * claims from SPACE_FOR_HEALING to `last`. */
+void room_relieve(struct planner *p, enum space_claim last);
+/* Returns the last of those claims that the shard admits, or else the first one. */
+enum space_claim room_last_claim(const struct plan_shard *s);
 
 /* ---- rebalance.c ---- */
 

@@ -10,7 +10,6 @@
 
 /* The distances from the mean fill, in percentage points, at which rebalancing starts and ends. */
 #define START_POINTS_WHEN_FULL 5
-#define FULL_PERCENT 80
 #define END_POINTS 2
 #define TARGETS_PER_MEMBER 8u
 /* The search among the copysets is slow, so a plan tries only this many groups for each disk. */
@@ -92,7 +91,8 @@ static double source_fill_min(const struct balance *b)
 /* A new disk hardly lowers the mean of a large cluster, so an empty shard also counts. */
 static bool is_uneven(const struct balance *b)
 {
-    double points = b->highest > FULL_PERCENT ? START_POINTS_WHEN_FULL : REBALANCE_START_POINTS;
+    double points = space_admits_fill(b->highest, SPACE_FOR_VOLUME) ? REBALANCE_START_POINTS
+                                                                    : START_POINTS_WHEN_FULL;
     if (b->planner->in->rebalancing)
         points = END_POINTS;
     return b->highest > b->mean + points || b->lowest < b->mean - points;
@@ -177,8 +177,8 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
         g->used_bytes <= source->used_bytes / 4 / (source->groups + 1) ||
         locality_keeps(p, g, voter))
         return false;
-    /* Above this threshold, room_relieve() would move the member back. */
-    struct search s = place_successor(g, voter, room_next_threshold(plan_fill_percent(source)));
+    /* Above the limit of this claim, room_relieve() would move the member back. */
+    struct search s = place_successor(g, voter, room_last_claim(source));
     s.n_avoided = g->memory.n_avoided;
     return move(b, &s, from);
 }
@@ -278,7 +278,7 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
         return;
     if (plan_is_local(p->in, g, &g->voter[voter]) && rebalance_stripe_set_excess(p, g, from) < 1)
         return; /* A move for locality would bring the copy back. */
-    struct search s = place_successor(g, voter, FILL_WARNING_PERCENT);
+    struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
     s.n_avoided = g->memory.n_avoided;
     for (uint32_t to = 0; to < p->in->n_disks; to++) {
         if (place_fit(p, &s, to) != FIT_OK)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Moves members to free space: from a disk that is too full, and from a disk that is needed for the
- * new member of another group. */
+ * new member of another group. As a last resort, it has temporary fragments released or the trash
+ * purged. */
 #include <stdlib.h>
 
 #include "base/util/must.h"
@@ -29,7 +30,7 @@ static uint32_t find_target(const struct planner *p, const struct plan_group *g,
         if (g->voter[i].disk != from || g->voter[i].is_witness ||
             g->voter[i].state != PLAN_MEMBER_COMPLETE)
             continue;
-        struct search s = place_successor(g, i, FILL_NO_HEALING_PERCENT);
+        struct search s = place_successor(g, i, SPACE_FOR_HEALING);
         s.resyncs = false;
         for (uint32_t to = 0; to < p->in->n_disks; to++)
             if (place_fit(p, &s, to) == FIT_OK)
@@ -46,7 +47,7 @@ static uint32_t find_evictions(struct planner *p, const struct search *s, uint32
     const struct plan_shard *present = planner_shard(p, s->group, disk);
     struct plan_shard shard = *present;
     uint32_t n = 0;
-    for (uint32_t i = 0; i < p->in->n_groups && !place_has_room(s, shard); i++) {
+    for (uint32_t i = 0; i < p->in->n_groups && !place_has_room(p, s, shard); i++) {
         const struct plan_group *g = &p->in->groups[i];
         bool same_shard = planner_shard(p, g, disk) == present;
         bool helps =
@@ -62,7 +63,7 @@ static uint32_t find_evictions(struct planner *p, const struct search *s, uint32
     }
     for (const struct eviction *e = list; e < list + n; e++)
         planner_load(p, e->group, e->to)->arriving_bytes -= e->group->used_bytes;
-    return place_has_room(s, shard) ? n : 0;
+    return place_has_room(p, s, shard) ? n : 0;
 }
 
 static bool evict_from(struct planner *p, const struct search *s, uint32_t disk)
@@ -87,7 +88,7 @@ bool room_make(struct planner *p, const struct search *s)
             continue;
         struct plan_shard empty = *planner_shard(p, s->group, disk);
         empty.used_bytes = empty.others_used_bytes = empty.groups = 0;
-        if (!place_has_room(s, empty))
+        if (!place_has_room(p, s, empty))
             continue;
         p->n_visits += in->n_groups;
         p->makes_room = evict_from(p, s, disk);
@@ -95,28 +96,78 @@ bool room_make(struct planner *p, const struct search *s)
     return p->makes_room;
 }
 
+/* ---- temporary fragments and the trash ---- */
+
+static bool ask_for_release(struct planner *p, const struct search *s)
+{
+    struct search after = *s;
+    after.accepts_release = true;
+    after.accepts_purge = !s->group->is_deleted;
+    for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
+        if (planner_is_up(p, disk) && planner_load(p, s->group, disk)->releasable_bytes > 0 &&
+            place_fit(p, &after, disk) >= FIT_BUSY)
+            return p->load[disk].needs_release = true;
+    return false;
+}
+
+/* E15: the other two voters free their temporary fragments once the lost one has left. */
+void room_release(struct planner *p)
+{
+    for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
+        if (g->witness_bytes == 0 || g->busy || g->n_learners > 0 ||
+            p->has_step[g - p->in->groups] || !planner_can_release(p, g))
+            continue;
+        struct plan_step step = {.reason = PLAN_SHRINK,
+                                 .retire = (uint8_t)planner_lost_voters(p, g)};
+        bool helps = false;
+        for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
+            helps |= m->disk != PLAN_NONE && p->load[m->disk].needs_release;
+        if (helps && step.retire)
+            planner_add_step(p, g, step);
+    }
+}
+
+static bool ask_for_purge(struct planner *p, const struct search *s)
+{
+    struct search after = *s;
+    bool waits = false;
+    after.accepts_purge = true;
+    for (uint32_t disk = 0; disk < p->in->n_disks; disk++) {
+        enum fit fit = place_fit(p, &after, disk);
+        waits |= fit >= FIT_BUSY;
+        /* Moves into the disk could take the freed space. */
+        if (fit == FIT_OK && p->load[disk].moves_into == 0 && !p->out.purge.is_needed)
+            p->out.purge = place_purge(p, s, disk);
+    }
+    return waits;
+}
+
+bool room_reclaim(struct planner *p, const struct search *s)
+{
+    return s->counts_freed &&
+           (ask_for_release(p, s) || (!s->group->is_deleted && ask_for_purge(p, s)));
+}
+
 /* ---- relieving full disks ---- */
 
-static const unsigned thresholds[] = {FILL_NO_HEALING_PERCENT, FILL_NO_VOLUMES_PERCENT,
-                                      FILL_WARNING_PERCENT};
+static const enum space_claim claims[] = {SPACE_FOR_HEALING, SPACE_FOR_VOLUME, SPACE_FOR_BALANCE};
 
-unsigned room_next_threshold(double fill_percent)
+enum space_claim room_last_claim(const struct plan_shard *s)
 {
-    size_t i = ARRAY_LEN(thresholds) - 1;
-    while (i > 0 && fill_percent >= thresholds[i])
+    size_t i = ARRAY_LEN(claims) - 1;
+    while (i > 0 && !space_admits(s, claims[i]))
         i--;
-    return thresholds[i];
+    return claims[i];
 }
 
 struct relief {
-    unsigned threshold;
-    uint32_t
-        *targets; /* The disks that have a shard below the threshold, and may start a resync. */
+    enum space_claim claim;
+    uint32_t *targets; /* The disks with a shard that admits the claim, which may start a resync. */
     uint32_t n_targets;
 };
 
 static bool stays_above(const struct planner *p, const struct plan_group *g, uint32_t disk,
-                        unsigned threshold)
+                        enum space_claim claim)
 {
     struct plan_shard shard = *planner_shard(p, g, disk);
     const struct shard_load *own = planner_load(p, g, disk), *all = p->load[disk].shard;
@@ -125,13 +176,13 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
         *used -= min_u64(*used, l->leaving_bytes);
     }
     shard.groups -= (uint32_t)min_u64(shard.groups, own->leaving_groups);
-    return plan_fill_percent(&shard) >= threshold;
+    return !space_admits(&shard, claim);
 }
 
 /* A mere warning is no reason to put more of a stripe set on one disk. */
 static bool suits_stripe_set(struct planner *p, const struct search *s, uint32_t from, uint32_t to)
 {
-    return s->for_witness || s->fill_max_percent > FILL_WARNING_PERCENT ||
+    return s->for_witness || s->claim != SPACE_FOR_BALANCE ||
            choose_keeps_stripe_set_spread(p, s->group, from, to);
 }
 
@@ -140,20 +191,20 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
 {
     uint32_t from = g->voter[voter].disk;
     if (!planner_is_up(p, from) || p->in->disks[from].maintenance ||
-        g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->threshold) ||
+        g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->claim) ||
         !may_move(p, g) || planner_source(p, g) == PLAN_NONE)
         return;
     /* An empty group frees no space, but it cannot grow on a full disk. */
     const struct plan_shard *shard = planner_shard(p, g, from);
     bool helps = planner_bytes(g, g->voter[voter].is_witness) > 0 ||
-                 100 * shard->groups >= r->threshold * shard->groups_max;
-    if (r->threshold < FILL_NO_HEALING_PERCENT && (!helps || choose_packs(p, g)))
+                 !space_admits_members(shard->groups, shard->groups_max, r->claim);
+    if (r->claim != SPACE_FOR_HEALING && (!helps || choose_packs(p, g)))
         return;
     /* For a mere warning, a local copy leaves only when no other member does. */
-    if (r->threshold == FILL_WARNING_PERCENT && locality_keeps(p, g, voter) &&
+    if (r->claim == SPACE_FOR_BALANCE && locality_keeps(p, g, voter) &&
         planner_load(p, g, from)->leaving_groups > 0)
         return;
-    struct search s = place_successor(g, voter, r->threshold);
+    struct search s = place_successor(g, voter, r->claim);
     struct plan_step step = {0};
     bool has_target = false;
     for (uint32_t i = 0; i < r->n_targets && !has_target; i++)
@@ -175,7 +226,7 @@ static void relieve_voters(struct planner *p, struct relief *r, bool local)
                 relieve_voter(p, r, g, voter);
 }
 
-/* Returns true if any shard is above the threshold. */
+/* Returns true if any shard refuses the claim. */
 static bool find_targets(const struct planner *p, struct relief *r)
 {
     bool any_above = false;
@@ -184,7 +235,7 @@ static bool find_targets(const struct planner *p, struct relief *r)
         const struct plan_disk *disk = &p->in->disks[d];
         uint32_t n_below = 0;
         for (uint32_t i = 0; i < disk->n_shards; i++)
-            n_below += plan_fill_percent(&disk->shard[i]) < r->threshold;
+            n_below += space_admits(&disk->shard[i], r->claim);
         any_above |= n_below < disk->n_shards;
         if (n_below > 0 && planner_is_target(p, d) && p->load[d].moves_into < PLAN_MOVES_INTO_DISK)
             r->targets[r->n_targets++] = d;
@@ -192,12 +243,12 @@ static bool find_targets(const struct planner *p, struct relief *r)
     return any_above;
 }
 
-void room_relieve(struct planner *p, unsigned lowest_threshold)
+void room_relieve(struct planner *p, enum space_claim last)
 {
     const struct plan_input *in = p->in;
     struct relief r = {.targets = must_calloc(in->n_disks, sizeof *r.targets)};
-    for (size_t t = 0; t < ARRAY_LEN(thresholds) && thresholds[t] >= lowest_threshold; t++) {
-        r.threshold = thresholds[t];
+    for (size_t t = 0; t < ARRAY_LEN(claims) && claims[t] <= last; t++) {
+        r.claim = claims[t];
         if (!find_targets(p, &r))
             continue;
         relieve_voters(p, &r, false);

@@ -37,7 +37,7 @@ static struct supply survey_supply(const struct plan_input *in, const struct lab
             continue;
         for (uint32_t i = 0; i < in->disks[d].n_shards; i++) {
             const struct plan_shard *s = &in->disks[d].shard[i];
-            uint64_t groups_max = (uint64_t)s->groups_max * FILL_NO_VOLUMES_PERCENT / 100;
+            uint64_t groups_max = space_share(s->groups_max, SPACE_FOR_VOLUME);
             sizes[n++] = max_u64(s->capacity_bytes, s->limit_bytes) / BYTES_PER_CHUNK;
             sum.chunks += s->capacity_bytes / BYTES_PER_CHUNK;
             sum.free_groups += groups_max - min_u64(groups_max, s->groups + 1);

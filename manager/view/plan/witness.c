@@ -74,16 +74,18 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
     later.vacated = witness;
     if (g->voter[voter].disk == PLAN_NONE || place_fit(p, &later, g->voter[voter].disk) < FIT_BUSY)
         return FIT_LEAVING;
-    return try_search(p, place_successor(g, voter, FILL_NO_HEALING_PERCENT), step);
+    return try_search(p, place_successor(g, voter, SPACE_FOR_HEALING), step);
 }
 
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          enum plan_reason reason, struct plan_step *step)
+                          enum plan_reason reason, enum space_claim claim, struct plan_step *step)
 {
     unsigned witness = planner_witness_mask(g), leaving = 1u << voter;
     if (!witness || witness == leaving || has_usable_leftover(p, g))
         return FIT_LEAVING;
-    struct search copy = place_search(g, witness | leaving, 2), later = copy;
+    struct search copy = place_search(g, witness | leaving, 2);
+    copy.claim = claim;
+    struct search later = copy;
     struct plan_step target = {0};
     later.vacated = witness;
     later.resyncs = false;
@@ -95,6 +97,7 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     uint32_t disk = g->voter[voter].disk;
     bool is_lost = disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST;
     struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
+    aside.claim = claim;
     aside.kept.disk[aside.kept.n++] = target.add[0];
     enum fit fit = try_search(p, aside, step);
     if (fit >= FIT_BUSY || reason == PLAN_MOVE)

@@ -223,8 +223,6 @@ static const char *illegal_step(const struct membership *from, const struct memb
         return "a group can have only one witness, and only beside two copies";
     if (a->n_data_fragments != b->n_data_fragments)
         return "the erasure code of a volume cannot change";
-    if (label_is_coded(a) && to->n_voters < from->n_voters)
-        return "a voter of a coded group can only be replaced";
     if (to->size_blocks < from->size_blocks && !membership_same_voters(from, to))
         return "one command cannot both shrink the volume and change its voters";
     if (a->state != LABEL_CREATING && b->state == LABEL_CREATING)

@@ -54,7 +54,9 @@ void ck_check_positions(struct ck_group *grp)
         return;
     for (unsigned i = 0; i < m->n_voters; i++)
         positions |= 1u << member_position(&m->voter[i]) % 32;
-    if ((unsigned)__builtin_popcount(positions) != m->n_voters || m->n_voters < was->n_voters)
+    /* E15: the checker of the managers demands that such a voter was lost. */
+    bool has_shrunk = m->n_voters < (grp->cluster->sizes.managed ? STRIPE_BLOCKS : was->n_voters);
+    if ((unsigned)__builtin_popcount(positions) != m->n_voters || has_shrunk)
         GROUP_FAIL(grp, "erasure: E1: slot %llu leaves a position without a voter", LLU(m->slot));
     grp->has_new_fragments = true;
 }
@@ -154,6 +156,8 @@ void ck_sample_fragments(struct ck_group *grp)
     if (!model_is_coded(m) || !grp->has_new_fragments || grp->forked || m->all->stale ||
         model_is_deleted(m) || grp->cluster->beyond)
         return;
+    for (unsigned p = POSITION_FIRST_BLOCK; p <= POSITION_PARITY; p++)
+        c.lost |= (unsigned)!membership_voter_at(ck_members(grp), p) << p;
     for (unsigned i = 0; i < grp->n_views; i++)
         if (membership_has_voter(ck_members(grp), &grp->view[i]->identity))
             count_voter(&c, grp->view[i]);

@@ -153,6 +153,8 @@ void daemons_start(struct managed *s, bool for_guests)
 {
     unsigned n_managers = (unsigned)pick(s, 1, 3),
              n_disks = (unsigned)pick(s, 3, s->has_witnesses ? 4 : 6);
+    if (s->tight)
+        n_disks = s->tight == TIGHT_EQUAL_DISK ? 3 : 4;
     unsigned n_frontends = for_guests ? SIM_FRONTENDS : (unsigned)pick(s, 2, 3);
     /* Every real host has a front end, so a lasting cut between two hosts leaves a third (C11). */
     if (s->has_lasting_faults)

@@ -10,6 +10,12 @@
 #define FOREVER_NS (NS_PER_S * 86400)
 #define HEALING_NS (900 * NS_PER_S)
 #define ROUNDS 2u
+#define HEALING_PERCENT                                                      \
+    90u /* The limit of docs/guide/space.md for a group that has redundancy. \
+         */
+#define SLACK_BYTES                                                                              \
+    SIM_MIB                 /* For maps, and for the space that the store sets aside for writes. \
+                             */
 #define RESTLESS_SLOTS 200u /* Filling a volume takes half as many entries. */
 
 static const struct {
@@ -209,10 +215,49 @@ static uint64_t bytes_of(struct managed *s, const struct group *g)
     return most;
 }
 
+struct room {
+    uint64_t used_bytes, capacity_bytes;
+};
+
+static struct room room_in(const struct store *store)
+{
+    struct store_stats st;
+    store_get_stats(store, &st);
+    return (struct room){st.provisioned_bytes - st.free_bytes + st.reserved_bytes,
+                         st.capacity_bytes - st.held_back_bytes};
+}
+
+static bool is_deleted(const struct group *g)
+{
+    return g->lead->membership.label.flags & LABEL_HIDDEN;
+}
+
+/* A voter that is merely full or cut off still has its data. */
+static bool lacks_redundancy(struct managed *s, const struct group *g, unsigned voter)
+{
+    const struct daemon *own = daemon_of_member(s, &g->membership.voter[voter]);
+    return g->membership.n_voters == 3 && (!own || kinds[own->lasting].state);
+}
+
+/* The checker's own sum. A learner's data is part of what has to fit. */
+static bool data_fits(const struct daemon *d, const struct group *g, unsigned voter)
+{
+    const struct store *store = store_of(d, g);
+    struct room r = room_in(store);
+    bool is_witness = member_is_witness(&g->membership.voter[voter]);
+    uint64_t freed = is_deleted(g) ? 0 : trash_bytes_on(d);
+    if (peek_member(d->machine, g->id))
+        freed += store_used_bytes(store, peek_key(d->machine, g->id));
+    if (store_is_full(store) && freed == 0)
+        return false;
+    unsigned percent = lacks_redundancy(d->sim, g, voter) ? 100 : HEALING_PERCENT;
+    return r.used_bytes + (is_witness ? 0 : bytes_of(d->sim, g)) + SLACK_BYTES <
+           r.capacity_bytes / 100 * percent + freed;
+}
+
 /* EXEMPT(no_place) */
 static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
 {
-    struct store_stats st;
     const struct user_volume *volume = checker_volume_of(d->sim, g->lead);
     bool needs_data_disk =
         !member_is_witness(&g->membership.voter[voter]) && g != checker_catalog(d->sim);
@@ -229,9 +274,25 @@ static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
         if (other->host_number == d->host_number || (is_only_source && other == d->cut_from))
             return false;
     }
-    store_get_stats(store_of(d, g), &st);
-    uint64_t used = st.provisioned_bytes - st.free_bytes + st.reserved_bytes;
-    return used + bytes_of(d->sim, g) < (st.capacity_bytes - st.held_back_bytes) / 100 * 85;
+    return data_fits(d, g, voter);
+}
+
+bool lasting_needs_purge(const struct daemon *d)
+{
+    struct managed *s = d->sim;
+    for (const struct group *g = s->groups; g; g = g->next) {
+        if (!store_of(d, g) || is_deleted(g) || peek_member(d->machine, g->id))
+            continue;
+        struct room r = room_in(store_of(d, g));
+        uint64_t needed = r.used_bytes + bytes_of(s, g);
+        if ((needed + SLACK_BYTES < r.capacity_bytes && !store_is_full(store_of(d, g))) ||
+            needed > r.capacity_bytes + trash_bytes_on(d))
+            continue;
+        for (unsigned i = 0; i < g->membership.n_voters; i++)
+            if (!voter_works(s, g, i))
+                return true;
+    }
+    return false;
 }
 
 /* Counts the voters that do not work. Sets *ret_placeable to a group that could replace one. */
@@ -525,8 +586,102 @@ static void play_full_disks_with_trash(struct managed *s)
     operator_ask(s, json_object(), "POST /v1/volumes/%" PRIu64 "/undelete", v->group->id);
 }
 
+/* ---- a disk is lost while all disks are nearly full ---- */
+
+#define TIGHT_VOLUMES 12u
+#define TIGHT_STEP_BLOCKS 512u
+
+/* Returns the fill of the fullest disk that has a voter of the volume and works. */
+static unsigned fill_percent_under(struct managed *s, const struct user_volume *v)
+{
+    const struct membership *m = &v->group->membership;
+    uint64_t most = 0;
+    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++) {
+        const struct store *store = store_of(daemon_of_member(s, id), v->group);
+        if (store)
+            most = max_u64(most, 100 * room_in(store).used_bytes / room_in(store).capacity_bytes);
+    }
+    return (unsigned)most;
+}
+
+/* Writes from the start of each volume, until it has so many blocks or one of its disks has this
+ * fill. The pause lets the volume close, because each open one takes space. */
+static void write_until(struct managed *s, struct user_volume **volumes, unsigned percent)
+{
+    for (struct user_volume **v = volumes; *v && !s->cluster->broken; v++) {
+        unsigned n_blocks = (*v)->n_filled ? (*v)->n_filled : FILLED_BLOCKS;
+        (*v)->n_filled = 0;
+        while ((*v)->n_filled < n_blocks && fill_percent_under(s, *v) < percent &&
+               clients_fill(s, *v, (*v)->n_filled + TIGHT_STEP_BLOCKS))
+            managed_wait(s, NULL, 6 * NS_PER_S);
+        managed_wait(s, NULL, 15 * NS_PER_S);
+        managed_tell(s, "%s has %u blocks, and its fullest disk is at %u %%",
+                     (*v)->group->membership.label.name, (*v)->n_filled, fill_percent_under(s, *v));
+    }
+}
+
+static void set_maintenance(struct daemon *d, bool on)
+{
+    operator_ask(d->sim, json_pack("{sb sb}", "maintenance", on, "force", true),
+                 "PATCH /v1/hosts/%s", d->node.host);
+}
+
+/* The three other disks have room for the data of all four. */
+static const char *is_rebuilt(struct daemon *d)
+{
+    json_t *progress = operator_ask(d->sim, NULL, "POST /v1/disks/%s/lost", d->node.name);
+    if (!json_is_true(json_object_get(progress, "done")))
+        return "its replicas are not rebuilt, although their data fits";
+    for (const struct group *g = d->sim->groups; g; g = g->next)
+        if (checker_must_survive(d->sim, g) && g->membership.n_voters < 3)
+            managed_fail(d->sim, "a rebuild ends while a volume lacks a voter");
+    return NULL;
+}
+
+static void play_tight_disks(struct managed *s)
+{
+    struct user_volume *volumes[TIGHT_VOLUMES + 1] = {0};
+    bool overwrites = s->tight == TIGHT_TEMPORARY_FRAGMENTS;
+    operator_ask(s, json_pack("{ss ss}", "keep-trash", "1d", "rebalance", "off"),
+                 "PATCH /v1/settings");
+    for (unsigned i = 0; i < (overwrites ? 8 : TIGHT_VOLUMES); i++)
+        if (!(volumes[i] = operator_create_now(s, FILLED_BLOCKS)) || !volumes[i]->group)
+            managed_fail(s, "a volume cannot be created on empty disks");
+    if (s->cluster->broken)
+        return;
+    write_until(s, volumes, overwrites ? 100 : 90);
+
+    struct daemon *d = draw_sound_disk(s);
+    for (unsigned i = 0; s->tight == TIGHT_TRASH && i < 3; i++) {
+        volumes[i]->trashed = true;
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64, volumes[i]->group->id);
+    }
+    set_maintenance(d, overwrites);
+    afflict(d, LASTING_AWAY);
+    if (overwrites) {
+        /* In every second run, no replica may fit before temporary fragments are released. */
+        bool fills_up = s->options->seed / 72 % 2;
+        write_until(s, volumes, fills_up ? 100 : 84);
+        set_maintenance(d, false);
+        if (fills_up) {
+            await(d, is_rebuilt);
+            return;
+        }
+    } else if (s->tight == TIGHT_EQUAL_DISK) {
+        add_disk_beside(d);
+    }
+    await(d, is_healed);
+    for (unsigned i = 0; s->tight == TIGHT_TRASH && i < 3; i++)
+        operator_ask(s, json_object(), "POST /v1/volumes/%" PRIu64 "/undelete",
+                     volumes[i]->group->id);
+}
+
 void lasting_play(struct managed *s)
 {
+    if (s->tight) {
+        play_tight_disks(s);
+        return;
+    }
     if (s->fills_disks) {
         (chance(s, 4) ? play_full_disks : play_full_disks_with_trash)(s);
         return;

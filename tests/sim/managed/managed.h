@@ -41,6 +41,9 @@ enum lasting {
     LASTING_FULL,
 };
 
+/* The scenes of lasting.c in which a disk is lost while all disks are nearly full. */
+enum tight { TIGHT_NONE, TIGHT_EQUAL_DISK, TIGHT_TEMPORARY_FRAGMENTS, TIGHT_TRASH };
+
 /* A node of the address book. A later daemon may use the machine of a destroyed disk. */
 struct daemon {
     struct managed *sim;
@@ -148,8 +151,9 @@ struct managed {
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
     bool has_lasting_faults, fills_disks; /* See lasting.c. */
-    bool has_keys;                        /* The address books have a key for each host. */
-    bool is_wide; /* Volumes have up to ten groups. Otherwise each has one. */
+    enum tight tight;
+    bool has_keys; /* The address books have a key for each host. */
+    bool is_wide;  /* Volumes have up to ten groups. Otherwise each has one. */
     bool has_witnesses, has_witness_host; /* See witness.c. */
     bool has_code;              /* Volumes with an even index, and thus an even size, are coded. */
     uint64_t converts_until_ns; /* A request for a single copy may take effect until then. */
@@ -288,6 +292,8 @@ void last_copy_play(struct managed *s);
 
 /* Injects faults that never end into a healthy cluster, and waits until it has healed. */
 void lasting_play(struct managed *s);
+/* Returns true if a missing voter fits on the disk only after a purge of the trash. */
+bool lasting_needs_purge(const struct daemon *disk);
 
 /* ---- locality.c ---- */
 
@@ -296,6 +302,8 @@ void locality_play(struct managed *s);
 
 /* ---- trash.c ---- */
 
+/* Returns the bytes of all deleted volumes on the disk. */
+uint64_t trash_bytes_on(const struct daemon *disk);
 /* Sets purge_helps_ns of the volumes whose space this disk needs now. */
 void trash_watch(const struct daemon *disk);
 

@@ -38,6 +38,26 @@ void managed_wait(struct managed *s, const bool *flag, uint64_t ns)
     sim_run_until(s->world, wait_is_over, &(struct wait){flag, s->cluster}, ns);
 }
 
+/* The disks have 64 MiB each, and each volume has one group. */
+static void make_tight(struct managed *s)
+{
+    struct cluster_sizes *z = &s->trial.scale.sizes;
+    s->tight = TIGHT_EQUAL_DISK + s->options->seed / 24 % 3;
+    if (s->tight == TIGHT_TEMPORARY_FRAGMENTS && s->options->witness)
+        s->tight = TIGHT_EQUAL_DISK;
+    s->has_code |= s->tight == TIGHT_TEMPORARY_FRAGMENTS;
+    s->has_witnesses &= !s->has_code;
+    s->has_witness_host = s->is_wide = false;
+    z->codes_others = s->has_code;
+    z->threads = s->options->threads; /* A second shard would double the capacity. */
+    z->extent_bytes = 2 * SIM_MIB;
+    z->managed_group_chunks = 0;
+    z->further_idle_ns = z->scrub_bytes_per_s = z->scrub_interval_ns = 0;
+    z->volume_bytes += FILLED_BLOCKS * BLOCK_SIZE;
+    for (unsigned i = 0; i < SIM_NODES_MAX; i++)
+        z->capacity_bytes[i] = 64 * SIM_MIB;
+}
+
 static void draw_scale(struct managed *s)
 {
     struct scale *scale = &s->trial.scale;
@@ -73,6 +93,8 @@ static void draw_scale(struct managed *s)
                            : (s->has_witnesses || s->has_code) * CHUNK_BLOCKS * BLOCK_SIZE;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
+    if (s->options->seed % 24 == 6 && !s->options->beyond)
+        make_tight(s);
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
     scale->fault_ns = 20 * NS_PER_S;
 }
@@ -359,7 +381,8 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
         family_start(s);
     found_cluster(s);
     managed_faults_start(s);
-    (o->beyond && o->seed % 2 == 0 ? last_copy_play : run_actions)(s);
+    if (!s->tight)
+        (o->beyond && o->seed % 2 == 0 ? last_copy_play : run_actions)(s);
     finish(s);
     faults_fill_result(&s->trial, ret);
     guests_fill_result(&s->trial, ret);

@@ -25,8 +25,7 @@ static bool is_deleted(const struct group *g)
     return g->lead->membership.label.flags & LABEL_HIDDEN;
 }
 
-/* Returns the bytes of all deleted volumes on the disk. */
-static uint64_t deleted_bytes(const struct daemon *d)
+uint64_t trash_bytes_on(const struct daemon *d)
 {
     uint64_t sum = 0;
     for (const struct group *g = d->sim->groups; g; g = g->next)
@@ -51,7 +50,7 @@ static bool lowers_fill(const struct daemon *d, const struct store *store)
     store_get_stats(store, &st);
     uint64_t most = st.capacity_bytes - st.held_back_bytes;
     uint64_t used = min_u64(st.provisioned_bytes - st.free_bytes + st.reserved_bytes, most);
-    return deleted_bytes(d) >= used - used * NEARLY_FULL_PERCENT / 100;
+    return trash_bytes_on(d) >= used - used * NEARLY_FULL_PERCENT / 100;
 }
 
 static bool lets_writes_continue(struct managed *s, const struct group *g)
@@ -65,11 +64,11 @@ static bool lets_writes_continue(struct managed *s, const struct group *g)
         if (!store_with(d, g))
             continue;
         bool has_room = !store_is_full(store_with(d, g));
-        relieves_copy |= !has_room && deleted_bytes(d) >= SIM_MIB &&
+        relieves_copy |= !has_room && trash_bytes_on(d) >= SIM_MIB &&
                          (membership_count_witnesses(m) > 0 || label_is_coded(&m->label)) &&
                          !member_is_witness(&m->voter[i]);
         n_before += has_room;
-        n_after += has_room || deleted_bytes(d) >= SIM_MIB;
+        n_after += has_room || trash_bytes_on(d) >= SIM_MIB;
     }
     return (relieves_copy || n_before <= m->n_voters / 2u) && n_after > m->n_voters / 2u;
 }
@@ -83,7 +82,7 @@ static bool trash_ends_shortage(const struct daemon *d)
              (!is_deleted(g) && g != checker_catalog(d->sim) && lets_writes_continue(d->sim, g))))
             return true;
     }
-    return false;
+    return lasting_needs_purge(d);
 }
 
 void trash_watch(const struct daemon *d)

@@ -74,7 +74,8 @@ const char *witness_check_roles(struct managed *s, const struct group *g,
     const struct membership *m = &g->membership;
     const struct user_volume *v = checker_volume_of(s, g->lead);
     unsigned n_copies = membership_count_copies(m);
-    if (m->n_voters % 2 == 0 && !(v && s->has_witnesses && m->n_voters == 2))
+    if (m->n_voters % 2 == 0 &&
+        !(v && (s->has_witnesses || label_is_coded(&m->label)) && m->n_voters == 2))
         return "it has an even number of voters";
     if (m->n_voters == 2 && loses_usable_voter(s, old, m))
         return "T20: it has two voters, although the third one was not lost";

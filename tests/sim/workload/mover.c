@@ -24,7 +24,7 @@ struct mover {
     struct rpc *rpc;
     struct timer timer;
     unsigned frontend; /* The index of the front end that gets the next command. */
-    bool has_tried_lone_witness, has_tried_removal;
+    bool has_tried_lone_witness;
     char error[DONE_TEXT_BYTES];
 };
 
@@ -219,10 +219,6 @@ static void next_step(struct mover *m, const struct membership *now)
         if (membership_has_stable_slot(&want) &&
             !m->run->faults_over) /* The stable slot then moves. */
             workload_hurry(m->run, 0);
-        /* The holder must refuse to remove a coded voter without its successor (E1). */
-        if (label_is_coded(&now->label) && !m->has_tried_removal)
-            want.voter[--want.n_voters] = (struct uuid){0};
-        m->has_tried_removal = true;
         give_command(m, COMMAND_CHANGE, &want);
     } else if (m->goal.drops && cluster_node_of(m->run->cluster, &m->goal.leaving)) {
         m->goal.drops = false;

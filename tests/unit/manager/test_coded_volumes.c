@@ -479,3 +479,38 @@ TEST(the_status_has_the_free_space_for_each_layout_in_use)
         assert_int_equal(json_is_true(json_object_get(m, "parity")),
                          position_on(db, json_text_or(m, "disk", "")) == POSITION_PARITY);
 }
+
+static void write_both_volumes(void)
+{
+    for (unsigned i = 0; i < 2; i++) {
+        connect_client("fe1", i ? "db" : "other");
+        write_data(0, 44 * SIM_MIB);
+        pass_s(20);
+    }
+}
+
+/* Each working disk has 22 MiB of own fragments and as many temporary ones, so no replica fits. */
+TEST(a_lost_disk_is_rebuilt_on_disks_that_temporary_fragments_have_filled)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    add_disk("h5", RIG_DISK_BYTES);
+    ask("PATCH /v1/hosts/h1 {'maintenance':true,'force':true}");
+    ask("PATCH /v1/hosts/h3 {'maintenance':true,'force':true}");
+    uint64_t other = id_of(ask(CREATE "'name':'other','size_bytes':%" PRIu64 "}", 44 * SIM_MIB));
+    ask("PATCH /v1/hosts/h1 {'maintenance':false}");
+    ask("PATCH /v1/hosts/h3 {'maintenance':false}");
+    power_off("d2");
+    write_both_volumes();
+    assert_true(position_on(db, "d2") && position_on(other, "d2") && position_on(other, "d4"));
+    for (unsigned s = 0;; s++, pass_s(1)) {
+        json_t *progress = ask("POST /v1/disks/d2/lost {}");
+        assert_true(s < 200 && json_count(progress, "volumes_blocked") == 0);
+        if (json_flag(progress, "done"))
+            break;
+    }
+    assert_int_equal(json_count(ask("GET " VOLUME, db), "copies_up_to_date"), 3);
+    assert_int_equal(json_count(ask("GET " VOLUME, other), "copies_up_to_date"), 3);
+    power_off("d1");
+    expect_data("db");
+    expect_data("other");
+}

@@ -55,12 +55,39 @@ TEST(only_the_entry_that_helps_is_purged)
     put_in_trash("large", 30 * SIM_MIB);
     assert_int_equal(write_mibs(22), 22);
     expect_problem("space_low", NULL, "The trash holds");
+    pass_s(10);
+    assert_true(json_count(ask("GET /v1/disks/d1"), "fill_percent") >= 85);
+    ask("POST /v1/volumes {'name':'new','size_bytes':4096}");
+    ask("POST /v1/volumes/%s/snapshots {'name':'s'}",
+        json_text(ask("POST /v1/volumes {'name':'other','size_bytes':4096}"), "id"));
     expect_purges(0);
     assert_int_equal(write_mibs(36), 36);
     expect_purges(1);
     assert_non_null(strstr(json_string_value(json_array_get(events("trash_emptied"), 0)), "large"));
     assert_true(write_mibs(64) < 64);
     expect_purges(1);
+}
+
+TEST(the_trash_makes_room_for_healing)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/disks/d4 {'class':'spare'}");
+    uint64_t id = id_of(
+        ask("POST /v1/volumes {'name':'old','size_bytes':67108864,'replicas':1,'class':'spare'}"));
+    connect_client("fe1", "old");
+    assert_int_equal(write_mibs(36), 36);
+    connect_client("fe1", "db");
+    assert_int_equal(write_mibs(30), 30);
+    pass_s(10);
+    ask("DELETE /v1/volumes/%" PRIu64, id);
+    power_off("d2");
+    expect_purges(0);
+    ask("POST /v1/disks/d2/lost {}");
+    expect_purges(1);
+    assert_non_null(
+        strstr(json_string_value(json_array_get(events("trash_emptied"), 0)), "healing"));
+    pass_s(30);
+    assert_true(json_flag(ask("POST /v1/disks/d2/lost {}"), "done"));
 }
 
 TEST(a_volume_with_a_full_copy_takes_overwrites)

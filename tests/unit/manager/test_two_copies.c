@@ -418,9 +418,9 @@ TEST(simultaneous_creations_keep_the_limit_on_parts, WITH(rig_setup_wide, rig_te
     for (unsigned tenths = 0; tenths < 300; tenths++) {
         sim_run_for(cluster->world, NS_PER_S / 10);
         store_get_stats(peek_store(main_shard(daemon_named("d1")->machine)), &st);
-        assert_true(100 * st.groups < FILL_NO_VOLUMES_PERCENT * st.groups_max);
+        assert_true(100 * st.groups < 85 * st.groups_max);
     }
-    assert_true(100 * st.groups > FILL_WARNING_PERCENT * st.groups_max);
+    assert_true(100 * st.groups > 70 * st.groups_max);
 }
 
 TEST(a_creation_fails_if_a_copy_misses_it)

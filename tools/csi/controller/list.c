@@ -235,7 +235,7 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *d
     size_t i;
     json_array_foreach(disks, i, disk) {
         const char *host = answer_text(disk, "host");
-        int64_t room = json_number_or(disk, "capacity_bytes", 0) / 100 * FILL_NO_VOLUMES_PERCENT -
+        int64_t room = (int64_t)space_share(json_count(disk, "capacity_bytes"), SPACE_FOR_VOLUME) -
                        json_number_or(disk, "used_bytes", 0);
         if (room > 0 && strcmp(answer_text(disk, "state"), "up") == 0 &&
             (!disk_class || takes_data(disk, disk_class)))

@@ -17,6 +17,11 @@ static void start(uint32_t n_disks, uint32_t n_racks, uint32_t n_groups)
         assert_int_equal(model_add_group(&m, 3, 20 * GIB), 0);
 }
 
+static uint64_t percent_bytes(unsigned percent)
+{
+    return MODEL_DISK_BYTES / 100 * percent;
+}
+
 static int teardown(void **state)
 {
     model_free(&m);
@@ -31,6 +36,7 @@ TEST(a_new_volume_needs_hosts_and_room)
     struct plan_shard *third = m.disks[model_add_disk(&m, 2, PLAN_NONE)].shard;
     third->regions_max = 100;
     third->regions = 85;
+    m.disks[1].shard->used_bytes = percent_bytes(86);
     assert_int_equal(model_add_group(&m, 3, GIB), -ENOSPC);
     third->regions = 84;
     assert_int_equal(model_add_group(&m, 3, GIB), 0);
@@ -114,7 +120,7 @@ TEST(a_group_without_a_place_stays_degraded)
 {
     start(3, 0, 4);
     model_add_disk(&m, 1, PLAN_NONE);
-    m.disks[model_add_disk(&m, 4, PLAN_NONE)].shard->used_bytes = MODEL_DISK_BYTES / 10 * 9;
+    m.disks[model_add_disk(&m, 4, PLAN_NONE)].shard->used_bytes = MODEL_DISK_BYTES - 20 * GIB;
     model_set_state(&m, 0, PLAN_DISK_LOST);
     assert_false(model_step(&m));
     assert_int_equal(m.n_unplaced, 4);
@@ -345,10 +351,12 @@ TEST(other_volumes_make_room_for_a_degraded_one)
     assert_false(model_step(&m));
     assert_true(m.obstacle.fit == FIT_MAINTENANCE && m.obstacle.disk == 0);
     m.disks[0].maintenance = false;
-    set_capacity(1, 90);
+    set_capacity(1, 80);
+    set_capacity(2, 80);
     assert_false(model_step(&m));
     assert_true(m.obstacle.fit == FIT_NO_ROOM && m.obstacle.disk == 0);
     set_capacity(1, 100);
+    set_capacity(2, 100);
     model_settle(&m);
     assert_true(model_is_whole(&m, false));
 }
@@ -426,6 +434,82 @@ TEST(a_new_volume_needs_only_a_majority_of_its_disks)
     assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
 }
 
+TEST(a_full_or_lost_disk_blocks_no_more_than_an_absent_one)
+{
+    start(3, 0, 1);
+    m.disks[0].shard->used_bytes = MODEL_DISK_BYTES;
+    assert_int_equal(model_add_group(&m, 3, 0), 0);
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    assert_int_equal(model_add_group(&m, 3, 0), 0);
+    assert_int_equal(plan_default_copies(&m.in, 0), 3);
+    m.disks[model_add_disk(&m, 3, PLAN_NONE)].shard->used_bytes = percent_bytes(95);
+    assert_int_equal(model_add_group(&m, 3, 0), 0);
+    assert_int_equal(m.groups[3].voter[2].disk, 3);
+    m.disks[0].is_removed = m.disks[3].draining = true;
+    assert_int_equal(model_add_group(&m, 3, 0), -ENODEV);
+    assert_int_equal(plan_default_copies(&m.in, 0), 2);
+}
+
+TEST(only_a_group_without_redundancy_heals_beyond_the_limit)
+{
+    for (unsigned n_copies = 3; n_copies <= 5; n_copies += 2) {
+        if (n_copies > 3)
+            model_free(&m);
+        start(n_copies, 0, 0);
+        assert_int_equal(model_add_group(&m, n_copies, percent_bytes(97)), 0);
+        model_add_disk(&m, 0, PLAN_NONE);
+        m.disks[0].draining = true;
+        assert_false(model_step(&m));
+        model_set_state(&m, 0, PLAN_DISK_LOST);
+        model_settle(&m);
+        assert_int_equal(model_is_whole(&m, false), n_copies == 3);
+    }
+}
+
+TEST(a_resync_on_a_full_disk_goes_on_only_as_the_last_resort)
+{
+    start(3, 0, 1);
+    m.interval_s = 1;
+    model_add_disk(&m, 3, PLAN_NONE);
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    model_step(&m);
+    m.disks[3].shard->used_bytes = MODEL_DISK_BYTES;
+    model_step(&m);
+    assert_int_equal(m.groups->n_learners, 1);
+    model_add_disk(&m, 4, PLAN_NONE);
+    model_step(&m);
+    assert_int_equal(m.groups->n_learners, 0);
+}
+
+static bool asks_for_purge(void)
+{
+    struct plan_output out;
+    plan(&m.in, &out);
+    bool asks = out.purge.is_needed;
+    plan_output_free(&out);
+    return asks;
+}
+
+TEST(only_healing_that_then_fits_asks_for_a_purge)
+{
+    start(3, 0, 1);
+    struct plan_shard *spare = m.disks[model_add_disk(&m, 3, PLAN_NONE)].shard;
+    spare->used_bytes = MODEL_DISK_BYTES - GIB;
+    spare->trash_bytes = percent_bytes(80);
+    m.disks[0].shard->used_bytes = percent_bytes(95);
+    assert_false(asks_for_purge());
+    m.groups->has_move = m.groups->volume_has_move = true;
+    m.groups->move_to = PLAN_NONE;
+    assert_false(asks_for_purge());
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    assert_true(asks_for_purge());
+    m.groups->is_deleted = true;
+    assert_false(asks_for_purge());
+    m.groups->is_deleted = false;
+    spare->trash_bytes = 10 * GIB;
+    assert_false(asks_for_purge());
+}
+
 TEST(a_new_volume_avoids_a_dead_disk_without_replicas)
 {
     start(4, 0, 4);
@@ -440,12 +524,13 @@ TEST(a_new_volume_avoids_a_dead_disk_without_replicas)
     }
 }
 
-/* Returns true if a disk could take this voter and stay below 90 %. */
-static bool has_place(const struct plan_group *g, unsigned voter)
+/* Returns true if a disk could take this voter and stay below this fill. */
+static bool has_place(const struct plan_group *g, unsigned voter, unsigned percent)
 {
     for (const struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++) {
-        bool fits = d->state == PLAN_DISK_UP && d != &m.disks[g->voter[voter].disk] &&
-                    10 * (d->shard->used_bytes + g->used_bytes) < 9 * d->shard->capacity_bytes;
+        bool fits =
+            d->state == PLAN_DISK_UP && d != &m.disks[g->voter[voter].disk] &&
+            100 * (d->shard->used_bytes + g->used_bytes) < percent * d->shard->capacity_bytes;
         for (unsigned i = 0; i < g->n_voters; i++)
             fits &= i == voter || m.disks[g->voter[i].disk].host != d->host;
         if (fits)
@@ -482,7 +567,7 @@ TEST(a_crowded_cluster_rests_only_when_no_move_would_help)
                 bool must_leave = g->voter[i].disk == 0
                                       ? g->n_voters > 1
                                       : 10 * s->used_bytes >= 9 * s->capacity_bytes;
-                if (must_leave && has_place(g, i))
+                if (must_leave && has_place(g, i, g->voter[i].disk == 0 ? 99 : 90))
                     fail_msg("with the seed %u, a replica stays although it has a place",
                              (unsigned)seed);
             }

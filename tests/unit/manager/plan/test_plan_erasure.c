@@ -35,6 +35,46 @@ TEST(full_disks_are_relieved_and_rebalanced)
     assert_true(model_is_whole(&m, false) && m.disks->shard->used_bytes < 2 * TIB);
 }
 
+TEST(temporary_fragments_do_not_count_toward_the_limit_of_a_drain)
+{
+    start(GIB);
+    struct membership other = {.label = {.n_replicas = 3, .n_data_fragments = STRIPE_BLOCKS}};
+    m.disks[0].draining = true;
+    model_add_disk(&m, 3, PLAN_NONE);
+    assert_int_equal(model_grow_volume(&m, &other, GIB, 100), 0);
+    m.disks[3].shard->used_bytes = MODEL_DISK_BYTES / 100 * 92;
+    m.in.rebalance = false;
+    assert_false(model_step(&m));
+    m.groups[1].witness_bytes = MODEL_DISK_BYTES / 10;
+    model_settle(&m);
+    assert_int_equal(position_on(0), 0);
+}
+
+/* Two groups are on the disks 0, 1, 2 and 0, 1, 3. Each can heal only where the other one is. */
+TEST(only_a_lost_voter_leaves_to_release_temporary_fragments)
+{
+    start(GIB);
+    m.in.rebalance = false;
+    m.groups[m.in.n_groups++] = m.groups[0];
+    m.groups[1].id = m.groups[1].volume += 1024;
+    for (struct plan_member *v = m.groups[1].voter; v < m.groups[1].voter + 3; v++)
+        v->disk = v->disk == 2 ? model_add_disk(&m, 3, PLAN_NONE) : v->disk;
+    for (uint32_t disk = 1; disk < 4; disk++)
+        m.disks[disk].shard->used_bytes = MODEL_DISK_BYTES;
+    m.groups[0].witness_bytes = m.groups[1].witness_bytes = GIB;
+    model_set_state(&m, 0, PLAN_DISK_GONE);
+    assert_false(model_step(&m));
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    m.groups[0].witness_bytes = m.groups[1].witness_bytes = BLOCK_SIZE;
+    assert_false(model_step(&m));
+    m.groups[0].witness_bytes = m.groups[1].witness_bytes = GIB;
+    struct plan_output out;
+    plan(&m.in, &out);
+    assert_true(out.n_steps == 2 && out.n_unplaced == 0 && out.steps->n_add == 0);
+    assert_int_equal(m.groups[out.steps->group].voter[__builtin_ctz(out.steps->retire)].disk, 0);
+    plan_output_free(&out);
+}
+
 TEST(a_vacant_position_gets_a_voter_and_no_witness)
 {
     start(GIB);

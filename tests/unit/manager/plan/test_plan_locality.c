@@ -198,6 +198,15 @@ TEST(a_host_takes_only_its_share_of_the_data_that_it_uses)
 
 /* ---- random clusters ---- */
 
+/* The model cannot store more than a disk's capacity. */
+static bool each_disk_has_room(uint64_t bytes)
+{
+    for (const struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++)
+        if (d->shard->used_bytes + bytes > d->shard->capacity_bytes)
+            return false;
+    return true;
+}
+
 static void draw_cluster(uint64_t seed)
 {
     static const unsigned copies[] = {1, 2, 2, 3, 3, 3};
@@ -213,8 +222,9 @@ static void draw_cluster(uint64_t seed)
     for (uint64_t n = 1 + model_random(&m, 5 * (uint64_t)m.in.n_disks); n > 0; n--) {
         unsigned n_copies = copies[model_random(&m, ARRAY_LEN(copies))];
         uint64_t bytes = (1 + model_random(&m, 70)) * GIB;
-        if (model_random(&m, 4) ? model_add_group(&m, n_copies, bytes)
-                                : model_add_volume(&m, n_copies, 2 * bytes, 50))
+        if (!each_disk_has_room(bytes) ||
+            (model_random(&m, 4) ? model_add_group(&m, n_copies, bytes)
+                                 : model_add_volume(&m, n_copies, 2 * bytes, 50)))
             break;
     }
 }

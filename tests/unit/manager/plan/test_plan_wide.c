@@ -114,7 +114,7 @@ TEST(each_limit_has_its_own_error)
         assert_int_equal(model_add_volume(&m, 3, 100 * TIB, 0), 0);
     assert_int_equal(model_add_volume(&m, 3, 100 * TIB, 0), -EMFILE);
     assert_int_equal(model_add_volume(&m, 3, TIB, 0), 0);
-    m.disks[0].shard->used_bytes = GIB;
+    m.disks[0].shard->used_bytes = m.disks[1].shard->used_bytes = GIB;
     assert_int_equal(model_add_volume(&m, 3, GIB, 0), -ENOSPC);
 }
 
