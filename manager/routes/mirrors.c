@@ -508,9 +508,26 @@ static int check_companions(const struct manager *m, const struct selection *s, 
     return 0;
 }
 
+/* Y13: a promotion leaves the paused volumes out. If the request names no others, it would promote
+ * only volumes that the operator has not named. */
+static int check_named(const struct selection *s, struct why *why)
+{
+    for (unsigned i = 0; i < s->volumes.n; i++)
+        if (!mirror_has_left_behind(s->record, s->volumes.at[i]))
+            return 0;
+    return s->volumes.missing
+               ? 0
+               : why_set(why,
+                         "a promotion leaves paused volumes out, and the list has no others; to "
+                         "use a paused copy, first take it out with `qbd mirror add` and the rest "
+                         "of the list, or run `qbd mirror remove`");
+}
+
 /* A forced promotion needs no record, because the catalog may have been rebuilt. */
 static int decide_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
+    if (check_named(s, why) < 0)
+        return -1;
     if ((s->record ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
         return -1;
     bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);

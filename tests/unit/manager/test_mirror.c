@@ -520,12 +520,26 @@ TEST(a_promotion_leaves_a_paused_volume_out)
     delete_volume(A, volume_id(A, "wal"), "");
     write_cell(A, 0, 2);
     must_run_at(B);
-    ask("POST /v1/mirrors/promote {'volumes':['wal'],'force':true}");
+    ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
     must_run_at(B);
     assert_string_equal(json_text(mirror_at(B), "role"), "primary");
     assert_int_equal(count_paused(B), 0);
     assert_true(try_client("fe1", "db"));
     assert_false(try_client("fe1", "wal"));
+}
+
+TEST(the_promotion_of_a_paused_volume_does_not_promote_the_others)
+{
+    static const char promote[] = "POST /v1/mirrors/promote {'volumes':['wal'],'force':true}";
+    delete_volume(A, volume_id(A, "wal"), "");
+    must_run_at(B);
+    expect_words(refusal_of(B, "%s", promote), "take it out");
+    ask("POST /v1/mirrors {'volumes':['db'],'from':'a'}");
+    ask("%s", promote);
+    do
+        run_at(B);
+    while (json_flag(ask("GET " VOLUME, volume_id(B, "wal")), "secondary"));
+    assert_false(try_client("fe1", "db"));
 }
 
 TEST(a_planned_switch_takes_a_deleted_volume_out)

@@ -771,8 +771,8 @@ static int prepare_switch(struct run *r, struct why *why)
                        json_text(r->record, "site"));
     if (json_object_size(json_object_get(r->listing[THERE], "volumes")) > r->n)
         return why_set(why,
-                       "the mirror has more volumes at site %s; run `qbd mirror add` here with the "
-                       "list that `qbd mirror list` shows there",
+                       "the mirror has more volumes at site %s; undelete them here, or run `qbd "
+                       "mirror add` here with the list that `qbd mirror list` shows there",
                        json_text(r->record, "site"));
     if (create_secondaries(r, why) < 0 || catch_up(r, why) < 0 || list_here(r, why) < 0)
         return -1;
