@@ -2,6 +2,7 @@
 /* See mirror.h. */
 #include "manager/control/mirror.h"
 
+#include "base/api/claim.h"
 #include "base/proto/layout.h"
 #include "manager/control/rules.h"
 
@@ -22,7 +23,17 @@ struct managed_volume *mirror_deleted_volume(const struct manager *m, const json
 {
     uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
-    return v && (v->record_state == RECORD_DELETED || managed_is_hidden(v)) ? v : NULL;
+    return v && (v->record_state == RECORD_DELETED || managed_is_hidden(v) ||
+                 mirror_has_deleted_claim(record, managed_label(v), id))
+               ? v
+               : NULL;
+}
+
+/* A record has the marked name itself only for the promotion of a former secondary. */
+bool mirror_has_deleted_claim(const json_t *record, const struct label *label, uint64_t id)
+{
+    return claim_is_deleted(label, id) &&
+           !json_object_get(json_object_get(record, "volumes"), label->name);
 }
 
 enum mirror_pause mirror_pause_of(const struct managed_volume *v)

@@ -57,9 +57,12 @@ struct mirror_volumes {
  * name a recovery has changed counts as missing, because another one may have that name now. */
 struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
                                      const char *name);
-/* Returns the volume that had this name in the mirror if it is in the trash or destroyed. */
+/* Returns the volume that had this name in the mirror if it is in the trash, a deleted claim or
+ * destroyed. */
 struct managed_volume *mirror_deleted_volume(const struct manager *m, const json_t *record,
                                              const char *name);
+/* Returns true if this label makes a volume of the mirror a deleted claim, which pauses (Y13). */
+bool mirror_has_deleted_claim(const json_t *record, const struct label *label, uint64_t id);
 struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record);
 enum mirror_pause mirror_pause_of(const struct managed_volume *v);
 void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause);

@@ -24,9 +24,10 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
         has_sharer = gives_tokens_back(v->manager, t.host);
     if (!has_sharer)
         conditions &= ~CONDITION(IS_SHARED);
-    /* A deleted claim has a mirror only during the promotion of a former secondary. That must be
-     * able to finish, because the mirror prevents the rename that would keep the volume. */
-    if (label_is_visible(label) && mirror_of(v))
+    /* A deleted claim pauses in its mirror, except during the promotion of a former secondary. That
+     * must be able to finish, because the mirror prevents the rename that would keep the volume. */
+    const json_t *record = label_is_visible(label) ? mirror_of(v) : NULL;
+    if (record && !mirror_has_deleted_claim(record, label, v->id))
         conditions |= CONDITION(IS_MIRRORED);
     else if (claim_is_deleted(label, v->id))
         conditions |= CONDITION(IS_DELETED_CLAIM);
@@ -53,7 +54,13 @@ int permission_check_edit(struct change *c, const struct membership *committed,
     if (c->group != &c->group->volume->first)
         return 0;
     uint32_t actions = permit_actions(committed, wanted, &c->table_change);
-    int err = actions ? permission_ask(c, &committed->label, actions) : 0;
+    /* For the CSI driver, this rename is a deletion, so a mirror does not prevent it. */
+    bool deletes_claim =
+        actions == ACTION_RENAME && claim_is_deleted(&wanted->label, c->group->volume->id);
+    int err = deletes_claim ? permit_check(&committed->label, label_conditions(&committed->label),
+                                           c->owned, actions, &c->why)
+              : actions     ? permission_ask(c, &committed->label, actions)
+                            : 0;
     if (err < 0 || !c->requested || (c->owned & CONDITION(IS_MIRRORED)))
         return err;
     const char *refusal = mirror_check_snapshot(c, &committed->label);

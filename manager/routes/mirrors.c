@@ -177,7 +177,9 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
     if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
     const struct managed_volume *v = managed_name_user(rq->manager, name);
-    bool is_deleted = v && managed_is_hidden(v) && mirror_of(v);
+    bool is_deleted =
+        v && mirror_of(v) &&
+        (managed_is_hidden(v) || mirror_has_deleted_claim(mirror_of(v), managed_label(v), v->id));
     json_t *record = is_deleted ? mirror_of(v) : find_by_name(rq, name);
     if (record && s->record && record != s->record)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
@@ -191,8 +193,9 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
     if (deleted)
         return why_set(why,
                        "this volume %s is not mirrored, because a mirror keeps the name for a "
-                       "volume in the trash; to free the name, run `qbd volume delete %s --now`",
-                       name, managed_name(deleted));
+                       "deleted volume; to free the name, run `qbd volume %s %s %s`",
+                       name, managed_is_hidden(deleted) ? "delete" : "rename",
+                       managed_name(deleted), managed_is_hidden(deleted) ? "--now" : "NAME");
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
     if (v ? mirror_of(v) != record : *json_text(json_object_get(record, "volumes"), name) != '\0')
         return why_set(why,

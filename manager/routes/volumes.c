@@ -311,13 +311,13 @@ static void warn_of_referrers(const struct referrers *r, const char *fate, json_
                                            r->volume));
 }
 
-/* The other site knows the volume only by its former name. */
+/* The other site knows a deleted volume that returns only by its former name. */
 static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings)
 {
     const json_t *record = mirror_of(op->volume);
     const char *name;
     json_t *id;
-    if (op->rq->route->handle != route_undelete_volume)
+    if (claim_is_deleted(managed_label(op->volume), op->volume->id))
         return;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         if (group_key_parse(json_string_value(id)) != op->volume->id ||
@@ -341,7 +341,8 @@ static void reply_altered(struct operation *op)
     json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
     warn_of_level(op, json_object_get(volume, "warnings"));
     warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
-    leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
+    if (a->name)
+        leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
     api_reply(op->rq, 200, volume);
     view_free(&v);
 }
@@ -473,6 +474,7 @@ void route_change_volume(struct api_request *rq)
         a->op.change.owned = CONDITION(IS_RESTORING);
     if (a->name && strcmp(a->name, managed_name(v)) != 0)
         find_referrers(&a->op, &a->referrers);
+    a->referrers.site[0] = '\0'; /* A mirror never follows a volume to another name. */
     if (a->name)
         reserve_name(a);
     else if (a->shrink)

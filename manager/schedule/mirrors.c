@@ -154,7 +154,8 @@ static bool is_destroyed(const struct manager *m, const json_t *record, const ch
     const struct managed_volume *v = mirror_deleted_volume(m, record, name);
     if (!v) /* The manager forgets a destroyed volume when no disk reports it any more. */
         return id && !managed_peek(m, id);
-    return v->record_state == RECORD_DELETED || !label_is_in_trash(managed_label(v));
+    return v->record_state == RECORD_DELETED ||
+           (managed_is_hidden(v) && !label_is_in_trash(managed_label(v)));
 }
 
 /* Y13: a volume that has missed an order would return with the opposite role. */

@@ -357,8 +357,8 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
             problems_add(p, HEALTH_WARNING, "mirror_paused", paused,
                          "Run `qbd volume undelete` at the site that has deleted it, or destroy it "
                          "there. Until then, its copy and its history stay as they are.",
-                         "the mirror with site %s pauses for volume %s, because that is in the "
-                         "trash or has had no round since its return; a promotion leaves it out",
+                         "the mirror with site %s pauses for volume %s, because that was deleted "
+                         "or has had no round since its return; a promotion leaves it out",
                          json_text(m, "site"), paused);
         if (diverged)
             problems_add(

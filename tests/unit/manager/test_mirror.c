@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
+#include "base/api/claim.h"
 #include "base/api/join_token.h"
 #include "base/api/mirror_batch.h"
 #include "base/util/must.h"
@@ -513,6 +514,43 @@ TEST(a_new_volume_with_the_name_of_a_deleted_one_is_not_mirrored)
         while (json_flag(ask("GET " VOLUME, volume_id(B, v ? "db" : "wal")), "secondary"));
     }
     expect_image(B, "", before);
+}
+
+static void delete_claim(uint64_t id)
+{
+    rig_select(A);
+    disconnect_client();
+    ask("PATCH " VOLUME " {'name':'wal" CLAIM_DELETED_MARK "%" PRIu64 "'}", id, id);
+    pass_s(3);
+    write_cell(A, 0, 2);
+    must_run_at(B);
+    assert_int_equal(count_paused(A) + count_paused(B), 2);
+}
+
+TEST(a_deleted_claim_pauses_like_a_volume_in_the_trash)
+{
+    uint64_t id = volume_id(A, "wal");
+    ask("POST " VOLUME "/snapshots {'name':'kept'}", id);
+    for (unsigned via_trash = 0; via_trash < 2; via_trash++) {
+        delete_claim(id);
+        assert_string_equal(json_text(mirror_at(A), "error"), "");
+        if (via_trash) {
+            ask("DELETE " VOLUME "/snapshots/kept", id);
+            pass_s(5);
+            ask("POST " VOLUME "/undelete {}", id);
+            ask("POST " VOLUME "/snapshots {'name':'kept'}", id);
+        } else {
+            ask("PATCH " VOLUME " {'name':'wal'}", id);
+        }
+        write_both(A, 1);
+        catch_up(B);
+        assert_int_equal(count_paused(A) + count_paused(B), 0);
+    }
+    delete_claim(id);
+    assert_null(refusal_of(A, "PATCH " VOLUME " {'name':'saved'}", id));
+    must_run_at(B);
+    assert_int_equal(count_paused(A) + count_paused(B), 0);
+    assert_string_equal(json_text(mirror_at(A), "name"), "db");
 }
 
 TEST(a_promotion_leaves_a_paused_volume_out)

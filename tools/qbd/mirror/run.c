@@ -203,7 +203,7 @@ static int check_listing(struct run *r, struct why *why)
     for_each_volume(v, r) {
         if (!v->at[THERE] && json_has_text(json_object_get(r->listing[THERE], "deleted"), v->name))
             return why_set(why,
-                           "site %s has volume %s in its trash; run `qbd volume undelete` there",
+                           "site %s has deleted volume %s; undelete it there, or remove the mirror",
                            site, v->name);
         if (*json_text(r->listing[THERE], "name"))
             return why_set(why,
