@@ -514,6 +514,9 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
     const char *site = json_text(record, "site"), *error = json_text(record, "error");
     bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
     bool is_active = manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
+    /* A large round may take hours, and may then fail for the same reason. */
+    if (*error && s->turn.is_large && is_active)
+        return json_sprintf("a round is fetching data; the one before it has failed: %s", error);
     if (*error && (roles != ROLE_BIT(PRIMARY) || *json_text(record, "order")))
         return json_string(error);
     if (!*site)

@@ -1047,6 +1047,25 @@ TEST(a_long_round_keeps_the_rate_of_its_site)
     assert_in_range(run_result.slept_ms, max_u64(due_ms, 11) - 10, due_ms);
 }
 
+static void delay_and_expect_progress(const char *step)
+{
+    rig_select(B);
+    if (strcmp(step, "blocks") == 0)
+        pass_s(6);
+    if (strcmp(step, "commit") == 0)
+        expect_words(json_text(mirror_at(B), "error"), "is fetching data");
+}
+
+TEST(a_long_round_shows_that_the_error_is_from_the_run_before_it)
+{
+    rewrite_volume(0, false);
+    write_both(A, 1);
+    run_faults.is_link_down = true;
+    assert_false(run_at(B));
+    run_faults.before = delay_and_expect_progress;
+    catch_up(B);
+}
+
 /* db has ended a round that wal has not, and the disks are full. */
 static void interrupt_on_full_disks(bool trims)
 {
