@@ -52,7 +52,8 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         SETTINGS | HISTORY | USE | REWRITE | ACTION_SNAPSHOT | ACTION_SHRINK | ACTION_ROLL_BACK |
             ACTION_DEMOTE | DELETE,
         ROUND,
-        EINVAL, "it belongs to a mirror; run `qbd mirror remove` at both sites first"},
+        EINVAL, "it belongs to a mirror; first take it out with `qbd mirror add` and a shorter "
+                "list, or run `qbd mirror remove` at both sites"},
     [IS_DEMOTED] = {"demoted",
         SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_DEMOTE,
         ROUND,
