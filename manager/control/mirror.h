@@ -8,7 +8,7 @@
  *   site, every_s, replicas, class                the operator's choices
  *   order, force, order_id, order_error       an unfinished promotion or demotion, or its failure
  *   calls_off        that promotion takes this site's own demotion back
- *   may_call_off     no site has been told to go ahead with a promotion since the demotion (Y7)
+ *   may_call_off     the other site has had no hand-over, and is not known as a primary (Y7)
  *   synced_ms        when the newest complete round was ordered, by this site's wall clock
  *   has_new_volumes  that round lacks some of the volumes
  *   error, round_bytes, received_bytes        the results of the runs

@@ -251,6 +251,8 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
     note_way_back(s, manager_now(m),
                   *error && volumes.roles == ROLE_BIT(PRIMARY) && !*json_text(record, "order"),
                   changes);
+    if (s->peer_is_primary) /* Y7: a forced promotion asks for no hand-over. */
+        json_object_set_new(changes, "may_call_off", json_null());
     if (*error && !*json_text(record, "error"))
         log_warning("a run of the mirror with site %s has failed: %s", json_text(record, "site"),
                     error);

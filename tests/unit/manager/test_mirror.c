@@ -979,6 +979,17 @@ TEST(a_switch_is_called_off_after_the_hand_over_only_if_the_other_site_confirms_
     catch_up(B);
 }
 
+TEST(the_demotion_of_one_of_two_primaries_is_not_called_off_without_the_link)
+{
+    force_promotion(B);
+    must_run_at(B);
+    must_order(A, "demote", true);
+    assert_null(refusal_of(A, CANCEL));
+    run_faults.is_link_down = true;
+    assert_false(run_at(A));
+    expect_words(run_result.why.text, "may have been promoted");
+}
+
 TEST(a_finished_switch_cannot_be_called_off)
 {
     must_order(A, "demote", false);
