@@ -7,8 +7,14 @@
 #include <sys/socket.h>
 #include <time.h>
 
+#include "base/api/mirror_batch.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
+#include "manager/schedule/turns.h"
+
+static_assert((size_t)TURNS_PER_SITE * BATCHES_PER_TURN * BATCH_BUFFER_BYTES <=
+                  QUOTA_REPLY_MAX_BYTES / 2,
+              "the replies for a site leave room for the other callers");
 
 /* Addresses are compared in steps of this size. Otherwise many addresses with one connection each
  * would displace the second connection of a browser or of a standby at once. */

@@ -6,16 +6,12 @@
 
 #include "base/api/mirror_batch.h"
 #include "base/util/must.h"
-#include "manager/http/quota.h"
 #include "manager/routes/routes.h"
 #include "nbdserver/volume/snapshot/reader.h"
 
 /* Each batch takes up to 4 MiB of the manager's buffers, which its catalog needs too. */
 #define BATCHES_MAX 24u
 static_assert(TURNS_PER_SITE * BATCHES_PER_TURN <= BATCHES_MAX, "no turn waits for a buffer");
-static_assert((size_t)TURNS_PER_SITE * BATCHES_PER_TURN * BATCH_BUFFER_BYTES <=
-                  QUOTA_REPLY_MAX_BYTES / 2,
-              "the replies for a site leave room for the other callers");
 #define READS_PER_BATCH 16u
 
 /* ---- list ---- */
