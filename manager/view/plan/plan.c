@@ -97,8 +97,9 @@ static enum space_claim claim_of_missing(const struct planner *p, const struct p
     unsigned n = 0;
     for (unsigned i = 0; i < g->n_voters; i++)
         n += is_dependable(p, &g->voter[i]);
-    return g->is_catalog || n <= membership_quorum_size(g->n_voters) ? SPACE_FOR_REDUNDANCY
-                                                                     : SPACE_FOR_HEALING;
+    return g->is_catalog || membership_failures_tolerated(g->n_voters, n) <= 0
+               ? SPACE_FOR_REDUNDANCY
+               : SPACE_FOR_HEALING;
 }
 
 static enum space_claim claim_of_successor(const struct planner *p, const struct plan_group *g,
