@@ -66,7 +66,7 @@ static void set_mark(struct operation *op, const struct inventory_node *disk, bo
     if (!request_check_stored(op->rq, err))
         return;
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
-    api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, NULL));
+    api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, is_lost(op)));
 }
 
 static void mark(struct operation *op)
@@ -82,7 +82,7 @@ static void mark(struct operation *op)
                        "it is running and has its data; use `qbd disk drain %s` to empty it",
                        disk->node.name);
     else if (dry_run)
-        api_reply(rq, 200, progress_describe(op->manager, disk, NULL));
+        api_reply(rq, 200, progress_describe(op->manager, disk, is_lost(op)));
     else
         set_mark(op, disk, true);
 }
@@ -98,7 +98,7 @@ static void report(struct operation *op)
 {
     const struct inventory_node *disk = request_disk(op->rq, op->rq->argument, is_lost(op));
     if (disk)
-        api_reply(op->rq, 200, progress_describe(op->manager, disk, NULL));
+        api_reply(op->rq, 200, progress_describe(op->manager, disk, is_lost(op)));
 }
 
 void route_drain_disk(struct api_request *rq)

@@ -58,16 +58,6 @@ static bool has_silent_learner(const struct managed_group *g)
     return false;
 }
 
-/* A dry run has not marked the disk. */
-static enum plan_catalog_fate foresee_catalog(struct progress *p, const struct plan_group *g)
-{
-    struct plan_disk *disk = &p->survey.disks[p->disk->index], before = *disk;
-    disk->draining = true;
-    enum plan_catalog_fate fate = plan_catalog_fate(&p->survey.input, g);
-    *disk = before;
-    return fate;
-}
-
 static const char *find_obstacle(struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
@@ -90,8 +80,9 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
     if (!is_catalog && p->n_checked++ >= CHECKED_MOVES_MAX)
         return g->unplaced ? "no disk can take it" : NULL;
     struct plan_group planned = *move_survey_find(&p->survey, g->id);
-    enum plan_catalog_fate fate =
-        is_catalog && p->is_emptied ? foresee_catalog(p, &planned) : PLAN_CATALOG_HAS_HOSTS;
+    enum plan_catalog_fate fate = is_catalog && p->is_emptied
+                                      ? plan_catalog_fate(&p->survey.input, &planned)
+                                      : PLAN_CATALOG_HAS_HOSTS;
     p->shrinks_catalog |= fate == PLAN_CATALOG_SHRINKS;
     if (fate == PLAN_CATALOG_SHRINKS || (is_catalog && planned.n_voters > 3))
         return NULL; /* It shrinks if it must. */
@@ -148,12 +139,23 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
                                         "blocked", sum.obstacle));
 }
 
-json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
-                          const struct managed_volume *only)
+/* A dry run has not marked the disk, but the mark decides which space its replicas may claim. */
+static void assume_mark(struct plan_disk *disk, bool is_lost)
+{
+    disk->draining |= !is_lost;
+    disk->declared_lost |= is_lost;
+    disk->state = is_lost ? PLAN_DISK_LOST : disk->state;
+}
+
+/* If `only` is set, other volumes are ignored. With no disk, the work is done. */
+static json_t *describe(struct manager *m, const struct inventory_node *disk,
+                        const struct managed_volume *only, bool is_lost)
 {
     struct progress p = {.disk = disk, .volumes = json_array(), .is_emptied = !only};
     const struct managed_volume *v;
     move_survey_take(m, &p.survey);
+    if (p.is_emptied)
+        assume_mark(&p.survey.disks[disk->index], is_lost);
     for (uint32_t i = 0; disk && (v = managed_next(m, &i));)
         if (!only || v == only)
             add_volume(&p, v);
@@ -168,6 +170,11 @@ json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
                      disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
                      "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes",
                      p.volumes);
+}
+
+json_t *progress_describe(struct manager *m, const struct inventory_node *disk, bool is_lost)
+{
+    return describe(m, disk, NULL, is_lost);
 }
 
 bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,
@@ -284,7 +291,7 @@ static void start_move(struct operation *op)
         json_put_flag(changes, "locality", false);
     if (!request_check_stored(rq, managed_update_record(v, changes)))
         return;
-    json_t *reply = progress_describe(rq->manager, from, v), *warnings = json_array();
+    json_t *reply = describe(rq->manager, from, v, false), *warnings = json_array();
     if (ends_locality)
         json_array_append_new(
             warnings,
@@ -311,7 +318,7 @@ static void reply_move(struct operation *op)
         return;
     struct uuid from = group_move(&v->first).from;
     api_reply(op->rq, 200,
-              progress_describe(v->manager, inventory_find_node(v->manager->inventory, &from), v));
+              describe(v->manager, inventory_find_node(v->manager->inventory, &from), v, false));
 }
 
 void route_get_move(struct api_request *rq)
@@ -324,5 +331,5 @@ void route_cancel_move(struct api_request *rq)
 {
     struct managed_volume *v = request_volume(rq);
     if (v && request_check_stored(rq, managed_update_record(v, json_pack("{sn}", "move"))))
-        api_reply_when_durable(rq, 200, progress_describe(rq->manager, NULL, v));
+        api_reply_when_durable(rq, 200, describe(rq->manager, NULL, v, false));
 }

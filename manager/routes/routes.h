@@ -132,10 +132,8 @@ uint64_t rewrite_room_for_rollback(const struct managed_volume *v);
 
 /* ---- progress.c ---- */
 
-/* Describes how far the members have left a disk. If `only` is set, other volumes are ignored. With
- * no disk, the work is done. */
-json_t *progress_describe(struct manager *m, const struct inventory_node *disk,
-                          const struct managed_volume *only);
+/* Describes how far the members have left a disk, as if it were marked as lost or as draining. */
+json_t *progress_describe(struct manager *m, const struct inventory_node *disk, bool is_lost);
 /* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */
 bool progress_move_excludes(const struct managed_volume *v, const struct uuid *from,
                             unsigned n_copies);

@@ -490,7 +490,7 @@ static void write_both_volumes(void)
 }
 
 /* Each working disk has 22 MiB of own fragments and as many temporary ones, so no replica fits. */
-TEST(a_lost_disk_is_rebuilt_on_disks_that_temporary_fragments_have_filled)
+static uint64_t fill_disks_without_d2(void)
 {
     add_disk("h4", RIG_DISK_BYTES);
     add_disk("h5", RIG_DISK_BYTES);
@@ -502,6 +502,14 @@ TEST(a_lost_disk_is_rebuilt_on_disks_that_temporary_fragments_have_filled)
     power_off("d2");
     write_both_volumes();
     assert_true(position_on(db, "d2") && position_on(other, "d2") && position_on(other, "d4"));
+    return other;
+}
+
+TEST(a_lost_disk_is_rebuilt_on_disks_that_temporary_fragments_have_filled)
+{
+    uint64_t other = fill_disks_without_d2();
+    assert_int_equal(json_count(ask("POST /v1/disks/d2/lost {'dry_run':true}"), "volumes_blocked"),
+                     0);
     for (unsigned s = 0;; s++, pass_s(1)) {
         json_t *progress = ask("POST /v1/disks/d2/lost {}");
         assert_true(s < 200 && json_count(progress, "volumes_blocked") == 0);
