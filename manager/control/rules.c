@@ -51,6 +51,11 @@ bool rule_has_majority(const struct managed_group *g, uint32_t flags)
     return membership_has_quorum(&g->membership, count_voters(g, flags, NULL));
 }
 
+bool rule_has_vacant_position(const struct managed_group *g)
+{
+    return label_is_coded(&g->membership.label) && g->membership.n_voters < ERASURE_MEMBERS;
+}
+
 const struct managed_group *rule_find_stalled_further(const struct managed_volume *v)
 {
     const struct managed_group *g = v->first.next;
@@ -402,10 +407,11 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
 }
 
 /* The successor of a member on a silent disk has read all blocks, and knows whether it lacks
- * any. */
+ * any. While a position of a coded group is vacant (E15), no successor has done so. */
 bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk)
 {
-    bool may_be_there = inventory_listed_ns(disk) == 0, lacks_blocks = false;
+    bool may_be_there = inventory_listed_ns(disk) == 0;
+    bool lacks_blocks = rule_has_vacant_position(g);
     if (!group_is_wanted(g) || inventory_is_removed(disk))
         return false;
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {

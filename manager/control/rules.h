@@ -58,6 +58,8 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
 /* Returns true if the group has no majority, and the disk has or may have some of its data. That
  * includes an orphan, a quarantined member, and a volume that no disk has reported. */
 bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk);
+/* Returns true if a recovery or E15 has left a coded group with two voters. */
+bool rule_has_vacant_position(const struct managed_group *g);
 /* V7: returns true if the disk must stay in the cluster, because it has or may have a former member
  * whose blocks the group may still need, or a given-up member that is kept (M26). */
 bool rule_needs_former_disk(const struct managed_group *g, const struct inventory_node *disk);

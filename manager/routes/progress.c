@@ -29,7 +29,7 @@ struct volume_progress {
 static bool awaits_successor(const struct progress *p, const struct managed_group *g)
 {
     return p->is_emptied && p->survey.disks[p->disk->index].state == PLAN_DISK_LOST &&
-           label_is_coded(&g->membership.label) && g->membership.n_voters < ERASURE_MEMBERS;
+           rule_has_vacant_position(g);
 }
 
 /* A member that was voted out still counts, until a disk that works has dropped it. */

@@ -522,3 +522,34 @@ TEST(a_lost_disk_is_rebuilt_on_disks_that_temporary_fragments_have_filled)
     expect_data("db");
     expect_data("other");
 }
+
+static unsigned count_voters(uint64_t group)
+{
+    return group_peek(daemon_named(leader())->frontend->manager, group)->membership.n_voters;
+}
+
+/* E15. The maintenance keeps the position vacant. */
+TEST(a_voter_that_has_left_early_returns_with_half_of_the_last_pair)
+{
+    write_data(60 * SIM_MIB, 2 * BLOCK_SIZE);
+    write_until_logs_wrap("db");
+    pass_s(20);
+    fill_disks_without_d2();
+    connect_client("fe1", "db");
+    const char *damaged = position_on(db, "d1") == POSITION_PARITY ? "d3" : "d1";
+    corrupt(damaged, 60 * SIM_MIB + BLOCK_SIZE * (position_on(db, damaged) - POSITION_FIRST_BLOCK));
+    ask("POST /v1/disks/d2/lost {}");
+    for (unsigned s = 0; count_voters(db) == 3; s++, pass_s(1))
+        assert_true(s < 60);
+    ask("PATCH /v1/hosts/h4 {'maintenance':true,'force':true}");
+    ask("PATCH /v1/hosts/h5 {'maintenance':true,'force':true}");
+    pass_s(120);
+    assert_int_equal(count_voters(db), 2);
+    expect_refusal("DELETE /v1/disks/d2", "may have blocks of volume");
+    ask("DELETE /v1/disks/d2/lost");
+    start("d2");
+    pass_s(120);
+    assert_int_equal(figure("copies_up_to_date"), 3);
+    power_off("d1");
+    expect_data("db");
+}
