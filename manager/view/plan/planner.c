@@ -109,8 +109,9 @@ unsigned planner_lost_voters(const struct planner *p, const struct plan_group *g
 {
     unsigned mask = 0;
     for (unsigned i = 0; i < g->n_voters; i++) {
-        uint32_t disk = g->voter[i].disk;
-        mask |= (unsigned)(disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST) << i;
+        const struct plan_member *m = &g->voter[i];
+        bool is_given_up = m->disk == PLAN_NONE || p->in->disks[m->disk].declared_lost;
+        mask |= (unsigned)(is_given_up && m->state != PLAN_MEMBER_COMPLETE) << i;
     }
     return mask;
 }

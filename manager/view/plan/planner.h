@@ -143,7 +143,7 @@ uint32_t planner_source(const struct planner *p, const struct plan_group *g);
 uint32_t planner_drop_busy(const struct planner *p, uint32_t *disks, uint32_t n);
 /* Returns true if a majority of the voters is complete. */
 bool planner_has_majority(const struct plan_group *g);
-/* Returns a mask of the voters on disks that are lost or removed. */
+/* Returns a mask of the voters that do not work, and whose disks an operator has given up. */
 unsigned planner_lost_voters(const struct planner *p, const struct plan_group *g);
 /* E15: returns true if no voter of the coded group will ever need its temporary fragments. */
 bool planner_can_release(const struct planner *p, const struct plan_group *g);

@@ -64,6 +64,13 @@ TEST(only_a_lost_voter_leaves_to_release_temporary_fragments)
     m.groups[0].witness_bytes = m.groups[1].witness_bytes = GIB;
     model_set_state(&m, 0, PLAN_DISK_GONE);
     assert_false(model_step(&m));
+    model_set_state(&m, 0, PLAN_DISK_LOST); /* Its file system may merely be unmounted. */
+    assert_false(model_step(&m));
+    model_set_state(&m, 0, PLAN_DISK_UP);
+    m.disks[0].state = PLAN_DISK_LOST; /* The operator rebuilds a slow disk that still votes. */
+    m.disks[0].declared_lost = true;
+    m.groups[1].witness_bytes = MODEL_DISK_BYTES / 2;
+    assert_false(model_step(&m));
     model_set_state(&m, 0, PLAN_DISK_LOST);
     m.groups[0].witness_bytes = m.groups[1].witness_bytes = BLOCK_SIZE;
     assert_false(model_step(&m));
