@@ -5,6 +5,7 @@
 Sockets take the place of the devices that other tasks have left attached.
 """
 import os
+import socket
 import struct
 from pathlib import Path
 
@@ -172,6 +173,27 @@ def rollbacks(c, a, b, stranger):
     equal([s["name"] for s in c.json("snapshot", "list", volume)], ["pve-template"])
 
 
+def waiting_writes_of_a_container(c, a, b, stranger):
+    """Only a guest that has stopped loses its waiting writes when its disk is deleted."""
+    disk = a.alloc(145)
+    a.configure(145, disk, kind="lxc")
+    a.leave_attached(disk)
+    listing = f'[{{"volume": "{a.volume(disk)}", "state": "waiting"}}]'
+    Path(a.host.dir, "fault").write_text(
+        f"""case "$*" in
+        "attach --list"*) echo '{listing}'; exit;;
+        "detach --force"*) echo it is forced >&2; exit 1;;
+        detach*) echo it is in use >&2; exit 3;;
+        esac"""
+    )
+    with socket.socket(socket.AF_UNIX) as monitor:
+        monitor.bind("\0/var/lib/lxc/145/command")
+        a.call("free_image", disk, limits={"closing": 0}, fails="it is in use")
+    a.call("free_image", disk, fails="it is forced")
+    a.fault()
+    a.call("free_image", disk)
+
+
 def template_without_snapshot(c, a, b, stranger):
     """A template arrives in this state from a mirror or a backup."""
     disk = a.alloc(155)
@@ -285,6 +307,7 @@ def scenario(t):
         right_to_fence,
         third_host_of_a_migration,
         rollbacks,
+        waiting_writes_of_a_container,
         template_without_snapshot,
         interrupted_template,
         streams,

@@ -266,6 +266,12 @@ sub qemu_runs_here {
     return index(read_file("/proc/$pid/cmdline") // '', $file) >= 0;
 }
 
+# The monitor of a running container listens on this abstract socket.
+sub container_runs_here {
+    my ($id) = @_;
+    return index(read_file('/proc/net/unix') // '', " \@/var/lib/lxc/$id/command\n") >= 0;
+}
+
 sub other_hosts {
     my ($volume) = @_;
     my $hosts = $volume->{attached_hosts}
@@ -402,7 +408,7 @@ sub detach {
 # Returns true if a stopped guest has left writes in its device that wait, or that have failed.
 sub has_stuck_writes {
     my ($disk) = @_;
-    return 0 if any { qemu_runs_here($_->{id}) } guests_of($disk);
+    return 0 if any { qemu_runs_here($_->{id}) || container_runs_here($_->{id}) } guests_of($disk);
     return any { $_->{state} eq 'waiting' || $_->{lost_writes} }
         grep { $_->{volume} eq $disk->{volume} } attachments();
 }
