@@ -198,6 +198,9 @@ static int export_from_set(struct export_command *c)
     }
     if (write_image(c, &v, &why) < 0)
         return report_failure(&why);
+    /* An import cannot always tell it from the image, and a partition table depends on it. */
+    fprintf(stderr, "To import the image, give qbd volume import the option --sector-size %u\n",
+            label_sector_bytes(&v.group->membership->label));
     if (c->listed_bytes == 0) {
         fprintf(stderr, "%s is a complete image of %s: %s, with %s of data\n", c->image, c->name,
                 units_size(c->size_bytes).s, units_size(c->data_bytes).s);

@@ -30,6 +30,7 @@ def export(t, name, dirs, status=0, prefix=()):
     require(result.returncode == status, f"the export of {name} from {dirs} gives {result}")
     require(os.path.exists(image) == (status != 1), f"the image does not fit the status: {result}")
     require(not os.path.exists(image + ".partial"), "an unfinished image is left")
+    require(status == 1 or "--sector-size 4096" in result.stderr, f"no sector size: {result}")
     return result
 
 
