@@ -641,13 +641,16 @@ static bool needs_attention(const struct planner *p, const struct plan_group *g)
 }
 
 /* The catalog comes first, then degraded groups by their copies, then the operator's moves. A group
- * whose moves stall falls back, so that it cannot occupy a disk for ever. */
+ * whose moves stall falls back, so that it cannot occupy a disk for ever. The trash comes last,
+ * because it would take space that only a purge could give back to the other groups. */
 static uint64_t urgency_rank(const struct plan_group *g)
 {
     /* Two fragments of each stripe have as little redundancy as one copy. */
     unsigned copies = count_complete_copies(g, 0) - g->is_coded;
     if (g->is_catalog)
         return 0;
+    if (g->is_deleted)
+        return UINT32_MAX;
     return (is_degraded(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) +
            2u * g->memory.n_stalls;
 }

@@ -510,6 +510,16 @@ TEST(only_healing_that_then_fits_asks_for_a_purge)
     assert_false(asks_for_purge());
 }
 
+TEST(the_trash_heals_last)
+{
+    start(3, 0, 2);
+    m.disks[model_add_disk(&m, 3, PLAN_NONE)].shard->used_bytes = MODEL_DISK_BYTES - 30 * GIB;
+    model_set_state(&m, 0, PLAN_DISK_LOST);
+    m.groups[0].is_deleted = true;
+    model_step(&m);
+    assert_true(m.groups[0].n_learners == 0 && m.groups[1].n_learners == 1);
+}
+
 TEST(a_new_volume_avoids_a_dead_disk_without_replicas)
 {
     start(4, 0, 4);
