@@ -638,24 +638,45 @@ static const char *is_rebuilt(struct daemon *d)
     return NULL;
 }
 
+/* Deletes three volumes of the fullest disk, and returns another disk. If that one is lost, a
+ * volume that does not use the fullest disk can heal only with the space of the trash. */
+static struct daemon *fill_trash(struct managed *s, struct user_volume **volumes)
+{
+    const struct group *any = volumes[0]->group;
+    struct daemon *fullest = draw_sound_disk(s), *other;
+    for_each_daemon(d, s)
+        if (is_disk(d) && store_of(d, any) &&
+            room_in(store_of(d, any)).used_bytes > room_in(store_of(fullest, any)).used_bytes)
+            fullest = d;
+    for (unsigned n = 0; *volumes && n < 3; volumes++) {
+        if (!peek_member(fullest->machine, (*volumes)->group->id))
+            continue;
+        (*volumes)->trashed = true;
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64, (*volumes)->group->id);
+        n++;
+    }
+    while ((other = draw_sound_disk(s)) == fullest)
+        ;
+    return other;
+}
+
 static void play_tight_disks(struct managed *s)
 {
     struct user_volume *volumes[TIGHT_VOLUMES + 1] = {0};
     bool overwrites = s->tight == TIGHT_TEMPORARY_FRAGMENTS;
     operator_ask(s, json_pack("{ss ss}", "keep-trash", "1d", "rebalance", "off"),
                  "PATCH /v1/settings");
-    for (unsigned i = 0; i < (overwrites ? 8 : TIGHT_VOLUMES); i++)
+    /* Each open volume takes space. A full disk would purge the trash before healing asks for it.
+     */
+    bool has_trash = s->tight == TIGHT_TRASH;
+    for (unsigned i = 0; i < (overwrites ? 8 : has_trash ? 5 : TIGHT_VOLUMES); i++)
         if (!(volumes[i] = operator_create_now(s, FILLED_BLOCKS)) || !volumes[i]->group)
             managed_fail(s, "a volume cannot be created on empty disks");
     if (s->cluster->broken)
         return;
     write_until(s, volumes, overwrites ? 100 : 90);
 
-    struct daemon *d = draw_sound_disk(s);
-    for (unsigned i = 0; s->tight == TIGHT_TRASH && i < 3; i++) {
-        volumes[i]->trashed = true;
-        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64, volumes[i]->group->id);
-    }
+    struct daemon *d = has_trash ? fill_trash(s, volumes) : draw_sound_disk(s);
     set_maintenance(d, overwrites);
     afflict(d, LASTING_AWAY);
     if (overwrites) {
@@ -671,9 +692,10 @@ static void play_tight_disks(struct managed *s)
         add_disk_beside(d);
     }
     await(d, is_healed);
-    for (unsigned i = 0; s->tight == TIGHT_TRASH && i < 3; i++)
-        operator_ask(s, json_object(), "POST /v1/volumes/%" PRIu64 "/undelete",
-                     volumes[i]->group->id);
+    for (struct user_volume **v = volumes; *v; v++)
+        if ((*v)->trashed)
+            operator_ask(s, json_object(), "POST /v1/volumes/%" PRIu64 "/undelete",
+                         (*v)->group->id);
 }
 
 void lasting_play(struct managed *s)
