@@ -105,6 +105,11 @@ static uint64_t lacking_bytes(const struct inventory_member *m)
     return most - stored_bytes(m);
 }
 
+static uint64_t missing_write_room(const struct inventory_shard *shard)
+{
+    return shard->summary.flags & SHARD_FULL ? WRITE_ROOM_BYTES : 0;
+}
+
 static void add_gain(const struct need *need, const struct managed_volume *v, struct gain *sum)
 {
     for_each_group(g, v) {
@@ -113,8 +118,7 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
                 sum->bytes_of_other_shards += m->disk == need->disk ? inventory_member_bytes(m) : 0;
                 continue;
             }
-            sum->bytes += inventory_member_bytes(m) +
-                          (need->is_for_writes || need->healer ? 0 : lacking_bytes(m));
+            sum->bytes += inventory_member_bytes(m) + (need->is_for_writes ? 0 : lacking_bytes(m));
             sum->least_rows += least_rows(m);
             sum->most_rows += most_rows(m);
             sum->parts++;
@@ -163,7 +167,7 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
     list_for_each(l, &need.shard->members) {
         const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
         need.most_rows += most_rows(m);
-        need.lacking_bytes += need.is_for_writes || need.healer ? 0 : lacking_bytes(m);
+        need.lacking_bytes += need.is_for_writes ? 0 : lacking_bytes(m);
     }
     for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
         add_gain(&need, e->at[i], &sum);
@@ -244,7 +248,8 @@ static struct shortage find_for_healing(struct manager *m, const struct entries 
     const struct inventory_node *disk = m->inventory->disks.at[purge->disk];
     if (purge->shard >= disk->n_shards || !disk->shard[purge->shard].up)
         return (struct shortage){0};
-    struct need need = {disk, &disk->shard[purge->shard], .healer = m};
+    const struct inventory_shard *shard = &disk->shard[purge->shard];
+    struct need need = {disk, shard, .lacking_bytes = missing_write_room(shard), .healer = m};
     return (struct shortage){choose(e, need), disk, .stops_healing = true};
 }
 
@@ -291,9 +296,18 @@ static void count_member(const struct inventory_member *m, struct plan_disk *d)
     for (uint32_t i = 0; i < d->n_shards; i++) {
         bool is_own = m->shard == &m->disk->shard[i];
         *(is_own ? &d->shard[i].trash_bytes : &d->shard[i].others_trash_bytes) +=
-            inventory_member_bytes(m);
+            inventory_member_bytes(m) + (is_own ? lacking_bytes(m) : 0);
         d->shard[i].trash_regions += is_own ? (uint32_t)least_rows(m) : 0;
     }
+}
+
+/* As in choose(), members that are behind take the freed space before any new claim gets it. */
+static void subtract_lacking(const struct inventory_shard *shard, struct plan_shard *s)
+{
+    uint64_t lacking = missing_write_room(shard);
+    list_for_each(l, &shard->members)
+        lacking += lacking_bytes(container_of(l, struct inventory_member, shard_link));
+    s->trash_bytes = minus_u64(s->trash_bytes, lacking);
 }
 
 void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
@@ -306,6 +320,10 @@ void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
             for (const struct inventory_member *each = group_members(g); each; each = each->next)
                 count_member(each, &disks[each->disk->index]);
     }
+    for (uint32_t i = 0; i < m->inventory->disks.n; i++)
+        for (uint32_t k = 0; k < disks[i].n_shards; k++)
+            if (disks[i].shard[k].trash_bytes > 0)
+                subtract_lacking(&m->inventory->disks.at[i]->shard[k], &disks[i].shard[k]);
 }
 
 /* ---- snapshots ---- */

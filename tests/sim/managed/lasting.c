@@ -10,12 +10,10 @@
 #define FOREVER_NS (NS_PER_S * 86400)
 #define HEALING_NS (900 * NS_PER_S)
 #define ROUNDS 2u
-#define HEALING_PERCENT                                                      \
-    90u /* The limit of docs/guide/space.md for a group that has redundancy. \
-         */
-#define SLACK_BYTES                                                                              \
-    SIM_MIB                 /* For maps, and for the space that the store sets aside for writes. \
-                             */
+#define HEALING_PERCENT 90u /* The limit in docs/guide/space.md for a group with redundancy. */
+#define SLACK_BYTES SIM_MIB /* For maps, and for the space that is set aside for writes. */
+/* A full store needs this much before it takes writes again. */
+#define WRITE_ROOM_BYTES (2ull * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
 #define RESTLESS_SLOTS 200u /* Filling a volume takes half as many entries. */
 
 static const struct {
@@ -204,14 +202,18 @@ static bool voter_works(struct managed *s, const struct group *g, unsigned voter
            (g == checker_catalog(s) || !store_is_full(store_of(d, g)));
 }
 
+static uint64_t bytes_on(const struct daemon *d, const struct group *g)
+{
+    return store_used_bytes(store_of(d, g), peek_key(d->machine, g->id)) +
+           store_snapshot_bytes(store_of(d, g), peek_key(d->machine, g->id));
+}
+
 static uint64_t bytes_of(struct managed *s, const struct group *g)
 {
     uint64_t most = 0;
     for_each_daemon(d, s)
         if (is_disk(d) && store_of(d, g) && peek_member(d->machine, g->id))
-            most = max_u64(most,
-                           store_used_bytes(store_of(d, g), peek_key(d->machine, g->id)) +
-                               store_snapshot_bytes(store_of(d, g), peek_key(d->machine, g->id)));
+            most = max_u64(most, bytes_on(d, g));
     return most;
 }
 
@@ -239,13 +241,26 @@ static bool lacks_redundancy(struct managed *s, const struct group *g, unsigned 
     return g->membership.n_voters == 3 && (!own || kinds[own->lasting].state);
 }
 
+/* Returns the trash that is left when the disk has caught up with all groups except `healing`, and
+ * has room for writes. */
+static uint64_t spare_trash_bytes(const struct daemon *d, const struct group *healing)
+{
+    uint64_t lacking = store_is_full(store_of(d, healing)) ? WRITE_ROOM_BYTES : 0;
+    for (const struct group *g = d->sim->groups; g; g = g->next)
+        for (unsigned i = 0; g != healing && !is_deleted(g) && i < g->membership.n_voters; i++)
+            if (daemon_of_member(d->sim, &g->membership.voter[i]) == d &&
+                !member_is_witness(&g->membership.voter[i]) && peek_member(d->machine, g->id))
+                lacking += bytes_of(d->sim, g) - bytes_on(d, g);
+    return minus_u64(trash_bytes_on(d), lacking);
+}
+
 /* The checker's own sum. A learner's data is part of what has to fit. */
 static bool data_fits(const struct daemon *d, const struct group *g, unsigned voter)
 {
     const struct store *store = store_of(d, g);
     struct room r = room_in(store);
     bool is_witness = member_is_witness(&g->membership.voter[voter]);
-    uint64_t freed = is_deleted(g) ? 0 : trash_bytes_on(d);
+    uint64_t freed = is_deleted(g) ? 0 : spare_trash_bytes(d, g);
     if (peek_member(d->machine, g->id))
         freed += store_used_bytes(store, peek_key(d->machine, g->id));
     if (store_is_full(store) && freed == 0)

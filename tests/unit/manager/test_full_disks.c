@@ -49,6 +49,19 @@ TEST(a_disk_that_would_stay_full_purges_nothing)
     expect_purges(0);
 }
 
+/* The copy of db that is behind would take the freed space. */
+TEST(healing_that_would_still_fail_purges_nothing)
+{
+    put_in_trash("a", 4 * SIM_MIB);
+    fill_file_system("d3");
+    assert_int_equal(write_mibs(36), 36);
+    expect_problem("disk_full", "d3", "The trash holds");
+    ask("POST /v1/volumes {'name':'new','size_bytes':4096}");
+    pass_s(70);
+    expect_purges(0);
+    expect_problem("no_placement", "d3", "");
+}
+
 TEST(only_the_entry_that_helps_is_purged)
 {
     put_in_trash("small", BLOCK_SIZE);
