@@ -74,7 +74,7 @@ ROUTES = [
     (OPERATORS, "POST", "catalog upgrade token-check"),
     (OPERATORS, "POST DELETE", "V/move disks/{}/drain disks/{}/lost hosts/{}/restart"),
     (OPERATORS, "PUT", "V/schedule"),
-    (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{}"),
+    (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{} sites/{}"),
     (OPERATORS, "DELETE", "disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
     (READERS, "GET", "sites mirrors"),
     (OPERATORS, "POST", "sites mirrors mirrors/demote mirrors/promote run-steps"),
