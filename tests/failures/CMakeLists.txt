@@ -10,7 +10,7 @@ add_executable(qbd-conditions conditions.c conditions_main.c conditions_steps.c)
 target_link_libraries(qbd-conditions PRIVATE command_table)
 target_compile_definitions(qbd-conditions PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 add_test(NAME failures/conditions COMMAND qbd-conditions)
-add_test(NAME failures/sample COMMAND qbd-failures --every 3)
+add_test(NAME failures/sample COMMAND qbd-failures --every 6)
 add_test(NAME failures/all COMMAND qbd-failures)
 set_tests_properties(failures/sample failures/all failures/conditions
   PROPERTIES LABELS failures TIMEOUT 7200)
