@@ -311,7 +311,7 @@ static void warn_of_referrers(const struct referrers *r, const char *fate, json_
                                            r->volume));
 }
 
-/* The other site knows a deleted volume that returns only by its former name. */
+/* The other site still uses the former name, so a volume that returns under a new name leaves. */
 static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings)
 {
     const json_t *record = mirror_of(op->volume);
