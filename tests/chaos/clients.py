@@ -5,6 +5,7 @@ It is the volume's only writer, and has one request in flight. Like qemu, it rep
 it succeeds. It changes to another host if its connection fails or stays silent.
 """
 import errno
+import itertools
 import random
 import struct
 import time
@@ -62,8 +63,10 @@ class Client:
     pause_s = 0.25
     zeroed_fraction = 0.1
 
-    def __init__(self, lab, volume, seed):
+    def __init__(self, lab, volume, seed, part_offsets=()):
+        """`part_offsets` has an offset in each part of a volume that has several parts."""
         self.lab, self.volume, self.n_blocks = lab, volume, self.size_bytes // BLOCK
+        self.part_offsets = itertools.cycle(part_offsets)
         self.random = random.Random(f"{seed} {volume}")
         self.host, self.connection = self.choose_host(None), None
         self.versions = [0] * self.n_blocks  # The version 0 is all zeroes.
@@ -165,6 +168,9 @@ class Client:
             self.write(blocks, 0 if is_zero else self.acked + 1)
             recent, _ = self.random.choice(self.writes[-10:])
             self.verify(self.random.choice((recent, self.draw_blocks())))
+            # Otherwise the watcher would take an outage of an unused part for a false alarm.
+            for offset in itertools.islice(self.part_offsets, 2):
+                self.request(Connection.read, offset, BLOCK)
             time.sleep(self.pause_s)
         for first in range(0, self.n_blocks, 256):
             self.verify(range(first, first + 256))

@@ -22,10 +22,12 @@ from clients import Client, IdleClient
 from faults import FAULTS
 from hosts import make_switch
 from lab import FORMAT, Lab, ended, enter_sandbox, note
+from qbdtest import MIB
 from soak import Usage, bulk_client
 from watcher import Watcher
 
 BUSY_VOLUMES = 4
+GIB = 1024 * MIB
 THREE_COPIES, TWO_COPIES, CODED = "--replicas=3", "--replicas=2", "--erasure=2+1"
 # The volumes take these layouts in turn. The first and the third volume are wide.
 LAYOUTS = {
@@ -33,7 +35,6 @@ LAYOUTS = {
     "coded": (CODED,),
     "mixed": (CODED, THREE_COPIES, TWO_COPIES, CODED),
 }
-GIB = 1024 * qbdtest.MIB
 
 
 def draw_faults(lab, hosts, rng):
@@ -121,11 +122,12 @@ def kinds_of_clients():
 
 
 def add_volume(lab, volume, kind, layout):
-    # Only a volume above 1 GiB has several parts. Its first MiBs are striped over a row of them.
+    # Only a volume above 1 GiB has several parts. It is striped over two rows of eight parts.
     is_wide = kind is Client and len(lab.clients) % 2 == 0
     size = "1025M" if is_wide else kind.size_bytes
     lab.desk.insist("volume", "create", volume, size, layout, unless="already")
-    lab.clients.append(kind(lab, volume, options.seed))
+    part_offsets = [mib * MIB for mib in (*range(8), *range(1016, 1024)) if is_wide]
+    lab.clients.append(kind(lab, volume, options.seed, part_offsets))
 
 
 def play(lab):
