@@ -47,7 +47,8 @@ static int check_rules(struct volume *v, struct why *buffer, const char **why)
     error = rules_check(from, v->lead->snapshot_table.copy, &c->command, why);
     if (!error && !v->change.is_own &&
         (c->command.table_change.verb == TABLE_SNAPSHOT ||
-         rules_starts_rollback(&from->label, &c->command.membership.label)))
+         rules_starts_rollback(&from->label, &c->command.membership.label) ||
+         c->command.membership.size_blocks < from->size_blocks))
         error = open_all_groups(v, why);
     if (!error)
         rules_complete(from, &c->command);

@@ -54,14 +54,19 @@ static bool is_sent(void *request)
 }
 
 /* Returns when the command is on its way from m1 to fe1. */
-static struct api_request *begin(const char *method, const char *rest)
+static struct api_request *submit(const char *method, const char *rest)
 {
     static bool done;
-    write_each_mib();
     struct api_request *rq = parse_request(about_db(method, rest), &done);
     router_submit(daemon_named("m1")->frontend->manager, rq);
     assert_true(sim_run_until(cluster->world, is_sent, rq, 5 * NS_PER_S));
     return rq;
+}
+
+static struct api_request *begin(const char *method, const char *rest)
+{
+    write_each_mib();
+    return submit(method, rest);
 }
 
 /* ---- delayed commands ---- */
@@ -173,6 +178,22 @@ TEST(a_refused_shrink_destroys_nothing)
     pass_s(5);
     assert_string_equal(code_of(ask_manager("m1", about_db("PATCH", SHRINK))), "refused");
     start("d4 d5");
+    pass_s(10);
+    expect_data_up_to(8);
+}
+
+/* W10: a former holder whose clock has stopped could still write to a part that is not opened. */
+TEST(a_shrink_first_opens_each_part)
+{
+    spread_db();
+    write_each_mib();
+    power_off("fe1 fe2 fe3");
+    start("fe1");
+    pass_s(5);
+    submit("PATCH", SHRINK);
+    power_off("d4 d5");
+    pass_s(20);
+    start("d4 d5 fe2");
     pass_s(10);
     expect_data_up_to(8);
 }
