@@ -422,8 +422,9 @@ static void clean_up_volume(struct managed *s, const struct group *g)
         !EXEMPT(operator_decides, is_undecidable(s, g)))
         return;
     checker_volume_of(s, g)->n_deletes++;
-    if (label->attached_to[0])
-        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force", g->id);
+    for (struct host_token t = {0}; label_next_attachment(label, &t);)
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force&host=%s", g->id,
+                     t.host);
     if (!operator_ask(s, NULL, "DELETE /v1/orphans/%" PRIu64, g->id))
         operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "?now&force", g->id);
 }
