@@ -27,13 +27,17 @@ static bool is_dead(const struct planner *p, const struct plan_member *m)
            (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
-static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
-                            const struct plan_member *m)
+static bool is_losing_disk(const struct planner *p, const struct plan_member *m)
 {
     const struct plan_disk *d = &p->in->disks[m->disk];
     bool is_unusable = m->state == PLAN_MEMBER_CUT_OFF || d->condition == PLAN_DISK_FAILING;
-    return d->draining || !place_suits_member(p, g, m->disk, m->is_witness) ||
-           (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+    return d->draining || (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+}
+
+static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
+                            const struct plan_member *m)
+{
+    return is_losing_disk(p, m) || !place_suits_member(p, g, m->disk, m->is_witness);
 }
 
 /* T7: with a full witness, the volume takes no writes until it has its second copy again. The copy
@@ -425,7 +429,8 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
 {
     const struct plan_member *m = &g->voter[voter];
     bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
-    bool is_optional = !has_failed && step->reason != PLAN_HEAL && !must_leave_disk(p, g, m);
+    /* A move to another class puts no data at risk while it waits, so it purges no trash. */
+    bool is_optional = !has_failed && step->reason != PLAN_HEAL && !is_losing_disk(p, m);
     enum space_claim claim = claim_of_successor(p, g, voter);
     struct search s = place_successor(g, voter, SPACE_FOR_HEALING);
     step->position = m->position;

@@ -501,6 +501,14 @@ TEST(only_healing_that_then_fits_asks_for_a_purge)
     m.groups->has_move = m.groups->volume_has_move = true;
     m.groups->move_to = PLAN_NONE;
     assert_false(asks_for_purge());
+    m.groups->has_move = m.groups->volume_has_move = false;
+    m.groups->class_id = plan_class_id("ssd");
+    for (unsigned i = 1; i < 4; i++)
+        m.disks[i].class_id = m.groups->class_id;
+    assert_false(asks_for_purge());
+    m.disks[0].draining = true;
+    assert_true(asks_for_purge());
+    m.disks[0].draining = false;
     model_set_state(&m, 0, PLAN_DISK_LOST);
     assert_true(asks_for_purge());
     m.groups->is_deleted = true;
