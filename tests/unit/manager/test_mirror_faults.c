@@ -1,0 +1,249 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A mirror with failing links and disks (docs/internals/mirror.md). */
+#include <stdlib.h>
+
+#include "base/api/join_token.h"
+#include "base/api/mirror_batch.h"
+#include "base/util/must.h"
+#include "tests/lib/manager/mirror_steps.h"
+
+EACH_TEST(WITH(mirror_setup, mirror_teardown));
+
+static void delay_at_the_primary(const char *step)
+{
+    rig_select(A);
+    pass_s(2);
+}
+
+/* Advice: mirror_behind */
+TEST(both_sites_warn_when_the_link_is_down_and_the_primary_frees_its_snapshots)
+{
+    write_both(A, 1);
+    die_at(B, "write", "db");
+    run_faults.is_link_down = true;
+    assert_false(run_at(B));
+    expect_words(json_text(expect_problem("mirror_behind", "db", ""), "message"),
+                 "connection is lost");
+    rig_select(A);
+    disconnect_client();
+    expect_words(json_text(expect_problem("mirror_behind", "db", ""), "message"), "does not fetch");
+    pass_s(3600);
+    assert_int_equal(json_array_size(snapshots_named(A, "db", "mirror-")), 0);
+    run_faults.before = delay_at_the_primary;
+    catch_up(B);
+    assert_int_equal(run_result.n_compared, 2);
+    expect_healthy();
+}
+
+static void report_new_manager(const char *step, char **reply, size_t *bytes)
+{
+    struct join_token token = {
+        .cluster = {{1}}, .n_managers = 1, .manager = {"192.0.2.2:1"}, .n_keys = 1};
+    char text[JOIN_TOKEN_TEXT_MAX];
+    json_t *json = json_loadb(*reply, *bytes, 0, NULL);
+    join_token_format(&token, text);
+    json_put_text(json, "managers", text);
+    *reply = json_dumps(json, 0);
+    *bytes = strlen(*reply);
+}
+
+TEST(a_primary_learns_the_managers_of_a_secondary_that_keeps_calling)
+{
+    for (unsigned i = 0; i < 2; i++) /* The first run has begun with the default interval. */
+        must_run_at(A);
+    catch_up(B);
+    run_faults.edit_reply = report_new_manager;
+    must_run_at(A);
+    expect_words(json_dumps(ask("GET /v1/sites"), 0), "192.0.2.2:1");
+    assert_in_range(json_count(mirror_at(A), "lag_seconds"), 0, 20);
+}
+
+static void fail_to_reach_secondary(void)
+{
+    run_faults.is_link_down = true;
+    assert_false(run_at(A));
+}
+
+/* Advice: mirror_no_way_back */
+TEST(a_primary_warns_if_it_could_not_follow_after_a_switch)
+{
+    struct join_token token = {
+        .cluster = {{1}}, .n_managers = 1, .manager = {"192.0.2.2:1"}, .n_keys = 1};
+    char text[JOIN_TOKEN_TEXT_MAX];
+    join_token_format(&token, text);
+    for (unsigned i = 0; i < 3; i++) /* The link is down in both directions. */
+        fail_to_reach_secondary();
+    assert_true(json_is_null(json_object_get(mirror_at(A), "way_back_error")));
+    for (unsigned has_token = 2; has_token-- > 0;) {
+        catch_up(B);
+        if (has_token) {
+            fail_to_reach_secondary();
+            fail_to_reach_secondary();
+        } else {
+            assert_null(refusal_of(A, "DELETE /v1/sites/b"));
+        }
+        expect_words(
+            json_text(expect_problem("mirror_no_way_back", "db", "qbd site add"), "message"),
+            has_token ? "connection is lost" : "no token");
+        ask("POST /v1/sites {'name':'b','token':'%s','addresses':['x:1','y:1']}", text);
+        must_run_at(A);
+        expect_healthy();
+    }
+    static const char *const invalid[] = {"'x:1'", "[1]",         "['']",
+                                          "['x']", "['x:1,y:1']", "['a:1','b:1','c:1','d:1']"};
+    for (size_t i = 0; i < ARRAY_LEN(invalid); i++)
+        expect_words(refusal_of(A, "PATCH /v1/sites/b {'addresses':%s}", invalid[i]), "HOST:PORT");
+}
+
+static void fill_secondary(double percent)
+{
+    rig_select(B);
+    ask("POST /v1/volumes {'name':'ballast','size_bytes':67108864}");
+    connect_client("fe1", "ballast");
+    for (uint64_t at = 0;
+         json_number_value(json_object_get(ask("GET /v1/disks/d1"), "fill_percent")) < percent;
+         at += SIM_MIB, pass_s(2))
+        assert_int_equal(write_bytes(at, SIM_MIB), 0);
+}
+
+static void set_history(unsigned keep)
+{
+    uint64_t id = volume_id(B, "db");
+    ask("PUT " VOLUME "/schedule?name=history {'every':'1h','keep':%u,'volume_ids':['%" PRIu64
+        "','%" PRIu64 "']}",
+        id, keep, id, volume_id(B, "wal"));
+    pass_s(5);
+}
+
+static size_t count_history(void)
+{
+    return json_array_size(snapshots_named(B, "wal", "auto-"));
+}
+
+TEST(the_history_expires_during_a_round_that_lacks_space)
+{
+    int64_t hours = 0;
+    while (count_history() < 5)
+        set_clock_ahead(B, ++hours * 3600);
+    set_history(4);
+    assert_int_equal(count_history(), 4);
+    write_both(A, 1);
+    die_at(B, "commit", "db");
+    set_clock_ahead(B, ++hours * 3600);
+    assert_int_equal(count_history(), 4);
+    set_history(3);
+    assert_int_equal(count_history(), 3);
+    fill_secondary(86);
+    for (size_t n = 3; n-- > 0;) { /* A jump of the clock counts as one run. */
+        set_clock_ahead(B, (hours += 100) * 3600);
+        assert_int_equal(count_history(), n);
+    }
+    disconnect_client();
+    ask("DELETE " VOLUME, volume_id(B, "ballast"));
+    pass_s(20);
+    catch_up(B);
+    pass_s(5);
+    assert_int_equal(count_history(), 1);
+    expect_consistent_snapshots(B);
+}
+
+TEST(rounds_stop_before_they_fill_the_secondary)
+{
+    fill_secondary(86);
+    write_both(A, 1);
+    assert_false(run_at(B));
+    expect_words(json_text(mirror_at(A), "error"), "85 % full");
+    force_promotion(B);
+}
+
+static void send_wrong_block(const char *step, char **reply, size_t *bytes)
+{
+    static uint8_t buffer[BATCH_BUFFER_BYTES] = {0xff, 0xff};
+    if (strcmp(step, "blocks") == 0)
+        *reply = mirror_batch_encode(buffer, 1, "", bytes);
+}
+
+static void await_repair(void)
+{
+    for (unsigned day = 0; json_array_size(events("mirror_differs")) == 0; day++) {
+        assert_true(day < 33);
+        set_clock_ahead(B, (int64_t)day * 86400);
+        ask("POST /v1/mirrors {" LIST ",'from':'a','every_seconds':86400}");
+        must_run_at(B);
+    }
+    ask("POST /v1/mirrors {" LIST ",'from':'a','every_seconds':5}");
+    catch_up(B);
+}
+
+TEST(a_silent_difference_is_repaired_within_thirty_days)
+{
+    write_cell(A, 1, 5);
+    run_faults.edit_reply = send_wrong_block;
+    must_run_at(B);
+    await_repair();
+    assert_int_equal(run_result.n_blocks, 1);
+}
+
+TEST(a_block_that_the_secondary_has_lost_is_fetched_again)
+{
+    uint8_t block[BLOCK_SIZE];
+    rig_select(A);
+    connect_client("fe1", "db");
+    write_data(BLOCK_SIZE, BLOCK_SIZE);
+    catch_up(B);
+    rig_select(A);
+    connect_client("fe1", "db");
+    rig_select(B);
+    corrupt("d1 d2 d3", BLOCK_SIZE);
+    await_repair();
+    force_promotion(B);
+    connect_client("fe1", "db");
+    assert_int_equal(transfer(NBD_CMD_READ, BLOCK_SIZE, block, BLOCK_SIZE, 60), 0);
+}
+
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+/* A part of db continues from a disk that has missed the last round. */
+static void recover_from_stale_disk(unsigned site, unsigned part)
+{
+    struct msg m = {.type = MSG_RECOVER,
+                    .group = volume_id(site, "db") + part,
+                    .ballot.proposer = {{1}},
+                    .u.recover.recoveries = 1};
+    pass_s(5);
+    power_off("d3");
+    for (unsigned cell = 0; cell < CELLS; cell++)
+        write_cell(A, 0, cell);
+    catch_up(B);
+    rig_select(site);
+    disconnect_client();
+    power_off("d1 d2 fe1 fe2 fe3");
+    start("d3");
+    pass_s(5);
+    rpc_call(rig_rpc(), &daemon_named("d3")->node.identity, &m, NS_PER_S, ignore_reply, NULL);
+    pass_s(5);
+    start("d1 d2 fe1 fe2 fe3");
+    pass_s(20);
+    ask("DELETE /v1/orphans/%s", json_text(json_array_get(ask("GET /v1/orphans"), 0), "id"));
+    pass_s(40);
+}
+
+TEST(the_secondary_keeps_the_writes_that_a_recovered_primary_has_lost)
+{
+    recover_from_stale_disk(A, 1);
+    struct image complete = last_written[A];
+    last_written[A] = read_image(A, "");
+    assert_memory_not_equal(&complete, &last_written[A], sizeof complete);
+    catch_up(B);
+    expect_diverged(B, complete);
+}
+
+TEST(a_recovered_secondary_catches_up)
+{
+    for (unsigned part = 2; part-- > 0;) {
+        recover_from_stale_disk(B, part);
+        catch_up(B);
+    }
+}
