@@ -9,7 +9,7 @@ command makes a new attachment, unless the old device is still open. With *--for
 unit, it fails instead, so that a boot never takes a volume back. An attachment that this host
 already has needs no manager.
 
-*--beside* lets two hosts write during a live migration, and needs format level 2. *--force* fences
+*--beside* lets two hosts write during a live migration. *--force* fences
 all other hosts. If this host has a valid exclusive attachment, its users continue. While two hosts
 have an exclusive volume, attaching it again needs one of these options.
 

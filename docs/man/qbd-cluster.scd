@@ -4,14 +4,14 @@
 certificates, format its disks, and enable and start its systemd units. If one of them is
 interrupted, run it again with the same arguments.
 
-Each _DIR_ is an empty or new directory on a file system of its own, such as ext4 or XFS. A cluster
+Each _DRIVE_ is an empty drive, or an empty or new directory on a file system of its own. A cluster
 needs three hosts with disks to replicate its volumes. Each of these *storage hosts* runs a front
 end, and a replica for each disk. The first three also run a manager.
 
 The third host can be a small machine that joins with *--witness*. Its disks, including later ones,
 take only the catalog and the witnesses of volumes with two replicas. See _guide/witness.md_.
 
-A host that joins without a directory is a *client host*. It can attach volumes and see the status,
+A host that joins without a drive is a *client host*. It can attach volumes and see the status,
 but it cannot change the cluster.
 
 A reinstalled host keeps its name with a token from *token --name*. *reconnect* finds the cluster

@@ -1,6 +1,6 @@
 # DESCRIPTION
 
-The checks cover the kernel, io_uring, the modules nbd and tls, the memory, the resource limits, the
+The checks cover the kernel, io_uring, the module nbd, the memory, the resource limits, the
 clock, the certificates and the installed programs. On each disk, the command tries the operations
 of a replica on a temporary file that has no name. It also reports whether the disks and the
 host's keys are on LUKS.
