@@ -86,7 +86,8 @@ unit_tests(manager attachments coded_volumes locality steps USES cluster_rig)
 unit_tests(manager given_up tokens USES cluster_rig)
 unit_tests(manager mirror mirror_faults mirror_lists mirror_orders USES mirror_rig)
 set_tests_properties(unit/manager/test_mirror unit/manager/test_mirror_faults
-  unit/manager/test_mirror_lists unit/manager/test_mirror_orders PROPERTIES TIMEOUT ${long_timeout_s})
+  unit/manager/test_mirror_lists unit/manager/test_mirror_orders
+  PROPERTIES TIMEOUT ${long_timeout_s})
 unit_tests(manager site together turns USES cluster_rig)
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager claims rehearsals USES cluster_rig)
