@@ -63,6 +63,7 @@ pkg_check_modules(OPENSSL REQUIRED IMPORTED_TARGET openssl>=3.0)
 pkg_check_modules(JANSSON REQUIRED IMPORTED_TARGET jansson)
 pkg_check_modules(CMOCKA IMPORTED_TARGET cmocka)
 pkg_check_modules(LIBNBD IMPORTED_TARGET libnbd)
+pkg_check_modules(FUSE IMPORTED_TARGET fuse3)
 
 enable_testing()
 

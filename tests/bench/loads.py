@@ -5,6 +5,7 @@ import dataclasses
 import json
 import math
 import resource
+import subprocess
 import time
 from pathlib import Path
 from statistics import mean
@@ -19,15 +20,38 @@ WRITER = Job("randwrite", "4k", 1)
 STREAM = Job("write", "1M", 32, "stream")
 
 
-def fio(system, common, jobs):
-    """Runs the jobs at the same time. Returns fio's figures for each job."""
+def divide(a, b):
+    return a / b if b else math.nan
+
+
+def run_until(argv, folder, is_over):
+    """fio ends when its trigger file appears. A signal might arrive before it can handle it."""
+    trigger = Path(folder, "trigger")
+    trigger.unlink(missing_ok=True)
+    argv = [*argv, f"--trigger-file={trigger}", f"--aux-path={folder}"]
+    with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
+        while process.poll() is None and not is_over():
+            pass
+        trigger.touch()
+    if process.returncode:
+        raise SystemExit(f"{' '.join(argv):.500}: exit status {process.returncode}")
+
+
+def fio(system, common, jobs, until=None):
+    """Runs the jobs at the same time. Returns fio's figures for each job.
+
+    The jobs end early if until() returns true. That function must pause.
+    """
     report = Path(system.run_dir, "fio.json")
-    argv = ["fio", "--thread", "--output-format=json", f"--output={report}"]
+    argv = [*system.client_prefix, "fio", "--thread", "--output-format=json", f"--output={report}"]
     argv += [f"--{key}={value}" for key, value in common.items()]
     for job in jobs:
         argv += ["--name=job", "--new_group", "--group_reporting"]
         argv += [f"--{key}={value}" for key, value in job.items()]
-    call(*argv)
+    if until:
+        run_until(argv, system.run_dir, until)
+    else:
+        call(*argv)
     text = report.read_text()  # The engines write their messages before the report.
     results = json.loads(text[text.index("{") :])["jobs"]
     return [result[job["rw"].removeprefix("rand")] for job, result in zip(jobs, results)]
@@ -70,3 +94,14 @@ class Line:
     def value(self, name):
         """A median would hide the rounds in which a system stalls."""
         return mean(self.rounds.get(name, [math.nan]))
+
+
+@dataclasses.dataclass
+class Aim:
+    title: str
+    figure: float
+    least: float = -math.inf
+    most: float = math.inf
+
+    def is_met(self):
+        return self.least <= self.figure <= self.most

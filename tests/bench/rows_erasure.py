@@ -79,7 +79,7 @@ def erasure(run, stack):
 def erasure_space(run, stack):
     """The figures include the maps and the catalog, but not the WAL."""
     qbd, samples = prepare(run, stack, "coded"), []
-    length_s = 1 if run.args.smoke else 200 * run.args.seconds
+    length_s = 1 if run.args.smoke else 600
 
     def ratio():
         disks = json.loads(qbd.qbd("disk", "list", "--json"))

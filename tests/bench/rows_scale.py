@@ -5,19 +5,15 @@ import ctypes
 import json
 import os
 import signal
-import sys
 import time
 from pathlib import Path
 
+import qbdtest
+import wire
 from loads import FIGURES, Line, fio, seconds
+from qbdtest import require, wait_until
+from sessions import Browser, add_user
 from systems import MIB, call, temporary_dir
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib/cluster"))
-
-import qbdtest  # noqa: E402
-import wire  # noqa: E402
-from qbdtest import require, wait_until  # noqa: E402
-from sessions import Browser, add_user  # noqa: E402
 
 DISKS = 12
 DISK_MIB_PER_S = 4
@@ -31,7 +27,7 @@ def figure(title, *values):
 def start_cluster(run, stack, n_disks, *options, parent=None):
     qbdtest.QBD = f"{run.args.bin}/qbd"
     c = qbdtest.Cluster(temporary_dir(stack, parent or run.args.dir))
-    c.run_dir = c.dir
+    c.run_dir, c.client_prefix = c.dir, ()
     stack.callback(c.end)
     c.small("--replicas", n_disks, *options)
     c.set("rebalance", "off")

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The storage systems that tests/bench/compare measures. None of them needs root.
+"""The storage systems that tests/bench/compare measures.
 
-Each takes an ExitStack, and registers its cleanup there.
+Each takes an ExitStack, and registers its cleanup there. The hosts of a cluster share this
+machine's network and disk, unless `hosts` gives a modelled machine and a drive for each.
 """
+import collections
 import json
 import os
 import re
@@ -12,6 +14,7 @@ import subprocess
 import tempfile
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import nbd
@@ -51,10 +54,20 @@ def sparse_file(path, size_mib):
         f.truncate(size_mib * MIB)
 
 
+class Loopback:
+    """A host in this machine's own network."""
+
+    prefix = ()
+
+    def __init__(self):
+        self.address = loopback_address()
+
+
 class System:
     """create(name, size_mib) makes a volume, and returns the options with which fio reaches it."""
 
     depth_max = 1024  # The system handles this many requests of a connection at a time.
+    client_prefix = ()  # This command runs fio on the client's machine.
 
     def __init__(self, stack, parent):
         self.stack, self.dir = stack, temporary_dir(stack, parent)
@@ -93,13 +106,17 @@ class System:
 class Qbd(System):
     """Three hosts with one disk each. The volumes are attached as sockets on the first host."""
 
-    def __init__(self, stack, parent, bin_dir, disk_options):
+    def __init__(self, stack, parent, bin_dir, disk_options, hosts=None):
         super().__init__(stack, parent)
         self.program, self.connections, self.daemons = f"{bin_dir}/qbd", {}, {}
-        for host in "host1", "host2", "host3":
+        self.disk_options, self.machines = disk_options, collections.defaultdict(Loopback)
+        for i, host in enumerate(("host1", "host2", "host3")):
+            self.machines[host], disk = (
+                hosts[i] if hosts else (Loopback(), f"{self.dir}/{host}-disk")
+            )
             verb = ["join", self.qbd("cluster", "token")] if self.disks else ["init"]
-            self.disks.append(f"{self.dir}/{host}-disk")
-            self.add_host(host, *verb, *disk_options, self.disks[-1])
+            self.disks.append(disk)
+            self.add_host(host, *verb, *disk_options, disk)
 
     def add_host(self, host, *command):
         run = Path(self.dir, host, "run")
@@ -108,15 +125,31 @@ class Qbd(System):
         stop = [self.program, "cluster", "stop", "--root", run.parent]
         self.stack.callback(subprocess.run, stop, capture_output=True)
         self.stack.callback(self.connections.clear)
-        options = "--no-systemd", "--fixed-address", "--address", loopback_address()
+        options = "--no-systemd", "--fixed-address", "--address", self.machines[host].address
         self.qbd("cluster", *command, *options, "--name", host, host=host)
-        for path in run.glob("*.pid"):
+        self.note_new_daemons(host)
+
+    def note_new_daemons(self, host):
+        """Returns their names."""
+        paths = [p for p in Path(self.dir, host, "run").glob("*.pid") if p.stem not in self.daemons]
+        for path in paths:
             pid = int(path.read_text().split()[0])
             self.pids.append(pid)
             self.daemons[path.stem] = pid, Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
+        return [path.stem for path in paths]
+
+    def replace_disk(self, host, directory):
+        """Adds a disk in place of the last one, which is lost. Returns the new disk's name."""
+        self.disks[-1] = directory
+        self.qbd("disk", "add", *self.disk_options, directory, host=host)
+        (name,) = self.note_new_daemons(host)
+        return name
+
+    def argv(self, *args, host="host1"):
+        return [*self.machines[host].prefix, self.program, *args, "--root", f"{self.dir}/{host}"]
 
     def qbd(self, *args, host="host1"):
-        return call(self.program, *args, "--root", f"{self.dir}/{host}").strip()
+        return call(*self.argv(*args, host=host)).strip()
 
     def create(self, name, size_mib, replicas=3, host="host1"):
         option = "--erasure" if replicas == "2+1" else "--replicas"
@@ -127,6 +160,14 @@ class Qbd(System):
         self.connections[name] = nbd.NBD()
         self.connections[name].connect_unix(socket)
         return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}", "size": f"{size_mib}M"}
+
+    def delete(self, name, host="host1"):
+        self.connections.pop(name).shutdown()
+        self.qbd("detach", name, host=host)
+        self.qbd("volume", "delete", name, "--now", "--yes")
+
+    def snapshot(self, name):
+        self.qbd("snapshot", "create", f"{name}@bench")
 
     def wait_for_holder(self, volume, host):
         """A command may have opened the volume on another host. It then moves to its client."""
@@ -166,7 +207,7 @@ class Qbd(System):
         return self.pid(daemon)
 
     def wait_healthy(self):
-        status = [self.program, "status", "--root", f"{self.dir}/host1"]
+        status = self.argv("status")
         end = time.monotonic() + START_S
         while (result := subprocess.run(status, capture_output=True, text=True)).returncode:
             if time.monotonic() > end:
@@ -190,6 +231,22 @@ class QemuNbd(System):
             time.sleep(0.02)
         return {"ioengine": "nbd", "uri": f"nbd://{address}", "size": f"{size_mib}M"}
 
+    def delete(self, name):
+        os.truncate(f"{self.dir}/{name}", 0)
+
+
+class Bare(System):
+    """One block device without a server. Each write is durable."""
+
+    def __init__(self, stack, parent, device):
+        super().__init__(stack, parent)
+        self.device, self.used_mib = device, 0
+
+    def create(self, name, size_mib):
+        place = dict(filename=self.device, offset=f"{self.used_mib}M", size=f"{size_mib}M")
+        self.used_mib += size_mib
+        return dict(place, ioengine="io_uring", direct=1, sync="dsync")
+
 
 CEPH_CONF = """\
 [global]
@@ -206,34 +263,46 @@ mon data = {dir}/mon
 mon data avail crit = 0
 osd data = {dir}/osd$id
 osd crush chooseleaf type = 0
-bluestore debug enforce settings = ssd
+bluestore debug enforce settings = {kind}
 rbd cache = false
-[osd]
-public addr = {address}
-cluster addr = {address}
 """
 
 
 class Ceph(System):
-    """One monitor and three OSDs on files, with three copies. It uses TCP without encryption."""
+    """One monitor and three OSDs with three copies. It uses TCP without encryption.
 
-    def __init__(self, stack, parent):
+    Without `hosts`, each OSD has a file of `file_mib`. `address` is that of the monitor.
+    """
+
+    def __init__(self, stack, parent, hosts=None, address=None, kind="ssd", file_mib=0):
         super().__init__(stack, parent)
-        settings = dict(dir=self.dir, run_dir=self.run_dir, address=loopback_address())
+        address = address or loopback_address()
+        settings = dict(dir=self.dir, run_dir=self.run_dir, address=address, kind=kind)
         Path(self.dir, "ceph.conf").write_text(CEPH_CONF.format(fsid=uuid.uuid4(), **settings))
         os.environ["CEPH_CONF"] = f"{self.dir}/ceph.conf"  # fio has no option for this file.
-        monitor = "ceph-mon", "--id", "a", "--public-addr", f"v2:{settings['address']}:3300"
+        monitor = "ceph-mon", "--id", "a", "--public-addr", f"v2:{address}:3300"
         call(*monitor, "--mkfs")
         self.spawn(*monitor, "--foreground")
-        for _ in range(3):
-            identity = uuid.uuid4()
-            number = call("ceph", "osd", "new", identity, timeout=START_S).strip()
-            os.mkdir(f"{self.dir}/osd{number}")
-            sparse_file(f"{self.dir}/osd{number}/block", 8192)
-            call("ceph-osd", "--id", number, "--mkfs", "--osd-uuid", identity, timeout=START_S)
-            self.spawn("ceph-osd", "--id", number, "--foreground")
-        call("ceph", "osd", "pool", "create", "rbd", 32, timeout=START_S)
+        hosts = hosts or [(Loopback(), None)] * 3
+        self.client_prefix = hosts[0][0].prefix
+        with ThreadPoolExecutor(len(hosts)) as pool:
+            list(pool.map(lambda host: self.add_osd(*host, file_mib), hosts))
         self.wait_for_three_copies()
+        call("ceph", "osd", "pool", "create", "rbd", 32, timeout=START_S)
+
+    def add_osd(self, machine, device, file_mib):
+        identity = uuid.uuid4()
+        number = call("ceph", "osd", "new", identity, timeout=START_S).strip()
+        osd, block = [*machine.prefix, "ceph-osd", "--id", number], f"{self.dir}/osd{number}/block"
+        os.mkdir(os.path.dirname(block))
+        if device:
+            os.symlink(device, block)
+            osd += ["--osd-memory-target", "1G"]  # Otherwise the caches would hold the volume.
+        else:
+            sparse_file(block, file_mib)
+        call(*osd, "--mkfs", "--osd-uuid", identity, timeout=START_S)
+        addresses = "--public-addr", machine.address, "--cluster-addr", machine.address
+        self.spawn(*osd, *addresses, "--foreground")
 
     def wait_for_three_copies(self):
         end = time.monotonic() + START_S
@@ -247,3 +316,9 @@ class Ceph(System):
         options = "--size", size_mib, "--image-feature", "layering"
         call("rbd", "create", name, *options, timeout=START_S)
         return {"ioengine": "rbd", "pool": "rbd", "rbdname": name, "size": f"{size_mib}M"}
+
+    def delete(self, name):
+        call("rbd", "remove", "--no-progress", name, timeout=START_S)
+
+    def snapshot(self, name):
+        call("rbd", "snap", "create", f"{name}@bench", timeout=START_S)

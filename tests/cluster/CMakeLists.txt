@@ -28,6 +28,7 @@ cluster_test(local 120)
 cluster_test(demo 240)
 cluster_test(first_failures 60)
 cluster_test(memory 240)
+cluster_test(large_disks 3000)
 cluster_test(completion 60)
 cluster_test(interfaces 120)
 cluster_test(outcome 60)
@@ -153,6 +154,10 @@ cluster_test(recipes 300)
 cluster_test(terminal 300)
 add_executable(sample-frames sample_frames.c)
 target_link_libraries(sample-frames PRIVATE wire_samples)
+if(FUSE_FOUND)
+  add_executable(pattern-drive ../lib/cluster/pattern_drive.c)
+  target_link_libraries(pattern-drive PRIVATE PkgConfig::FUSE)
+endif()
 
 # These tests write the most data, so only one of them runs at a time.
 set_tests_properties(cluster/full cluster/fio_verify cluster/snapshot_space

@@ -84,6 +84,7 @@ set(rows
   "cluster/full                 full     -        -     100"
   "cluster/full_replica         full     -        -     60"
   "cluster/memory               release  -        -     620"
+  "cluster/large_disks          release  -        -     1800"
   "cluster/records              nightly  -        -     20"
   "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"

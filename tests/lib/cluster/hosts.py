@@ -131,17 +131,24 @@ def ip(command, prefix=()):
     run([*prefix, "ip", *command.split()])
 
 
-def make_host(t, number, kind=Host):
+def plug_in(pid, number):
+    """Connects the new network namespace of a process to the switch.
+
+    Returns the name of its port, its address, and the prefix that runs a command in it.
+    """
     name, address = f"host{number}", f"192.0.2.{10 + number}"
-    pid = t.popen(["unshare", "--net", "sleep", "infinity"]).pid
     namespace = f"/proc/{pid}/ns/net"
     wait_until("a namespace", lambda: not os.path.samefile(namespace, "/proc/self/ns/net"))
-    host = kind(t, name, address, ["nsenter", f"--net={namespace}"])
+    prefix = ["nsenter", f"--net={namespace}"]
     ip(f"link add name {name} type veth peer name eth0 netns {pid}")
     ip(f"link set dev {name} master switch up")
     for command in "link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up":
-        ip(command, host.prefix)
-    return host
+        ip(command, prefix)
+    return name, address, prefix
+
+
+def make_host(t, number, kind=Host):
+    return kind(t, *plug_in(t.popen(["unshare", "--net", "sleep", "infinity"]).pid, number))
 
 
 def make_switch():
