@@ -35,6 +35,13 @@ qbd schedule set db --name nightly --every 1d --at 02:00 \\
 qbd schedule list
 ```
 
+Give new volumes a schedule from a template:
+
+```
+qbd schedule set --template hourly --every 1h --keep 24
+qbd volume create wal 50G --schedule hourly
+```
+
 # SEE ALSO
 
 *qbd*(8), *qbd-backup*(8), *qbd-manager*(8), *qbd-snapshot*(8)

@@ -15,6 +15,7 @@
  *                       base, trash_age_s, health
  *   uncreated identity  recoveries, claimed (manager/control/founders.c)
  *   schedule  id/name   see manager/schedule/schedule.h
+ *   template  name      see manager/schedule/template.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   mirror, site        see manager/control/mirror.h
  *   token     any       defined by the routes that join hosts

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Creates a volume in three steps: its record, its groups, and the label "live". A clone also
- * pins its base before the last step.
+ * pins its base before the last step. The schedule from a template is part of the first step, so
+ * the volume never exists without it.
  *
  * The label is the commit point, and only this operation ever sets it. manager/control/reconcile.c
  * removes what an interrupted operation leaves behind. */
@@ -9,11 +10,13 @@
 #include "base/proto/client_list.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/template.h"
 
 struct creation {
     struct operation op;
     struct membership first;
-    bool has_polled; /* All disks have reported since the request began. */
+    bool has_polled;      /* All disks have reported since the request began. */
+    const char *template; /* The name of its schedule's template, or NULL. */
 
     /* Only for a clone: */
     uint64_t origin;
@@ -152,6 +155,16 @@ static void end_creation(struct operation *op)
 
 static void write_record(struct creation *c)
 {
+    struct manager *m = c->op.manager;
+    struct why why;
+    json_auto_t *schedule =
+        c->template ? template_new_schedule(m->term.catalog, c->template, record_now_s(m->reactor),
+                                            manager_random(m), &why)
+                    : NULL;
+    if (c->template && !schedule) {
+        operation_fail(&c->op, 400, "invalid", "%s", why.text);
+        return;
+    }
     struct managed_volume *v = managed_get(c->op.manager, c->op.allocation->first_group);
     json_t *members = json_array();
     c->first = allocation_membership(c->op.allocation, 0);
@@ -166,7 +179,12 @@ static void write_record(struct creation *c)
     group_learn(&v->first, &c->first);
     operation_claim(&c->op, v);
     c->op.on_end = end_creation;
-    operation_sync(&c->op, create_groups);
+    if (!schedule ||
+        request_check_stored(c->op.rq,
+                             catalog_update(m->term.catalog, SCHEDULE_KIND,
+                                            schedule_key(group_key(v->id).text, c->template).text,
+                                            json_incref(schedule))))
+        operation_sync(&c->op, create_groups);
 }
 
 static operation_step_fn begin;
@@ -196,6 +214,12 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
+    else if (c->template && !catalog_get(v->manager->term.catalog, SCHEDULE_KIND,
+                                         schedule_key(group_key(v->id).text, c->template).text))
+        operation_fail(
+            &c->op, 409, "name_taken",
+            "a volume with this name already exists, without the schedule %s; choose another name",
+            c->template);
     else if (ms->label.n_data_fragments != c->first.label.n_data_fragments)
         operation_fail(
             &c->op, 409, "name_taken",
@@ -355,19 +379,21 @@ static bool check_sector_size(struct api_request *rq, json_int_t bytes)
 
 void route_create_volume(struct api_request *rq)
 {
-    const char *name;
+    const char *name, *template = NULL;
     json_t *clients = NULL, *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
     bool has_replicas = json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = 0;
     if (!request_unpack(rq,
-                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s}"
-                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s}",
+                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s s?s}"
+                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s s?s}",
                         "name", &name, "size_bytes", &size_bytes, "replicas", &replicas,
                         "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
-                        "class", &(const char *){0}, "erasure", &(const char *){0}) ||
+                        "class", &(const char *){0}, "erasure", &(const char *){0}, "schedule",
+                        &template) ||
+        (template && !request_check_name(rq, "template", template)) ||
         !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
         (has_replicas && !volumes_check_replicas(rq, replicas)) || !volumes_check_erasure(rq))
@@ -387,6 +413,7 @@ void route_create_volume(struct api_request *rq)
     }
     if (json_object_get(rq->body, "erasure"))
         use_code(&c->first.label);
+    c->template = template;
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));

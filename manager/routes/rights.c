@@ -6,6 +6,7 @@
 #include "base/proto/draft.h"
 #include "base/rpc/principal.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/schedule.h"
 
 /* A change keeps the control loop and other requests away from its volume. The burst lets a host
  * attach all its volumes when it boots. */
@@ -13,6 +14,7 @@
 #define CLIENT_CHANGE_INTERVAL_NS (200 * NS_PER_MS)
 #define CLIENT_OPERATIONS_PER_VOLUME_MAX 4u
 #define DELEGATED_VOLUMES_MAX (CATALOG_BLOCKS / 2)
+#define DELEGATED_RECORDS_MAX (CATALOG_BLOCKS / 4 * 3) /* Of volumes and of their schedules. */
 
 /* ---- client lists ---- */
 
@@ -99,12 +101,22 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
 /* The rest of the catalog stays free for the operator's records. */
 static bool check_volume_count(struct api_request *rq, const char *party)
 {
-    if (rq->route->handle != route_create_volume ||
-        json_object_size(catalog_all(rq->catalog, "volume")) < DELEGATED_VOLUMES_MAX)
+    if (rq->route->handle != route_create_volume)
         return true;
-    api_fail(rq, 507, "no_space",
-             "the cluster has %u volumes, and %s may create no more; delete some",
-             DELEGATED_VOLUMES_MAX, party);
+    size_t n_volumes = json_object_size(catalog_all(rq->catalog, "volume"));
+    size_t n_schedules = json_object_size(catalog_all(rq->catalog, SCHEDULE_KIND));
+    if (n_volumes >= DELEGATED_VOLUMES_MAX)
+        api_fail(rq, 507, "no_space",
+                 "the cluster has %u volumes, and %s may create no more; delete some",
+                 DELEGATED_VOLUMES_MAX, party);
+    else if (json_object_get(rq->body, "schedule") &&
+             n_volumes + n_schedules >= DELEGATED_RECORDS_MAX)
+        api_fail(rq, 507, "no_space",
+                 "the cluster has %zu volumes and %zu schedules, and %s may create no more volumes "
+                 "with a schedule; delete some",
+                 n_volumes, n_schedules, party);
+    else
+        return true;
     return false;
 }
 

@@ -1,11 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes of schedules and backup jobs, and the scheduler's access to its manager. */
+/* The routes of schedules, templates and backup jobs, and the scheduler's access to its manager. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "base/api/claim.h"
+#include "base/util/must.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/restore_job.h"
+#include "manager/schedule/template.h"
 
 /* ---- the scheduler's host ---- */
 
@@ -15,13 +18,19 @@ static struct catalog *host_catalog(void *user)
     return manager_leads(m) && !m->on_closed ? m->term.catalog : NULL;
 }
 
+/* A schedule from a template exists before its volume can have a snapshot. */
+static bool is_unfinished(const struct managed_volume *v)
+{
+    return v->record_state == RECORD_CREATING || label_is(managed_label(v), IS_RESTORING);
+}
+
 /* A volume that has only lost its record keeps its schedule, because it is adopted again (M13). */
 static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
     if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
-        claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v))
+        claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v) || is_unfinished(v))
         return NULL;
     return managed_name(v);
 }
@@ -34,6 +43,8 @@ static const char *host_paused_name(void *user, const char *key)
     const struct label *label = managed_label(v);
     if (label_is_in_trash(label))
         return label->trash.name;
+    if (is_unfinished(v))
+        return managed_name(v);
     return claim_is_deleted(label, v->id) || mirror_pause_of(v) ? label->name : NULL;
 }
 
@@ -246,6 +257,73 @@ void route_delete_schedule(struct api_request *rq)
     catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
     log_info("the schedule %s of volume %s was deleted", requested_name(rq), managed_name(v));
     api_reply_when_durable(rq, 200, schedule);
+}
+
+/* ---- templates ---- */
+
+static int compare_texts(const void *a, const void *b)
+{
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+void route_list_templates(struct api_request *rq)
+{
+    json_t *records = catalog_all(rq->catalog, TEMPLATE_KIND), *all = json_array(), *record;
+    const char **names = must_calloc(json_object_size(records) + 1, sizeof *names), *name;
+    size_t n = 0;
+    json_object_foreach(records, name, record)
+        names[n++] = name;
+    qsort(names, n, sizeof *names, compare_texts);
+    for (size_t i = 0; i < n; i++)
+        json_array_append_new(all, template_describe(rq->catalog, names[i]));
+    free(names);
+    api_reply(rq, 200, all);
+}
+
+/* Returns the description of the path's template, or NULL after it has ended the request. */
+static json_t *request_template(struct api_request *rq)
+{
+    if (!request_check_name(rq, "template", rq->argument))
+        return NULL;
+    json_t *template = template_describe(rq->catalog, rq->argument);
+    if (!template)
+        api_fail(rq, 404, "not_found",
+                 "there is no schedule template with the name %s; see `qbd schedule list "
+                 "--templates`",
+                 rq->argument);
+    return template;
+}
+
+void route_get_template(struct api_request *rq)
+{
+    json_t *template = request_template(rq);
+    if (template)
+        api_reply(rq, 200, template);
+}
+
+void route_set_template(struct api_request *rq)
+{
+    const char *name = rq->argument;
+    struct why why;
+    if (!request_check_name(rq, "template", name) ||
+        !expect_verify(rq, template_describe(rq->catalog, name)))
+        return;
+    json_auto_t *request = rq->body ? json_incref(rq->body) : json_object();
+    json_t *changes =
+        template_configure(rq->catalog, name, request, manager_random(rq->manager), &why);
+    if (!changes)
+        api_fail(rq, 400, "invalid", "cannot set the template %s: %s", name, why.text);
+    else if (request_check_stored(rq, catalog_update(rq->catalog, TEMPLATE_KIND, name, changes)))
+        api_reply_when_durable(rq, 200, template_describe(rq->catalog, name));
+}
+
+void route_delete_template(struct api_request *rq)
+{
+    json_auto_t *template = request_template(rq);
+    if (!template || !expect_verify(rq, json_incref(template)))
+        return;
+    catalog_delete(rq->catalog, TEMPLATE_KIND, rq->argument);
+    api_reply_when_durable(rq, 200, json_deep_copy(template));
 }
 
 /* ---- backup jobs ---- */

@@ -289,10 +289,10 @@ static void find_referrers(const struct operation *op, struct referrers *ret)
 static void warn_of_referrers(const struct referrers *r, const char *fate, json_t *warnings)
 {
     if (*r->schedules)
-        json_array_append_new(warnings,
-                              json_sprintf("its schedules (%s) %s; a new volume named %s gets no "
-                                           "snapshots or backups until you run `qbd schedule set`",
-                                           r->schedules, fate, r->volume));
+        json_array_append_new(
+            warnings, json_sprintf("its schedules (%s) %s; a new volume named %s gets no "
+                                   "snapshots or backups without a template or `qbd schedule set`",
+                                   r->schedules, fate, r->volume));
     if (*r->site)
         json_array_append_new(
             warnings, json_sprintf("the rounds of its mirror with site %s %s; that site keeps its "

@@ -22,8 +22,6 @@
 #define SKEW_S 5u   /* The clocks of two managers may differ by this much without any effect. */
 #define DAY_S 86400u
 #define UNSWEPT_MAX 2u
-/* Besides those that it keeps, a schedule has its new snapshot and that of a slow backup. */
-#define EXTRA_SNAPSHOTS 2u
 
 struct schedule_key schedule_key(const char *volume_id, const char *name)
 {
@@ -49,6 +47,8 @@ static const struct field record_fields[] = {
     {FIELD("target", schedule, target)},
     {FIELD("key_file", schedule, key_file)},
     {FIELD("list", schedule, list)},
+    {FIELD("template_tag", schedule, template_tag)},
+    {FIELD("template_version", schedule, template_version)},
     {FIELD("tag", schedule, tag)},
     {FIELD("due_s", schedule, due_s)},
     {FIELD("pending", schedule, pending)},
@@ -326,6 +326,7 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
     json_object_update_new(changes,
                            json_pack("{so so sn}", "keep_backups", number_or_null(s.keep_backups),
                                      "at", json_text_or_null(s.at), "pruned"));
+    json_object_update_new(changes, json_pack("{sn sn}", "template_tag", "template_version"));
     if (!old)
         json_object_update_new(changes, first_run(s, now_s, random));
     else if (old->every_s != s.every_s || strcmp(old->at, s.at) != 0)
@@ -353,7 +354,7 @@ int schedule_check_room(const struct catalog *c, const char *key, const char *vo
             return why_set(
                 why, "it has another schedule with this name; delete that, or choose another name");
         n_others++;
-        left -= min_u64(left, json_count(record, "keep") + EXTRA_SNAPSHOTS);
+        left -= min_u64(left, json_count(record, "keep") + SCHEDULE_EXTRA_SNAPSHOTS);
     }
     if (n_others >= SCHEDULES_PER_VOLUME_MAX)
         return why_set(why, "a volume can have %u schedules; delete another one first",
@@ -532,6 +533,8 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
     json_object_update_new(o, json_pack("{ss sI so so}", "name", s->name, "every_seconds",
                                         (json_int_t)s->every_s, "at", json_text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));
+    if (*s->template_tag)
+        json_put_text(o, "template", s->name);
     if (s->snapshot_s)
         json_put_count(o, "snapshot_age_seconds", now_s - min_u64(now_s, s->snapshot_s));
     if (s->backup_s)

@@ -14,6 +14,8 @@
 #define SCHEDULE_EVERY_MAX_S (366 * UINT64_C(86400))
 /* A table must have room for the new snapshot before the oldest one is deleted. */
 #define SCHEDULE_KEEP_MAX 250u
+/* Besides those that it keeps, a schedule has its new snapshot and that of a slow backup. */
+#define SCHEDULE_EXTRA_SNAPSHOTS 2u
 #define SCHEDULE_KEEP_BACKUPS_MAX 10000u
 #define SCHEDULES_PER_VOLUME_MAX 8u
 #define SCHEDULE_DEFAULT_NAME "default"
@@ -42,6 +44,9 @@ struct schedule {
     const char *list;
     /* Bit i is set if volume i of the list takes no part in the runs. It is not in the record. */
     uint32_t paused;
+    /* The template that it follows (template.h), and the version whose settings it has. */
+    const char *template_tag;
+    uint64_t template_version;
 
     /* Random hexadecimal digits, which end the name of each snapshot of this schedule. */
     const char *tag;

@@ -10,6 +10,11 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "manager/schedule/restore_job.h"
+#include "manager/schedule/template.h"
+
+/* A changed template reaches this many schedules in one pass. Other changes of the catalog would
+ * otherwise wait for thousands of writes. */
+#define TEMPLATE_UPDATES_MAX 64u
 
 /* The schedules that have waited longest, in that order. */
 struct shortlist {
@@ -157,6 +162,19 @@ static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s
     return scheduler_find(s, &ref, c);
 }
 
+/* Like follow_clock(). A schedule that must wait for its update does not run with old settings. */
+static bool follow_template(struct scheduler *s, struct schedule *c, uint64_t now_s,
+                            unsigned *n_updates)
+{
+    if (!template_has_changed(s->catalog, c))
+        return true;
+    if (++*n_updates > TEMPLATE_UPDATES_MAX)
+        return false;
+    struct schedule_ref ref = schedule_ref(c);
+    schedule_update(s->catalog, ref.key.text, template_follow(s->catalog, c, now_s));
+    return scheduler_find(s, &ref, c);
+}
+
 /* A destroyed volume leaves the list. The key needs a volume that takes part in the runs, or else
  * one that may return. Returns true if the record has changed, or has to change. */
 static bool follow_volumes(struct scheduler *s, const json_t *record)
@@ -196,6 +214,7 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
     const char *key;
     json_t *record;
     void *next;
+    unsigned n_updates = 0;
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
         struct group_key id = schedule_key_volume(key);
@@ -203,7 +222,8 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
             continue;
         if (!s->host.volume_name(s->host.user, id.text))
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
-        else if (read_for_run(s, record, &c) && follow_clock(s, &c, now_s, back_s))
+        else if (read_for_run(s, record, &c) && follow_clock(s, &c, now_s, back_s) &&
+                 follow_template(s, &c, now_s, &n_updates))
             consider(s, &c, now_s, snapshots, backups);
     }
 }

@@ -24,13 +24,14 @@
 struct scheduler_host {
     /* Returns NULL unless the manager leads at this moment. */
     struct catalog *(*catalog)(void *user);
-    /* Returns the name of the volume with this id, or NULL if it or its claim was deleted. */
+    /* Returns the name of the volume with this id. It returns NULL if the volume is unfinished, or
+     * if it or its claim was deleted. */
     const char *(*volume_name)(void *user, const char *key);
     /* Like router_submit(). */
     void (*submit)(void *user, struct api_request *rq);
     void *user;
     struct uuid cluster;
-    /* Optional. Returns the name of a deleted volume that may return, or else NULL. */
+    /* Optional. Returns the name of an unfinished volume or of one that may return, or NULL. */
     const char *(*paused_name)(void *user, const char *key);
     /* Optional. Returns true if a member of the volume reports a problem of any kind. */
     bool (*has_problem)(void *user, const char *key);

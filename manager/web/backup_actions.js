@@ -113,37 +113,86 @@ export function cancelJob(job) {
 const settingsOf = (schedule) =>
     pick(schedule, "every", "at", "keep", "keep_backups", "target", "key_file", "rate_bytes");
 
+const USUAL = { name: "daily", every: "1d", keep: 7 };
+
+function scheduleFields(s, isNew) {
+    const count = (name) => ({ name, value: s[name], type: "number", min: 1 });
+    return [
+        isNew && field("Name", { name: "name", value: s.name }),
+        h("div.pair",
+            field("Interval", { name: "every", value: s.every }, "Such as 15m, 1d or 1w."),
+            optionalField("Time of day", { name: "at", value: s.at }, "HH:MM in UTC."),
+            field("Snapshots to keep", count("keep")),
+            optionalField("Backups to keep", count("keep_backups"), "It needs a target.")),
+        placeFields(s, false),
+    ];
+}
+
+function scheduleRequest({ every, at, keep, keep_backups: backups, ...place }, old) {
+    return {
+        every, at: at || undefined, keep: Number(keep),
+        ...place.target && {
+            ...placeOf(place), keep_backups: Number(backups) || undefined,
+            rate_bytes: old?.rate_bytes ?? undefined,
+        },
+    };
+}
+
 /* Without `old`, it adds a schedule, which may be for a `list` that begins with the volume. */
 export function setSchedule(volume, old, list) {
     const subject = list ? format.plural(list.length, "volume") : volume.name;
     const ids = list?.map(({ id }) => id) ?? old?.volume_ids;
-    const s = old ?? { name: "daily", every: "1d", keep: 7 };
-    const count = (name) => ({ name, value: s[name], type: "number", min: 1 });
     ask({
-        title: old ? `Change the schedule ${s.name}` : `Add a schedule to ${subject}`,
+        title: old ? `Change the schedule ${old.name}` : `Add a schedule to ${subject}`,
         confirm: "Save",
         prepare: () => get(path`/v1/schedules?volume_id=${volume.id}`),
         body: () => [
-            !old && field("Name", { name: "name", value: s.name }),
-            h("div.pair",
-                field("Interval", { name: "every", value: s.every }, "Such as 15m, 1d or 1w."),
-                optionalField("Time of day", { name: "at", value: s.at }, "HH:MM in UTC."),
-                field("Snapshots to keep", count("keep")),
-                optionalField("Backups to keep", count("keep_backups"), "It needs a target.")),
-            placeFields(s, false),
+            old?.template && h("p", "After this change, it no longer follows its template."),
+            scheduleFields(old ?? USUAL, !old),
         ],
-        async submit({ name = s.name, every, at, keep, keep_backups: backups, ...place }, all) {
+        async submit({ name = old.name, ...values }, all) {
             if (!old && all.some((other) => other.name === name))
                 throw new Error(`The schedule ${name} exists already. Choose another name.`);
             const url = path`/v1/volumes/${volume.id}/schedule?name=${name}`;
-            await requestIf(url, settingsOf(old), "PUT", url, {
-                every, at: at || undefined, keep: Number(keep), volume_ids: ids,
-                ...place.target && {
-                    ...placeOf(place), keep_backups: Number(backups) || undefined,
-                    rate_bytes: s.rate_bytes ?? undefined,
-                },
-            });
+            await requestIf(url, settingsOf(old), "PUT", url,
+                { ...scheduleRequest(values, old), volume_ids: ids });
             return `The schedule ${name} was saved.`;
+        },
+    });
+}
+
+/* Without `old`, it adds a template. */
+export function setTemplate(old) {
+    ask({
+        title: old ? `Change the template ${old.name}` : "Add a template",
+        confirm: "Save",
+        prepare: () => get("/v1/schedule-templates"),
+        body: () => [
+            h("p", old ? `The change applies to ${format.plural(old.volumes, "volume")}.`
+                : "A new volume that names the template gets this schedule."),
+            scheduleFields(old ?? USUAL, !old),
+        ],
+        async submit({ name = old.name, ...values }, all) {
+            if (!old && all.some((other) => other.name === name))
+                throw new Error(`The template ${name} exists already. Choose another name.`);
+            const url = path`/v1/schedule-templates/${name}`;
+            await requestIf(url, settingsOf(old), "PUT", url, scheduleRequest(values, old));
+            return `The template ${name} was saved.`;
+        },
+    });
+}
+
+export function deleteTemplate({ name, target }) {
+    ask({
+        title: `Delete the template ${name}`,
+        confirm: "Delete template",
+        isDestructive: true,
+        body: () => h("p", "The schedules of its volumes continue. A StorageClass or a Proxmox ",
+            "storage that names it can create no more volumes."),
+        async submit() {
+            const url = path`/v1/schedule-templates/${name}`;
+            await requestIf(url, { target }, "DELETE", url);
+            return `The template ${name} was deleted.`;
         },
     });
 }

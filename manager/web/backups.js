@@ -2,6 +2,7 @@
 /* The card with a volume's schedules and their backups, and the screen of all backups. */
 import { get, path } from "./api.js";
 import { cancelJob, chooseTarget, deleteSchedule, lastPlace } from "./backup_actions.js";
+import { deleteTemplate, setTemplate } from "./backup_actions.js";
 import { listBackups, restore, setSchedule } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -69,6 +70,7 @@ function scheduleText(schedule, volume) {
         schedule.target ? [`and ${schedule.keep_backups} as backups in `,
             h("code", schedule.target)] : "without a backup",
         ".", schedule.volumes && ` It covers ${schedule.volumes.join(", ")} at one instant.`,
+        schedule.template && " It follows its template. ",
         schedule.next_at && muted("Next run: ", time(schedule.next_at)));
 }
 
@@ -132,8 +134,19 @@ const SCHEDULE_COLUMNS = [
         cell: (s) => s.last_backup_at && time(s.last_backup_at) },
 ];
 
-function listCard(title, source, columns, keyOf, none) {
-    return card(title, null,
+const TEMPLATE_COLUMNS = [
+    { title: "Template", kind: "text long", sort: "name",
+        cell: (t) => [t.name, muted(`, every ${t.every}`)] },
+    { title: "Target", kind: "text optional", sort: "target", cell: (t) => muted(t.target) },
+    { title: "Used by", kind: "number optional", sort: "volumes",
+        cell: (t) => format.plural(t.volumes, "volume") },
+    { title: "Actions", kind: "buttons",
+        cell: (t) => [quietAction("Change", () => setTemplate(t), t.name),
+            quietAction("Delete", () => deleteTemplate(t), t.name)] },
+];
+
+function listCard(title, source, columns, keyOf, none, actions = null) {
+    return card(title, actions,
         show(source, (all) => (all.length ? list(columns, all, keyOf) : h("p.quiet", none))));
 }
 
@@ -170,6 +183,7 @@ function watchJobs(opened, schedules) {
 export function openBackups() {
     const opened = {};
     const schedules = new Source(() => get("/v1/schedules"), 5000);
+    const templates = new Source(() => get("/v1/schedule-templates"), 5000);
     const jobs = mayChange() && watchJobs(opened, schedules);
     const describe = () => [
         heading("Backups", "The page of a volume starts its backups and sets its schedules.",
@@ -177,6 +191,9 @@ export function openBackups() {
             action("Open a target", chooseTarget, { kind: "primary", symbol: "backup" })),
         jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job is running."),
         jobs && targetCard(opened),
+        listCard("Templates for new volumes", templates, TEMPLATE_COLUMNS, (t) => t.name,
+            "There is no template.",
+            action("Add template", () => setTemplate(), { kind: "small" })),
         listCard("Schedules", schedules, SCHEDULE_COLUMNS, (s) => `${s.volume_id} ${s.name}`,
             "No volume has a schedule."),
     ];

@@ -62,20 +62,34 @@ export function clientsField(attributes) {
 
 export const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
 
+/* During an upgrade, the leader may not know templates. */
+function listTemplates() {
+    return get("/v1/schedule-templates")
+        .catch((error) => (error.status === 404 ? [] : Promise.reject(error)));
+}
+
+function templateField(templates) {
+    return templates.length > 0 && choice("Schedule", "schedule", "",
+        [["", "None"], ...templates.map(({ name, every }) => [name, `${name}, every ${every}`])]);
+}
+
 export function createVolume() {
     ask({
         title: "Create a volume",
         confirm: "Create",
-        body: () => [
+        prepare: listTemplates,
+        body: (templates) => [
             field("Name", { name: "name" }, NAME_HINT),
             h("div.pair", field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
                 classField("")),
             replicasField(),
             sectorField(),
+            templateField(templates),
             clientsField({ placeholder: "The setting default-clients" }),
         ],
-        submit: ({ size, replicas, sector, clients, ...rest }) => createAndOpen({
+        submit: ({ size, replicas, sector, clients, schedule, ...rest }) => createAndOpen({
             ...rest,
+            schedule: schedule || undefined,
             clients: splitClients(clients),
             size_bytes: format.parseSize(size),
             ...parseRedundancy(replicas),
@@ -89,15 +103,18 @@ export function cloneSnapshot(snapshot) {
     ask({
         title: `Clone ${snapshot.volume}@${snapshot.name}`,
         confirm: "Clone",
-        body: () => [
+        prepare: listTemplates,
+        body: (templates) => [
             h("p", "The clone is a writable volume that begins with the snapshot's contents. ",
                 "It stores only what it writes."),
             field("Name of the clone", { name: "name" }, NAME_HINT),
             choice("Replicas", "replicas", "", [["", `As ${snapshot.volume}`], ...NEW_CHOICES]),
+            templateField(templates),
             clientsField({ placeholder: `Those of ${snapshot.volume}` }),
         ],
-        submit: ({ name, replicas, clients }) => createAndOpen({
+        submit: ({ name, replicas, clients, schedule }) => createAndOpen({
             name, from, ...parseRedundancy(replicas), clients: splitClients(clients),
+            schedule: schedule || undefined,
         }),
     });
 }

@@ -34,7 +34,8 @@ CHANGED = {
         "default": True,
         "fsType": "xfs",
         "reclaimPolicy": "Retain",
-        "parameters": {"replicas": "1", "iops-limit": 1000000, "bandwidth-limit": "200M"},
+        "parameters": {"replicas": "1", "iops-limit": 1000000, "bandwidth-limit": "200M"}
+        | {"schedule": "gold"},
         "encryptionSecret": "012",
         "mountOptions": [],
     },
@@ -233,6 +234,7 @@ def check_classes(driver, objects):
 def scenario(t):
     objects = lint_and_render(t) + objects_of_guide()
     host, manager = host_with_login(t)
+    host.qbd("schedule", "set", "--template", "gold", "--every", "1d", "--keep", 1)
     k = kube.ControlPlane(t, namespace="scratch")
     for obj in objects:
         if "namespace" in obj["metadata"]:

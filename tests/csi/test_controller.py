@@ -602,6 +602,41 @@ def replicas(lab):
     csi.delete(strong, of_strong, of_weak)
 
 
+def templates(lab):
+    csi, gold = lab.csi, {"parameters": {"schedule": "gold"}}
+    csi.refuses("INVALID_ARGUMENT", "CreateVolume", **creation("v", **gold))
+    require(not lab.names(), "a volume was created without its schedule")
+    lab.api("PUT", "schedule-templates/gold", {"every": "1d", "keep": 1})
+    weak = csi.create("weak", parameters={"replicas": "1"})
+    image = lab.scribble(weak)
+    csi.refuses("ALREADY_EXISTS", "CreateVolume", **creation("weak", **gold))
+    change = {"volume_id": weak, "mutable_parameters": gold["parameters"]}
+    csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", **change)
+
+    say("a clone is flattened even if its schedule has taken a snapshot first")
+    n_flattens = 0
+
+    def delay_flatten(method, path, body, forward):
+        nonlocal n_flattens
+        if path.endswith("/flatten") and (n_flattens := n_flattens + 1) == 1:
+            schedule = path.removeprefix("/v1/").replace("flatten", "schedule?name=gold")
+            wait_until("the first run", lambda: lab.get(schedule)["last_snapshot"])
+        return forward()
+
+    lab.proxy.hook = delay_flatten
+    clone = lab.proxied.create("clone", **gold, **from_volume(weak))
+    require(n_flattens > 1, "the snapshot has not prevented the first attempt")
+    lab.wait_until_flat(clone)
+    lab.require_image(clone, image)
+    for volume in weak, clone:
+        reply = csi.ValidateVolumeCapabilities(
+            volume_id=volume, volume_capabilities=[block()], **gold
+        )
+        require(reply.HasField("confirmed") == (volume == clone), reply)
+    csi.delete(weak, clone)
+    lab.api("DELETE", "schedule-templates/gold")
+
+
 def wide(lab):
     """A volume of many parts gets further ones, and is copied to larger volumes."""
     csi, size, data = lab.csi, 40 << 30, lab.t.random.randbytes(2 * MIB)
@@ -630,7 +665,7 @@ def wide(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [group_snapshots, leavers, every_order, chain, wide, erasure, witnesses]
+STEPS += [group_snapshots, leavers, every_order, chain, wide, erasure, witnesses, templates]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -77,7 +77,8 @@ const struct expectation expectations[] = {
     {"create create-coded orphan-delete backup-job backup-job-cancel site site-set site-remove "
      "disk-class drain drain-cancel lost-cancel disk-remove host-remove maintenance host-report "
      "restart restart-end settings upgrade token token-revoke token-check join renew client "
-     "client-remove user user-password user-delete log-in log-out",
+     "client-remove user user-password user-delete log-in log-out create-scheduled template "
+     "template-delete",
                             ". . . . . . . . . . . . . . ."},
     {0},
 };

@@ -214,6 +214,7 @@ json_t *operator_read_state(void)
                                         "GET /v1/disks",
                                         "GET /v1/hosts",
                                         "GET /v1/schedules",
+                                        "GET /v1/schedule-templates",
                                         "GET /v1/orphans",
                                         "GET /v1/tokens",
                                         "GET /v1/clients",

@@ -11,6 +11,7 @@
 #define ADD_TOKEN "POST /v1/tokens {'role':'client'}"
 #define JOIN "POST /v1/join {'host':'app','role':'client','secret':'$secret','csr':'$csr'}"
 #define SCHEDULE "PUT " DB "/schedule {'every':'1d','keep':2}"
+#define TEMPLATE "PUT /v1/schedule-templates/gold {'every':'1d','keep':2}"
 #define RESTORE \
     "POST /v1/backup-jobs {'action':'restore','target':'/b','backup':'a@b','name':'new'}"
 
@@ -34,6 +35,10 @@ const struct command commands[] = {
     /* Volumes */
     {"create", "POST /v1/volumes {'name':'new','size_bytes':8388608,'replicas':$wanted}",
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_ZERO},
+    {"create-scheduled",
+        "POST /v1/volumes {'name':'new','size_bytes':8388608,'replicas':$wanted,'schedule':'gold'}",
+        {"/v1/volumes", "'name':'new'"}, {"/v1/schedules", "'volume':'new'"}, .before = {TEMPLATE},
+        .new_export = "new", .new_contents = CONTENTS_ZERO},
     {"create-coded", "POST /v1/volumes {'name':'new','size_bytes':8388608,'erasure':'2+1'}",
         {"/v1/volumes", "'name':'new'"}, .new_export = "new", .new_contents = CONTENTS_ZERO},
     {"clone", "POST /v1/volumes {'name':'new','from':{'volume_id':'$db','snapshot':'old'}}",
@@ -113,6 +118,10 @@ const struct command commands[] = {
         {"/v1/schedules", "'$db'"}},
     {"schedule-delete", "DELETE " DB "/schedule",
         {"/v1/schedules", "!'$db'"}, .before = {SCHEDULE}},
+    {"template", TEMPLATE,
+        {"/v1/schedule-templates", "'gold'"}},
+    {"template-delete", "DELETE /v1/schedule-templates/gold",
+        {"/v1/schedule-templates", "!'gold'"}, .before = {TEMPLATE}},
     {"backup-job", RESTORE,
         {"/v1/backup-jobs", "'restore'"}},
     {"backup-job-cancel", "DELETE /v1/backup-jobs/$id",
@@ -231,7 +240,7 @@ const struct refusal refusals[] = {
         "Only d2 can confirm that there is nothing to do."},
     {"replicas-3", "two-servers", "*", "on each of 3 hosts",
         "Only two hosts store data."},
-    {"create create-coded", "*", "all-at-*", "too few disks have room",
+    {"create create-*", "*", "all-at-*", "too few disks have room",
         "The remaining space is kept for the writes and the healing of existing volumes."},
     {"clone", "*", "all-at-95", "too few disks have room",
         "The same holds for a clone, but later, because it is the way back to a snapshot."},

@@ -252,6 +252,29 @@ def streams(c, a, b, stranger):
     equal(formats, ["raw+size", None])
 
 
+def schedules(c, a, b, stranger):
+    """Every way to a new disk gives it the storage's schedule."""
+    a.call("add", "safe", {"qbd-schedule": "gold"})
+    a.alloc(162, storage="safe", fails="no schedule template with the name gold")
+    equal(a.images(storage="safe"), [])
+    c.qbd("schedule", "set", "--template", "gold", "--every", "1d", "--keep", 1)
+    a.alloc(162, name="vm-162-fleece-0", storage="safe")
+    template = "safe:" + a.call("create_base", a.alloc(162, storage="safe"))
+    clone = "safe:" + a.call("clone_image", template, 163)
+    path = Path(c.t.path("stream"))
+    path.write_bytes(struct.pack("<Q", MIB) + os.urandom(MIB))
+    arguments = f"cat {path}", "vm-164-disk-0", "raw+size", None, None, 0, 0
+    imported = a.call("volume_import", "safe", *arguments)
+    wait_until(
+        "the first runs", lambda: all(s["last_snapshot"] for s in c.json("schedule", "list"))
+    )
+    equal(
+        [(s["volume"], s["template"], s["state"]) for s in c.json("schedule", "list")],
+        [(a.volume(disk).split("@")[0], "gold", "ok") for disk in (template, clone, imported)],
+    )
+    c.qbd("schedule", "delete", "--template", "gold")
+
+
 def hanging_commands(c, a, b, stranger):
     a.fault("status", "exec sleep 1000")
     a.call("status", "tank", limits={"status": 0.2}, fails="has not finished")
@@ -311,6 +334,7 @@ def scenario(t):
         template_without_snapshot,
         interrupted_template,
         streams,
+        schedules,
         hanging_commands,
         start_before_the_disks,
         one_server_away,

@@ -91,6 +91,7 @@ set_tests_properties(unit/manager/test_mirror unit/manager/test_mirror_faults
 unit_tests(manager site together turns USES cluster_rig)
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager claims rehearsals USES cluster_rig)
+unit_tests(manager/schedule template USES cluster_rig)
 unit_tests(manager https quota USES qbd_http)
 unit_tests(manager status USES qbd_base)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)

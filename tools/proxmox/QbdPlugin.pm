@@ -495,6 +495,11 @@ sub properties {
             type => 'string',
             pattern => '[A-Za-z0-9_.-]{1,15}',
         },
+        'qbd-schedule' => {
+            description => 'Give new disks a schedule of snapshots and backups from this template.',
+            type => 'string',
+            pattern => '[A-Za-z0-9_.-]{1,63}',
+        },
         'qbd-prefix' => {
             description => 'The beginning of the names of the volumes. No two storages may share'
                 . ' it, even in different clusters.',
@@ -508,7 +513,7 @@ sub options {
     return {
         'qbd-prefix' => { optional => 1, fixed => 1 },
         map { $_ => { optional => 1 } }
-            qw(qbd-replicas qbd-erasure qbd-class content nodes bwlimit disable),
+            qw(qbd-replicas qbd-erasure qbd-class qbd-schedule content nodes bwlimit disable),
     };
 }
 
@@ -612,9 +617,14 @@ sub whole_blocks {
     return sprintf('%.0f', POSIX::ceil($bytes / BLOCK_BYTES) * BLOCK_BYTES);
 }
 
-sub placement {
-    my ($scfg) = @_;
-    return map { $scfg->{"qbd-$_"} ? "--$_=" . $scfg->{"qbd-$_"} : () } qw(replicas erasure class);
+# Proxmox reserves this exact form for the scratch data of a backup. A user's disk may have any
+# other name, even that of saved memory.
+sub is_temporary { return $_[0]->{image} =~ /\Avm-[0-9]+-fleece-[0-9]+\z/ }
+
+sub creation_options {
+    my ($scfg, $disk) = @_;
+    my @keys = (qw(replicas erasure class), is_temporary($disk) ? () : 'schedule');
+    return map { $scfg->{"qbd-$_"} ? "--$_=" . $scfg->{"qbd-$_"} : () } @keys;
 }
 
 # Without a name, it chooses a free one.
@@ -636,7 +646,7 @@ sub alloc_image {
     $name = substr($name, 0, $room - 9) . '-' . substr(sha256_hex($name), 0, 8)
         if $name && $name =~ /\Avm-[0-9]+-state-/ && length($name) > $room;
     my $disk = new_disk($storeid, $scfg, $vmid, $name);
-    my @options = ('--sector-size=512', placement($scfg));
+    my @options = ('--sector-size=512', creation_options($scfg, $disk));
     qbd(qw(volume create), $disk->{volume}, whole_blocks($size_kib * 1024), @options);
     return $disk->{image};
 }
@@ -647,10 +657,7 @@ sub free_image {
     # If the volume is gone, --now would destroy an entry of the trash that had its name.
     my $volume = find_volume($disk->{volume}) // return undef;
     detach_everywhere($disk, $volume, discard => 1);
-    # Proxmox reserves this exact form for the scratch data of a backup. A user's disk may have any
-    # other name, even that of saved memory.
-    my $is_temporary = $disk->{image} =~ /\Avm-[0-9]+-fleece-[0-9]+\z/;
-    qbd(qw(volume delete --yes), $disk->{volume}, $is_temporary ? '--now' : ());
+    qbd(qw(volume delete --yes), $disk->{volume}, is_temporary($disk) ? '--now' : ());
     return undef;
 }
 
@@ -773,7 +780,7 @@ sub clone_image {
         if !$template->{is_template} || $snapname;
     my $disk = new_disk($storeid, $scfg, $vmid);
     ensure_template_snapshot($template);
-    qbd(qw(volume clone), export_of($template), $disk->{volume}, placement($scfg));
+    qbd(qw(volume clone), export_of($template), $disk->{volume}, creation_options($scfg, $disk));
     return with_base($template->{image}, $disk->{image});
 }
 
@@ -825,7 +832,7 @@ sub volume_import {
         $class->list_images($storeid, $scfg, $wanted->{owner})->@*;
     die "$storeid:$wanted->{image} already exists\n" if $is_taken && !$may_rename;
     my $disk = new_disk($storeid, $scfg, $wanted->{owner}, $is_taken ? undef : $name);
-    my @options = (qw(--quiet --format=raw --sector-size=512), placement($scfg));
+    my @options = (qw(--quiet --format=raw --sector-size=512), creation_options($scfg, $disk));
     push @options, '--size=' . read_size($stream);
     qbd({ stdin => $stream, limit_s => 0 }, qw(volume import -), $disk->{volume}, @options);
     return "$storeid:$disk->{image}" if !$wanted->{is_template};

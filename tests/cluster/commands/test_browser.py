@@ -177,6 +177,11 @@ def test_properties(c, b):
     change(b, "Add schedule", {}, "Save")
     change(b, "Delete: daily", {}, "Delete schedule")
     require(not names(c, "schedule"), "the schedule still exists")
+    b.press("Backups")
+    change(b, "Add template", {"Name": "gold"}, "Save")
+    change(b, "Change: gold", {"Snapshots to keep": "3"}, "Save")
+    require(c.json("schedule", "list", "--templates")[0]["keep"] == 3, "the template is unchanged")
+    change(b, "Delete: gold", {}, "Delete template")
     b.press("Volumes")
     for first in "db", "vol0":
         b.press("Sort by Size")

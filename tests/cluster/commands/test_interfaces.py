@@ -151,6 +151,8 @@ def create_volume(call, a, target):
     call("PUT", VOLUME + "/snapshots/{snapshot}/use")
     schedule = {"every": "1d", "at": "02:00", "keep": 1, "keep_backups": 1, "rate_bytes": 1 << 30}
     call("PUT", VOLUME + "/schedule", schedule | target)
+    call.arguments["template"] = "gold"
+    call("PUT", "/v1/schedule-templates/{template}", schedule | target)
     wait_until("the first backup", lambda: call("GET", VOLUME + "/schedule")["last_backup"])
 
 
@@ -176,6 +178,12 @@ def use_clone(call):
     clone = call("POST", "/v1/volumes", {"name": "clone", "from": origin, "replicas": 1})
     (source,) = clone["disks"]
     partner = call("POST", "/v1/volumes", {"name": "wal", "size_bytes": MIB, "replicas": 1})
+    body = {"name": "protected", "size_bytes": MIB, "replicas": 1, "schedule": "plain"}
+    call("PUT", "/v1/schedule-templates/{template}", {"every": "1d", "keep": 1}, template="plain")
+    protected = call("POST", "/v1/volumes", body)["id"]
+    call("GET", VOLUME + "/schedule?name=plain", id=protected)
+    call("DELETE", VOLUME + "?now=true", id=protected)
+    call("DELETE", "/v1/schedule-templates/{template}", template="plain")
     both = {"every": "1d", "keep": 1, "volume_ids": [call.arguments["id"], partner["id"]]}
     call("PUT", VOLUME + "/schedule?name=both", both)
     call("DELETE", VOLUME + "/schedule?name=both")
@@ -348,6 +356,7 @@ def outputs(t, description, a):
         ("host list", "", "Host"),
         ("host show", "a", "Host"),
         ("schedule list", "", "Schedule"),
+        ("schedule list", "--templates", "ScheduleTemplate"),
         ("cluster token", "", "Token"),
         ("snapshot create", "new@s", "Snapshot"),
         ("snapshot list", "", "Snapshot"),

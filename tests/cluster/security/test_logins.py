@@ -22,6 +22,8 @@ ORDERS = [
     ("DELETE", "/v1/volumes/{id}/attachment?host=h", None, 200),
     ("PUT", "/v1/volumes/{id}/schedule", {"every": "1d", "keep": 1}, 200),
     ("DELETE", "/v1/volumes/{id}/schedule", None, 200),
+    ("PUT", "/v1/schedule-templates/{template}", {"every": "1d", "keep": 1}, 200),
+    ("DELETE", "/v1/schedule-templates/{template}", None, 200),
     ("POST", "/v1/hosts/{name}/restart", {}, 200),
     ("DELETE", "/v1/hosts/{name}/restart", None, 200),
     ("PATCH", "/v1/hosts/{name}", {"rack": "r1"}, 200),
@@ -177,6 +179,7 @@ def scenario(t):
     c.tool("snapshot", "create", "db@old")
     operator, viewer = (Browser(page).log_in(name, PASSWORD) for name in ("ann", "bob"))
     arguments = {"id": c.status()["id"], "snapshot": "old", "disk": "replica-1", "name": "host-1"}
+    arguments["template"] = "gold"
     files(page)
     refusals(page, operator, viewer, arguments | {"job": "1", "mirror": "1", "site": "b"})
     orders(operator, arguments)

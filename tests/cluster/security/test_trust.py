@@ -74,6 +74,8 @@ ROUTES = [
     (OPERATORS, "POST", "catalog upgrade token-check"),
     (OPERATORS, "POST DELETE", "V/move disks/{}/drain disks/{}/lost hosts/{}/restart"),
     (OPERATORS, "PUT", "V/schedule"),
+    (READERS, "GET", "schedule-templates schedule-templates/{}"),
+    (OPERATORS, "PUT DELETE", "schedule-templates/{}"),
     (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{} sites/{}"),
     (OPERATORS, "DELETE", "disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
     (READERS, "GET", "sites mirrors"),

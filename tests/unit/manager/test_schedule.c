@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "base/util/text.h"
+#include "manager/schedule/template.h"
 #include "tests/lib/manager/schedule_rig.h"
 
 #include "tests/lib/test.h"
@@ -399,6 +400,46 @@ TEST(the_leftover_of_an_attempt_displaces_no_common_snapshot)
     rig.failing_method = NULL;
     rig_run(20);
     expect_snapshots("3 4");
+}
+
+static void set_template(int keep)
+{
+    struct why why;
+    json_auto_t *request = json_pack("{ss si}", "every", "1h", "keep", keep);
+    json_t *changes = template_configure(rig.catalog, "gold", request, 1, &why);
+    assert_int_equal(catalog_update(rig.catalog, TEMPLATE_KIND, "gold", changes), 0);
+}
+
+static unsigned count_keeping(uint64_t keep)
+{
+    unsigned n = 0;
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(rig.catalog, SCHEDULE_KIND), key, record)
+        n += json_count(record, "keep") == keep;
+    return n;
+}
+
+TEST(a_changed_template_reaches_many_schedules_in_steps_and_despite_a_new_leader)
+{
+    struct why why;
+    set_template(1);
+    for (unsigned i = 1; i <= 300; i++) {
+        json_t *record = template_new_schedule(rig.catalog, "gold",
+                                               record_now_s(rig.scheduler->jobs.reactor), i, &why);
+        assert_int_equal(catalog_update(rig.catalog, SCHEDULE_KIND,
+                                        schedule_key(group_key(i).text, "gold").text, record),
+                         0);
+    }
+    rig_run(30);
+    assert_int_equal(rig.n_taken, 300);
+    set_template(2);
+    rig_run(1);
+    assert_int_equal(count_keeping(2), 64);
+    rig_change_leader();
+    rig_run(10);
+    assert_int_equal(count_keeping(2), 300);
+    assert_int_equal(rig.n_taken, 300);
 }
 
 EACH_TEST(WITH(set_up, tear_down));

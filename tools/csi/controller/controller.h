@@ -89,8 +89,8 @@ const char *names_temporary(struct grpc_call *call, const char *csi_name);
 /* Returns the number of copies that survive as many lost disks as this volume does. */
 int64_t controller_redundancy(json_t *volume);
 
-/* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. Only
- * the boolean "encrypted" is unknown to the managers. */
+/* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. The
+ * boolean "encrypted" is unknown to the managers, and only a new volume takes "schedule". */
 #define CONTROLLER_PARSE_SETTINGS(call, request, field, settings) \
     controller_parse_settings(call, (const void *)(request)->field, (request)->n_##field, settings)
 MUST_USE int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map,

@@ -24,9 +24,10 @@ struct creation {
     struct size_range range;
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
-    json_t *erasure;     /* NULL selects copies. */
-    json_t *sector_size; /* NULL selects the sector size of the source, or the default. */
-    json_t *locality;    /* NULL selects the default. */
+    json_t *erasure;      /* NULL selects copies. */
+    json_t *sector_size;  /* NULL selects the sector size of the source, or the default. */
+    json_t *locality;     /* NULL selects the default. */
+    const char *schedule; /* The name of a template, or NULL. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
     bool is_encrypted, is_shared;
 };
@@ -82,6 +83,7 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         c->range.limit_bytes -= c->range.limit_bytes % CONTROLLER_STRIPE_BYTES;
     c->sector_size = json_object_get(settings, "sector_size_bytes");
     c->locality = json_object_get(settings, "locality");
+    c->schedule = json_text_or(settings, "schedule", NULL);
     c->disk_class = json_text_or(settings, "class", "");
     c->iops_limit = json_number_or(settings, "iops_limit", 0);
     c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
@@ -94,9 +96,10 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
         GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
-        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s",
+        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s%s%s",
                   c->erasure ? 0 : c->replicas, c->iops_limit, c->bandwidth_limit_bytes,
-                  c->source_snapshot, c->source_volume, c->disk_class),
+                  c->source_snapshot, c->source_volume, c->disk_class, c->schedule ? " " : "",
+                  c->schedule ? c->schedule : ""),
         c->is_encrypted);
     return 0;
 }
@@ -159,11 +162,11 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI so* sO* sO* so* s[] ss}", "name", c->name, "size_bytes",
+    json_t *body = json_pack("{ss sI so* sO* sO* so* s[] ss ss*}", "name", c->name, "size_bytes",
                              (json_int_t)size_bytes + header_bytes, "replicas",
                              c->erasure ? NULL : json_integer(c->replicas), "erasure", c->erasure,
                              "sector_size_bytes", c->sector_size, "from", from, "clients", "class",
-                             c->disk_class);
+                             c->disk_class, "schedule", c->schedule);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -265,6 +268,34 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
     return 0;
 }
 
+/* The volume's schedule may have taken a snapshot already. As long as the volume is unused, that
+ * snapshot has only the data of the base. */
+static int drop_scheduled_snapshots(const struct creation *c, const struct volume_view *v)
+{
+    if (json_count(v->json, "used_bytes") || json_count(v->json, "snapshot_bytes") ||
+        json_array_size(controller_published_nodes(c->call, v)))
+        return 0;
+    json_t *all = managers_ask(c->call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id).json, *s;
+    size_t i;
+    json_array_foreach(all, i, s)
+        if (json_text_is(s, "kind", "schedule") &&
+            !managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s", v->id,
+                          answer_text(s, "id"))
+                 .json)
+            return -1;
+    return all ? 0 : -1;
+}
+
+static struct answer start_flatten(const struct creation *c, const struct volume_view *v)
+{
+    struct answer a = managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
+    if (!c->schedule || !answer_is(&a, "refused"))
+        return a;
+    if (drop_scheduled_snapshots(c, v) < 0)
+        return (struct answer){0};
+    return managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
+}
+
 /* A volume with snapshots cannot be flattened, so this has to begin before the volume is used.
  * Returns 0 or -1. It sets *ret_defect if the volume keeps a base that makes it unfit for use. */
 static int flatten_if_needed(const struct creation *c, const struct volume_view *v,
@@ -277,7 +308,7 @@ static int flatten_if_needed(const struct creation *c, const struct volume_view 
         return -1;
     if (bases.depth <= FLATTEN_ABOVE_DEPTH && !bases.is_weaker && !bases.is_crowded)
         return 0;
-    struct answer a = managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
+    struct answer a = start_flatten(c, v);
     if (a.json) {
         log_info("volume %s is being flattened, because %s", v->name,
                  bases.is_weaker    ? "its source has fewer replicas"

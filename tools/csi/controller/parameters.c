@@ -94,6 +94,15 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             json_put_text(settings, "class", class_of_volume(map[i]->value));
             continue;
         }
+        if (strcmp(map[i]->key, "schedule") == 0) {
+            if (!parse_is_valid_name(map[i]->value))
+                return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                                 "the parameter schedule is '%.80s', but must be the name of a "
+                                 "template; see `qbd schedule list --templates`",
+                                 map[i]->value);
+            json_put_text(settings, "schedule", map[i]->value);
+            continue;
+        }
         if (strcmp(map[i]->key, "erasure") == 0) {
             json_object_set_new(settings, "erasure", json_lossy_string(map[i]->value));
             continue;
@@ -104,7 +113,7 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             return grpc_fail(
                 call, GRPC_INVALID_ARGUMENT,
                 "the parameter '%.80s' is unknown; use replicas, erasure, sector-size, "
-                "class, encrypted, locality, iops-limit or bandwidth-limit",
+                "class, encrypted, schedule, locality, iops-limit or bandwidth-limit",
                 map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,

@@ -291,6 +291,10 @@ int controller_modify_volume(struct grpc_call *call,
     if (json_object_get(settings, "encrypted"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "the encryption of a volume cannot change; copy its data to a new volume");
+    if (json_object_get(settings, "schedule"))
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "only a new volume can get a schedule from a template; name it in the "
+                         "StorageClass, or run `qbd schedule set`");
     if (json_object_get(settings, "sector_size_bytes"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "the sector size of a volume cannot change; set sector-size in the "
@@ -358,6 +362,15 @@ int controller_validate(struct grpc_call *call,
         CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
         return -1;
+    const char *schedule = json_text_or(settings, "schedule", NULL);
+    if (schedule) {
+        struct answer a =
+            managers_ask(call, "GET", NULL, "/v1/volumes/%s/schedule?name=%s", v.id, schedule);
+        if (!a.json && !answer_is(&a, "not_found"))
+            return -1;
+        if (a.json)
+            json_object_del(settings, "schedule");
+    }
     const char *differing = controller_differing_setting(settings, v.json);
     if (differing)
         obstacle = grpc_text(call, "volume %s has another value of %s", v.name, differing);

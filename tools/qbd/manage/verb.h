@@ -45,6 +45,9 @@ enum verb_option {
     VERB_EVERY,
     VERB_AT,
     VERB_SCHEDULE,
+    VERB_TEMPLATE,
+    VERB_TEMPLATES,
+    VERB_WITH_SCHEDULE,
     VERB_BACKUP,
     VERB_KEEP_BACKUPS,
     VERB_LIST,
@@ -64,6 +67,7 @@ enum verb_option {
     VERB_FOLLOW_BACKING,
     VERB_OPTIONS
 };
+static_assert(VERB_OPTIONS <= 64, "verb.options has a bit for each option");
 #define TAKES(option) (UINT64_C(1) << VERB_##option)
 
 /* The values of the numeric options. Each is 0 if its option was not given. */

@@ -45,9 +45,13 @@ static json_t *absolute_path(const char *path)
 
 static const char *schedule_name(struct invocation *in)
 {
-    const char *name = in->option[VERB_SCHEDULE] ? in->option[VERB_SCHEDULE] : "default";
-    verb_name(in, name);
-    return name;
+    const char *template = in->option[VERB_TEMPLATE], *name = in->option[VERB_SCHEDULE];
+    if (template && (in->argument[0] || name))
+        options_fail("--template takes neither a volume nor --name; a volume gets a template's "
+                     "schedule from qbd volume create --schedule");
+    if (!template && !in->argument[0])
+        options_fail("an argument is missing; expected %s VOLUME, or --template NAME", in->name);
+    return verb_name(in, template ? template : name ? name : "default");
 }
 
 static json_t *request_of(struct invocation *in)
@@ -86,37 +90,64 @@ static int confirm_omission(struct invocation *in, json_t *old, json_t *ids)
 /* An option that was merely left out must not end the backups of a schedule, or delete them. */
 static int confirm_replacement(struct invocation *in, json_t *old, json_t *request)
 {
+    const char *volumes = in->argument[0] ? in->argument[0] : "each of the template's volumes";
     const char *target = json_text_or(old, "target", NULL);
     int64_t n_backups = json_number_or(old, "keep_backups", 0),
             keep = json_number_or(request, "keep", 0);
     if (target && !in->option[VERB_BACKUP])
-        return verb_confirm(in,
-                            "replaces the schedule %s of %s, and ends its backups in %s (another "
-                            "--name adds a second schedule instead)",
-                            schedule_name(in), in->argument[0], target);
+        return verb_confirm(in, "replaces the schedule %s of %s, and ends its backups in %s%s",
+                            schedule_name(in), volumes, target,
+                            in->argument[0] ? " (another --name adds a second schedule instead)"
+                                            : "");
     if (!in->option[VERB_KEEP_BACKUPS] && n_backups > keep &&
         n_backups != json_number_or(old, "keep", 0))
         return verb_confirm(
             in, "keeps only %d instead of %d backups of %s, because --keep-backups is missing",
-            (int)keep, (int)n_backups, in->argument[0]);
+            (int)keep, (int)n_backups, volumes);
     return 0;
+}
+
+static json_t *find_named(json_t *all, const char *name)
+{
+    json_t *each;
+    size_t i;
+    json_array_foreach(all, i, each)
+        if (json_text_is(each, "name", name))
+            return each;
+    return NULL;
+}
+
+static int set_template(struct invocation *in, const char *name, json_t *request)
+{
+    json_t *all = verb_call(in, "GET", NULL, "/v1/schedule-templates");
+    json_t *old = find_named(all, name);
+    if (!all || confirm_replacement(in, old, request) < 0)
+        return -1;
+    struct basis basis = verb_basis(in, old, in->option[VERB_YES] ? "" : "target keep keep_backups",
+                                    "/v1/schedule-templates/%s", name);
+    json_t *reply =
+        verb_call_if(in, basis, "PUT", json_incref(request), "/v1/schedule-templates/%s", name);
+    int n = (int)json_number_or(reply, "volumes", 0);
+    return output_result(in, reply,
+                         "set the template %s, which %d volume%s; a new volume gets it with qbd "
+                         "volume create --schedule %s",
+                         name, n, n == 1 ? " follows" : "s follow", name);
 }
 
 static int set_schedule(struct invocation *in)
 {
     const char *name = schedule_name(in);
-    json_t *request = request_of(in), *old = NULL, *each;
+    json_t *request = request_of(in);
     json_array_append_new(in->replies, request);
+    if (in->option[VERB_TEMPLATE])
+        return set_template(in, name, request);
     json_t *ids = find_volume_ids(in);
     const char *id = json_string_value(json_array_get(ids, 0));
     json_t *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
     char backups[PATH_MAX] = "";
-    size_t i;
+    json_t *old = find_named(all, name);
     if (!all)
         return -1;
-    json_array_foreach(all, i, each)
-        if (strcmp(json_text_or(each, "name", ""), name) == 0)
-            old = each;
     if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
         json_object_set(request, "volume_ids", ids);
     if (confirm_omission(in, old, ids) < 0 || confirm_replacement(in, old, request) < 0)
@@ -125,6 +156,9 @@ static int set_schedule(struct invocation *in)
                                     "/v1/volumes/%s/schedule?name=%s", id, name);
     json_t *reply = verb_call_if(in, basis, "PUT", json_incref(request),
                                  "/v1/volumes/%s/schedule?name=%s", id, name);
+    if (reply && json_object_get(old, "template"))
+        fprintf(stderr, "%s: warning: the schedule no longer follows the template %s\n", in->name,
+                name);
     if (in->option[VERB_BACKUP])
         snprintf(backups, sizeof backups, ", and %d as backups in %s",
                  (int)json_number_or(reply, "keep_backups", 0), json_text_or(reply, "target", ""));
@@ -134,6 +168,19 @@ static int set_schedule(struct invocation *in)
         "regular run is at %s, and qbd schedule list%s shows the results",
         name, in->argument[0], json_text_or(reply, "every", ""), in->option[VERB_KEEP], backups,
         json_text_or(reply, "next_at", ""), in->cluster.option);
+}
+
+static int list_templates(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name", COLUMN_ALWAYS},
+                                            {"EVERY", "every", COLUMN_ALWAYS},
+                                            {"AT", "at", COLUMN_MEDIUM},
+                                            {"KEEP", "keep", COLUMN_HIGH},
+                                            {"BACKUPS", "keep_backups", COLUMN_MEDIUM},
+                                            {"VOLUMES", "volumes", COLUMN_HIGH},
+                                            {"TARGET", "target", COLUMN_LOW},
+                                            {0}};
+    return output_list(in, "/v1/schedule-templates", columns);
 }
 
 static int list_schedules(struct invocation *in)
@@ -148,9 +195,12 @@ static int list_schedules(struct invocation *in)
                                             {"LAST_BACKUP", "last_backup_at", COLUMN_MEDIUM},
                                             {"NEXT", "next_at", COLUMN_LOW},
                                             {"TARGET", "target", COLUMN_LOW},
+                                            {"TEMPLATE", "template", COLUMN_LOW},
                                             {0}};
     size_t i;
     json_t *s;
+    if (in->option[VERB_TEMPLATES])
+        return list_templates(in);
     json_t *all = verb_call(in, "GET", NULL, "/v1/schedules");
     json_auto_t *rows = json_deep_copy(all);
     json_array_foreach(in->option[VERB_JSON] ? NULL : rows, i, s)
@@ -167,6 +217,11 @@ static int list_schedules(struct invocation *in)
 static int delete_schedule(struct invocation *in)
 {
     const char *name = schedule_name(in);
+    if (in->option[VERB_TEMPLATE])
+        return output_result(in, verb_call(in, "DELETE", NULL, "/v1/schedule-templates/%s", name),
+                             "deleted the template %s; the schedules of its volumes continue, and "
+                             "no new volume can name it",
+                             name);
     json_t *ids = find_volume_ids(in);
     const char *id = json_string_value(json_array_get(ids, 0));
     json_t *old =
@@ -189,21 +244,24 @@ static int delete_schedule(struct invocation *in)
 int command_schedule(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"set", "VOLUME", "Take snapshots and backups of a volume regularly", set_schedule,
+        {"set", "[VOLUME]", "Take snapshots and backups of a volume regularly", set_schedule,
          .options = TAKES(JSON) | TAKES(EVERY) | TAKES(KEEP) | TAKES(BACKUP) | TAKES(KEY_FILE) |
-                    TAKES(RATE) | TAKES(SCHEDULE) | TAKES(AT) | TAKES(KEEP_BACKUPS) | TAKES(YES),
+                    TAKES(RATE) | TAKES(SCHEDULE) | TAKES(AT) | TAKES(KEEP_BACKUPS) | TAKES(YES) |
+                    TAKES(TEMPLATE),
          .details =
              "The command replaces all options of the schedule with the same --name. After each "
              "new snapshot "
              "and backup, the schedule deletes its own oldest ones. "
-             "A list, as in db,wal, gets snapshots of one instant.\n\n"
+             "A list, as in db,wal, gets snapshots of one instant. "
+             "With --template, it sets a template for new volumes, and their schedules follow "
+             "it.\n\n"
              "The leading manager makes the backups. The directory and the key file must therefore "
              "be available on the host of each manager. For S3, the managers read the AWS_* "
              "variables from /etc/qbd/backup.env."},
         {"list", "", "List the schedules and their last results", list_schedules,
-         .options = TAKES(JSON) | TAKES(WIDE)},
-        {"delete", "VOLUME", "End a schedule, and keep its snapshots and backups", delete_schedule,
-         .options = TAKES(JSON) | TAKES(SCHEDULE) | TAKES(YES)},
+         .options = TAKES(JSON) | TAKES(WIDE) | TAKES(TEMPLATES)},
+        {"delete", "[VOLUME]", "End a schedule, and keep its snapshots and backups",
+         delete_schedule, .options = TAKES(JSON) | TAKES(SCHEDULE) | TAKES(YES) | TAKES(TEMPLATE)},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

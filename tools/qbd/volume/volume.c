@@ -81,14 +81,14 @@ static json_int_t limit_argument(const char *text, bool is_size)
 
 #define PROPERTIES                                                                          \
     (TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(IOPS_LIMIT) | \
-     TAKES(BANDWIDTH_LIMIT))
+     TAKES(BANDWIDTH_LIMIT) | TAKES(WITH_SCHEDULE))
 
 /* Returns the members that the options give a new volume. The invocation owns the object. */
 static json_t *properties_of(struct invocation *in)
 {
     const char *const *option = in->option;
-    json_t *o =
-        json_pack("{ss* ss*}", "class", option[VERB_CLASS], "erasure", option[VERB_ERASURE]);
+    json_t *o = json_pack("{ss* ss* ss*}", "class", option[VERB_CLASS], "erasure",
+                          option[VERB_ERASURE], "schedule", option[VERB_WITH_SCHEDULE]);
     json_array_append_new(in->replies, o);
     if (option[VERB_REPLICAS])
         json_put_count(o, "replicas", (uint64_t)verb_replicas(option[VERB_REPLICAS]));

@@ -23,8 +23,8 @@ storageClass:
   # does not affect existing volumes.
   fsType: ext4
   reclaimPolicy: Delete
-  # The keys are replicas, erasure, sector-size, class, locality, iops-limit and bandwidth-limit, as
-  # in `qbd volume`.
+  # The keys are replicas, erasure, sector-size, class, schedule, locality, iops-limit and
+  # bandwidth-limit, as in `qbd volume`.
   parameters:
     replicas: 3  # Use 2 with two servers and a witness.
   # A name makes the class encrypt its volumes (docs/guide/encryption.md#kubernetes). The key is the
