@@ -65,6 +65,12 @@ qbd detach db
 qbd volume rollback db@monday
 ```
 
+Use a restored backup in Kubernetes:
+
+```
+qbd volume claim db-restored shop/db | kubectl apply -f -
+```
+
 # SEE ALSO
 
 *qbd*(8), *qbd-attach*(8), *qbd-backup*(8), *qbd-snapshot*(8)

@@ -4,6 +4,7 @@
 
 The server accepts every object of the chart and of the guide with strict validation, and checks the
 privileges of the pods. The real driver accepts the chart's arguments, Secret and classes.
+The same holds for the output of qbd volume claim.
 """
 import base64
 import json
@@ -13,8 +14,10 @@ import re
 import yaml
 
 import kube
-from csitest import DRIVER_NAME, QBD_CSI, Client, is_listening, mount, socket_dir
+import sidecars
+from csitest import DRIVER_NAME, QBD_CSI, Client, block, is_listening, mount, socket_dir
 from guide_steps import MANAGERS, blocks, host_with_login, replace, shell
+from hosts import Api, refused
 from qbdtest import MIB, main, require, run, say, wait_until
 
 SOURCE = os.path.realpath(os.path.join(kube.HERE, "..", ".."))
@@ -231,6 +234,95 @@ def check_classes(driver, objects):
     say("the controller logs in with the Secret, and accepts the parameters of all classes")
 
 
+def import_volumes(t, host):
+    """The driver's name for an encrypted volume has a prefix, which a restored one may lack."""
+    with open(t.path("key"), "w") as f:
+        f.write("secret")
+    luks = (
+        f"cryptsetup luksFormat -q --pbkdf=pbkdf2 --pbkdf-force-iterations=1000 -d {t.path('key')}"
+    )
+    for name, size, command in (
+        ("db", "1G", "mkfs.ext4 -q -E lazy_journal_init $0"),
+        ("My_XFS.", "300M", "mkfs.xfs -q $0"),
+        ("123", "4100K", "echo data | dd of=$0 conv=notrunc"),
+        ("empty", "8M", ":"),
+        ("LUKS.own", "34M", f"{luks} $0"),
+        ("luks", "34M", f"{luks} $0"),
+    ):
+        image = t.path("image.raw")
+        run(
+            [
+                "sh",
+                "-ec",
+                f"PATH=$PATH:/usr/sbin; rm -f $0; truncate -s {size} $0; {command}",
+                image,
+            ]
+        )
+        host.qbd("volume", "import", image, name, "--replicas", 1, "--sector-size", 4096)
+
+
+def check_claims(t, k, driver, host):
+    def claim(*args):
+        """Returns the mode, the type and the size. The driver must accept the PersistentVolume."""
+        volume, pvc = yaml.safe_load_all(host.qbd("volume", "claim", *args).stdout)
+        spec, source = volume["spec"], volume["spec"]["csi"]
+        for obj in volume, pvc:
+            k.create(obj, "dryRun=All")
+        require(spec["claimRef"] == pvc["metadata"], f"{volume} is not reserved for {pvc}")
+        require(pvc["spec"]["volumeName"] == volume["metadata"]["name"], pvc)
+        require(("nodeStageSecretRef" in source) == ("--secret" in args), source)
+        found = driver.ControllerGetVolume(volume_id=source["volumeHandle"])
+        require(found.volume.capacity_bytes == sidecars.size_bytes(spec["capacity"]), found)
+        require(not found.status.published_node_ids, f"it is still published: {found}")
+        return spec["volumeMode"], source.get("fsType"), spec["capacity"]["storage"]
+
+    def is_refused(words, *args, status=1):
+        result = host.qbd("volume", "claim", *args, check=False)
+        refused(result, words, status)
+        require(not result.stdout, f"kubectl would apply: {result.stdout}")
+
+    import_volumes(t, host)
+    Api(host, host).expect(
+        200,
+        "POST",
+        f"/v1/volumes/{host.json('volume', 'show', 'db')['id']}/attachment",
+        {"host": host.name},
+    )
+    is_refused("is attached to host1", "db")
+    is_refused("is not encrypted", "db", "--force", "--secret", "key")
+    is_refused("cannot write to the file system", "db", "--force", "--access-mode", "ReadWriteMany")
+    is_refused("is encrypted", "luks")
+    is_refused("is encrypted", "LUKS.own", "--block")
+    for name in "db", "Shop/db", "shop/", "shop/a..b", "shop/a/b", 'shop/a"':
+        is_refused("valid", "db", name, status=2)
+    shown = host.json("volume", "show", "db")
+    require(not shown["csi"] and shown["attached_to"], f"a refusal has changed it: {shown}")
+    for args, expected in (
+        (["db", "--force"], ("Filesystem", "ext4", "1Gi")),
+        (["db", "--block", "--access-mode", "ReadWriteMany"], ("Block", None, "1Gi")),
+        (["My_XFS.", "--access-mode", "ReadOnlyMany"], ("Filesystem", "xfs", "300Mi")),
+        (["123", "--storage-class", "456"], ("Block", None, "4100Ki")),
+        (["empty", "scratch/a.b"], ("Filesystem", "ext4", "8Mi")),
+        (["LUKS.own", "--secret", "key"], ("Filesystem", None, "32Mi")),
+        (["luks", "--block"], ("Block", None, "34Mi")),
+    ):
+        require(claim(*args) == expected, f"{args} does not give {expected}")
+
+    say("a rebuilt Kubernetes takes a volume from the nodes of the old one")
+    publication = {"volume_id": shown["id"], "node_id": host.name}
+    for capability in block("MULTI_NODE_MULTI_WRITER"), mount():
+        driver.ControllerPublishVolume(**publication, volume_capability=capability)
+        is_refused("is attached to host1", "db")
+        claim("db", "--force")
+    k.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
+    environment = {"KUBECONFIG": k.kubeconfig, "HOME": t.dir, "QBD_ROOT": host.dir}
+    shell(t, *blocks("Use an existing volume"), **environment)
+    require(k.get("/api/v1/namespaces/shop/persistentvolumeclaims/db"), "there is no claim")
+    host.qbd("snapshot", "create", "db@s")
+    driver.DeleteVolume(volume_id=shown["id"])
+    is_refused("deleted claim", f"db-csi-deleted-{shown['id']}")
+
+
 def scenario(t):
     objects = lint_and_render(t) + objects_of_guide()
     host, manager = host_with_login(t)
@@ -244,7 +336,9 @@ def scenario(t):
     controller = pod_of(k.get(f"{WORKLOADS}/deployments/qbd-csi-controller"))
     node = pod_of(k.get(f"{WORKLOADS}/daemonsets/qbd-csi-node"))
     check_privileges(k, controller, node)
-    check_classes(start_driver(t, k, controller, host), objects)
+    driver = start_driver(t, k, controller, host)
+    check_classes(driver, objects)
+    check_claims(t, k, driver, host)
     info = start_driver(t, k, node, host).NodeGetInfo()
     require((info.node_id, info.max_volumes_per_node) == (host.name, 500), f"NodeGetInfo: {info}")
 

@@ -76,7 +76,9 @@ static uint64_t retry_timeout_ms(const struct export_spec *s)
 
 static void format_export_name(const struct export_spec *s, char *name, size_t size)
 {
-    if (s->token[0])
+    if (s->observes)
+        snprintf(name, size, "%s+id=%s+ro", s->volume, s->volume_id);
+    else if (s->token[0])
         snprintf(name, size, "%s+id=%s+token=%s%s", s->volume, s->volume_id, s->token,
                  s->writes ? "+single" : "");
     else

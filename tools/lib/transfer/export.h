@@ -22,6 +22,7 @@ struct export_spec {
     char volume[NAME_MAX_BYTES], volume_id[NAME_MAX_BYTES];
     char token[NAME_MAX_BYTES]; /* The volume's token in hex, or "" to select the snapshot. */
     struct uuid snapshot_id;
+    bool observes; /* It reads the present contents without a token. */
     /* A writer must use only one link, because a link repeats writes after it has connected again.
      */
     bool writes;

@@ -99,6 +99,15 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                      .choices = "raw|qcow2|vmdk"},
     [VERB_FOLLOW_BACKING] = {"follow-backing",
                              .help = "Also read the other files that the image names"},
+    [VERB_ACCESS_MODE] =
+        {"access-mode", "MODE",
+         .help = "ReadWriteOncePod (default), ReadWriteOnce, ReadOnlyMany or ReadWriteMany",
+         .choices = "ReadWriteOncePod|ReadWriteOnce|ReadOnlyMany|ReadWriteMany"},
+    [VERB_BLOCK] = {"block", .help = "Give the pods the device instead of its file system"},
+    [VERB_SECRET] = {"secret", "SECRET",
+                     .help = "This Secret in the claim's namespace has the volume's key"},
+    [VERB_STORAGE_CLASS] = {"storage-class", "CLASS",
+                            .help = "The StorageClass of the claim (default: qbd)"},
 };
 
 /* ---- the command line ---- */

@@ -65,6 +65,10 @@ enum verb_option {
     VERB_FOLLOW,
     VERB_FORMAT,
     VERB_FOLLOW_BACKING,
+    VERB_ACCESS_MODE,
+    VERB_BLOCK,
+    VERB_SECRET,
+    VERB_STORAGE_CLASS,
     VERB_OPTIONS
 };
 static_assert(VERB_OPTIONS <= 64, "verb.options has a bit for each option");

@@ -14,6 +14,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/volume/claim.h"
 #include "tools/qbd/volume/together.h"
 #include "tools/qbd/volume/trash.h"
 
@@ -753,6 +754,14 @@ static const struct verb volume_verbs[] = {
          "All snapshots stay. The rollback first checks the snapshot's data and, without "
          "--force, the free space. With --cancel, the name of the volume is enough. "
          "VOLUME may be a list, as in db,wal@monday."},
+    {"claim", "NAME [NAMESPACE/CLAIM]", "Give a volume to Kubernetes, and print its claim",
+     claim_volume,
+     .options =
+         TAKES(ACCESS_MODE) | TAKES(BLOCK) | TAKES(SECRET) | TAKES(STORAGE_CLASS) | TAKES(FORCE),
+     .details =
+         "The output is for kubectl apply. By default, the claim has the volume's name, in the "
+         "namespace default. A volume with data other than ext4, XFS or LUKS becomes a raw block "
+         "volume. With --force, the hosts that have attached the volume are fenced."},
     {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
      .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
      .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "

@@ -1,0 +1,320 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See claim.h. The volume changes only after all checks, and the command can be repeated.
+ *
+ * A restored backup or a promoted mirror has no record of how it was used, so its first blocks
+ * decide between a file system, an encrypted volume and a raw block volume. */
+#include "tools/qbd/volume/claim.h"
+
+#include <blkid.h>
+#include <ctype.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "base/proto/client_list.h"
+#include "base/proto/draft.h"
+#include "base/util/bits.h"
+#include "base/util/file.h"
+#include "base/util/must.h"
+#include "base/util/text.h"
+#include "tools/device/mapping.h"
+#include "tools/lib/transfer/export.h"
+#include "tools/lib/transfer/task.h"
+#include "tools/qbd/manage/snapshot.h"
+
+#define PROBE_BLOCKS 256u
+#define LABEL_CHARS 63u /* The limits of Kubernetes for a namespace, and for other names. */
+#define SUBDOMAIN_CHARS 253u
+
+enum contents { CONTENTS_EMPTY, CONTENTS_EXT4, CONTENTS_XFS, CONTENTS_LUKS, CONTENTS_OTHER };
+
+struct claim {
+    json_t *volume;
+    const char *id, *access_mode, *storage_class;
+    const char *secret; /* NULL if the driver does not decrypt the volume. */
+    char namespace[LABEL_CHARS + 1], name[SUBDOMAIN_CHARS + 1];
+    enum contents contents;
+    bool is_block;
+};
+
+/* ---- names ---- */
+
+static bool is_label(const char *text, size_t len)
+{
+    return len > 0 && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-") >= len &&
+           text[0] != '-' && text[len - 1] != '-';
+}
+
+/* Returns the text if Kubernetes accepts it as the name of an object, and exits otherwise. */
+static const char *object_name(const char *text, const char *kind)
+{
+    bool is_valid = strlen(text) <= SUBDOMAIN_CHARS;
+    for (const char *p = text; is_valid; p++) {
+        size_t len = strcspn(p, ".");
+        is_valid = is_label(p, len);
+        if (!*(p += len))
+            break;
+    }
+    if (!is_valid)
+        options_fail("\"%.80s\" is not a valid name of a %s: use lowercase letters and digits, "
+                     "with '-' or '.' between them",
+                     text, kind);
+    return text;
+}
+
+static void name_after_volume(struct claim *c, const char *volume)
+{
+    size_t n = 0;
+    for (const char *p = volume; *p; p++)
+        if (isalnum((unsigned char)*p))
+            c->name[n++] = (char)tolower((unsigned char)*p);
+        else if (n > 0 && isalnum((unsigned char)p[1]))
+            c->name[n++] = '-';
+    TEXT_SET(c->namespace, "default");
+    object_name(c->name, "claim");
+}
+
+static void parse_arguments(const struct invocation *in, struct claim *c)
+{
+    const char *text = in->argument[1], *class = in->option[VERB_STORAGE_CLASS];
+    c->storage_class = class ? object_name(class, "StorageClass") : "qbd";
+    c->secret = in->option[VERB_SECRET] ? object_name(in->option[VERB_SECRET], "Secret") : NULL;
+    if (!text) {
+        name_after_volume(c, in->argument[0]);
+        return;
+    }
+    size_t len = strcspn(text, "/");
+    if (!text[len] || len > LABEL_CHARS || !is_label(text, len))
+        options_fail("\"%.80s\" does not begin with a valid namespace: use NAMESPACE/CLAIM, such "
+                     "as default/db",
+                     text);
+    memcpy(c->namespace, text, len);
+    TEXT_SET(c->name, object_name(text + len + 1, "claim"));
+}
+
+/* ---- the contents ---- */
+
+static int identify(const uint8_t *data, size_t len, enum contents *ret, struct why *why)
+{
+    static const char *const types[] = {
+        [CONTENTS_EXT4] = "ext4", [CONTENTS_XFS] = "xfs", [CONTENTS_LUKS] = "crypto_LUKS"};
+    const char *type = "";
+    FILE_FD fd = memfd_create("start", MFD_CLOEXEC);
+    blkid_probe p = blkid_new_probe();
+    int rc = -1;
+    /* libblkid takes a small file for a floppy disk, and then looks for fewer signatures. */
+    if (fd >= 0 && p && write(fd, data, len) == (ssize_t)len &&
+        ftruncate(fd, (off_t)MAP_BYTES) == 0 && blkid_probe_set_device(p, fd, 0, 0) == 0)
+        rc = blkid_do_safeprobe(p);
+    if (rc == 0)
+        blkid_probe_lookup_value(p, "TYPE", &type, NULL);
+    enum contents found = bytes_are_zero(data, len) ? CONTENTS_EMPTY : CONTENTS_OTHER;
+    for (enum contents i = CONTENTS_EXT4; i <= CONTENTS_LUKS; i++)
+        found = strcmp(type, types[i]) == 0 ? i : found;
+    blkid_free_probe(p);
+    if (rc == -1)
+        return why_set(why, "cannot examine the contents of the volume: %s", strerror(errno));
+    *ret = found;
+    return 0;
+}
+
+static int read_contents(struct invocation *in, struct claim *c)
+{
+    struct export_spec spec = {.cluster = &in->cluster,
+                               .observes = true,
+                               .size_bytes = json_count(c->volume, "size_bytes")};
+    struct export_link link = {.spec = &spec};
+    struct pack pack = {.n_blocks = (uint32_t)min_u64(PROBE_BLOCKS, spec.size_bytes / BLOCK_SIZE)};
+    TEXT_SET(spec.title, in->argument[0]);
+    TEXT_SET(spec.volume, in->argument[0]);
+    TEXT_SET(spec.volume_id, c->id);
+    for (uint32_t i = 0; i < pack.n_blocks; i++)
+        pack.place[i] = i;
+    uint8_t *data = must_calloc(PROBE_BLOCKS, BLOCK_SIZE);
+    task_begin(PROGRESS_NONE, 0);
+    int err = export_read(&link, 0, &pack, data, &in->why);
+    export_close(&link);
+    if (err == EXPORT_UNREADABLE)
+        err = why_set(&in->why, "no replica can read the start of the volume %s; see qbd status%s",
+                      spec.title, in->cluster.option);
+    if (!err)
+        err = identify(data, (size_t)pack.n_blocks * BLOCK_SIZE, &c->contents, &in->why);
+    free(data);
+    return err;
+}
+
+static int choose_modes(struct invocation *in, struct claim *c)
+{
+    const char *name = in->argument[0], *mode = in->option[VERB_ACCESS_MODE];
+    bool is_read_only = json_flag(c->volume, "read_only");
+    bool has_header_room = json_flag(c->volume, "csi_luks");
+    c->is_block = in->option[VERB_BLOCK] || c->contents == CONTENTS_OTHER;
+    c->access_mode = mode ? mode : is_read_only ? "ReadOnlyMany" : "ReadWriteOncePod";
+    /* A guest may have encrypted its own raw block volume. */
+    bool needs_key = c->contents == CONTENTS_LUKS
+                         ? has_header_room || !c->is_block
+                         : c->contents == CONTENTS_EMPTY && has_header_room;
+    if (needs_key && !c->secret)
+        return why_set(&in->why,
+                       "the volume %s is encrypted; name the Secret that has its key with --secret",
+                       name);
+    if (c->secret && c->contents != CONTENTS_LUKS && c->contents != CONTENTS_EMPTY)
+        return why_set(&in->why, "the volume %s has data that is not encrypted; leave out --secret",
+                       name);
+    if (is_read_only && strcmp(c->access_mode, "ReadOnlyMany") != 0)
+        return why_set(&in->why,
+                       "the volume %s is read-only; choose the access mode ReadOnlyMany, or run "
+                       "qbd volume set %s read-only off%s",
+                       name, name, in->cluster.option);
+    if (!c->is_block && strcmp(c->access_mode, "ReadWriteMany") == 0)
+        return why_set(&in->why,
+                       "several nodes cannot write to the file system of %s; choose another access "
+                       "mode, or add --block",
+                       name);
+    return 0;
+}
+
+/* ---- the handover ---- */
+
+/* Returns true if the client list is the driver's record of the nodes of a shared volume. */
+static bool lists_nodes(const struct claim *c)
+{
+    const char *first = json_string_value(json_array_get(json_object_get(c->volume, "clients"), 0));
+    return first && client_element_marks_volume(first, c->id);
+}
+
+/* Returns a host to which the volume is attached or published, or NULL. */
+static const char *find_user(const struct claim *c)
+{
+    json_t *clients = json_object_get(c->volume, "clients");
+    const char *host =
+        json_string_value(json_array_get(json_object_get(c->volume, "attached_hosts"), 0));
+    if (!host && lists_nodes(c))
+        host = json_string_value(json_array_get(clients, json_array_size(clients) - 1));
+    return host ? host : json_text_or(c->volume, "attached_to", NULL);
+}
+
+static int check_volume(struct invocation *in, const struct claim *c)
+{
+    const char *name = in->argument[0], *option = in->cluster.option, *user = find_user(c);
+    if (json_count(c->volume, "size_bytes") == 0)
+        return why_set(&in->why, "no disk reports the volume %s; see qbd status%s", name, option);
+    if (json_flag(c->volume, "secondary"))
+        return why_set(&in->why,
+                       "the volume %s is the secondary of a mirror; run qbd mirror promote first, "
+                       "or claim a clone of it",
+                       name);
+    if (draft_has_name(name))
+        return why_set(&in->why, "the volume %s is incomplete; repeat its restore first", name);
+    if (json_flag(c->volume, "csi_deleted"))
+        return why_set(&in->why,
+                       "the volume %s is that of a deleted claim, and will go to the trash; to "
+                       "keep it, run qbd volume rename first",
+                       name);
+    if (user && !in->option[VERB_FORCE])
+        return why_set(&in->why,
+                       "the volume %s is attached to %s; stop its pod or detach it there, or fence "
+                       "that host with --force",
+                       name, user);
+    return 0;
+}
+
+/* The forced attachment ends all tokens, also the common one of a shared volume's hosts. */
+static bool fence_users(struct invocation *in, const struct claim *c, const char *user)
+{
+    return verb_call(in, "POST", json_pack("{ss sb}", "host", user, "force", true),
+                     "/v1/volumes/%s/attachment", c->id) &&
+           (!lists_nodes(c) ||
+            verb_call(in, "PATCH", json_pack("{s[]}", "clients"), "/v1/volumes/%s", c->id)) &&
+           verb_call(in, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true", c->id);
+}
+
+static int hand_over(struct invocation *in, const struct claim *c)
+{
+    const char *user = find_user(c);
+    if (user && !fence_users(in, c, user))
+        return -1;
+    if (!json_flag(c->volume, "csi"))
+        return verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id) ? 0
+                                                                                               : -1;
+    fprintf(stderr,
+            "%s: warning: the CSI driver already manages %s. If it still has a PersistentVolume, "
+            "set the reclaim policy of that to Retain, and delete it and its claim first\n",
+            in->name, in->argument[0]);
+    return 0;
+}
+
+/* ---- the objects ---- */
+
+/* The size is the one that the driver reports. */
+static void print_storage(const struct claim *c, const char *key)
+{
+    static const char *const units[] = {"Ki", "Mi", "Gi", "Ti"};
+    uint64_t bytes = json_count(c->volume, "size_bytes"), n;
+    size_t i = 0;
+    if (json_flag(c->volume, "csi_luks") && bytes > LUKS_HEADER_BYTES)
+        bytes -= LUKS_HEADER_BYTES;
+    for (n = bytes >> 10; n % 1024 == 0 && i + 1 < ARRAY_LEN(units); i++)
+        n >>= 10;
+    printf("%s: {storage: %" PRIu64 "%s}\n", key, n, units[i]);
+}
+
+static void print_modes(const struct claim *c)
+{
+    printf("spec:\n  storageClassName: \"%s\"\n  accessModes: [%s]\n  volumeMode: %s\n",
+           c->storage_class, c->access_mode, c->is_block ? "Block" : "Filesystem");
+}
+
+/* Without the annotation, the provisioner would ignore a later change of the policy to Delete.
+ * Without claimRef, a claim in any namespace could get the volume. */
+static void print_volume(const struct claim *c)
+{
+    printf("apiVersion: v1\nkind: PersistentVolume\nmetadata:\n  name: qbd-%s\n"
+           "  annotations: {pv.kubernetes.io/provisioned-by: csi.qbd}\n",
+           c->id);
+    print_modes(c);
+    print_storage(c, "  capacity");
+    printf("  persistentVolumeReclaimPolicy: Retain\n"
+           "  claimRef: {namespace: \"%s\", name: \"%s\"}\n",
+           c->namespace, c->name);
+    if (!c->is_block && strcmp(c->access_mode, "ReadOnlyMany") != 0)
+        printf("  mountOptions: [discard]\n");
+    printf("  csi:\n    driver: csi.qbd\n    volumeHandle: \"%s\"\n", c->id);
+    /* Without a type, the driver mounts the file system that it finds inside the encryption. */
+    if (!c->is_block && c->contents != CONTENTS_LUKS)
+        printf("    fsType: %s\n", c->contents == CONTENTS_XFS ? "xfs" : "ext4");
+    if (c->secret)
+        printf("    volumeAttributes: {encrypted: \"true\"}\n"
+               "    nodeStageSecretRef: {namespace: \"%s\", name: \"%s\"}\n"
+               "    nodePublishSecretRef: {namespace: \"%s\", name: \"%s\"}\n",
+               c->namespace, c->secret, c->namespace, c->secret);
+}
+
+static void print_claim(const struct claim *c)
+{
+    printf("---\napiVersion: v1\nkind: PersistentVolumeClaim\n"
+           "metadata: {namespace: \"%s\", name: \"%s\"}\n",
+           c->namespace, c->name);
+    print_modes(c);
+    printf("  volumeName: qbd-%s\n  resources:\n", c->id);
+    print_storage(c, "    requests");
+}
+
+int claim_volume(struct invocation *in)
+{
+    struct claim c = {0};
+    parse_arguments(in, &c);
+    c.volume = verb_find_volume(in, in->argument[0], true);
+    c.id = json_text(c.volume, "id");
+    if (!c.volume)
+        return -1;
+    if (check_volume(in, &c) < 0 || read_contents(in, &c) < 0 || choose_modes(in, &c) < 0)
+        return why_append(&in->why, "nothing was changed");
+    if (hand_over(in, &c) < 0)
+        return -1;
+    print_volume(&c);
+    print_claim(&c);
+    return 0;
+}
