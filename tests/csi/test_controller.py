@@ -365,6 +365,33 @@ def sharing(lab):
     csi.delete(v, clone)
 
 
+def readers(lab):
+    """No node can get a volume for writing while other nodes have mounted it read-only."""
+    csi, reader = lab.csi, mount(mode="MULTI_NODE_READER_ONLY")
+    csi.refuses("INVALID_ARGUMENT", "CreateVolume", **creation("r", volume_capabilities=[reader]))
+    source = csi.create("source")
+    image = lab.scribble(source)
+    v = csi.create("r", volume_capabilities=[reader], **from_volume(source))
+
+    def is_refused(code, node, capability):
+        csi.refuses(code, "ControllerPublishVolume", **publication(v, node, capability))
+
+    for node in "n1", "n2", "n1":
+        require(lab.connect(node, v, csi.publish(v, node, reader)).pread(SIZE, 0) == image, node)
+    require(csi.nodes(v) == ["n1", "n2"], csi.nodes(v))
+    for node in "n1", "n2":
+        for writer in mount(), SHARED:
+            is_refused("ALREADY_EXISTS", "n2", writer)
+            is_refused("FAILED_PRECONDITION", "a", writer)
+        csi.unpublish(v, node)
+    require(lab.volume(v)["clients"] == [], "the list is not empty")
+    for writer in mount(), SHARED:
+        csi.publish(v, "n1", writer)
+        is_refused("FAILED_PRECONDITION", "n2", reader)
+        csi.unpublish(v, "n1")
+    csi.delete(v, source)
+
+
 def pages(method, size, before_page=lambda ids: None, **fields):
     """Returns the ids in the order of the pages."""
     ids, token = [], ""
@@ -665,7 +692,17 @@ def wide(lab):
 
 
 STEPS = [options, bad_arguments, volumes, sectors, classes, fencing, sharing, snapshots]
-STEPS += [group_snapshots, leavers, every_order, chain, wide, erasure, witnesses, templates]
+STEPS += [
+    group_snapshots,
+    leavers,
+    every_order,
+    chain,
+    wide,
+    erasure,
+    witnesses,
+    templates,
+    readers,
+]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -64,11 +64,12 @@ def arguments(d):
         (mount("ext4", "SINGLE_NODE_READER_ONLY"), "mount:ext4 read_only"),
         (block("SINGLE_NODE_SINGLE_WRITER"), "block single_writer"),
         (block("MULTI_NODE_READER_ONLY"), "block read_only shared"),
+        (mount("ext4", "MULTI_NODE_READER_ONLY"), "mount:ext4 read_only shared"),
         (block("MULTI_NODE_SINGLE_WRITER"), "block shared"),
         (block("MULTI_NODE_MULTI_WRITER"), "block shared"),
     ]:
         require(describe(d, capability)["access"] == expected, f"{capability} is not {expected}")
-    shared = [mount(mode=f"MULTI_NODE_{m}") for m in ("READER_ONLY", "MULTI_WRITER")]
+    shared = [mount(mode=f"MULTI_NODE_{m}") for m in ("SINGLE_WRITER", "MULTI_WRITER")]
     incomplete = [None, {}, {"block": {}}, {"access_mode": {"mode": 1}}, block("UNKNOWN")]
     for capability in [*shared, *incomplete, block(8), block(-1), mount("btrfs")]:
         d.refuses("INVALID_ARGUMENT", DESCRIBE, volume_capability=capability)

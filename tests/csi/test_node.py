@@ -338,6 +338,25 @@ def raw_block(rig, v):
     rig.require_clean()
 
 
+def read_only_many(rig, fs_type, size):
+    """A reader never writes, not even to replay the journal."""
+    source = Volume(rig, f"source-{fs_type}", mount(fs_type), size).grant().up()
+    rig.sh(f"cp /tmp/data {source.target}/file; sync")
+    reader = mount(fs_type, "MULTI_NODE_READER_ONLY")
+    dirty = Volume(rig, f"dirty-{fs_type}", reader, source=source.name).grant(shared=True)
+    source.down()
+    clean = Volume(rig, f"clean-{fs_type}", reader, source=source.name).grant(shared=True)
+    require("not unmounted cleanly" in dirty.stage("INTERNAL"), "the message lacks the cause")
+    clean.stage("FAILED_PRECONDITION", volume_capability=mount(fs_type))
+    clean.up()
+    rig.sh(f"cmp /tmp/data {clean.target}/file")
+    require(not rig.holds(f"touch {clean.target}/new"), "a reader can write")
+    clean.down()
+    for v in dirty, clean:
+        require(not rig.storage.json("volume", "show", v.name)["used_bytes"], f"{v.name} changed")
+    rig.require_clean()
+
+
 def damage(rig, data):
     """Flips a bit of the data on the only replica. Returns false if it is not in an extent yet."""
     for path in glob.glob(f"{rig.storage.disk()}/extents/*"):
@@ -493,6 +512,8 @@ def scenario(t):
         (file_system, ext4, "ext4", 128),
         (file_system, xfs, "xfs", 600),
         (raw_block, Volume(rig, "raw", block()).grant()),
+        (read_only_many, "ext4", "64M"),
+        (read_only_many, "xfs", "300M"),
         (foreign_data, unreadable),
         (outage, ext4, xfs),
         (fenced, ext4),

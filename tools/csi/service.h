@@ -43,7 +43,7 @@ struct csi_access {
     bool block;          /* It is a raw block volume. */
     const char *fs_type; /* "ext4", "xfs", or "" if it is a block volume or no type was given. */
     bool read_only;      /* The access mode allows no writer. */
-    bool shared;         /* Several nodes may use the volume. This implies `block`. */
+    bool shared;         /* Several nodes may use it. This implies `block` or `read_only`. */
     bool single_writer;  /* Only one workload may use it (ReadWriteOncePod). */
 };
 

@@ -30,6 +30,7 @@ struct creation {
     const char *schedule; /* The name of a template, or NULL. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
     bool is_encrypted, is_shared;
+    bool is_usable_empty; /* A capability is for a raw block volume, or lets a node format it. */
 };
 
 /* ---- the request ---- */
@@ -42,7 +43,8 @@ static int parse_capabilities(struct creation *c, const Csi__V1__CreateVolumeReq
         struct csi_access access;
         if (csi_require_access(c->call, request->volume_capabilities[i], &access) < 0)
             return -1;
-        c->is_shared |= access.shared;
+        c->is_shared |= access.shared && access.block;
+        c->is_usable_empty |= access.block || !access.shared;
         int64_t least_bytes = access.block                         ? BLOCK_SIZE
                               : strcmp(access.fs_type, "xfs") == 0 ? XFS_MIN_BYTES
                                                                    : EXT4_MIN_BYTES;
@@ -92,6 +94,9 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "an empty encrypted volume cannot be shared, because two nodes might "
                          "format it at once; use a volume on a single node first, and clone it");
+    if (!c->is_usable_empty && !request->volume_content_source)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "an empty volume cannot be ReadOnlyMany, because no node may format it; give the claim a dataSource");
     c->csi_name = request->name;
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),

@@ -3,7 +3,8 @@
  *
  * A volume for one node is attached to that node. A shared volume has its nodes in its client
  * list, after the element csi:ID with the volume's own id. That element tells such a list from an
- * administrator's, and from one that a clone has inherited.
+ * administrator's, and from one that a clone has inherited. While the nodes mount its file system
+ * read-only, the element csi:readers follows, and no node gets the volume in another mode.
  *
  * The manager handles the changes of a volume in their order. A request for the attachment thus
  * also waits for the changes of abandoned calls, and the client list is read again after it. */
@@ -11,6 +12,8 @@
 #include "base/log/log.h"
 #include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
+
+#define READERS_MARK CLIENT_CSI "readers"
 
 enum list_kind { LIST_EMPTY, LIST_OF_NODES, LIST_INHERITED, LIST_FOREIGN };
 
@@ -36,9 +39,14 @@ static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
     if (kind_of_list(v) != LIST_OF_NODES)
         return nodes;
     json_array_foreach(json_object_get(v->json, "clients"), i, element)
-        if (i > 0 && json_is_string(element))
+        if (json_is_string(element) && client_element_kind(json_string_value(element)) != ELEMENT_CSI)
             json_array_append(nodes, element);
     return nodes;
+}
+
+static bool has_readers(const struct volume_view *v)
+{
+    return kind_of_list(v) == LIST_OF_NODES && json_has_text(json_object_get(v->json, "clients"), READERS_MARK);
 }
 
 /* Returns the size of the array if it lacks the node. */
@@ -64,11 +72,13 @@ json_t *controller_published_nodes(struct grpc_call *call, const struct volume_v
     return nodes;
 }
 
-static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes)
+static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes, bool are_readers)
 {
     json_t *list = json_array();
     if (json_array_size(nodes) > 0)
         json_array_append_new(list, json_sprintf(CLIENT_CSI "%s", v->id));
+    if (are_readers)
+        json_array_append_new(list, json_string(READERS_MARK));
     json_array_extend(list, nodes);
     json_t *body = json_pack("{so}", "clients", list);
     struct answer a = managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id);
@@ -118,16 +128,18 @@ static int refuse_other_node(struct grpc_call *call, const struct volume_view *v
 }
 
 static int check_conflicts(struct grpc_call *call, const struct volume_view *v, const char *node,
-                           bool shared)
+                           const struct csi_access *access)
 {
     json_t *nodes = shared_nodes(call, v);
+    bool shared = access->shared, mounts_shared = shared && !access->block;
+    bool differs = !shared || mounts_shared != has_readers(v);
     if (*v->attached_to && strcmp(v->attached_to, node) != 0)
         return refuse_other_node(call, v, v->attached_to);
     if (shared && *v->attached_to)
         return refuse_other_mode(call, v, node, "one node");
-    if (!shared && has_node(nodes, node))
-        return refuse_other_mode(call, v, node, "several nodes");
-    if (!shared && first_of(nodes))
+    if (differs && has_node(nodes, node))
+        return refuse_other_mode(call, v, node, has_readers(v) ? "a read-only file system" : "several nodes");
+    if (differs && first_of(nodes))
         return refuse_other_node(call, v, first_of(nodes));
     if (shared && kind_of_list(v) == LIST_FOREIGN)
         return grpc_fail(call, GRPC_FAILED_PRECONDITION,
@@ -138,23 +150,23 @@ static int check_conflicts(struct grpc_call *call, const struct volume_view *v, 
 }
 
 static int clear_conflicts(struct grpc_call *call, struct volume_view *v, const char *node,
-                           bool shared)
+                           const struct csi_access *access)
 {
-    if (check_conflicts(call, v, node, shared) == 0)
+    if (check_conflicts(call, v, node, access) == 0)
         return 0;
     return controller_release_removed_nodes(call, v) < 0 ? -1
-                                                         : check_conflicts(call, v, node, shared);
+                                                         : check_conflicts(call, v, node, access);
 }
 
-static int add_node(struct grpc_call *call, struct volume_view *v, const char *node)
+static int add_node(struct grpc_call *call, struct volume_view *v, const char *node, const struct csi_access *access)
 {
-    if (controller_load(call, v->id, v) < 0)
+    if (controller_load(call, v->id, v) < 0 || check_conflicts(call, v, node, access) < 0)
         return -1;
     json_t *nodes = shared_nodes(call, v);
     if (has_node(nodes, node))
         return 0;
     json_array_append_new(nodes, json_string(node));
-    return store_nodes(call, v, nodes);
+    return store_nodes(call, v, nodes, !access->block);
 }
 
 int controller_publish(struct grpc_call *call,
@@ -168,11 +180,11 @@ int controller_publish(struct grpc_call *call,
         csi_require_access(call, request->volume_capability, &access) < 0 ||
         csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0 || require_host(call, node) < 0 ||
-        clear_conflicts(call, &v, node, access.shared) < 0)
+        clear_conflicts(call, &v, node, &access) < 0)
         return -1;
     bool was_published = has_node(controller_published_nodes(call, &v), node);
     struct answer a = attach(call, &v, json_pack("{ss sb}", "host", node, "shared", access.shared));
-    if (!a.json || (access.shared && add_node(call, &v, node) < 0))
+    if (!a.json || (access.shared && add_node(call, &v, node, &access) < 0))
         return -1;
     if (!was_published)
         log_info("volume %s was published to %s", v.name, node);
@@ -217,7 +229,7 @@ static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v,
 {
     bool is_shared = !*v->attached_to;
     if ((is_shared && !renew_token(call, v, node)) ||
-        store_nodes(call, v, controller_keep(call, json_array())) < 0)
+        store_nodes(call, v, controller_keep(call, json_array()), false) < 0)
         return -1;
     return is_shared ? detach(call, v, node) : 0;
 }
@@ -233,7 +245,7 @@ static int remove_node(struct grpc_call *call, struct volume_view *v, const char
     if (!*node || json_array_size(nodes) == 1)
         return remove_all_nodes(call, v, first_of(nodes));
     json_array_remove(nodes, index_of(nodes, node));
-    return store_nodes(call, v, nodes);
+    return store_nodes(call, v, nodes, has_readers(v));
 }
 
 /* A removed host joins again with another name, so Kubernetes never unpublishes the old one. */

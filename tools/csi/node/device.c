@@ -241,7 +241,7 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
     if (has_mapping && mapping_close(a->index, false, why) < 0)
         return DEVICE_BUSY;
     /* The kernel would keep the flag for the next user of this number. */
-    if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
+    if ((a->is_raw || a->shared) && (has_device || !nbd_device_is_attached(a->index)))
         (void)!device_set_read_only(attachment_device(a), false, &ignored);
     if (device_is_usable(d, a) && !disconnect_if_unused(a, why))
         return DEVICE_BUSY;

@@ -152,6 +152,17 @@ static int require_device(struct node_volume *v, const struct attachment *wanted
     return 0;
 }
 
+/* Even a read-only mount replays the journal and deletes orphans, unless its device is read-only.
+ * An encrypted mapping inherits the flag. */
+static int protect_shared_file_system(const struct node_volume *v)
+{
+    const struct attachment *a = &v->attachment;
+    struct why why;
+    if (!a->shared || a->is_raw || device_set_read_only(attachment_device(a), true, &why) == 0)
+        return 0;
+    return node_fail(v, GRPC_INTERNAL, "%s", why.text);
+}
+
 /* ---- encryption ---- */
 
 /* *ret is NULL for a volume that is not encrypted. A mistake must never select plain text. */
@@ -302,10 +313,10 @@ static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *
     wanted.is_encrypted = key != NULL;
     if (!v && !(v = node_lock_volume(call, request->volume_id)))
         return -1;
-    if (wanted.shared && !access.block)
+    if (wanted.shared && !access.block && !access.shared)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
-                         "it is published for several nodes, so no file system can be mounted");
-    if (require_device(v, &wanted) < 0 || (key && require_mapping(v, key, options.read_only) < 0))
+                         "it is published for several nodes, so its file system can be mounted only with the access mode ReadOnlyMany");
+    if (require_device(v, &wanted) < 0 || protect_shared_file_system(v) < 0 || (key && require_mapping(v, key, options.read_only) < 0))
         return -1;
     return access.block ? 0 : require_mount(v, access.fs_type, &options);
 }
