@@ -10,13 +10,21 @@ use JSON qw(decode_json encode_json);
 
 our %node = (quorum => 1, api => 15); # The driver adds the name and config_dir.
 
-$INC{"PVE/$_.pm"} = __FILE__ for qw(Cluster INotify Storage Storage/Plugin);
+$INC{"PVE/$_.pm"} = __FILE__ for qw(Cluster INotify SSHInfo Storage Storage/Plugin);
 
 sub PVE::INotify::nodename { return $node{name} }
 
 sub PVE::Cluster::cfs_update { }
 
 sub PVE::Cluster::check_cfs_quorum { return $node{quorum} || ($_[0] ? 0 : die "no quorum\n") }
+
+sub PVE::SSHInfo::get_ssh_info { return { name => $_[0] } }
+
+# Each node has a script "qbd" in its directory. A node without one does not answer.
+sub PVE::SSHInfo::ssh_info_to_command {
+    my $script = '[ -e $0 ] || { echo ssh: no route to host >&2; exit 255; }; shift; exec $0 "$@"';
+    return ['/bin/sh', '-c', $script, "$node{config_dir}/nodes/$_[0]->{name}/qbd"];
+}
 
 sub PVE::Storage::APIVER { return $node{api} }
 

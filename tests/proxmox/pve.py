@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import nbd
 from qbdtest import QBD, SKIPPED, require, run, say
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -115,6 +116,8 @@ class LocalNode(Node):
         wrapper = Path(host.dir, "qbd")
         wrapper.write_text(WRAPPER.format(qbd=QBD, root=host.dir))
         wrapper.chmod(0o755)
+        self.ssh = Path(self.config_dir, "nodes", self.name, "qbd")
+        self.ssh.symlink_to(wrapper)
         self.fault()
         ours, theirs = socket.socketpair()
         argv = [*PERL, DRIVER, self.name, wrapper, self.config_dir, host.dir]
@@ -129,6 +132,20 @@ class LocalNode(Node):
 
     def fault(self, command="none", script=""):
         Path(self.host.dir, "fault").write_text(f'case "$*" in "{command}"*) {script};; esac')
+
+    def use_sockets(self):
+        """Lets an activation attach a socket in place of the device."""
+        self.fault(
+            "attach", '[ "$3" != --guest ] || { v=$2; shift 3; set attach $v --socket "$@"; }'
+        )
+
+    def read(self, disk, n_bytes):
+        """Reads from the socket that an activation has attached."""
+        client = nbd.NBD()
+        client.connect_unix(f"{self.host.sockets}/{self.volume(disk)}.sock")
+        data = client.pread(n_bytes, 0)
+        client.shutdown()
+        return bytes(data)
 
     def leave_attached(self, disk):
         self.host.attach_socket(self.volume(disk))

@@ -7,8 +7,10 @@ Sockets take the place of the devices that other tasks have left attached.
 import os
 import socket
 import struct
+import uuid
 from pathlib import Path
 
+import nbd
 from pve import LocalNode, equal, need_perl, run_steps
 from qbdtest import MIB, main, require, wait_until
 from two_servers import TwoServers, stop
@@ -105,7 +107,6 @@ def right_to_fence(c, a, b, stranger):
         a.call("free_image", disk, fails=words, **how)
 
     b.leave_attached(disk)
-    is_refused("no guest has this disk")
     a.configure(130, disk)
     is_refused("no quorum", node={"quorum": 0})
     for name in disk, f"file={disk}", a.path(disk):
@@ -131,6 +132,44 @@ def right_to_fence(c, a, b, stranger):
     a.deactivate(disk)
     b.deactivate(disk)
     equal(a.host.json("attach", "--list") + b.host.json("attach", "--list"), [])
+
+
+def disk_without_a_guest(c, a, b, stranger):
+    """Kubernetes on Proxmox gives its disks an owner that does not exist, or that never runs."""
+    disk = a.alloc(999999999, name=f"vm-999999999-pvc-{uuid.uuid4()}")
+    volume = a.volume(disk)
+    a.alloc(999999999, name=disk[5:] + "x", fails="more than 63 characters")
+    for node in a, b:
+        node.use_sockets()
+
+    def is_refused(words):
+        for method in "activate_volume", "free_image":
+            a.call(method, disk, fails=words)
+        equal(c.json("volume", "show", volume)["attached_hosts"], ["b"])
+
+    copy = nbd.NBD()
+    copy.connect_uri(b.host.attach_socket(volume))
+    is_refused("is in use on b")
+    a.configure(999999999)
+    a.call("activate_volume", disk, fails="is in use on b")
+    os.remove(f"{a.config_dir}/nodes/a/qemu-server/999999999.conf")
+    copy.pwrite(b"k" * MIB, 0)
+    copy.shutdown()
+    hidden = b.ssh.rename(b.ssh.with_name("hidden"))
+    is_refused(f"run: qbd detach {volume} --host b --force")
+    hidden.rename(b.ssh)
+    b.fault("detach", "exec sleep 1000")
+    a.call("activate_volume", disk, limits={"release": 0.2}, fails="b does not answer")
+    b.use_sockets()
+
+    a.activate(disk)
+    equal((a.read(disk, MIB), b.host.json("attach", "--list")), (b"k" * MIB, []))
+    a.configure(999999999)
+    b.call("free_image", disk)
+    os.remove(f"{a.config_dir}/nodes/a/qemu-server/999999999.conf")
+    equal((a.images(999999999).count(disk), a.host.json("attach", "--list")), (0, []))
+    for node in a, b:
+        node.fault()
 
 
 def third_host_of_a_migration(c, a, b, stranger):
@@ -328,6 +367,7 @@ def scenario(t):
         names_and_sizes,
         reused_names,
         right_to_fence,
+        disk_without_a_guest,
         third_host_of_a_migration,
         rollbacks,
         waiting_writes_of_a_container,

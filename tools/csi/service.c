@@ -92,7 +92,8 @@ int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_acc
         return refuse(-ENOTSUP, why, "the access mode is unknown to this driver");
     if (access.shared && !block && !access.read_only)
         return refuse(-ENOTSUP, why,
-                      "a file system with a writer can be mounted on only one node; use the access mode ReadWriteOnce or ReadOnlyMany, or a raw block volume");
+                      "a file system with a writer can be mounted on only one node; use the access "
+                      "mode ReadWriteOnce or ReadOnlyMany, or a raw block volume");
     if (access.fs_type[0] && strcmp(access.fs_type, "ext4") != 0 &&
         strcmp(access.fs_type, "xfs") != 0) {
         why_set(why, "the file system \"%s\" is not supported; use ext4 or xfs", access.fs_type);

@@ -3,7 +3,7 @@
 # no state of its own.
 #
 # An "image" is Proxmox's name for a disk, such as vm-100-disk-0. Its volume is PREFIX.IMAGE.
-# The plugin takes a volume from another node only after check_may_fence() or check_third_host().
+# The plugin fences another node only after hosts_to_fence() or check_third_host().
 #
 # Proxmox aborts a task with an exception from a signal handler. Code that repeats a command
 # therefore never uses eval, which would swallow that exception.
@@ -30,6 +30,7 @@ use constant {
     ATTEMPTS => 3,
     BLOCK_BYTES => 4096,
     EXIT_IN_USE => 3, # of qbd detach
+    EXIT_NO_ANSWER => 255, # of ssh
     NAME_MAX => 63,
     STREAM_FORMAT => 'raw+size',
     TEMPLATE_SNAPSHOT => 'template',
@@ -45,6 +46,7 @@ our %LIMIT_S = (
     query => 20, # Proxmox allows a few seconds for a size, but a new leader may need longer.
     command => 120,
     closing => 10, # qemu and swtpm may still have a device open when Proxmox deactivates it.
+    release => 30, # Proxmox ends a deletion after 60 s.
     cluster => 600, # Proxmox starts a guest only once at boot, when other servers may be down.
 );
 
@@ -58,9 +60,19 @@ push @PVE::Storage::Plugin::SHARED_STORAGE, 'qbd';
 
 sub now_s { return clock_gettime(CLOCK_MONOTONIC) }
 
+# Proxmox lets root log in on each of its nodes, and knows their addresses and host keys.
+sub ssh_command {
+    my ($node) = @_;
+    require PVE::SSHInfo;
+    my $info = PVE::SSHInfo::get_ssh_info($node);
+    return map { /(.*)/s } PVE::SSHInfo::ssh_info_to_command($info, '-o', 'ConnectTimeout=10')->@*;
+}
+
 sub spawn {
-    my ($stdin, $stdout, $stderr, @arguments) = @_;
+    my ($node, $stdin, $stdout, $stderr, @arguments) = @_;
+    # No shell gives these characters a meaning, so the words are also safe for ssh.
     my @words = map { /\A([\w.@\/=+-]+)\z/a ? $1 : die "qbd cannot take '$_'\n" } @arguments;
+    my @command = ($node ? ssh_command($node) : (), $QBD, @words);
     my $pid = fork() // die "cannot start qbd: $!\n";
     return $pid if $pid;
 
@@ -69,8 +81,8 @@ sub spawn {
     POSIX::dup2($stdin ? fileno($stdin) : POSIX::open('/dev/null'), 0);
     POSIX::dup2(fileno($stdout), 1);
     POSIX::dup2(fileno($stderr), 2);
-    eval { no warnings 'exec'; exec {$QBD} $QBD, @words };
-    syswrite($stderr, "cannot run $QBD: $!\n");
+    eval { no warnings 'exec'; exec { $command[0] } @command };
+    syswrite($stderr, "cannot run $command[0]: $!\n");
     POSIX::_exit(127);
 }
 
@@ -103,7 +115,8 @@ sub stop_child {
 
 # Returns the output and the error, of which one is undefined. The output of --json is decoded.
 # After an error, a third result is the exit status, if qbd has exited.
-# The first argument may be a hash with limit_s, and with the handles stdin and stdout.
+# The first argument may be a hash with limit_s, the handles stdin and stdout, and another node on
+# which the command runs.
 sub try_qbd {
     my %how = ref($_[0]) ? shift->%* : ();
     my @arguments = @_;
@@ -111,7 +124,7 @@ sub try_qbd {
     local ($?, $@);
     pipe(my $out, my $child_out) or die "cannot start qbd: $!\n";
     pipe(my $err, my $child_err) or die "cannot start qbd: $!\n";
-    my $pid = spawn($how{stdin}, $how{stdout} // $child_out, $child_err, @arguments);
+    my $pid = spawn(@how{qw(node stdin)}, $how{stdout} // $child_out, $child_err, @arguments);
     close($_) for $child_out, $child_err;
 
     my ($output, $errors) = eval { read_pipes($limit_s, $out, $err) };
@@ -301,10 +314,31 @@ sub refuse_fence {
         . " --host $hosts[0] --force\n";
 }
 
-sub check_may_fence {
+# Returns why the node has not released the disk, or undef. It dies if the disk is in use there.
+# Only that node can tell whether a program, such as a copy, still has the device open.
+sub ask_to_release {
+    my ($disk, $host) = @_;
+    my %how = (node => $host, limit_s => $LIMIT_S{release});
+    my (undef, $error, $status) = try_qbd(\%how, 'detach', $disk->{volume}, "--host=$host");
+    return undef if !$error;
+    $error = join(' ', split(' ', $error));
+    $status //= EXIT_NO_ANSWER;
+    die "$disk->{volume} is in use on $host, although no guest has it. That node says: $error\n"
+        if $status == EXIT_IN_USE;
+    return "$host " . ($status == EXIT_NO_ANSWER ? 'does not answer' : 'keeps it') . " ($error)";
+}
+
+# Returns the hosts that this node must fence to get the disk, and dies if it may not. If no guest
+# has the disk in its configuration, it first asks the nodes to release it.
+sub hosts_to_fence {
     my ($disk, @hosts) = @_;
-    my $objection = @hosts && fence_objection($disk, @hosts) or return;
-    refuse_fence($disk, $objection, @hosts);
+    my %cause;
+    if (@hosts && !any { $_->{uses} } guests_of($disk)) {
+        @hosts = grep { !-d "$CONFIG_DIR/nodes/$_" || ($cause{$_} = ask_to_release($disk, $_)) }
+            @hosts;
+    }
+    my $objection = @hosts && fence_objection($disk, @hosts) or return @hosts;
+    refuse_fence($disk, join(', and ', $objection, grep { $_ } @cause{@hosts}), @hosts);
 }
 
 # A migration fences each host that is neither its source nor its target.
@@ -349,8 +383,8 @@ sub attach_options {
     # The other host may be the second side of a migration. If no qemu runs here, the device is
     # left from a failed migration, and its source must be fenced like any other host.
     return if -b "/dev/qbd/$disk->{volume}" && any { qemu_runs_here($_->{id}) } guests_of($disk);
-    check_may_fence($disk, @others);
-    return '--force';
+    my @fenced = hosts_to_fence($disk, @others);
+    return @fenced ? '--force' : ();
 }
 
 # The backup of a running guest activates its disks again, which should need no manager.
@@ -436,12 +470,11 @@ sub deactivate_volume {
 sub detach_everywhere {
     my ($disk, $volume, %how) = @_;
     my @others = other_hosts($volume);
-    check_may_fence($disk, @others);
+    my @fenced = hosts_to_fence($disk, @others);
     my @here = grep { /\A\Q$disk->{volume}\E(?:@|\z)/ } map { $_->{volume} } attachments();
     $how{discard} && $_ eq $disk->{volume} ? discard_device($disk) : detach($_) for @here;
-    for my $host (@others) {
-        check_may_fence($disk, $host); # The steps before this one may have taken long.
-        qbd('detach', $disk->{volume}, "--host=$host", '--force');
+    for my $host (@fenced) { # The steps before this one may have taken long.
+        qbd('detach', $disk->{volume}, "--host=$_", '--force') for hosts_to_fence($disk, $host);
     }
     # An interrupted qbd attach can leave a token that the list of attachments lacks.
     qbd('detach', $disk->{volume})
@@ -519,12 +552,14 @@ sub options {
 
 # Two Proxmox clusters may have the same names for their storages and guests, but have different
 # certificate authorities. A storage that is removed and added again gets its old prefix.
+#
+# Its 9 characters leave 53 for an image. Kubernetes on Proxmox needs them for vm-ID-pvc-UUID with
+# the longest ID.
 sub default_prefix {
     my ($storeid) = @_;
     my $path = "$CONFIG_DIR/pve-root-ca.pem";
     my $authority = read_file($path) or die "cannot read $path; add the option --qbd-prefix\n";
-    my $tag = substr(sha256_hex("$storeid\n$authority"), 0, 6);
-    return substr($storeid =~ tr/./_/r, 0, 16) . "-$tag";
+    return 'pve' . substr(sha256_hex("$storeid\n$authority"), 0, 6);
 }
 
 sub on_add_hook {
@@ -729,7 +764,7 @@ sub volume_rollback_is_possible {
     my ($class, $scfg, $storeid, $volname, $snapname) = @_;
     my $disk = disk_of($storeid, $scfg, $volname);
     get_snapshot(export_of($disk, $snapname));
-    check_may_fence($disk, other_hosts(get_volume($disk->{volume})));
+    hosts_to_fence($disk, other_hosts(get_volume($disk->{volume})));
     return 1;
 }
 

@@ -96,7 +96,8 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
                          "format it at once; use a volume on a single node first, and clone it");
     if (!c->is_usable_empty && !request->volume_content_source)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
-                         "an empty volume cannot be ReadOnlyMany, because no node may format it; give the claim a dataSource");
+                         "an empty volume cannot be ReadOnlyMany, because no node may format it; "
+                         "give the claim a dataSource");
     c->csi_name = request->name;
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),

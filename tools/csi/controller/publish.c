@@ -39,14 +39,16 @@ static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
     if (kind_of_list(v) != LIST_OF_NODES)
         return nodes;
     json_array_foreach(json_object_get(v->json, "clients"), i, element)
-        if (json_is_string(element) && client_element_kind(json_string_value(element)) != ELEMENT_CSI)
+        if (json_is_string(element) &&
+            client_element_kind(json_string_value(element)) != ELEMENT_CSI)
             json_array_append(nodes, element);
     return nodes;
 }
 
 static bool has_readers(const struct volume_view *v)
 {
-    return kind_of_list(v) == LIST_OF_NODES && json_has_text(json_object_get(v->json, "clients"), READERS_MARK);
+    return kind_of_list(v) == LIST_OF_NODES &&
+           json_has_text(json_object_get(v->json, "clients"), READERS_MARK);
 }
 
 /* Returns the size of the array if it lacks the node. */
@@ -72,7 +74,8 @@ json_t *controller_published_nodes(struct grpc_call *call, const struct volume_v
     return nodes;
 }
 
-static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes, bool are_readers)
+static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes,
+                       bool are_readers)
 {
     json_t *list = json_array();
     if (json_array_size(nodes) > 0)
@@ -138,7 +141,8 @@ static int check_conflicts(struct grpc_call *call, const struct volume_view *v, 
     if (shared && *v->attached_to)
         return refuse_other_mode(call, v, node, "one node");
     if (differs && has_node(nodes, node))
-        return refuse_other_mode(call, v, node, has_readers(v) ? "a read-only file system" : "several nodes");
+        return refuse_other_mode(call, v, node,
+                                 has_readers(v) ? "a read-only file system" : "several nodes");
     if (differs && first_of(nodes))
         return refuse_other_node(call, v, first_of(nodes));
     if (shared && kind_of_list(v) == LIST_FOREIGN)
@@ -158,7 +162,8 @@ static int clear_conflicts(struct grpc_call *call, struct volume_view *v, const 
                                                          : check_conflicts(call, v, node, access);
 }
 
-static int add_node(struct grpc_call *call, struct volume_view *v, const char *node, const struct csi_access *access)
+static int add_node(struct grpc_call *call, struct volume_view *v, const char *node,
+                    const struct csi_access *access)
 {
     if (controller_load(call, v->id, v) < 0 || check_conflicts(call, v, node, access) < 0)
         return -1;

@@ -152,8 +152,10 @@ int mounts_mount(const char *device, const char *path, const char *type, const c
         return 0;
     return why_set(why, "cannot mount %s from %s: %s; %s", type, device, strerror(errno),
                    errno == ENODEV ? "load the file system's kernel module on the node"
-                   : errno == EROFS && o->read_only ? "it was not unmounted cleanly, and a read-only volume cannot replay its journal; mount it once for writing, or clone a claim that no pod uses"
-                                   : "check the mountOptions, and see dmesg on the node");
+                   : errno == EROFS && o->read_only
+                       ? "it was not unmounted cleanly, and a read-only volume cannot replay its "
+                         "journal; mount it once for writing, or clone a claim that no pod uses"
+                       : "check the mountOptions, and see dmesg on the node");
 }
 
 /* The mount is read-only before it appears. A later remount would not propagate from this container

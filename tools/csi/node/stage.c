@@ -315,8 +315,10 @@ static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *
         return -1;
     if (wanted.shared && !access.block && !access.shared)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
-                         "it is published for several nodes, so its file system can be mounted only with the access mode ReadOnlyMany");
-    if (require_device(v, &wanted) < 0 || protect_shared_file_system(v) < 0 || (key && require_mapping(v, key, options.read_only) < 0))
+                         "it is published for several nodes, so its file system can be mounted "
+                         "only with the access mode ReadOnlyMany");
+    if (require_device(v, &wanted) < 0 || protect_shared_file_system(v) < 0 ||
+        (key && require_mapping(v, key, options.read_only) < 0))
         return -1;
     return access.block ? 0 : require_mount(v, access.fs_type, &options);
 }
