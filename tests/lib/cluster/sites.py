@@ -21,9 +21,9 @@ def catch_up(site):
 
 
 class Site:
-    def __init__(self, t, name, n_hosts=3):
+    def __init__(self, t, name, n_hosts=3, short_sockets=False):
         self.hosts = [Host(t, f"{name}{i + 1}") for i in range(n_hosts)]
-        first = self.hosts[0]
+        first = self.hosts[0].shorten_sockets() if short_sockets else self.hosts[0]
         self.qbd, self.json, self.uri = first.qbd, first.json, first.uri
         first.init("--fixed-address")
         for host in self.hosts[1:]:
@@ -50,9 +50,13 @@ class Site:
 
 
 def follow_guide(heading, a, b):
-    """Runs each command of a section at the site that its comment names."""
+    follow_commands(guide("mirror", heading)[0], a, b)
+
+
+def follow_commands(text, a, b):
+    """Runs each command at the site that its comment names."""
     output = ""
-    for line in guide("mirror", heading)[0].splitlines():
+    for line in text.splitlines():
         command, comment = line.split("# at ")
         site = {"a": a, "b": b}[comment[0]]
         words = command.replace("TOKEN", output).split()[1:] + ["--yes"] * ("--force" in command)
