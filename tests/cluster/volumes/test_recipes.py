@@ -129,7 +129,7 @@ class Scheduled:
 
     def create(self, number):
         volumes = create_pair(self.a, f"scheduled{number}")
-        self.a.qbd("schedule", "set", volumes, "--every", "1s", "--keep", 3)
+        self.a.qbd("schedule", "set", volumes, "--every", "1s", "--keep", 200)
         name, self.other = volumes.split(",")
         return name
 
