@@ -123,7 +123,9 @@ static void on_fenced(void *user, struct volume *v)
     /* C6: relay connections and remote writers end with the session that has admitted them. */
     list_for_each(n, &sv->admissions) {
         struct export_client *c = admission_client(n);
-        if (nbd_client_is_active(c) && !relay_keeps(c))
+        if (nbd_client_is_active(c) && volume_has_damaged_write(v))
+            nbd_client_drop(c, "a write has changed in the memory of this front end");
+        else if (nbd_client_is_active(c) && !relay_keeps(c))
             nbd_client_drop(c, "another front end has taken over the volume");
     }
     relay_fenced(&sv->relay);

@@ -23,7 +23,7 @@ static void volume_restart(struct volume *v)
 {
     further_groups_close(v);
     snapshot_recovery_end(v);
-    v->has_successor = false;
+    v->has_successor = v->env.has_damaged_write = false;
     v->shrink.state = SHRINK_IDLE;
     v->layout = layout_of(v->lead->id, &v->lead->hint.label);
     v->env.space.emergency_used = 0;
@@ -191,7 +191,7 @@ static void pump_once(struct volume *v)
     if (v->closing)
         return;
     MARK_IF(recovered, "volume: a recovery ends the session");
-    if (session_is_fenced(v->lead) || v->has_successor ||
+    if (session_is_fenced(v->lead) || v->has_successor || v->env.has_damaged_write ||
         (recovered && (v->lead->state.served || v->further_groups.n_open > 0)))
         volume_fence(v);
     else if (recovered)

@@ -268,6 +268,11 @@ void volume_end_session(struct volume *v)
     session_pump_soon(v->lead);
 }
 
+bool volume_has_damaged_write(const struct volume *v)
+{
+    return v->env.has_damaged_write;
+}
+
 bool volume_is_fencing(const struct volume *v)
 {
     return v->env.fencing;

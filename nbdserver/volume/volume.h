@@ -101,6 +101,9 @@ void volume_end_session(struct volume *v);
 void volume_defer_start(struct volume *v, uint64_t until_ns);
 /* Returns true while the requests of a lost session are failed, just before on_fenced. */
 bool volume_is_fencing(const struct volume *v);
+/* Returns true in on_fenced if the session has ended because a write has changed in memory. The
+ * owner must then repeat no write from its own buffers. */
+bool volume_has_damaged_write(const struct volume *v);
 /* Returns true if a majority of the voters answers large messages. */
 bool volume_reaches_majority(const struct volume *v);
 /* Does the same for a further group, which a standby may ask too. The first call begins to

@@ -285,6 +285,8 @@ void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *p
             finish(l);
         hash_remove(&c->links_by_number, m->link);
     } else if (l && m->type == MSG_REFUSED) {
+        if (l->is_up && l->handler->refused)
+            l->handler->refused(l);
         replica_link_reset(l, m->u.refused.reason);
     } else if (l && l->is_up) {
         count_answer(l, m);

@@ -287,6 +287,17 @@ static void link_down(struct replica_link *l)
     g->env->cb->pump(g);
 }
 
+/* F3: no replica accepts an entry that has changed in this host's memory, so only a new session can
+ * get past its slot. */
+static void link_refused(struct replica_link *l)
+{
+    struct group_session *g = l->user;
+    for (uint32_t i = 0; i < g->ring_slots && !g->env->has_damaged_write; i++) {
+        const struct entry *e = g->ring[i].entry;
+        g->env->has_damaged_write = e && e->payload && entry_verify(e) >= 0;
+    }
+}
+
 /* Returns the highest format level in the labels that a reply reports. */
 static uint64_t level_of(const struct msg *m)
 {
@@ -391,6 +402,7 @@ static void link_stopped(struct replica_link *l)
 const struct replica_link_handler session_link_handler = {
     .up = link_up,
     .down = link_down,
+    .refused = link_refused,
     .msg = link_msg,
     .payload_buf = link_payload_buf,
     .lease = link_lease,

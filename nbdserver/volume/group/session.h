@@ -40,7 +40,8 @@ struct session_callbacks {
     void (*on_closed)(struct group_session *g); /* All links have stopped. */
 };
 
-/* The sessions of one owner share this struct. They change the fields from pump_again on. */
+/* The sessions of one owner share this struct. They change the fields from has_damaged_write on.
+ */
 struct session_env {
     const struct session_callbacks *cb;
     struct connection_pool *pool;
@@ -50,6 +51,7 @@ struct session_env {
     uint64_t lease_ns, beat_ns, retain_bytes, inflight_bytes; /* See struct proposer_params. */
     uint64_t next_start_ns; /* No session starts before this time. */
     bool fencing;           /* The sessions are lost, and the next ones have not begun. */
+    bool has_damaged_write; /* An entry does not match its checksums. The sessions must end. */
     bool pump_again;        /* The pump has more work. */
     uint64_t random_state;
     struct list sessions; /* All that are not freed yet. The lead group is the first. */

@@ -203,11 +203,21 @@ bool session_is_fenced(const struct group_session *g)
 
 void session_fence(struct group_session *g)
 {
+    g->state.attached = false;
+    if (g->env->has_damaged_write) {
+        MARK("volume: a damaged write ends the session");
+        log_error("volume %s: a write has changed in this host's memory, and no replica stores it; "
+                  "this front end disconnects the volume's clients, so that they repeat their "
+                  "writes; test the memory of this host",
+                  g->name.s);
+        commands_fail(g, "a write has changed in the memory of the front end; try again");
+        say(g, "volume %s is opened again, because a write has changed in memory", g->name.s);
+        return;
+    }
     log_error("volume %s: another front end%s%s has taken it over; this front end disconnects its "
               "remote writers, and forwards the requests of its other clients",
               g->name.s, g->state.leased_since_ns ? ", " : "",
               g->state.leased_since_ns ? g->state.holder_name : "");
-    g->state.attached = false;
     commands_fail(
         g, "another front end has taken over the volume; send the request to that front end");
     say(g, "volume %s was taken over by another front end", g->name.s);

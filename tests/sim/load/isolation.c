@@ -99,21 +99,20 @@ void load_play_lagging(struct load *l)
     check_bystanders(l);
 }
 
-/* Changes a block in the front end's memory, so that each attempt to send its entry fails. */
+/* Changes one block in the front end's memory, so that each attempt to send its entry fails. */
 static void damage_entry(void *user, const char *host, uint32_t conn, const char *address,
                          const struct segment *segs, unsigned n)
 {
     struct load_volume *v = user;
     for (const struct segment *s = segs; s < segs + n; s++) {
-        if (strcmp(host, v->frontend->node.host) == 0 && s->buf && s->len >= BLOCK_SIZE &&
-            memcmp(s->ptr, &v->group, sizeof v->group) == 0) {
+        if (v->n_errors == 0 && strcmp(host, v->frontend->node.host) == 0 && s->buf &&
+            s->len >= BLOCK_SIZE && memcmp(s->ptr, &v->group, sizeof v->group) == 0) {
             s->buf->data[(const uint8_t *)s->ptr - s->buf->data + BLOCK_SIZE / 2] = 0;
             v->n_errors++;
         }
     }
 }
 
-/* EXEMPT(wrong_checksum) */
 void load_play_damaged(struct load *l)
 {
     struct load_volume *blocked = start_bystanders(l, DISKS(0, 1, 2), DISKS(0, 1, 2), UINT32_MAX);
@@ -121,9 +120,11 @@ void load_play_damaged(struct load *l)
     load_run_pattern(blocked,
                      (struct load_pattern){.bytes = BLOCK_SIZE << load_draw(l, 0, 4), .depth = 1});
     check_bystanders(l);
-    load_print(l, "the damaged entry was sent %u times", (unsigned)blocked->n_errors);
     if (blocked->tally.requests > 0)
         load_fail(l, "a damaged write to %s was acknowledged", blocked->name);
+    if (blocked->n_active_lanes > 0 || !blocked->was_ready)
+        load_fail(l, "%s does not serve again after a damaged write", blocked->name);
+    blocked->is_blocked = false;
 }
 
 /* ---- late replies to a closed volume ---- */

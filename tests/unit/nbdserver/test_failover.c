@@ -70,6 +70,30 @@ TEST(a_standby_takes_over_with_its_clients)
     expect_bytes(reader, DB_BYTES, 4096, 8);
 }
 
+static void damage_once(void *user, const char *host, uint32_t conn, const char *address,
+                        const struct segment *segs, unsigned n)
+{
+    bool *is_damaged = user;
+    for (const struct segment *s = segs; s < segs + n && !*is_damaged; s++) {
+        *is_damaged = strcmp(host, "fe1") == 0 && s->buf && s->len == BLOCK_SIZE;
+        if (*is_damaged)
+            s->buf->data[(const uint8_t *)s->ptr - s->buf->data + 100] ^= 1;
+    }
+}
+
+/* The front end would repeat a local client's write from the damaged buffer. */
+TEST(a_write_that_changes_in_memory_disconnects_even_a_local_client)
+{
+    static bool is_damaged;
+    struct nbd_client *c = enter(local("fe1"), "db");
+    fill(c, 0, BLOCK_SIZE, 1);
+    sim_set_tap(cluster->world, &(struct sim_tap){.sent = damage_once, .user = &is_damaged});
+    assert_int_equal(result_of(send_write(c, 0, BLOCK_SIZE, 2)), UNANSWERED);
+    c = enter(local("fe1"), "db");
+    expect_bytes(c, 0, BLOCK_SIZE, 1);
+    fill(c, 0, BLOCK_SIZE, 2);
+}
+
 TEST(a_standby_forgets_a_size_that_was_not_committed)
 {
     send_request(enter("fe1", "db"), NBD_CMD_TRIM, 3 * MIB, 4096); /* The shrink waits for it. */
