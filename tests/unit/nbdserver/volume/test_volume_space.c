@@ -176,6 +176,23 @@ TEST(overwrites_go_on)
     rig_free(rig);
 }
 
+/* A snapshot could share its blocks during the wait. It would then keep space of the reserve. */
+TEST(an_overwrite_that_waits_for_the_log_has_no_right_to_the_reserve)
+{
+    struct rig *rig = rig_full(155, 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].acceptor->credits.slot_limit = rig->replica[i].applied;
+    sim_run_for(rig->world, NS_PER_S);
+    struct request *w = start(rig, EXPORT_WRITE, 0, 8 * KIB);
+    sim_run_for(rig->world, NS_PER_S);
+    const struct list *queue = &rig->frontend[0].volume->lead->writes.queue;
+    assert_false(list_empty(queue));
+    assert_int_equal(write_of(queue->next)->entry->flags, 0);
+    offer(rig, 0, 0, false);
+    assert_int_equal(await(rig, w), 0);
+    rig_free(rig);
+}
+
 TEST(one_block_without_data_makes_a_write_fail)
 {
     struct rig *rig = rig_full(148, 0);
