@@ -268,9 +268,11 @@ static bool repair_is_lost(struct repair *rp, uint32_t i)
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
         return false;
     g->replica->stats.lost_blocks++;
-    log_error("%s: block %llu is unrecoverable, because it is damaged on every replica; reads of "
-              "it fail until a client overwrites it; restore its data from a backup",
-              g->label, group_volume_block(g, rp->block + i));
+    /* Only the manager knows whether a former member may still have the block. */
+    log_error(
+        "%s: block %llu is damaged on every replica, so reads of it fail; a replaced disk may "
+        "still have it, so see qbd status before you overwrite the block",
+        g->label, group_volume_block(g, rp->block + i));
     return true;
 }
 
