@@ -15,7 +15,6 @@
  * addresses together. */
 #define NEXT_ADDRESS_NS (NS_PER_S / 2)
 #define KERNEL_UNSENT_BYTES (128 << 10)
-#define UNIX_BUFFER_BYTES (4 << 20) /* unix sockets don't tune their buffers themselves */
 
 /* ---- closing ---- */
 
@@ -137,7 +136,7 @@ static void keep_alive(int fd)
 
 static void tune(struct uconn *c, int family)
 {
-    int fd = c->fd, one = 1, bytes = UNIX_BUFFER_BYTES;
+    int fd = c->fd, one = 1, bytes = URING_UNIX_BUFFER_BYTES;
     c->is_unix = family == AF_UNIX;
     if (!c->is_unix) {
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);

@@ -6,6 +6,10 @@
 
 #include "base/io/io.h"
 
+/* Unix sockets do not tune their send buffers, so each one asks for this size. Without privileges,
+ * net.core.wmem_max limits it (tools/packaging/systemd/sysctl.conf). */
+#define URING_UNIX_BUFFER_BYTES (4 << 20)
+
 struct uring_options {
     uint64_t arena_limit_bytes;
     bool polling; /* Poll for completions before sleeping, when that helps (base/io/spin.h). */

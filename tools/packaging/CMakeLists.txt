@@ -22,6 +22,7 @@ foreach(name attach@ devices encrypted manager@ nbdserver@ renew replica@ shutdo
 endforeach()
 install(FILES monitoring/alerts.yml monitoring/dashboard.json
   DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/monitoring)
+install(FILES systemd/sysctl.conf DESTINATION lib/sysctl.d RENAME 10-qbd.conf)
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
 install(FILES systemd/udev.rules DESTINATION lib/udev/rules.d RENAME 59-qbd.rules)

@@ -49,6 +49,10 @@ def faulty_host(t):
     with open(t.path("clock"), "w") as f:
         f.write("kvm-clock\n")
     run(["mount", "--bind", t.path("clock"), CLOCK_SOURCE])
+    os.mkdir(t.path("sysctl"))
+    with open(t.path("sysctl/wmem_max"), "w") as f:
+        f.write("212992\n")
+    run(["mount", "--bind", t.path("sysctl"), "/proc/sys/net/core"])
     os.mkdir(t.path("bin"))
     shutil.copy(QBD, t.path("bin"))
     os.symlink(f"{BIN}/qbd-manager", t.path("bin/qbd-manager"))
@@ -62,6 +66,7 @@ def faulty_host(t):
     expect_finding(checks, "kernel", "warning", "Linux 2.6")
     expect_finding(checks, "io_uring", "error", "seccomp")
     expect_finding(checks, "clock_source", "warning", "clocksource=tsc")
+    expect_finding(checks, "socket_buffers", "warning", "208")
     expect_finding(checks, "limits", "warning", "500 for open files")
     expect_finding(checks, "limits", "warning", "ulimit -f")
     expect_finding(checks, "version", "error", "GNU tar", "qbd-replica")

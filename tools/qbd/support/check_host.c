@@ -10,6 +10,7 @@
 #include "base/daemon/checks.h"
 #include "base/daemon/daemon.h"
 #include "base/daemon/sizing.h"
+#include "base/uring/uring.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
 #include "tools/lib/common/program.h"
@@ -147,6 +148,27 @@ static void check_inherited_limits(void)
             "attached here can hang when memory is short");
 }
 
+/* The daemons have no right to exceed this limit. Some containers hide it. */
+static void check_socket_buffers(void)
+{
+    struct topic t = {"socket_buffers", ""};
+    char text[32];
+    if (!file_read_text(text, sizeof text, "/proc/sys/net/core/wmem_max"))
+        return;
+    uint64_t bytes = strtoull(text, NULL, 10);
+    struct why advice;
+    why_set(&advice,
+            "Set net.core.wmem_max=%d in /etc/sysctl.d, run `sysctl --system`, and then "
+            "`qbd host restart`.",
+            URING_UNIX_BUFFER_BYTES);
+    if (bytes >= URING_UNIX_BUFFER_BYTES)
+        finding_ok(t, "sockets may have buffers of %s", units_size(bytes).s);
+    else
+        finding_add(t, SEVERITY_WARNING, advice.text,
+                    "net.core.wmem_max limits socket buffers to %s, which slows large reads",
+                    units_size(bytes).s);
+}
+
 /* doctor_check_paths() looks at the limits of the daemons that run. */
 void doctor_check_resources(const struct examination *e, const char *subject)
 {
@@ -159,6 +181,7 @@ void doctor_check_resources(const struct examination *e, const char *subject)
         finding_add(t, SEVERITY_WARNING, "Add memory, or move disks to other hosts.",
                     "the host has %s of memory, but its daemons can need %s", units_size(bytes).s,
                     units_size(needed_bytes).s);
+    check_socket_buffers();
     if (e->host.systemd)
         finding_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
     else
