@@ -13,6 +13,7 @@
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
 #include "replica/scrub/verify.h"
+#include "replica/server/activity.h"
 #include "replica/server/level.h"
 #include "replica/server/read.h"
 #include "replica/server/stamps.h"
@@ -92,6 +93,7 @@ void replica_begin(struct replica *r)
 {
     if (r->closing)
         return;
+    activity_start(r);
     stamps_start(r);
     scrub_start(r);
     storage_watch_start(r);
@@ -260,6 +262,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->closing = true;
     r->closed = done;
     r->closed_user = user;
+    activity_stop(r);
     repair_stop(r);
     backlog_stop(r);
     reads_stop(r);

@@ -30,8 +30,12 @@ enum blocks_flag {
     /* The target is as in VERIFY. It answers in any state, even if it has not reached `at`.
      * A zero ballot in `at` means "unknown". See docs/internals/verification.md. */
     BLOCKS_OF_FORMER = 2,
+    /* The request is background work, and waits for its turn (docs/internals/load.md). */
+    BLOCKS_IN_BACKGROUND = 4,
+    /* That work restores redundancy, and gets the larger share. */
+    BLOCKS_URGENT = 8,
 };
-#define BLOCKS_FLAGS (BLOCKS_WITH_BOUNDS | BLOCKS_OF_FORMER)
+#define BLOCKS_FLAGS (BLOCKS_WITH_BOUNDS | BLOCKS_OF_FORMER | BLOCKS_IN_BACKGROUND | BLOCKS_URGENT)
 
 #define DONE_TEXT_BYTES 240u
 #define SCRUB_AT_FULL_RATE 1u

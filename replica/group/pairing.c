@@ -110,7 +110,7 @@ static bool ask_second(struct pairing_state *s, struct peer *peer, uint64_t firs
                                  .block = s->asked_block,
                                  .nblocks = s->reply.u.blocks_reply.nblocks,
                                  .view = snapshot ? snapshot : s->reply.u.blocks_reply.at.slot + 1,
-                                 .flags = BLOCKS_WITH_BOUNDS}};
+                                 .flags = BLOCKS_WITH_BOUNDS | p->share_flags}};
     bits_for_each(i, s->unpaired, ENTRY_MAX_BLOCKS)
         bit_assign(m.u.blocks.want, i, s->birth[i] > since);
     m.u.blocks.most = bits_count(m.u.blocks.want, ENTRY_MAX_BLOCKS);
@@ -202,6 +202,7 @@ void pairing_prepare(struct pairing *p, struct replica_group *g, struct msg *req
     p->group = g;
     p->block = request->u.blocks.block;
     p->at = request->u.blocks.at;
+    p->share_flags = request->u.blocks.flags & (BLOCKS_IN_BACKGROUND | BLOCKS_URGENT);
     p->first_position = member_position(&request->target);
     memset(p->postponed, 0, sizeof p->postponed);
     request->u.blocks.block = pairing_peer_block(g, request->u.blocks.block);

@@ -20,7 +20,8 @@ struct pairing {
 
     /* The remaining fields are private. */
     struct replica_group *group;
-    uint64_t block; /* The first wanted block, in the addresses of this member. */
+    uint64_t block;       /* The first wanted block, in the addresses of this member. */
+    uint32_t share_flags; /* The further requests get the same share as the first. */
     struct log_pos at;
     unsigned first_position;     /* The disk may have another member when the reply arrives. */
     struct pairing_state *state; /* NULL unless second fragments are being fetched. */

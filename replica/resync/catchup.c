@@ -87,7 +87,8 @@ struct catchup_tally catchup_tally(struct replica_group *g)
 static uint64_t piece_bytes(const struct replica_group *g)
 {
     uint64_t most = min_u64(g->replica->superblock.wal_bytes / 4, CATCHUP_PIECE_BYTES);
-    return behind_is_new_learner(g) ? min_u64(most, g->replica->pace.rate / 4 + BLOCK_SIZE) : most;
+    return behind_is_new_learner(g) ? min_u64(most, g->replica->pace.ceiling / 4 + BLOCK_SIZE)
+                                    : most;
 }
 
 static void wait_for_answer(struct catchup *c)

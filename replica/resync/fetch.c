@@ -49,8 +49,7 @@ static bool begin_round(struct resync_request *rq, uint32_t most)
         MARK("resync: no room for another block range");
         return false;
     }
-    if (rq->c.most > 0 && !rq->c.in_place)
-        rq->fill->progress->waits_for_space = false;
+    rq->has_space = rq->c.most > 0 && !rq->c.in_place;
     rq->fill->n_rounds++;
     rq->asked_ns = io_now(rq->fill->group->replica->reactor);
     return true;
@@ -249,6 +248,9 @@ static bool may_ask(const struct resync_fill *f, uint64_t now)
         return false;
     if (pace_is_gentle(&r->pace, now) && f->n_rounds >= RESYNC_GENTLE_ROUNDS)
         return false;
+    /* All resyncs of the shard share the memory for their rounds. */
+    if (!f->is_urgent && f->n_rounds > 0 && resync_urgent_is_active(r, now))
+        return false;
     return pace_allows(&r->pace, now);
 }
 
@@ -280,7 +282,9 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
     m->u.blocks.nblocks = rq->nblocks;
     m->u.blocks.view = compared ? rq->c.compared_view : rq->c.from_view;
     m->u.blocks.skips = !compared;
-    m->u.blocks.flags = node_verifies(&p->node) ? BLOCKS_WITH_BOUNDS : 0;
+    if (node_verifies(&p->node))
+        m->u.blocks.flags =
+            BLOCKS_WITH_BOUNDS | BLOCKS_IN_BACKGROUND | (rq->fill->is_urgent ? BLOCKS_URGENT : 0);
     m->u.blocks.since = compared ? 0 : rq->since;
     m->u.blocks.until = compared ? 0 : st.resync_start; /* The stream brings the later blocks. */
     m->u.blocks.most = n < most ? n : most;
@@ -391,6 +395,9 @@ static void begin_view(struct resync_request *rq)
 static void on_installed(struct store_resync *c)
 {
     struct resync_request *rq = c->user;
+    /* A small first round may fit although the chunk does not, so only progress ends the wait. */
+    if (rq->has_space && c->err == 0 && (c->installed > 0 || !bits_any(c->want, CHUNK_BLOCKS)))
+        rq->fill->progress->waits_for_space = false;
     if (c->err == 0 && c->new_view) {
         begin_view(rq);
         return;
@@ -462,14 +469,11 @@ static void take(struct pairing *p, const struct msg *m, struct buf *payload)
     struct resync_fill *f = rq->fill;
     struct replica_group *g = f->group;
     struct replica *r = g->replica;
-    pace_observe(&r->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns,
-                 io_now(r->reactor));
-    /*
-     * Clients are reading at the source, and this replica may share a disk or a network link with
-     * them.
-     */
-    if (m->u.blocks_reply.wal_ns > 0)
-        store_note_client(r->store);
+    /* A source of version 0.2 has no shares, so only small requests protect its clients. */
+    if (m->u.blocks_reply.wal_ns > 0 && !(m->u.blocks_reply.flags & BLOCKS_IN_BACKGROUND))
+        pace_give_way(&r->pace, io_now(r->reactor) + CLIENTS_NS);
+    if (f->is_urgent && m->u.blocks_reply.payload_len > 0)
+        r->urgent_resync_ns = io_now(r->reactor);
     f->progress->source_ns = m->u.blocks_reply.wal_ns;
     r->stats.bytes_resynced += m->u.blocks_reply.payload_len;
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);

@@ -368,6 +368,20 @@ static uint64_t next_tick(const struct resync_fill *f, uint64_t now)
     return f->blocked && paced > now && paced < next ? paced : next;
 }
 
+/* A learner beside a full set of working voters is an optional move. The member decides this by
+ * itself, so the share follows a failure at once, even without a manager. */
+static bool lacks_redundancy(struct replica_group *g, uint64_t now)
+{
+    const struct membership *m = &g->acceptor.committed;
+    unsigned n_working = 0;
+    contacts_for_each(c, g) {
+        const struct peer *p = peer_find(c->first, g->id);
+        n_working += contact_votes(g, c) && !c->absent && p && peer_is_up(p) &&
+                     now >= c->source.unavailable_until_ns;
+    }
+    return acceptor_is_voter(&g->acceptor) || n_working < max_u64(m->n_voters, m->label.n_replicas);
+}
+
 static void on_tick(struct timer *t)
 {
     struct resync_fill *f = container_of(t, struct resync_fill, timer);
@@ -378,9 +392,9 @@ static void on_tick(struct timer *t)
         behind_tell(f->group, BEHIND_FILLED);
         return;
     }
-    uint64_t own = latency_of_clients(r);
-    pace_observe(&r->pace, own, r->latency.quiet_ns, now);
-    store_set_resync_rate(r->store, pace_is_gentle(&r->pace, now) ? pace_rate(&r->pace, now) : 0);
+    replica_follow_book(r);
+    f->is_urgent = lacks_redundancy(f->group, now);
+    store_set_resync_share(r->store, resync_urgent_is_active(r, now), r->pace.floor);
     count(f, now);
     f->blocked = false;
     list_for_each_safe(l, &f->requests)

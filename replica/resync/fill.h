@@ -11,11 +11,13 @@
 /* The limit on the bytes requested from one source and not yet received. */
 #define RESYNC_PER_SOURCE_BYTES (4u << 20)
 /*
- * While clients are active, only this many rounds are in flight, each for at most
+ * While the pace is gentle, only this many rounds are in flight, each for at most
  * RESYNC_SMALL_BLOCKS blocks of data.
  */
 #define RESYNC_GENTLE_ROUNDS 2u
 #define RESYNC_SMALL_BLOCKS 16u
+/* An urgent resync counts as active for this long after it has got blocks. */
+#define RESYNC_URGENT_NS (3 * NS_PER_S)
 /* How long to avoid a source that cannot help at the moment. */
 #define RESYNC_BEHIND_NS (200 * NS_PER_MS)
 #define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
@@ -50,6 +52,7 @@ struct resync_request {
     struct peer_request request;
     struct pairing pairing; /* It runs in the state RESYNC_ASKED. */
     uint64_t asked_ns;
+    bool has_space;          /* The store has reserved new space for it. */
     uint32_t first, nblocks; /* The part of the chunk that was requested. */
 };
 
@@ -64,6 +67,7 @@ struct resync_fill {
     struct store_stale stale;
     bool in_walk;
     bool blocked;         /* A request has to wait, so the pass stops until the next tick. */
+    bool is_urgent;       /* The group lacks redundancy until this member is complete. */
     uint64_t checkpoints; /* The store's checkpoint count when the last pass ended. */
     struct {
         enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED } state;
@@ -99,6 +103,12 @@ static inline struct resync_source *resync_source(const struct resync_fill *f, c
 static inline uint64_t resync_avoid_ns(uint32_t status)
 {
     return status == SOURCE_INCOMPLETE ? RESYNC_INCOMPLETE_NS : RESYNC_BEHIND_NS;
+}
+
+/* Returns true while any urgent resync of the shard makes progress. */
+static inline bool resync_urgent_is_active(const struct replica *r, uint64_t now_ns)
+{
+    return r->urgent_resync_ns != 0 && now_ns < r->urgent_resync_ns + RESYNC_URGENT_NS;
 }
 
 /* fill.c */

@@ -39,6 +39,7 @@ bool scrub_step_ended(struct scrub *sc)
     assert(sc->busy);
     bool goes_on = !sc->replica->closing;
     sc->busy = false;
+    background_end(store_background(sc->replica->store), &sc->piece);
     replica_end_operation(sc->replica);
     return goes_on;
 }
@@ -73,32 +74,19 @@ static uint64_t full_rate(const struct scrub *sc)
              rate = sc->background_rate;
     if (rate == 0)
         rate = SCRUB_RATE_NOW / 128; /* The pass was requested, and background scrubs are off. */
-    return rate > weekly ? rate : weekly;
+    return max_u64(max_u64(rate, weekly), SCRUB_RATE_LEAST);
 }
 
 /*
- * Charges a step's bytes and schedules the next step. The rate adapts to the latency of foreground
- * writes. other_bytes stands for work that is not a read, and does not count as progress.
+ * Charges a step's bytes and schedules the next step. other_bytes stands for work that is not a
+ * read, and does not count as progress.
  */
 static void pay(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
 {
-    struct replica *r = sc->replica;
-    uint64_t now = scrub_now_ns(sc), full = full_rate(sc);
-    if (now - sc->paced_ns >= SCRUB_PACE_NS) {
-        uint64_t ns = latency_now(r);
-        sc->paced_ns = now;
-        bool disturbs = ns * 2 > r->latency.quiet_ns * 3;
-        MARK_IF(disturbs, "scrub: slower, the log is slow");
-        sc->rate = disturbs ? sc->rate / 2 : sc->rate + full / 16;
-    }
-    if (sc->rate > full)
-        sc->rate = full;
-    uint64_t least = full / 256 > SCRUB_RATE_LEAST ? full / 256 : SCRUB_RATE_LEAST;
-    if (sc->rate < least)
-        sc->rate = least;
-    if (sc->next_step_ns < now)
-        sc->next_step_ns = now;
-    sc->next_step_ns += (bytes + other_bytes) * NS_PER_S / sc->rate;
+    sc->rate = full_rate(sc);
+    /* The step's own time counts toward the pause, so that waiting for a turn costs no rate. */
+    sc->next_step_ns =
+        max_u64(sc->next_step_ns + (bytes + other_bytes) * NS_PER_S / sc->rate, scrub_now_ns(sc));
     sc->now.done_bytes += bytes;
     sc->unsaved_bytes += bytes;
     scrub_schedule(sc, sc->next_step_ns);
@@ -330,6 +318,17 @@ static void on_step(struct store_scrub *c)
     pay(sc, c->read_bytes, c->err == -ENOENT ? SCRUB_COMPARE_BYTES : 0);
 }
 
+static void on_turn(struct background_piece *p)
+{
+    struct scrub *sc = container_of(p, struct scrub, piece);
+    sc->step.fn = on_step;
+    sc->step.user = sc;
+    if (!sc->replica->closing && scrub_group(sc))
+        store_scrub_next(sc->replica->store, &sc->step);
+    else if (scrub_step_ended(sc))
+        group_over(sc, false);
+}
+
 /* ---- rechecking the findings ---- */
 
 static void on_reread(struct store_read *rd)
@@ -447,10 +446,9 @@ static void run(struct scrub *sc)
     case SCRUB_VERIFY:
         if (stalls(sc))
             return;
-        sc->step.fn = on_step;
-        sc->step.user = sc;
         scrub_step_begins(sc);
-        store_scrub_next(sc->replica->store, &sc->step);
+        sc->piece.deadline_ns = scrub_now_ns(sc) + SCRUB_TURN_NS;
+        background_submit(store_background(sc->replica->store), &sc->piece);
         return;
     case SCRUB_DIGESTS:
     case SCRUB_CRCS:
@@ -475,6 +473,8 @@ void scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns)
     struct scrub *sc = r->scrub = must_calloc(1, sizeof *sc);
     sc->replica = r;
     sc->timer.fn = on_timer;
+    sc->piece =
+        (struct background_piece){.start = on_turn, .flow = FLOW_SCRUB, .bytes = SCRUB_STEP_BYTES};
     sc->background_rate = bytes_per_s;
     sc->interval_ns = interval_ns;
 }

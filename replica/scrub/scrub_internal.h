@@ -11,14 +11,16 @@
 
 /* Bytes per second, when an operator requests the full rate. */
 #define SCRUB_RATE_NOW (UINT64_C(1) << 30)
-/* The minimum rate, so that a pass ends however slow the WAL is. */
+/* The lowest rate, so that a pass ends whatever the options say. */
 #define SCRUB_RATE_LEAST (UINT64_C(1) << 20)
 #define SCRUB_WEEK_S UINT64_C(604800)
 #define SCRUB_START_NS (60 * NS_PER_S) /* The delay of the first pass after the daemon starts. */
 #define SCRUB_SAVE_BYTES (UINT64_C(1) << 30)
 /* The comparison of a region is paced like a read of this size, even if the region is empty. */
 #define SCRUB_COMPARE_BYTES (UINT64_C(128) << 10)
-#define SCRUB_PACE_NS (100 * NS_PER_MS)
+#define SCRUB_STEP_BYTES (UINT64_C(128) << 10) /* The most data that store_scrub_next() reads. */
+/* A step waits at most this long for its turn, which keeps the lowest rate. */
+#define SCRUB_TURN_NS (SCRUB_STEP_BYTES * NS_PER_S / SCRUB_RATE_LEAST)
 #define SCRUB_ANSWER_NS (2 * NS_PER_S)
 #define SCRUB_AGAIN_NS (200 * NS_PER_MS)
 /* The interval between attempts to reach an absent peer. */
@@ -89,7 +91,8 @@ struct scrub {
     } asked; /* The requested pass. Its id is 0 if there is none. */
     uint64_t background_rate, interval_ns, next_pass_ns;
     /* Throttling. */
-    uint64_t rate, paced_ns, next_step_ns;
+    uint64_t rate, next_step_ns;
+    struct background_piece piece; /* The step that reads data. */
     uint64_t unsaved_bytes;
     bool stalled;
     uint64_t stalled_ns;

@@ -24,6 +24,7 @@
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/former.h"
 #include "replica/scrub/repair.h"
+#include "replica/scrub/scrub_internal.h"
 
 /* So many passes must fail alike, so that a transient error of either disk proves nothing. */
 #define FAILED_PASSES 3u
@@ -33,8 +34,7 @@
 #define RETRY_MIN_NS (2 * NS_PER_S)
 #define RETRY_MAX_NS (300 * NS_PER_S)
 #define RETRY_PER_BUSY_TIME \
-    20u                        /* Attempts that keep failing take at most 5 % of the disk's time. */
-#define PAUSE_PER_STEP_TIME 3u /* Beside clients, a pass takes at most a quarter of that time. */
+    20u /* Attempts that keep failing take at most 5 % of the disk's time. */
 
 struct verification {
     struct replica_group *group;
@@ -57,8 +57,9 @@ struct verifier {
     struct replica *replica;
     struct list queue;
     struct timer timer; /* Starts the next step. */
-    bool in_store;
-    bool is_urgent; /* An urgent verification runs or waits, so no pass pauses for clients. */
+    bool in_store;      /* A step waits for its turn, or runs. */
+    bool is_urgent; /* An urgent verification runs or waits, so all passes get the larger share. */
+    struct background_piece piece;
     uint64_t n_steps, step_ns;
     uint64_t meta_sound_ns; /* The start of the last pass that has found all meta pages intact. */
     struct store_scrub_meta meta;
@@ -238,19 +239,17 @@ static void repair_found_blocks(struct verifier *all)
     former_repair_start(&all->repair); /* The store has started the repair from the voters. */
 }
 
-static void schedule_step(struct verifier *all)
+static void end_step(struct verifier *all)
 {
-    struct replica *r = all->replica;
-    uint64_t took_ns = io_now(r->reactor) - all->step_ns;
-    bool yields = store_has_clients(r->store) && !all->is_urgent;
-    set_timer(r, &all->timer, yields ? min_u64(PAUSE_PER_STEP_TIME * took_ns, NS_PER_S / 10) : 0);
+    all->in_store = false;
+    background_end(store_background(all->replica->store), &all->piece);
 }
 
 static void on_meta_step(struct store_scrub_meta *m)
 {
     struct verifier *all = container_of(m, struct verifier, meta);
     struct pass *p = &all->pass;
-    all->in_store = false;
+    end_step(all);
     all->n_steps += m->err == 0;
     p->rewrites_pages |= m->n_bad > 0;
     p->reads_meta = m->err != -ENOENT;
@@ -259,10 +258,7 @@ static void on_meta_step(struct store_scrub_meta *m)
                     "from memory; replace the disk if this happens often");
     if (!p->reads_meta && !p->rewrites_pages)
         all->meta_sound_ns = p->started_ns;
-    if (m->err && p->reads_meta)
-        set_timer(all->replica, &all->timer, META_RETRY_NS);
-    else
-        schedule_step(all);
+    set_timer(all->replica, &all->timer, m->err && p->reads_meta ? META_RETRY_NS : 0);
     replica_end_operation(all->replica);
 }
 
@@ -272,7 +268,7 @@ static void on_step(struct store_scrub *c)
     struct replica *r = all->replica;
     struct verification *v = all->pass.of;
     uint64_t took_ns = io_now(r->reactor) - all->step_ns;
-    all->in_store = false;
+    end_step(all);
     all->n_steps++;
     all->pass.rewrites_pages |= c->page_rewritten;
     if (v)
@@ -287,7 +283,7 @@ static void on_step(struct store_scrub *c)
     } else if (bits_any(c->found, CHUNK_BLOCKS)) {
         repair_found_blocks(all);
     } else {
-        schedule_step(all);
+        set_timer(r, &all->timer, 0);
     }
     replica_end_operation(r);
 }
@@ -331,14 +327,27 @@ static void run_step(struct timer *t)
         end_pass(all);
     } else {
         all->in_store = true;
-        all->step_ns = io_now(all->replica->reactor);
-        all->step.fn = on_step;
-        replica_begin_operation(all->replica);
-        if (all->pass.reads_meta)
-            store_scrub_meta_next(all->replica->store, &all->meta);
-        else
-            store_scrub_next(all->replica->store, &all->step);
+        all->piece.is_urgent = all->is_urgent;
+        all->piece.deadline_ns = io_now(all->replica->reactor) + SCRUB_TURN_NS;
+        background_submit(store_background(all->replica->store), &all->piece);
     }
+}
+
+static void on_turn(struct background_piece *p)
+{
+    struct verifier *all = container_of(p, struct verifier, piece);
+    if (!all->pass.of || all->replica->closing) {
+        end_step(all);
+        set_timer(all->replica, &all->timer, 0);
+        return;
+    }
+    all->step_ns = io_now(all->replica->reactor);
+    all->step.fn = on_step;
+    replica_begin_operation(all->replica);
+    if (all->pass.reads_meta)
+        store_scrub_meta_next(all->replica->store, &all->meta);
+    else
+        store_scrub_next(all->replica->store, &all->step);
 }
 
 /* ---- the interface ---- */
@@ -417,6 +426,8 @@ void verify_init(struct replica *r)
     r->verifier = must_calloc(1, sizeof *r->verifier);
     r->verifier->replica = r;
     r->verifier->timer.fn = run_step;
+    r->verifier->piece =
+        (struct background_piece){.start = on_turn, .flow = FLOW_VERIFY, .bytes = SCRUB_STEP_BYTES};
     list_init(&r->verifier->queue);
 }
 

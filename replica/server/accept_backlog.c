@@ -148,7 +148,8 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
 static bool store_is_busy(const struct replica *r)
 {
     const struct fair_queue *q = &r->backlogs->queue;
-    return sharing_is_shared(r, q) && store_charged_bytes(r->store) >= sharing_limit_bytes(r, q);
+    return background_holds_clients(store_background(r->store)) ||
+           (sharing_is_shared(r, q) && store_charged_bytes(r->store) >= sharing_limit_bytes(r, q));
 }
 
 /* Entries that need not wait are not charged. Otherwise many of them could starve the queue. */
@@ -273,12 +274,10 @@ void backlog_continue(struct replica *r)
             continue;
         }
         fair_take(q, item);
-        r->latency.queue_ns = io_iteration_now(r->reactor) - h->since_ns;
         process(s, g, &h->msg, !is_urgent);
         forget(s, h);
         line_up(s);
     }
-    r->latency.queue_ns = 0;
 }
 
 void backlog_release(struct replica *r)

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "replica/server/read.h"
+#include "replica/server/source.h"
 
 struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
@@ -20,6 +21,7 @@ void connection_enter(struct caller *c)
     list_init(&s->backlog.entries);
     list_init(&s->backlog.link);
     list_init(&s->parked_reads);
+    list_init(&s->waiting_blocks);
     list_init(&s->transfers.waiting);
     list_init(&s->transfers.link);
 }
@@ -33,6 +35,7 @@ void connection_leave(struct caller *c)
     backlog_drop(s, NULL);
     catchup_source_leave(s);
     reads_serve_parked(c);
+    source_leave(c);
     for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
         const struct hash_slot *slot = &s->groups.slot[i];
         struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;

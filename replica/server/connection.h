@@ -18,7 +18,8 @@ struct connection {
     /* The ids of the groups that must be told when it ends. The values mean nothing. */
     struct hash groups;
     struct backlog backlog;
-    struct list parked_reads; /* They wait while the caller is congested (read.c). */
+    struct list parked_reads;   /* They wait while the caller is congested (read.c). */
+    struct list waiting_blocks; /* Its BLOCKS that wait for their turn (source.c). */
     struct transfer_queue transfers;
     bool inventory_continues;  /* Its last INVENTORY_REPLY did not have all rows. */
     bool inventory_is_routine; /* That of its last INVENTORY. */

@@ -29,6 +29,7 @@ struct shard_reads {
     struct replica *replica;
     struct fair_queue queue;
     uint64_t cost_in_store;
+    uint32_t n_in_store;
     struct timer timer; /* Serves the queue, so that no store callback starts a read. */
     struct list spare;
     uint32_t n_spare;
@@ -161,7 +162,7 @@ static uint64_t flow_of(const struct pending_read *p)
     return p->read.view ? ~p->group->id : group_flow(p->group);
 }
 
-static void serve_queue_soon(struct replica *r)
+void reads_continue(struct replica *r)
 {
     if (!fair_is_empty(&r->reads->queue) && !r->reads->timer.heap_index)
         timer_set(r->reactor, &r->reads->timer, io_iteration_now(r->reactor));
@@ -182,7 +183,8 @@ static void end_store_read(struct pending_read *p)
 {
     struct replica_group *g = p->group;
     g->replica->reads->cost_in_store -= p->charge;
-    serve_queue_soon(g->replica);
+    g->replica->reads->n_in_store--;
+    reads_continue(g->replica);
     pending_put(g->replica, p);
     assert(g->n_store_reads > 0);
     g->n_store_reads--;
@@ -299,6 +301,7 @@ static void start(struct connection *s, struct pending_read *p, bool is_charged)
     caller_reserve(&s->caller, bytes_of(p));
     p->charge = is_charged ? fair_cost(bytes_of(p)) : 0;
     s->replica->reads->cost_in_store += p->charge;
+    s->replica->reads->n_in_store++;
     p->group->n_store_reads++;
     if (p->type == MSG_BLOCK_STATUS) {
         start_block_status(p);
@@ -319,15 +322,16 @@ static void start(struct connection *s, struct pending_read *p, bool is_charged)
 static bool store_is_busy(const struct replica *r)
 {
     const struct fair_queue *q = &r->reads->queue;
-    return r->reads->cost_in_store >=
-           (sharing_is_shared(r, q) ? 2 * sharing_limit_bytes(r, q) : ALONE_COST_MAX);
+    return background_holds_clients(store_background(r->store)) ||
+           r->reads->cost_in_store >=
+               (sharing_is_shared(r, q) ? 2 * sharing_limit_bytes(r, q) : ALONE_COST_MAX);
 }
 
 static void line_up(struct pending_read *p)
 {
     struct replica *r = p->group->replica;
     fair_push(&r->reads->queue, &p->item, flow_of(p), fair_cost(bytes_of(p)));
-    serve_queue_soon(r);
+    reads_continue(r);
 }
 
 static void stop_waiting(struct pending_read *p)
@@ -385,6 +389,12 @@ void reads_serve_parked(struct caller *c)
 {
     for (struct list *l; (l = list_pop_front(&connection_of_caller(c)->parked_reads));)
         line_up(container_of(l, struct pending_read, parked));
+}
+
+unsigned reads_activity(const struct replica *r)
+{
+    bool wait = r->reads->n_in_store > 0 || !fair_is_empty(&r->reads->queue);
+    return (wait ? CLIENTS_WAIT : 0) | (r->reads->cost_in_store > 0 ? CLIENTS_CHARGED : 0);
 }
 
 /* ---- new requests ---- */

@@ -24,6 +24,10 @@ void read_serve(struct caller *c, const struct msg *m);
 void reads_serve_waiting(struct replica_group *g);
 /* Call it when the caller is no longer congested, or has left. */
 void reads_serve_parked(struct caller *c);
+/* Call it when the store may take more reads. */
+void reads_continue(struct replica *r);
+/* Returns the flags of enum background_activity that the reads cause in the store. */
+unsigned reads_activity(const struct replica *r);
 /* Answers the reads that wait with DATA_BEHIND. */
 void reads_refuse_waiting(struct replica_group *g);
 /*

@@ -18,6 +18,9 @@
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 
+/* A request starts within this time, so that its sender does not take this replica for hung. */
+#define TURN_WAIT_MAX_NS (PEER_ANSWER_NS / 2)
+
 /*
  * Position `at` is committed, because the requester has applied it or has learned it from a source.
  * If the local log has that position, advance the commit to it: after a power cut, there may be no
@@ -145,6 +148,10 @@ void source_serve_chunks(struct caller *c, const struct msg *m)
 struct served_blocks {
     struct replica *replica;
     struct reply_to to;
+    struct msg request;
+    struct background_piece piece;
+    struct connection *connection; /* Valid only while the piece waits. */
+    struct list link;              /* In its connection's waiting_blocks, or linked to itself. */
     uint32_t table_version;
     uint32_t flags; /* enum blocks_flag */
     struct store_find_view find;
@@ -196,6 +203,10 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
         refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
         return;
     }
+    struct store_stats stats;
+    store_get_stats(d->replica->store, &stats);
+    uint64_t wal_ns =
+        store_has_clients(d->replica->store) ? max_u64(stats.wal.write_ns_ewma, 1) : 0;
     struct msg m = {.type = MSG_BLOCKS_REPLY,
                     .cookie = d->to.cookie,
                     .group = d->to.group,
@@ -207,8 +218,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .snapshot = r->view,
                                        .table_version = d->table_version,
                                        .flags = d->flags,
-                                       .wal_ns = latency_of_clients(d->replica),
-                                       .wal_quiet_ns = d->replica->latency.quiet_ns,
+                                       .wal_ns = wal_ns,
+                                       .wal_quiet_ns = stats.wal.write_ns_min,
                                        .birth = d->filter.birth,
                                        .crc = r->crc,
                                        .zero = r->zero,
@@ -221,6 +232,13 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
     d->replica->stats.blocks_served++;
     if (s->caller.peer.conn)
         wire_send(s->caller.peer.conn, &m, segs, n);
+}
+
+static void end_blocks(struct served_blocks *d)
+{
+    background_end(store_background(d->replica->store), &d->piece);
+    list_remove(&d->link);
+    free(d);
 }
 
 static void on_blocks_read(struct store_read *r)
@@ -245,7 +263,7 @@ static void on_blocks_read(struct store_read *r)
     else if (s)
         refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
     buf_unref(r->buf);
-    free(d);
+    end_blocks(d);
 }
 
 static void on_view_found(struct store_find_view *q)
@@ -276,9 +294,9 @@ static enum source_status former_reach(struct replica_group *g, const struct log
                                                                           : SOURCE_OK;
 }
 
-void source_serve_blocks(struct caller *c, const struct msg *m)
+/* Returns the member that can serve the request. Otherwise it refuses it, and returns NULL. */
+static struct replica_group *admit_blocks(struct connection *s, const struct msg *m)
 {
-    struct connection *s = connection_of_caller(c);
     bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
     struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
     /* A later member on this disk may have other fragments. */
@@ -286,38 +304,105 @@ void source_serve_blocks(struct caller *c, const struct msg *m)
                member_position(&g->acceptor.identity) != member_position(&m->target)))
         g = connection_admit(s, m);
     if (!g)
-        return;
-    struct replica *r = g->replica;
-    uint64_t block = m->u.blocks.block;
-    uint32_t nblocks = m->u.blocks.nblocks;
+        return NULL;
     enum source_status status = (is_former ? former_reach : source_reach)(g, &m->u.blocks.at);
-    struct served_blocks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
-    if (!d) {
-        refuse_blocks(s, caller_defer(c, m), block, nblocks,
-                      status == SOURCE_OK ? SOURCE_BUSY : status);
-        return;
-    }
-    *d = (struct served_blocks){.replica = r,
-                                .to = caller_defer(c, m),
-                                .table_version = table_version(store_table(r->store, g->id)),
-                                .flags = m->u.blocks.flags,
-                                .find = {.group = g->id,
-                                         .block = block,
-                                         .from = m->u.blocks.view,
-                                         .skips = m->u.blocks.skips,
-                                         .fn = on_view_found},
-                                .read = {.group = g->id,
-                                         .block = block,
-                                         .nblocks = nblocks,
-                                         .filter = &d->filter,
-                                         .fn = on_blocks_read},
-                                .filter = {.since = m->u.blocks.since,
+    if (status == SOURCE_OK)
+        return g;
+    refuse_blocks(s, caller_defer(&s->caller, m), m->u.blocks.block, m->u.blocks.nblocks, status);
+    return NULL;
+}
+
+static void read_blocks(struct served_blocks *d, const struct replica_group *g)
+{
+    const struct msg *m = &d->request;
+    d->table_version = table_version(store_table(d->replica->store, g->id));
+    d->find = (struct store_find_view){.group = g->id,
+                                       .block = m->u.blocks.block,
+                                       .from = m->u.blocks.view,
+                                       .skips = m->u.blocks.skips,
+                                       .fn = on_view_found};
+    d->read = (struct store_read){.group = g->id,
+                                  .block = m->u.blocks.block,
+                                  .nblocks = m->u.blocks.nblocks,
+                                  .filter = &d->filter,
+                                  .fn = on_blocks_read};
+    d->filter = (struct store_read_filter){.since = m->u.blocks.since,
                                            .until = m->u.blocks.until,
                                            .most = m->u.blocks.most,
-                                           .takes_stale = is_former}};
+                                           .takes_stale = d->flags & BLOCKS_OF_FORMER};
     memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
-    caller_reserve(&s->caller, (uint64_t)nblocks * BLOCK_SIZE);
-    store_find_view(r->store, &d->find);
+    store_find_view(d->replica->store, &d->find);
+}
+
+static void drop_waiting(struct connection *s, struct served_blocks *d)
+{
+    caller_release(&s->caller, (uint64_t)d->request.u.blocks.nblocks * BLOCK_SIZE);
+    end_blocks(d);
+}
+
+/* The member may have changed during the wait, so the request is checked again. */
+static void on_turn(struct background_piece *p)
+{
+    struct served_blocks *d = container_of(p, struct served_blocks, piece);
+    struct connection *s = d->connection;
+    list_remove(&d->link);
+    const struct replica_group *g = d->replica->closing ? NULL : admit_blocks(s, &d->request);
+    if (g)
+        read_blocks(d, g);
+    else
+        drop_waiting(s, d);
+}
+
+/* No request waits longer than the peer's waiting requests would take at the floor. The requests
+ * of one peer keep their order, which its timeouts need. */
+static void wait_for_turn(struct connection *s, struct served_blocks *d)
+{
+    struct replica *r = s->replica;
+    uint64_t bytes = 0, earlier_ns = 0;
+    d->connection = s;
+    d->piece = (struct background_piece){.start = on_turn,
+                                         .flow = (uint64_t)FLOW_PEERS + s->caller.id,
+                                         .bytes = d->request.u.blocks.most * BLOCK_SIZE,
+                                         .is_urgent = d->flags & BLOCKS_URGENT};
+    list_push_back(&s->waiting_blocks, &d->link);
+    list_for_each(l, &s->waiting_blocks) {
+        const struct background_piece *p = &container_of(l, struct served_blocks, link)->piece;
+        bytes += p->bytes;
+        earlier_ns = max_u64(earlier_ns, p->deadline_ns);
+    }
+    replica_follow_book(r);
+    uint64_t wait_ns = min_u64(bytes * NS_PER_S / r->pace.floor, TURN_WAIT_MAX_NS);
+    d->piece.deadline_ns = max_u64(io_now(r->reactor) + wait_ns, earlier_ns);
+    background_submit(store_background(r->store), &d->piece);
+}
+
+void source_serve_blocks(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of_caller(c);
+    const struct replica_group *g = admit_blocks(s, m);
+    if (!g)
+        return;
+    struct served_blocks *d = calloc(1, sizeof *d);
+    if (!d) {
+        refuse_blocks(s, caller_defer(c, m), m->u.blocks.block, m->u.blocks.nblocks, SOURCE_BUSY);
+        return;
+    }
+    d->replica = s->replica;
+    d->to = caller_defer(c, m);
+    d->request = *m;
+    d->flags = m->u.blocks.flags;
+    list_init(&d->link);
+    caller_reserve(c, (uint64_t)m->u.blocks.nblocks * BLOCK_SIZE);
+    if (d->flags & BLOCKS_IN_BACKGROUND)
+        wait_for_turn(s, d);
+    else
+        read_blocks(d, g);
+}
+
+void source_leave(struct caller *c)
+{
+    list_for_each_safe(l, &connection_of_caller(c)->waiting_blocks)
+        end_blocks(container_of(l, struct served_blocks, link));
 }
 
 /* ---- digests and checksums for a scrub ---- */

@@ -12,5 +12,7 @@ void source_serve_chunks(struct caller *c, const struct msg *m);
 void source_serve_blocks(struct caller *c, const struct msg *m);
 void source_serve_digests(struct caller *c, const struct msg *m);
 void source_serve_crcs(struct caller *c, const struct msg *m);
+/* Drops the requests of a caller that leaves. */
+void source_leave(struct caller *c);
 
 #endif

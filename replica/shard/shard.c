@@ -20,8 +20,7 @@ void replica_take_settings(struct replica *r, struct cluster_settings s)
 {
     r->settings = s;
     pace_init(&r->pace, s.resync_floor_bytes_per_s, s.resync_ceiling_bytes_per_s,
-              io_now(r->reactor));
-    pace_share(&r->pace, r->superblock.shard_count);
+              r->superblock.shard_count, io_now(r->reactor));
 }
 
 void replica_follow_book(struct replica *r)

@@ -12,7 +12,6 @@
 #include "base/log/log.h"
 #include "base/util/why.h"
 #include "replica/peer/peer.h"
-#include "replica/shard/latency.h"
 #include "replica/shard/sharing.h"
 #include "replica/shard/pace.h"
 #include "replica/store/store.h"
@@ -56,6 +55,7 @@ struct shards {
     atomic_ullong last_pass; /* The last scrub pass number. All shards update it. */
     /* Each shard writes its own element, and all shards read them. */
     _Atomic enum dir_fault storage_fault[SHARDS_MAX];
+    atomic_uint activity[SHARDS_MAX]; /* enum background_activity */
     struct shard_start start[SHARDS_MAX];
     unsigned n_started;
     bool refused;
@@ -93,9 +93,9 @@ struct replica {
     struct store *store;
     struct server server;
     struct peers peers;
-    struct latency latency;
     struct sharing sharing;
     struct pace pace;
+    uint64_t urgent_resync_ns; /* When a resync that restores redundancy last got blocks. */
     struct replica_stats stats;
     bool storage_lost; /* The files of this shard or of another shard are gone. */
 

@@ -290,6 +290,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     s->cb = *cb;
     s->env = (struct store_env){
         .reactor = r, .options = with_defaults(*o), .on_fatal = cb->on_fatal, .user = cb->user};
+    background_init(&s->env.background, r); /* Its hook must precede that of the WAL. */
     s->superblock_writer = d->superblock ? &s->own_superblock_writer : d->superblock_writer;
     if (d->superblock)
         superblock_writer_init(s->superblock_writer, d->superblock, sb);
@@ -326,6 +327,7 @@ void store_free(struct store *s)
     resyncs_free(&s->resyncs);
     repairs_free(&s->repairs);
     write_back_free(&s->write_back);
+    background_free(&s->env.background);
     blocks_free(&s->blocks);
     groups_free(&s->groups);
     large_free(&s->large);
@@ -386,6 +388,16 @@ void store_note_client(struct store *s)
 bool store_has_clients(const struct store *s)
 {
     return env_has_clients(&s->env);
+}
+
+bool store_is_appending(const struct store *s)
+{
+    return s->env.durable_token < s->env.token;
+}
+
+struct background *store_background(struct store *s)
+{
+    return &s->env.background;
 }
 
 void store_probe_disk(struct store *s)

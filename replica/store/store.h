@@ -120,6 +120,10 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
 #define CLIENTS_NS NS_PER_S
 void store_note_client(struct store *s);
 bool store_has_clients(const struct store *s);
+/* Returns true while an appended record is not durable. */
+bool store_is_appending(const struct store *s);
+/* Returns the queue of the shard's background work. The store owns it. */
+struct background *store_background(struct store *s);
 /* Stops the store cleanly: writes a checkpoint and then calls done. It abandons a checkpoint
  * that waits for an unreadable page of the map. */
 void store_close(struct store *s, void (*done)(void *user), void *user);
@@ -331,9 +335,9 @@ void store_resync_install(struct store *s, struct store_resync *c);
 /* Ends a round whose reply will not arrive or is no longer wanted. A reply that was already passed
  * to the store is dropped. fn is not called. */
 void store_resync_abandon(struct store *s, struct store_resync *c);
-/* Sets the rate that a resync may reach while clients are active. The store writes the fetched
- * blocks back at twice this rate, so that there is room for the following blocks. */
-void store_set_resync_rate(struct store *s, uint64_t bytes_per_s);
+/* Sets the share in which the blocks of resyncs are written back beside clients, and the rate that
+ * write-back keeps up with even without a turn. */
+void store_set_resync_share(struct store *s, bool is_urgent, uint64_t floor_bytes_per_s);
 /* Starts the checkpoint whose group page records that the resync is complete. It asserts that no
  * chunk is stale. fn receives 0 when that checkpoint header is durable, and only then may the
  * acceptor be told. fn receives -ECANCELED if the resync begins again or store_needs_resync() sets

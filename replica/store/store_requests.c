@@ -157,9 +157,10 @@ void store_resync_abandon(struct store *s, struct store_resync *c)
     resyncs_round_abandon(c);
 }
 
-void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
+void store_set_resync_share(struct store *s, bool is_urgent, uint64_t floor_bytes_per_s)
 {
-    s->checkpoint.resync_bytes_per_s = bytes_per_s;
+    s->checkpoint.resync_is_urgent = is_urgent;
+    s->checkpoint.resync_floor_bytes_per_s = floor_bytes_per_s;
 }
 
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),

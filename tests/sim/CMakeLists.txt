@@ -16,7 +16,7 @@ add_executable(qbd-sim main.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
-  load/coded.c load/local.c load/slow_link.c
+  load/coded.c load/local.c load/rebuild.c load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -87,6 +87,10 @@ campaign(load_local 1..6 --load=local)
 campaign(load_local_hang 1..12 --load=local-hang)
 campaign(load_coded_slow 1..3 --load=coded-slow)
 campaign(load_coded_hang 1..6 --load=coded-hang)
+campaign(load_rebuild 1..20 --load=rebuild)
+campaign(load_coded_rebuild 1..4 --load=coded-rebuild)
+campaign(load_move 1..2 --load=move)
+campaign(load_scrub 1..4 --load=scrub)
 campaign(load_storm 1..3 --load=storm)
 campaign(load_peer_storm 1..2 --load=peer-storm)
 campaign(load_slow_link 1..2 --load=slow-link)

@@ -7,6 +7,7 @@
 #define QBD_REPLICA_STORE_COMMON_ENV_H
 
 #include "base/io/io.h"
+#include "replica/store/common/background.h"
 #include "replica/store/common/util.h"
 
 struct store_options {
@@ -44,6 +45,7 @@ struct store_env {
     uint64_t changes;
     /* Background work is done in small pieces until this time, because clients are active. */
     uint64_t clients_until_ns;
+    struct background background;
     /* The number of reads and other operations in flight. Closing waits for them. */
     uint32_t n_operations;
 

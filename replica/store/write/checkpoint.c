@@ -221,12 +221,15 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
     const struct overlay *o = c->blocks->overlay;
     uint64_t appended = wal_head_lsn(c->wal) - c->log_space->started_lsn;
     uint64_t applied = minus_u64(o->active.bytes, o->active.resynced_bytes);
+    bool has_resynced = o->frozen.resynced_bytes > 0;
+    bool has_clients =
+        env_has_clients(c->env) || (has_resynced && background_has_clients(&c->env->background));
     return (struct throttle_input){
         /* Peers keep their logs for the beginning of a resync only for a limited time. */
-        .gentle =
-            env_has_clients(c->env) && !c->env->closing && c->n_urgent == 0 && !is_short_of_room(c),
+        .gentle = has_clients && !c->env->closing && c->n_urgent == 0 && !is_short_of_room(c),
         .resync_waits = !list_empty(&groups_of(c)->resyncing),
-        .resync_bytes_per_s = o->frozen.resynced_bytes > 0 ? c->resync_bytes_per_s : 0,
+        .resync_is_urgent = c->resync_is_urgent,
+        .resync_floor_bytes_per_s = has_resynced ? c->resync_floor_bytes_per_s : 0,
         .room_used =
             (uint32_t)max_u64(throttle_fraction(appended, c->wal_room),
                               throttle_fraction(applied, c->env->options.overlay_bytes / 2)),

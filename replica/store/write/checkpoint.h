@@ -52,7 +52,8 @@ struct checkpoint {
 
     /* Set by the resync module. */
     uint32_t n_urgent; /* The groups that wait for checkpoints to begin a resync. */
-    uint64_t resync_bytes_per_s;
+    bool resync_is_urgent;
+    uint64_t resync_floor_bytes_per_s;
 
     enum checkpoint_state state;
     uint64_t n_done;

@@ -8,25 +8,42 @@
 #define TICK_NS (2 * NS_PER_MS)
 /* The depth doubles when write-back lags by this much, and again whenever the lag doubles. */
 #define LAG_BYTES (UINT64_C(256) << 10)
+/* Each write may cost a seek, so it counts as at least this much of a piece. */
+#define WRITE_MIN_BYTES (256u << 10)
+/* The size of a piece adapts until it takes about this time, so that a fast drive stays busy. */
+#define PIECE_NS (4 * NS_PER_MS)
+#define PIECE_MAX_BYTES (8 * BACKGROUND_PIECE_BYTES)
 
 static void on_tick(struct timer *timer)
 {
     env_kick(container_of(timer, struct throttle, timer)->env);
 }
 
+static void on_turn(struct background_piece *p)
+{
+    struct throttle *t = container_of(p, struct throttle, piece);
+    t->piece_bytes = t->piece_writes = 0;
+    env_kick(t->env);
+}
+
 void throttle_begin(struct throttle *t, struct store_env *env, uint64_t total_bytes)
 {
-    assert(t->timer.heap_index == 0);
-    *t = (struct throttle){.env = env,
-                           .total_bytes = total_bytes,
-                           .began_ns = io_now(env->reactor),
-                           .timer.fn = on_tick};
+    assert(t->timer.heap_index == 0 && t->piece.state == PIECE_IDLE);
+    uint32_t piece_bytes = (uint32_t)max_u64(t->piece.bytes, BACKGROUND_PIECE_BYTES);
+    *t = (struct throttle){
+        .env = env,
+        .total_bytes = total_bytes,
+        .began_ns = io_now(env->reactor),
+        .timer.fn = on_tick,
+        .piece = {.start = on_turn, .flow = FLOW_WRITE_BACK, .bytes = piece_bytes}};
 }
 
 void throttle_end(struct throttle *t)
 {
-    if (t->env)
-        timer_cancel(t->env->reactor, &t->timer);
+    if (!t->env)
+        return;
+    timer_cancel(t->env->reactor, &t->timer);
+    background_end(&t->env->background, &t->piece);
 }
 
 /* Write-back aims to end when 15/16 of the room are used. */
@@ -41,17 +58,17 @@ static uint64_t due_by_room(const struct throttle *t)
     return t->total_bytes * t->input.room_used / THROTTLE_ALL;
 }
 
-/* Blocks from a resync are written twice as fast as they arrive, so that it finds room. */
+/* The rate exceeds the floor of a resync, because the other steps of a checkpoint take time too. */
 static uint64_t due(const struct throttle *t)
 {
     uint64_t ns = minus_u64(io_iteration_now(t->env->reactor), t->began_ns);
-    uint64_t rate = LEAST_BYTES_PER_S + 2 * t->input.resync_bytes_per_s;
+    uint64_t rate = max_u64(LEAST_BYTES_PER_S, 2 * t->input.resync_floor_bytes_per_s);
     uint64_t by_time = max_u64(t->total_bytes * throttle_fraction(ns, SPREAD_NS) / THROTTLE_ALL,
                                ns / NS_PER_MS * (rate / 1000));
     return max_u64(due_by_room(t), by_time);
 }
 
-bool throttle_allows(struct throttle *t)
+static bool is_due(struct throttle *t)
 {
     if (!t->input.gentle || t->done_bytes < due(t))
         return true;
@@ -62,7 +79,7 @@ bool throttle_allows(struct throttle *t)
 
 /* A disk that is merely slower than the clock gets no queue, because every append would wait behind
  * it. The depth grows only if a client or a resync needs the room. */
-unsigned throttle_depth(const struct throttle *t)
+static unsigned depth(const struct throttle *t)
 {
     unsigned most = t->env->options.write_back_depth, n = 1;
     if (!t->input.gentle)
@@ -71,4 +88,45 @@ unsigned throttle_depth(const struct throttle *t)
     for (; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;
+}
+
+bool throttle_allows(struct throttle *t)
+{
+    return throttle_takes_turns(t) || is_due(t);
+}
+
+static bool is_piece_full(const struct throttle *t)
+{
+    return max_u64(t->piece_bytes, (uint64_t)t->piece_writes * WRITE_MIN_BYTES) >= t->piece.bytes;
+}
+
+bool throttle_allows_write(struct throttle *t, unsigned n_in_flight)
+{
+    if (t->piece.state == PIECE_RUNNING && !is_piece_full(t) &&
+        n_in_flight < t->env->options.write_back_depth)
+        return true;
+    if (t->piece.state == PIECE_IDLE && throttle_takes_turns(t)) {
+        t->piece.is_urgent = t->input.resync_is_urgent;
+        background_submit(&t->env->background, &t->piece);
+    }
+    return n_in_flight < depth(t) && is_due(t);
+}
+
+void throttle_note_write(struct throttle *t, uint32_t bytes, uint32_t data_bytes)
+{
+    throttle_took(t, data_bytes);
+    t->piece_bytes += bytes;
+    t->piece_writes++;
+}
+
+void throttle_note_idle(struct throttle *t)
+{
+    if (t->piece.state != PIECE_RUNNING)
+        return;
+    background_end(&t->env->background, &t->piece);
+    uint64_t ns = io_iteration_now(t->env->reactor) - t->piece.started_ns;
+    if (ns > PIECE_NS && t->piece.bytes > BACKGROUND_PIECE_BYTES)
+        t->piece.bytes /= 2;
+    else if (ns < PIECE_NS / 2 && is_piece_full(t) && t->piece.bytes < PIECE_MAX_BYTES)
+        t->piece.bytes *= 2;
 }

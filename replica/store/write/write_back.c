@@ -14,6 +14,8 @@ struct limits {
 static const struct limits full_speed = {BATCH_CHUNKS_MAX, 8192, 32, WRITE_BACK_MERGE_BLOCKS};
 /* Small enough that clients do not notice a batch. */
 static const struct limits gentle = {64, 512, 4, 16};
+/* Writes that get only a share of the time must use it well. */
+static const struct limits in_turns = {64, 4096, 4, WRITE_BACK_MERGE_BLOCKS};
 
 /* A write with this many pieces of memory is copied into one buffer. Each piece costs the disk's
  * driver about as much as copying a page. */
@@ -27,6 +29,8 @@ static const struct limits gentle = {64, 512, 4, 16};
 
 static const struct limits *limits_of(const struct write_back *w)
 {
+    if (throttle_takes_turns(&w->throttle) && w->overlay->frozen.resynced_bytes > 0)
+        return &in_turns;
     return w->throttle.input.gentle ? &gentle : &full_speed;
 }
 
@@ -219,7 +223,8 @@ static void on_written(struct io_op *io)
     buf_unref(op->gathered);
     op->gathered = NULL;
     op->n = 0;
-    w->in_flight--;
+    if (--w->in_flight == 0)
+        throttle_note_idle(&w->throttle);
     env_kick(w->env);
 }
 
@@ -253,6 +258,7 @@ static void submit(struct write_back *w)
     struct write_back_op *op = w->op;
     uint32_t most = w->rounds > 0 ? 1 : limits_of(w)->merged_blocks;
     unsigned n_pieces = 0;
+    uint32_t data_bytes = 0;
     assert(b->err == 0 && w->in_flight < WRITE_BACK_DEPTH_MAX);
     while (op->n > 0)
         op++;
@@ -270,9 +276,10 @@ static void submit(struct write_back *w)
             op->iov[n_pieces - 1].iov_len += BLOCK_SIZE;
         else
             op->iov[n_pieces++] = (struct iovec){(void *)(uintptr_t)write->data, BLOCK_SIZE};
-        throttle_took(&w->throttle, write->block < 0 ? 0 : BLOCK_SIZE);
+        data_bytes += write->block < 0 ? 0 : BLOCK_SIZE;
         w->next_write++;
     }
+    throttle_note_write(&w->throttle, op->n * BLOCK_SIZE, data_bytes);
     w->in_flight++;
     extents_write(w->extents, b->write[op->first].place, op->iov, gather(w, op, n_pieces), &op->op);
 }
@@ -281,8 +288,8 @@ static void submit(struct write_back *w)
 static bool write_round(struct write_back *w)
 {
     const struct batch *b = &w->batch;
-    while (w->next_write < b->n_writes && w->in_flight < throttle_depth(&w->throttle) &&
-           throttle_allows(&w->throttle) && !is_pinned(w, &b->write[w->next_write]))
+    while (w->next_write < b->n_writes && throttle_allows_write(&w->throttle, w->in_flight) &&
+           !is_pinned(w, &b->write[w->next_write]))
         submit(w);
     return w->next_write == b->n_writes && w->in_flight == 0;
 }
@@ -318,11 +325,8 @@ static void end_batch(struct write_back *w)
     env_note_room(w->env);
 }
 
-bool write_back_advance(struct write_back *w, const struct throttle_input *input)
+static bool advance(struct write_back *w)
 {
-    if (write_back_is_paused(w))
-        return false;
-    w->throttle.input = *input;
     if (w->state == WRITE_BACK_WRITE && write_batch(w)) {
         end_batch(w);
         w->state = WRITE_BACK_COLLECT;
@@ -348,4 +352,15 @@ bool write_back_advance(struct write_back *w, const struct throttle_input *input
             env_kick(w->env);
     }
     return false;
+}
+
+bool write_back_advance(struct write_back *w, const struct throttle_input *input)
+{
+    if (write_back_is_paused(w))
+        return false;
+    w->throttle.input = *input;
+    bool is_done = advance(w);
+    if (w->in_flight == 0) /* A turn that cannot be used must not delay other work. */
+        throttle_note_idle(&w->throttle);
+    return is_done;
 }

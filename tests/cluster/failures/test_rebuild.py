@@ -108,7 +108,6 @@ def replace(t, c, lost, blows):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "64M")
-    c.set("resync-floor", "16M")  # Beside the load, a resync would slow down to its floor.
     t.write_random(uri, "bulk", 96)
     t.load_now = t.load(
         uri,

@@ -130,7 +130,7 @@ static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint
              n_blocks = pattern.depth * lane_blocks;
     if (v->load->result->failed)
         return;
-    assert(v->n_active_lanes == 0 && n_blocks <= LOAD_VOLUME_BYTES / BLOCK_SIZE);
+    assert(v->n_active_lanes == 0 && n_blocks <= v->load->volume_bytes / BLOCK_SIZE);
     v->blocks = must_realloc(v->blocks, max_u64(n_blocks, v->n_blocks) * sizeof *v->blocks);
     while (v->n_blocks < n_blocks)
         v->blocks[v->n_blocks++] = (struct block_versions){0};
@@ -149,8 +149,8 @@ static void start_lanes(struct load_volume *v, struct load_pattern pattern, uint
 
 void load_run_pattern(struct load_volume *v, struct load_pattern pattern)
 {
-    start_lanes(v, pattern,
-                pattern.bytes == BLOCK_SIZE && !pattern.think_ns && !pattern.once ? 4 : 1);
+    uint32_t few = pattern.bytes == BLOCK_SIZE && !pattern.think_ns && !pattern.once ? 4 : 1;
+    start_lanes(v, pattern, pattern.places ? pattern.places : few);
 }
 
 void load_drain(struct load *l)

@@ -98,7 +98,9 @@ void load_start_disk(struct load_disk *d)
                                 .superblock = &sb,
                                 .listen_address = d->node.address,
                                 .tls = sim_tls(l->world),
-                                .store = {.wal_small_in_flight = 2, .direct_reads = true}};
+                                .store = {.overlay_bytes = l->overlay_bytes,
+                                          .wal_small_in_flight = 2,
+                                          .direct_reads = true}};
     struct replica_callbacks cb = {
         .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
     l->n_pending++;
@@ -185,30 +187,56 @@ static void on_created(void *user, const struct rpc_result *r)
                   r->error ? r->why : strerror((int)r->reply->u.created.error));
 }
 
-static void create_members(struct load_volume *v, uint32_t disks)
+static struct membership membership_of(const struct load_volume *v)
 {
-    struct load *l = v->load;
-    struct membership m = {.size_blocks = LOAD_VOLUME_BYTES / BLOCK_SIZE,
+    const struct load *l = v->load;
+    struct membership m = {.size_blocks = l->volume_bytes / BLOCK_SIZE,
                            .label = {.token = 1, .level = LEVEL_MIN}};
-    struct msg create = {.type = MSG_CREATE,
-                         .group = v->group,
-                         .u.create = {.size_blocks = m.size_blocks, .membership = &m}};
     TEXT_SET(m.label.name, v->name);
-    for (unsigned i = 0; i < l->n_disks; i++)
-        if (disks >> i & 1)
+    for (unsigned i = 0; i < l->n_disks; i++) {
+        if (v->disks >> i & 1)
             m.voter[m.n_voters++] = l->disk[i].node.identity;
+        else if (l->learners >> i & 1)
+            m.learner[m.n_learners++] = l->disk[i].node.identity;
+    }
     m.label.n_replicas = (uint8_t)m.n_voters;
     if (l->is_coded) {
         m.label.n_data_fragments = STRIPE_BLOCKS;
         m.label.level = ERASURE_LEVEL;
         for (unsigned i = 0; i < m.n_voters; i++)
             m.voter[i].b[MEMBER_POSITION_BYTE] = (uint8_t)(POSITION_FIRST_BLOCK + i);
+        for (unsigned i = 0; i < m.n_learners; i++)
+            m.learner[i].b[MEMBER_POSITION_BYTE] = m.voter[m.n_voters - 1].b[MEMBER_POSITION_BYTE];
     }
-    l->n_pending += m.n_voters;
+    return m;
+}
+
+static void create_member(struct load_volume *v, const struct membership *m,
+                          const struct uuid *member)
+{
+    struct msg create = {.type = MSG_CREATE,
+                         .group = v->group,
+                         .u.create = {.size_blocks = m->size_blocks, .membership = m}};
+    v->load->n_pending++;
+    rpc_call(v->load->rpc, member, &create, WAIT_MAX_NS, on_created, v);
+}
+
+static void create_voters(struct load_volume *v)
+{
+    struct membership m = membership_of(v);
     for (unsigned i = 0; i < m.n_voters; i++)
-        rpc_call(l->rpc, &m.voter[i], &create, WAIT_MAX_NS, on_created, v);
-    if (l->n_pending >= CREATIONS_MAX)
-        load_await_pending(l);
+        create_member(v, &m, &m.voter[i]);
+    if (v->load->n_pending >= CREATIONS_MAX)
+        load_await_pending(v->load);
+}
+
+void load_create_learner(struct load_volume *v, unsigned disk)
+{
+    struct membership m = membership_of(v);
+    for (unsigned i = 0; i < m.n_learners; i++)
+        if (uuid_same_disk(&m.learner[i], &v->load->disk[disk].node.identity))
+            create_member(v, &m, &m.learner[i]);
+    load_await_pending(v->load);
 }
 
 struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t disks)
@@ -217,11 +245,12 @@ struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t 
     unsigned index = l->n_volumes++;
     struct load_volume *v = &l->volume[index];
     *v = (struct load_volume){.load = l,
+                              .disks = disks,
                               .frontend = &l->frontend[frontend % l->n_frontends],
                               .group = (uint64_t)l->n_volumes * GROUPS_PER_ALLOCATION};
     snprintf(v->name, sizeof v->name, "v%u", index);
     snprintf(v->address, sizeof v->address, "unix:v%u", index);
-    create_members(v, disks);
+    create_voters(v);
     struct attachment_socket *socket;
     struct export_name name = {.group = v->group};
     TEXT_SET(name.volume, v->name);

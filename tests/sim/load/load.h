@@ -48,6 +48,7 @@ struct load_pattern {
     uint32_t bytes, depth;
     uint32_t read_percent;
     uint64_t think_ns; /* The mean time between a reply and the lane's next request. */
+    uint32_t places;   /* The different requests of a lane. 0 selects a few. */
     bool once;         /* Each lane ends after its last block. */
 };
 
@@ -73,6 +74,7 @@ struct load_volume {
     struct load *load;
     struct load_frontend *frontend;
     uint64_t group;
+    uint32_t disks;
     char name[16], address[32];
     struct nbd_client nbd;
     struct timer connect_timer;
@@ -97,7 +99,8 @@ struct load {
 
     /* A scene may change these, and the world's configuration, before load_start(). */
     unsigned n_disks, n_shards, n_frontends, n_threads;
-    uint64_t wal_bytes, retain_bytes;
+    uint64_t wal_bytes, overlay_bytes, retain_bytes, volume_bytes;
+    uint32_t learners; /* The disks that each volume lists as learners for its last voter. */
     bool is_coded;
 
     struct book *book;
@@ -154,6 +157,8 @@ void load_watch(struct load *l, uint32_t disks);
 void load_start(struct load *l);
 /* Creates a volume. Consecutive volumes belong to consecutive shards and threads. */
 struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t disks);
+/* Creates the member on one of the disks in load.learners. */
+void load_create_learner(struct load_volume *v, unsigned disk);
 /* Waits for the starts of disks and the creations of volumes. */
 void load_await_pending(struct load *l);
 void load_start_disk(struct load_disk *d);
@@ -177,7 +182,7 @@ void load_expect_served(struct load *l, uint64_t ns, const char *when);
 /* Reads all data of the connected volumes that are not blocked. */
 void load_verify(struct load *l);
 
-/* ---- the scenes: shares.c, isolation.c, local.c, coded.c, slow_link.c and storms.c ---- */
+/* ---- the scenes: the other files ---- */
 
 void load_play_saturated(struct load *l);
 void load_play_shares(struct load *l);
@@ -198,5 +203,9 @@ void load_play_local(struct load *l);
 void load_play_local_hang(struct load *l);
 void load_play_coded_slow(struct load *l);
 void load_play_coded_hang(struct load *l);
+void load_play_rebuild(struct load *l);
+void load_play_coded_rebuild(struct load *l);
+void load_play_move(struct load *l);
+void load_play_scrub(struct load *l);
 
 #endif

@@ -8,7 +8,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 7u /* The last scenes run only on request. */
+#define NAMED_SCENES 11u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -33,6 +33,10 @@ static const struct scene_entry {
     {"local-hang", load_play_local_hang},
     {"coded-slow", load_play_coded_slow},
     {"coded-hang", load_play_coded_hang},
+    {"rebuild", load_play_rebuild},
+    {"coded-rebuild", load_play_coded_rebuild},
+    {"move", load_play_move},
+    {"scrub", load_play_scrub},
 };
 
 static const struct scene_entry *find_scene(const char *name)
@@ -180,6 +184,7 @@ static void set_defaults(struct load *l)
     l->n_disks = 3;
     l->n_shards = l->n_frontends = l->n_threads = 1;
     l->wal_bytes = 256 * MIB;
+    l->volume_bytes = LOAD_VOLUME_BYTES;
     l->retain_bytes = 64 * MIB;
 }
 

@@ -75,22 +75,21 @@ TEST(sparse_chunks_are_fetched_in_parallel_from_both_peers)
     assert_int_equal(*of_d1 + *of_d2, 16);
 }
 
-static void report_slow_clients(struct msg *m)
+static void report_clients_like_0_2(struct msg *m)
 {
+    m->u.blocks_reply.flags &= ~(uint32_t)(BLOCKS_IN_BACKGROUND | BLOCKS_URGENT);
     m->u.blocks_reply.wal_ns = 300000;
     m->u.blocks_reply.wal_quiet_ns = 100000;
 }
 
-TEST(requests_are_few_and_small_while_the_sources_have_clients)
+TEST(requests_are_few_and_small_while_sources_without_shares_have_clients)
 {
     fall_behind();
     write_data(4 * CHUNK, 4 * CHUNK);
-    tamper(PEERS, "d3", MSG_BLOCKS_REPLY, report_slow_clients);
+    tamper(PEERS, "d3", MSG_BLOCKS_REPLY, report_clients_like_0_2);
     start("d3");
     while (sent_blocks < MISSED_BLOCKS)
         assert_true(sim_step(cluster->world));
-    const struct replica *r = daemon_named("d3")->machine->replica;
-    assert_true(r->pace.rate == r->pace.floor && store_has_clients(r->store));
     const unsigned *rounds = hold("d3", PEERS, MSG_BLOCKS);
     sim_run_for(cluster->world, NS_PER_S / 2);
     assert_int_equal(most_blocks, RESYNC_SMALL_BLOCKS);

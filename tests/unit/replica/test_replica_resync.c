@@ -563,76 +563,18 @@ TEST(a_resync_shuts_down_cleanly_at_any_point)
 
 /* ---- the pace ---- */
 
-static uint64_t run_pace(struct pace *p, uint64_t *now, uint64_t ns, uint64_t wal_ns,
-                         uint32_t request)
+TEST(the_ceiling_bounds_the_rate_and_the_bursts)
 {
-    uint64_t taken = 0, end = *now + ns;
-    while (*now < end) {
-        pace_observe(p, wal_ns, 100000, *now);
-        if (pace_allows(p, *now)) {
-            pace_take(p, request);
-            taken += request;
-        } else {
-            assert_true(pace_next(p, *now) > *now);
-        }
-        *now += NS_PER_MS;
+    struct pace p;
+    uint64_t now = NS_PER_S, ceiling = 256 << 20, taken = 0;
+    pace_init(&p, 0, 2 * ceiling, 2, now);
+    for (; now < 11 * NS_PER_S; now += NS_PER_MS) {
+        for (; pace_allows(&p, now); taken += 1 << 20)
+            pace_take(&p, 1 << 20);
+        assert_true(pace_next(&p, now) > now);
     }
-    return taken;
-}
-
-TEST(the_rate_falls_with_latency_and_recovers)
-{
-    struct pace p;
-    uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
-    pace_init(&p, floor, ceiling, now);
-    run_pace(&p, &now, 40 * NS_PER_S, 124000, 1 << 20); /* slower, and not by a quarter */
-    assert_int_equal(p.rate, ceiling);
-    uint64_t taken = run_pace(&p, &now, 10 * NS_PER_S, 124000, 1 << 20);
-    assert_in_range(taken, 10 * ceiling - (16 << 20), 10 * ceiling + (32 << 20));
-    run_pace(&p, &now, 3 * NS_PER_S, 126000, 1 << 20);
-    assert_int_equal(p.rate, floor); /* and no lower */
-    taken = run_pace(&p, &now, 10 * NS_PER_S, 5000000, 1 << 20);
-    assert_in_range(taken, 10 * floor - (2 << 20), 10 * floor + (2 << 20));
-    run_pace(&p, &now, NS_PER_S, 100000, 1 << 20);
-    assert_in_range(p.rate, floor + 1, 2 * floor); /* by steps */
-    run_pace(&p, &now, 40 * NS_PER_S, 100000, 1 << 20);
-    assert_int_equal(p.rate, ceiling);
-}
-
-/* A slow WAL does not count then, because the resync's own writes slow it down. When a client
- * becomes active, the rate falls to the floor. */
-TEST(the_rate_is_the_ceiling_without_clients)
-{
-    struct pace p;
-    uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
-    pace_init(&p, floor, ceiling, now);
-    assert_int_equal(p.rate, ceiling);
-    uint64_t taken = run_pace(&p, &now, 10 * NS_PER_S, 0, 1 << 20);
-    assert_in_range(taken, 10 * ceiling - (16 << 20), 10 * ceiling + (32 << 20));
-    assert_false(pace_is_gentle(&p, now));
-    taken = run_pace(&p, &now, NS_PER_S / 4, 5000000, 64 << 10);
-    assert_true(pace_is_gentle(&p, now));
-    assert_int_equal(p.rate, floor);
-    assert_in_range(taken, 0, floor / 4 + (64 << 10));
-    /* The full rate returns only when the clients have been idle for a second. */
-    run_pace(&p, &now, NS_PER_S / 2, 0, 64 << 10);
-    assert_true(pace_is_gentle(&p, now));
-    run_pace(&p, &now, NS_PER_S, 0, 1 << 20);
-    assert_false(pace_is_gentle(&p, now));
-    assert_int_equal(p.rate, ceiling);
-}
-
-/* While clients are active, an unused allowance does not accumulate. */
-TEST(active_clients_prevent_bursts)
-{
-    struct pace p;
-    uint64_t now = NS_PER_S, floor = 16 << 20;
-    pace_init(&p, floor, floor, now);
-    run_pace(&p, &now, NS_PER_S, 200000, 64 << 10);
-    now += NS_PER_S / 2;
-    uint64_t taken = 0;
-    pace_observe(&p, 200000, 100000, now);
-    for (; pace_allows(&p, now); taken += 64 << 10)
-        pace_take(&p, 64 << 10);
-    assert_in_range(taken, 64 << 10, 192 << 10);
+    assert_in_range(taken, 10 * ceiling - (2 << 20), 10 * ceiling + (2 << 20));
+    for (taken = 0; pace_allows(&p, now + 10 * NS_PER_S); taken += 1 << 20)
+        pace_take(&p, 1 << 20);
+    assert_in_range(taken, 1, ceiling / 8);
 }

@@ -569,8 +569,13 @@ static bool fetch_piece(uint64_t block)
     return true;
 }
 
+static unsigned leave_no_turn(void *user, bool with_link)
+{
+    return CLIENTS_RECENT | CLIENTS_SEND | BACKGROUND_SENDS;
+}
+
 /* Clients arrive when a resync at full speed has just filled its part of the overlay. Write-back is
- * then throttled, but it must make room evenly and fast enough for the resync's rate. */
+ * then throttled, but it must make room evenly and fast enough for the resync's floor. */
 TEST(clients_do_not_stop_a_resync)
 {
     const uint64_t end = 24 * CHUNK_BLOCKS, rate = 16 * MIB;
@@ -579,10 +584,13 @@ TEST(clients_do_not_stop_a_resync)
     write_chunks(false, 0, end / CHUNK_BLOCKS);
     x_start(x, false);
     x->most = 16;
+    background_set_clients(store_background(target->store),
+                           &(struct background_clients){.activity = leave_no_turn});
+    t_run(target, NS_PER_S / 10);
     while (fetch_piece(block))
         block += 16;
     assert_in_range(block, 8 * CHUNK_BLOCKS, end / 2);
-    store_set_resync_rate(target->store, rate);
+    store_set_resync_share(target->store, false, rate);
     uint64_t began = sim_now(target->world), first = block;
     while (block < end) {
         uint64_t written = t_stats(target).write_back_bytes;

@@ -1,0 +1,54 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See activity.h. */
+#include "replica/server/activity.h"
+
+#include "replica/server/read.h"
+
+/* Less than this in a socket's queue may be small messages, which do not show a full link. */
+#define BLOCKS_UNSENT_BYTES (16u << 10)
+
+static unsigned link_activity(const struct replica *r)
+{
+    unsigned flags = 0;
+    list_for_each(l, &r->server.callers) {
+        const struct caller *c = container_of(l, struct caller, link);
+        const struct conn *conn = c->peer.conn;
+        if (conn && !conn->is_local && conn_unsent(conn) >= BLOCKS_UNSENT_BYTES)
+            flags |= c->role == ROLE_REPLICA ? BACKGROUND_SENDS : CLIENTS_SEND;
+    }
+    return flags;
+}
+
+static unsigned activity(void *user, bool with_link)
+{
+    const struct replica *r = user;
+    unsigned flags = with_link ? link_activity(r) : 0;
+    if (!store_has_clients(r->store))
+        return flags;
+    flags |= CLIENTS_RECENT | reads_activity(r);
+    if (store_is_appending(r->store) || !fair_is_empty(&r->backlogs->queue))
+        flags |= CLIENTS_WAIT;
+    return flags | (store_charged_bytes(r->store) > 0 ? CLIENTS_CHARGED : 0);
+}
+
+static void on_released(void *user)
+{
+    backlog_continue(user);
+    reads_continue(user);
+}
+
+void activity_start(struct replica *r)
+{
+    struct background_clients c = {.activity = activity, .on_released = on_released, .user = r};
+    if (r->shards) {
+        c.shared = r->shards->activity;
+        c.shard = r->shard;
+        c.n_shards = r->shards->n;
+    }
+    background_set_clients(store_background(r->store), &c);
+}
+
+void activity_stop(struct replica *r)
+{
+    background_set_clients(store_background(r->store), &(struct background_clients){0});
+}
