@@ -440,6 +440,7 @@ static int open_shards(void *user, unsigned thread)
                   .checkpoint_idle_ns = 5 * NS_PER_S,
                   .write_back_depth = 16,
                   .wal_small_in_flight = 2,
+                  .drive_bytes_per_us = STORE_DRIVE_BYTES_PER_US,
                   .keep_space = a->keep_space},
     };
     for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {

@@ -57,6 +57,9 @@ struct iteration_hook {
 
 /* The write is on stable media when it completes. Like a drive's FUA, it covers only this write. */
 #define IO_DURABLE 1u
+/* The caller shares one dev_flush() among several writes in place of IO_DURABLE. The flag changes
+ * nothing, but lets the simulator tell such a write from write-back. */
+#define IO_FLUSH_FOLLOWS 2u
 #define IO_IOV_MAX 1024u
 
 struct dev {
@@ -191,6 +194,8 @@ struct io_vtable {
     void (*timer_cancel)(struct reactor *, struct timer *);
     void (*dev_read)(struct dev *, const struct iovec *, unsigned, uint64_t, struct io_op *);
     void (*dev_read_cached)(struct dev *, const struct iovec *, unsigned, uint64_t, struct io_op *);
+    void (*dev_read_across)(struct dev *, const struct iovec *, unsigned, uint64_t,
+                            const struct buf *, struct io_op *);
     void (*dev_write)(struct dev *, const struct iovec *, unsigned, uint64_t, unsigned,
                       struct io_op *);
     void (*dev_flush)(struct dev *, struct io_op *);
@@ -293,6 +298,17 @@ static inline void dev_read_cached(struct dev *d, const struct iovec *iov, unsig
                                    struct io_op *op)
 {
     d->reactor->io->dev_read_cached(d, iov, n, off, op);
+}
+
+/* Like dev_read(), but the vectors that point into `gaps` receive bytes that the caller does not
+ * use. Their ranges may be written or discarded meanwhile, and may be unallocated. `gaps` may be
+ * NULL. An error may concern only a gap, so the caller must read again without gaps before it
+ * treats an error as damage. No two vectors may share memory, because some drivers verify checksums
+ * in that memory. */
+static inline void dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                                   const struct buf *gaps, struct io_op *op)
+{
+    d->reactor->io->dev_read_across(d, iov, n, off, gaps, op);
 }
 
 /* Returns true if a read's result means that the medium cannot deliver the data. Linux uses one of

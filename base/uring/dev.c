@@ -129,6 +129,12 @@ void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, u
     begin_rw(d, OP_READ_CACHED, iov, n, off, op);
 }
 
+void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                           const struct buf *gaps, struct io_op *op)
+{
+    begin_rw(d, OP_READ, iov, n, off, op);
+}
+
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                      unsigned flags, struct io_op *op)
 {

@@ -118,6 +118,8 @@ void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t
                     struct io_op *op);
 void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                            struct io_op *op);
+void uring_dev_read_across(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                           const struct buf *gaps, struct io_op *op);
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                      unsigned flags, struct io_op *op);
 void uring_dev_flush(struct dev *d, struct io_op *op);

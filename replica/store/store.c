@@ -100,6 +100,9 @@ static void on_iteration(struct iteration_hook *h)
     } else if (env->ready && !env->dead) {
         run_background_work(s);
     }
+    /* The open batch of a dead store may never be closed, and closing waits for its slabs. */
+    if (env->dead)
+        large_submit(&s->large);
     blocks_resume(&s->blocks);
     if (env->kicked)
         timer_set(env->reactor, &s->again_timer, io_now(env->reactor));
@@ -209,6 +212,7 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
                                              .user = s});
     if (s->env.options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->env.options.wal_small_in_flight);
+    wal_set_drive_rate(s->wal, s->env.options.drive_bytes_per_us);
     allocator_init(&s->allocator, (uint32_t)(sb->extent_bytes / UNIT_BYTES), on_zone_dirty, s);
     extents_init(&s->extents, &s->env, &s->allocator,
                  &(struct extents_setup){.dir = d->dir,

@@ -19,7 +19,8 @@ struct awaited_record {
     uint64_t seq; /* The acceptor's sequence number, or 0 for NEEDS_RESYNC and DROP. */
     struct group *group;
     uint32_t charged_bytes;
-    uint64_t commit; /* For store_record_commit(), or else 0. */
+    uint32_t large_bytes; /* The payload of a large write, or else 0. */
+    uint64_t commit;      /* For store_record_commit(), or else 0. */
 };
 
 /* The state of recovery. */
@@ -69,7 +70,7 @@ struct store {
     struct {
         struct awaited_record *record; /* A ring. Its capacity is a power of two. */
         uint64_t head, tail, cap;
-        uint64_t charged_bytes;
+        uint64_t charged_bytes, large_bytes;
     } awaited;
     struct opening opening;
     struct iteration_hook hook;

@@ -12,6 +12,9 @@
 #define COMMIT_EVERY_SLOTS 64u
 /* Credits end this far before a log's limit, for streams that do not depend on them. */
 #define SLOTS_MARGIN 4096u
+/* Front ends cut requests at multiples of 256 KiB (F8). A batch waits for the parts of 1 MiB. */
+#define REQUEST_CUT_BLOCKS 64u
+#define REQUEST_AWAITED_BYTES (1u << 20)
 
 /* Returns a group that must exist, and records that its page is about to change. */
 static struct group *changed_group(struct store *s, uint64_t id)
@@ -100,6 +103,7 @@ void store_on_wal_durable(void *user, uint64_t token)
     while (s->awaited.head < s->awaited.tail && awaited_at(s, s->awaited.head)->token <= token) {
         const struct awaited_record *r = awaited_at(s, s->awaited.head++);
         s->awaited.charged_bytes -= r->charged_bytes;
+        s->awaited.large_bytes -= r->large_bytes;
         if (r->seq > 0)
             r->group->durable_seq = r->seq;
         r->group->recorded = max_u64(r->group->recorded, r->commit);
@@ -129,8 +133,6 @@ void store_on_wal_placed(void *user, const struct entry *e, struct wal_place pla
 void store_on_wal_error(void *user, int err)
 {
     struct store *s = user;
-    /* The batch of these writes will never be closed, and closing the store waits for them. */
-    large_submit(&s->large);
     env_fail(&s->env, err, "cannot write the WAL");
 }
 
@@ -278,6 +280,31 @@ static struct slot_info *set_value(struct store *s, struct group *g, struct entr
     return i;
 }
 
+/* Returns NULL if the WRITE, which is the newest awaited record, must go to the WAL instead. */
+static struct large_value *append_to_slabs(struct store *s, struct group *g, struct entry *e,
+                                           uint64_t token)
+{
+    budget_note_write(&s->budget, g);
+    if (entry_ranges_of(e).nblocks < SLAB_BLOCKS)
+        return NULL;
+    awaited_at(s, s->awaited.tail - 1)->large_bytes = (uint32_t)entry_payload_bytes(e);
+    s->awaited.large_bytes += entry_payload_bytes(e);
+    if (!large_is_cheaper(&s->large, s->awaited.large_bytes))
+        return NULL;
+    struct large_value *v =
+        budget_ask_for_slabs(&s->budget, e) ? large_append(&s->large, e, token) : NULL;
+    MARK_IF(!v, "large: no slabs to spare, written twice");
+    return v;
+}
+
+/* Returns true if a WRITE is probably followed by another part of its request: it ends where front
+ * ends cut requests, and recent requests were longer. */
+static bool may_continue(const struct store *s, const struct entry *e)
+{
+    return e->kind == ENTRY_WRITE && (e->block + e->nblocks) % REQUEST_CUT_BLOCKS == 0 &&
+           s->awaited.large_bytes < min_u64(s->large.load_bytes, REQUEST_AWAITED_BYTES);
+}
+
 void store_append(struct store *s, struct entry *e, uint64_t seq)
 {
     if (s->env.dead)
@@ -295,12 +322,12 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
     struct slot_info *i = set_value(s, g, e);
     e = i->entry;
     uint64_t token = await_record(s, g, seq);
-    if (e->kind == ENTRY_WRITE && budget_note_write(&s->budget, g, e))
-        i->large = large_append(&s->large, e, token);
-    MARK_IF(!i->large && e->kind == ENTRY_WRITE && e->nblocks >= SLAB_BLOCKS,
-            "large: no slabs to spare, written twice");
+    if (e->kind == ENTRY_WRITE)
+        i->large = append_to_slabs(s, g, e, token);
     if (!i->large)
         wal_append_entry(s->wal, token, e, false);
+    if (!i->large && may_continue(s, e))
+        wal_expect_write(s->wal);
     store_reserve_entry(s, g, i);
     log_space_note_group(&s->log_space, g);
     log_space_recount(&s->log_space);

@@ -267,6 +267,9 @@ void cluster_start_node(struct machine *n)
                   .map_wait_ns = 30 * NS_PER_S,
                   .write_back_depth = 8,
                   .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* The daemon uses 2. */
+                  /* With 0, every large write goes to slabs. With the highest rate, few do. */
+                  .drive_bytes_per_us =
+                      (unsigned)minus_u64(c->seed % 17 / 2, 4) * STORE_DRIVE_BYTES_PER_US,
                   .direct_reads = c->seed % 8 == 5},
         /* The small limit makes windows close, and backlogs overflow. */
         .backlog_bytes = !c->sizes.managed && c->seed % 13 == 12 ? 96 * SIM_KIB : 0,

@@ -10,6 +10,8 @@
 #include "replica/store/common/background.h"
 #include "replica/store/common/util.h"
 
+#define STORE_DRIVE_BYTES_PER_US 1000u
+
 struct store_options {
     /* The overlay's size limit. A checkpoint starts at half of it. The default is 256 MiB. */
     uint64_t overlay_bytes;
@@ -24,6 +26,9 @@ struct store_options {
     bool keep_space;           /* Free space is not returned to the host's file system. */
     /* See wal_set_small_in_flight(). The default is WAL_IN_FLIGHT_MAX. */
     unsigned wal_small_in_flight;
+    /* The rate that is assumed for the drive when a flush is weighed against writing data twice
+     * (docs/internals/large-writes.md#7-choosing-the-path). With 0, flushes count as free. */
+    unsigned drive_bytes_per_us;
     bool salvages; /* The store writes nothing, and passes over damage (salvage.h). */
 };
 

@@ -7,13 +7,23 @@
 #include "base/util/mark.h"
 #include "base/util/must.h"
 
-/* A write of this many slabs is mostly transfer time, so waiting for more slabs gains nothing. */
+/* A write of this many slabs is mostly transfer time, so adding more slabs gains nothing. */
 #define RUN_FULL_SLABS 8u
 
-/* Adjacent slabs of the entries in one batch. They are one durable write. */
+/* The slabs of the entries in one batch of the WAL. */
+struct large_batch {
+    struct list link;
+    struct large *large;
+    struct list runs;
+    unsigned pending; /* The writes in flight, and later the flushes. */
+    bool needs_flush;
+};
+
+/* Adjacent slabs of a batch. They are one write. */
 struct large_run {
     struct list link;
-    struct io_op op;
+    struct large_batch *batch;
+    struct io_op op, flush;
     uint64_t place, n_blocks;
     unsigned n_pieces;
     struct iovec iov[RUN_FULL_SLABS];
@@ -65,7 +75,7 @@ void large_init(struct large *l, struct store_env *env, struct wal *wal, uint64_
                         .on_rewritten = on_rewritten,
                         .user = user};
     list_init(&l->writes);
-    list_init(&l->runs);
+    list_init(&l->batches);
     list_init(&l->reads);
 }
 
@@ -76,6 +86,14 @@ static void write_free(struct large_write *w)
     list_remove(&w->link);
     entry_unref(w->e);
     free(w);
+}
+
+static void slabs_free(struct large_batch *b)
+{
+    list_for_each_safe(n, &b->runs)
+        free(container_of(n, struct large_run, link));
+    list_remove(&b->link);
+    free(b);
 }
 
 static void read_free(struct large_read *r)
@@ -90,8 +108,8 @@ void large_free(struct large *l)
 {
     list_for_each_safe(n, &l->writes)
         write_free(container_of(n, struct large_write, link));
-    list_for_each_safe(n, &l->runs)
-        free(container_of(n, struct large_run, link));
+    list_for_each_safe(n, &l->batches)
+        slabs_free(container_of(n, struct large_batch, link));
     list_for_each_safe(n, &l->reads)
         read_free(container_of(n, struct large_read, link));
     free(l->active.slab);
@@ -282,10 +300,9 @@ static void end_write(struct large_write *w)
         wal_release(l->wal, batch);
 }
 
-static void on_run(struct io_op *op)
+static void end_run(const struct large_run *run)
 {
-    struct large_run *run = container_of(op, struct large_run, op);
-    list_remove(&run->link);
+    const struct io_op *op = &run->op;
     MARK_IF(op->result < 0 && run->n_pieces > 1, "large: one write fails for several entries");
     for (unsigned i = 0; i < run->n_pieces; i++) {
         const struct large_piece *p = &run->piece[i];
@@ -300,36 +317,127 @@ static void on_run(struct io_op *op)
         if (w->pending == 0)
             end_write(w);
     }
-    free(run);
 }
 
+static void end_runs(struct large_batch *b)
+{
+    list_for_each(n, &b->runs)
+        end_run(container_of(n, struct large_run, link));
+    slabs_free(b);
+}
+
+/* A failed flush may concern any earlier write to the file, and reports it only once. Writing these
+ * values to the WAL would therefore not be enough. */
+static void on_slabs_flushed(struct io_op *op)
+{
+    struct large_batch *b = container_of(op, struct large_run, flush)->batch;
+    b->large->n_flushing--;
+    MARK_IF(op->result < 0, "large: the flush of a batch fails");
+    if (op->result < 0)
+        env_fail(b->large->env, (int)op->result, "cannot flush an extent file");
+    if (--b->pending == 0)
+        end_runs(b);
+}
+
+static struct dev *dev_of(const struct large_run *run)
+{
+    return extents_dev(run->batch->large->extents, run->place);
+}
+
+static bool is_first_in_file(const struct large_run *run)
+{
+    const struct list *n = run->link.prev;
+    while (n != &run->batch->runs && dev_of(container_of(n, struct large_run, link)) != dev_of(run))
+        n = n->prev;
+    return n == &run->batch->runs;
+}
+
+static void flush_slabs(struct large_batch *b)
+{
+    list_for_each(n, &b->runs) {
+        struct large_run *run = container_of(n, struct large_run, link);
+        if (!is_first_in_file(run))
+            continue;
+        MARK("large: one flush serves several writes");
+        MARK_IF(b->pending > 0, "large: a batch has slabs in several files");
+        b->pending++;
+        b->large->n_flushing++;
+        run->flush.fn = on_slabs_flushed;
+        dev_flush(dev_of(run), &run->flush);
+    }
+}
+
+/* A flush covers only the writes that have completed, so it follows the batch's last write. */
+static void on_run(struct io_op *op)
+{
+    struct large_batch *b = container_of(op, struct large_run, op)->batch;
+    if (--b->pending > 0)
+        return;
+    if (b->needs_flush && !b->large->env->dead)
+        flush_slabs(b);
+    else
+        end_runs(b);
+}
+
+/* A single run is a durable write, which saves a request, and the flush if the drive has FUA. */
 void large_submit(struct large *l)
 {
-    struct large_run *run = l->open_run;
-    if (!run)
+    struct large_batch *b = l->open;
+    if (!b)
         return;
-    MARK_IF(run->n_pieces > 1, "large: the slabs of several entries are one write");
-    l->open_run = NULL;
-    dev_write(extents_dev(l->extents, run->place), run->iov, run->n_pieces,
-              extents_offset(l->extents, run->place), IO_DURABLE, &run->op);
+    l->open = NULL;
+    b->needs_flush = b->runs.next != b->runs.prev;
+    list_for_each(n, &b->runs) {
+        struct large_run *run = container_of(n, struct large_run, link);
+        MARK_IF(run->n_pieces > 1, "large: the slabs of several entries are one write");
+        b->pending++;
+        dev_write(dev_of(run), run->iov, run->n_pieces, extents_offset(l->extents, run->place),
+                  b->needs_flush ? IO_FLUSH_FOLLOWS : IO_DURABLE, &run->op);
+    }
 }
 
-/* Adds n adjacent slabs of the entry to the open run. */
+/* Returns the run of the open batch to which the slabs at this place can be added. */
+static struct large_run *run_for(struct large *l, uint64_t place)
+{
+    struct large_batch *b = l->open;
+    if (b) {
+        struct large_run *last = container_of(b->runs.prev, struct large_run, link);
+        if (last->n_blocks < RUN_FULL_SLABS * SLAB_BLOCKS && last->n_pieces < RUN_FULL_SLABS &&
+            extents_adjacent(l->extents, last->place + last->n_blocks - 1, place))
+            return last;
+    } else {
+        b = l->open = must_calloc(1, sizeof *b);
+        b->large = l;
+        list_init(&b->runs);
+        list_push_back(&l->batches, &b->link);
+    }
+    struct large_run *run = must_calloc(1, sizeof *run);
+    *run = (struct large_run){.batch = b, .op.fn = on_run, .place = place};
+    list_push_back(&b->runs, &run->link);
+    return run;
+}
+
+/* Adds n adjacent slabs of the entry to the open batch. */
 static void add_piece(struct large *l, struct large_write *w, uint32_t first, uint32_t n)
 {
-    uint64_t place = large_place(&w->slabs, first * SLAB_BLOCKS);
-    struct large_run *run = l->open_run;
-    if (!run || !extents_adjacent(l->extents, run->place + run->n_blocks - 1, place)) {
-        large_submit(l);
-        run = l->open_run = must_calloc(1, sizeof *run);
-        *run = (struct large_run){.op.fn = on_run, .place = place};
-        list_push_back(&l->runs, &run->link);
-    }
+    struct large_run *run = run_for(l, large_place(&w->slabs, first * SLAB_BLOCKS));
     run->iov[run->n_pieces] = payload_of(w->e, first, n);
     run->n_blocks += run->iov[run->n_pieces].iov_len / BLOCK_SIZE;
     run->piece[run->n_pieces++] = (struct large_piece){w, first, n};
-    if (run->n_blocks >= RUN_FULL_SLABS * SLAB_BLOCKS || run->n_pieces == RUN_FULL_SLABS)
-        large_submit(l);
+}
+
+/* The WAL costs a second transfer of each byte, and slabs cost further flushes for each batch. A
+ * load beyond one batch needs further flushes in the WAL too. The peak fades only from batch to
+ * batch, because a stream that alternates between the two paths pays both costs. */
+bool large_is_cheaper(struct large *l, uint64_t waiting_bytes)
+{
+    if (l->load_lsn != wal_head_lsn(l->wal))
+        l->load_bytes -= l->load_bytes / 8;
+    l->load_lsn = wal_head_lsn(l->wal);
+    l->load_bytes = max_u64(l->load_bytes, waiting_bytes);
+    bool is_cheaper = l->load_bytes > min_u64(wal_flush_bytes(l->wal), WAL_BATCH_MAX_BYTES);
+    MARK_IF(!is_cheaper, "large: the WAL is cheaper");
+    return is_cheaper;
 }
 
 struct large_value *large_append(struct large *l, struct entry *e, uint64_t token)
@@ -349,7 +457,7 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
                               .value = v,
                               .slabs = *v,
                               .e = entry_ref(e),
-                              .batch = wal_barrier(l->wal),
+                              .batch = wal_barrier(l->wal, entry_payload_bytes(e)),
                               .token = token,
                               .pending = n_slabs};
     list_push_back(&l->writes, &w->link);

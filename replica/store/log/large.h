@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Large writes go to disk once (docs/internals/large-writes.md). The blocks of a WRITE are written
- * to free slabs, and its WAL batch holds only a reference to them.
+/* Large writes go to disk once, if that is cheaper (docs/internals/large-writes.md). The blocks of
+ * a WRITE are written to free slabs, and its WAL batch holds only a reference to them.
  *
  * Invariants:
  *  - The batch counts as durable only when the slabs are. If they cannot be written, the value goes
@@ -16,7 +16,7 @@
 #include "replica/store/wal/wal.h"
 
 struct large_write;
-struct large_run;
+struct large_batch;
 
 /* The slabs of one entry. Its slot in the log owns this struct. */
 struct large_value {
@@ -48,8 +48,11 @@ struct large {
     void (*on_rewritten)(void *user, const struct entry *e);
     void *user;
 
-    struct list writes, runs, reads;
-    struct large_run *open_run; /* The newest run, until it is submitted. */
+    struct list writes, batches, reads;
+    struct large_batch *open; /* The slabs of the WAL's open batch, or NULL. */
+    unsigned n_flushing;      /* The flushes of extents in flight. */
+    uint64_t load_bytes;      /* The recent peak of large_is_cheaper()'s argument. */
+    uint64_t load_lsn;        /* The batch of its last call. */
     /* The slabs that the overlay's generations release when they have been written back. */
     struct loose_list active, frozen;
     uint64_t taken_blocks, written_bytes; /* Totals since the start. */
@@ -68,10 +71,13 @@ void large_init(struct large *l, struct store_env *env, struct wal *wal, uint64_
                 void (*on_rewritten)(void *user, const struct entry *e), void *user);
 void large_free(struct large *l);
 
-/* Takes slabs for a WRITE, appends its record and starts to write the slabs. Returns NULL, and does
- * nothing, if there are not enough free slabs. */
+/* Returns true if slabs cost less than the WAL. Call it once for each large write, with the bytes
+ * of all large writes that are not durable yet, including this one. */
+bool large_is_cheaper(struct large *l, uint64_t waiting_bytes);
+/* Takes slabs for a WRITE and appends its record. Returns NULL, and does nothing, if there are not
+ * enough free slabs. */
 struct large_value *large_append(struct large *l, struct entry *e, uint64_t token);
-/* Submits the slabs that wait for adjacent slabs. Call it when a WAL batch is closed. */
+/* Writes the slabs that were taken since the last call. Call it when a WAL batch is closed. */
 void large_submit(struct large *l);
 /* Takes the token up to which the WAL is durable, and returns the token up to which records may be
  * reported as durable. */

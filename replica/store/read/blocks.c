@@ -322,6 +322,7 @@ void *blocks_op_new(struct blocks *b, struct group *g, size_t size)
 void blocks_op_free(struct blocks_op *op)
 {
     map_release(&op->hold);
+    buf_unref(op->scratch);
     list_remove(&op->link);
     if (--op->group->users == 0 && op->group->dropped)
         env_kick(op->blocks->env);

@@ -28,7 +28,8 @@ struct blocks {
     void (*on_bad_history)(void *user, uint64_t group, uint64_t view, uint64_t block,
                            uint32_t nblocks);
     void *user;
-    struct list ops, paused; /* The owner initializes them with list_init(). */
+    struct list ops, paused;  /* The owner initializes them with list_init(). */
+    uint64_t last_read_place; /* Where the newest read of the extents began. */
 };
 
 /* Frees the operations that have not ended. Call it before map_free(). */
@@ -144,6 +145,7 @@ struct blocks_op {
     struct group *group;
     struct map_hold hold;
     uint64_t born_after; /* For its holds. The operation may set it. */
+    struct buf *scratch; /* The operation may set it. It is released with the operation. */
 };
 
 enum hold_flags { HOLD_HEADS_ONLY = 1, HOLD_ONCE = 2, HOLD_ALL_VERSIONS = 4 };

@@ -7,11 +7,20 @@
  * place only for a block in the frozen overlay or of a snapshot that was deleted before the freeze.
  * It begins only when all reads from before the freeze have ended.
  *
+ * The blocks of a read may be scattered, above all after a snapshot. They are read in the order of
+ * their places, and one request passes over the small gaps between them. Nothing protects a gap, so
+ * its bytes are never used, and the failure of such a request proves nothing about a block.
+ *
  * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
  * Data that fails its checksum there is read again from the disk, and that result decides. */
+#include <stdlib.h>
+
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/read/blocks.h"
+
+/* A hard disk passes over this gap in a fraction of the time of a seek. */
+#define GAP_MAX_BLOCKS 32u
 
 /* Blocks that are adjacent in the read and on disk. */
 struct fragment {
@@ -24,6 +33,9 @@ struct fragment {
     /* The read of the whole fragment has failed, so its blocks are read one by one. */
     bool single;
     uint32_t at;
+    /* The number of fragments, from this one on, that its first request reads. It is 0 if the
+     * request of an earlier fragment reads this one. */
+    uint32_t span;
 };
 
 struct reading {
@@ -35,8 +47,9 @@ struct reading {
     /* The bad blocks that are not stale. The resync fetches stale blocks, so they are not
      * reported. */
     uint64_t damaged[ENTRY_MAX_BLOCKS / 64];
-    struct fragment fragment[];
+    struct fragment fragment[]; /* One for each block, and then two vectors for each block. */
 };
+static_assert(2 * ENTRY_MAX_BLOCKS <= IO_IOV_MAX, "all fragments and gaps fit into one request");
 static_assert(ENTRY_MAX_BLOCKS <= CHUNK_BLOCKS, "a read touches at most two chunks");
 
 static uint64_t first_chunk(const struct store_read *r)
@@ -137,12 +150,16 @@ static void finish(struct reading *rd)
 
 /* ---- the disk ---- */
 
+static struct iovec memory_of(const struct store_read *r, uint32_t first, uint32_t n)
+{
+    return (struct iovec){r->buf->data + (size_t)first * BLOCK_SIZE, (size_t)n * BLOCK_SIZE};
+}
+
 static void read_fragment(struct fragment *f)
 {
     const struct extents *x = f->reading->op.blocks->extents;
     uint64_t place = f->place + f->at;
-    f->iov = (struct iovec){f->reading->r->buf->data + (size_t)(f->first + f->at) * BLOCK_SIZE,
-                            (size_t)(f->single ? 1 : f->n) * BLOCK_SIZE};
+    f->iov = memory_of(f->reading->r, f->first + f->at, f->single ? 1 : f->n);
     (f->cached ? dev_read_cached : dev_read)(extents_dev(x, place), &f->iov, 1,
                                              extents_offset(x, place), &f->op);
 }
@@ -187,6 +204,112 @@ static void on_read(struct io_op *op)
     struct fragment *f = container_of(op, struct fragment, op);
     if ((f->cached ? on_cached(f) : on_direct(f)) && --f->reading->pending == 0)
         finish(f->reading);
+}
+
+static void on_span(struct io_op *op)
+{
+    struct fragment *first = container_of(op, struct fragment, op);
+    struct reading *rd = first->reading;
+    bool failed = op->result < 0;
+    MARK_IF(failed, "read: a request with gaps fails, so its fragments are read alone");
+    op->fn = on_read;
+    for (struct fragment *f = first; f < first + first->span; f++) {
+        if (failed)
+            read_fragment(f);
+        else
+            rd->pending -= on_direct(f);
+    }
+    if (rd->pending == 0)
+        finish(rd);
+}
+
+/* Returns the blocks between a fragment and its predecessor, or UINT64_MAX if one request must not
+ * read both. The page cache could keep the outdated bytes of a gap that is being written. */
+static uint64_t gap_before(const struct fragment *f)
+{
+    uint64_t end = f[-1].place + f[-1].n, size = f->reading->op.blocks->extents->extent_blocks;
+    bool joins = !f->cached && f->place >= end && f->place - end <= GAP_MAX_BLOCKS &&
+                 f->place / size == f[-1].place / size;
+    return joins ? f->place - end : UINT64_MAX;
+}
+
+/* Sets the spans for gaps of at most `most` blocks in total, and returns that total. */
+static uint64_t plan_spans(struct reading *rd, uint64_t most)
+{
+    uint64_t total = 0;
+    struct fragment *first = rd->fragment;
+    first->span = 1;
+    for (struct fragment *f = first + 1; f < rd->fragment + rd->n_fragments; f++) {
+        f->span = 0;
+        if (gap_before(f) <= most - total)
+            total += gap_before(f);
+        else
+            first = f;
+        first->span++;
+    }
+    return total;
+}
+
+/* *gap_blocks counts the blocks of the scratch buffer that are in use. */
+static void read_span(struct fragment *first, uint64_t *gap_blocks)
+{
+    struct reading *rd = first->reading;
+    struct iovec *iov =
+        (struct iovec *)(rd->fragment + rd->r->nblocks) + 2 * (first - rd->fragment);
+    unsigned n = 0;
+    for (const struct fragment *f = first; f < first + first->span; f++) {
+        uint64_t gap = f > first ? gap_before(f) : 0;
+        MARK_IF(gap > 0, "read: a request passes over a gap");
+        if (gap > 0)
+            iov[n++] =
+                (struct iovec){rd->op.scratch->data + *gap_blocks * BLOCK_SIZE, gap * BLOCK_SIZE};
+        *gap_blocks += gap;
+        iov[n++] = memory_of(rd->r, f->first, f->n);
+    }
+    const struct extents *x = rd->op.blocks->extents;
+    first->op.fn = on_span;
+    dev_read_across(extents_dev(x, first->place), iov, n, extents_offset(x, first->place),
+                    rd->op.scratch, &first->op);
+}
+
+static int compare_places(const void *a, const void *b)
+{
+    uint64_t x = ((const struct fragment *)a)->place, y = ((const struct fragment *)b)->place;
+    return x < y ? -1 : x > y;
+}
+
+/* Returns the first fragment to read. Consecutive reads of a volume find their blocks in the same
+ * few areas of the disk. Beginning in the area where the previous read ended saves a seek. */
+static uint32_t first_to_read(const struct reading *rd)
+{
+    for (uint32_t k = 0; k < rd->n_fragments; k++)
+        if (rd->fragment[k].span > 0 && rd->fragment[k].place >= rd->op.blocks->last_read_place)
+            return k;
+    return 0;
+}
+
+/* The gaps together are no larger than the read, so a drive without seeks loses little. They take
+ * no memory that other work may need. */
+static void read_fragments(struct reading *rd)
+{
+    struct arena *arena = rd->op.blocks->env->reactor->arena;
+    bool has_memory = arena_used_bytes(arena) < arena_limit_bytes(arena) / 4 * 3;
+    qsort(rd->fragment, rd->n_fragments, sizeof *rd->fragment, compare_places);
+    uint64_t gap_blocks = plan_spans(rd, has_memory ? rd->r->nblocks : 0);
+    if (gap_blocks > 0 && !(rd->op.scratch = buf_alloc(arena, gap_blocks * BLOCK_SIZE)))
+        plan_spans(rd, 0);
+    gap_blocks = 0;
+    rd->pending = rd->n_fragments;
+    for (uint32_t i = 0, from = first_to_read(rd); i < rd->n_fragments; i++) {
+        struct fragment *f = &rd->fragment[(from + i) % rd->n_fragments];
+        if (f->span == 0)
+            continue;
+        rd->op.blocks->last_read_place = f->place;
+        if (f->span == 1)
+            read_fragment(f);
+        else
+            read_span(f, &gap_blocks);
+    }
 }
 
 static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
@@ -284,9 +407,7 @@ static void take(struct reading *rd, const struct chunk_view view[2])
         return;
     }
     rd->read_phase = env_begin_read(rd->op.blocks->env);
-    rd->pending = rd->n_fragments;
-    for (uint32_t k = 0; k < rd->n_fragments; k++)
-        read_fragment(&rd->fragment[k]);
+    read_fragments(rd);
 }
 
 static void on_held(struct map_hold *h)
@@ -309,7 +430,8 @@ static void on_held(struct map_hold *h)
 
 static void begin(struct blocks *b, struct group *g, struct store_read *r)
 {
-    struct reading *rd = blocks_op_new(b, g, sizeof *rd + r->nblocks * sizeof *rd->fragment);
+    size_t per_block = sizeof(struct fragment) + 2 * sizeof(struct iovec);
+    struct reading *rd = blocks_op_new(b, g, sizeof *rd + r->nblocks * per_block);
     struct chunk_view view[2];
     rd->r = r;
     rd->n_fragments = rd->n_data = 0;

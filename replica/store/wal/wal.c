@@ -24,6 +24,11 @@
 
 static void wal_iteration(struct iteration_hook *h);
 
+static void on_waited(struct timer *t)
+{
+    MARK("wal: an expected write comes too late"); /* The hook runs after the timers. */
+}
+
 struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
                     const struct wal_callbacks *cb)
 {
@@ -43,6 +48,7 @@ struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
     list_init(&w->spare);
     list_init(&w->reads);
     w->small_in_flight = WAL_IN_FLIGHT_MAX;
+    w->expecting.fn = on_waited;
     w->hook.fn = wal_iteration;
     reactor_add_hook(r, &w->hook);
     return w;
@@ -62,6 +68,7 @@ static struct wal_write *write_get(struct wal *w)
     b->lsn = b->bytes = b->seq = b->token = 0;
     b->has_token = b->done = false;
     b->barriers = 0;
+    b->barrier_bytes = b->wait_until_ns = 0;
     b->n_entries = 0;
     b->n_iov = 1; /* iov[0] is for the descriptors. */
     return b;
@@ -113,6 +120,7 @@ void wal_free(struct wal *w)
     if (!w)
         return;
     reactor_remove_hook(w->reactor, &w->hook);
+    timer_cancel(w->reactor, &w->expecting);
     if (w->recovery)
         wal_recovery_free(w->recovery);
     wal_reads_free(w);
@@ -214,10 +222,17 @@ static void close_pad(struct wal *w)
     write_place(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
 }
 
+static void stop_expecting(struct wal *w)
+{
+    if (w->expecting.heap_index != 0)
+        timer_cancel(w->reactor, &w->expecting);
+}
+
 static void close_open(struct wal *w)
 {
     struct wal_write *b = w->open;
     w->open = NULL;
+    stop_expecting(w);
     uint32_t desc_pages = pages_of(b->desc_bytes);
     uint64_t rest = pages_to_end(w, w->head.lsn);
     if (desc_pages + b->payload_pages > rest) {
@@ -270,13 +285,49 @@ static void submit(struct wal *w)
     }
 }
 
-/* Returns the limit on writes in flight for closing this batch. Each durable write flushes the
- * disk, and flushes wait for each other, so it is better to collect records for a larger batch in
- * the meantime. The time of a large batch is mostly transfer. */
-static unsigned in_flight_for(const struct wal *w, const struct wal_write *b)
+uint64_t wal_flush_bytes(const struct wal *w)
 {
-    return (uint64_t)b->payload_pages * BLOCK_SIZE < WAL_BULK_BYTES ? w->small_in_flight
-                                                                    : WAL_IN_FLIGHT_MAX;
+    return min_u64(w->stats.write_ns_min * w->drive_bytes_per_us / 1000, WAL_FLUSH_MAX_BYTES);
+}
+
+/* Each durable write flushes the disk, and flushes wait for each other, so it is better to collect
+ * records for a larger batch in the meantime. The time of a large batch is mostly transfer. A batch
+ * with a barrier costs further flushes, so it waits for all earlier batches unless it is large. */
+static bool may_close(const struct wal *w, const struct wal_write *b)
+{
+    uint64_t payload_bytes = (uint64_t)b->payload_pages * BLOCK_SIZE;
+    bool is_small = payload_bytes < max_u64(WAL_BULK_BYTES, wal_flush_bytes(w));
+    if (b->barriers > 0 && b->barrier_bytes < wal_flush_bytes(w) && !list_empty(&w->writing)) {
+        MARK("wal: a batch collects more large writes");
+        return false;
+    }
+    return w->expecting.heap_index == 0 &&
+           w->in_flight < (is_small ? w->small_in_flight : WAL_IN_FLIGHT_MAX);
+}
+
+/* A long request arrives as several entries, which should share a flush. A small write never waits
+ * for them. */
+void wal_expect_write(struct wal *w)
+{
+    struct wal_write *b = w->open;
+    if (!b || b->n_entries == 0 ||
+        (uint64_t)b->payload_pages * BLOCK_SIZE + b->barrier_bytes >= wal_flush_bytes(w))
+        return;
+    for (uint32_t i = 0; i < b->n_entries; i++)
+        if (b->placed[i].e->kind != ENTRY_WRITE || b->placed[i].e->nblocks < SLAB_BLOCKS)
+            return;
+    uint64_t now_ns = io_now(w->reactor);
+    if (b->wait_until_ns == 0)
+        b->wait_until_ns =
+            now_ns + WAL_EXPECT_FLUSHES * wal_flush_bytes(w) * 1000 / w->drive_bytes_per_us;
+    MARK_IF(now_ns < b->wait_until_ns, "wal: a batch waits for an expected write");
+    if (now_ns < b->wait_until_ns)
+        timer_set(w->reactor, &w->expecting, b->wait_until_ns);
+}
+
+void wal_set_drive_rate(struct wal *w, unsigned bytes_per_us)
+{
+    w->drive_bytes_per_us = bytes_per_us;
 }
 
 void wal_set_small_in_flight(struct wal *w, unsigned n)
@@ -290,7 +341,7 @@ void wal_kick(struct wal *w)
     if (w->state != WAL_RUNNING)
         return;
     submit(w);
-    if (w->open && w->in_flight < in_flight_for(w, w->open) && list_empty(&w->queue)) {
+    if (w->open && may_close(w, w->open) && list_empty(&w->queue)) {
         close_open(w);
         submit(w);
     }
@@ -338,11 +389,13 @@ static void write_done(struct io_op *op)
     count_durable(w);
 }
 
-struct wal_write *wal_barrier(struct wal *w)
+struct wal_write *wal_barrier(struct wal *w, uint64_t bytes)
 {
     assert(w->open || w->state == WAL_DEAD);
-    if (w->open)
+    if (w->open) {
         w->open->barriers++;
+        w->open->barrier_bytes += bytes;
+    }
     return w->open;
 }
 
@@ -440,6 +493,7 @@ static void open_begin(struct wal *w)
 static void open_take_token(struct wal *w, uint64_t token)
 {
     assert(token >= w->last_token);
+    stop_expecting(w);
     w->last_token = w->open->token = token;
     w->open->has_token = true;
 }

@@ -100,6 +100,15 @@ MUST_USE struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t s
 /* Closes a batch with little payload only while fewer than n other batches are being written. The
  * default is WAL_IN_FLIGHT_MAX, as for large batches. */
 void wal_set_small_in_flight(struct wal *w, unsigned n);
+/* Sets the rate for wal_flush_bytes(). The default is 0. */
+void wal_set_drive_rate(struct wal *w, unsigned bytes_per_us);
+/* Returns the cost of a flush: the bytes that the drive could transfer during the shortest durable
+ * write so far, and at most 8 MiB. The shortest write is the measure, because load cannot raise
+ * it. */
+uint64_t wal_flush_bytes(const struct wal *w);
+/* Says that another large write is likely to follow. An open batch of large writes that is cheaper
+ * than a flush then waits for the next record, but in total no longer than a few flushes take. */
+void wal_expect_write(struct wal *w);
 /* Removes the hook and frees the WAL. None of its I/O may complete afterwards, so all batches must
  * be durable or the reactor must not run again. */
 void wal_free(struct wal *w);
@@ -129,9 +138,10 @@ void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refil
 void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
                     bool refill);
 /* wal_barrier() puts a barrier on the batch of the last appended record and returns that batch. The
- * batch counts as durable only after one wal_release() for each barrier. */
+ * batch counts as durable only after one wal_release() for each barrier. `bytes` is the amount that
+ * the caller writes elsewhere when the batch is closed. */
 struct wal_write;
-MUST_USE struct wal_write *wal_barrier(struct wal *w);
+MUST_USE struct wal_write *wal_barrier(struct wal *w, uint64_t bytes);
 void wal_release(struct wal *w, struct wal_write *b);
 void wal_append_promise(struct wal *w, uint64_t token, uint64_t group, const struct ballot *b,
                         uint64_t max_lease_ns);

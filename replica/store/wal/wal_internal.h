@@ -14,8 +14,12 @@
 /* With the page that closing may add, the descriptors still fit into a 128 KiB buffer. */
 #define WAL_DESC_MAX_BYTES (124u << 10)
 #define WAL_DESC_PAGES_MAX 32u
-/* A batch with at least this much payload does not count as small. */
+/* A batch counts as small if its payload is less than this, or less than wal_flush_bytes(). */
 #define WAL_BULK_BYTES (256u << 10)
+/* A slower flush does not make batches wait for more data, which clients rarely have in flight. */
+#define WAL_FLUSH_MAX_BYTES (8u << 20)
+/* How long a batch waits for expected writes, in times of a flush. */
+#define WAL_EXPECT_FLUSHES 3u
 #define WAL_BATCH_ENTRIES_MAX 1000u
 /* One iovec for the descriptors and one for each entry. */
 #define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX)
@@ -166,6 +170,8 @@ struct wal_write {
     uint64_t token;
     bool has_token, done;
     uint32_t barriers;
+    uint64_t barrier_bytes;
+    uint64_t wait_until_ns; /* The limit for wal_expect_write(), or 0 before the first call. */
     uint64_t submitted_ns;
     uint32_t n_entries, n_iov;
     struct wal_placed placed[WAL_BATCH_ENTRIES_MAX];
@@ -179,10 +185,12 @@ struct wal_recovery;
 struct wal {
     /* A small batch is closed only while fewer batches than this are being written. */
     unsigned small_in_flight;
+    unsigned drive_bytes_per_us;
     struct reactor *reactor;
     struct dev *dev;
     struct wal_callbacks cb;
     struct iteration_hook hook;
+    struct timer expecting; /* It runs while the open batch waits for an expected write. */
     enum wal_state state;
     uint8_t salt[16];
     uint64_t wal_bytes;

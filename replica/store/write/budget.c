@@ -180,14 +180,16 @@ static void age_writers(struct budget *b)
     b->second = second;
 }
 
-bool budget_note_write(struct budget *b, struct group *g, const struct entry *e)
+void budget_note_write(struct budget *b, struct group *g)
 {
     age_writers(b);
     b->n_earlier_writers -= g->written_second + 1 == b->second;
     b->n_writers += g->written_second != b->second;
     g->written_second = b->second;
-    if (entry_ranges_of(e).nblocks < SLAB_BLOCKS)
-        return false;
+}
+
+bool budget_ask_for_slabs(struct budget *b, const struct entry *e)
+{
     b->slabs_wanted_until_ns = now_of(b) + EXTENTS_IDLE_NS;
     return budget_spare(b, RESERVE_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
 }

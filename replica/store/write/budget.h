@@ -71,8 +71,10 @@ uint32_t budget_charge(const struct group *g, const struct entry *e);
 uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t n);
 /* Returns true if there is space for a write that a new ballot has recovered. */
 bool budget_admits_recovered(const struct budget *b, const struct entry *e);
-/* Records a WRITE. Returns true if it should go directly to slabs. */
-bool budget_note_write(struct budget *b, struct group *g, const struct entry *e);
+/* Records that the group has appended a WRITE. */
+void budget_note_write(struct budget *b, struct group *g);
+/* Records that a large write wants slabs. Returns true if there is space for them. */
+bool budget_ask_for_slabs(struct budget *b, const struct entry *e);
 
 /* Fills in the group's credits, except slot_limit. */
 void budget_credits(struct budget *b, const struct group *g, struct credits *ret);

@@ -176,6 +176,9 @@ static void freeze_overlay(struct checkpoint *c)
 {
     struct write_back *w = c->write_back;
     write_back_begin(w);
+    /* A drive with slow flushes may seek for each write, and clients notice no such fraction. */
+    w->least_merged_blocks =
+        (uint32_t)min_u64(wal_flush_bytes(c->wal) / 16 / BLOCK_SIZE, WRITE_BACK_MERGE_BLOCKS);
     groups_for_each_active(g, groups_of(c)) freeze_table(c, g);
     for (uint32_t i = 0; i < w->n_regions; i++) {
         const struct group *g = groups_of(c)->by_page[w->region[i]->group_page];
@@ -316,6 +319,16 @@ static void confirm_large_writes(struct checkpoint *c)
     wal_confirm(c->wal, c->token);
 }
 
+/* The flush of a batch's slabs may be the one that reports a failure of write-back. Such a flush
+ * has succeeded when its records are durable. */
+static void await_flushes_of_slabs(struct checkpoint *c)
+{
+    if (c->large->n_flushing == 0)
+        return;
+    MARK("checkpoint: waits for a flush of slabs");
+    c->token = c->env->token;
+}
+
 void checkpoint_advance(struct checkpoint *c)
 {
     const struct store_env *env = c->env;
@@ -329,8 +342,11 @@ void checkpoint_advance(struct checkpoint *c)
         if (write_back_advance(c->write_back, &input))
             c->state = CHECKPOINT_FLUSH;
     }
-    if (c->state == CHECKPOINT_FLUSH && extents_flush(c->extents) &&
-        env->durable_token >= c->token) {
+    if (c->state == CHECKPOINT_FLUSH && extents_flush(c->extents)) {
+        await_flushes_of_slabs(c);
+        c->state = CHECKPOINT_CONFIRM;
+    }
+    if (c->state == CHECKPOINT_CONFIRM && env->durable_token >= c->token) {
         begin_header(c);
         c->state = CHECKPOINT_META;
     }

@@ -256,7 +256,8 @@ static void submit(struct write_back *w)
 {
     const struct batch *b = &w->batch;
     struct write_back_op *op = w->op;
-    uint32_t most = w->rounds > 0 ? 1 : limits_of(w)->merged_blocks;
+    uint64_t most =
+        w->rounds > 0 ? 1 : max_u64(limits_of(w)->merged_blocks, w->least_merged_blocks);
     unsigned n_pieces = 0;
     uint32_t data_bytes = 0;
     assert(b->err == 0 && w->in_flight < WRITE_BACK_DEPTH_MAX);

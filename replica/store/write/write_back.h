@@ -31,6 +31,8 @@ struct write_back {
     struct extents *extents;
     struct throttle throttle;
     struct batch batch;
+    /* Adjacent blocks are merged up to this number even beside clients. The owner may set it. */
+    uint32_t least_merged_blocks;
     enum { WRITE_BACK_COLLECT, WRITE_BACK_LOAD, WRITE_BACK_WRITE } state;
     struct overlay_region **region; /* The frozen generation. */
     uint32_t n_regions, next_region;

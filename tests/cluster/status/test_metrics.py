@@ -339,7 +339,7 @@ def wiped_and_rebuilt(t, c, e):
 
 
 def rotten(c, e, data):
-    # A large write is in the extents at once, but a scrub reads only the chunks that the map has.
+    # A scrub reads only the chunks that the map has.
     c.wait_written_back(["replica-1"])
     rot(c, "replica-1", data, 5)
     run([QBD, "scrub", "--dir", c.dir, "--now"])

@@ -204,7 +204,8 @@ void ck_extent_written(struct ck_disk *disk, const struct sim_disk *d, uint64_t 
                        const uint8_t *data, uint64_t len, unsigned flags)
 {
     struct checks *ck = disk->ck;
-    struct written w = {.place = image_place(d, off), .large = flags & IO_DURABLE};
+    struct written w = {.place = image_place(d, off),
+                        .large = flags & (IO_DURABLE | IO_FLUSH_FOLLOWS)};
     ck_advance(disk); /* The records that refer to the place are read before it changes. */
     for (const uint8_t *p = data; p < data + len && !ck->cluster->broken;
          p += BLOCK_SIZE, w.place++) {

@@ -417,7 +417,7 @@ static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_in
         return false;
     if (!image_is_extent(d))
         return true;
-    return !(io->flags & IO_DURABLE) &&
+    return !(io->flags & (IO_DURABLE | IO_FLUSH_FOLLOWS)) &&
            atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
 }
 

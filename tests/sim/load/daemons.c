@@ -100,6 +100,7 @@ void load_start_disk(struct load_disk *d)
                                 .tls = sim_tls(l->world),
                                 .store = {.overlay_bytes = l->overlay_bytes,
                                           .wal_small_in_flight = 2,
+                                          .drive_bytes_per_us = STORE_DRIVE_BYTES_PER_US,
                                           .direct_reads = true}};
     struct replica_callbacks cb = {
         .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};

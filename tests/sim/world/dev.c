@@ -31,10 +31,11 @@ struct sim_op {
     struct sim_disk *disk;
     struct io_op *op;
     struct sim_io_info info;
-    int err;       /* what will be reported */
-    uint64_t done; /* A FLUSH covers the completions up to this number. */
-    uint8_t *data; /* The bytes of a WRITE, or the cached bytes of a READ, at the submission. */
-    bool cached;   /* READ: through the host's cache */
+    int err;           /* what will be reported */
+    uint64_t done;     /* A FLUSH covers the completions up to this number. */
+    uint8_t *data;     /* The bytes of a WRITE, or the cached bytes of a READ, at the submission. */
+    bool cached;       /* READ: through the host's cache */
+    struct iovec gaps; /* READ: the memory of the vectors that are gaps */
     unsigned n_iov;
     struct iovec iov[];
 };
@@ -91,6 +92,11 @@ static void check_unchanged(const struct sim_op *o)
     }
 }
 
+static bool is_gap(const struct sim_op *o, unsigned i)
+{
+    return (uintptr_t)o->iov[i].iov_base - (uintptr_t)o->gaps.iov_base < o->gaps.iov_len;
+}
+
 static void complete_read(struct sim_op *o)
 {
     const uint8_t *at = o->data;
@@ -106,7 +112,8 @@ static void complete_read(struct sim_op *o)
         return;
     uint64_t off = o->info.off;
     for (unsigned i = 0; i < o->n_iov; i++) {
-        sim_media_read(o->disk, off, o->iov[i].iov_base, o->iov[i].iov_len);
+        if (!is_gap(o, i)) /* A gap keeps its poison. */
+            sim_media_read(o->disk, off, o->iov[i].iov_base, o->iov[i].iov_len);
         off += o->iov[i].iov_len;
     }
     if (o->cached)
@@ -190,18 +197,27 @@ static bool keeps_contents(enum sim_io kind)
     return kind == SIM_READ || kind == SIM_ALLOCATE;
 }
 
+/* Returns true if the operation uses a byte of the range. A read does not use its gaps. */
+static bool uses(const struct sim_op *o, const struct sim_io_info *range)
+{
+    uint64_t off = o->info.off, end = range->off + range->len;
+    if (!o->gaps.iov_base)
+        return off < end && range->off < off + o->info.len;
+    for (unsigned i = 0; i < o->n_iov; off += o->iov[i++].iov_len)
+        if (!is_gap(o, i) && off < end && range->off < off + o->iov[i].iov_len)
+            return true;
+    return false;
+}
+
 /* io.h: overlapping writes in flight, or a read overlapping a write in flight, are the caller's
  * mistake. A discard is a write here, and an allocation is a read. */
-static void check_overlap(const struct sim_disk *d, const struct sim_io_info *info)
+static void check_overlap(const struct sim_op *o)
 {
-    if (info->kind == SIM_FLUSH)
-        return;
-    list_for_each(l, &d->in_flight) {
-        const struct sim_io_info *other = &container_of(l, struct sim_op, disk_node)->info;
-        if (other->kind == SIM_FLUSH || (keeps_contents(other->kind) && keeps_contents(info->kind)))
+    list_for_each(l, &o->disk->in_flight) {
+        const struct sim_op *other = container_of(l, struct sim_op, disk_node);
+        if (keeps_contents(other->info.kind) && keeps_contents(o->info.kind))
             continue;
-        assert((info->off + info->len <= other->off || other->off + other->len <= info->off) &&
-               "operations in flight overlap");
+        assert(!(uses(o, &other->info) && uses(other, &o->info)) && "operations in flight overlap");
     }
 }
 
@@ -241,7 +257,8 @@ static int take_fault(struct sim_fault *f)
 
 /* A cache hit does not reach the disk. */
 static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
-                                const struct iovec *iov, unsigned n, struct io_op *op, bool hit)
+                                const struct iovec *iov, unsigned n, const struct buf *gaps,
+                                struct io_op *op, bool hit)
 {
     struct sim_reactor *r = dev->reactor;
     struct sim_disk *d = dev->disk;
@@ -251,7 +268,6 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
     list_for_each(l, &r->ops)
         assert(container_of(l, struct sim_op, node)->op != op &&
                "an operation was submitted again while in flight");
-    check_overlap(d, &info);
     assert((info.kind == SIM_FLUSH || info.len > 0) && "the range is empty");
     assert((info.kind != SIM_WRITE || sim_space_missing(d, info.off, info.len) == 0) &&
            "a write goes to a range that is not allocated: call dev_allocate() first");
@@ -275,6 +291,9 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
     o->n_iov = n;
     if (n)
         memcpy(o->iov, iov, n * sizeof iov[0]);
+    if (gaps)
+        o->gaps = (struct iovec){gaps->data, gaps->cap};
+    check_overlap(o);
     o->err = hit ? 0 : take_fault(&d->fault[info.kind]);
     op->link = op; /* The implementation owns this field now, so overwrite it. */
     dev->n_ops++;
@@ -292,7 +311,7 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
 static struct sim_op *submit(struct sim_dev *dev, struct sim_io_info info, const struct iovec *iov,
                              unsigned n, struct io_op *op)
 {
-    return submit_op(dev, info, iov, n, op, false);
+    return submit_op(dev, info, iov, n, NULL, op, false);
 }
 
 static uint64_t check_iov(const struct iovec *iov, unsigned n)
@@ -308,7 +327,7 @@ static uint64_t check_iov(const struct iovec *iov, unsigned n)
 }
 
 static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
-                       struct io_op *op, bool cached)
+                       const struct buf *gaps, struct io_op *op, bool cached)
 {
     struct sim_dev *d = sim_dev_of(dev);
     if (d->reactor->gone)
@@ -319,7 +338,7 @@ static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uin
         free(data);
         data = NULL;
     }
-    struct sim_op *o = submit_op(d, info, iov, n, op, data != NULL);
+    struct sim_op *o = submit_op(d, info, iov, n, gaps, op, data != NULL);
     if (!o) {
         free(data);
         return;
@@ -335,13 +354,19 @@ static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uin
 void sim_dev_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
                   struct io_op *op)
 {
-    begin_read(dev, iov, n, off, op, false);
+    begin_read(dev, iov, n, off, NULL, op, false);
 }
 
 void sim_dev_read_cached(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
                          struct io_op *op)
 {
-    begin_read(dev, iov, n, off, op, true);
+    begin_read(dev, iov, n, off, NULL, op, true);
+}
+
+void sim_dev_read_across(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                         const struct buf *gaps, struct io_op *op)
+{
+    begin_read(dev, iov, n, off, gaps, op, false);
 }
 
 void sim_dev_write(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
@@ -350,7 +375,7 @@ void sim_dev_write(struct dev *dev, const struct iovec *iov, unsigned n, uint64_
     struct sim_dev *d = sim_dev_of(dev);
     if (d->reactor->gone)
         return;
-    assert((flags & ~IO_DURABLE) == 0);
+    assert(flags == 0 || flags == IO_DURABLE || flags == IO_FLUSH_FOLLOWS);
     struct sim_io_info info = {
         .kind = SIM_WRITE, .off = off, .len = check_iov(iov, n), .flags = flags};
     struct sim_op *o = submit(d, info, iov, n, op);

@@ -60,31 +60,28 @@ TEST(large_writes_survive_a_crash_at_every_event)
     t_crash_everywhere(large_begin, history, large_end);
 }
 
-static unsigned runs_in_flight(void)
+static uint64_t slab_writes(void)
 {
-    unsigned n = 0;
-    list_for_each(l, &t->store->large.runs)
-        n++;
-    return n - (t->store->large.open_run != NULL);
+    return sim_disk_count(t_extent(t, 0), SIM_WRITE);
 }
 
 /* Adjacent slabs are written together, regardless of their addresses in the volume. A long run is
- * submitted at once. */
+ * split. */
 TEST(the_slabs_of_a_batch_are_one_write)
 {
     large_begin(t, 3);
     large_set_durable_ns(t, NS_PER_S);
     for (unsigned i = 0; i < 5; i++)
         t_append(t, 0, ENTRY_WRITE, 500 * i, 16);
-    assert_int_equal(runs_in_flight(), 0);
+    assert_int_equal(slab_writes(), 0);
     t_run(t, 10 * NS_PER_MS);
-    assert_true(runs_in_flight() == 1 && !t->store->large.open_run);
+    assert_int_equal(slab_writes(), 1);
     for (unsigned i = 0; i < 9; i++)
         t_append(t, 0, ENTRY_WRITE, 32 * i, 16);
-    assert_true(runs_in_flight() == 2 && t->store->large.open_run);
     t->store->allocator.cursor[FREE_SLABS]++; /* The next slab is not adjacent. */
     t_append(t, 0, ENTRY_WRITE, 1600, 16);
-    assert_int_equal(runs_in_flight(), 3);
+    t_run(t, 10 * NS_PER_MS);
+    assert_int_equal(slab_writes(), 4);
     t_settle(t);
     assert_int_equal(t_stats(t).large_bytes, 15 * SLAB_BYTES);
     t_restart(t, SIM_POWER);
@@ -112,7 +109,7 @@ TEST(one_write_fails_for_several_entries)
     sim_disk_fail(t_extent(t, 0), SIM_WRITE, 0, 1, EIO);
     for (unsigned i = 0; i < 3; i++)
         t_append(t, 0, ENTRY_WRITE, 160 * i, 16);
-    assert_int_equal(runs_in_flight(), 0);
+    assert_int_equal(slab_writes(), 0);
     t_cut(t, 0, 3);
     t_settle(t);
     assert_true(!large_slabs(t, 1) && !large_slabs(t, 2) && t_stats(t).large_bytes == 0);

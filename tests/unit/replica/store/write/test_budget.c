@@ -201,7 +201,7 @@ TEST(all_credits_together_stay_above_the_reserve)
         rig_sleep(&rig, rig_random(&rig, rig_random(&rig, 10) ? NS_PER_S / 4 : 3 * NS_PER_S));
         bool writes = rig_random(&rig, 4) > 0;
         if (writes)
-            budget_note_write(&budget, groups_find(&groups, id), ENTRY(ENTRY_WRITE, 0, 1));
+            budget_note_write(&budget, groups_find(&groups, id));
         for (uint64_t k = 1; k <= GROUPS; k++) {
             assert_true(credits_of(k).blocks >= spare / 2 / GROUPS);
             sum += credits_of(k).blocks;
@@ -215,7 +215,7 @@ TEST(a_recent_writer_gets_half_of_the_space)
     leave(eighths(8) + 6400);
     assert_int_equal(credits_of(1).blocks, 6400);
     budget.n_streams = GROUPS;
-    budget_note_write(&budget, groups_find(&groups, 1), ENTRY(ENTRY_WRITE, 0, 1));
+    budget_note_write(&budget, groups_find(&groups, 1));
     rig_sleep(&rig, NS_PER_S * 9 / 10);
     assert_int_equal(credits_of(1).blocks, 3200 + 200);
     assert_int_equal(credits_of(2).blocks, 200);
