@@ -236,6 +236,24 @@ void space_reset(struct group_session *g)
     g->space = (struct session_space){.n_trims = g->space.n_trims};
 }
 
+/* A voter whose link was reset, because it had fallen behind, may be healthy and have room. Its
+ * silence proves nothing until the link has been open again for a moment. */
+static bool awaits_link(const struct session_write *w)
+{
+    const struct group_session *g = w->group;
+    uint64_t now_ns = io_now(g->reactor);
+    uint32_t voters = members_voter_links(g);
+    if (g->space.is_full || now_ns >= w->queued_ns + 2 * BACKOFF_MAX_NS)
+        return false;
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        const struct replica_link *l = &g->link[i];
+        if (voters >> i & 1 && dialer_is_up(&l->connection->dialer) &&
+            (!l->is_up || (l->connects > 1 && now_ns < l->up_ns + BACKOFF_MAX_NS / 2)))
+            return true;
+    }
+    return false;
+}
+
 /*
  * The entries before the write may give space back when they are applied. Later trims do not count,
  * because a steady stream of them would make the write wait forever.
@@ -246,6 +264,10 @@ static int refuse_or_wait(struct session_write *w)
     uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
     if (proposer_awaits_copy(g->proposer, io_now(g->reactor), w->queued_ns, w->needs_space)) {
         MARK("witness: a write waits for the copy that catches up");
+        return -EAGAIN;
+    }
+    if (awaits_link(w)) {
+        MARK("volume: a refusal waits for a link that was reset");
         return -EAGAIN;
     }
     /* A new ballot may have shortened the log (P7). */

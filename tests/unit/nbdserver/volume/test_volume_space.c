@@ -72,6 +72,22 @@ TEST(writes_ignore_one_full_replica_and_wait_for_growing_ones)
     rig_free(rig);
 }
 
+/* The replica answers no beat, so its lease ends, and then its link is reset. */
+TEST(a_refusal_waits_for_a_voter_whose_link_was_reset)
+{
+    struct rig *rig = rig_attached(156);
+    struct group_session *g = rig->frontend[0].volume->lead;
+    fake_replica_set_credits(&rig->replica[0], 0, false);
+    sim_run_for(rig->world, NS_PER_S);
+    uint32_t i = members_find_link(g, &rig->replica[2].acceptor->identity);
+    g->proposer->replica[i].lease_until_ns = 0;
+    g->link[i].up_ns = io_now(g->reactor);
+    g->link[i].backoff_ns = BACKOFF_MAX_NS;
+    replica_link_reset(&g->link[i], "it fell too far behind");
+    write_value(rig, 0, MIB, 1);
+    rig_free(rig);
+}
+
 TEST(only_credit_ends_the_full_state)
 {
     struct rig *rig = rig_full(142, 0);
