@@ -57,7 +57,7 @@ static const char *visit(const ProtobufCMessage *m, const char *last)
     struct why why;
     if (m->descriptor == &csi__v1__volume_capability__descriptor &&
         csi_access_parse((const Csi__V1__VolumeCapability *)m, &access, &why) == 0)
-        MUST((access.block || !access.shared) && strlen(access.fs_type) <= 4);
+        MUST((access.block || access.read_only || !access.shared) && strlen(access.fs_type) <= 4);
     for (unsigned i = 0; i < m->descriptor->n_fields; i++) {
         const ProtobufCFieldDescriptor *f = &m->descriptor->fields[i];
         const void *quantifier = (const char *)m + f->quantifier_offset;
