@@ -538,11 +538,11 @@ TEST(a_voter_that_has_left_early_returns_with_half_of_the_last_pair)
     connect_client("fe1", "db");
     const char *damaged = position_on(db, "d1") == POSITION_PARITY ? "d3" : "d1";
     corrupt(damaged, 60 * SIM_MIB + BLOCK_SIZE * (position_on(db, damaged) - POSITION_FIRST_BLOCK));
+    ask("PATCH /v1/hosts/h4 {'maintenance':true,'force':true}");
+    ask("PATCH /v1/hosts/h5 {'maintenance':true,'force':true}");
     ask("POST /v1/disks/d2/lost {}");
     for (unsigned s = 0; count_voters(db) == 3; s++, pass_s(1))
         assert_true(s < 60);
-    ask("PATCH /v1/hosts/h4 {'maintenance':true,'force':true}");
-    ask("PATCH /v1/hosts/h5 {'maintenance':true,'force':true}");
     pass_s(120);
     assert_int_equal(count_voters(db), 2);
     expect_refusal("DELETE /v1/disks/d2", "may have blocks of volume");
