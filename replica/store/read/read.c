@@ -206,12 +206,21 @@ static void on_read(struct io_op *op)
         finish(f->reading);
 }
 
+static struct extent *extent_of(const struct fragment *f)
+{
+    const struct extents *x = f->reading->op.blocks->extents;
+    return x->extent[f->place / x->extent_blocks];
+}
+
+/* A drive may need many seconds for each attempt at a bad sector. No repair follows if the sector
+ * is in a gap, so later requests must not pass over it. */
 static void on_span(struct io_op *op)
 {
     struct fragment *first = container_of(op, struct fragment, op);
     struct reading *rd = first->reading;
     bool failed = op->result < 0;
     MARK_IF(failed, "read: a request with gaps fails, so its fragments are read alone");
+    extent_of(first)->has_read_error |= failed;
     op->fn = on_read;
     for (struct fragment *f = first; f < first + first->span; f++) {
         if (failed)
@@ -227,9 +236,9 @@ static void on_span(struct io_op *op)
  * read both. The page cache could keep the outdated bytes of a gap that is being written. */
 static uint64_t gap_before(const struct fragment *f)
 {
-    uint64_t end = f[-1].place + f[-1].n, size = f->reading->op.blocks->extents->extent_blocks;
-    bool joins = !f->cached && f->place >= end && f->place - end <= GAP_MAX_BLOCKS &&
-                 f->place / size == f[-1].place / size;
+    uint64_t end = f[-1].place + f[-1].n, most = extent_of(f)->has_read_error ? 0 : GAP_MAX_BLOCKS;
+    bool joins =
+        !f->cached && f->place >= end && f->place - end <= most && extent_of(f) == extent_of(f - 1);
     return joins ? f->place - end : UINT64_MAX;
 }
 

@@ -34,7 +34,8 @@ struct extents_setup {
 struct extent {
     struct extents *extents;
     struct dev *dev;
-    bool dirty; /* It was written after its last flush. */
+    bool dirty;          /* It was written after its last flush. */
+    bool has_read_error; /* A read of several fragments has failed, so reads avoid its gaps. */
     struct io_op flush;
 };
 

@@ -125,6 +125,15 @@ TEST(an_unreadable_gap_is_no_damage)
     t_free(t);
 }
 
+TEST(an_unreadable_gap_fails_only_one_request)
+{
+    begin_scattered();
+    spoil_gap();
+    read_and_count(0, 64);
+    assert_int_equal(read_and_count(0, 64), 64);
+    t_free(t);
+}
+
 TEST(only_the_damaged_blocks_of_a_request_with_gaps_are_bad)
 {
     begin_scattered();
