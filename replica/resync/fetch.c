@@ -117,6 +117,19 @@ static bool said_all_bad(const struct resync_request *rq, const struct peer *p)
     return true;
 }
 
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload);
+
+/* All resyncs of the shard share the connection, so a gentle pace limits their sum. */
+static bool is_busy(const struct resync_fill *f, const struct peer *p, uint64_t now)
+{
+    unsigned n_rounds = 0;
+    if (pace_is_gentle(&f->group->replica->pace, now))
+        list_for_each(l, &p->requests)
+            n_rounds += container_of(l, struct peer_request, link)->on_reply == on_reply;
+    return n_rounds >= RESYNC_GENTLE_ROUNDS ||
+           resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES;
+}
+
 /* Returns the peer to ask now, or NULL. Sets *ret_exhausted if no reachable peer has the blocks. */
 static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
 {
@@ -143,8 +156,7 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
                      !replica_is_witness(g) && !c->absent;
         available |= pairing_awaits(g, c);
         available |= peer_is_up(p) && now >= resync_source(f, p)->unavailable_until_ns;
-        if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns ||
-            resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
+        if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns || is_busy(f, p, now))
             continue;
         if (!best || resync_source(f, p)->asked_bytes < resync_source(f, best)->asked_bytes)
             best = p;

@@ -11,8 +11,8 @@
 /* The limit on the bytes requested from one source and not yet received. */
 #define RESYNC_PER_SOURCE_BYTES (4u << 20)
 /*
- * While the pace is gentle, only this many rounds are in flight, each for at most
- * RESYNC_SMALL_BLOCKS blocks of data.
+ * While the pace is gentle, a resync has only this many rounds in flight, and so have all resyncs
+ * together at one source. Each is for at most RESYNC_SMALL_BLOCKS blocks of data.
  */
 #define RESYNC_GENTLE_ROUNDS 2u
 #define RESYNC_SMALL_BLOCKS 16u

@@ -98,6 +98,31 @@ TEST(requests_are_few_and_small_while_sources_without_shares_have_clients)
     expect_complete_copy();
 }
 
+TEST(a_gentle_pace_limits_the_requests_of_all_resyncs_together)
+{
+    static const char *const names[] = {"a", "b", "c", "d", "e", "f"};
+    for (unsigned i = 0; i < ARRAY_LEN(names); i++)
+        ask("POST /v1/volumes {'name':'%s','size_bytes':4194304}", names[i]);
+    pass_s(3);
+    power_off("d3");
+    for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
+        connect_client("fe1", names[i]);
+        write_data(0, 2 * CHUNK);
+    }
+    wrap_logs();
+    power_off("fe1");
+    select_messages_of(0);
+    const unsigned *rounds = hold("d3", "d1", MSG_BLOCKS);
+    start("d3");
+    pace_give_way(&daemon_named("d3")->machine->replica->pace, UINT64_MAX);
+    cut("d3", "d2");
+    await_message(rounds);
+    pass_s(3);
+    assert_int_equal(*rounds, RESYNC_GENTLE_ROUNDS);
+    release_messages();
+    expect_complete_copy();
+}
+
 /* The replica restarts with a part of a chunk's new blocks. Their births are higher than those of
  * the missing blocks, so the source omits the missing blocks from its first reply. */
 TEST(a_restart_neither_skips_nor_repeats_blocks)
