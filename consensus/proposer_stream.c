@@ -14,6 +14,9 @@
 
 #include "base/util/mark.h"
 
+/* A lagging learner leaves a volume this much in flight, so that no write waits for it. */
+#define INFLIGHT_LEAST_BYTES (UINT64_C(1) << 20)
+
 static uint64_t entry_bytes(const struct entry *e)
 {
     return PROPOSER_ENTRY_BYTES + entry_payload_bytes(e);
@@ -638,6 +641,32 @@ uint64_t proposer_size_blocks(const struct proposer *p)
     return next < size ? next : size;
 }
 
+/* Returns the most chosen bytes that a learner or an incomplete replica has not received. */
+static uint64_t largest_lag(const struct proposer *p)
+{
+    uint64_t least = p->chosen;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++) {
+        const struct proposer_replica *r = &p->replica[i];
+        if (r->stream == STREAM_OPEN && (r->needs_resync || !proposer_is_voter(p, i)) &&
+            !proposer_is_witness(p, i))
+            least = min_u64(least, max_u64(r->received, p->floor));
+    }
+    return bytes_through(p, p->chosen) - bytes_through(p, least);
+}
+
+/* A replica that is being filled has more work than the voters. If it loses its stream under a
+ * saturating load, it cannot catch up, and its resync gets the missed blocks as further work. The
+ * limit therefore falls while its lag grows from a quarter to half of the retention. */
+static uint64_t inflight_limit(const struct proposer *p)
+{
+    uint64_t most = p->params.inflight_bytes, quarter = p->params.retain_bytes / 4;
+    uint64_t lag = largest_lag(p);
+    if (lag <= quarter || most <= INFLIGHT_LEAST_BYTES)
+        return most;
+    MARK("proposer: fewer bytes in flight for a learner");
+    return max_u64(INFLIGHT_LEAST_BYTES, most * minus_u64(2 * quarter, lag) / max_u64(quarter, 1));
+}
+
 static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry *e)
 {
     if (p->state == PROPOSER_FENCED)
@@ -657,7 +686,7 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
      * below the smallest WAL. Otherwise a full WAL would block the messages that announce their
      * commit. */
     if (p->chosen < p->next - 1 &&
-        p->bytes_total - bytes_through(p, p->chosen) + entry_bytes(e) > p->params.inflight_bytes) {
+        p->bytes_total - bytes_through(p, p->chosen) + entry_bytes(e) > inflight_limit(p)) {
         MARK("proposer: too many bytes in flight");
         return -EAGAIN;
     }

@@ -74,6 +74,34 @@ TEST(much_does_not_wait)
     assert_int_equal(n_sent(r, MSG_ACCEPT), N + RING / 8 + 1);
 }
 
+/* Submits writes of 1 MiB until one is refused, but at most n. The voters then accept them. */
+static unsigned write_large(struct rig *r, unsigned n)
+{
+    unsigned done = 0;
+    for (; done < n; done++) {
+        struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
+        e->nblocks = ENTRY_MAX_BLOCKS;
+        if (submit(r, e) != 0)
+            break;
+    }
+    for (unsigned v = 0; v < N; v++)
+        accepted(r, v, r->p.next - 1);
+    return done;
+}
+
+TEST(a_lagging_learner_lowers_the_bytes_in_flight_but_stops_no_write)
+{
+    struct rig *r = *state;
+    proposer_set_retention(&r->p, r->now, 16u << 20, &r->sink);
+    assert_int_equal(write_large(r, 3), 3);
+    assert_int_equal(write_large(r, 5), 5);
+    assert_int_equal(write_large(r, 5), 1);
+    assert_int_equal(write_large(r, 5), 1);
+    assert_int_equal(r->p.replica[LEARNER].stream, STREAM_OPEN);
+    received(r, LEARNER, r->p.replica[LEARNER].next - 1);
+    assert_int_equal(write_large(r, 5), 5);
+}
+
 TEST(who_leaves_leaves_nothing_unsent)
 {
     struct rig *r = *state;
