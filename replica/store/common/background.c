@@ -4,8 +4,9 @@
 
 #include "base/util/mark.h"
 
-/* The part of the time in which clients may wait for background work. */
-#define URGENT_PERCENT 33
+/* The part of the time in which clients may wait for background work. Without redundancy, a write
+ * needs both sources, whose turns do not coincide. It then keeps about half of its rate. */
+#define URGENT_PERCENT 30
 #define OPTIONAL_PERCENT 10
 #define URGENT_NS NS_PER_S /* The larger share outlasts the gaps between urgent pieces. */
 #define CREDIT_TURNS 4u    /* So much credit lets a light client pass without a pause. */
@@ -52,27 +53,28 @@ static bool has_just_ended(const struct background *b, uint64_t now_ns)
 /* ---- the credit ---- */
 
 /* The drive still works on the requests from before the hold, so this time is the clients'. */
-static bool is_draining(const struct background *b)
+static bool is_draining(unsigned activity)
 {
-    return has_all(b->activity, BACKGROUND_HOLDS | CLIENTS_CHARGED);
+    return has_all(activity, BACKGROUND_HOLDS | CLIENTS_CHARGED);
 }
 
-static void account(struct background *b, uint64_t now_ns)
+/* `activity` describes the time since the last step. */
+static void account(struct background *b, unsigned activity, uint64_t now_ns)
 {
     int64_t ns = (int64_t)min_u64(now_ns - b->stepped_ns, 10 * NS_PER_S);
     b->stepped_ns = now_ns;
     b->credit_ns += ns * (now_ns < b->urgent_until_ns ? URGENT_PERCENT : OPTIONAL_PERCENT) / 100;
-    bool has_drive = b->activity & (BACKGROUND_RUNS | BACKGROUND_HOLDS) && !is_draining(b);
-    if (has_drive && (b->activity & CLIENTS_WAIT))
+    bool has_drive = activity & (BACKGROUND_RUNS | BACKGROUND_HOLDS) && !is_draining(activity);
+    if (has_drive && (activity & CLIENTS_WAIT))
         b->credit_ns -= ns;
-    else if (has_all(b->activity, BACKGROUND_SENDS | CLIENTS_SEND))
+    else if (has_all(activity, BACKGROUND_SENDS | CLIENTS_SEND))
         b->credit_ns -= ns / 2; /* TCP gives the clients the other half. */
     int64_t most_ns = (int64_t)(CREDIT_TURNS * turn_ns(b));
     if (!b->is_holding && b->credit_ns > most_ns)
         b->credit_ns = most_ns;
     if (b->credit_ns < -DEBT_MAX_NS)
         b->credit_ns = -DEBT_MAX_NS;
-    if (b->activity & (CLIENTS_WAIT | CLIENTS_SEND))
+    if (activity & (CLIENTS_WAIT | CLIENTS_SEND))
         b->client_ns = now_ns;
     b->has_turn = b->credit_ns > (b->has_turn ? 0 : (int64_t)turn_ns(b));
 }
@@ -172,8 +174,10 @@ static void step(struct background *b)
 {
     uint64_t now_ns = max_u64(io_iteration_now(b->reactor), b->stepped_ns);
     bool held = background_holds_clients(b);
-    account(b, now_ns);
+    unsigned before = b->activity;
     look(b, now_ns);
+    /* A request that is new here may have waited in its socket while a piece kept the CPU busy. */
+    account(b, before | (b->activity & CLIENTS_WAIT), now_ns);
     if (!list_empty(&b->waiting) || b->is_holding) {
         for (struct background_piece *p; (p = next_piece(b, now_ns));)
             start(b, p, now_ns);

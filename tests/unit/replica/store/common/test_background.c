@@ -95,7 +95,7 @@ TEST(the_share_depends_on_the_clients_and_the_urgency)
     flags = BUSY;
     assert_in_range(measure_percent(w), 8, 11);
     w->piece.is_urgent = true;
-    assert_in_range(measure_percent(w), 29, 34);
+    assert_in_range(measure_percent(w), 26, 31);
 }
 
 TEST(a_full_link_uses_up_the_share)
@@ -121,5 +121,5 @@ TEST(a_hung_piece_stops_neither_clients_nor_other_pieces)
     sim_run_for(world, NS_PER_S);
     assert_true(!background_holds_clients(&background) && n_releases == 1);
     flags = BUSY;
-    assert_in_range(measure_percent(start_worker(1, true, PIECE_NS)), 29, 34);
+    assert_in_range(measure_percent(start_worker(1, true, PIECE_NS)), 26, 31);
 }
