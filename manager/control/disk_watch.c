@@ -9,6 +9,7 @@
 
 /* A shorter recovery does not restart heal-after. */
 #define RELAPSE_NS (60 * NS_PER_S)
+#define LIMIT_BRIEF_NS (10 * NS_PER_S)
 #define LIMIT_MIN_NS (60 * NS_PER_S)
 #define LIMIT_MAX_NS (3600 * NS_PER_S)
 
@@ -165,9 +166,10 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
         return;
     }
     /* A shard needs room for two of the largest writes of each open group. On a small disk, that
-     * explains the shortage without any quota, and it ends when the groups close. */
+     * explains the shortage without any quota, and it ends when the groups close. Healing must not
+     * wait long for that. */
     if (s->capacity_bytes - s->used_bytes < 2ull * s->groups * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
-        limit->period_ns = LIMIT_MIN_NS;
+        limit->period_ns = LIMIT_BRIEF_NS;
     else if (now_ns >= limit->until_ns)
         limit->period_ns = min_u64(max_u64(2 * limit->period_ns, LIMIT_MIN_NS), LIMIT_MAX_NS);
     limit->bytes = max_u64(s->used_bytes, 1);
