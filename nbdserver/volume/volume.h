@@ -63,8 +63,8 @@ struct volume_callbacks {
      */
     void (*on_state)(void *user, struct volume *v);
     /*
-     * Called when another front end has taken over (P7). All requests have failed with
-     * ESHUTDOWN. The volume then attaches again as a new session.
+     * Called when another front end has taken over (P7), or a write has changed in memory. All
+     * requests have failed with ESHUTDOWN. The volume then attaches again as a new session.
      */
     void (*on_fenced)(void *user, struct volume *v);
     /*

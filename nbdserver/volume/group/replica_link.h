@@ -21,7 +21,7 @@
 struct replica_link_handler {
     void (*up)(struct replica_link *l);
     void (*down)(struct replica_link *l); /* Sending has no effect from now on. */
-    /* The replica has refused a message, and `down` follows. It may be NULL. */
+    /* The replica has refused a message, and `down` follows. This callback may be NULL. */
     void (*refused)(struct replica_link *l);
     /* See struct wire_handler. */
     void (*msg)(struct replica_link *l, const struct msg *m, struct buf *payload);

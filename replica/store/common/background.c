@@ -4,8 +4,9 @@
 
 #include "base/util/mark.h"
 
-/* The part of the time in which clients may wait for background work. Without redundancy, a write
- * needs both sources, whose turns do not coincide. It then keeps about half of its rate. */
+/* The part of the time in which clients may wait for background work. During a rebuild, a write
+ * needs both remaining replicas, and they delay it at different times. With 30 % at each of them, a
+ * saturating client keeps about half of its rate. */
 #define URGENT_PERCENT 30
 #define OPTIONAL_PERCENT 10
 #define URGENT_NS NS_PER_S /* The larger share outlasts the gaps between urgent pieces. */

@@ -72,7 +72,7 @@ TEST(writes_ignore_one_full_replica_and_wait_for_growing_ones)
     rig_free(rig);
 }
 
-/* The replica answers no beat, so its lease ends, and then its link is reset. */
+/* The test imitates a replica that has lagged: its lease has ended, and its link is reset. */
 TEST(a_refusal_waits_for_a_voter_whose_link_was_reset)
 {
     struct rig *rig = rig_attached(156);
