@@ -245,6 +245,7 @@ static void init_contents(struct store *s, const struct superblock *sb)
                                 .user = s->cb.user};
     list_init(&s->blocks.ops);
     list_init(&s->blocks.paused);
+    list_init(&s->blocks.scattered);
 }
 
 static void init_background_work(struct store *s)

@@ -28,8 +28,10 @@ struct blocks {
     void (*on_bad_history)(void *user, uint64_t group, uint64_t view, uint64_t block,
                            uint32_t nblocks);
     void *user;
-    struct list ops, paused;  /* The owner initializes them with list_init(). */
-    uint64_t last_read_place; /* Where the newest read of the extents began. */
+    struct list ops, paused, scattered; /* The owner initializes them with list_init(). */
+    uint64_t last_read_place;           /* Where the newest read of the extents began. */
+    unsigned n_scattered_requests;      /* The requests of scattered reads that the drive has. */
+    unsigned extra_depth;               /* How many it may have beyond the minimum. */
 };
 
 /* Frees the operations that have not ended. Call it before map_free(). */

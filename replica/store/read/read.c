@@ -9,7 +9,9 @@
  *
  * The blocks of a read may be scattered, above all after a snapshot. They are read in the order of
  * their places, and one request passes over the small gaps between them. Nothing protects a gap, so
- * its bytes are never used, and the failure of such a request proves nothing about a block.
+ * its bytes are never used, and the failure of such a request proves nothing about a block. If the
+ * drive is busy, the requests of all scattered reads wait here, and start in the order of their
+ * places too.
  *
  * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
  * Data that fails its checksum there is read again from the disk, and that result decides. */
@@ -21,6 +23,13 @@
 
 /* A hard disk passes over this gap in a fraction of the time of a seek. */
 #define GAP_MAX_BLOCKS 32u
+/* The drive gets as many requests of scattered reads as it completes in this time, within these
+ * limits. Further requests wait, and are sorted. */
+#define SCATTERED_LATENCY_NS (10 * NS_PER_MS)
+#define SCATTERED_DEPTH_MIN 4u
+#define SCATTERED_DEPTH_MAX 256u
+/* After this wait, a read goes first, because a stream of nearer requests could starve it. */
+#define SCATTERED_WAIT_MAX_NS (500 * NS_PER_MS)
 
 /* Blocks that are adjacent in the read and on disk. */
 struct fragment {
@@ -36,6 +45,7 @@ struct fragment {
     /* The number of fragments, from this one on, that its first request reads. It is 0 if the
      * request of an earlier fragment reads this one. */
     uint32_t span;
+    uint64_t started_ns; /* Of its first request. */
 };
 
 struct reading {
@@ -43,6 +53,11 @@ struct reading {
     struct store_read *r;
     uint64_t read_phase;
     uint32_t n_fragments, pending;
+    uint32_t next, n_unstarted; /* The fragments that have had no request, from `next` on. */
+    uint64_t gap_blocks;        /* The blocks of the scratch buffer that are in use. */
+    bool is_scattered;          /* It needs several requests, and none uses the page cache. */
+    struct list link;           /* In blocks.scattered, while such requests wait. */
+    uint64_t began_ns;
     uint32_t n_data; /* The data blocks that have passed the filter. */
     /* The bad blocks that are not stale. The resync fetches stale blocks, so they are not
      * reported. */
@@ -214,14 +229,12 @@ static struct extent *extent_of(const struct fragment *f)
 
 /* A drive may need many seconds for each attempt at a bad sector. No repair follows if the sector
  * is in a gap, so later requests must not pass over it. */
-static void on_span(struct io_op *op)
+static void on_span(struct fragment *first)
 {
-    struct fragment *first = container_of(op, struct fragment, op);
     struct reading *rd = first->reading;
-    bool failed = op->result < 0;
+    bool failed = first->op.result < 0;
     MARK_IF(failed, "read: a request with gaps fails, so its fragments are read alone");
     extent_of(first)->has_read_error |= failed;
-    op->fn = on_read;
     for (struct fragment *f = first; f < first + first->span; f++) {
         if (failed)
             read_fragment(f);
@@ -259,26 +272,96 @@ static uint64_t plan_spans(struct reading *rd, uint64_t most)
     return total;
 }
 
-/* *gap_blocks counts the blocks of the scratch buffer that are in use. */
-static void read_span(struct fragment *first, uint64_t *gap_blocks)
+static void read_span(struct fragment *first)
 {
     struct reading *rd = first->reading;
     struct iovec *iov =
         (struct iovec *)(rd->fragment + rd->r->nblocks) + 2 * (first - rd->fragment);
     unsigned n = 0;
     for (const struct fragment *f = first; f < first + first->span; f++) {
-        uint64_t gap = f > first ? gap_before(f) : 0;
+        uint64_t gap = f > first ? f->place - (f[-1].place + f[-1].n) : 0;
         MARK_IF(gap > 0, "read: a request passes over a gap");
         if (gap > 0)
-            iov[n++] =
-                (struct iovec){rd->op.scratch->data + *gap_blocks * BLOCK_SIZE, gap * BLOCK_SIZE};
-        *gap_blocks += gap;
+            iov[n++] = (struct iovec){rd->op.scratch->data + rd->gap_blocks * BLOCK_SIZE,
+                                      gap * BLOCK_SIZE};
+        rd->gap_blocks += gap;
         iov[n++] = memory_of(rd->r, f->first, f->n);
     }
     const struct extents *x = rd->op.blocks->extents;
-    first->op.fn = on_span;
     dev_read_across(extents_dev(x, first->place), iov, n, extents_offset(x, first->place),
                     rd->op.scratch, &first->op);
+}
+
+static void start_scattered(struct blocks *b);
+
+static void end_scattered_request(struct blocks *b, const struct fragment *f)
+{
+    bool is_fast = io_iteration_now(b->env->reactor) < f->started_ns + SCATTERED_LATENCY_NS;
+    if (is_fast && SCATTERED_DEPTH_MIN + b->extra_depth < SCATTERED_DEPTH_MAX)
+        b->extra_depth++;
+    else if (!is_fast && b->extra_depth > 0)
+        b->extra_depth--;
+    b->n_scattered_requests--;
+    start_scattered(b);
+}
+
+static void on_first_request(struct io_op *op)
+{
+    struct fragment *f = container_of(op, struct fragment, op);
+    op->fn = on_read;
+    if (f->reading->is_scattered)
+        end_scattered_request(f->reading->op.blocks, f);
+    if (f->span == 1)
+        on_read(op);
+    else
+        on_span(f);
+}
+
+static void start_next_request(struct reading *rd)
+{
+    struct fragment *f = &rd->fragment[rd->next];
+    rd->next = (rd->next + f->span) % rd->n_fragments;
+    rd->n_unstarted -= f->span;
+    rd->op.blocks->last_read_place = f->place;
+    f->started_ns = io_iteration_now(rd->op.blocks->env->reactor);
+    f->op.fn = on_first_request;
+    if (f->span == 1)
+        read_fragment(f);
+    else
+        read_span(f);
+}
+
+/* A place before the last request is the farthest, because the difference wraps around. */
+static uint64_t distance_to_next(const struct reading *rd)
+{
+    return rd->fragment[rd->next].place - rd->op.blocks->last_read_place;
+}
+
+/* This is the circular elevator algorithm (C-SCAN), with a deadline. */
+static struct reading *choose_scattered(const struct blocks *b)
+{
+    struct reading *best = container_of(b->scattered.next, struct reading, link);
+    if (io_iteration_now(b->env->reactor) >= best->began_ns + SCATTERED_WAIT_MAX_NS)
+        return best;
+    list_for_each(l, &b->scattered) {
+        struct reading *rd = container_of(l, struct reading, link);
+        if (distance_to_next(rd) < distance_to_next(best))
+            best = rd;
+    }
+    return best;
+}
+
+static void start_scattered(struct blocks *b)
+{
+    while (b->n_scattered_requests < SCATTERED_DEPTH_MIN + b->extra_depth &&
+           !list_empty(&b->scattered)) {
+        struct reading *rd = choose_scattered(b);
+        b->n_scattered_requests++;
+        start_next_request(rd);
+        if (rd->n_unstarted == 0)
+            list_remove(&rd->link);
+    }
+    MARK_IF(!list_empty(&b->scattered), "read: a request of a scattered read waits");
 }
 
 static int compare_places(const void *a, const void *b)
@@ -307,18 +390,18 @@ static void read_fragments(struct reading *rd)
     uint64_t gap_blocks = plan_spans(rd, has_memory ? rd->r->nblocks : 0);
     if (gap_blocks > 0 && !(rd->op.scratch = buf_alloc(arena, gap_blocks * BLOCK_SIZE)))
         plan_spans(rd, 0);
-    gap_blocks = 0;
-    rd->pending = rd->n_fragments;
-    for (uint32_t i = 0, from = first_to_read(rd); i < rd->n_fragments; i++) {
-        struct fragment *f = &rd->fragment[(from + i) % rd->n_fragments];
-        if (f->span == 0)
-            continue;
-        rd->op.blocks->last_read_place = f->place;
-        if (f->span == 1)
-            read_fragment(f);
-        else
-            read_span(f, &gap_blocks);
+    rd->gap_blocks = 0;
+    rd->pending = rd->n_unstarted = rd->n_fragments;
+    rd->next = first_to_read(rd);
+    rd->is_scattered = !rd->fragment[0].cached && rd->fragment[0].span < rd->n_fragments;
+    if (rd->is_scattered) {
+        rd->began_ns = io_iteration_now(rd->op.blocks->env->reactor);
+        list_push_back(&rd->op.blocks->scattered, &rd->link);
+        start_scattered(rd->op.blocks);
+        return;
     }
+    while (rd->n_unstarted > 0)
+        start_next_request(rd);
 }
 
 static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)

@@ -99,6 +99,55 @@ TEST(the_gaps_are_no_larger_than_the_read)
     t_end(t);
 }
 
+/* Reads three chunks at once, each of which has one slab in each of 16 areas. Returns the time that
+ * this takes if the drive needs read_ns for any request. */
+static uint64_t read_three_chunks(uint64_t read_ns)
+{
+    begin();
+    for (unsigned block = 0; block < CHUNK_BLOCKS; block += SLAB_BLOCKS) {
+        for (unsigned chunk = 0; chunk < 3; chunk++)
+            t_apply(t, 0, ENTRY_WRITE, chunk * CHUNK_BLOCKS + block, SLAB_BLOCKS);
+        t_apply(t, 0, ENTRY_WRITE, 3 * CHUNK_BLOCKS, SLAB_BLOCKS);
+    }
+    t_save(t);
+    sim_disk_timing(t_extent(t, 0))->read_ns = t_exactly(read_ns);
+    n_requests = 0;
+    uint64_t began_ns = io_now(t->store->env.reactor);
+    for (unsigned chunk = 0; chunk < 3; chunk++)
+        t_read(t, 0, chunk * CHUNK_BLOCKS, CHUNK_BLOCKS);
+    t_read_settle(t);
+    assert_int_equal(n_requests, 3 * 16);
+    return io_now(t->store->env.reactor) - began_ns;
+}
+
+static unsigned count_seeks(void)
+{
+    unsigned n = 0;
+    for (unsigned i = 1; i < n_requests; i++)
+        n += request[i].off != request[i - 1].off + request[i - 1].len;
+    return n;
+}
+
+TEST(scattered_reads_on_a_slow_drive_share_their_seeks)
+{
+    read_three_chunks(20 * NS_PER_MS);
+    assert_in_range(count_seeks(), 15, 20);
+    t_end(t);
+}
+
+TEST(a_scattered_read_that_has_waited_long_goes_first)
+{
+    read_three_chunks(NS_PER_S);
+    assert_in_range(count_seeks(), 45, 47);
+    t_end(t);
+}
+
+TEST(a_fast_drive_gets_many_requests_of_scattered_reads)
+{
+    assert_in_range(read_three_chunks(NS_PER_MS), NS_PER_MS, 5 * NS_PER_MS);
+    t_end(t);
+}
+
 TEST(no_gap_enters_the_page_cache)
 {
     begin_scattered();
