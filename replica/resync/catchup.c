@@ -5,7 +5,7 @@
  * the source, so the acceptor can commit each piece without a proposer (protocol.md A7).
  *
  * A running catch-up waits for one of three things: a peer, room in the store, or the throttle. The
- * throttle of resyncs applies to a new learner, because it may copy a whole volume from the logs.
+ * throttle of resyncs applies to a new learner, because it may copy a small volume from the logs.
  */
 #include "replica/resync/catchup.h"
 
@@ -19,6 +19,8 @@
 #define CATCHUP_LINE_NS (500 * NS_PER_MS)
 /* Resyncs stay slow for this long, so that the next peer that is asked is also free to reply. */
 #define CATCHUP_WAY_NS (6 * NS_PER_S)
+/* A new learner replays no longer log. */
+#define CATCHUP_LEARNER_ENTRIES 256u
 
 struct catchups {
     struct list blocked; /* The catch-ups that wait for room in the store. */
@@ -331,26 +333,39 @@ static bool take_too_old(struct replica_group *g, struct peer *p,
     return true;
 }
 
+/*
+ * A log refers to large writes, so it can reach back over many GiB. A resync copies those sooner,
+ * because it reads from all sources in address order, and it leaves the clients their share.
+ */
+static bool prefers_resync(const struct replica_group *g, const struct wire_catchup_end *end)
+{
+    bool is_long = end->status == CATCHUP_OK && end->commit.slot > CATCHUP_LEARNER_ENTRIES;
+    bool prefers = is_long && behind_is_new_learner(g) && g->acceptor.commit == 0;
+    MARK_IF(prefers, "catchup: a new learner prefers a resync to a long log");
+    return prefers;
+}
+
 static void on_end(struct catchup *c, const struct msg *m)
 {
     const struct wire_catchup_end *end = &m->u.catchup_end;
     struct replica_group *g = c->group;
     struct peer *p = c->inquiry.request.peer;
+    uint32_t status = prefers_resync(g, end) ? CATCHUP_TOO_OLD : end->status;
     contact_note_stable(g, p, end->stable);
-    if (end->status == CATCHUP_OK && c->n_entries > 0) {
+    if (status == CATCHUP_OK && c->n_entries > 0) {
         take_piece(c, m);
         return;
     }
-    if (end->status == CATCHUP_TOO_OLD && take_too_old(g, p, end)) {
+    if (status == CATCHUP_TOO_OLD && take_too_old(g, p, end)) {
         ask(&c->inquiry);
         return;
     }
     struct contact *peer = contact_of(g, p);
     peer->asked = true;
-    if (end->status != CATCHUP_TOO_OLD && end->commit.slot <= g->acceptor.commit &&
+    if (status != CATCHUP_TOO_OLD && end->commit.slot <= g->acceptor.commit &&
         contact_votes(g, peer))
         peer->behind = true;
-    if (end->status == CATCHUP_OK)
+    if (status == CATCHUP_OK)
         behind_step(g, &(struct behind_event){.type = BEHIND_LOG_ENDED, .at = end->commit});
     else
         catchup_skip_peer(c);

@@ -238,7 +238,7 @@ TEST(a_learner_never_returns_to_an_older_membership)
     }
 }
 
-#define LOG_SLOTS 400u
+#define LOG_SLOTS 256u /* A new learner replays no longer log. */
 #define SLOT_BLOCKS 16u
 
 static void serve_one_entry(struct rr_probe *p, const struct msg *m)
@@ -279,6 +279,34 @@ TEST(the_catchup_of_a_learner_obeys_the_current_ceiling)
     rr_applied(rr, LOG_SLOTS);
     rr_run(rr, NS_PER_S);
     assert_false(rr_group(rr)->acceptor.needs_resync);
+    rr_free(rr);
+}
+
+static unsigned n_listings;
+
+static void serve_long_log(struct rr_probe *p, const struct msg *m)
+{
+    n_listings += m->type == MSG_REGIONS;
+    if (m->type != MSG_CATCHUP)
+        return;
+    struct entry *e = rr_entry(p->rr, m->u.catchup.from.slot + 1, 3, 0, SLOT_BLOCKS, 1);
+    rr_say(p, (struct msg){
+                  .type = MSG_CATCHUP_ENTRY, .cookie = m->cookie, .u.catchup_entry.entry = e});
+    rr_say(p, (struct msg){.type = MSG_CATCHUP_END,
+                           .cookie = m->cookie,
+                           .u.catchup_end = {.through = {e->slot, e->e},
+                                             .commit = {LOG_SLOTS + 1, rr_ballot(3)}}});
+    entry_unref(e);
+}
+
+TEST(a_new_learner_prefers_a_resync_to_a_long_log)
+{
+    struct membership m;
+    struct rr *rr = begin_learner(8, &m);
+    rr_source(rr, 1, serve_long_log);
+    rr_run(rr, 10 * NS_PER_S);
+    assert_int_equal(rr_group(rr)->acceptor.commit, 0);
+    assert_true(n_listings > 0);
     rr_free(rr);
 }
 
