@@ -10,7 +10,7 @@
 #define QBD_TOOLS_DEVICE_ATTACHMENT_H
 
 #include "tools/device/frontend.h"
-#include "tools/device/netlink.h"
+#include "tools/device/driver/netlink.h"
 
 #define ATTACHMENT_NO_DEVICE UINT32_MAX
 

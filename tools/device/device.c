@@ -20,7 +20,7 @@
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"
-#include "tools/device/resize.h"
+#include "tools/device/driver/resize.h"
 
 #include <errno.h>
 #include <fcntl.h>

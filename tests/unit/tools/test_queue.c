@@ -2,7 +2,7 @@
 /* The queue that qbd attach gives the device of a volume with a limit. */
 
 #include "tests/lib/test.h"
-#include "tools/device/queue.h"
+#include "tools/device/driver/queue.h"
 
 TEST(a_high_limit_keeps_the_whole_queue)
 {

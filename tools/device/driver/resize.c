@@ -7,7 +7,7 @@
  * Each call that waits for requests runs in a child without the worker's descriptors. The worker
  * can thus always exit, and the kernel then sees the end of its connection.
  */
-#include "tools/device/resize.h"
+#include "tools/device/driver/resize.h"
 
 #include <fcntl.h>
 #include <poll.h>
@@ -19,7 +19,7 @@
 #include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/util/thread.h"
-#include "tools/device/relay.h"
+#include "tools/device/driver/relay.h"
 
 #define POLL_MS 2u
 #define OFFER_MS 1000u /* The time that the kernel gets to notice the end of its connection. */

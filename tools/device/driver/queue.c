@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See queue.h. */
-#include "tools/device/queue.h"
+#include "tools/device/driver/queue.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -1,9 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Controls the kernel's nbd devices: see tools/device/netlink.h. libmnl parses and builds the
- * messages.
- */
-#include "tools/device/netlink.h"
+/* See netlink.h. libmnl parses and builds the messages. */
+#include "tools/device/driver/netlink.h"
 
 #include <errno.h>
 #include <libmnl/libmnl.h>

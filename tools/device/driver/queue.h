@@ -5,8 +5,8 @@
  * should pass a full queue sooner. Requests that find the queue full wait in the kernel without a
  * timer.
  */
-#ifndef QBD_TOOLS_DEVICE_QUEUE_H
-#define QBD_TOOLS_DEVICE_QUEUE_H
+#ifndef QBD_TOOLS_DEVICE_DRIVER_QUEUE_H
+#define QBD_TOOLS_DEVICE_DRIVER_QUEUE_H
 
 #include <sys/types.h>
 

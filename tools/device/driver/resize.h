@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Resizes a device that is in use (docs/internals/attach.md#resizing). */
-#ifndef QBD_TOOLS_DEVICE_RESIZE_H
-#define QBD_TOOLS_DEVICE_RESIZE_H
+#ifndef QBD_TOOLS_DEVICE_DRIVER_RESIZE_H
+#define QBD_TOOLS_DEVICE_DRIVER_RESIZE_H
 
 #include <signal.h>
 
-#include "tools/device/netlink.h"
-#include "tools/device/queue.h"
+#include "tools/device/driver/netlink.h"
+#include "tools/device/driver/queue.h"
 
 /*
  * Gives the device the size in `setup`, unless a connection fails, its requests stall or *stop is

@@ -6,8 +6,8 @@
  * It repeats no request. If one connection ends, it ends the other one, and the kernel repeats its
  * requests on the next connection.
  */
-#ifndef QBD_TOOLS_DEVICE_RELAY_H
-#define QBD_TOOLS_DEVICE_RELAY_H
+#ifndef QBD_TOOLS_DEVICE_DRIVER_RELAY_H
+#define QBD_TOOLS_DEVICE_DRIVER_RELAY_H
 
 #include "base/util/types.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See relay.h. Each direction has a thread, so that a full socket never blocks the other one. */
-#include "tools/device/relay.h"
+#include "tools/device/driver/relay.h"
 
 #include <endian.h>
 #include <errno.h>

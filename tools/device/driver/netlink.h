@@ -7,8 +7,8 @@
  *
  * Functions that return int return 0 or -errno. Those that take `why` also store the reason there.
  */
-#ifndef QBD_TOOLS_DEVICE_NETLINK_H
-#define QBD_TOOLS_DEVICE_NETLINK_H
+#ifndef QBD_TOOLS_DEVICE_DRIVER_NETLINK_H
+#define QBD_TOOLS_DEVICE_DRIVER_NETLINK_H
 
 #include "tools/lib/common/command.h"
 
