@@ -36,6 +36,7 @@
 #include "base/util/text.h"
 #include "base/util/thread.h"
 #include "base/util/why.h"
+#include "nbdserver/lender.h"
 #include "nbdserver/processes.h"
 #include "nbdserver/service/sockets.h"
 
@@ -62,7 +63,7 @@ struct open_socket {
 
 struct request {
     struct record record;
-    bool is_readable, lacks_socket_file, drops_clients;
+    bool is_readable, lacks_socket_file, drops_clients, borrows;
     /* The results. `why` is set if the socket is not as the record describes it. */
     bool is_open;
     struct socket_status status;
@@ -72,6 +73,7 @@ struct request {
 struct attachments {
     struct service *service;
     struct processes *processes;
+    struct lender *lender;
     const char *socket_dir;
     char record_dir[PATH_MAX], short_dir[PATH_MAX];
     int control, wakeup, resize_lock;
@@ -192,6 +194,7 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
         return NULL;
     }
     attachment_socket_guard(socket, processes_users(a->processes), !r->is_shared);
+    attachment_socket_observe_device(socket, lender_observer(a->lender));
     if (r->is_guest)
         attachment_socket_wait_for_space(socket);
     struct open_socket *k = must_calloc(1, sizeof *k);
@@ -305,11 +308,12 @@ static void pass_to_loop(struct attachments *a, struct request *rq)
 static bool parse_request(const struct attachments *a, char *text, struct request *rq)
 {
     bool drops = strncmp(text, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
+    bool borrows = strstr(text, NODE_CONTROL_LEND) != NULL;
     const char *file = strsep(&text, NODE_CONTROL_PEEK);
     if (!is_record(file))
         return false;
     if (text) { /* Without a readable record, the socket stays as it is. */
-        *rq = (struct request){0};
+        *rq = (struct request){.borrows = borrows};
         TEXT_SET(rq->record.file, file);
     } else {
         read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, rq);
@@ -327,9 +331,14 @@ static void answer(struct attachments *a, int fd)
     if (recv(fd, file, sizeof file - 1, 0) <= 0 || !parse_request(a, file, &rq))
         return;
     pass_to_loop(a, &rq);
+    if (rq.borrows) {
+        lender_lend(a->lender, rq.status.binding, fd);
+        return;
+    }
     json_t *reply =
-        json_pack("{sb sb sb si si si so}", "open", rq.is_open, "waits", rq.status.waits, "refused",
-                  rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
+        json_pack("{sb sb sb sb si si si so}", "open", rq.is_open, "unlent",
+                  lender_has_unlent(a->lender, rq.status.binding), "waits", rq.status.waits,
+                  "refused", rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
                   (int)rq.status.n_clients, "absent_pid", (int)rq.status.absent_pid, "error",
                   json_lossy_string(rq.why.text));
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
@@ -512,6 +521,7 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
         free(a);
         return err;
     }
+    a->lender = lender_new();
     open_recorded(a);
     err = thread_start(serve_control, a);
     if (err) {

@@ -42,6 +42,8 @@ struct node_config {
 /* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer it.
  */
 #define NODE_CONTROL_PEEK "?"
+/* With this suffix, the reply is a descriptor of the device's connection (nbdserver/lender.h). */
+#define NODE_CONTROL_LEND NODE_CONTROL_PEEK "lend"
 /* With this prefix, a request to the control socket also disconnects the clients of the record. */
 #define NODE_CONTROL_DROP "drop "
 

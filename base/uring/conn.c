@@ -6,6 +6,7 @@
  * transfer the bytes. */
 #include "base/uring/conn_internal.h"
 
+#include <fcntl.h>
 #include <netinet/tcp.h>
 #include <unistd.h>
 
@@ -52,7 +53,7 @@ void uconn_die(struct uconn *c, int err)
     list_remove(&c->ready); /* on_closed must not run in this iteration */
     if (c->ops) {
         /* Wake the operations that wait in the kernel, then cancel them. */
-        if (c->fd >= 0)
+        if (c->fd >= 0 && !c->is_shared)
             shutdown(c->fd, SHUT_RDWR);
         if (connecting)
             uconn_cancel(c, &c->connect);
@@ -179,6 +180,14 @@ struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_addr
 int uring_conn_fd(const struct conn *conn)
 {
     return container_of(conn, struct uconn, conn)->fd;
+}
+
+int uring_conn_share(struct conn *conn)
+{
+    struct uconn *c = uconn_of(conn);
+    int fd = fcntl(c->fd, F_DUPFD_CLOEXEC, 0);
+    c->is_shared = fd >= 0;
+    return fd < 0 ? -errno : fd;
 }
 
 void uring_conn_start(struct conn *conn)

@@ -108,6 +108,7 @@ struct uconn {
     int connect_err; /* the most telling failure among the addresses tried so far */
     unsigned ops;    /* the number of operations in flight */
     bool is_unix, finishing, lingering, presenting;
+    bool is_shared; /* See uring_conn_share(). */
 
     struct conn_input in;
     struct conn_output out;

@@ -200,7 +200,7 @@ static void linger(struct uconn *c)
 {
     c->lingering = true;
     c->err = uconn_end_reason(c);
-    if (c->in.eof) {
+    if (c->in.eof || c->is_shared) {
         uconn_die(c, c->err);
         return;
     }

@@ -45,6 +45,9 @@ MUST_USE int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void 
 MUST_USE int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg);
 /* Returns the socket of an open connection, for getsockopt(). The connection keeps owning it. */
 int uring_conn_fd(const struct conn *conn);
+/* Returns a duplicate of that socket, or -errno. The connection then never shuts the socket down,
+ * so the peer sees no end until the caller does that, or closes the duplicate. */
+MUST_USE int uring_conn_share(struct conn *conn);
 /* Returns a listening socket for a library that does its own I/O, or an error of io_listen(). */
 MUST_USE int uring_listen_socket(const char *address);
 

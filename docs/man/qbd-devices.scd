@@ -4,6 +4,9 @@ The device service reconnects the devices of *qbd attach* after this host's fron
 It passes on a volume's new size, and makes the device of a fenced host return I/O errors. A restart
 of the service does not affect the devices.
 
+Each device also has a process named *qbd-closer*, which keeps a write from failing when the front
+end stops or dies. It outlives the service, and ends with the device's connection.
+
 With systemd, it is the unit *qbd-devices*. Otherwise *qbd attach* starts it in the background.
 
 The unit *qbd-shutdown* runs the command with *--shutdown* before the front end stops. The command

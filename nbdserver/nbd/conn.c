@@ -309,8 +309,11 @@ static void detach(struct nbd_conn *c)
     if (!c->export)
         return;
     nbd_volume_of(c->export)->n_connections--;
-    if (c->client.binding)
-        atomic_fetch_sub(&c->client.binding->n_clients, 1);
+    struct nbd_binding *b = c->client.binding;
+    if (b && b->observer)
+        b->observer->on_end(b->observer, c->conn);
+    if (b)
+        atomic_fetch_sub(&b->n_clients, 1);
     if (c->export->client_gone)
         c->export->client_gone(c->export, &c->client);
 }

@@ -16,6 +16,15 @@
 #include "nbdserver/nbd/directory.h"
 #include "nbdserver/nbd/users.h"
 
+struct nbd_binding;
+
+/* Learns when a connection enters the transmission phase, and when the server has stopped taking
+ * its requests. The calls come from the connection's thread. */
+struct nbd_observer {
+    void (*on_begin)(struct nbd_observer *o, const struct nbd_binding *b, struct conn *c);
+    void (*on_end)(struct nbd_observer *o, const struct conn *c);
+};
+
 /*
  * Restricts the clients of an attachment's socket to one export, and gives them an identity without
  * TLS (C1 in docs/internals/failover.md). The threads of a front end share it.
@@ -23,7 +32,8 @@
 struct nbd_binding {
     struct export_name name;
     struct client_identity who;
-    struct socket_users *users; /* NULL if the socket does not tell processes apart. */
+    struct socket_users *users;    /* NULL if the socket does not tell processes apart. */
+    struct nbd_observer *observer; /* Or NULL. */
     struct socket_key key;
     bool has_one_writer;
     bool waits_for_space;  /* Its writes wait instead of failing with ENOSPC. */

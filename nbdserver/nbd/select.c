@@ -57,8 +57,11 @@ static void enter_transmission(struct nbd_conn *c)
     c->party->payload_bytes += c->unsent_charge;
     c->contexts = selected_contexts(c, c->export);
     nbd_volume_of(c->export)->n_connections++;
-    if (c->client.binding)
-        atomic_fetch_add(&c->client.binding->n_clients, 1);
+    struct nbd_binding *b = c->client.binding;
+    if (b && b->observer)
+        b->observer->on_begin(b->observer, b, c->conn);
+    if (b)
+        atomic_fetch_add(&b->n_clients, 1);
     c->state = NBD_REQUEST;
     nbd_client_log(&c->client, LOG_INFO, " uses %s (%s%s)", c->export->name,
                    c->agreed.extended_headers     ? "extended headers"

@@ -59,6 +59,11 @@ void attachment_socket_guard(struct attachment_socket *k, struct socket_users *u
                                  .snapshot = b->name.snapshot_id};
 }
 
+void attachment_socket_observe_device(struct attachment_socket *k, struct nbd_observer *o)
+{
+    k->binding->observer = k->binding->name.device ? o : NULL;
+}
+
 void attachment_socket_wait_for_space(struct attachment_socket *k)
 {
     k->binding->waits_for_space = true;
@@ -75,6 +80,7 @@ struct socket_status attachment_socket_status(const struct attachment_socket *k)
     const struct nbd_binding *b = k->binding;
     uint64_t stalled_ns = b->stalled_ns, now = io_now(k->service->reactor);
     return (struct socket_status){
+        .binding = b,
         .n_clients = b->n_clients,
         .absent_pid = b->users ? socket_users_find_absent(b->users, &b->key) : 0,
         .waits = stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,

@@ -25,6 +25,9 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
  */
 void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
                              bool is_exclusive);
+/* Reports the connections of a new socket to `o`, if it is the socket of a device. `o` must outlive
+ * the service. */
+void attachment_socket_observe_device(struct attachment_socket *k, struct nbd_observer *o);
 /* Makes the writes of a new socket wait for space, instead of failing with ENOSPC. */
 void attachment_socket_wait_for_space(struct attachment_socket *k);
 /* Fences the socket's processes, even if the next attachment has the same token. */
@@ -35,10 +38,11 @@ MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *a
 void attachment_socket_close(struct attachment_socket *k);
 
 struct socket_status {
-    uint32_t n_clients; /* The clients in the transmission phase. */
-    int64_t absent_pid; /* See socket_users_find_absent(). */
-    bool waits;         /* A request or a handshake has been waiting for seconds. */
-    bool was_refused;   /* The cluster has refused the most recent client. */
+    const struct nbd_binding *binding; /* It identifies the socket to its observer. */
+    uint32_t n_clients;                /* The clients in the transmission phase. */
+    int64_t absent_pid;                /* See socket_users_find_absent(). */
+    bool waits;                        /* A request or a handshake has been waiting for seconds. */
+    bool was_refused;                  /* The cluster has refused the most recent client. */
     enum nbd_refusal refusal;
 };
 struct socket_status attachment_socket_status(const struct attachment_socket *k);

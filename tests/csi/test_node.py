@@ -439,7 +439,7 @@ def outage(rig, ext4, xfs):
     require(not unstaging.done(), "a file system was unmounted without its device")
     rig.sh("qbd cluster start")  # The host's service takes over from that of the container.
     unstaging.result()
-    rig.expect("! ps | grep 'devices.*--stage[d]'")
+    rig.expect("! ps | grep -v qbd-closer | grep 'devices.*--stage[d]'")
     require_progress()
     rig.sh("touch /tmp/stop")
     rig.expect("test -e /tmp/ended")

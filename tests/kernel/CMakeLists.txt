@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # A real kernel's nbd driver, in a virtual machine.
+set(limit_s 1500)
 # kernel_test(NAME SCRIPT [ARGUMENT ...])
 function(kernel_test name script)
-  python_test(kernel/${name} 1500 ${script} ${ARGN})
+  python_test(kernel/${name} ${limit_s} ${script} ${ARGN})
   # One virtual machine at a time: they share the cache of the downloaded kernel.
   set_tests_properties(kernel/${name} PROPERTIES LABELS kernel RESOURCE_LOCK vm
     ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")
@@ -11,6 +12,8 @@ endfunction()
 find_package(Threads REQUIRED)
 add_executable(rewrite rewrite.c)
 target_link_libraries(rewrite PRIVATE Threads::Threads)
+add_executable(ring_rewrite ring_rewrite.c)
+target_link_libraries(ring_rewrite PRIVATE PkgConfig::URING)
 
 kernel_test(ext4 test_kernel.py)
 kernel_test(ext4_tls test_kernel.py --tls)
@@ -26,3 +29,11 @@ foreach(name attach client_host device_users exclusive)
   kernel_test(${name}_6.12 test_${name}.py)
   set_property(TEST kernel/${name}_6.12 APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
 endforeach()
+
+# These tests run with the newest kernel of Debian 13's backports.
+kernel_test(attach_newest test_attach.py)
+set(limit_s 3600)
+kernel_test(interrupted_writes test_interrupted_writes.py)
+kernel_test(interrupted_writes_512M test_interrupted_writes.py --short-of-memory)
+set_property(TEST kernel/attach_newest kernel/interrupted_writes kernel/interrupted_writes_512M
+  APPEND PROPERTY ENVIRONMENT QBD_KERNEL=newest)

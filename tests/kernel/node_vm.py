@@ -27,8 +27,12 @@ DRIVER_PROGRAMS = [
     os.path.join(BIN, "qbd-csi"),
     *"mkfs.ext4 e2fsck mkfs.xfs".split(),
 ]
-# A shell command that prints the process IDs of the device service.
-SERVICE = "for p in $(pidof qbd); do grep -q devices /proc/$p/cmdline && echo $p; done 2>/dev/null"
+# Shell commands that print the process IDs of the device service, and of its closers.
+SERVICE, CLOSERS = (
+    f"for p in $(pidof qbd); do grep -qx {name} /proc/$p/comm && "
+    "grep -q devices /proc/$p/cmdline && echo $p; done 2>/dev/null"
+    for name in ("qbd", "qbd-closer")
+)
 # The processes restart each other, so they must all be killed at once.
 KILL_SERVICE = f'while pids=$({SERVICE}); [ -n "$pids" ]; do kill -9 $pids; usleep 100000; done'
 FORWARDS = 4  # the number of sockets that forward() can serve

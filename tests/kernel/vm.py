@@ -26,6 +26,10 @@ KERNEL_PARAMETERS = (
     "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on "
     "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
+BACKPORTS = (
+    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
+    "http://deb.debian.org/debian trixie-backports main\n"
+)
 COMPRESSORS = {b"\x02\x21\x4c\x18": "lz4", b"\x28\xb5\x2f\xfd": "zstd"}
 
 
@@ -57,7 +61,8 @@ class Kernel:
     """vmlinux and modules, from the cache or from the distribution's package.
 
     QBD_KERNEL selects a series such as 6.12. The default is the distribution's own: Linux 6.1 in
-    Debian 12, and Linux 6.12 in Debian 13.
+    Debian 12, and Linux 6.12 in Debian 13. QBD_KERNEL=newest selects the newest kernel of Debian
+    13's backports.
     """
 
     def __init__(self):
@@ -65,7 +70,9 @@ class Kernel:
         caches = os.environ.get("QBD_KERNEL_CACHE", f"{BIN}/../tests/kernel/kernel")
         cache = self.cache = os.path.abspath(f"{caches}/{self.series or 'default'}")
         os.makedirs(cache, exist_ok=True)
-        found = glob.glob(os.path.join(cache, "vmlinux-*"))
+        self.apt_options = self.use_backports() if self.series == "newest" else []
+        wanted = self.find_package().removeprefix("linux-image-") if self.apt_options else "*"
+        found = glob.glob(os.path.join(cache, f"vmlinux-{wanted}"))
         self.vmlinux = found[0] if found else self.fetch()
         self.version = os.path.basename(self.vmlinux).removeprefix("vmlinux-")
         say(f"the guest runs Linux {self.version}")
@@ -75,36 +82,65 @@ class Kernel:
         ):
             self.modules[os.path.basename(path)[:-3].replace("-", "_")] = path
 
-    def fetch(self):
-        # A series has a package of its own only where it is not the default.
-        names = [f"linux-image-{self.series}-cloud-amd64", "linux-image-cloud-amd64"]
-        depends = attempt(
-            ["apt-cache", "depends", *(f"^{name}$" for name in names)],
-            "apt does not know linux-image-cloud-amd64 (apt-get update)",
+    def use_backports(self):
+        """Returns options that make apt use only the backports, with its state in the cache."""
+        os.makedirs(f"{self.cache}/lists/partial", exist_ok=True)
+        with open(f"{self.cache}/sources.list", "w") as f:
+            f.write(BACKPORTS)
+        settings = [
+            f"Dir::Etc::SourceList={self.cache}/sources.list",
+            "Dir::Etc::SourceParts=/dev/null",
+            f"Dir::State::Lists={self.cache}/lists",
+            "Dir::State::status=/dev/null",
+            f"Dir::Cache={self.cache}",
+            "Acquire::Languages=none",
+        ]
+        options = [f"-o{setting}" for setting in settings]
+        attempt(["apt-get", *options, "-q", "update"], "the backports cannot be listed")
+        return options
+
+    def depends(self, *names):
+        return attempt(
+            ["apt-cache", *self.apt_options, "depends", *(f"^{re.escape(n)}$" for n in names)],
+            f"apt does not know {names[-1]} (apt-get update)",
         )
-        package = re.search(rf"Depends: (linux-image-{re.escape(self.series)}\b\S+)", depends)
+
+    def find_package(self):
+        # A series has a package of its own only where it is not the default.
+        series = "" if self.apt_options else self.series
+        depends = self.depends(f"linux-image-{series}-cloud-amd64", "linux-image-cloud-amd64")
+        package = re.search(rf"Depends: (linux-image-{re.escape(series)}\b\S+)", depends)
         require(package, f"apt knows no Linux {self.series}: {depends}")
-        say(f"downloading {package[1]}")
+        return package[1]
+
+    def fetch(self):
+        image = self.find_package()
+        say(f"downloading {image}")
         root = os.path.join(self.cache, "root")
         shutil.rmtree(root, ignore_errors=True)
+        for old in glob.glob(f"{self.cache}/vmlinux-*"):
+            os.unlink(old)
+        # Newer kernels have their binary and their modules in further packages.
+        parts = re.findall(r"Depends: (linux-(?:binary|modules)-\S+)", self.depends(image))
         attempt(
-            ["apt-get", "-q", "download", package[1]],
-            f"{package[1]} cannot be downloaded",
+            ["apt-get", *self.apt_options, "-q", "download", image, *parts],
+            f"{image} cannot be downloaded",
             cwd=self.cache,
         )
-        deb = glob.glob(os.path.join(self.cache, package[1] + "_*.deb"))[0]
-        subprocess.run(["dpkg-deb", "-x", deb, root], check=True)
-        os.unlink(deb)
+        for deb in glob.glob(f"{self.cache}/*.deb"):
+            subprocess.run(["dpkg-deb", "-x", deb, root], check=True)
+            os.unlink(deb)
         if not os.path.exists(f"{root}/lib"):
             os.symlink("usr/lib", f"{root}/lib")
         for path in glob.glob(f"{root}/lib/modules/**/*.ko.xz", recursive=True):
             with lzma.open(path) as packed, open(path.removesuffix(".xz"), "wb") as module:
                 shutil.copyfileobj(packed, module)
             os.unlink(path)
-        vmlinuz = glob.glob(os.path.join(root, "boot/vmlinuz-*"))[0]
-        return self.uncompress(vmlinuz)
+        (version,) = os.listdir(f"{root}/lib/modules")
+        places = f"{root}/boot/vmlinuz-{version}", f"{root}/lib/modules/{version}/vmlinuz"
+        return self.uncompress(next(filter(os.path.exists, places)), version)
 
-    def uncompress(self, vmlinuz):
+    def uncompress(self, vmlinuz, version):
         """Uncompresses the kernel, because emulating its decompressor takes longer than booting."""
         with open(vmlinuz, "rb") as f:
             image = f.read()
@@ -112,9 +148,7 @@ class Kernel:
         offset, length = struct.unpack_from("<II", image, 0x248)
         payload = image[(image[0x1F1] + 1) * 512 + offset :][: length - 4]
         require(payload[:4] in COMPRESSORS, f"{vmlinuz} has an unknown compression")
-        to = os.path.join(
-            self.cache, "vmlinux-" + os.path.basename(vmlinuz).removeprefix("vmlinuz-")
-        )
+        to = f"{self.cache}/vmlinux-{version}"
         r = subprocess.run(
             [COMPRESSORS[payload[:4]], "-dc"], input=payload, capture_output=True, check=True
         )

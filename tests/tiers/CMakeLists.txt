@@ -139,6 +139,7 @@ set(rows
   "kernel/ext4                  full     -        -     120"
   "kernel/readme                full     -        -     120"
   "kernel/exclusive             nightly  -        -     60"
+  "kernel/interrupted_writes*   nightly  -        -     600"
   "kernel/libvirt_hook          release  -        -     460"
   "kernel/*                     nightly  -        -     120"
   "proxmox/storage              full     -        -     30"

@@ -499,6 +499,11 @@ int attachment_sync(const struct host_frontend *f, const struct attachment *a,
     return frontend_sync(f, file_name(a).s, FRONTEND_SYNC_MS, state, why);
 }
 
+int attachment_start_closer(const struct host_frontend *f, const struct attachment *a)
+{
+    return frontend_start_closer(f, file_name(a).s, a->index);
+}
+
 /* A front end of version 0.2 takes the request for the name of a record that does not exist. */
 int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a)
 {

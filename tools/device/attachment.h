@@ -103,6 +103,8 @@ enum token_state attachment_check_token(const struct host_frontend *f, const str
 /* Removes the file and the socket that a damaged or lost record has left. */
 MUST_USE int attachment_forget(const struct cluster_handle *c, struct attachment *a,
                                struct why *why);
+/* Calls frontend_start_closer() for the attachment's device. */
+MUST_USE int attachment_start_closer(const struct host_frontend *f, const struct attachment *a);
 /* Disconnects a device from its socket, which stays open. Returns 0, -ENOTSUP if the front end is
  * of version 0.2, or -EIO. */
 MUST_USE int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a);

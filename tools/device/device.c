@@ -59,7 +59,8 @@ struct worker {
     struct why refusal; /* The reason why the device has no connection. */
     bool is_fenced;     /* That refusal is final. */
     bool has_swap;
-    bool frontend_waits;    /* The front end has reported a request that waits. */
+    bool lacks_closer;          /* The worker has logged that. */
+    struct socket_state socket; /* The last report of the front end. */
     uint64_t missing_ms;    /* Since when each refusal has said that the volume is gone, or 0. */
     uint64_t lost_ms;       /* Since when the device has had no connection, or 0. */
     uint64_t logged_ms;     /* When the worker last logged that. */
@@ -87,11 +88,22 @@ static void on_signal(int signo)
 /* Returns the number of the socket's clients, or -1 with the reason in w->refusal. */
 static int count_clients(struct worker *w)
 {
-    struct socket_state state;
-    if (attachment_sync(w->frontend, w->attachment, &state, &w->refusal) == 0 && !state.is_open)
+    struct socket_state *state = &w->socket;
+    if (attachment_sync(w->frontend, w->attachment, state, &w->refusal) == 0 && !state->is_open)
         why_set(&w->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
-    w->frontend_waits = state.waits;
-    return state.is_open ? (int)state.clients : -1;
+    return state->is_open ? (int)state->clients : -1;
+}
+
+static void start_closer(struct worker *w)
+{
+    int rc = w->socket.can_lend ? attachment_start_closer(w->frontend, w->attachment) : -ENOTSUP;
+    if (rc == -ENOENT || stop_asked) /* The connection has just ended. */
+        return;
+    if (rc < 0 && !w->lacks_closer)
+        log_warning("on Linux 6.14 or newer, a write to %s can fail if the front end ends, because "
+                    "the device service cannot share their connection (%s); run qbd host restart",
+                    w->device, rc == -ENOTSUP ? "the front end is of version 0.2" : strerror(-rc));
+    w->lacks_closer = rc < 0;
 }
 
 /* If a device has lost its record, a later attachment with its name gets the path of its socket. */
@@ -198,6 +210,7 @@ static bool offer_connection(struct worker *w)
         open_connection(w, (unsigned)min_u64(HANDSHAKE_MS, w->setup.socket_timeout_s * 1000), &x);
     if (fd < 0)
         return false;
+    start_closer(w);
     int rc = nbd_driver_offer(&w->driver, &w->setup, fd);
     close(fd);
     if (rc < 0)
@@ -360,7 +373,7 @@ static void publish_swap(struct worker *w)
 static void publish_state(struct worker *w)
 {
     struct nbd_work work = nbd_device_work(w->setup.index);
-    if (work.requests != w->work.requests || (work.under_way == 0 && !w->frontend_waits))
+    if (work.requests != w->work.requests || (work.under_way == 0 && !w->socket.waits))
         w->moved_ms = clock_now_ms();
     w->work = work;
     bool is_waiting = (w->lost_ms && clock_now_ms() >= w->fast_until_ms) ||
@@ -377,6 +390,8 @@ static void publish_state(struct worker *w)
 
 static void round_with_connection(struct worker *w)
 {
+    if (w->socket.has_unlent || !w->socket.can_lend)
+        start_closer(w);
     if (w->lost_ms)
         log_info("%s is connected again after %.1f s", w->device,
                  (double)(clock_now_ms() - w->lost_ms) / 1000);

@@ -10,11 +10,14 @@
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
+#include "base/log/log.h"
 #include "base/util/json.h"
+#include "tools/device/driver/queue.h"
 #include "tools/lib/common/program.h"
 
 #define POLL_MS 20u
 #define ANSWER_MS 30000u /* The time that the service gets to follow a request. */
+#define SHRINK_MS 30000u /* How long the change of a queue waits if no request ends. */
 
 static int pause_fd = -1, agent_fd = -1;
 
@@ -201,15 +204,20 @@ static int take_over(const struct cluster_handle *c, struct attachment *a, bool 
     return err ? -1 : device_service_await(c, a, why);
 }
 
+static bool may_have_devices(const char *host_dir)
+{
+    char records[PATH_MAX + 16];
+    snprintf(records, sizeof records, "%s/attach", host_dir);
+    return geteuid() == 0 && access("/sys/module/nbd", F_OK) == 0 && access(records, F_OK) == 0;
+}
+
 int device_service_await_all(const char *host_dir, bool anew, struct why *why)
 {
     static struct cluster_handle c; /* stream.h keeps a pointer into it. */
     struct attachment *all;
     struct why ignored;
     size_t n;
-    char records[PATH_MAX + 16];
-    snprintf(records, sizeof records, "%s/attach", host_dir);
-    if (geteuid() != 0 || access("/sys/module/nbd", F_OK) < 0 || access(records, F_OK) < 0)
+    if (!may_have_devices(host_dir))
         return 0;
     if (cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, why) < 0)
         return -1;
@@ -221,4 +229,47 @@ int device_service_await_all(const char *host_dir, bool anew, struct why *why)
     free(all);
     cluster_close(&c);
     return err;
+}
+
+/* ---- devices without a closer ---- */
+
+static void shrink_queue(uint32_t index)
+{
+    struct device_queue q = {.index = index};
+    uint64_t moved_ms = clock_now_ms(), requests = 0;
+    queue_fit(&q, queue_shape_for_socket());
+    for (; !queue_is_stable(&q) && clock_now_ms() - moved_ms < SHRINK_MS; clock_sleep_ms(POLL_MS)) {
+        uint64_t before = requests;
+        requests = nbd_device_work(index).requests;
+        if (requests != before)
+            moved_ms = clock_now_ms();
+    }
+    if (!q.writer)
+        return;
+    kill(q.writer, SIGKILL); /* It must not change the queue after the next worker. */
+    log_warning("the requests of /dev/nbd%u do not end. On Linux 6.14 or newer, the restart of the "
+                "front end can fail one of its writes; see dmesg",
+                (unsigned)index);
+}
+
+void device_service_shrink_queues(const char *host_dir)
+{
+    static struct cluster_handle c;
+    struct host_frontend f;
+    struct socket_state socket = {0};
+    struct attachment *all = NULL;
+    struct why ignored; /* device_service_await_all() reports the same failures. */
+    size_t n = 0;
+    if (!may_have_devices(host_dir) ||
+        cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, &ignored) < 0)
+        return;
+    if (frontend_find(&c, &f, &ignored) == 0)
+        (void)!attachment_list(&c, &all, &n, &ignored);
+    for (size_t i = 0; i < n && !socket.has_timed_out; i++)
+        if (attachment_has_device(&c, &all[i]) &&
+            attachment_sync(&f, &all[i], &socket, &ignored) == 0 && socket.clients > 0 &&
+            (socket.has_unlent || !socket.can_lend))
+            shrink_queue(all[i].index);
+    free(all);
+    cluster_close(&c);
 }

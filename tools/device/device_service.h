@@ -28,6 +28,9 @@ MUST_USE int device_service_await(const struct cluster_handle *c, const struct a
 /* Makes the service watch all devices of a host directory. With `anew`, the installed program
  * first replaces the agents, and a service that runs without systemd. */
 MUST_USE int device_service_await_all(const char *host_dir, bool anew, struct why *why);
+/* Protects the devices without a closer from a restart of the front end, by making their queues
+ * very small. The next worker of a device undoes that. It only logs failures. */
+void device_service_shrink_queues(const char *host_dir);
 
 /* Makes the service leave a device alone, until device_service_resume() or the end of this process.
  */

@@ -15,6 +15,7 @@
 #include "base/util/file.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "tools/device/driver/closer.h"
 
 int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, struct why *why)
 {
@@ -64,15 +65,28 @@ void frontend_address(const struct host_frontend *f, const char *socket,
         ret[0] = '\0';
 }
 
-/* Returns the reply, or NULL with errno set. A signal interrupts the wait. */
-static json_t *exchange(int fd, const char *path, const char *request, unsigned timeout_ms)
+/* Returns a connection on which the reply will arrive, or -1 with errno. */
+static int send_request(const struct host_frontend *f, const char *request, unsigned timeout_ms)
 {
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = timeout_ms % 1000 * 1000 + 1};
+    struct socket_path path;
+    snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0 ||
+        (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) == 0 &&
+         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) == 0 &&
+         file_connect(fd, path.s) >= 0 && send(fd, request, strlen(request), MSG_NOSIGNAL) >= 0))
+        return fd;
+    int cause = errno;
+    close(fd);
+    errno = cause;
+    return -1;
+}
+
+/* Returns the reply, or NULL with errno set. A signal interrupts the wait. */
+static json_t *receive_reply(int fd)
+{
     char text[2 * WHY_MAX];
-    if (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) < 0 ||
-        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) < 0 ||
-        file_connect(fd, path) < 0 || send(fd, request, strlen(request), MSG_NOSIGNAL) < 0)
-        return NULL;
     ssize_t n = recv(fd, text, sizeof text, MSG_WAITALL);
     if (n < 0)
         return NULL;
@@ -84,10 +98,8 @@ static json_t *exchange(int fd, const char *path, const char *request, unsigned 
 int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
                   struct socket_state *state, struct why *why)
 {
-    struct socket_path path;
-    snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
-    FILE_FD fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    json_auto_t *reply = fd < 0 ? NULL : exchange(fd, path.s, record, timeout_ms);
+    FILE_FD fd = send_request(f, record, timeout_ms);
+    json_auto_t *reply = fd < 0 ? NULL : receive_reply(fd);
     int cause = errno == EAGAIN ? ETIMEDOUT : errno;
     *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
                                    .has_answered = reply != NULL,
@@ -95,6 +107,8 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .is_open = json_is_true(json_object_get(reply, "open")),
                                    .waits = json_is_true(json_object_get(reply, "waits")),
                                    .was_refused = json_is_true(json_object_get(reply, "refused")),
+                                   .can_lend = json_object_get(reply, "unlent") != NULL,
+                                   .has_unlent = json_is_true(json_object_get(reply, "unlent")),
                                    .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
                                    .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
@@ -109,6 +123,34 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                        cause == EACCES ? "run the command as root" : "see its log");
     const char *error = json_text_or(reply, "error", "");
     return error[0] ? why_set(why, "this host's front end %s reports: %s", f->name, error) : 0;
+}
+
+/* ---- closers ---- */
+
+static int receive_descriptor(int socket)
+{
+    int fd;
+    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof fd)];
+    struct msghdr m = {.msg_iov = &(struct iovec){&(char){0}, 1},
+                       .msg_iovlen = 1,
+                       .msg_control = control,
+                       .msg_controllen = sizeof control};
+    if (recvmsg(socket, &m, MSG_CMSG_CLOEXEC) < 0)
+        return -errno;
+    const struct cmsghdr *h = CMSG_FIRSTHDR(&m);
+    if (!h || h->cmsg_type != SCM_RIGHTS || h->cmsg_len != CMSG_LEN(sizeof fd))
+        return m.msg_flags & MSG_CTRUNC ? -EPERM : -ENOENT; /* A security module may withhold it. */
+    memcpy(&fd, CMSG_DATA(h), sizeof fd);
+    return fd;
+}
+
+int frontend_start_closer(const struct host_frontend *f, const char *record, uint32_t index)
+{
+    char request[NAME_MAX_BYTES + sizeof NODE_CONTROL_LEND];
+    snprintf(request, sizeof request, "%s" NODE_CONTROL_LEND, record);
+    FILE_FD notice = send_request(f, request, FRONTEND_SYNC_MS);
+    FILE_FD fd = notice < 0 ? -errno : receive_descriptor(notice);
+    return fd < 0 ? fd : closer_start(fd, notice, index);
 }
 
 /* ---- resizing ---- */

@@ -28,6 +28,8 @@ struct host_frontend {
 struct socket_state {
     bool is_down; /* The front end does not run. */
     bool has_answered, has_timed_out, is_open, waits, was_refused;
+    bool can_lend;            /* The front end is newer than version 0.2. */
+    bool has_unlent;          /* A connection of the device has no closer. */
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
     int absent_pid; /* A process that the front end has disconnected and that may return, or 0. */
@@ -50,6 +52,10 @@ void frontend_address(const struct host_frontend *f, const char *socket,
  * sets *state even if it fails. */
 MUST_USE int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
                            struct socket_state *state, struct why *why);
+/* Starts a closer for a connection that has none, of the device with this record and index. Returns
+ * 0, -ENOENT if the front end has lent no connection, or another -errno. */
+MUST_USE int frontend_start_closer(const struct host_frontend *f, const char *record,
+                                   uint32_t index);
 
 /* Returns a descriptor, and the front end delays a clean stop until it is closed. Returns -1 if the
  * front end is already stopping. */

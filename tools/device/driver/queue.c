@@ -17,6 +17,7 @@
 #define DEPTH_MAX 128u /* The driver's own depth. */
 /* The kernel accepts no less than a page, which may have this size. */
 #define REQUEST_MIN_KIB 64u
+#define SOCKET_KIB 128u /* With the kernel's overhead, this fits the default send buffer. */
 
 struct queue_shape queue_shape_for(struct rate_limit limit)
 {
@@ -30,6 +31,12 @@ struct queue_shape queue_shape_for(struct rate_limit limit)
         depth = min_u64(depth, queue_kib / request_kib);
     }
     return (struct queue_shape){(unsigned)max_u64(depth, DEPTH_MIN), (unsigned)request_kib};
+}
+
+struct queue_shape queue_shape_for_socket(void)
+{
+    uint64_t page_kib = (uint64_t)sysconf(_SC_PAGESIZE) >> 10;
+    return (struct queue_shape){DEPTH_MIN, (unsigned)max_u64(SOCKET_KIB / DEPTH_MIN, page_kib)};
 }
 
 /* A write to sysfs. */

@@ -27,6 +27,8 @@ struct queue_shape {
 
 /* Returns the largest queue that the limit passes in half of that time, or else the smallest. */
 struct queue_shape queue_shape_for(struct rate_limit limit);
+/* Returns a shape whose requests all fit into a socket, so that the driver never waits to send. */
+struct queue_shape queue_shape_for_socket(void);
 
 struct device_queue {
     uint32_t index; /* The device's number. The caller sets it, and zeroes the other fields. */

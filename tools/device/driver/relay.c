@@ -4,6 +4,7 @@
 
 #include <endian.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <sys/socket.h>
@@ -12,6 +13,7 @@
 #include "base/proto/nbd.h"
 #include "base/util/must.h"
 #include "base/util/thread.h"
+#include "tools/device/driver/closer.h"
 #include "tools/lib/common/command.h"
 
 #define REQUESTS_MAX 256u /* Twice the depth of the driver's queue. */
@@ -19,10 +21,13 @@
 
 struct resize_relay {
     int kernel, frontend;
+    int notice; /* The pipe to the closer, which acts if the worker is killed. Or -1. */
+    uint32_t index;
     _Atomic unsigned n_threads, n_waiting;
     _Atomic uint64_t moved_ms, wanted_offset;
     _Atomic bool is_broken, wants_reply, is_holding;
     pthread_mutex_t replying; /* Its holder may write to the kernel. */
+    bool is_torn; /* The kernel has received only a part of a reply. `replying` protects it. */
     struct slot {
         _Atomic bool is_used; /* While it is set, the thread of the replies owns the slot. */
         struct nbd_request_header request;
@@ -106,9 +111,7 @@ static bool deliver(struct resize_relay *relay, const struct nbd_request_header 
     pthread_mutex_lock(&relay->replying);
     bool is_sent =
         give(relay->kernel, reply, sizeof *reply) && copy(relay->frontend, relay->kernel, len);
-    /* The kernel would take the reply that is held for the missing data of this one. */
-    if (!is_sent)
-        shutdown(relay->kernel, SHUT_RDWR);
+    relay->is_torn = !is_sent;
     pthread_mutex_unlock(&relay->replying);
     return is_sent;
 }
@@ -153,11 +156,25 @@ static void *pass_replies(void *user)
     return end_thread(user);
 }
 
-struct resize_relay *resize_relay_open(int kernel, int frontend)
+static bool start_relay_closer(struct resize_relay *relay)
+{
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC) < 0)
+        return false;
+    int rc = closer_start(relay->kernel, ends[0], relay->index);
+    close(ends[0]);
+    relay->notice = ends[1];
+    return rc == 0;
+}
+
+struct resize_relay *resize_relay_open(int kernel, int frontend, uint32_t index)
 {
     struct resize_relay *relay = must_calloc(1, sizeof *relay);
     relay->kernel = kernel;
     relay->frontend = frontend;
+    relay->notice = -1;
+    relay->index = index;
+    relay->is_broken = !start_relay_closer(relay);
     relay->moved_ms = clock_now_ms();
     relay->n_threads = 2;
     pthread_mutex_init(&relay->replying, NULL);
@@ -180,33 +197,43 @@ void resize_relay_hold(struct resize_relay *relay, uint64_t offset_bytes)
     relay->wants_reply = true;
 }
 
+/* After a torn reply, the kernel would take these bytes for its missing data. */
+static void give_held(struct resize_relay *relay, void *data, size_t len)
+{
+    if (!relay->is_torn)
+        give(relay->kernel, data, len);
+}
+
 void resize_relay_begin_release(struct resize_relay *relay)
 {
     assert(relay->is_holding);
     pthread_mutex_lock(&relay->replying);
-    give(relay->kernel, &relay->held, sizeof relay->held);
+    give_held(relay, &relay->held, sizeof relay->held);
 }
 
 void resize_relay_finish_release(struct resize_relay *relay)
 {
-    give(relay->kernel, relay->held_data, relay->held_bytes);
+    give_held(relay, relay->held_data, relay->held_bytes);
     relay->is_holding = false;
     relay->moved_ms = clock_now_ms();
     pthread_mutex_unlock(&relay->replying);
 }
 
-void resize_relay_close(struct resize_relay *relay)
+void resize_relay_close(struct resize_relay *relay, bool is_drained)
 {
     /* The kernel keeps a request that it cannot send, and sends it on its next connection. */
-    shutdown(relay->kernel, SHUT_RD);
+    if (is_drained)
+        shutdown(relay->kernel, SHUT_RD);
     shutdown(relay->frontend, SHUT_RDWR);
     if (relay->is_holding) {
         resize_relay_begin_release(relay);
         resize_relay_finish_release(relay);
     }
-    shutdown(relay->kernel, SHUT_RDWR);
+    closer_end_connection(relay->kernel, relay->index);
     while (relay->n_threads > 0)
         clock_sleep_ms(1);
+    if (relay->notice >= 0)
+        close(relay->notice);
     close(relay->kernel);
     close(relay->frontend);
     pthread_mutex_destroy(&relay->replying);

@@ -20,10 +20,12 @@ struct resize_relay_state {
     uint64_t moved_ms;  /* When the last request or reply has passed, by clock_now_ms(). */
 };
 
-/* Takes both sockets, which must be in the transmission phase. A failure yields a broken relay. */
-struct resize_relay *resize_relay_open(int kernel, int frontend);
-/* Releases a reply that is held, closes both sockets, and frees the relay. */
-void resize_relay_close(struct resize_relay *relay);
+/* Takes both sockets, which must be in the transmission phase. `index` is the device's number. A
+ * failure yields a broken relay. */
+struct resize_relay *resize_relay_open(int kernel, int frontend, uint32_t index);
+/* Releases a reply that is held, closes both sockets, and frees the relay. With `is_drained`, the
+ * queue must be frozen, and that reply must belong to its only request. */
+void resize_relay_close(struct resize_relay *relay, bool is_drained);
 struct resize_relay_state resize_relay_state(struct resize_relay *relay);
 
 /* Makes the relay hold the next successful reply to a read at this offset. */

@@ -22,8 +22,8 @@
 #include "tools/device/driver/relay.h"
 
 #define POLL_MS 2u
-#define OFFER_MS 1000u /* The time that the kernel gets to notice the end of its connection. */
-#define QUIET_MS 50u   /* The time in which the kernel sends a request that is in its queue. */
+#define OFFER_MS 10000u /* The time that a closer gets to end the device's connection. */
+#define QUIET_MS 50u    /* The time in which the kernel sends a request that is in its queue. */
 #define STALL_MS (3 * QUEUE_TIMER_MS)
 #define ARRIVAL_MS 5000u /* After this time, a child is assumed to wait for the queue. */
 
@@ -170,11 +170,12 @@ static bool set_size(const struct resize *r)
 }
 
 /* Returns the other end of a socket that the kernel has taken, or -1. */
-static int connect_kernel(struct nbd_driver *driver, const struct nbd_setup *setup)
+static int connect_kernel(struct nbd_driver *driver, const struct nbd_setup *setup,
+                          const volatile sig_atomic_t *stop)
 {
     int ends[2], rc = 0;
-    for (uint64_t until_ms = clock_now_ms() + OFFER_MS; rc == 0 && clock_now_ms() < until_ms;
-         clock_sleep_ms(POLL_MS)) {
+    for (uint64_t until_ms = clock_now_ms() + OFFER_MS;
+         rc == 0 && !*stop && clock_now_ms() < until_ms; clock_sleep_ms(POLL_MS)) {
         if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
             break;
         rc = nbd_driver_offer(driver, setup, ends[1]);
@@ -190,19 +191,20 @@ void resize_device(struct nbd_driver *driver, const struct nbd_setup *setup,
                    struct device_queue *queue, int connection, const volatile sig_atomic_t *stop)
 {
     assert(!queue->writer);
-    int kernel = connect_kernel(driver, setup);
+    int kernel = connect_kernel(driver, setup, stop);
     if (kernel < 0) {
         close(connection);
         return;
     }
-    struct resize r = {setup, queue, resize_relay_open(kernel, connection), stop};
+    struct resize r = {setup, queue, resize_relay_open(kernel, connection, setup->index), stop};
     struct queue_shape shape = queue->shape;
+    bool is_drained = false;
     /* The relay cannot count the requests that were lost with the old connection. */
     queue_freeze(queue);
     if (await_stable(&r) && drain(&r) && set_size(&r) && await_stable(&r)) {
         queue_fit(queue, shape);
-        if (await_stable(&r))
-            drain(&r); /* No request is lost with the relay, so none waits for its timer. */
+        /* No request is lost with the relay, so none waits for its timer. */
+        is_drained = await_stable(&r) && drain(&r);
     }
-    resize_relay_close(r.relay);
+    resize_relay_close(r.relay, is_drained);
 }

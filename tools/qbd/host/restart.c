@@ -6,6 +6,7 @@
 
 #include "base/util/json.h"
 #include "base/util/text.h"
+#include "tools/device/device_service.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/host/disruption.h"
@@ -170,6 +171,8 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     }
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
+    if (c->node.role == ROLE_FRONTEND)
+        device_service_shrink_queues(r->host->dir);
     return c->node.role == ROLE_REPLICA ? restart_disk(r, &c->node, why)
                                         : service_restart_node(r->host, &c->node, why);
 }
