@@ -4,12 +4,12 @@
 from node_vm import KILL_SERVICE, NodeVm
 
 from hosts import Host
-from qbdtest import main, say
+from qbdtest import main, require, say
 
 RECORDS = "/var/lib/qbd/attach"
 COPIES = "$(find /run /var/lib/qbd -name .records)"
 PROGRAMS = ["cryptsetup", "dmsetup"]
-MODULES = ["ecb", "xts", "aesni_intel", "algif_skcipher", "dm_crypt"]
+MODULES = ["ecb", "xts", "aesni_intel", "algif_skcipher", "dm_crypt", "loop"]
 
 
 def put(device):
@@ -71,6 +71,18 @@ def shutdown_flushes_all_devices_first(vm, storage):
     vm.expect("test ! -e /sys/block/nbd5/pid")
 
 
+def shutdown_tells_that_only_sync_hangs(vm, storage):
+    """A suspended mapping with dirty pages stands for a file system that does not respond."""
+    vm.sh("qbd attach b /dev/nbd6 && truncate -s 1M /run/file && losetup /dev/loop0 /run/file")
+    vm.sh("dmsetup create stuck --noudevsync --table '0 2048 linear /dev/loop0 0'; dmsetup mknodes")
+    vm.sh("sleep 100000 <>/dev/mapper/stuck >/dev/null 2>&1 &")
+    vm.sh("dd if=/dev/zero of=/dev/mapper/stuck bs=4k count=1 conv=notrunc")
+    vm.sh("dmsetup suspend --nolockfs --noudevsync stuck")
+    vm.spawn("shutdown", "qbd devices --shutdown")
+    said = vm.finish("shutdown", status=1)
+    require("is flushed, but" in said and "could not be flushed" not in said, said)
+
+
 STEPS = (
     detach_stops_waiting_unit,
     two_commands_attach_one_volume,
@@ -78,6 +90,7 @@ STEPS = (
     device_without_record_gets_no_new_token,
     service_copies_record_of_older_version,
     shutdown_flushes_all_devices_first,
+    shutdown_tells_that_only_sync_hangs,
 )
 
 

@@ -3,6 +3,7 @@
  * interrupts a flush. */
 #include "tools/device/device.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
 #include <stdio.h>
@@ -52,44 +53,55 @@ static void close_file_systems(dev_t disk)
     free(fs);
 }
 
-static bool flush(const struct attachment *a)
+static bool flush_own_data(int fd, dev_t disk)
 {
-    struct stat st;
-    int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
-    if (fd < 0 || fstat(fd, &st) < 0)
-        return false;
-    close_file_systems(st.st_rdev);
-    bool is_flushed = fsync(fd) == 0; /* sync() may wait forever for another file system. */
-    sync(); /* It also reaches loop devices, logical volumes and the mounts of containers. */
-    return fsync(fd) == 0 && is_flushed;
+    close_file_systems(disk);
+    return fsync(fd) == 0;
 }
 
-static bool flush_with_limit(const struct attachment *a)
+/* sync() also reaches loop devices, logical volumes and the mounts of containers. It may wait
+ * forever for another file system. */
+static bool flush_stacked_data(int fd, dev_t disk)
+{
+    sync();
+    return fsync(fd) == 0;
+}
+
+/* Returns 0, -EIO, or -ETIMEDOUT if the step has not returned. */
+static int flush_with_limit(const struct attachment *a, bool (*step)(int fd, dev_t disk))
 {
     uint64_t start_ms = clock_now_ms(), moved_ms = start_ms, requests = 0;
     int status = -1;
     pid_t child = child_fork((struct child_setup){0});
-    if (child == 0)
-        _exit(flush(a) ? 0 : 1);
+    if (child == 0) {
+        struct stat st;
+        int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
+        _exit(fd >= 0 && fstat(fd, &st) == 0 && step(fd, st.st_rdev) ? 0 : 1);
+    }
     while (child > 0 && !child_wait(child, POLL_MS, &status)) {
         uint64_t before = requests;
         requests = nbd_device_work(a->index).requests;
         if (requests != before)
             moved_ms = clock_now_ms();
         if (clock_now_ms() - moved_ms > SILENCE_MS || clock_now_ms() - start_ms > FLUSH_MAX_MS)
-            return false;
+            return -ETIMEDOUT;
     }
-    return status == 0;
+    return status == 0 ? 0 : -EIO;
 }
 
 static bool flush_device(const struct cluster_option *option, struct attachment a)
 {
     (void)option;
-    if (flush_with_limit(&a))
-        return true;
-    device_tell_console(
-        &a, "could not be flushed, so writes that were not synced are lost; check qbd status");
-    return false;
+    int own = flush_with_limit(&a, flush_own_data);
+    int stacked = own == -ETIMEDOUT ? own : flush_with_limit(&a, flush_stacked_data);
+    if (own == 0 && stacked == -ETIMEDOUT)
+        device_tell_console(&a, "is flushed, but sync() does not return, so a loop device or a "
+                                "container on it may lose writes that were not synced; look for "
+                                "another file system that does not respond");
+    else if (own < 0 || stacked < 0)
+        device_tell_console(
+            &a, "could not be flushed, so writes that were not synced are lost; check qbd status");
+    return own == 0 && stacked == 0;
 }
 
 static bool end_device(const struct cluster_option *option, struct attachment a)
