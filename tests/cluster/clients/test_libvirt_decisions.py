@@ -4,6 +4,7 @@
 
 Files in a private /sys/block pretend a device. Scripts take the place of virsh, and of the qbd that
 the hook runs to attach and detach. tests/kernel/test_libvirt_hook.py has the real ones."""
+import itertools
 import json
 import os
 import shutil
@@ -16,14 +17,20 @@ from qbdtest import QBD, SKIPPED, eventually, main, require, run, say, wait_unti
 
 HOOK = Path(__file__).resolve().parents[3] / "tools/packaging/libvirt-hook"
 DOMAIN = """<domain><name>guest</name><uuid>{uuid}</uuid>
-<metadata><q:guest xmlns:q='urn:qbd:guest:1' host='source'/></metadata>
-<devices><disk><source dev='/dev/qbd/{volume}'/>{more}</disk></devices></domain>"""
+<metadata><q:guest xmlns:q='urn:qbd:guest:1' host='{host}'/></metadata>
+<devices><disk>{source}{more}</disk></devices></domain>"""
+DEVICE, MAPPING = "<source dev='/dev/qbd/{}'/>", "<source dev='/dev/mapper/qbd-{}'/>"
+PARTITION = "<source dev='/dev/qbd/{}+part1'/>"
+SOCKET = "<source protocol='nbd'><host socket='/run/qbd/volumes/{}.sock'/></source>"
+OUT_OF_DATE = "its copy of guest is out of date"
 
 
 class Hypervisor(Host):
     def __init__(self, t):
         super().__init__(t, "target")
         self.shorten_sockets().init()
+        self.source = Host(t, "source").shorten_sockets()
+        self.source.join(self.token("--role", "client"))
         self.bin, self.xml = Path(t.path("bin")), Path(t.path("guest.xml"))
         self.bin.mkdir()
         shutil.copy(QBD, self.bin / "real-qbd")
@@ -34,8 +41,9 @@ class Hypervisor(Host):
         (self.bin / name).write_text(f"#!/bin/sh\n{text}\n")
         (self.bin / name).chmod(0o755)
 
-    def define(self, volume, more=""):
-        self.xml.write_text(DOMAIN.format(uuid=uuid.uuid4(), volume=volume, more=more))
+    def define(self, volume, more="", source=DEVICE, host="source"):
+        source = source.format(volume)
+        self.xml.write_text(DOMAIN.format(uuid=uuid.uuid4(), host=host, source=source, more=more))
 
     def sh(self, command, **kw):
         return run(["sh", "-c", f"PATH={self.bin}:$PATH; exec {command} <{self.xml}"], **kw)
@@ -43,19 +51,19 @@ class Hypervisor(Host):
     def libvirt(self, words, **kw):
         return self.sh(f"real-qbd libvirt {words} --root {self.dir}", **kw)
 
-    def pretend_device(self, volume):
-        self.attach_socket(volume)
+    def pretend_device(self, volume, *options, guest=True):
+        self.attach_socket(volume, *options)
         path = Path(self.dir, "attach", self.json("volume", "show", volume)["id"] + ".json")
         record = json.loads(path.read_text())
-        path.write_text(json.dumps({**record, "device": "/dev/nbd999", "guest": True}))
+        path.write_text(json.dumps({**record, "device": "/dev/nbd999", "guest": guest}))
         device, cluster = Path("/sys/block/nbd999"), json.loads(self.read("host.json"))["cluster"]
         device.mkdir(exist_ok=True)
         (device / "pid").touch()
         (device / "backend").write_text(f"qbd {cluster} {volume}\n")
         self.define(volume)
 
-    def receive_migration(self, volume, **kw):
-        self.pretend_device(volume)
+    def receive_migration(self, volume, *how, **kw):
+        self.define(volume, *how)
         self.xml.write_text(self.libvirt("hook migrate").stdout)
         return self.libvirt("hook prepare", **kw)
 
@@ -71,9 +79,50 @@ def migration_to_the_host_that_has_fenced_the_source(t, h):
     h.qbd("volume", "clone", "used@1", "clone")
     wait_until("the data is counted", lambda: h.json("volume", "show", "used")["used_bytes"])
     for volume in "used", "clone":
-        refused(h.receive_migration(volume, check=False), "its copy of guest is out of date")
+        h.pretend_device(volume)
+        for host in "source", "":
+            refused(h.receive_migration(volume, "", DEVICE, host, check=False), OUT_OF_DATE)
+    h.pretend_device("empty")
     h.receive_migration("empty")
     h.require_last("attach empty")
+
+
+def migration_with_a_shareable_disk(t, h):
+    h.qbd("volume", "clone", "used@1", "gfs")
+    h.source.attach_socket("gfs", "--shared")
+    h.receive_migration("gfs", "<shareable/>")
+    h.require_last("attach gfs")
+    refused(h.receive_migration("gfs", "<shareable/>", DEVICE, "", check=False), "--guest --shared")
+    h.qbd("detach", "gfs", "--host", "source", "--force")
+    refused(h.receive_migration("gfs", "<shareable/>", check=False), OUT_OF_DATE)
+    h.pretend_device("gfs", "--shared")  # Another guest uses it here.
+    refused(h.receive_migration("gfs", "<shareable/>", check=False), OUT_OF_DATE)
+    h.receive_migration("gfs", "<readonly/>")
+
+
+def migration_with_disks_that_an_operator_has_attached(t, h):
+    for volume, sources, options in [
+        ("device", [DEVICE, PARTITION, MAPPING], ["--beside", "source"]),
+        ("socket.1", [SOCKET], ["--beside", "source"]),
+        ("shared", [SOCKET], ["--shared"]),
+    ]:
+        h.qbd("volume", "clone", "used@1", volume)
+        h.source.attach_socket(volume, *{"--shared"} & set(options))
+        if SOCKET in sources:
+            h.attach_socket(volume, *options)
+        else:
+            h.pretend_device(volume, *options, guest=False)
+        cases = list(itertools.product(sources, ["source", ""]))
+        for source, host in cases:
+            h.receive_migration(volume, "", source, host)
+        h.qbd("detach", volume, "--host", "source", "--force")
+        for source, host in cases:
+            refused(h.receive_migration(volume, "", source, host, check=False), OUT_OF_DATE)
+            h.define(volume, "", source)
+            for operation in "prepare", "release":
+                h.libvirt(f"hook {operation}")
+    h.receive_migration("root", "", MAPPING)  # It is a logical volume in a group named qbd.
+    h.require_last("attach gfs")
 
 
 def take_over_without_an_exclusive_volume(t, h):
@@ -111,11 +160,11 @@ def volume_that_no_disk_reports(t, h):
 
 
 def hook_after_a_return_to_an_older_version(t, h):
-    h.define("any")
-    for status, expected in (2, 0), (1, 1):
+    for source, status in itertools.product([DEVICE, MAPPING, SOCKET], [1, 2]):
+        h.define("any", "", source)
         h.script("qbd", f"exit {status}")
         result = h.sh(f"sh {HOOK} guest prepare begin -", check=False)
-        require(result.returncode == expected, result)
+        require(result.returncode == (0 if status == 2 else 1), result)
 
 
 def scenario(t):
@@ -124,6 +173,8 @@ def scenario(t):
     h = Hypervisor(t)
     for step in (
         migration_to_the_host_that_has_fenced_the_source,
+        migration_with_a_shareable_disk,
+        migration_with_disks_that_an_operator_has_attached,
         take_over_without_an_exclusive_volume,
         release_beside_a_dead_file_server,
         volume_that_no_disk_reports,

@@ -111,7 +111,7 @@ static int record_host(struct guest *g, struct why *why)
 static bool has_all_devices(const struct domain *d)
 {
     for (size_t i = 0; i < d->n_volumes; i++)
-        if (!link_is_current(d->volume[i].name))
+        if (!d->volume[i].is_indirect && !link_is_current(d->volume[i].name))
             return false;
     return true;
 }
@@ -176,7 +176,7 @@ static int fetch_definition(const char *guest, struct domain *ret, struct why *w
 static bool has_exclusive_volume(const struct domain *d)
 {
     for (size_t i = 0; i < d->n_volumes; i++)
-        if (!d->volume[i].is_shared)
+        if (!d->volume[i].is_shared && !d->volume[i].is_indirect)
             return true;
     return false;
 }

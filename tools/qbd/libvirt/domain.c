@@ -10,6 +10,8 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/device/link.h"
+#include "tools/device/mapping.h"
+#include "tools/qbd/setup/host.h"
 
 #define OWN_ELEMENT DOMAIN_NAMESPACE " guest"
 
@@ -36,16 +38,30 @@ static void take_name(char to[NAME_MAX_BYTES], const char *text)
     text_set(to, parse_is_valid_name(text) ? text : "", NAME_MAX_BYTES);
 }
 
+/* The volume's name is between the prefix and the last occurrence of `end`, which may be NULL. */
+static void take_volume(struct domain *d, const char *path, const char *prefix, const char *end)
+{
+    struct domain_volume v = {.is_indirect = end || strcmp(prefix, LINK_DIR "/") != 0};
+    if (strncmp(path, prefix, strlen(prefix)) != 0)
+        return;
+    TEXT_SET(v.name, path + strlen(prefix));
+    char *rest = end ? strrchr(v.name, end[0]) : NULL;
+    if (end && (!rest || strncmp(rest, end, strlen(end)) != 0))
+        return;
+    if (rest)
+        *rest = '\0';
+    if (!attachment_name_is_valid(v.name))
+        return;
+    v.is_shared = v.is_read_only = strchr(v.name, '@');
+    d->volume = must_realloc(d->volume, (d->n_volumes + 1) * sizeof *d->volume);
+    d->volume[d->n_volumes++] = v;
+}
+
 static void take_path(struct reader *r, const char *path)
 {
-    struct domain *d = r->domain;
-    if (strncmp(path, LINK_DIR "/", sizeof LINK_DIR) != 0 ||
-        !attachment_name_is_valid(path + sizeof LINK_DIR))
-        return;
-    d->volume = must_realloc(d->volume, (d->n_volumes + 1) * sizeof *d->volume);
-    struct domain_volume *v = &d->volume[d->n_volumes++];
-    TEXT_SET(v->name, path + sizeof LINK_DIR);
-    v->is_shared = v->is_read_only = strchr(v->name, '@');
+    take_volume(r->domain, path, LINK_DIR "/", NULL);
+    take_volume(r->domain, path, LINK_DIR "/", "+part");
+    take_volume(r->domain, path, MAPPING_DIR MAPPING_PREFIX, NULL);
 }
 
 static size_t tag_start(const struct reader *r)
@@ -84,6 +100,8 @@ static void on_start(void *user, const char *name, const char **attributes)
     } else if (strcmp(name, "source") == 0) {
         take_path(r, attribute(attributes, "dev"));
         take_path(r, attribute(attributes, "file"));
+    } else if (strcmp(name, "host") == 0) {
+        take_volume(d, attribute(attributes, "socket"), HOST_DEFAULT_SOCKETS "/", ".sock");
     } else if (strcmp(name, "readonly") == 0 || strcmp(name, "shareable") == 0) {
         r->device_is_shared = true;
         r->device_is_read_only |= strcmp(name, "readonly") == 0;
@@ -125,6 +143,7 @@ static void merge_duplicates(struct domain *d)
             d->volume[n++] = d->volume[i];
         d->volume[k].is_shared &= d->volume[i].is_shared;
         d->volume[k].is_read_only &= d->volume[i].is_read_only;
+        d->volume[k].is_indirect &= d->volume[i].is_indirect;
     }
     d->n_volumes = n;
 }

@@ -14,10 +14,13 @@
 #define DOMAIN_TEXT_BYTES 256
 
 struct domain_volume {
-    char name[2 * NAME_MAX_BYTES]; /* VOLUME or VOLUME@SNAPSHOT, from /dev/qbd/NAME. */
+    char name[2 * NAME_MAX_BYTES]; /* VOLUME or VOLUME@SNAPSHOT. */
     /* A backing store counts as written, because virsh blockcommit can write to it. */
     bool is_read_only;
     bool is_shared; /* It is read-only, or the disk is <shareable/>. */
+    /* The disk is a socket, a partition or an encrypted mapping, and not /dev/qbd/NAME. Only an
+     * operator attaches such a volume. */
+    bool is_indirect;
 };
 
 struct domain {

@@ -12,6 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/file.h"
 #include "base/util/json.h"
 #include "tools/lib/common/program.h"
@@ -27,7 +28,7 @@
 struct guest_volume {
     struct guest *guest;
     const char *name;
-    bool is_shared;
+    bool is_shared, is_read_only;
     /* It maps the UUID of each guest that is starting with the volume to the pid of libvirtd. */
     json_t *claims;
     struct attachment record;
@@ -67,7 +68,8 @@ static json_t *read_claims(int fd, const char *own_uuid)
 static int visit(struct guest *g, size_t index, volume_step_fn *step, struct why *why)
 {
     struct guest_volume v = {g, g->domain.volume[index].name,
-                             .is_shared = g->domain.volume[index].is_shared};
+                             .is_shared = g->domain.volume[index].is_shared,
+                             .is_read_only = g->domain.volume[index].is_read_only};
     char path[PATH_MAX];
     snprintf(path, sizeof path, GUEST_STATE_DIR "/%s.claims", v.name);
     FILE_FD fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
@@ -84,10 +86,11 @@ static int visit(struct guest *g, size_t index, volume_step_fn *step, struct why
     return err;
 }
 
+/* It leaves out the indirect volumes. */
 static int visit_all(struct guest *g, volume_step_fn *step, struct why *why)
 {
     for (size_t i = 0; i < g->domain.n_volumes; i++)
-        if (visit(g, i, step, why) < 0)
+        if (!g->domain.volume[i].is_indirect && visit(g, i, step, why) < 0)
             return -1;
     return 0;
 }
@@ -241,26 +244,53 @@ static bool is_known_to_be_empty(const struct guest_volume *v)
            !json_text_is(volume, "health", "unavailable");
 }
 
-/* A source without a token may copy a disk to a volume that an operator has attached here. A fence
- * of the source leaves the same tokens, so that volume must be empty. */
+/* For an attachment that does not exist yet, the guest's definition decides. */
+static bool is_attached_shared(const struct guest_volume *v)
+{
+    return v->has_device || (v->has_record && v->record.index == ATTACHMENT_NO_DEVICE)
+               ? v->record.shared
+               : v->is_shared;
+}
+
+/* A guest cannot damage a read-only disk. At format level 1, the hosts of a shared volume have one
+ * token, so the cluster does not list them. */
+static bool needs_source_check(const struct guest_volume *v)
+{
+    bool lists_sharers = book_settings(v->guest->cluster->book).level >= HOST_TOKEN_LEVEL;
+    return v->guest->is_incoming && (!is_attached_shared(v) || (!v->is_read_only && lists_sharers));
+}
+
+/* An operator who attaches the volume here beside another host vouches for an unknown source. A
+ * source without a token may also copy a disk to such a volume. A fence of the source leaves the
+ * same tokens, so that volume must be empty. */
 static int check_migration(const struct guest_volume *v, const json_t *hosts, struct why *why)
 {
     const struct guest *g = v->guest;
-    if (json_has_text(hosts, g->source))
+    const char *own = g->cluster->host;
+    bool is_here = v->has_record && json_has_text(hosts, own) &&
+                   (v->has_device || v->record.index == ATTACHMENT_NO_DEVICE);
+    if (json_has_text(hosts, g->source) ||
+        (is_here && (find_other_host(hosts, own) ? !g->source[0] : is_known_to_be_empty(v))))
         return 0;
-    if (v->has_device && json_has_text(hosts, g->cluster->host) &&
-        (!g->source[0] || (!find_other_host(hosts, g->cluster->host) && is_known_to_be_empty(v))))
-        return 0;
-    if (!g->source[0])
+    if (!g->source[0] && !is_here)
         return why_set(why,
                        "%s was started without the hook of qbd, so its host is not known; run qbd "
-                       "attach %s --guest --beside SOURCE on %s, and migrate again",
-                       g->name, v->name, g->cluster->host);
+                       "attach %s --guest %s on %s, and migrate again",
+                       g->name, v->name, v->is_shared ? "--shared" : "--beside SOURCE", own);
     return why_set(why,
                    "volume %s is not attached to %s. If that host was fenced, its copy of %s is "
                    "out of date, so end it with virsh destroy. If the migration copies a disk to "
                    "this volume, the volume must be empty and attached to %s",
-                   v->name, g->source, g->name, g->cluster->host);
+                   v->name, g->source[0] ? g->source : "the source", g->name, own);
+}
+
+/* Without a record, the volume is of another cluster, or qemu will not find its disk. */
+static int check_migration_by_hand(struct guest_volume *v, struct why *why)
+{
+    if (!v->has_record || !needs_source_check(v))
+        return 0;
+    json_auto_t *hosts = fetch_hosts(v->guest->cluster, v->name, why);
+    return hosts ? check_migration(v, hosts, why) : -1;
 }
 
 /* Such a device was attached without --guest, or belongs to another cluster. */
@@ -270,11 +300,10 @@ static bool is_managed_by_hand(const struct guest_volume *v)
 }
 
 /* It needs no manager, because guests that have used such a device always started without one. */
-static int check_device_by_hand(const struct guest_volume *v, struct why *why)
+static int check_start_by_hand(const struct guest_volume *v, struct why *why)
 {
     char other[NAME_MAX_BYTES];
-    if (v->guest->is_incoming || !v->has_record ||
-        !attachment_find_second_host(v->guest->cluster, &v->record, other))
+    if (!v->has_record || !attachment_find_second_host(v->guest->cluster, &v->record, other))
         return 0;
     json_auto_t *hosts = json_pack("[ss]", v->guest->cluster->host, other);
     return check_start(v, hosts, why);
@@ -287,15 +316,15 @@ static int attach_volume(struct guest_volume *v, struct why *why)
     if (was_attached_again(v))
         return refuse_memory(v, why);
     if (is_managed_by_hand(v))
-        return check_device_by_hand(v, why);
+        return g->is_incoming ? check_migration_by_hand(v, why) : check_start_by_hand(v, why);
     if (check_free(v, why) < 0)
         return -1;
     json_auto_t *hosts = fetch_hosts(g->cluster, v->name, why);
-    if (!hosts)
+    if (!hosts || (needs_source_check(v) && check_migration(v, hosts, why) < 0))
         return -1;
-    if (v->has_device ? v->record.shared : v->is_shared) {
+    if (is_attached_shared(v)) {
         options[1] = "--shared";
-    } else if ((g->is_incoming ? check_migration : check_start)(v, hosts, why) < 0) {
+    } else if (!g->is_incoming && check_start(v, hosts, why) < 0) {
         return -1;
     } else if (g->is_incoming && json_has_text(hosts, g->source)) {
         options[1] = "--beside";
@@ -307,6 +336,9 @@ static int attach_volume(struct guest_volume *v, struct why *why)
 
 int guest_attach(struct guest *g, struct why *why)
 {
+    for (size_t i = 0; g->is_incoming && i < g->domain.n_volumes; i++)
+        if (g->domain.volume[i].is_indirect && visit(g, i, check_migration_by_hand, why) < 0)
+            return -1;
     return visit_all(g, attach_volume, why);
 }
 
@@ -326,7 +358,9 @@ int guest_detach(struct guest *g, struct why *why)
     int err = 0;
     /* The tokens keep other hosts from changing the disks under the saved memory. */
     for (size_t i = 0; i < g->domain.n_volumes; i++)
-        err |= visit(g, i, g->is_saved ? bind_memory_to_token : detach_volume, err ? &later : why);
+        if (!g->domain.volume[i].is_indirect)
+            err |=
+                visit(g, i, g->is_saved ? bind_memory_to_token : detach_volume, err ? &later : why);
     return err;
 }
 
@@ -338,6 +372,8 @@ static int find_former_hosts(struct guest *g, json_t *former, struct why *why)
     json_t *host;
     size_t k;
     for (size_t i = 0; i < g->domain.n_volumes; i++) {
+        if (g->domain.volume[i].is_indirect)
+            continue;
         json_auto_t *hosts = fetch_hosts(g->cluster, g->domain.volume[i].name, why);
         if (!hosts)
             return -1;
@@ -378,7 +414,11 @@ int guest_fence(struct guest *g, struct why *why)
         return -1;
     for (size_t i = 0; i < g->domain.n_volumes; i++) {
         const struct domain_volume *v = &g->domain.volume[i];
-        if (v->is_shared && !v->is_read_only && fence_from_shared(g, v->name, former, why) < 0)
+        struct attachment record;
+        /* An indirect volume that this host has not attached may be of another cluster. */
+        int is_known = v->is_indirect ? attachment_of_name(g->cluster, v->name, &record, why) : 1;
+        if (is_known < 0 || (is_known && v->is_shared && !v->is_read_only &&
+                             fence_from_shared(g, v->name, former, why) < 0))
             return -1;
     }
     if (visit_all(g, take_volume, why) < 0)

@@ -20,7 +20,8 @@ struct guest {
     char source[NAME_MAX_BYTES]; /* The host that it comes from, or "" if that is not known. */
 };
 
-/* Claims and attaches the volumes. libvirt calls for guest_detach() after a failure too. */
+/* Claims and attaches the volumes. It refuses a migration from a host that was fenced from one of
+ * them. libvirt calls for guest_detach() after a failure too. */
 MUST_USE int guest_attach(struct guest *g, struct why *why);
 /* Ends the claims. Call it when qemu has opened the devices. */
 MUST_USE int guest_end_claims(struct guest *g, struct why *why);
