@@ -18,12 +18,26 @@ sub PVE::Cluster::cfs_update { }
 
 sub PVE::Cluster::check_cfs_quorum { return $node{quorum} || ($_[0] ? 0 : die "no quorum\n") }
 
-sub PVE::SSHInfo::get_ssh_info { return { name => $_[0] } }
+# An address comes from the cluster's file system, so it is tainted.
+sub PVE::Cluster::remote_node_ip {
+    my ($name, $may_fail) = @_;
+    return "$name.example" . substr($^X, 0, 0) if $name ne ($node{unresolved} // '');
+    die "cannot resolve $name\n" if !$may_fail;
+    return;
+}
 
-# Each node has a script "qbd" in its directory. A node without one does not answer.
+sub PVE::SSHInfo::get_ssh_info {
+    return { name => $_[0], ip => scalar(PVE::Cluster::remote_node_ip($_[0])) };
+}
+
+# As with ssh, a shell gets the words after the destination as one line, in a new environment. Each
+# node has a script "qbd" in its directory. A node without one does not answer.
 sub PVE::SSHInfo::ssh_info_to_command {
-    my $script = '[ -e $0 ] || { echo ssh: no route to host >&2; exit 255; }; shift; exec $0 "$@"';
-    return ['/bin/sh', '-c', $script, "$node{config_dir}/nodes/$_[0]->{name}/qbd"];
+    my ($info, @options) = @_;
+    my $script = '[ -e $0 ] || { echo ssh: no route to host >&2; exit 255; }; '
+        . 'while [ $1 = -o ]; do shift 2; done; shift 2; exec env -i PATH=$PATH sh -c "exec $0 $*"';
+    my $qbd = "$node{config_dir}/nodes/$info->{name}/qbd";
+    return ['/bin/sh', '-c', $script, $qbd, '-o', 'BatchMode=yes', @options, "root\@$info->{ip}"];
 }
 
 sub PVE::Storage::APIVER { return $node{api} }

@@ -31,6 +31,8 @@ class GuestNode(Node):
         script = "mount -t tmpfs qbd /dev/qbd && echo $$ && exec sleep 1000000"
         self.pid = int(self.talk(f"unshare -m sh -c '{script}'", enters=False).readline())
         self.enter = f"env QBD_ROOT=/{self.name} nsenter -m -t {self.pid} -- "
+        ssh = f"{self.config_dir}/nodes/{self.name}/qbd"
+        self.vm.sh(f"""printf '#!/bin/sh\\nexec {self.enter}qbd "$@"' >{ssh}; chmod +x {ssh}""")
         # The regular TLS handshakes of qbd-renew would take much of the emulated processor.
         self.sh(f"qbd cluster {verb}; kill -9 $(cut -d' ' -f1 $QBD_ROOT/run/renew.pid)")
         argv = [*PERL, DRIVER, self.name, "/usr/bin/qbd", self.config_dir, self.run_dir]

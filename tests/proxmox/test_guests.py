@@ -275,6 +275,25 @@ def reused_guest_number(c, a, b):
     equal(a.sh(f"xxd -s {SLOT_BYTES} -l 1 -p $(qbd attach old)"), "01")
 
 
+def disk_without_a_guest(c, a, b):
+    """Proxmox does not deactivate a disk that it unplugs from a guest."""
+    disk = a.alloc(9999)
+    a.configure(180, disk)
+    qemu = a.start(180, disk)
+    qemu.write(0, 1)
+    a.configure(180)
+    b.activate(disk, fails="is in use on pve1")
+    qemu.write(1, 2)
+    qemu.quit()
+    qemu = b.start(181, disk)
+    qemu.verify({0: 1, 1: 2})
+    require_hosts(c, disk, b)
+    a.sh(f"test ! -b {a.path(disk)}")
+    qemu.quit()
+    a.call("free_image", disk)
+    b.sh(f"test ! -b {b.path(disk)}")
+
+
 def scenario(t):
     steps = (
         full_cluster,
@@ -285,6 +304,7 @@ def scenario(t):
         tpm_and_cloud_init,
         container_backup_after_a_killed_one,
         reused_guest_number,
+        disk_without_a_guest,
     )
     programs = "swtpm", "mkfs.ext4", "resize2fs"
     run_steps(steps, *set_up(t, *programs, disk_options=["--capacity", "256M"]))

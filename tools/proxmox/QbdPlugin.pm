@@ -22,6 +22,7 @@ use Time::HiRes qw(CLOCK_MONOTONIC clock_gettime sleep);
 
 use PVE::Cluster;
 use PVE::INotify;
+use PVE::SSHInfo;
 
 use base qw(PVE::Storage::Plugin);
 
@@ -63,7 +64,6 @@ sub now_s { return clock_gettime(CLOCK_MONOTONIC) }
 # Proxmox lets root log in on each of its nodes, and knows their addresses and host keys.
 sub ssh_command {
     my ($node) = @_;
-    require PVE::SSHInfo;
     my $info = PVE::SSHInfo::get_ssh_info($node);
     return map { /(.*)/s } PVE::SSHInfo::ssh_info_to_command($info, '-o', 'ConnectTimeout=10')->@*;
 }
@@ -292,6 +292,13 @@ sub other_hosts {
     return grep { $_ ne PVE::INotify::nodename() } @$hosts;
 }
 
+# The lock of a guest that belongs to this node but does not run is left from a failed migration.
+sub is_migrating {
+    my ($guest) = @_;
+    return $guest->{may_migrate}
+        && ($guest->{node} ne PVE::INotify::nodename() || qemu_runs_here($guest->{id}));
+}
+
 # Returns the reason why this node must not fence the hosts, or undef.
 sub fence_objection {
     my ($disk, @hosts) = @_;
@@ -301,8 +308,7 @@ sub fence_objection {
     for my $guest (@guests) {
         return "guest $guest->{id} is on $guest->{node}"
             if $guest->{node} ne PVE::INotify::nodename();
-        return "guest $guest->{id} is migrating"
-            if $guest->{may_migrate} && qemu_runs_here($guest->{id});
+        return "guest $guest->{id} is migrating" if is_migrating($guest);
     }
     return PVE::Cluster::check_cfs_quorum(1) ? undef : 'this node has no quorum';
 }
@@ -318,6 +324,8 @@ sub refuse_fence {
 # Only that node can tell whether a program, such as a copy, still has the device open.
 sub ask_to_release {
     my ($disk, $host) = @_;
+    # get_ssh_info() dies without an address, which Proxmox may lack for a node that is down.
+    return "$host has no known address" if !PVE::Cluster::remote_node_ip($host, 1);
     my %how = (node => $host, limit_s => $LIMIT_S{release});
     my (undef, $error, $status) = try_qbd(\%how, 'detach', $disk->{volume}, "--host=$host");
     return undef if !$error;
@@ -329,11 +337,12 @@ sub ask_to_release {
 }
 
 # Returns the hosts that this node must fence to get the disk, and dies if it may not. If no guest
-# has the disk in its configuration, it first asks the nodes to release it.
+# has the disk in its configuration, it first asks the nodes to release it. The target of a
+# migration is not asked, because its qemu may be about to open a new disk.
 sub hosts_to_fence {
     my ($disk, @hosts) = @_;
     my %cause;
-    if (@hosts && !any { $_->{uses} } guests_of($disk)) {
+    if (@hosts && !any { $_->{uses} || is_migrating($_) } guests_of($disk)) {
         @hosts = grep { !-d "$CONFIG_DIR/nodes/$_" || ($cause{$_} = ask_to_release($disk, $_)) }
             @hosts;
     }
