@@ -147,17 +147,6 @@ def reboot_with_other_names(m):
     require("recover" not in m.sh("journalctl -q -t kernel -t systemd-fsck"), "an unclean unmount")
 
 
-def boot_without_drives(m):
-    m.append += ("scsi_mod.scan=manual",)
-    m.reboot()
-    require(not m.sh("find /srv/qbd-drives -mindepth 2 -o ! -user root"), "a mount point is used")
-    m.sh("for id in 1 2; do echo 0 $id 0 | tee /sys/class/scsi_host/*/scan || true; done")
-    wait_problem(m, "disk_down", DISKS[2], "is missing")
-    plug_all(m)
-    check_data(m)
-    wait_healthy(m)
-
-
 def drive_is_pulled_and_returns(m):
     unplug(m, THIRD)
     wait_problem(m, "disk_down", DISKS[2], "is missing")
@@ -166,18 +155,76 @@ def drive_is_pulled_and_returns(m):
     wait_healthy(m)
 
 
-# Advice: drive_cloned
-def copy_is_reported(m):
-    m.sh(f"dd if={SECOND} of={SPARE} bs=1M count=1 conv=fsync; udevadm trigger --settle {SPARE}")
-    refused(m, f"qbd disk adopt {SPARE}", "have the same file system")
-    wait_problem(m, "drive_cloned", DISKS[1], "is mounted")
+def copy_start(m, original, copy):
+    """The first MiB has the superblock."""
+    m.sh(f"dd if={original} of={copy} bs=1M count=1 conv=fsync; udevadm trigger --settle {copy}")
+
+
+def erase_spare(m):
     m.sh(f"wipefs --all {SPARE}; blkdiscard {SPARE}; udevadm settle")
+
+
+def boot_beside_a_copy(m):
+    """The copy appears first, and the original only after the boot."""
+    copy_start(m, SECOND, SPARE)
+    refused(m, f"qbd disk adopt {SPARE}", "have the same file system")
+    m.append += ("scsi_mod.scan=manual",)
+    m.reboot()
+    require(not m.sh("find /srv/qbd-drives -mindepth 2 -o ! -user root"), "a mount point is used")
+    m.sh("for id in 0 2 3; do echo 0 $id 0 | tee /sys/class/scsi_host/*/scan || true; done")
+    wait_problem(m, "disk_down", DISKS[1], "may be an old copy")
+    refused(m, "qbd cluster start", "run qbd disk adopt /dev/sd")
+    refused(m, f"qbd disk add {SPARE}", "may be an old copy")
+    m.sh(f"test ! -e {SECOND}; test -z $(lsblk -no MOUNTPOINT {SPARE})")
+    plug_all(m)
+    check_data(m)
     wait_healthy(m)
+    m.sh(f"findmnt -S {SECOND}")
+
+
+# Advice: drive_cloned
+def copy_with_the_same_name_is_reported(m):
+    rule = f'ENV{{ID_SERIAL}}=="*drive0", SYMLINK+="{SECOND[len("/dev/"):]}"'
+    trigger = f"udevadm control --reload; udevadm trigger --settle {SPARE}"
+    m.sh(f"echo '{rule}' >/etc/udev/rules.d/80-twin.rules; {trigger}")
+    wait_problem(m, "drive_cloned", DISKS[1], "is mounted")
+    m.sh("rm /etc/udev/rules.d/80-twin.rules; udevadm control --reload")
+    erase_spare(m)
+    wait_healthy(m)
+
+
+def drive_with_a_new_name_is_adopted(m):
+    m.sh("sed -i s/drive3/former/ /etc/udev/rules.d/90-qbd-*; udevadm control --reload")
+    unplug(m, THIRD)
+    plug_all(m)
+    wait_problem(m, "disk_down", DISKS[2], "may be an old copy")
+    require("host-1-disk3 is in the cluster" in m.sh(f"qbd disk adopt {THIRD}"), "no adoption")
+    wait_healthy(m)
+
+
+def copy_of_an_encrypted_drive_gets_no_link(m):
+    """The copy is opened under the same name, so it has the same UUID as a device too."""
+    key, links = "--key-file /etc/hostname", "udevadm settle; ls /dev/disk/by-qbd | wc -l"
+    fast = "--pbkdf pbkdf2 --pbkdf-force-iterations 1000"
+    m.sh(f"cryptsetup -q luksFormat {fast} {key} {SPARE}; cryptsetup open {key} {SPARE} secret")
+    m.sh(f"qbd disk add /dev/mapper/secret {SMALL} --yes")
+    m.sh("systemctl stop qbd-replica@host-1-disk4; umount /dev/mapper/secret; udevadm settle")
+    m.sh(f"cryptsetup close secret; dmsetup create copy --table '0 33554432 linear {SPARE} 0'")
+    m.sh(f"cryptsetup open {key} /dev/mapper/copy secret")
+    require(m.sh(links) == "3", "the copy has the link")
+    m.sh("cryptsetup close secret; dmsetup remove --retry copy")
+    m.sh(f"cryptsetup open {key} {SPARE} secret")
+    require(m.sh(links) == "4", "the original has no link")
+    wait_healthy(m)
+    m.sh("".join(guide("drives", "Remove a drive")).replace("DISK", "host-1-disk4"))
+    m.sh("udevadm settle; cryptsetup close secret")
+    erase_spare(m)
 
 
 def removed_drive_is_released_and_adopted(m):
     m.sh("".join(guide("drives", "Remove a drive")).replace("DISK", DISKS[2]))
     require(m.sh("grep -c x-qbd /etc/fstab") == "2", "the line of the drive has stayed")
+    require(m.sh("ls /etc/udev/rules.d | grep -c qbd-drive") == "2", "its rule has stayed")
     m.sh(f"findmnt -S {THIRD}", status=1)
     refused(m, f"qbd disk add {THIRD} --yes", f"run qbd disk adopt {THIRD}")
     require("host-1-disk3 is in the cluster" in m.sh(f"qbd disk adopt {THIRD}"), "no adoption")
@@ -193,8 +240,12 @@ def join_without_systemd(m):
     join = f"cluster join {token} {SPARE} {SMALL} --no-systemd --yes --name"
     refused(m, qbd(f"{join} host-1"), "needs a token of its own")
     require_empty(m, SPARE)
-    for words in f"{join} b", "cluster stop", "cluster start":
-        m.sh(qbd(words))
+    require("no stable name" in m.sh(qbd(f"{join} b")), "the join does not warn")
+    m.sh(qbd("cluster stop"))
+    loop = m.sh(f"head -c 2M {SPARE} >/root/copy; losetup --find --show /root/copy")
+    refused(m, qbd("cluster start"), "have the same file system")
+    m.sh(f"losetup --detach {loop}")
+    m.sh(qbd("cluster start"))
 
 
 def scenario(t):
@@ -208,9 +259,11 @@ def scenario(t):
     killed_command_continues(m)
     use_volume(m)
     reboot_with_other_names(m)
-    boot_without_drives(m)
+    boot_beside_a_copy(m)
+    copy_with_the_same_name_is_reported(m)
     drive_is_pulled_and_returns(m)
-    copy_is_reported(m)
+    drive_with_a_new_name_is_adopted(m)
+    copy_of_an_encrypted_drive_gets_no_link(m)
     removed_drive_is_released_and_adopted(m)
     join_without_systemd(m)
 

@@ -243,6 +243,11 @@ static int examine_formatted(const struct host *h, struct given_drive *d, const 
     char intent[64];
     if (drive_mount_plan(uuid, &d->mount, why) < 0)
         return -1;
+    struct drive_mount line;
+    bool has_line = drive_mount_find(d->mount.dir, &line);
+    d->may_be_copy = has_line && drive_mount_excludes(&line, d->number);
+    /* The original can be used beside its copies. Any other drive must be the only one. */
+    d->mount.has_link = has_line && line.has_link && !d->may_be_copy;
     if (drive_mount_check_unique(&d->mount, why) < 0)
         return why_append(why, DRIVE_REMOVE_COPY);
     dev_t mounted = drive_mount_device(&d->mount);
@@ -252,8 +257,7 @@ static int examine_formatted(const struct host *h, struct given_drive *d, const 
                        "the copy, or unmount that directory if its drive is gone",
                        d->path, d->mount.dir);
     file_read_text(intent, sizeof intent, "%s/" INTENT_FILE, h->dir);
-    d->is_own = strcmp(intent, d->mount.uuid) == 0 ||
-                drive_mount_find(d->mount.dir, &(struct drive_mount){0});
+    d->is_own = strcmp(intent, d->mount.uuid) == 0 || has_line;
     d->state = mounted ? DRIVE_MOUNTED : DRIVE_UNMOUNTED;
     return mounted ? 0 : check_unused(d, why);
 }
@@ -357,6 +361,10 @@ int drive_prepare(const struct host *h, struct given_drive *d, struct why *why)
                        d->mount.dir);
     if (d->state != DRIVE_MOUNTED)
         printf("Mounted %s at %s, and listed it in /etc/fstab.\n", d->path, d->mount.dir);
+    if (!d->mount.has_link)
+        printf("Warning: udev knows no stable name of %s, so a boot cannot tell it from a copy. "
+               "Never connect a copy of it to this host.\n",
+               d->path);
     d->state = DRIVE_MOUNTED;
     return 0;
 }

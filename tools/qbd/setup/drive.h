@@ -22,6 +22,7 @@ struct given_drive {
     uint64_t size_bytes;
     struct drive_mount mount; /* For an empty drive, it describes the future file system. */
     bool is_own;              /* This host has made or mounted the file system. */
+    bool may_be_copy;         /* This host has mounted that file system from another drive. */
     /* Only an empty drive has these members. */
     int fd;                 /* It is open exclusively until drive_prepare(), or the exit. */
     uint64_t sequence;      /* The kernel changes it with the medium. */

@@ -6,6 +6,7 @@
  * - The directory below a mount belongs to root, so the daemons' user cannot write to it. */
 #include "tools/qbd/setup/drive_mount.h"
 
+#include <blkid.h>
 #include <fcntl.h>
 #include <libmount.h>
 #include <stdlib.h>
@@ -17,12 +18,14 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
+#include "tools/device/disk_user.h"
 #include "tools/lib/common/program.h"
+#include "tools/qbd/setup/drive_link.h"
 
 #define FSTAB "/etc/fstab"
 #define FSTAB_LOCK "/run/qbd-fstab.lock" /* Several hosts can share a machine. */
 #define MOUNTS_DIR "/srv/qbd-drives"
-#define UDEV_DATABASE "/run/udev/data"
+#define LINK_SOURCE "/dev/" DRIVE_LINK_DIR "/"
 #define OWN_OPTION "x-qbd"
 /* Logins wait for remote file systems, which wait for the replicas. The timeout is therefore short.
  * A drive that appears later still starts its replica: see service_allow_data(). */
@@ -59,7 +62,13 @@ static bool parse_own_line(const char *line, const char *dir, struct drive_mount
 {
     char options[512];
     _Static_assert(sizeof ret->uuid == 37 && sizeof ret->dir == 416, "the widths below");
-    return sscanf(line, " UUID=%36[0-9a-f-] %415s ext4 %511s", ret->uuid, ret->dir, options) == 3 &&
+    int start = 0;
+    sscanf(line, " " LINK_SOURCE "%n", &start);
+    ret->has_link = start > 0;
+    sscanf(line, " UUID=%n", &start);
+    return start > 0 &&
+           sscanf(line + start, "%36[0-9a-f-] %415s ext4 %511s", ret->uuid, ret->dir, options) ==
+               3 &&
            strcmp(ret->dir, dir) == 0 && strstr(options, OWN_OPTION);
 }
 
@@ -118,8 +127,10 @@ static int write_fstab(const struct drive_mount *m, bool with_line, struct why *
     if (!f)
         must_fail();
     int err = copy_other_lines(m, f);
+    /* Without systemd, noauto leaves the mount to drive_mount_start(), which looks for a copy. */
     if (with_line)
-        fprintf(f, "UUID=%s %s ext4 " OPTIONS " 0 2\n", m->uuid, m->dir);
+        fprintf(f, "%s%s %s ext4 %s" OPTIONS " 0 2\n", m->has_link ? LINK_SOURCE : "UUID=", m->uuid,
+                m->dir, m->has_link ? "" : "noauto,");
     if (ferror(f) || fclose(f) != 0)
         must_fail();
     if (!err)
@@ -154,45 +165,60 @@ dev_t drive_mount_device(const struct drive_mount *m)
     return device;
 }
 
-/* Returns the number of drives that have the file system, up to two, or -1 without udev. */
-static int find_drives(const struct drive_mount *m, struct device_name names[2])
+static int refuse_pair(const struct drive_mount *m, const dev_t drives[2], struct why *why)
 {
-    char wanted[64], record[16384], *end;
-    int n = 0;
-    snprintf(wanted, sizeof wanted, "E:ID_FS_UUID=%s", m->uuid);
-    FILE_WALK w = file_walk(UDEV_DATABASE);
-    while (n < 2 && file_walk_next(&w)) {
-        if (w.name[0] != 'b' || !file_read_text(record, sizeof record, "%s", w.path) ||
-            !strstr(record, wanted) || !strstr(record, "E:ID_FS_TYPE=ext4"))
-            continue;
-        /* A path of a multipath device is no copy. */
-        FILE_WALK holders = file_walk("/sys/dev/block/%s/holders", w.name + 1);
-        if (!holders.dir || file_walk_next(&holders))
-            continue;
-        unsigned long first = strtoul(w.name + 1, &end, 10);
-        names[n++] = drive_mount_device_name(makedev(first, strtoul(end + 1, NULL, 10)));
-    }
-    return access(UDEV_DATABASE, R_OK) == 0 ? n : -1;
+    struct device_name used = drive_mount_device_name(drive_mount_device(m));
+    return why_set(why, "/dev/%s and /dev/%s have the same file system, and %s%s is mounted",
+                   drive_mount_device_name(drives[0]).s, drive_mount_device_name(drives[1]).s,
+                   used.s[0] ? "/dev/" : "neither", used.s);
 }
 
 int drive_mount_check_unique(const struct drive_mount *m, struct why *why)
 {
-    struct device_name names[2];
-    if (find_drives(m, names) < 2)
+    dev_t drives[2];
+    return drive_link_find(m->uuid, m->has_link, drives) < 2 ? 0 : refuse_pair(m, drives, why);
+}
+
+/* Without udev, this reads each device, as mount does to find a UUID. */
+static int check_unique_by_reading(const struct drive_mount *m, struct why *why)
+{
+    dev_t drives[2];
+    blkid_cache cache;
+    blkid_dev found;
+    int n = 0;
+    if (drive_link_find(m->uuid, false, drives) >= 0)
         return 0;
-    struct device_name used = drive_mount_device_name(drive_mount_device(m));
-    return why_set(why, "/dev/%s and /dev/%s have the same file system, and %s%s is mounted",
-                   names[0].s, names[1].s, used.s[0] ? "/dev/" : "neither", used.s);
+    if (blkid_get_cache(&cache, "/dev/null") < 0)
+        must_fail();
+    blkid_probe_all(cache);
+    blkid_dev_iterate all = blkid_dev_iterate_begin(cache);
+    while (n < 2 && blkid_dev_next(all, &found) == 0)
+        if (blkid_dev_has_tag(found, "UUID", m->uuid))
+            drives[n++] = disk_at(blkid_dev_devname(found));
+    blkid_dev_iterate_end(all);
+    blkid_put_cache(cache);
+    return n < 2 ? 0 : refuse_pair(m, drives, why);
+}
+
+bool drive_mount_excludes(const struct drive_mount *m, dev_t device)
+{
+    dev_t drives[2] = {0};
+    return m->has_link && drive_link_find(m->uuid, true, drives) >= 0 && drives[0] != device &&
+           drives[1] != device;
 }
 
 int drive_mount_check(const struct drive_mount *m, struct why *why)
 {
-    struct device_name names[2];
+    dev_t drives[2];
     if (drive_mount_device(m))
         return 0;
-    int n = find_drives(m, names);
+    int n = drive_link_find(m->uuid, m->has_link, drives);
     if (n > 0)
-        return why_set(why, "its drive /dev/%s is not mounted at %s", names[0].s, m->dir);
+        return why_set(why, "its drive /dev/%s is not mounted at %s",
+                       drive_mount_device_name(drives[0]).s, m->dir);
+    if (drive_link_find(m->uuid, false, drives) > 0)
+        return why_set(why, "its drive is missing, and /dev/%s may be an old copy of it",
+                       drive_mount_device_name(drives[0]).s);
     return why_set(why, "its drive with the UUID %s is %s", m->uuid,
                    n == 0 ? "missing" : "missing or not mounted");
 }
@@ -202,10 +228,11 @@ int drive_mount_check(const struct drive_mount *m, struct why *why)
 int drive_mount_start(const struct drive_mount *m, struct why *why)
 {
     struct why output;
-    struct device_name names[2];
+    dev_t drives[2];
     if (drive_mount_device(m))
         return 0;
-    if (drive_mount_check_unique(m, why) < 0)
+    if (drive_mount_check_unique(m, why) < 0 ||
+        (!m->has_link && check_unique_by_reading(m, why) < 0))
         return why_append(why, DRIVE_REMOVE_COPY);
     if (host_make_dir(m->dir, 0755, why) < 0)
         return -1;
@@ -215,20 +242,27 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
                              &output);
     if (drive_mount_check(m, why) == 0)
         return 0;
-    if (status != 0 && find_drives(m, names) != 0)
+    int n = drive_link_find(m->uuid, m->has_link, drives);
+    if (status != 0 && n != 0)
         return why_append(why, "%s", output.text);
+    if (n == 0 && drive_link_find(m->uuid, false, drives) > 0)
+        return why_append(why, DRIVE_ADOPT_OTHER "/dev/%s", drive_mount_device_name(drives[0]).s);
     return why_append(why, "connect it, or see docs/guide/replace-a-disk.md if it is lost");
 }
 
-int drive_mount_add(const struct drive_mount *m, const char *node, struct why *why)
+int drive_mount_add(struct drive_mount *m, const char *node, struct why *why)
 {
-    if (!drive_mount_find(m->dir, &(struct drive_mount){0}) && write_fstab(m, true, why) < 0)
-        return -1;
-    /* systemd learns the UUID from udev, which does not watch every kind of device. */
-    if (systemd_runs() && !drive_mount_device(m))
-        (void)!program_run(
-            (const char *[]){"timeout", "60", "udevadm", "trigger", "--settle", node, NULL}, why);
+    struct drive_mount old = {0};
     struct why cause;
+    bool has_line = drive_mount_find(m->dir, &old);
+    int linked = has_line && old.has_link && !drive_mount_excludes(&old, disk_at(node))
+                     ? 1
+                     : drive_link_add(m->uuid, node, why);
+    if (linked < 0)
+        return -1;
+    m->has_link = linked != 0;
+    if ((!has_line || old.has_link != m->has_link) && write_fstab(m, true, why) < 0)
+        return -1;
     if (reload_fstab(&cause) < 0 || drive_mount_start(m, &cause) < 0)
         return why_set(why, "cannot mount the file system of %s: %s", node, cause.text);
     return 0;
@@ -239,5 +273,8 @@ int drive_mount_remove(const struct drive_mount *m, struct why *why)
     if (drive_mount_device(m) && program_run((const char *[]){"umount", m->dir, NULL}, why) != 0)
         return -1;
     rmdir(m->dir);
-    return write_fstab(m, false, why) < 0 ? -1 : reload_fstab(why);
+    if (write_fstab(m, false, why) < 0)
+        return -1;
+    drive_link_remove(m->uuid);
+    return reload_fstab(why);
 }

@@ -8,10 +8,13 @@
 #include "tools/qbd/setup/host.h"
 
 #define DRIVE_REMOVE_COPY "disconnect the copy, or set up multipath if it is the same drive"
+#define DRIVE_ADOPT_OTHER \
+    "connect the original; if this is the original with a new name, run qbd disk adopt "
 
 struct drive_mount {
     char uuid[37];               /* Of the file system. */
     char dir[HOST_DIR_MAX + 16]; /* The mount point, which is the directory of the disk. */
+    bool has_link;               /* The line names the link of drive_link.h, and not the UUID. */
 };
 
 /* Chooses the mount point of a file system, and checks that /etc/fstab can be changed. */
@@ -20,18 +23,20 @@ MUST_USE int drive_mount_plan(const struct uuid *uuid, struct drive_mount *ret, 
 bool drive_mount_find(const char *dir, struct drive_mount *ret);
 /* Returns the device that is mounted there, or 0. It does no I/O to the drive. */
 dev_t drive_mount_device(const struct drive_mount *m);
-/* Fails if udev knows two drives with this file system. It needs no privilege. */
+/* Fails if udev knows two drives that the line could mount. It needs no privilege. */
 MUST_USE int drive_mount_check_unique(const struct drive_mount *m, struct why *why);
+/* Returns true if the line would not mount this device, although it has the file system. */
+bool drive_mount_excludes(const struct drive_mount *m, dev_t device);
 /* Fails, without advice, unless the file system is mounted. It needs no privilege. */
 MUST_USE int drive_mount_check(const struct drive_mount *m, struct why *why);
 
 /* These functions need root, and may be repeated. */
 
-/* Writes the line, and mounts the drive at the path `node`. */
-MUST_USE int drive_mount_add(const struct drive_mount *m, const char *node, struct why *why);
-/* Mounts the drive that has the UUID. */
+/* Writes the line for the drive at the path `node`, sets m->has_link, and mounts the drive. */
+MUST_USE int drive_mount_add(struct drive_mount *m, const char *node, struct why *why);
+/* Mounts the drive that the line names. */
 MUST_USE int drive_mount_start(const struct drive_mount *m, struct why *why);
-/* Unmounts the drive, and removes its line and its mount point. Its data stays. */
+/* Unmounts the drive, and removes its line, its rule and its mount point. Its data stays. */
 MUST_USE int drive_mount_remove(const struct drive_mount *m, struct why *why);
 
 struct device_name {

@@ -322,6 +322,9 @@ static int check_argument(const struct host *h, const struct book *book, const s
     if (inspect(h, drive->state == DRIVE_NONE ? d->dir[i] : drive->mount.dir, disk, why) < 0)
         return -1;
     disk->drive = drive->state == DRIVE_NONE ? NULL : drive->path;
+    if (drive->may_be_copy && d->use != DISKS_ADOPT)
+        return why_set(why, "%s may be an old copy of the drive for %s; " DRIVE_ADOPT_OTHER "%s",
+                       drive->path, drive->mount.dir, drive->path);
     if ((drive->state == DRIVE_EMPTY && check_empty_drive(h, d, drive, why) < 0) ||
         (drive->state == DRIVE_UNMOUNTED && inspect_unmounted(h, book, drive, disk, why) < 0))
         return -1;

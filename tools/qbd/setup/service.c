@@ -161,7 +161,8 @@ int service_allow_data(const struct host *h, const struct node_config *c, struct
     if (host_make_dir(dir, 0755, why) < 0)
         return -1;
     if (drive_mount_find(c->data, &m)) {
-        char *end = stpcpy(install, "\n[Install]\nWantedBy=dev-disk-by\\x2duuid-");
+        char *end = stpcpy(install, "\n[Install]\nWantedBy=dev-disk-by\\x2d");
+        end = stpcpy(end, m.has_link ? "qbd-" : "uuid-");
         for (const char *u = m.uuid; *u; u++)
             end = stpcpy(end, *u == '-' ? "\\x2d" : (char[]){*u, '\0'});
         stpcpy(end, ".device\n");
