@@ -53,9 +53,10 @@ WRITER = """
 
 
 class Rig:
-    def __init__(self, t, programs=(), modules=()):
-        self.storage = Host(t, "storage")
-        self.storage.init("--capacity", "1T")
+    def __init__(self, t, programs=(), modules=(), storage=None):
+        self.storage = storage or Host(t, "storage")
+        if not storage:
+            self.storage.init("--capacity", "1T")
         self.api = Api(self.storage, self.storage)
         programs = ["unshare", *DRIVER_PROGRAMS, *programs]
         self.vm = NodeVm(t, self.storage, programs, modules=["xfs", *modules])
@@ -86,10 +87,11 @@ class Rig:
 
 
 class Volume:
-    def __init__(self, rig, name, capability, size="64M", source=None):
+    def __init__(self, rig, name, capability, size="64M", source=None, handle=None):
+        """Creates the volume, unless `handle` is the id of an existing one."""
         self.rig, self.name, self.capability = rig, name, capability
         command = ["clone", source, name] if source else ["create", name, size, "--replicas", 1]
-        self.id = str(rig.storage.json("volume", *command)["id"])
+        self.id = handle or str(rig.storage.json("volume", *command)["id"])
         self.staging, self.target = f"/k/{name}/staging", f"/k/{name}/pod"
         self.context = {}
 

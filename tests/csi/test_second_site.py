@@ -2,9 +2,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A claim moves to the second site as the guide describes, and its node finds the data.
 
-The second site has a real API server. The test does the work of the attacher, and connects with
-the controller's token as the node plugin does. csi/node covers the mount.
+The second site has a real API server, and a guest in which the node plugin mounts the volume. The
+test does the work of the attacher and of kubelet.
 """
+import hashlib
 import os
 import shutil
 from pathlib import Path
@@ -19,28 +20,28 @@ from guide_steps import blocks, replace, shell
 from hosts import Host
 from qbdtest import MIB, main, require, run
 from sites import Site, follow_commands, follow_guide
+from test_node import Rig, Volume
 
 SIZE = 8 * MIB
 GUIDE_VOLUME = "default-db-5d1c0b7e9a3f42c68e10"
 
 
-class Kubernetes:
-    """A controller and a node without disks, on a site that admits no client by default."""
+def controller_of(t, site):
+    """The site then admits no client by default."""
+    site.qbd("cluster", "set", "default-clients", "")
+    return Controller(start_controller(t, site.hosts[0]))
 
-    def __init__(self, t, site, name):
-        self.storage, self.node = site.hosts[0], Host(t, name)
-        site.qbd("cluster", "set", "default-clients", "")
-        self.node.join(self.storage.token("--role", "client"))
-        self.csi = Controller(start_controller(t, self.storage))
 
-    def connect(self, volume, capability):
-        token = self.csi.publish(volume, self.node.name, capability)
-        h = nbd.NBD()
-        h.set_tls(nbd.TLS_REQUIRE)
-        h.set_tls_certificates(f"{self.node.dir}/tls")
-        h.set_export_name(f"any+id={volume}+token={token}")
-        h.connect_tcp(*self.storage.node("frontend")["client_address"].rsplit(":", 1))
-        return h
+def connect(t, site, csi, volume):
+    """Joins a node, and connects with the controller's token as the node plugin does."""
+    storage, node = site.hosts[0], Host(t, "node-a")
+    node.join(storage.token("--role", "client"))
+    h = nbd.NBD()
+    h.set_tls(nbd.TLS_REQUIRE)
+    h.set_tls_certificates(f"{node.dir}/tls")
+    h.set_export_name(f"any+id={volume}+token={csi.publish(volume, node.name, mount())}")
+    h.connect_tcp(*storage.node("frontend")["client_address"].rsplit(":", 1))
+    return h
 
 
 def make_file_system(t):
@@ -52,10 +53,10 @@ def make_file_system(t):
 
 def scenario(t):
     a, b = Site(t, "a", 1), Site(t, "b", 1)
-    first, image = Kubernetes(t, a, "node-a"), make_file_system(t)
+    first, image = controller_of(t, a), make_file_system(t)
     claim = {"csi.storage.k8s.io/pvc/namespace": "default", "csi.storage.k8s.io/pvc/name": "db"}
     fields = {"parameters": claim | {"replicas": "1"}, "volume_capabilities": [mount()]}
-    pod = first.connect(first.csi.create("pvc-1", SIZE, **fields), mount())
+    pod = connect(t, a, first, first.create("pvc-1", SIZE, **fields))
     (name,) = (volume["name"] for volume in a.json("volume", "list"))
     section = blocks("Start a workload at the second site")
     before, after = (replace(text, GUIDE_VOLUME, name) for text in section)
@@ -65,20 +66,29 @@ def scenario(t):
     b.catch_up()
     early = b.qbd("volume", "claim", name, check=False)
     require("secondary of a mirror" in early.stderr and not early.stdout, early)
-    first.csi.stop()
+    first.stop()
     a.kill()
 
     shutil.rmtree(t.path("secret"))  # The second site has its own login.
-    second, k = Kubernetes(t, b, "node-b"), kube.ControlPlane(t)
-    environment = {"KUBECONFIG": k.kubeconfig, "HOME": t.dir, "QBD_ROOT": second.storage.dir}
+    second, k = controller_of(t, b), kube.ControlPlane(t)
+    environment = {"KUBECONFIG": k.kubeconfig, "HOME": t.dir, "QBD_ROOT": b.hosts[0].dir}
     shell(t, replace(after, "--force", "--force --yes"), **environment)
     volume = k.get("/api/v1/namespaces/default/persistentvolumeclaims/db")["spec"]["volumeName"]
     source = k.get(f"/api/v1/persistentvolumes/{volume}")["spec"]["csi"]
     require(source["fsType"] == "ext4", source)
-    pod = second.connect(source["volumeHandle"], mount("ext4", "SINGLE_NODE_SINGLE_WRITER"))
-    require(pod.pread(SIZE, 0) == image, "the node finds other data")
-    pod.pwrite(b"written at b", SIZE - MIB)
-    second.csi.snapshot(source["volumeHandle"], "after")
+
+    node = Rig(t, storage=b.hosts[0])
+    node.vm.boot()
+    node.install_driver()
+    capability = mount(source["fsType"], "SINGLE_NODE_SINGLE_WRITER")
+    v = Volume(node, name, capability, handle=source["volumeHandle"])
+    v.context = {"token": second.publish(v.id, node.vm.name, capability)}
+    node.sh(f"mkdir -p {v.staging}")
+    v.up()
+    expected = hashlib.sha256(Path(t.path("files/table")).read_bytes()).hexdigest()
+    require(expected in node.sh(f"sha256sum {v.target}/table").stdout, "the pod finds other data")
+    node.sh(f"echo written at b | dd of={v.target}/new conv=fsync")
+    second.snapshot(v.id, "after")
 
 
 kube.require_programs("kubectl")

@@ -150,7 +150,7 @@ set(rows
   "csi/controller               nightly  -        -     400"
   "csi/node                     nightly  -        -     500"
   "csi/encrypted                nightly  -        -     200"
-  "csi/second_site              nightly  -        -     50"
+  "csi/second_site              nightly  -        -     90"
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
