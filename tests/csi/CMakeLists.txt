@@ -20,6 +20,7 @@ function(csi_vm_test name limit)
 endfunction()
 
 csi_vm_test(kubelet 1500)
+csi_vm_test(two_nodes 3600)
 csi_vm_test(node 3000)
 csi_vm_test(encrypted 3000)
 csi_vm_test(second_site 1500)

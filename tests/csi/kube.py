@@ -15,12 +15,13 @@ import tempfile
 import yaml
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path += [os.path.join(HERE, "../lib/cluster"), os.path.join(HERE, "..", "kernel")]
+sys.path += [os.path.join(HERE, "..", folder) for folder in ("lib/cluster", "kernel", "package")]
 
 from qbdtest import SCALE, SKIPPED, require, run, say, wait_until  # noqa: E402
 from vm import attempt, free_port  # noqa: E402
 
 CHART = os.path.join(HERE, "..", "..", "tools", "packaging", "helm", "qbd-csi")
+USER_NETWORK_HOST = "10.0.2.2"
 # Later versions of kubelet need a newer containerd than Debian 12 has.
 KUBERNETES = "kubernetes-server=1.34"
 CONDA_PACKAGES = {
@@ -74,9 +75,13 @@ class ControlPlane:
 
     Requests come from an administrator, unless they are given the `token` of a service account. An
     object without a namespace goes into `namespace`, which the constructor creates.
+
+    A guest reaches the server at `address`. The default stands for 127.0.0.1 in qemu's user
+    network. Any other makes the server listen on all addresses, so use a network namespace then.
     """
 
-    def __init__(self, t, namespace="qbd"):
+    def __init__(self, t, namespace="qbd", address=USER_NETWORK_HOST):
+        self.address = address
         self.test, self.namespace, self.dir = t, namespace, t.path("kubernetes")
         self.port, self.token = free_port(), secrets.token_hex(16)
         self.cert, self.key = f"{self.dir}/cert.pem", f"{self.dir}/key.pem"
@@ -92,10 +97,9 @@ class ControlPlane:
         say(f"kube-apiserver {self.get('/version')['gitVersion']} is ready")
 
     def _write_credentials(self):
-        """The certificate is also valid for 10.0.2.2, which is this host's address in a guest."""
         run(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test "
-            "-addext subjectAltName=IP:127.0.0.1,IP:10.0.2.2".split()
+            f"-addext subjectAltName=IP:127.0.0.1,IP:{self.address}".split()
             + ["-keyout", self.key, "-out", self.cert]
         )
         with open(f"{self.dir}/tokens.csv", "w") as f:
@@ -137,7 +141,7 @@ class ControlPlane:
         self._start(
             "kube-apiserver",
             f"--etcd-servers={etcd}",
-            "--bind-address=127.0.0.1",
+            f"--bind-address={'127.0.0.1' if self.address == USER_NETWORK_HOST else '0.0.0.0'}",
             f"--secure-port={self.port}",
             f"--tls-cert-file={self.cert}",
             f"--tls-private-key-file={self.key}",

@@ -9,13 +9,16 @@ import io
 import json
 import os
 import tarfile
+from pathlib import Path
 
 from kube import unpack
-from node_vm import DRIVER_PROGRAMS, NodeVm, copy, install, install_busybox, write
-from qbdtest import require, say, wait_until
+from node_vm import DRIVER_PROGRAMS, NodeVm, install, install_busybox, write
+from qbdtest import say
 
 PROGRAMS = ["kubelet", "containerd", "containerd-shim-runc-v2", "ctr", "runc"]
 BUSYBOX_IMAGE, DRIVER_IMAGE = "localhost/busybox:test", "localhost/qbd-csi:test"
+# The process of a pod's sandbox. As process 1, it needs a handler to end at a shutdown.
+PAUSE = ["sh", "-c", "trap exit TERM; sleep 1d & wait"]
 
 CONTAINERD = f"""
 version = 2
@@ -47,19 +50,25 @@ NETWORK = {"cniVersion": "0.3.1", "name": "none", "plugins": [{"type": "loopback
 
 # Importing the driver's files takes a minute in an emulator. Each image is therefore imported with
 # only a marker file, and the other files are then moved into containerd's unpacked layer.
-START = """
+IMPORT_IMAGES = """
+ctr -n k8s.io images import /images.tar
+for marker in /var/lib/containerd/*.overlayfs/snapshots/*/fs/*; do
+    mv /images/$(basename $marker)/* $(dirname $marker)
+done
+"""
+KUBELET_OPTIONS = (
+    "--config /etc/kubernetes/kubelet.json --kubeconfig /etc/kubernetes/kubeconfig "
+    "--housekeeping-interval 1m"
+)
+START = f"""
 set -e
 export GOGC=800
 mount --make-rshared /
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 containerd >/var/log/containerd.log 2>&1 &
 until [ -S /run/containerd/containerd.sock ]; do kill -0 $!; usleep 200000; done
-ctr -n k8s.io images import /images.tar
-for marker in /var/lib/containerd/*.overlayfs/snapshots/*/fs/*; do
-    mv /images/$(basename $marker)/* $(dirname $marker)
-done
-kubelet --config /etc/kubernetes/kubelet.json --kubeconfig /etc/kubernetes/kubeconfig \
-    --node-ip 10.0.2.15 --housekeeping-interval 1m >/var/log/kubelet.log 2>&1 &
+{IMPORT_IMAGES}
+kubelet {KUBELET_OPTIONS} --node-ip 10.0.2.15 >/var/log/kubelet.log 2>&1 &
 """
 
 
@@ -90,57 +99,63 @@ def write_images(path, images):
         add_bytes(archive, "manifest.json", json.dumps(manifest).encode())
 
 
-class KubeletVm(NodeVm):
+def install_node(root):
+    """Adds the images of IMPORT_IMAGES, and the network for pods."""
+    install_busybox(f"{root}/images/busybox")
+    install(f"{root}/images/driver", DRIVER_PROGRAMS)
+    write_images(
+        f"{root}/images.tar",
+        [(BUSYBOX_IMAGE, "busybox", PAUSE), (DRIVER_IMAGE, "driver", ["qbd-csi"])],
+    )
+    write(root, "etc/cni/net.d/none.conflist", json.dumps(NETWORK))
+    write(root, "etc/hosts", "127.0.0.1 localhost\n")
+
+
+def kubelet_files(k, **settings):
+    """Returns the texts of kubelet's files by their paths. `settings` override KUBELET."""
+    return {
+        "etc/kubernetes/cert.pem": Path(k.cert).read_text(),
+        "etc/kubernetes/key.pem": Path(k.key).read_text(),
+        "etc/kubernetes/kubeconfig": k.kubeconfig_text(k.address, KUBELET["tlsCertFile"]),
+        "etc/kubernetes/kubelet.json": json.dumps(KUBELET | settings),
+    }
+
+
+class CountedClock:
+    """Lets the clock of an emulated guest follow its instructions, at one per nanosecond.
+
+    Otherwise, the periodic work of kubelet takes all of the guest's time on a busy host, and calls
+    inside the guest time out. While the guest is idle, its clock runs in real time.
+    """
+
+    def _accel(self):
+        options = super()._accel()
+        if "kvm" in options:
+            return options
+        return [o.replace("thread=multi", "thread=single") for o in options] + ["-icount", "0"]
+
+
+class KubeletVm(CountedClock, NodeVm):
     """A node of the kube.ControlPlane `k`. It has BUSYBOX_IMAGE and DRIVER_IMAGE."""
 
     def __init__(self, t, storage, k):
         unpack("containerd")
         unpack("runc")
         super().__init__(t, storage, PROGRAMS, ["overlay"])
-        self.k = k
-        install_busybox(f"{self.root}/images/busybox")
-        install(f"{self.root}/images/driver", DRIVER_PROGRAMS)
-        write_images(
-            f"{self.root}/images.tar",
-            [(BUSYBOX_IMAGE, "busybox", ["sleep", "1d"]), (DRIVER_IMAGE, "driver", ["qbd-csi"])],
-        )
-        for path in k.cert, k.key:
-            copy(self.root, path, f"etc/kubernetes/{os.path.basename(path)}")
+        install_node(self.root)
         for path, text in {
-            "etc/kubernetes/kubeconfig": k.kubeconfig_text("10.0.2.2", KUBELET["tlsCertFile"]),
-            "etc/kubernetes/kubelet.json": json.dumps(KUBELET),
+            **kubelet_files(k),
             "etc/containerd/config.toml": CONTAINERD,
-            "etc/cni/net.d/none.conflist": json.dumps(NETWORK),
-            "etc/hosts": "127.0.0.1 localhost\n",
             "etc/resolv.conf": "",
             "etc/passwd": "root:x:0:0::/:/bin/sh\n",
             "etc/machine-id": os.urandom(16).hex(),
         }.items():
             write(self.root, path, text)
 
-    def _accel(self):
-        """Lets the clock of an emulated guest follow its instructions, at one per nanosecond.
-
-        Otherwise, the periodic work of kubelet takes all of the guest's time on a busy host, and
-        calls inside the guest time out. While the guest is idle, its clock runs in real time.
-        """
-        options = super()._accel()
-        if "kvm" in options:
-            return options
-        return [o.replace("thread=multi", "thread=single") for o in options] + ["-icount", "0"]
-
     def start(self):
         self.boot()
         self.sh(START, timeout=480)
-        say("containerd has the images")
-        wait_until("the node is ready", self._is_ready, 120, 0.5)
-        say(f"{self.name} is ready")
-
-    def _is_ready(self):
-        status, node = self.k.call("GET", f"/api/v1/nodes/{self.name}")
-        require(status in (200, 404), node)
-        conditions = node["status"].get("conditions", []) if status == 200 else []
-        return any((c["type"], c["status"]) == ("Ready", "True") for c in conditions)
+        say(f"{self.name} has started kubelet")
 
     def show_logs(self):
         super().show_logs("/var/log/pods/*/*/*.log")

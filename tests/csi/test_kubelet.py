@@ -20,6 +20,7 @@ from node_vm import SERVICE
 from qbdtest import MIB, main, require, say, wait_until
 from sidecars import ATTACHMENTS, VOLUMES, Sidecars, size_bytes
 
+KUBERNETES_PROGRAMS = ["helm", "kube-controller-manager", "kube-scheduler", "kubelet"]
 CONTROLLERS = [
     "daemonset",
     "attachdetach",
@@ -77,12 +78,12 @@ def pod_of(name, script):
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
 
 
-class Scenario:
-    def __init__(self, t):
-        self.storage = Host(t, "host1")
-        self.storage.init(clients="")
-        self.k = kube.ControlPlane(t)
-        self.k.start_controllers(*CONTROLLERS)
+class Kubernetes:
+    """The control plane `k` with the chart and the Controller service, but without nodes."""
+
+    def __init__(self, t, storage, k, more_controllers=()):
+        self.storage, self.k = storage, k
+        self.k.start_controllers(*CONTROLLERS, *more_controllers)
         self.sidecars = Sidecars(self.k, start_controller(t, self.storage))
         values = [
             f"image={DRIVER_IMAGE}",
@@ -92,7 +93,6 @@ class Scenario:
         ]
         for obj in kube.render(*(f"--set={value}" for value in values)):
             self.k.create(obj)
-        self.vm = KubeletVm(t, self.storage, self.k)
         t.on_failure.append(self.show_events)
 
     def show_events(self):
@@ -100,7 +100,7 @@ class Scenario:
         for e in sorted(events, key=lambda e: e["metadata"]["creationTimestamp"])[-30:]:
             print(f"{e['involvedObject']['name']}: {e['reason']}: {e.get('message')}", flush=True)
 
-    def wait(self, what, condition):
+    def wait(self, what, condition, timeout=120):
         """The sidecars work meanwhile, and no pod may fail."""
 
         def check():
@@ -111,14 +111,29 @@ class Scenario:
                 require(pod["status"]["phase"] != "Failed" or is_deleted, f"a pod failed: {pod}")
             return condition()
 
-        result = wait_until(what, check, 120, 0.5)
+        result = wait_until(what, check, timeout, 0.5)
         say(what)
         return result
 
-    def is_registered(self):
-        status, node = self.k.call("GET", f"/apis/storage.k8s.io/v1/csinodes/{self.vm.name}")
+    def is_registered(self, name):
+        status, node = self.k.call("GET", f"/apis/storage.k8s.io/v1/csinodes/{name}")
         drivers = node["spec"]["drivers"] if status == 200 else None
-        return [(d["name"], d["nodeID"]) for d in drivers or []] == [(DRIVER_NAME, self.vm.name)]
+        return [(d["name"], d["nodeID"]) for d in drivers or []] == [(DRIVER_NAME, name)]
+
+    def wait_for_driver(self, name):
+        self.wait(f"{name} has registered the driver", lambda: self.is_registered(name), 240)
+
+    def volume(self):
+        (volume,) = self.storage.json("volume", "list")
+        return self.storage.json("volume", "show", volume["name"])
+
+
+class Scenario(Kubernetes):
+    def __init__(self, t):
+        storage = Host(t, "host1")
+        storage.init(clients="")
+        super().__init__(t, storage, kube.ControlPlane(t))
+        self.vm = KubeletVm(t, storage, self.k)
 
     def pids(self, command=f"pidof qbd-csi; {SERVICE}"):
         return self.vm.sh(command, check=False).stdout.split()
@@ -154,10 +169,6 @@ class Scenario:
         require(not left.stdout, f"the node still has a device: {left.stdout}")
         require(not self.volume()["attached_to"], f"it is still attached: {self.volume()}")
         return state["terminated"]["message"].split()[0]
-
-    def volume(self):
-        (volume,) = self.storage.json("volume", "list")
-        return self.storage.json("volume", "show", volume["name"])
 
     def start_writer(self):
         self.k.create(claim())
@@ -195,7 +206,7 @@ class Scenario:
         self.restart_front_end()
         select_nodes(None)
         self.wait_for_writes("through the driver's new pod")
-        self.wait("kubelet has registered the driver again", self.is_registered)
+        self.wait_for_driver(self.vm.name)
 
     def expand(self):
         require(self.progress()[1] <= SIZE_MIB, f"the file system is too large: {self.progress()}")
@@ -230,7 +241,7 @@ class Scenario:
 def scenario(t):
     s = Scenario(t)
     s.vm.start()
-    s.wait("kubelet has registered the driver", s.is_registered)
+    s.wait_for_driver(s.vm.name)
     s.start_writer()
     s.kill_driver()
     s.replace_driver_pod()
@@ -239,5 +250,6 @@ def scenario(t):
     s.delete_claim()
 
 
-kube.require_programs("helm", "kube-controller-manager", "kube-scheduler", "kubelet")
-main(scenario)
+if __name__ == "__main__":
+    kube.require_programs(*KUBERNETES_PROGRAMS)
+    main(scenario)

@@ -114,10 +114,14 @@ class Machine(VM):
             with open(f"{root}/{path}", "w") as f:
                 f.write(text)
         os.chmod(f"{root}/usr/local/bin/test-shell", 0o755)
+        self._add_files(root)
         run(["chroot", root, "depmod", self.kernel.version], 600)
         run(["chroot", root, "systemctl", "enable", "systemd-networkd"])
         run(["mke2fs", "-q", "-t", "ext4", "-d", root, self.test.path("disk"), "16G"], 600)
         shutil.rmtree(root)
+
+    def _add_files(self, root):
+        """A subclass may change the directory from which the disk is made."""
 
     def connect_drives(self, numbers):
         """From the next boot on, the machine has these SCSI drives. A new one is empty."""

@@ -147,6 +147,7 @@ set(rows
   "proxmox/*                    release  -        -     300"
   "csi/grpc                     quick    full     full  5"
   "csi/kubelet                  nightly  -        -     240"
+  "csi/two_nodes                release  -        -     900"
   "csi/controller               nightly  -        -     400"
   "csi/node                     nightly  -        -     500"
   "csi/encrypted                nightly  -        -     200"
