@@ -212,6 +212,7 @@ def node_reboots_without_a_drain(rig):
     rig.large.sh(f"head -c 1M /dev/urandom | tee unsynced >{POD_MOUNT}/unsynced")
     log = rig.large.reboot()
     require(not re.search("qbd: volume|qbd.*Failed with", log), f"a flush has failed: {log}")
+    require("I/O error" not in log, f"a file system has outlived its device: {log}")
     rig.wait_for_run(rig.large)
     rig.require_all_writes()
     rig.large.sh(f"cmp unsynced {POD_MOUNT}/unsynced")

@@ -48,9 +48,13 @@ static void close_file_systems(dev_t disk)
     for (unsigned i = 0; i < n; i++)
         fs[i] = f.fs[i];
     freeze_free(&f); /* Its descriptors keep the file systems busy. */
+    bool has_unmounted = false;
     while (n > 0)
-        umount2(fs[--n].path, UMOUNT_NOFOLLOW);
+        has_unmounted |= umount2(fs[--n].path, UMOUNT_NOFOLLOW) == 0;
     free(fs);
+    /* A further mount, such as the bind mount of a pod, keeps its file system open. */
+    if (has_unmounted)
+        close_file_systems(disk);
 }
 
 static bool flush_own_data(int fd, dev_t disk)
