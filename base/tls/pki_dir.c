@@ -8,6 +8,7 @@
 #include "base/tls/pki.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,6 +28,34 @@ struct pki_path pki_path(const char *dir, const char *name)
     snprintf(p.s, sizeof p.s, "%.*s/%s%.30s.pem", PATH_MAX, dir, is_moved ? "daemon" : "",
              is_moved ? name + len : name);
     return p;
+}
+
+mode_t pki_key_copy_mode(const char *dir, const char *name)
+{
+    struct stat st;
+    if (lstat(pki_path(dir, name).s, &st) < 0 || st.st_uid != 0 || !S_ISREG(st.st_mode))
+        return 0;
+    mode_t mode = st.st_mode & ALLPERMS;
+    return mode == PKI_KEY_COPY_MODE || mode == PKI_KEY_COPY_MODE_0_2 ? mode : 0;
+}
+
+/* The daemons' user can replace the files, so only the opened one counts. The order follows a copy
+ * that is renamed meanwhile. */
+int pki_key_copy_make_private(const char *dir)
+{
+    static const char *const names[] = {PKI_NEXT_KEY_COPY, PKI_KEY_COPY};
+    int err = 0;
+    for (size_t i = 0; i < ARRAY_LEN(names); i++) {
+        struct stat st;
+        int fd = open(pki_path(dir, names[i]).s, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+        if (fd < 0)
+            continue;
+        if (fstat(fd, &st) == 0 && st.st_uid == 0 &&
+            st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE_0_2) && fchmod(fd, PKI_KEY_COPY_MODE) < 0)
+            err = -errno;
+        close(fd);
+    }
+    return err;
 }
 
 char *pki_read(const char *dir, const char *name, struct why *why)

@@ -4,10 +4,19 @@
 #define QBD_BASE_TLS_PKI_DIR_H
 
 #include <limits.h>
+#include <sys/types.h>
 
 /* These names are relative to the directory with the host's credentials. */
 #define PKI_OPERATOR_CERT "operator-cert"
 #define PKI_OPERATOR_KEY "../operator/operator-key"
+/* Root's copy of the operator key, and the same before the key is in use. With the dot, pki_path()
+ * does not select the daemons' file. */
+#define PKI_KEY_COPY "./client-key"
+#define PKI_NEXT_KEY_COPY "next-client-key"
+#define PKI_KEY_COPY_MODE 0600
+/* Version 0.2 opens root's file in the daemons' directory only if it has the bit for others. The
+ * directory keeps those users out, and the file's group keeps the daemons out. */
+#define PKI_KEY_COPY_MODE_0_2 0604
 
 struct pki_path {
     /* A path that is too long is still too long after truncation, so the kernel refuses it. */
@@ -18,5 +27,9 @@ struct pki_path {
  * files client-* are copies for root's other programs, and these names select the files daemon-*
  * instead. */
 struct pki_path pki_path(const char *dir, const char *name);
+/* Returns one of the two modes above, or 0 if the file is not root's copy. */
+mode_t pki_key_copy_mode(const char *dir, const char *name);
+/* Gives root's copies the private mode. Returns 0 or a negative errno. */
+int pki_key_copy_make_private(const char *dir);
 
 #endif

@@ -104,7 +104,7 @@ def may(user, *argv):
 def users_are_separate(host):
     (pid,) = host.pids("*-manager")
     for path, readers in {
-        "tls/client-key.pem": [MANAGER],
+        "tls/client-key.pem": [],
         "tls/daemon-key.pem": [UID, MANAGER],
         "tls/server-key.pem": [UID, MANAGER],
         "ca/ca-key.pem": [MANAGER],

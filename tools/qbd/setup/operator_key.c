@@ -20,13 +20,8 @@
 
 #define REQUEST \
     "operator-request" /* It is in the host directory, where only root can replace it. */
-/* These names are in tls/. With the dot, pki_path() does not select the daemons' files. */
-#define CLIENT_CERT "./client-cert"
-#define CLIENT_KEY "./client-key"
-#define NEXT_CLIENT_KEY "next-client-key"
-/* Version 0.2 opens root's file in the daemons' directory only if it has the bit for others. The
- * directory keeps those users out, and the file's group keeps the daemons out. */
-#define CLIENT_KEY_MODE 0604
+#define CLIENT_CERT "./client-cert" /* See PKI_KEY_COPY for the dot. */
+#define KEY_BYTES_MAX 8192u
 #define ANSWER_MS 10000u
 #define SPREAD_WAIT_MS 45000u
 #define POLL_MS 500u
@@ -42,13 +37,6 @@ static bool has_text(const char *dir, const char *name, const char *text)
     bool is_equal = present && strcmp(present, text) == 0;
     pki_text_free(present);
     return is_equal;
-}
-
-static bool is_roots_copy(const char *tls, const char *name)
-{
-    struct stat st;
-    return lstat(pki_path(tls, name).s, &st) == 0 && st.st_uid == 0 &&
-           st.st_mode == (S_IFREG | CLIENT_KEY_MODE);
 }
 
 /* ---- root's part ---- */
@@ -130,21 +118,22 @@ static int replace_others(const struct host *h, struct book *book, const struct 
     return book_digest(book) != before && node_book_save(h->dir, book, why) < 0 ? -1 : 0;
 }
 
-static int write_copy(const struct host *h, const char *tls, const char *key, struct why *why)
+static int write_copy(const struct host *h, const char *tls, const char *key, mode_t mode,
+                      struct why *why)
 {
     const struct passwd *daemons = getpwnam(h->user);
     if (!daemons)
         return why_set(why, "the user %s does not exist; create it and try again", h->user);
     FILE_PIN dir = file_pin(tls);
     char temporary[PATH_MAX];
-    snprintf(temporary, sizeof temporary, "%s/" NEXT_CLIENT_KEY ".XXXXXX", dir.path);
+    snprintf(temporary, sizeof temporary, "%s/" PKI_NEXT_KEY_COPY ".XXXXXX", dir.path);
     bool is_private = dir.fd >= 0 && chmod(dir.path, FILE_SHARED_DIR_MODE) == 0;
     int fd = is_private ? mkostemp(temporary, O_CLOEXEC) : -1;
     if (fd < 0)
         return why_set(why, "cannot write to %s: %s", tls, error_text(-errno));
-    bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, CLIENT_KEY_MODE) == 0 &&
+    bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, mode) == 0 &&
                 dprintf(fd, "%s", key) > 0 && fsync(fd) == 0 &&
-                renameat(AT_FDCWD, temporary, dir.fd, NEXT_CLIENT_KEY ".pem") == 0;
+                renameat(AT_FDCWD, temporary, dir.fd, PKI_NEXT_KEY_COPY ".pem") == 0;
     int err = good ? file_sync_dir(tls) : -errno;
     close(fd);
     if (!good)
@@ -152,16 +141,36 @@ static int write_copy(const struct host *h, const char *tls, const char *key, st
     return err ? why_set(why, "cannot write to %s: %s", tls, error_text(err)) : 0;
 }
 
-/* Root may not be present when the level rises. qbd-renew then renames this copy. */
-static int provide_copy(const struct host *h, const char *dir, struct why *why)
+/* pki_read() refuses root's private files in the daemons' directory. */
+static bool copy_has_key(const char *tls, const char *name, const char *key)
+{
+    char text[KEY_BYTES_MAX];
+    int fd = open(pki_path(tls, name).s, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    if (fd < 0)
+        return false;
+    bool is_equal =
+        read(fd, text, sizeof text) == (ssize_t)strlen(key) && memcmp(text, key, strlen(key)) == 0;
+    explicit_bzero(text, sizeof text);
+    close(fd);
+    return is_equal;
+}
+
+/* Root may not be present when the level rises. qbd-renew then renames this copy. A new copy keeps
+ * the mode of the old one. The first one is private unless the cluster may still have version 0.2.
+ */
+static int provide_copy(const struct host *h, const char *dir, unsigned level, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    const char *name = is_roots_copy(tls.s, NEXT_CLIENT_KEY) ? NEXT_CLIENT_KEY : CLIENT_KEY;
+    const char *name =
+        pki_key_copy_mode(tls.s, PKI_NEXT_KEY_COPY) ? PKI_NEXT_KEY_COPY : PKI_KEY_COPY;
+    mode_t mode = pki_key_copy_mode(tls.s, name);
     char *key = pki_read(dir, "operator-key", why);
     if (!key)
         return -1;
-    bool exists = is_roots_copy(tls.s, name) && has_text(tls.s, name, key);
-    int err = exists ? 0 : write_copy(h, tls.s, key, why);
+    bool exists = mode && copy_has_key(tls.s, name, key);
+    if (!mode)
+        mode = level < PRINCIPAL_OPERATOR_LEVEL ? PKI_KEY_COPY_MODE_0_2 : PKI_KEY_COPY_MODE;
+    int err = exists ? 0 : write_copy(h, tls.s, key, mode, why);
     pki_text_free(key);
     return err;
 }
@@ -177,9 +186,10 @@ int operator_key_prepare(const struct host *h, struct why *why)
     if (!csr && create_key(h, dir.s, why) == 0)
         csr = request_for(dir.s, book, &key, why);
     int err = csr && save_request(h, csr, &key, why) == 0 ? replace_others(h, book, &key, why) : -1;
+    unsigned level = book_settings(book).level;
     pki_text_free(csr);
     book_free(book);
-    return err ? -1 : provide_copy(h, dir.s, why);
+    return err ? -1 : provide_copy(h, dir.s, level, why);
 }
 
 /* ---- the part that the daemons' user can do ---- */
@@ -237,9 +247,10 @@ static int copy_file(const char *dir, const char *from, const char *to, struct w
 static int replace_client_files(const char *tls, struct why *why)
 {
     FILE_PIN dir = file_pin(tls);
-    if (renameat(dir.fd, NEXT_CLIENT_KEY ".pem", dir.fd, CLIENT_KEY ".pem") < 0 && errno != ENOENT)
+    if (renameat(dir.fd, PKI_NEXT_KEY_COPY ".pem", dir.fd, PKI_KEY_COPY ".pem") < 0 &&
+        errno != ENOENT)
         return why_set(why, "cannot replace %s/client-key.pem: %s", tls, error_text(-errno));
-    if (!is_roots_copy(tls, CLIENT_KEY))
+    if (!pki_key_copy_mode(tls, PKI_KEY_COPY))
         return why_set(why, "%s/client-key.pem is missing, or has the wrong owner or mode", tls);
     return copy_file(tls, PKI_OPERATOR_CERT, CLIENT_CERT, why);
 }

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/daemon/write_check.h"
+#include "base/tls/pki_dir.h"
 #include "base/util/json.h"
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
@@ -28,6 +29,20 @@ static int print_failed_rehearsals(const void *argument, struct why *why)
     return 0;
 }
 
+static void check_root_key(const struct host *h)
+{
+    struct host_path tls = host_path(h, "tls");
+    struct why advice;
+    if (pki_key_copy_mode(tls.s, PKI_KEY_COPY) != PKI_KEY_COPY_MODE_0_2)
+        return;
+    why_set(&advice,
+            "Unless the CSI node plugin of version 0.2 runs on this host, run `chmod 600 "
+            "%s/client-key.pem`.",
+            tls.s);
+    finding_add((struct topic){"state", ""}, SEVERITY_WARNING, advice.text,
+                "only its directory keeps root's key private, so all users could read a copy");
+}
+
 void doctor_check_state(const struct examination *e, const char *subject)
 {
     struct topic t = {"state", ""};
@@ -42,6 +57,7 @@ void doctor_check_state(const struct examination *e, const char *subject)
         finding_ok(t, "%s is writable", e->host.dir);
     if (e->cluster->local)
         return;
+    check_root_key(&e->host);
     /* doctor_check_paths() reports the managers that do not answer. */
     subtask_start(&task, print_failed_rehearsals, e);
     if (subtask_finish(&task, clock_now_ms() + 2 * (uint64_t)e->step_ms) == 0)
