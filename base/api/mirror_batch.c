@@ -4,6 +4,7 @@
 
 #include <zstd.h>
 
+#include "base/proto/lost_sector.h"
 #include "base/tls/pki.h"
 #include "base/util/must.h"
 
@@ -48,12 +49,15 @@ static const char *hash_block(const uint8_t *block, char text[PKI_DIGEST_TEXT_BY
     return pki_digest_text(&digest, text);
 }
 
-json_t *mirror_batch_hashes(const uint8_t *buffer, uint32_t n)
+json_t *mirror_batch_hashes(uint8_t *buffer, uint32_t n)
 {
     char all[BATCH_BLOCKS_MAX][BATCH_HASH_DIGITS], text[PKI_DIGEST_TEXT_BYTES];
     assert(n > 0 && n <= BATCH_BLOCKS_MAX);
     for (size_t i = 0; i < n; i++)
-        memcpy(all[i], hash_block(buffer + i * BLOCK_SIZE, text), sizeof *all);
+        if (mirror_batch_lost_flags(buffer, n)[i])
+            memset(all[i], BATCH_LOST_DIGIT, sizeof *all);
+        else
+            memcpy(all[i], hash_block(buffer + i * BLOCK_SIZE, text), sizeof *all);
     return json_stringn((const char *)all, n * sizeof *all);
 }
 
@@ -72,7 +76,9 @@ void *mirror_batch_encode(uint8_t *buffer, uint32_t n, const char *hashes, size_
     assert(n <= BATCH_BLOCKS_MAX && (!*hashes || strlen(hashes) == (size_t)n * BATCH_HASH_DIGITS));
     for (size_t i = 0; i < n; i++) {
         const uint8_t *block = buffer + i * BLOCK_SIZE;
-        state[i] = state_of(block, *hashes ? hashes + i * BATCH_HASH_DIGITS : NULL);
+        state[i] = mirror_batch_lost_flags(buffer, n)[i]
+                       ? BATCH_LOST
+                       : state_of(block, *hashes ? hashes + i * BATCH_HASH_DIGITS : NULL);
         if (state[i] != BATCH_DATA)
             continue;
         memmove(buffer + len, block, BLOCK_SIZE);
@@ -99,9 +105,26 @@ bool mirror_batch_decode(struct mirror_batch *b, const void *reply, size_t reply
         return false;
     memcpy(b->state, buffer + len - b->n, b->n);
     for (uint32_t i = 0; i < b->n; i++) {
-        if (b->state[i] > BATCH_EQUAL)
+        if (b->state[i] > BATCH_LOST)
             return false;
         n_data += b->state[i] == BATCH_DATA;
     }
     return len == n_data * BLOCK_SIZE + b->n;
+}
+
+void mirror_batch_mark_lost(struct mirror_batch *b, uint8_t *buffer, const struct uuid *cluster)
+{
+    size_t from = 0, to = 0; /* The blocks with data, before and after the change. */
+    for (uint32_t i = 0; i < b->n; i++) {
+        from += b->state[i] == BATCH_DATA;
+        to += b->state[i] == BATCH_DATA || b->state[i] == BATCH_LOST;
+    }
+    for (uint32_t i = b->n; from < to;) {
+        if (b->state[--i] == BATCH_DATA) {
+            memcpy(buffer + --to * BLOCK_SIZE, buffer + --from * BLOCK_SIZE, BLOCK_SIZE);
+        } else if (b->state[i] == BATCH_LOST) {
+            lost_sector_mark_block(buffer + --to * BLOCK_SIZE, cluster, b->block[i] * BLOCK_SIZE);
+            b->state[i] = BATCH_DATA;
+        }
+    }
 }

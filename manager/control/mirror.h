@@ -17,7 +17,8 @@
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *
- * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause.
+ * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause, and
+ * mirror_lost (mirror_lost_ranges()).
  *
  * The key of a site is its name. Its members are token, rate_bytes and addresses (with commas). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
@@ -66,6 +67,12 @@ bool mirror_has_deleted_claim(const json_t *record, const struct label *label, u
 struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record);
 enum mirror_pause mirror_pause_of(const struct managed_volume *v);
 void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause);
+/* Y16: returns the ranges that the last round could not read at the other site, or NULL. Each has
+ * `offset` and `length` in bytes. */
+static inline const json_t *mirror_lost_ranges(const struct managed_volume *v)
+{
+    return json_object_get(managed_record(v), "mirror_lost");
+}
 /* Returns true if a mirror has the volume, and an order must leave it out. */
 bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v);
 /* Returns the record of the volume's mirror, or NULL. */

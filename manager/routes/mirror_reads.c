@@ -5,7 +5,9 @@
 #include <stdlib.h>
 
 #include "base/api/mirror_batch.h"
+#include "base/proto/lost_sector.h"
 #include "base/util/must.h"
+#include "base/util/uuid.h"
 #include "manager/routes/routes.h"
 #include "nbdserver/volume/snapshot/reader.h"
 
@@ -50,6 +52,7 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
     if (op->rq->site[0])
         return o;
     json_put_text(o, "id", group_key(v->id).text);
+    json_object_set_new(o, "lost", json_deep_copy(mirror_lost_ranges(v)));
     json_put_flag(o, "is_left_behind", mirror_has_left_behind(mirror_of(v), v));
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
@@ -112,6 +115,7 @@ static void reply_listing(struct operation *op)
     if (!op->rq->site[0]) {
         json_object_set_new(reply, "mirror", json_deep_copy(record));
         json_put_count(reply, "every_s", mirror_every_s(m, record));
+        json_put_text(reply, "cluster", uuid_format(book_cluster(m->book), text));
     } else if (principals_fill_token(m, NULL, &token)) {
         join_token_format(&token, text);
         json_put_text(reply, "managers", text);
@@ -136,7 +140,10 @@ struct reading {
     uint8_t *buffer;
     uint32_t n_started, n_done; /* In blocks. */
     struct snapshot_read read[READS_PER_BATCH];
-    uint32_t first[READS_PER_BATCH]; /* The index of each read's first block in the batch. */
+    /* The indexes of the batch's blocks that each read has yet to deliver. */
+    struct read_share {
+        uint32_t next, end;
+    } share[READS_PER_BATCH];
 };
 
 /* It runs in the thread of the connection. */
@@ -153,36 +160,14 @@ static void finish_reply(struct api_request *rq)
     free(buffer);
 }
 
-static void start_read(struct reading *r, struct snapshot_read *read);
+static void on_read(struct snapshot_read *read, int error);
 
-static void on_read(struct snapshot_read *read, int error)
+static void read_blocks(struct reading *r, struct snapshot_read *read, uint32_t n)
 {
-    struct reading *r = read->user;
-    struct api_request *rq = r->op.rq;
-    const struct contents *c = &read->contents;
-    if (error == EIO && json_text_is(rq->body, "step", "hashes")) {
-        api_reply(rq, 200, json_object()); /* Y11: lost blocks count as different. */
-        return;
-    }
-    if (error) {
-        operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
-                       error == ENOENT ? "the snapshot was deleted" : "no replica can read it",
-                       c->block * BLOCK_SIZE);
-        return;
-    }
-    if (c->buf)
-        memcpy(r->buffer + (size_t)r->first[read - r->read] * BLOCK_SIZE, c->buf->data,
-               (size_t)c->nblocks * BLOCK_SIZE);
-    r->n_done += c->nblocks;
-    contents_free(&read->contents);
-    start_read(r, read);
-    if (r->n_done < r->batch.n)
-        return;
-    rq->response = (struct api_response){.text = (char *)r->buffer,
-                                         .binary_bytes = (size_t)r->batch.n * BLOCK_SIZE,
-                                         .finish = finish_reply};
-    r->buffer = NULL;
-    api_reply(rq, 200, NULL);
+    uint64_t block = r->batch.block[r->share[read - r->read].next];
+    *read = (struct snapshot_read){
+        .contents = contents_new(MSG_READ, block, n, 0), .done = on_read, .user = r};
+    snapshot_read_start(r->reader, read);
 }
 
 static void start_read(struct reading *r, struct snapshot_read *read)
@@ -194,10 +179,52 @@ static void start_read(struct reading *r, struct snapshot_read *read)
     uint32_t n = (uint32_t)min_u64(mirror_batch_run(&r->batch, i),
                                    CHUNK_BLOCKS - r->batch.block[i] % CHUNK_BLOCKS);
     r->n_started += n;
-    r->first[read - r->read] = i;
-    *read = (struct snapshot_read){
-        .contents = contents_new(MSG_READ, r->batch.block[i], n, 0), .done = on_read, .user = r};
-    snapshot_read_start(r->reader, read);
+    r->share[read - r->read] = (struct read_share){i, i + n};
+    read_blocks(r, read, n);
+}
+
+static void take_blocks(struct reading *r, const struct snapshot_read *read, struct read_share *s)
+{
+    const struct contents *c = &read->contents;
+    const struct uuid *cluster = book_cluster(r->op.manager->book);
+    uint8_t *is_lost = mirror_batch_lost_flags(r->buffer, r->batch.n);
+    for (size_t i = 0; i < c->nblocks; i++, s->next++) {
+        uint8_t *to = r->buffer + (size_t)s->next * BLOCK_SIZE;
+        if (c->buf && !read->is_damaged)
+            memcpy(to, c->buf->data + i * BLOCK_SIZE, BLOCK_SIZE);
+        is_lost[s->next] = read->is_damaged || lost_sector_is_among(to, BLOCK_SIZE, cluster,
+                                                                    (c->block + i) * BLOCK_SIZE);
+    }
+    r->n_done += c->nblocks;
+}
+
+/* Y16: only damage makes a block lost. Replicas that do not answer fail the request. After damage,
+ * the read goes on block by block. */
+static void on_read(struct snapshot_read *read, int error)
+{
+    struct reading *r = read->user;
+    struct api_request *rq = r->op.rq;
+    struct read_share *s = &r->share[read - r->read];
+    if (error && !read->is_damaged) {
+        operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
+                       error == ENOENT ? "the snapshot was deleted" : "no replica can read it",
+                       read->contents.block * BLOCK_SIZE);
+        return;
+    }
+    if (!error || read->contents.nblocks == 1)
+        take_blocks(r, read, s);
+    contents_free(&read->contents);
+    if (s->next < s->end)
+        read_blocks(r, read, 1);
+    else
+        start_read(r, read);
+    if (r->n_done < r->batch.n)
+        return;
+    rq->response = (struct api_response){.text = (char *)r->buffer,
+                                         .binary_bytes = (size_t)r->batch.n * BLOCK_SIZE,
+                                         .finish = finish_reply};
+    r->buffer = NULL;
+    api_reply(rq, 200, NULL);
 }
 
 static void end_reading(struct operation *op)

@@ -359,6 +359,22 @@ static void take_pause(struct api_request *rq, const json_t *record)
     api_reply_when_durable(rq, 200, json_object());
 }
 
+static void take_lost_ranges(struct api_request *rq, const json_t *record)
+{
+    struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
+    const json_t *ranges = json_object_get(rq->body, "ranges");
+    if (!v)
+        return;
+    if (v->record_state != RECORD_LIVE ||
+        managed_update_record(
+            v, json_pack("{so}", "mirror_lost",
+                         json_array_size(ranges) ? json_deep_copy(ranges) : json_null())) < 0)
+        api_fail(rq, 503, "unavailable", "cannot record the unreadable ranges of volume %s",
+                 managed_name(v));
+    else
+        api_reply_when_durable(rq, 200, json_object());
+}
+
 static uint64_t site_rate_bytes(const struct api_request *rq, const struct mirror_state *s)
 {
     return json_count(catalog_get(rq->catalog, SITE_KIND, s->turn.site), "rate_bytes");
@@ -420,6 +436,8 @@ void route_run_step(struct api_request *rq)
         route_create_volume(rq);
     } else if (step_is(rq, "pause")) {
         take_pause(rq, record);
+    } else if (step_is(rq, "lost")) {
+        take_lost_ranges(rq, record);
     } else if (step_is(rq, "progress")) {
         take_progress(rq, record, s, s->run_bytes - old_bytes);
     } else if (step_is(rq, "turn")) {

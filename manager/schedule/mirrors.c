@@ -479,7 +479,7 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
 {
     char list[MIRROR_VOLUMES_MAX * NAME_MAX_BYTES + 1] = "";
     json_t *names = json_array(), *diverged = json_array(), *missing = json_array();
-    json_t *paused = json_array(), *id;
+    json_t *paused = json_array(), *unreadable = json_array(), *id;
     const char *name;
     json_object_foreach(json_object_get(record, "volumes"), name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
@@ -496,6 +496,9 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
         }
         if (!v && !deleted)
             json_array_append_new(missing, json_string(shown));
+        if (v && managed_label(v)->mirror_role != MIRROR_PRIMARY && mirror_lost_ranges(v))
+            json_array_append_new(unreadable, json_pack("{ss so}", "volume", shown, "ranges",
+                                                        json_deep_copy(mirror_lost_ranges(v))));
         for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
             if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
                 json_add_unique(diverged, json_string(v->snapshots->row[i].name));
@@ -505,8 +508,9 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
                        : volumes->roles == ROLE_BIT(DEMOTED) ? "demoted"
                        : volumes->n + volumes->n_alone       ? "secondary"
                                                              : "unknown";
-    return json_pack("{ss so ss so so so}", "name", list, "volumes", names, "role", role,
-                     "diverged", diverged, "missing_volumes", missing, "paused_volumes", paused);
+    return json_pack("{ss so ss so so so so}", "name", list, "volumes", names, "role", role,
+                     "diverged", diverged, "missing_volumes", missing, "paused_volumes", paused,
+                     "unreadable", unreadable);
 }
 
 /* Returns why the mirror makes no progress, or null. */

@@ -10,6 +10,7 @@
  * - An admitted request has all its memory before its first payload byte is received. So requests
  *   never wait for each other while each holds part of its memory.
  */
+#include "base/proto/lost_sector.h"
 #include "nbdserver/nbd/option.h"
 
 struct command_rules {
@@ -145,6 +146,19 @@ static bool next_context(struct nbd_request *r)
     return true;
 }
 
+static bool has_lost_sector(const struct nbd_server *s, const struct export_request *x)
+{
+    uint64_t offset = x->offset;
+    for (uint32_t i = 0; i < x->n_pieces; offset += x->data_len[i++]) {
+        uint32_t before = offset % LOST_SECTOR_BYTES;
+        if (x->data[i] &&
+            lost_sector_is_among(x->data[i]->data + x->data_off[i] - before,
+                                 before + x->data_len[i], &s->cluster, offset - before))
+            return true;
+    }
+    return false;
+}
+
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
@@ -156,6 +170,8 @@ static void on_done(struct export_request *x)
     if (c) {
         list_remove(&r->link);
         nbd_share_give(c, &r->header);
+        if (!x->error && x->op == EXPORT_READ && has_lost_sector(c->server, x))
+            x->error = EIO;
         if (x->error)
             note_failure(c, r);
         else if (!c->client.asked.standby)

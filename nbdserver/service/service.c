@@ -246,6 +246,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     s->report_timer.fn = on_report_timer;
     timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);
     nbd_server_init(&s->nbd, r);
+    s->nbd.cluster = *book_cluster(o->book);
     s->nbd.tls = o->client_tls;
     s->nbd.tls_required = o->tls_required;
     s->nbd.tls_is_cluster = o->client_tls_is_cluster;

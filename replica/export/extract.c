@@ -8,6 +8,7 @@
 
 #include "base/proto/erasure.h"
 #include "base/proto/layout.h"
+#include "base/proto/lost_sector.h"
 #include "base/proto/mirror.h"
 #include "base/proto/permit.h"
 #include "base/util/must.h"
@@ -234,6 +235,10 @@ static struct decision decide(struct extraction *x, uint32_t block)
         erasure_make(position, fragment_of(x, first, i), fragment_of(x, second, i), x->data[block]);
     else if (best->data)
         memcpy(x->data[block], best->data, BLOCK_SIZE);
+    if (best->data &&
+        lost_sector_is_among(x->data[block], BLOCK_SIZE, &x->set->disk[0].superblock->cluster,
+                             (x->block + block) * BLOCK_SIZE))
+        return (struct decision){.verdict = EXTRACT_MISSING};
     return (struct decision){is_newest(x, i, best->birth) ? x->source->verdict : EXTRACT_OUTDATED,
                              best->data && !bytes_are_zero(x->data[block], BLOCK_SIZE),
                              best->birth == 0};

@@ -325,6 +325,23 @@ static void check_orphans(const struct health_input *in, struct problems *p)
                      in->n_orphan_pins);
 }
 
+static void check_unreadable(const json_t *mirror, struct problems *p)
+{
+    size_t i;
+    json_t *volume;
+    json_array_foreach(json_object_get(mirror, "unreadable"), i, volume) {
+        const json_t *ranges = json_object_get(volume, "ranges"),
+                     *first = json_array_get(ranges, 0);
+        problems_add(p, HEALTH_WARNING, "mirror_unreadable", json_text(volume, "volume"),
+                     "Run `qbd status` at the primary, and repair or overwrite the data there. "
+                     "`qbd mirror list` shows the ranges. Older snapshots here may have the data.",
+                     "the primary could not read %" PRIu64 " bytes at offset %" PRIu64
+                     "%s, so reads of them fail at this site too; all other data is mirrored",
+                     json_count(first, "length"), json_count(first, "offset"),
+                     json_array_size(ranges) > 1 ? " and further ranges" : "");
+    }
+}
+
 static void check_mirrors(const struct health_input *in, struct problems *p)
 {
     size_t i;
@@ -366,6 +383,7 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                 "Clone the snapshot to rescue what you need, and then run `qbd snapshot delete`.",
                 "%s@%s keeps writes that the other site may never have received", name,
                 json_string_value(diverged));
+        check_unreadable(m, p);
     }
 }
 

@@ -469,6 +469,7 @@ static void on_part(struct group_read *part, int error)
     struct snapshot_read *read = container_of(part, struct snapshot_read, part);
     uint64_t older_slot;
     if (error) {
+        read->is_damaged = read->ask == MSG_READ;
         read_end(read, error);
         return;
     }

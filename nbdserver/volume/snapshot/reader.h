@@ -45,6 +45,7 @@ struct snapshot_read {
      */
     void (*done)(struct snapshot_read *read, int error);
     void *user;
+    bool is_damaged; /* After EIO: the cause is a damaged block, and not the time limit. */
     /* The remaining fields are private. */
     struct snapshot_reader *layer; /* The reader or base that is being asked. NULL when idle. */
     struct list link;

@@ -36,6 +36,7 @@ NOT_PROVOKED = (
     "Orphan",
     "Backup.damage",
     "Backup.lost",
+    "Mirror.unreadable",
     "ErrorDetail.outage_since",
 )
 VOLUME = "/v1/volumes/{id}"

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/draft.h"
+#include "base/proto/lost_sector.h"
 #include "base/proto/nbd.h"
 #include "base/util/must.h"
 #include "replica/export/extract.h"
@@ -720,6 +721,19 @@ TEST(an_unfinished_restore_is_listed)
     stop_all();
     assert_true(run_export(DRAFT_PREFIX "0123abcd-db", 3) && warns("middle of a restore"));
     assert_int_equal(result.n_blocks[EXTRACT_UNFINISHED], BLOCKS);
+}
+
+TEST(a_block_that_a_mirror_has_marked_as_lost_is_missing)
+{
+    uint8_t block[BLOCK_SIZE];
+    begin(COPIES, false, LEVEL_MAX);
+    lost_sector_mark_block(block, book_cluster(daemon_named("m1")->book), BLOCK_SIZE);
+    for (uint64_t offset = 0; offset <= BLOCK_SIZE; offset += BLOCK_SIZE)
+        assert_int_equal(transfer(NBD_CMD_WRITE, offset, block, BLOCK_SIZE, 10), 0);
+    assert_int_equal(transfer(NBD_CMD_READ, 0, block, BLOCK_SIZE, 10), 0); /* It is only data. */
+    stop_all();
+    assert_true(run_export("db", 3));
+    assert_int_equal(result.n_blocks[EXTRACT_MISSING], 1);
 }
 
 TEST(a_clone_without_its_base_has_only_its_own_blocks)

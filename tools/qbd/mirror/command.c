@@ -235,6 +235,17 @@ static void put_duration(json_t *o, const char *key, const char *from)
         json_put_text(o, key, s ? units_duration(s * NS_PER_S).s : "0s");
 }
 
+static void print_unreadable(FILE *to, const json_t *mirror)
+{
+    json_t *volume, *range;
+    size_t i, k;
+    json_array_foreach(json_object_get(mirror, "unreadable"), i, volume)
+        json_array_foreach(json_object_get(volume, "ranges"), k, range)
+            fprintf(to, "%s: reads of %llu bytes at offset %llu fail, as they did at the primary\n",
+                    json_text(volume, "volume"), (unsigned long long)json_count(range, "length"),
+                    (unsigned long long)json_count(range, "offset"));
+}
+
 static int list_mirrors(struct invocation *in)
 {
     static const struct column columns[] = {{"VOLUMES", "name", COLUMN_ALWAYS},
@@ -267,6 +278,7 @@ static int list_mirrors(struct invocation *in)
         json_array_foreach(json_object_get(mirror, "paused_volumes"), k, name)
             printf("\n%s: volume %s is paused after a deletion, and gets no rounds\n",
                    output_text(mirror, "name"), json_string_value(name));
+        print_unreadable(stdout, mirror);
     }
     return 0;
 }
@@ -405,6 +417,7 @@ static int confirm_force(struct invocation *in, json_t *chosen)
                     output_text(mirror, "age"));
         else
             fprintf(stderr, "The age of the data of %s is unknown.\n", output_text(mirror, "name"));
+        print_unreadable(stderr, mirror);
     }
     return verb_confirm(
         in, "continues without the later writes of the other site, and does not stop that site");

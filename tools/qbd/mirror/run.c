@@ -5,7 +5,7 @@
  *
  *   here, there   the counts of recoveries of both sites at the last round
  *   verified_s    the time whose slice of the volumes was compared last
- *   repairs       a comparison has found a difference, so the next round uses no base
+ *   repairs       the sites may differ outside the changes, so the next round uses no base
  *   history       a checksum of the volumes for which the schedule was set */
 #include <inttypes.h>
 #include <stdio.h>
@@ -167,6 +167,7 @@ static int list_here(struct run *r, struct why *why)
         *v = (struct run_volume){.name = name, .contents = "", .base = ""};
         v->at[HERE] = json_object_get(json_object_get(listing, "volumes"), name);
         v->size_blocks = json_count(v->at[HERE], "size_blocks");
+        v->recorded = json_object_get(v->at[HERE], "lost");
         TEXT_SET(v->token, json_text(v->at[HERE], "token"));
     }
     select_volumes(r, NULL);
@@ -445,13 +446,62 @@ static int create_secondaries(struct run *r, struct why *why)
     return has_created ? list_both(r, why) : 0;
 }
 
+/* Returns the first ranges as an array, which the run owns. */
+static json_t *list_ranges(struct run *r, struct ranges *all)
+{
+    ranges_merge(all);
+    json_t *list =
+        ranges_to_json(&(struct ranges){all->range, min_u64(all->n, MIRROR_LOST_RANGES_MAX)});
+    json_array_append_new(r->replies, list);
+    return list;
+}
+
+static int record_lost(struct run *r, struct run_volume *v, json_t *ranges, struct why *why)
+{
+    if (json_array_size(ranges) + json_array_size(v->recorded) == 0 ||
+        json_equal(ranges, v->recorded))
+        return 0;
+    v->recorded = ranges;
+    json_t *body = json_pack("{ss sO}", "volume", v->name, "ranges", ranges);
+    return step(r, HERE, "lost", body, why) ? 0 : -1;
+}
+
+/* Y16: until all volumes have ended the round, the ranges of both snapshots are recorded. */
+static int add_lost(struct run *r, struct run_volume *v, struct ranges *found, struct why *why)
+{
+    json_t *range;
+    size_t i;
+    v->lost = list_ranges(r, found);
+    json_array_foreach(v->recorded, i, range)
+        ranges_add(found, json_count(range, "offset"), json_count(range, "length"));
+    return record_lost(r, v, list_ranges(r, found), why);
+}
+
+/* A repair ignores the base, so it cannot tell whether a lost block has changed. If it meets one, a
+ * pass with the base follows. */
+static int fetch_changes(struct run *r, struct run_volume *v, struct transfer *t, struct why *why)
+{
+    t->spares_readable = !*t->base && *v->base;
+    int err = transfer_range(r, v, t, why);
+    if (!err && t->n_spared > 0) {
+        t->spares_readable = false;
+        t->base = v->base;
+        err = transfer_range(r, v, t, why);
+    }
+    if (!err)
+        err = add_lost(r, v, &t->lost, why);
+    ranges_clear(&t->lost);
+    return err;
+}
+
 static int receive(struct run *r, struct run_volume *v, const char *source, struct why *why)
 {
     struct snapshot_id_text partial = derive_id(source, MIRROR_OWNER_PARTIAL);
     struct transfer t = {.source = source,
                          .base = json_flag(r->memory, "repairs") ? "" : v->base,
                          .local = "",
-                         .end_block = size_of(v, THERE, source)};
+                         .end_block = size_of(v, THERE, source),
+                         .retried = v->recorded};
     if (t.end_block == 0)
         return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
     if (resize(r, v, t.end_block, why) < 0)
@@ -461,7 +511,7 @@ static int receive(struct run *r, struct run_volume *v, const char *source, stru
         if (change(r, v, "take-partial", partial.s, why) < 0)
             return -1;
     }
-    return transfer_range(r, v, &t, why) < 0 ? -1 : change(r, v, "commit", source, why);
+    return fetch_changes(r, v, &t, why) < 0 ? -1 : change(r, v, "commit", source, why);
 }
 
 static bool is_complete(struct run *r)
@@ -477,6 +527,20 @@ static int change_all(struct run *r, const char *name, struct why *why)
     for_each_volume(v, r)
         if (change(r, v, name, "", why) < 0)
             return -1;
+    return 0;
+}
+
+/* If a full list becomes shorter, a repair finds the ranges that it has left out. */
+static int end_round(struct run *r, struct why *why)
+{
+    bool repairs = false;
+    for_each_volume(v, r) {
+        repairs |= json_array_size(v->recorded) == MIRROR_LOST_RANGES_MAX &&
+                   json_array_size(v->lost) < MIRROR_LOST_RANGES_MAX;
+        if (record_lost(r, v, v->lost, why) < 0)
+            return -1;
+    }
+    json_put_flag(r->memory, "repairs", repairs);
     return 0;
 }
 
@@ -511,8 +575,7 @@ static int run_round(struct run *r, struct why *why)
                 return -1;
     json_put_count(r->memory, "here", count_recoveries(r, HERE));
     json_put_count(r->memory, "there", recoveries);
-    json_put_flag(r->memory, "repairs", false);
-    return 0;
+    return end_round(r, why);
 }
 
 /* Tells both sites the time of their listings, before which every write is now at both. */
@@ -634,8 +697,13 @@ static int verify_slice(struct run *r, struct why *why)
                              r->newest,
                              size * from_s / VERIFY_ALL_S,
                              size * to_s / VERIFY_ALL_S,
-                             .only_compares = true};
-        if (transfer_range(r, v, &t, why) < 0)
+                             .only_compares = true,
+                             .spares_readable = true};
+        int err = transfer_range(r, v, &t, why);
+        if (!v->recorded) /* The repair records them. */
+            t.n_different += ranges_bytes(&t.lost) / BLOCK_SIZE;
+        ranges_clear(&t.lost);
+        if (err)
             return -1;
         if (t.n_different == 0)
             continue;
@@ -658,7 +726,7 @@ static bool is_up_to_date(struct run *r)
 {
     bool is_equal = is_complete(r) && !json_flag(r->memory, "repairs") && !was_recovered(r, THERE);
     for_each_volume(v, r)
-        is_equal &= strcmp(last_id(v, THERE), r->newest) == 0 &&
+        is_equal &= !v->recorded && strcmp(last_id(v, THERE), r->newest) == 0 &&
                     (has_role(v, THERE, MIRROR_DEMOTED) || json_flag(v->at[THERE], "is_idle"));
     return is_equal && (can_verify(r) || unverified_s(r) < DAY_S);
 }

@@ -5,6 +5,7 @@
 
 #include "base/proto/mirror.h"
 #include "base/util/json.h"
+#include "tools/qbd/backup/ranges.h"
 #include "tools/qbd/mirror/run.h"
 
 enum side { HERE, THERE };
@@ -16,6 +17,8 @@ struct run_volume {
     uint64_t size_blocks;
     const char *contents; /* The id of a snapshot that its blocks are known to equal, or "". */
     const char *base;     /* The id of its base, or "". */
+    json_t *recorded;     /* Its lost ranges in the catalog (Y16), or NULL. The run owns them. */
+    json_t *lost;         /* Those that the present round has found. The run owns them. */
 };
 
 struct run {
@@ -51,7 +54,12 @@ struct transfer {
     const char *local;  /* A snapshot of the present local blocks, or "" if they equal the base. */
     uint64_t first_block, end_block;
     bool only_compares;
-    _Atomic uint64_t n_different; /* The result, in blocks. */
+    const json_t *retried; /* Ranges that are fetched even without a change, or NULL. */
+    /* A block may be unchanged, so a readable local one stays if the other site has lost it. */
+    bool spares_readable;
+    /* The results. The caller clears `lost`. */
+    _Atomic uint64_t n_different, n_spared; /* In blocks. */
+    struct ranges lost; /* The blocks that neither site can read afterward, or the first ones. */
 };
 MUST_USE int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t,
                             struct why *why);

@@ -5,9 +5,11 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "base/util/uuid.h"
 #include "tools/qbd/mirror/run_internal.h"
 
 #define BATCHES_PER_S 16u /* Under a rate limit, smaller batches keep the bursts short. */
+#define LOST_RANGES_UNMERGED_MAX 4096u
 #define NO_BLOCK UINT64_MAX
 
 static int blame_site(const struct run *r, const char *cause, struct why *why)
@@ -110,16 +112,18 @@ struct work {
     struct run *run;
     const struct run_volume *volume;
     struct transfer *transfer;
+    struct uuid cluster;
     pthread_mutex_t lock; /* For the following fields. */
-    struct cursor cursor[2];
+    struct cursor cursor[2], retried;
     bool has_failed, is_done;
 };
 
 /* Y3: a round takes the blocks that have changed at either site. Returns 1 if the batch has a local
  * change, and 0 if not. */
-static int fill_batch(struct work *w, struct mirror_batch *b, unsigned thread, struct why *why)
+static int fill_batch(struct work *w, struct mirror_batch *b, bool *has_changed, unsigned thread,
+                      struct why *why)
 {
-    struct cursor *here = &w->cursor[HERE], *there = &w->cursor[THERE];
+    struct cursor *here = &w->cursor[HERE], *there = &w->cursor[THERE], *retried = &w->retried;
     uint64_t end = w->transfer->end_block;
     uint64_t rate_bytes = w->run->rate_bytes;
     uint64_t most = min_u64(rate_bytes ? rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16 : UINT64_MAX,
@@ -127,23 +131,58 @@ static int fill_batch(struct work *w, struct mirror_batch *b, unsigned thread, s
     bool has_local_change = false;
     for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < most;) {
         if (advance(w->run, w->volume, here, end, thread, why) < 0 ||
-            advance(w->run, w->volume, there, end, thread, why) < 0)
+            advance(w->run, w->volume, there, end, thread, why) < 0 ||
+            advance(w->run, w->volume, retried, end, thread, why) < 0)
             return -1;
-        uint64_t block = min_u64(here->block, there->block);
+        uint64_t block = min_u64(min_u64(here->block, there->block), retried->block);
         w->is_done = block >= end;
         if (w->is_done || !w->run->has_turn)
             break;
+        has_changed[b->n] = here->block == block || there->block == block;
         b->block[b->n++] = block;
         has_local_change |= here->block == block;
         here->block += here->block == block;
         there->block += there->block == block;
+        retried->block += retried->block == block;
     }
     return has_local_change;
 }
 
-/* Local blocks that cannot be read get no hashes, so the other site's blocks replace them. */
-static int fetch_batch(struct work *w, struct mirror_batch *b, bool compares, uint8_t *data,
-                       unsigned thread, struct why *why)
+static void note_lost(struct work *w, uint64_t block)
+{
+    struct ranges *lost = &w->transfer->lost;
+    pthread_mutex_lock(&w->lock);
+    ranges_add(lost, block * BLOCK_SIZE, BLOCK_SIZE);
+    if (lost->n == LOST_RANGES_UNMERGED_MAX) {
+        ranges_merge(lost);
+        lost->n = min_u64(lost->n, MIRROR_LOST_RANGES_MAX);
+    }
+    pthread_mutex_unlock(&w->lock);
+}
+
+/* Y16: a block keeps the state BATCH_LOST only if it must get the mark. */
+static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_changed,
+                        const char *own_hashes)
+{
+    struct transfer *t = w->transfer;
+    bool has_hashes = strlen(own_hashes) == (size_t)b->n * BATCH_HASH_DIGITS;
+    for (size_t i = 0; i < b->n; i++) {
+        if (b->state[i] != BATCH_LOST)
+            continue;
+        bool is_lost_here = has_hashes && own_hashes[i * BATCH_HASH_DIGITS] == BATCH_LOST_DIGIT;
+        bool is_spared = t->spares_readable && !is_lost_here;
+        if (is_spared)
+            t->n_spared++;
+        else
+            note_lost(w, b->block[i]);
+        if (t->spares_readable || !has_changed[i])
+            b->state[i] = BATCH_EQUAL;
+    }
+}
+
+/* Without local hashes, the other site's blocks replace all local ones. */
+static int fetch_batch(struct work *w, struct mirror_batch *b, const bool *has_changed,
+                       bool compares, uint8_t *data, unsigned thread, struct why *why)
 {
     const struct transfer *t = w->transfer;
     json_auto_t *body = json_pack("{ss ss so}", "volume", w->volume->name, "snapshot", t->local,
@@ -161,9 +200,11 @@ static int fetch_batch(struct work *w, struct mirror_batch *b, bool compares, ui
     w->run->bytes += len + strlen(json_text(own, "hashes"));
     bool is_valid = mirror_batch_decode(b, reply, len, data);
     free(reply);
-    return is_valid && (*json_text(own, "hashes") || !memchr(b->state, BATCH_EQUAL, b->n))
-               ? 0
-               : blame_site(w->run, "its blocks are not valid", why);
+    if (!is_valid || (!*json_text(own, "hashes") && memchr(b->state, BATCH_EQUAL, b->n)))
+        return blame_site(w->run, "its blocks are not valid", why);
+    review_lost(w, b, has_changed, json_text(own, "hashes"));
+    mirror_batch_mark_lost(b, data, &w->cluster);
+    return 0;
 }
 
 /* Sends a step whose reply says how this run may use the link. Returns 1 if it has the turn. */
@@ -190,13 +231,15 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
     struct mirror_target target = {v->name, json_text(v->at[HERE], "id"), v->token,
                                    v->size_blocks * BLOCK_SIZE};
     struct mirror_batch b;
+    bool has_changed[BATCH_BLOCKS_MAX];
     pthread_mutex_lock(&w->lock);
-    int has_local_change = fill_batch(w, &b, thread, why);
+    int has_local_change = fill_batch(w, &b, has_changed, thread, why);
     w->has_failed |= has_local_change < 0;
     pthread_mutex_unlock(&w->lock);
     if (has_local_change < 0 || b.n == 0)
         return has_local_change;
-    if (fetch_batch(w, &b, has_local_change || t->only_compares, data, thread, why) < 0)
+    if (fetch_batch(w, &b, has_changed, has_local_change || t->only_compares, data, thread, why) <
+        0)
         return -1;
     for (uint32_t i = 0; i < b.n; i++)
         t->n_different += b.state[i] != BATCH_EQUAL;
@@ -230,6 +273,10 @@ static int await_turn(struct run *r, struct why *why)
 int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t, struct why *why)
 {
     struct work w = {r, v, t, .lock = PTHREAD_MUTEX_INITIALIZER};
+    if (uuid_parse(json_text(r->listing[HERE], "cluster"), &w.cluster) < 0)
+        return why_set(why, "the leader has not sent the id of its cluster");
+    w.retried = (struct cursor){.snapshot = "",
+                                .page = json_pack("{so*}", "extents", json_deep_copy(t->retried))};
     w.cursor[HERE] = (struct cursor){HERE, t->local, t->base, .next_page = t->first_block};
     w.cursor[THERE] = (struct cursor){THERE, t->source, t->base, .next_page = t->first_block};
     int err = r->io->work(r->io, transfer_batches, &w, why);
@@ -237,5 +284,6 @@ int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t
         err = await_turn(r, why) < 0 ? -1 : r->io->work(r->io, transfer_batches, &w, why);
     json_decref(w.cursor[HERE].page);
     json_decref(w.cursor[THERE].page);
+    json_decref(w.retried.page);
     return err;
 }

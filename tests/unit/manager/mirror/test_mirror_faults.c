@@ -5,6 +5,7 @@
 #include "base/api/join_token.h"
 #include "base/api/mirror_batch.h"
 #include "base/util/must.h"
+#include "manager/control/control.h"
 #include "tests/lib/manager/mirror_steps.h"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));
@@ -163,6 +164,14 @@ static void send_wrong_block(const char *step, char **reply, size_t *bytes)
         *reply = mirror_batch_encode(buffer, 1, "", bytes);
 }
 
+static void report_lost_block(const char *step, char **reply, size_t *bytes)
+{
+    static uint8_t buffer[BATCH_BUFFER_BYTES];
+    mirror_batch_lost_flags(buffer, 1)[0] = true;
+    if (strcmp(step, "blocks") == 0)
+        *reply = mirror_batch_encode(buffer, 1, "", bytes);
+}
+
 static void await_repair(void)
 {
     for (unsigned day = 0; json_array_size(events("mirror_differs")) == 0; day++) {
@@ -200,6 +209,150 @@ TEST(a_block_that_the_secondary_has_lost_is_fetched_again)
     connect_client("fe1", "db");
     assert_int_equal(transfer(NBD_CMD_READ, BLOCK_SIZE, block, BLOCK_SIZE, 60), 0);
 }
+
+/* ---- Y16: blocks that the primary has lost ---- */
+
+static int read_at(unsigned site, const char *export, uint64_t offset, uint32_t length)
+{
+    static uint8_t data[2 * BLOCK_SIZE];
+    rig_select(site);
+    connect_reader("fe1", export);
+    return transfer(NBD_CMD_READ, offset, data, length, 60);
+}
+
+static void write_at_primary(uint64_t block, uint32_t n_blocks)
+{
+    rig_select(A);
+    connect_client("fe1", "db");
+    write_data(block * BLOCK_SIZE, n_blocks * BLOCK_SIZE);
+}
+
+static json_t *unreadable_at(unsigned site)
+{
+    return json_object_get(json_array_get(json_object_get(mirror_at(site), "unreadable"), 0),
+                           "ranges");
+}
+
+static void expect_only_block_2_to_fail(unsigned site, const char *export)
+{
+    assert_int_equal(read_at(site, export, 0, 2 * BLOCK_SIZE), 0);
+    assert_int_equal(read_at(site, export, BLOCK_SIZE, 2 * BLOCK_SIZE), EIO);
+    assert_int_equal(read_at(site, export, 3 * BLOCK_SIZE - 100, 1), EIO);
+    assert_int_equal(read_at(site, export, 3 * BLOCK_SIZE, BLOCK_SIZE), 0);
+}
+
+static void expect_block_2_of_newest(unsigned site, int error)
+{
+    struct why export;
+    why_set(&export, "db@%s+ro", newest(site, "name"));
+    assert_int_equal(read_at(site, export.text, 2 * BLOCK_SIZE, BLOCK_SIZE), error);
+}
+
+static void lose_block_2(void)
+{
+    write_at_primary(1, 3);
+    corrupt("d1 d2 d3", 2 * BLOCK_SIZE);
+    write_both(A, 1);
+}
+
+/* Advice: mirror_unreadable */
+TEST(rounds_go_on_without_a_lost_block_until_it_is_overwritten)
+{
+    lose_block_2();
+    for (unsigned cell = 2; cell < 4; cell++) {
+        catch_up(B);
+        expect_block_2_of_newest(B, EIO);
+        expect_words(json_text(expect_problem("mirror_unreadable", "db", "overwrite"), "message"),
+                     "4096 bytes at offset 8192,");
+        write_both(A, cell);
+    }
+    catch_up(B);
+    assert_int_equal(run_result.n_blocks, 2); /* The mark is written only once. */
+    write_at_primary(2, 1);
+    die_at(B, "commit", "wal");
+    assert_non_null(unreadable_at(B)); /* A promotion would still return to the lost block. */
+    catch_up(B);
+    expect_block_2_of_newest(B, 0);
+    expect_healthy();
+}
+
+TEST(a_lost_block_stays_unreadable_after_a_promotion_and_on_the_way_back)
+{
+    lose_block_2();
+    catch_up(B);
+    write_at_primary(2, 1);
+    die_at(B, "commit", "wal"); /* The promotion rolls db back. */
+    force_promotion(B);
+    expect_only_block_2_to_fail(B, "db+ro");
+    must_order(A, "demote", true);
+    catch_up(A);
+    expect_block_2_of_newest(A, EIO);
+    assert_non_null(unreadable_at(A));
+    rig_select(B);
+    connect_client("fe1", "db");
+    write_data(2 * BLOCK_SIZE, BLOCK_SIZE);
+    catch_up(A);
+    expect_block_2_of_newest(A, 0);
+}
+
+TEST(a_block_that_becomes_readable_again_is_fetched_without_a_change)
+{
+    write_cell(A, 0, 1);
+    run_faults.edit_reply = report_lost_block;
+    must_run_at(B);
+    assert_non_null(unreadable_at(B));
+    catch_up(B);
+    assert_null(unreadable_at(B));
+}
+
+TEST(a_repair_keeps_an_unchanged_block_that_only_the_primary_has_lost)
+{
+    write_at_primary(1, 3);
+    catch_up(B);
+    rig_select(A);
+    connect_client("fe1", "db");
+    corrupt("d1 d2 d3", 3 * BLOCK_SIZE);
+    write_at_primary(2, 1);
+    corrupt("d1 d2 d3", 2 * BLOCK_SIZE);
+    assert_int_equal(read_at(A, "db+ro", 2 * BLOCK_SIZE, BLOCK_SIZE), EIO);
+    const char *key = json_text(mirror_at(B), "id");
+    struct catalog *c = daemon_named(leader())->frontend->manager->term.catalog;
+    assert_int_equal(
+        catalog_update(c, "mirror", key, json_pack("{s{sb}}", "memory", "repairs", true)), 0);
+    catch_up(B);
+    assert_true(run_result.n_compared > 2 * CELLS);
+    assert_int_equal(json_count(json_array_get(unreadable_at(B), 0), "length"), BLOCK_SIZE);
+    force_promotion(B);
+    expect_only_block_2_to_fail(B, "db+ro");
+}
+
+TEST(the_ranges_beyond_a_full_list_are_named_later)
+{
+    const uint32_t n = MIRROR_LOST_RANGES_MAX;
+    write_at_primary(1, 2 * n + 1);
+    for (uint64_t i = 0; i <= n; i++)
+        corrupt("d1 d2 d3", (2 * i + 1) * BLOCK_SIZE);
+    catch_up(B);
+    assert_int_equal(json_array_size(unreadable_at(B)), n);
+    write_at_primary(1, 2 * n);
+    catch_up(B);
+    catch_up(B);
+    assert_int_equal(json_array_size(unreadable_at(B)), 1);
+    assert_int_equal(json_count(json_array_get(unreadable_at(B), 0), "offset"),
+                     (2 * n + 1) * BLOCK_SIZE);
+}
+
+TEST(a_block_of_silent_replicas_is_not_lost)
+{
+    write_cell(A, 0, 1);
+    drop("m1 m2 m3", "d1 d2 d3", MSG_READ);
+    assert_false(run_at(B));
+    expect_words(run_result.why.text, "no replica can read it");
+    assert_null(unreadable_at(B));
+    force_promotion(B);
+}
+
+/* ---- recoveries ---- */
 
 static void ignore_reply(void *user, const struct rpc_result *result)
 {
