@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "base/api/snapshot_kind.h"
+#include "base/proto/permit.h"
 #include "base/rpc/principal.h"
 #include "base/util/uuid.h"
 #include "manager/history/conditions.h"
@@ -16,6 +17,7 @@
 #define JOIN_DEADLINE_S 30u
 #define SNAPSHOT_DEADLINE_S 60u           /* A command reports six times in this period. */
 #define UNREPORTED_DEADLINE_S (6 * 3600u) /* For a command that may be unable to report. */
+#define DRAFT_DEADLINE_S 3600u            /* It outlasts the retries of a restore. */
 #define RESTART_DEADLINE_S 3600u
 #define MAINTENANCE_DEADLINE_S 86400u
 #define FETCHES_PER_TICK 32u
@@ -41,7 +43,7 @@ static struct why key_of(const char *prefix, const char *name)
 static bool was_overdue_in_last_term(struct manager *m, enum leftover_kind kind,
                                      const char *subject)
 {
-    return (kind == LEFTOVER_JOIN || kind == LEFTOVER_SNAPSHOT) &&
+    return kind != LEFTOVER_MAINTENANCE && kind != LEFTOVER_RESTART &&
            manager_now(m) < m->term.started_ns + FIRST_SURVEY_NS &&
            conditions_have(m->term.catalog, "operation_unfinished", subject);
 }
@@ -144,6 +146,16 @@ void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
     json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
+/* ---- drafts ---- */
+
+/* A running restore or import keeps its draft open, however slow it is. */
+static void survey_draft(struct survey *s, const struct managed_volume *v)
+{
+    if (managed_is_wanted(v) && !managed_is_hidden(v) && label_is(managed_label(v), IS_RESTORING) &&
+        v->first.unleased_ns)
+        note(s, group_key(v->id).text, LEFTOVER_DRAFT, managed_name(v), DRAFT_DEADLINE_S);
+}
+
 /* ---- joins ---- */
 
 static void survey_join(struct survey *s, const struct node *host)
@@ -206,8 +218,10 @@ void leftovers_tick(struct manager *m)
     }
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
         survey_join(&s, &n);
-    for (uint32_t i = 0; (v = managed_next(m, &i));)
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
         survey_volume(&s, v);
+        survey_draft(&s, v);
+    }
     json_decref(m->leftovers);
     m->leftovers = s.found;
 }

@@ -32,7 +32,13 @@ struct health_former {
     const char *obstacle; /* A phrase that says why, or NULL for writes that a recovery has lost. */
 };
 
-enum leftover_kind { LEFTOVER_SNAPSHOT, LEFTOVER_JOIN, LEFTOVER_MAINTENANCE, LEFTOVER_RESTART };
+enum leftover_kind {
+    LEFTOVER_SNAPSHOT,
+    LEFTOVER_JOIN,
+    LEFTOVER_MAINTENANCE,
+    LEFTOVER_RESTART,
+    LEFTOVER_DRAFT
+};
 
 struct health_input {
     const struct inventory *inventory;

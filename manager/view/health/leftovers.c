@@ -2,7 +2,8 @@
 /* The problems of what a command has left behind (docs/internals/cluster.md#leftovers). */
 #include "manager/view/health/health_internal.h"
 
-#define SNAPSHOTS_NAMED 10u /* The size of the status must not depend on the number of volumes. */
+/* For snapshots and drafts. The size of the status must not depend on the number of volumes. */
+#define NAMED_MAX 10u
 
 static void add_problem(json_t *leftover, struct problems *p)
 {
@@ -21,6 +22,16 @@ static void add_problem(json_t *leftover, struct problems *p)
             "this temporary snapshot takes space, and its export, backup or clone (by %s) has not "
             "reported for over %s",
             owner, units_duration(deadline_ns).s);
+        break;
+    case LEFTOVER_DRAFT:
+        problems_add(p, HEALTH_WARNING, "operation_unfinished", subject,
+                     advice_format("Repeat the restore or the import, or give it up with `qbd "
+                                   "volume delete %s`.",
+                                   subject)
+                         .s,
+                     "this incomplete volume takes space, and no restore or import has had it open "
+                     "for over %s",
+                     units_duration(deadline_ns).s);
         break;
     case LEFTOVER_JOIN:
         problems_add(
@@ -60,13 +71,15 @@ static void add_problem(json_t *leftover, struct problems *p)
 
 void health_check_leftovers(const struct health_input *in, struct problems *p)
 {
-    unsigned n_snapshots = 0;
+    unsigned n_snapshots = 0, n_drafts = 0;
     const char *key;
     json_t *one;
     problems_select(p, 0, NULL);
-    json_object_foreach(in->leftovers, key, one)
+    json_object_foreach(in->leftovers, key, one) {
+        int64_t kind = json_number_or(one, "kind", 0);
         if (json_number_or(one, "age_s", 0) >= json_number_or(one, "deadline_s", 0) &&
-            (json_number_or(one, "kind", 0) != LEFTOVER_SNAPSHOT ||
-             n_snapshots++ < SNAPSHOTS_NAMED))
+            (kind != LEFTOVER_SNAPSHOT || n_snapshots++ < NAMED_MAX) &&
+            (kind != LEFTOVER_DRAFT || n_drafts++ < NAMED_MAX))
             add_problem(one, p);
+    }
 }

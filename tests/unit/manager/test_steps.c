@@ -220,6 +220,29 @@ TEST(a_temporary_snapshot_is_named_when_its_reports_end)
     expect_healthy();
 }
 
+/* Advice: operation_unfinished */
+TEST(a_draft_is_named_an_hour_after_its_restore_has_ended)
+{
+    const char *name = "incomplete-restore-0123abcd-new";
+    struct why export;
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'%s','size_bytes':1048576}", name));
+    json_t *reply = ask("POST " DB "/attachment {'shared':true,'restore':true}", id);
+    why_set(&export, "%s+token=%s", name, json_text(reply, "token"));
+    connect_client("fe1", export.text);
+    pass_s(10);
+    assert_int_equal(json_object_size(leading()->leftovers), 0);
+    disconnect_client();
+    pass_s(90);
+    assert_no_problem();
+    json_t *leftover = json_object_get(leading()->leftovers, group_key(id).text);
+    assert_int_equal(json_count(leftover, "deadline_s"), 3600);
+    json_put_count(leftover, "deadline_s", 10); /* A simulated hour would take too long. */
+    expect_problem("operation_unfinished", name, "`qbd volume delete incomplete-restore-");
+    expect_problem_to_outlast_the_leader("operation_unfinished");
+    ask("DELETE " DB, id);
+    expect_healthy();
+}
+
 /* A client host may run version 0.2 at any format level. */
 TEST(only_a_host_that_can_report_must_report_its_snapshot)
 {
