@@ -67,10 +67,15 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
     return !row || row->state != SNAPSHOT_LIVE;
 }
 
-static bool host_is_in_round(void *user, const char *key)
+static bool host_awaits_round(void *user, const char *key, uint64_t since_s)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
-    return v && mirror_is_in_round(v);
+    if (!v)
+        return false;
+    const struct snapshot_row *newest = mirror_newest_row(v->snapshots);
+    return mirror_is_in_round(v) ||
+           (managed_label(v)->mirror_role == MIRROR_COMPLETE && newest &&
+            newest->created_at < since_s && *json_text(mirror_of(v), "error"));
 }
 
 static bool host_round_lacks_space(void *user, const char *key)
@@ -89,7 +94,7 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
     struct scheduler_host host = {
         host_catalog,           host_volume_name,      host_submit,      m,
         *book_cluster(m->book), host_paused_name,      host_has_problem, host_lacks_snapshot,
-        host_is_in_round,       host_round_lacks_space};
+        host_awaits_round,      host_round_lacks_space};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

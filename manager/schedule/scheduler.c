@@ -128,9 +128,12 @@ bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c
     return false;
 }
 
-bool scheduler_is_in_round(const struct scheduler *s, const struct schedule *schedule)
+/* Y4: equal snapshots of a secondary would displace its history. A backup still needs a new one. */
+bool scheduler_awaits_round(const struct scheduler *s, const struct schedule *schedule)
 {
-    return s->host.is_in_round && s->host.is_in_round(s->host.user, schedule->volume.text);
+    return s->host.awaits_round &&
+           s->host.awaits_round(s->host.user, schedule->volume.text,
+                                *schedule->target ? 0 : schedule->snapshot_s);
 }
 
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
@@ -138,7 +141,7 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
                      struct shortlist *snapshots, struct shortlist *backups)
 {
     bool due = c->due_s <= now_s;
-    bool awaits_round = !due && c->retry_s && scheduler_is_in_round(s, c);
+    bool awaits_round = !due && c->retry_s && scheduler_awaits_round(s, c);
     if (wants_snapshot(c, now_s) && !awaits_round && !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&

@@ -37,9 +37,10 @@ struct scheduler_host {
     bool (*has_problem)(void *user, const char *key);
     /* Optional. Returns true if the volume is known to have no snapshot with this name. */
     bool (*lacks_snapshot)(void *user, const char *key, const char *name);
-    /* Optional. Returns true while a round of the volume's mirror allows no snapshot. */
-    bool (*is_in_round)(void *user, const char *key);
-    /* It is set with is_in_round. Returns true if a disk is too full for that round. */
+    /* Optional. Returns true while a round of the volume's mirror allows no snapshot, or while the
+     * rounds fail and none has ended since the date `since_s`. With 0, only the former counts. */
+    bool (*awaits_round)(void *user, const char *key, uint64_t since_s);
+    /* It is set with awaits_round. Returns true if a disk is too full for that round. */
     bool (*round_lacks_space)(void *user, const char *key);
 };
 
@@ -118,7 +119,7 @@ json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalo
 /* ---- for the runs ---- */
 
 void scheduler_wake(struct scheduler *s);
-bool scheduler_is_in_round(const struct scheduler *s, const struct schedule *schedule);
+bool scheduler_awaits_round(const struct scheduler *s, const struct schedule *schedule);
 struct schedule_ref schedule_ref(const struct schedule *s);
 /* Returns false if the schedule was deleted, or if its volumes have changed. */
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,

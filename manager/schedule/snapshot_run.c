@@ -8,8 +8,8 @@
  * - While the volume has unreadable blocks, the oldest `keep` snapshots stay as well as the newest.
  * - On nearly full disks the number of snapshots does not grow. Those from before that time still
  *   stay for `keep` runs.
- * - During a round of a mirror, a run applies only the retention. If the round lacks space, the run
- *   counts as a snapshot, so the old ones expire on time.
+ * - A run that waits for a round of a mirror applies only the retention. If the round lacks space,
+ *   the run counts as a snapshot, so the old ones expire on time.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
@@ -304,7 +304,7 @@ static void take(struct snapshot_run *run, const struct schedule *s)
     TEXT_SET(run->old_bookmark, s->bookmark);
     if (run->resumed && strcmp(s->pending, s->snapshot) == 0)
         call(run, "GET", "", NULL, on_listed);
-    else if (scheduler_is_in_round(run->scheduler, s))
+    else if (scheduler_awaits_round(run->scheduler, s))
         defer(run, s);
     else
         order(run, s);

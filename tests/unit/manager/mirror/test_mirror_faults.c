@@ -148,6 +148,28 @@ TEST(the_history_expires_during_a_round_that_lacks_space)
     expect_consistent_snapshots(B);
 }
 
+TEST(a_dead_link_does_not_displace_the_history)
+{
+    set_history(3);
+    set_clock_ahead(B, 3600);
+    write_both(A, 1);
+    catch_up(B);
+    json_t *before = snapshots_named(B, "wal", "auto-");
+    for (int64_t hours = 2; hours < 7; hours++) {
+        run_faults.is_link_down = true;
+        assert_false(run_at(B));
+        set_clock_ahead(B, hours * 3600);
+    }
+    json_t *after = snapshots_named(B, "wal", "auto-");
+    assert_string_equal(json_text(json_array_get(after, 1), "id"),
+                        json_text(json_array_get(before, 0), "id"));
+    catch_up(B);
+    pass_s(5);
+    assert_string_equal(json_text(json_array_get(snapshots_named(B, "wal", "auto-"), 1), "id"),
+                        json_text(json_array_get(after, 0), "id"));
+    expect_healthy();
+}
+
 TEST(rounds_stop_before_they_fill_the_secondary)
 {
     fill_secondary(86);
