@@ -101,6 +101,23 @@ static int attach_beside(struct change *c, struct membership *m)
     return 0;
 }
 
+/* A host that shares the volume may be disconnected only for a moment, and have unwritten data. The
+ * CSI driver keeps its own list of the nodes that use a volume. */
+static int check_no_sharer(struct change *c, const struct label *l)
+{
+    const struct attachment *a = c->user;
+    if ((l->flags & LABEL_CSI) ||
+        !(permission_conditions(c->group->volume, l) & CONDITION(IS_SHARED)))
+        return 0;
+    for (struct host_token t = {0}; label_next_attachment(l, &t);)
+        if (strcmp(t.host, a->host) != 0 && !book_host_is_removed(a->op.manager->book, t.host))
+            return change_refuse(
+                c, -EPERM,
+                "%s has attached it with --shared; detach it there, add --shared, or use --force",
+                t.host);
+    return 0;
+}
+
 static int attach_alone_or_shared(struct change *c, struct membership *m)
 {
     const struct attachment *a = c->user;
@@ -112,6 +129,8 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     for (struct host_token t = {0}; resets && is_exclusive && label_next_attachment(l, &t);)
         if (!a->force && !book_host_is_removed(a->op.manager->book, t.host))
             return refuse_exclusive(c, t.host);
+    if (!a->force && !a->shared && !is_exclusive && check_no_sharer(c, l) < 0)
+        return -EPERM;
     if (resets)
         label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)

@@ -70,6 +70,16 @@ TEST(a_shared_volume_gives_no_exclusive_token)
     assert_true(is_valid(attach("'host':'h2','beside':'h1','shared':true")));
 }
 
+TEST(only_force_takes_a_volume_from_a_disconnected_sharer)
+{
+    uint64_t token = attach("'host':'h1','shared':true");
+    attach("'host':'h2','shared':true");
+    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it with --shared");
+    assert_true(is_valid(token));
+    attach("'host':'h2','force':true");
+    assert_false(is_valid(token));
+}
+
 TEST(admitting_a_host_fences_no_other)
 {
     uint64_t token = attach("'host':'h2','shared':true");
