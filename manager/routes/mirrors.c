@@ -8,6 +8,7 @@
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
 
+#define TABLES_NS (60 * NS_PER_S) /* A new leader may need this long to read all snapshots. */
 #define RATE_MIN_BYTES 65536
 #define MIRRORS_MAX 256u
 #define LIST_MAX_BYTES 2400u /* With the ids. The rest of a record is for its results. */
@@ -496,13 +497,19 @@ static int check_companions(const struct manager *m, const struct selection *s, 
     const struct managed_volume *other;
     for (uint32_t cursor = 0; (other = managed_next(m, &cursor));) {
         bool is_listed = false, is_torn = false;
+        if (managed_label(other)->mirror_role == MIRROR_PRIMARY ||
+            !label_is_visible(managed_label(other)) || !rule_has_majority(&other->first, 0) ||
+            mirror_of(other))
+            continue;
+        if (!managed_knows_snapshots(other) && manager_now(m) < m->term.started_ns + TABLES_NS)
+            return why_set(why, "the leader is still reading the snapshots of volume %s; try again",
+                           managed_name(other));
         for (unsigned i = 0; i < s->volumes.n; i++) {
             const struct managed_volume *v = s->volumes.at[i];
             is_listed |= v == other;
             is_torn |= is_a_round_ahead(v, other) || is_a_round_ahead(other, v);
         }
-        if (is_torn && !is_listed && label_is_visible(managed_label(other)) &&
-            rule_has_majority(&other->first, 0) && !mirror_of(other))
+        if (is_torn && !is_listed)
             return why_set(why,
                            "volume %s was in the same unfinished round; add it to the list, so "
                            "that all volumes show one instant",

@@ -239,6 +239,13 @@ TEST(volumes_without_a_mirror_are_not_promoted_at_different_rounds)
     write_both(A, 1);
     die_at(B, "commit", "wal");
     ask("DELETE /v1/mirrors/%s", json_text(mirror_at(B), "id"));
+    pass_s(2);
+    power_off(leader());
+    while (!*leader())
+        sim_run_for(cluster->world, NS_PER_MS);
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"),
+                 "still reading");
+    pass_s(10);
     expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['db'],'force':true}"), "wal");
     expect_words(refusal_of(B, "POST /v1/mirrors/promote {'volumes':['wal'],'force':true}"), "db");
     force_promotion(B);
