@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds qbd in a new, minimal Debian system, which gets only what the project's scripts install.
 
-    test_fresh_system.py RELEASE build_deb    builds and installs the package
+    test_fresh_system.py RELEASE build_deb    builds a release, and installs it with apt
     test_fresh_system.py RELEASE readme       runs the demo and the quick tier
     test_fresh_system.py RELEASE arm64        runs the unit tests of a cross build under qemu-user
 
@@ -28,8 +28,22 @@ def shell(command):
 
 
 def build_deb():
-    shell("tools/packaging/build-deb")
-    shell(f"{INSTALL} ./build/release/deb/qbd_*.deb; qbd --version; dpkg --purge qbd")
+    build = f"tools/packaging/build-release --debian {RELEASE}"
+    shell(f"apt-get update; {INSTALL} git; git init --quiet; git add --all")
+    shell("git -c user.name=test -c user.email=test@example.org commit --quiet --message test")
+    shell(f"touch stray; {build} 2>&1 | grep 'these changes'; rm stray")
+    shell(build)
+    shell(
+        "export GNUPGHOME=$(mktemp -d); "
+        "gpg --batch --passphrase '' --quick-generate-key test@example.org; "
+        f"{build} --key test@example.org --only-sign; gpg --verify build/dist/*/SHA256SUMS.asc"
+    )
+    shell("cp -r build/dist/qbd-* /srv/qbd; cd /srv/qbd; sha256sum --check SHA256SUMS")
+    Path(ROOT, "etc/apt/sources.list.d/qbd.list").write_text(
+        f"deb [signed-by=/srv/qbd/apt/qbd.asc] file:/srv/qbd/apt {SUITE} main\n"
+    )
+    shell(f"apt-get update --error-on=any; {INSTALL} qbd; qbd --version")
+    shell("apt-cache show qbd-proxmox; dpkg --purge qbd")
 
 
 def readme():
