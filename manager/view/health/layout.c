@@ -82,11 +82,11 @@ static void check_client_host(const struct health_input *in, const char *host, s
         "%s`.",
         host, host, host);
     if (!health_knows_managers(in->inventory->book, json_object_get(in->host_records, host), ""))
-        problems_add(p, HEALTH_WARNING, "host_late", host, advice.s,
+        problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
                      "this client host has not followed a change of the managers, so it may trust "
                      "removed hosts and find no manager");
     else if (*failure && in->now_ns <= json_count(report, "received_ns") + HOST_REPORT_FRESH_NS)
-        problems_add(p, HEALTH_WARNING, "host_late", host, advice.s,
+        problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
                      "this client host learns of no new or removed hosts: %.*s",
                      (int)strcspn(failure, ";"), failure);
 }

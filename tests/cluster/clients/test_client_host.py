@@ -23,8 +23,9 @@ def daemons(client, role):
     return "".join(sorted(n["host"] for n in nodes if n["role"] == role and not n["removed"]))
 
 
-def late_hosts(host):
-    return [p["subject"] for p in host.json("status")["problems"] if p["code"] == "host_late"]
+def outdated_hosts(host):
+    problems = host.json("status")["problems"]
+    return [p["subject"] for p in problems if p["code"] == "address_book_outdated"]
 
 
 def retire(operator, *hosts):
@@ -71,7 +72,7 @@ def scenario(t):
     client.kill("renew", signal.SIGCONT)
     wait("the client follows", lambda: daemons(client, "manager") == "ade")
     use_volume(client)
-    wait("the client has reported that", lambda: not late_hosts(a))
+    wait("the client has reported that", lambda: not outdated_hosts(a))
 
     # One of three is not enough.
     client.kill("renew", signal.SIGSTOP)
@@ -79,7 +80,7 @@ def scenario(t):
     first, second, last = sorted((a, d, e), key=lambda host: host.name != leader)
     retire(last, first, second)
     client.kill("renew", signal.SIGCONT)
-    wait("the client is late", lambda: late_hosts(last) == ["client"])
+    wait("the client is outdated", lambda: outdated_hosts(last) == ["client"])
     require(daemons(client, "manager") == "ade", "the client has believed one of three managers")
     key = re.search(r"manager key: +(\w+)", last.qbd("host", "show", last.name).stdout)[1]
     client.qbd("cluster", "reconnect", last.address, "--manager-key", key)

@@ -236,17 +236,18 @@ TEST(the_removal_of_a_manager_waits_for_a_client_host)
     assert_true(is_done);
 }
 
-TEST(a_silent_client_host_only_delays_a_removal_and_is_late)
+/* Advice: address_book_outdated */
+TEST(a_silent_client_host_only_delays_a_removal_and_is_outdated)
 {
     bool is_done = false;
     remove_two_managers(&is_done);
     pass_s(15);
     assert_true(is_done && book_host_is_removed(daemon_named("m1")->book, "h2"));
-    expect_problem("host_late", "app", "qbd cluster reconnect");
+    expect_problem("address_book_outdated", "app", "qbd cluster reconnect");
     report_managers("h1");
     expect_healthy();
     ask("PUT /v1/hosts/app/attachments {'volumes':{},'findings':{'book':'no answer'}}");
-    expect_problem("host_late", "app", "Start the managers");
+    expect_problem("address_book_outdated", "app", "Start the managers");
 }
 
 TEST(a_host_must_not_stop_if_fewer_than_half_would_run)
