@@ -509,8 +509,8 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
                        : volumes->n + volumes->n_alone       ? "secondary"
                                                              : "unknown";
     return json_pack("{ss so ss so so so so}", "name", list, "volumes", names, "role", role,
-                     "diverged", diverged, "missing_volumes", missing, "paused_volumes", paused,
-                     "unreadable", unreadable);
+                     "diverged_snapshots", diverged, "missing_volumes", missing, "paused_volumes",
+                     paused, "unreadable", unreadable);
 }
 
 /* Returns why the mirror makes no progress, or null. */

@@ -222,7 +222,7 @@ class Pair:
         site.desk.insist("mirror", "demote", LIST, "--force", unless="is the secondary")
         self.await_faults(*self.sites)
         catch_up(site)
-        kept = site.mirror()["diverged"]
+        kept = site.mirror()["diverged_snapshots"]
         # A write of zeroes may change nothing, and the last write may be counted as in flight.
         has_lost = any(version for _, version in old.writes[old.mirrored + 1 : old.acked])
         require(kept or not has_lost, "no snapshot keeps the writes that were not mirrored")

@@ -351,7 +351,7 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
         const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
         const char *paused =
             json_string_value(json_array_get(json_object_get(m, "paused_volumes"), 0));
-        const json_t *diverged = json_array_get(json_object_get(m, "diverged"), 0);
+        const json_t *diverged = json_array_get(json_object_get(m, "diverged_snapshots"), 0);
         if (json_text_is(m, "state", "two_primaries"))
             problems_add(p, HEALTH_ERROR, "mirror_two_primaries", first,
                          "Stop the applications at the site that you give up, and run `qbd mirror "

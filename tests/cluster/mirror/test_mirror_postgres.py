@@ -84,7 +84,7 @@ def scenario(t):
     require(0 < moved < data / 20, "that is not under 5 %")
     for volume in VOLUMES:
         run(["qemu-img", "compare", a.uri(volume), b.uri(f"{volume}@last")], timeout=600)
-    (diverged,) = a.mirror()["diverged"]
+    (diverged,) = a.mirror()["diverged_snapshots"]
     a.qbd("volume", "clone", f"db,wal@{diverged}", "old-db,old-wal")
     say(f"{diverged} has {check_copy(last, *uris(a, 'old-'))} transactions")
 
