@@ -11,18 +11,22 @@ from samples import SOURCE
 
 # Each header has a pattern for the names of its structs and enums that other builds see.
 HEADERS = {
+    "base/api/mirror_batch.h": "batch_state",
     "base/proto/cluster.h": r"\w+",
     "base/proto/entry.h": r"entry_\w+",
     "base/proto/format.h": r"\w+",
     "base/proto/membership.h": r"\w+",
+    "base/proto/mirror.h": r"\w+",
     "base/proto/msg.h": r"(?!msg )\w+",
     "base/proto/nbd.h": r"nbd_refusal|nbd_info_\w+",
+    "base/proto/pair_recovery.h": r"\w+",
     "base/proto/report.h": r"\w+",
     "base/proto/symptom.h": r"\w+",
     "base/proto/table.h": r"(?!snapshot_id_text )\w+",
     "base/proto/traffic.h": r"\w+",
     "base/wire/wire.h": "wire_header",
     "manager/api/request.h": "api_role",  # A forwarded request has its number.
+    "manager/control/mirror.h": "mirror_pause",  # The catalog has its number.
     "replica/store/disk/format.h": r"(?!version )\w+",
 }
 

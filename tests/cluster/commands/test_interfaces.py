@@ -92,6 +92,7 @@ def codes():
         ("problem", "reference/health.md", "Problems", 1),
         ("note", "reference/health.md", "Notes", 1),
         ("disk state", "reference/health.md", "Disk states", 1),
+        ("attachment state", "reference/health.md", "Attachment states", 1),
         ("error", "reference/api.md", "Errors", 2),
         ("event", "guide/events.md", "What the cluster notices", 1),
     ):
