@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The I/O threads of a reactor, which take work from it while it is saturated
- * (docs/internals/threads.md#6-io-threads). Only the reactor's thread calls these functions. */
+ * (docs/internals/threads.md#5-io-threads). Only the reactor's thread calls these functions. */
 #ifndef QBD_BASE_URING_OFFLOAD_H
 #define QBD_BASE_URING_OFFLOAD_H
 
