@@ -3,10 +3,11 @@
 import contextlib
 import hashlib
 import pathlib
+import time
 
 import nbd
 
-from qbdtest import BIN, MIB, require
+from qbdtest import BIN, MIB, require, wait_until
 
 HERE = pathlib.Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
@@ -69,3 +70,21 @@ def require_contents(uri, digests):
         for number, wanted in digests.items():
             data = client.pread(MIB, int(number) * MIB)
             require(digest(data) == wanted, f"MiB {number} of {uri} has wrong data")
+
+
+def connect_sites(here, there):
+    """Tells two local clusters the present address of each other's manager."""
+    for c, other, name in (here, there, "there"), (there, here, "here"):
+        c.tool("site", "set", name, "address", other.node("manager-1")["client_address"])
+
+
+def wait_for_round(secondary, volume):
+    """Waits for the end of a round that begins after this call."""
+    began = time.monotonic()
+
+    def is_fresh():
+        elapsed = time.monotonic() - began
+        (mirror,) = (m for m in secondary.json("mirror", "list") if volume in m["volumes"])
+        return mirror["state"] == "ok" and mirror["lag_seconds"] + 1 < elapsed
+
+    wait_until(f"a round has fetched {volume}", is_fresh, 120)

@@ -2,7 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """This build starts the stored cluster of every release, and finds the known contents.
 
-That covers the disks, the catalog, the daemons' state files, the certificates and the backups.
+That covers the disks, the catalog, the daemons' state files, the certificates, the backups and the
+mirrors.
 """
 import json
 import os
@@ -12,7 +13,7 @@ import tarfile
 
 from hosts import loopback_address
 from qbdtest import eventually, main, require, say, wait_until
-from samples import releases, require_contents
+from samples import connect_sites, releases, require_contents, wait_for_round
 from sessions import Browser
 
 
@@ -86,6 +87,25 @@ def check_backups(c, known):
     require_contents(uri(c, "continued"), known["contents"][volume])
 
 
+def check_mirrors(t, c, release, known):
+    """The rounds continue in both directions, and the volumes that admit no client are promoted."""
+    site = t.cluster(f"{release.name}-site")
+    unpack(site, release / "site.tar.xz")
+    site.start()
+    site.tool("cluster", "upgrade")
+    connect_sites(c, site)
+    wait_for_round(site, "sent")
+    site.tool("volume", "clone", "sent", "drill")
+    require_contents(uri(site, "drill"), known["contents"]["sent"])
+    c.tool("mirror", "promote", "demoted", "--cancel")
+    site.tool("mirror", "demote", "received")
+    c.tool("mirror", "promote", "received")
+    for volume, digests in known["mirrors"].items():
+        require_contents(uri(c, volume), digests)
+    site.end()
+    say("the mirrors continue")
+
+
 def check_release(t, release):
     c = t.cluster(release.name)
     known = json.loads((release / "cluster.json").read_text())
@@ -98,13 +118,14 @@ def check_release(t, release):
     c.start()
     check_catalog(c, known)
     say("the catalog has its contents")
-    volumes = [export for export in known["contents"] if "@" not in export]
-    for volume in volumes:
+    for volume in {export.split("+")[0] for export in known["contents"] if "@" not in export}:
         wait_until(f"{volume} is healthy", lambda: c.status(volume)["health"] == "healthy", 60)
         c.require_clean_scrub(volume)
     c.tool("cluster", "upgrade")
     check_backups(c, known)
     say("the backups have their contents")
+    if "mirrors" in known:
+        check_mirrors(t, c, release, known)
     # The restores have taken new space, which must not have been that of the stored data.
     check_contents(c, known)
     c.end()
