@@ -12,7 +12,7 @@
 
 #define SKIPPED 77
 #define UUID "01234567-89ab-cdef-0123-456789abcdef"
-#define FILE_SYSTEM "E:ID_FS_UUID=" UUID "\nE:ID_FS_TYPE=ext4\nS:disk/by-uuid/" UUID "\n"
+#define FILE_SYSTEM "E:ID_FS_UUID_ENC=" UUID "\nE:ID_FS_TYPE=ext4\nS:disk/by-uuid/" UUID "\n"
 #define LINK "S:" DRIVE_LINK_DIR "/" UUID "\n"
 #define MOUNT_POINT "/srv/qbd-drives/01234567"
 
@@ -92,6 +92,17 @@ TEST(a_copy_does_not_stand_in_for_its_original)
     m.has_link = true;
     add_device(16, FILE_SYSTEM LINK);
     assert_int_equal(drive_mount_check_unique(&m, &why), -1);
+}
+
+/* udev keeps no other property of the file system when it cannot read a device. */
+TEST(a_suspended_logical_volume_keeps_its_link)
+{
+    struct drive_mount m = {UUID, MOUNT_POINT, .has_link = true};
+    dev_t volume = add_device(0, "S:disk/by-id/dm-uuid-LVM-1\nE:ID_FS_UUID_ENC=" UUID "\n" LINK);
+    assert_false(drive_mount_excludes(&m, volume));
+    expect_rule(volume, "ENV{ID_FS_TYPE}==\"|ext4\", ENV{ID_FS_UUID_ENC}==\"" UUID);
+    add_device(16, "E:ID_FS_TYPE=mpath_member\nE:ID_FS_UUID_ENC=" UUID "\n" LINK);
+    assert_int_equal(drive_mount_check_unique(&m, &(struct why){0}), 0);
 }
 
 int main(int argc, char **argv)

@@ -40,6 +40,16 @@ static bool has_line(const struct record *r, const char *start, const char *rest
     return strstr(r->s, line);
 }
 
+/* udev cannot read a suspended logical volume, or a multipath device after the failure of a path.
+ * It then keeps only the properties that its own links need, and may drop ID_FS_TYPE and
+ * ID_FS_UUID. The rule makes the same test, because systemd unmounts a drive that loses its link.
+ */
+static bool has_file_system(const struct record *r, const char *uuid)
+{
+    return has_line(r, "E:ID_FS_UUID_ENC=", uuid) &&
+           (has_line(r, "E:ID_FS_TYPE=", "ext4") || !strstr(r->s, "\nE:ID_FS_TYPE="));
+}
+
 static dev_t parse_device(const char *text)
 {
     char *end;
@@ -66,7 +76,7 @@ int drive_link_find(const char *uuid, bool needs_link, dev_t ret[2])
     int n = 0;
     FILE_WALK w = file_walk(UDEV_DATABASE);
     for (dev_t device; n < 2 && (device = next_record(&w, &r));) {
-        if (!has_line(&r, "E:ID_FS_UUID=", uuid) || !has_line(&r, "E:ID_FS_TYPE=", "ext4") ||
+        if (!has_file_system(&r, uuid) ||
             (needs_link && !has_line(&r, "S:" DRIVE_LINK_DIR "/", uuid)))
             continue;
         /* A path of a multipath device is no copy. */
@@ -155,11 +165,12 @@ struct drive_rule drive_link_rule(const char *uuid, dev_t device)
                  "  PROGRAM=\"/bin/sh -c 'test /dev/%s -ef /dev/$$(ls /sys%%p/slaves)'\", \\\n",
                  below.s);
     }
-    snprintf(rule.s, sizeof rule.s,
-             "# qbd has written this rule. /etc/fstab names the link, which no copy gets.\n"
-             "SUBSYSTEM==\"block\", ENV{ID_FS_TYPE}==\"ext4\", ENV{ID_FS_UUID}==\"%.36s\", \\\n"
-             "  SYMLINK==\"%s\", \\\n%s  SYMLINK+=\"" DRIVE_LINK_DIR "/%.36s\"\n",
-             uuid, name.s, condition, uuid);
+    snprintf(
+        rule.s, sizeof rule.s,
+        "# qbd has written this rule. /etc/fstab names the link, which no copy gets.\n"
+        "SUBSYSTEM==\"block\", ENV{ID_FS_TYPE}==\"|ext4\", ENV{ID_FS_UUID_ENC}==\"%.36s\", \\\n"
+        "  SYMLINK==\"%s\", \\\n%s  SYMLINK+=\"" DRIVE_LINK_DIR "/%.36s\"\n",
+        uuid, name.s, condition, uuid);
     return rule;
 }
 
