@@ -89,6 +89,11 @@ static const char *describe(const struct export_client *c, char text[TLS_SUBJECT
 void access_deny(const char *volume, const struct export_client *c, struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
+    if (c->asked.has_token) {
+        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+                           ACCESS_ENDED "; access is denied for %.80s", describe(c, text));
+        return;
+    }
     export_answer_code(
         ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
         "not admitted; run `qbd volume allow %s %s` if that volume exists; access is "

@@ -18,6 +18,11 @@ bool access_is_listed(const struct label *label, const struct client_identity *w
                       const struct access_policy *p);
 /* Returns true if the client may learn about volumes that do not admit it. */
 bool access_sees_all(const struct export_client *client, const struct access_policy *p);
+/* The refusal for a client that has a token but is not listed. The usual advice, to list it, could
+ * open the volume to a fenced host. */
+#define ACCESS_ENDED                                                                           \
+    "no longer admitted: this host was fenced, or was removed from the client list; stop the " \
+    "volume's users here, and detach it"
 /* Refuses a client. The answer does not tell whether the volume exists. `volume` may be "". */
 void access_deny(const char *volume, const struct export_client *client, struct export_answer *ret);
 /* Sets ret->verdict to EXPORT_ADMIT, or to a refusal with its reason. */

@@ -21,6 +21,7 @@
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
+#include "nbdserver/service/access.h"
 
 /* The holder's barrier may wait for many writes. The holder itself gives up earlier than this. */
 #define ADMISSION_NS (40 * NS_PER_S)
@@ -201,8 +202,11 @@ static void client_refused(struct relay_client *k, const struct nbd_link *l)
     k->refusal = l->refusal;
     k->to_holder.refusal_code = l->refusal_code;
     memmove(k->to_holder.problem, l->problem, sizeof l->problem);
+    /* The refusal may be that of the watcher, which has no token. */
+    if (l->refusal_code == NBD_REFUSAL_NOT_LISTED && k->name.has_token)
+        TEXT_SET(k->to_holder.problem, ACCESS_ENDED);
     if (k->client && k->name.is_bound)
-        nbd_client_drop(k->client, l->problem);
+        nbd_client_drop(k->client, k->to_holder.problem);
     else if (k->client)
         nbd_client_wake(k->client);
 }

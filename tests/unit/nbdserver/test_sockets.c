@@ -232,6 +232,20 @@ TEST(a_socket_shows_the_code_of_its_last_refusal)
     expect_code((struct export_name){0}, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
 }
 
+/* Its volume may be a claim whose pod has moved to another node. */
+TEST(a_fenced_host_is_not_advised_to_join_the_client_list)
+{
+    enter(local("fe1"), "db");
+    admit_only("another-host");
+    struct attachment_socket *k = open_socket(app, (struct export_name){0});
+    expect_refusal(SOCKET, "", NBD_REP_ERR_POLICY, "run `qbd volume allow");
+    attachment_socket_close(k);
+    pass_s(1);
+    k = open_socket(app, (struct export_name){.has_token = true, .token = 99});
+    expect_refusal(SOCKET, "", NBD_REP_ERR_POLICY, "this host was fenced");
+    assert_int_equal(attachment_socket_status(k).refusal, NBD_REFUSAL_NOT_LISTED);
+}
+
 /* ---- the writes of guests on full disks ---- */
 
 static uint64_t filler;
