@@ -65,11 +65,11 @@ def scenario(t):
 
     path = Path(second.config_dir, "nodes", second.name, "qemu-server/100.conf")
     path.parent.mkdir()
-    promote, add, edit, start = localize(after, second).splitlines()
+    promote, add, *edit, start = localize(after, second).splitlines()
     b.qbd(*promote.split()[1:], "--yes")
     storage, option, value = re.fullmatch(r"pvesm add qbd (\S+) --(\S+) (\S+)", add).groups()
     second.call("add", storage, {option: value})
-    run(["sh", "-ec", edit])
+    run(["sh", "-ec", "\n".join(edit)])
     equal(start, "qm start 100")
     require("monday" not in path.read_text(), "the guest has a snapshot that its disks lack")
     equal(re.findall(r"^scsi\d: ([^,]+)", path.read_text(), re.M), list(disks))
