@@ -19,17 +19,14 @@ import struct
 import subprocess
 import time
 
-from qbdtest import BIN, WAIT_SCALE, SCALE, SKIPPED, Failure, require, say
+from qbdtest import BIN, WAIT_SCALE, SCALE, SKIPPED, Failure, debian_mirror, require, say
 
 MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd"]
 KERNEL_PARAMETERS = (
     "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on "
     "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
-BACKPORTS = (
-    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
-    "http://deb.debian.org/debian trixie-backports main\n"
-)
+KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 COMPRESSORS = {b"\x02\x21\x4c\x18": "lz4", b"\x28\xb5\x2f\xfd": "zstd"}
 
 
@@ -86,7 +83,7 @@ class Kernel:
         """Returns options that make apt use only the backports, with its state in the cache."""
         os.makedirs(f"{self.cache}/lists/partial", exist_ok=True)
         with open(f"{self.cache}/sources.list", "w") as f:
-            f.write(BACKPORTS)
+            f.write(f"deb [signed-by={KEYRING}] {debian_mirror()} trixie-backports main\n")
         settings = [
             f"Dir::Etc::SourceList={self.cache}/sources.list",
             "Dir::Etc::SourceParts=/dev/null",

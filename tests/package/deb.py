@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from qbdtest import BIN, SKIPPED, require, run, say
+from qbdtest import BIN, SKIPPED, debian_mirror, require, run, say
 
 SOURCE = os.path.realpath(os.path.join(os.path.dirname(__file__), "..", ".."))
 BUILD = os.path.realpath(os.path.join(BIN, ".."))
@@ -48,14 +48,6 @@ def dependencies(package):
     return re.findall(r"(?:^|, )([^ ,\n]+)", run(["dpkg-deb", "-f", package, "Depends"]).stdout)
 
 
-def mirror():
-    """Returns the Debian mirror that this machine's apt uses."""
-    uris = run(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).stdout
-    if not uris:
-        skip("apt knows no Debian mirror; run apt-get update")
-    return uris.split()[0]
-
-
 def remove(*roots):
     run(["rm", "-rf", "--one-file-system", *roots], 1200)
 
@@ -72,7 +64,7 @@ def bootstrap(root, suite, variant, packages=()):
         remove(root)
         apt = run(["apt-config", "dump", "--no-empty", "Acquire::http", "Acquire::https"]).stdout
         setup = [f"--aptopt={line}" for line in apt.splitlines()] + ["--dpkgopt=force-unsafe-io"]
-        run(["unshare", "--mount", "mmdebstrap", *setup, *options, root, mirror()], 1200)
+        run(["unshare", "--mount", "mmdebstrap", *setup, *options, root, debian_mirror()], 1200)
         stamp.write_text(repr(options))
     return root
 

@@ -93,6 +93,15 @@ def eventually(check, timeout=30.0):
         time.sleep(LONGEST_PAUSE_S)
 
 
+def debian_mirror():
+    """Returns the Debian mirror that this machine's apt uses. Without one, the test is skipped."""
+    uris = run(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).stdout
+    if not uris:
+        print("SKIP: apt knows no Debian mirror; run apt-get update")
+        sys.exit(SKIPPED)
+    return uris.split()[0]
+
+
 def run(argv, timeout=120.0, check=True, **kw):
     r = subprocess.run(
         argv,
