@@ -19,7 +19,7 @@
 #define CATCHUP_LINE_NS (500 * NS_PER_MS)
 /* Resyncs stay slow for this long, so that the next peer that is asked is also free to reply. */
 #define CATCHUP_WAY_NS (6 * NS_PER_S)
-/* A new learner replays no longer log. */
+/* A new learner resyncs if the log has more entries than this. */
 #define CATCHUP_LEARNER_ENTRIES 256u
 
 struct catchups {
@@ -334,8 +334,8 @@ static bool take_too_old(struct replica_group *g, struct peer *p,
 }
 
 /*
- * A log refers to large writes, so it can reach back over many GiB. A resync copies those sooner,
- * because it reads from all sources in address order, and it leaves the clients their share.
+ * A log stores only references to large writes, so it can cover many GiB. A resync copies that
+ * data sooner, because it reads from all sources in address order. It also gives clients a share.
  */
 static bool prefers_resync(const struct replica_group *g, const struct wire_catchup_end *end)
 {

@@ -31,7 +31,7 @@ struct blocks {
     struct list ops, paused, scattered; /* The owner initializes them with list_init(). */
     uint64_t last_read_place;           /* Where the newest read of the extents began. */
     unsigned n_scattered_requests;      /* The requests of scattered reads that the drive has. */
-    unsigned extra_depth;               /* How many it may have beyond the minimum. */
+    unsigned extra_depth;               /* Their limit is SCATTERED_DEPTH_MIN plus this. */
 };
 
 /* Frees the operations that have not ended. Call it before map_free(). */

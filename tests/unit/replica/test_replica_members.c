@@ -238,7 +238,7 @@ TEST(a_learner_never_returns_to_an_older_membership)
     }
 }
 
-#define LOG_SLOTS 256u /* A new learner replays no longer log. */
+#define LOG_SLOTS 256u /* With a longer log, a new learner would resync. */
 #define SLOT_BLOCKS 16u
 
 static void serve_one_entry(struct rr_probe *p, const struct msg *m)
