@@ -601,7 +601,7 @@ def chain(lab):
         lab.api("POST", f"volumes/{triple}/snapshots", {"name": f"auto-{n}"})
     late = csi.create("late", **from_volume(triple))
     lab.wait_until_flat(late)
-    csi.delete(volume, *ids, single, triple, late)
+    csi.delete(volume, *ids, single, triple, late, *csi.snapshots(source_volume_id=triple))
 
 
 def replicas(lab):
