@@ -9,44 +9,25 @@ are upgraded again. The format level then rises. A client host keeps the old bui
 """
 import json
 import os
-import pathlib
-import re
 import shutil
 import sys
 
 import nbd
 from hosts import Host, refused
-from qbdtest import BIN, BLOCK, MIB, SKIPPED, Failure, main, require, run, say, wait_until
-from samples import SOURCE, Model, require_contents
-from upgrades import PROGRAMS, finish_load, require_runs_from, start_load, wait_healthy
+from qbdtest import BIN, BLOCK, MIB, Failure, main, require, run, say, wait_until
+from samples import Model, require_contents
+from upgrades import (
+    PROGRAMS,
+    build_baseline,
+    finish_load,
+    highest_level,
+    require_runs_from,
+    start_load,
+    wait_healthy,
+)
 
 VOLUMES = {"small": ["64M"], "wide": ["3G"], "pair": ["64M", "--replicas", 2]}
 UNLOADED = 32 * MIB  # The loads stay below this offset.
-
-
-def build_baseline(t, commit):
-    """Returns the folder of the programs. It stays in the build directory for the next run."""
-    if not (SOURCE / ".git").exists():
-        print(f"SKIP: the test builds the commit {commit}, so run it in a git clone")
-        sys.exit(SKIPPED)
-    git = ["git", "-C", SOURCE]
-    require(
-        run([*git, "cat-file", "-e", commit], check=False).returncode == 0,
-        f"this clone lacks a commit of tests/compat/baseline; run `git fetch origin {commit}`",
-    )
-    tree = pathlib.Path(BIN).resolve().parent / f"baseline-{commit[:12]}"
-    tree.mkdir(exist_ok=True)
-    say(f"building {commit} in {tree}")
-    run([*git, "archive", "--output", t.path("baseline.tar"), commit])
-    run(["tar", "-xf", t.path("baseline.tar"), "-C", tree])
-    launcher = "ccache" if shutil.which("ccache") else ""
-    for argv in (
-        ["cmake", "--preset", "release", f"-DCMAKE_C_COMPILER_LAUNCHER={launcher}"],
-        ["cmake", "--build", "--preset", "release", "--target", *PROGRAMS],
-    ):
-        r = run(argv, cwd=tree, timeout=2400, check=False)
-        require(r.returncode == 0, f"cannot build {tree}:\n{r.stdout[-3000:]}{r.stderr}")
-    return tree / "build/release/bin"
 
 
 class InstalledHost(Host):
@@ -121,10 +102,6 @@ class Work:
             require_contents(self.hosts[0].uri(snapshot), digests)
 
 
-def highest_level(build):
-    return int(re.search(r"levels \d+ to (\d+)", run([f"{build}/qbd", "--version"]).stdout)[1])
-
-
 def wait_level(hosts, level):
     for host in hosts:
         path = f"nodes/{host.name}-disk1/book.json"
@@ -185,7 +162,7 @@ def check_fence(host, client, volume, *options):
 
 
 def scenario(t):
-    old = build_baseline(t, sys.argv[1])
+    old = build_baseline(t, sys.argv[1]) / "build/release/bin"
     hosts = a, b, c = [InstalledHost(t, name, old) for name in "abc"]
     a.init()
     for host in b, c:

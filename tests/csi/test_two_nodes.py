@@ -9,7 +9,6 @@ each start it also sends the whole file, which must have every line that was ack
 node-2 first reboots without a drain. It then loses its kubelet while the pod keeps writing, so only
 fencing protects the volume. The test follows the guide until the pod runs on node-2 again.
 """
-import copy
 import os
 import re
 import shlex
@@ -77,10 +76,7 @@ class SystemdNode(kubelet_vm.CountedClock, Machine):
     boot_limit_s = script_limit_s = 900
 
     def __init__(self, t):
-        own = copy.copy(t)  # The files of the two guests have the same names.
-        own.dir = t.path(self.name)
-        os.mkdir(own.dir)
-        super().__init__(own, deb.build(), self.name, ADDRESS, [STORAGE])
+        super().__init__(t, deb.build(), self.name, ADDRESS, [STORAGE])
 
     def _add_files(self, root):
         install(root, kubelet_vm.PROGRAMS)

@@ -254,7 +254,7 @@ poweroff -f
 
 class VM:
     # A subclass may change the network, and add kernel parameters and options of qemu.
-    netdev, append, devices = "user", (), ()
+    netdev, mac, append, devices = "user", "52:54:00:12:34:56", (), ()
     boot_limit_s = 120
 
     def __init__(self, test, kernel, initrd, memory="512M"):
@@ -341,7 +341,7 @@ class VM:
             "-netdev",
             f"{self.netdev},id=n",
             "-device",
-            "virtio-net-pci,netdev=n,romfile=",
+            f"virtio-net-pci,netdev=n,mac={self.mac},romfile=",
             "-device",
             "virtio-serial-pci",
             "-chardev",

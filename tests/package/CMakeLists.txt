@@ -10,6 +10,14 @@ foreach(name devices drives lintian needrestart piuparts proxmox systemd)
 endforeach()
 set_property(TEST package/devices APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
 
+file(STRINGS ../compat/baseline commits)
+foreach(commit ${commits})
+  string(SUBSTRING ${commit} 0 8 short)
+  python_test(package/upgrade_${short} 7200 test_upgrade.py ${commit})
+  set_tests_properties(package/upgrade_${short} PROPERTIES LABELS package RUN_SERIAL ON
+    ENVIRONMENT "${environment};QBD_KERNEL=newest")
+endforeach()
+
 python_test(package/debian13_clients 1800 test_debian13_clients.py)
 set_tests_properties(package/debian13_clients PROPERTIES LABELS package
   ENVIRONMENT "${environment}")

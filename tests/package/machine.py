@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A virtual machine that boots Debian with systemd from a disk, and runs commands for the test.
 
-The test moves into its own network namespace, in which a tap device connects it with the machine.
+The test moves into its own network namespace, in which a bridge connects it with its machines.
 """
 import base64
+import copy
 import ctypes
+import functools
 import os
 import shlex
 import shutil
@@ -50,8 +52,16 @@ def drive(number):
     return f"/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive{number}"
 
 
+@functools.cache
+def create_network():
+    bridge = ["ip", "link", "add", "name", "switch", "type", "bridge"]
+    if ctypes.CDLL(None).unshare(CLONE_NEWNET) or run(bridge, check=False).returncode:
+        deb.skip("this test needs a network namespace and a bridge")
+    for link in "lo", "switch":
+        run(["ip", "link", "set", link, "up"])
+
+
 class Machine(VM):
-    netdev = "tap,ifname=tap0,script=no,downscript=no"
     # With random addresses, the emulator would translate each library again for each process.
     append = (
         "norandmaps",
@@ -66,23 +76,29 @@ class Machine(VM):
         deb.need("qemu-system-x86_64", "busybox", "lz4", "ip", "mke2fs")
         system = deb.system(deb.dependencies(package))
         kernel = Kernel()
+        t = copy.copy(t)  # The files of several machines have the same names.
+        t.dir = t.path(name)
+        os.mkdir(t.dir)
         super().__init__(t, kernel, t.path("initrd"), memory="1536M")
+        self.name = name
         self.devices = ("-drive", f"file={t.path('disk')},format=raw,if=virtio,cache=unsafe")
         # On a busy host, a second processor would spend its time waiting for the first.
         self.devices += ("-smp", "1")
         self._without_drives = self.devices
-        self._connect(neighbors)
+        self._connect(address, neighbors)
         self._write_initrd()
         self._write_disk(system, [package, *files], name, address)
 
-    def _connect(self, neighbors):
-        tap = ["ip", "tuntap", "add", "tap0", "mode", "tap"]
-        if ctypes.CDLL(None).unshare(CLONE_NEWNET) or run(tap, check=False).returncode:
-            deb.skip("this test needs a network namespace and a tap device")
-        for address in neighbors:
-            run(["ip", "address", "add", f"{address}/24", "dev", "tap0"])
-        for link in "lo", "tap0":
-            run(["ip", "link", "set", link, "up"])
+    def _connect(self, address, neighbors):
+        create_network()
+        number = int(address.rsplit(".", 1)[1])
+        self.tap, self.mac = f"tap{number}", f"52:54:00:00:00:{number:02x}"
+        self.netdev = f"tap,ifname={self.tap},script=no,downscript=no"
+        if run(["ip", "tuntap", "add", self.tap, "mode", "tap"], check=False).returncode:
+            deb.skip("this test needs a tap device")
+        run(["ip", "link", "set", self.tap, "master", "switch", "up"])
+        for neighbor in neighbors:
+            run(["ip", "address", "add", f"{neighbor}/24", "dev", "switch"])
 
     def _write_initrd(self):
         a = Initramfs()
@@ -140,7 +156,7 @@ class Machine(VM):
         self.sh("systemctl is-system-running --wait || { systemctl --failed; false; }")
 
     def _send(self, script):
-        say("$ " + script.strip().replace("\n", "\n          $ "))
+        say(f"{self.name}$ " + script.strip().replace("\n", "\n          $ "))
         self.answer(base64.b64encode(script.encode()).decode())
 
     def _result(self):

@@ -146,10 +146,10 @@ def reboot_without_the_cluster(rig):
     rig.sh("head -c 32 /dev/urandom >key")
     rig.sh("mkfs.ext4 -q $(qbd attach vault /dev/nbd2 --key-file key --format)")
     rig.sh("mount -o _netdev /dev/mapper/qbd-vault /mnt; echo lost | tee /mnt/lost >/srv/lost")
-    run(["ip", "link", "set", "tap0", "down"])
+    run(["ip", "link", "set", rig.m.tap, "down"])
     console = rig.m.shut_down()
     require("writes that were not synced are lost" in console, console[-3000:])
-    run(["ip", "link", "set", "tap0", "up"])
+    run(["ip", "link", "set", rig.m.tap, "up"])
     rig.m.boot()
     rig.mount()
 

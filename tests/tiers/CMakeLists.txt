@@ -159,6 +159,7 @@ set(rows
   "package/devices              release  -        -     700"
   "package/drives               release  -        -     900"
   "package/systemd              release  -        -     1500"
+  "package/upgrade_*            release  -        -     1500"
   "package/*                    release  -        -     240"
   "bench/*                      nightly  -        -     30")
 

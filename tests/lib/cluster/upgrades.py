@@ -1,10 +1,44 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers for restarts and upgrades under load."""
 import os
+import re
+import shutil
+import sys
+from pathlib import Path
 
-from qbdtest import require, say, verify, wait_until
+from qbdtest import BIN, SKIPPED, require, run, say, verify, wait_until
 
 PROGRAMS = ("qbd", "qbd-manager", "qbd-nbdserver", "qbd-replica")
+SOURCE = Path(__file__).resolve().parents[3]
+
+
+def build_baseline(t, commit):
+    """Returns the source tree, built. It stays in the build directory for the next run."""
+    if not (SOURCE / ".git").exists():
+        print(f"SKIP: the test builds the commit {commit}, so run it in a git clone")
+        sys.exit(SKIPPED)
+    git = ["git", "-C", SOURCE]
+    require(
+        run([*git, "cat-file", "-e", commit], check=False).returncode == 0,
+        f"this clone lacks a commit of tests/compat/baseline; run `git fetch origin {commit}`",
+    )
+    tree = Path(BIN).resolve().parent / f"baseline-{commit[:12]}"
+    tree.mkdir(exist_ok=True)
+    say(f"building {commit} in {tree}")
+    run([*git, "archive", "--output", t.path("baseline.tar"), commit])
+    run(["tar", "-xf", t.path("baseline.tar"), "-C", tree])
+    launcher = "ccache" if shutil.which("ccache") else ""
+    for argv in (
+        ["cmake", "--preset", "release", f"-DCMAKE_C_COMPILER_LAUNCHER={launcher}"],
+        ["cmake", "--build", "--preset", "release", "--target", "product"],
+    ):
+        r = run(argv, cwd=tree, timeout=2400, check=False)
+        require(r.returncode == 0, f"cannot build {tree}:\n{r.stdout[-3000:]}{r.stderr}")
+    return tree
+
+
+def highest_level(build):
+    return int(re.search(r"levels \d+ to (\d+)", run([f"{build}/qbd", "--version"]).stdout)[1])
 
 
 def require_runs_from(pid, folder):
