@@ -9,7 +9,6 @@ each start it also sends the whole file, which must have every line that was ack
 node-2 first reboots without a drain. It then loses its kubelet while the pod keeps writing, so only
 fencing protects the volume. The test follows the guide until the pod runs on node-2 again.
 """
-import os
 import re
 import shlex
 import socket

@@ -12,6 +12,8 @@ from two_servers import TwoServers, stop
 
 BLOCK = 4096
 OFFSET = 3001 * MIB
+# A new replica would replay a shorter log, which can still have the intact block.
+LONG_LOG_ENTRIES = 300
 
 
 def damage(host, block):
@@ -38,6 +40,10 @@ def healing_keeps_the_intact_copy(c, data):
     def count_parts_on_b():
         return sum("b-disk1" in part["disks"] for part in c.json("volume", "show", "db")["parts"])
 
+    client = c.connect("db")
+    for _ in range(LONG_LOG_ENTRIES):
+        client.pwrite(data[:BLOCK], OFFSET)
+    client.shutdown()
     leave_a_damaged_copy(c, data)
     running = c.a, c.small, c.add_server("spare")
     c.qbd("cluster", "set", "heal-after", "10s")
