@@ -70,16 +70,29 @@ static json_t *new_request(const struct schedule *schedule, const char *action, 
     return request;
 }
 
+/* The other schedules count too. The first backup of a new volume would otherwise create a target
+ * below a missing mount, and all schedules would then succeed there. */
+static bool target_was_used(const struct scheduler *s, const struct schedule *schedule)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(s->catalog, SCHEDULE_KIND), key, record)
+        if (json_text_is(record, "target", schedule->target) && !json_count(record, "target_s"))
+            return true;
+    return false;
+}
+
 static void back_up_volume(struct scheduler *s, struct backup_run *run,
                            const struct schedule *schedule)
 {
     const char *name =
         s->host.volume_name(s->host.user, schedule_volume(schedule, run->volume).text);
+    bool exists = !schedule->target_s || target_was_used(s, schedule);
     if (run->job)
         backup_job_release(&s->jobs, run->job);
     run->job = backup_job_add(
         &s->jobs, new_request(schedule, "create", json_sprintf("%s@%s", name, run->snapshot)),
-        BACKUP_SCHEDULED | BACKUP_ADMITTED | (schedule->target_s ? 0 : BACKUP_TARGET_EXISTS));
+        BACKUP_SCHEDULED | BACKUP_ADMITTED | (exists ? BACKUP_TARGET_EXISTS : 0));
 }
 
 void backup_run_start(struct scheduler *s, const struct schedule *schedule)

@@ -222,6 +222,21 @@ TEST(many_schedules_take_turns_and_end_with_their_volumes)
     assert_true(rig.child[0].stopped);
 }
 
+TEST(a_new_schedule_does_not_create_a_target_that_another_one_has_used)
+{
+    set(1, "1h", 1, "/b");
+    rig_run(10);
+    rig_change_leader();
+    set(2, "1h", 1, "/b");
+    rig_run(10);
+    set(3, "1h", 1, "/c");
+    rig_run(10);
+    assert_int_equal(rig.n_children, 6); /* A prune follows each backup. */
+    assert_true(rig.child[0].may_create);
+    assert_false(rig.child[2].may_create);
+    assert_true(rig.child[4].may_create);
+}
+
 TEST(a_prune_follows_a_success_or_a_repeated_failure)
 {
     set(1, "1h", 1, "/b");
