@@ -15,6 +15,8 @@
 /* A changed template reaches this many schedules in one pass. Other changes of the catalog would
  * otherwise wait for thousands of writes. */
 #define TEMPLATE_UPDATES_MAX 64u
+/* After this wait, a run reports why it gets no snapshot. The schedule is not yet overdue then. */
+#define FLATTEN_WAIT_S 240u
 
 /* The schedules that have waited longest, in that order. */
 struct shortlist {
@@ -136,13 +138,22 @@ bool scheduler_awaits_round(const struct scheduler *s, const struct schedule *sc
                                 *schedule->target ? 0 : schedule->snapshot_s);
 }
 
+/* The CSI driver flattens some new clones, and that allows no snapshot. A failed first run would
+ * raise a warning, and its next attempt could come long after the flattening has ended. */
+static bool awaits_flatten(const struct scheduler *s, const struct schedule *c, uint64_t now_s)
+{
+    return now_s < (*c->pending ? c->pending_s : c->due_s) + FLATTEN_WAIT_S &&
+           s->host.is_flattening && s->host.is_flattening(s->host.user, c->volume.text);
+}
+
 /* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
 static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
                      struct shortlist *snapshots, struct shortlist *backups)
 {
     bool due = c->due_s <= now_s;
     bool awaits_round = !due && c->retry_s && scheduler_awaits_round(s, c);
-    if (wants_snapshot(c, now_s) && !awaits_round && !count_snapshot_runs(s, c->key))
+    if (wants_snapshot(c, now_s) && !awaits_round && !awaits_flatten(s, c, now_s) &&
+        !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
     if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
         schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))

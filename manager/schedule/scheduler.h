@@ -42,6 +42,8 @@ struct scheduler_host {
     bool (*awaits_round)(void *user, const char *key, uint64_t since_s);
     /* It is set with awaits_round. Returns true if a disk is too full for that round. */
     bool (*round_lacks_space)(void *user, const char *key);
+    /* Optional. Returns true while the volume is being flattened. */
+    bool (*is_flattening)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */

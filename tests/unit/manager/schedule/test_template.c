@@ -82,6 +82,36 @@ TEST(a_slow_creation_and_an_import_do_not_make_the_schedule_fail)
     assert_int_equal(count_snapshots(id), 1);
 }
 
+static uint64_t flatten_with_schedule(const char *name)
+{
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'%s','from':{'volume_id':'%" PRIu64
+                            "','snapshot':'s'}}",
+                            name, db));
+    select_messages_of(db);
+    hold(NULL, NULL, MSG_READ);
+    ask("POST " VOLUME "/flatten {}", id);
+    ask("PUT " VOLUME "/schedule?name=gold {'every':'1d','keep':1}", id);
+    return id;
+}
+
+TEST(a_first_run_waits_for_a_short_flatten_and_reports_a_long_one)
+{
+    connect_client("fe1", "db");
+    write_data(0, BLOCK_SIZE);
+    ask("POST " VOLUME "/snapshots {'name':'s'}", db);
+    uint64_t id = flatten_with_schedule("short");
+    pass_s(10);
+    assert_false(json_flag(ask("GET " VOLUME "/flatten", id), "done"));
+    assert_string_equal(json_text(schedule_of(id), "state"), "ok");
+    release_messages();
+    pass_s(30);
+    assert_int_equal(count_snapshots(id), 1);
+
+    id = flatten_with_schedule("long");
+    pass_s(250);
+    assert_non_null(strstr(json_text(schedule_of(id), "error"), "being flattened"));
+}
+
 TEST(a_schedule_follows_its_template_through_a_rename_and_the_trash)
 {
     set_template(2);
