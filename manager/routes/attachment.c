@@ -102,15 +102,16 @@ static int attach_beside(struct change *c, struct membership *m)
 }
 
 /* A host that shares the volume may be disconnected only for a moment, and have unwritten data. The
- * CSI driver keeps its own list of the nodes that use a volume. */
+ * nodes that use a volume of the CSI driver are in its client list, and other tokens are left over.
+ */
 static int check_no_sharer(struct change *c, const struct label *l)
 {
     const struct attachment *a = c->user;
-    if ((l->flags & LABEL_CSI) ||
-        !(permission_conditions(c->group->volume, l) & CONDITION(IS_SHARED)))
+    if (!(permission_conditions(c->group->volume, l) & CONDITION(IS_SHARED)))
         return 0;
     for (struct host_token t = {0}; label_next_attachment(l, &t);)
-        if (strcmp(t.host, a->host) != 0 && !book_host_is_removed(a->op.manager->book, t.host))
+        if (strcmp(t.host, a->host) != 0 && !book_host_is_removed(a->op.manager->book, t.host) &&
+            (!(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t.host)))
             return change_refuse(
                 c, -EPERM,
                 "%s has attached it with --shared; detach it there, add --shared, or use --force",

@@ -80,6 +80,20 @@ TEST(only_force_takes_a_volume_from_a_disconnected_sharer)
     assert_false(is_valid(token));
 }
 
+TEST(only_force_takes_a_shared_claim_from_its_nodes)
+{
+    char list[64];
+    ask("PATCH /v1/volumes/%" PRIu64 " {'csi':true}", db);
+    attach("'host':'h1','shared':true");
+    attach("'host':'h2'"); /* The driver has not finished publishing the volume to h1. */
+    ask("DELETE /v1/volumes/%" PRIu64 "/attachment?host=h2", db);
+    uint64_t token = attach("'host':'h1','shared':true");
+    snprintf(list, sizeof list, "'" CLIENT_CSI "%" PRIu64 "','h1'", db);
+    set_clients(list);
+    expect_refusal("POST", "/attachment {'host':'h2'}", "h1 has attached it with --shared");
+    assert_true(is_valid(token));
+}
+
 TEST(admitting_a_host_fences_no_other)
 {
     uint64_t token = attach("'host':'h2','shared':true");
