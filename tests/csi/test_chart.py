@@ -11,6 +11,7 @@ import json
 import os
 import re
 
+import nbd
 import yaml
 
 import kube
@@ -307,6 +308,24 @@ def check_claims(t, k, driver, host):
         (["luks", "--block"], ("Block", None, "34Mi")),
     ):
         require(claim(*args) == expected, f"{args} does not give {expected}")
+
+    say("a volume that has had other clients serves several nodes, once these clients are gone")
+    host.qbd("volume", "allow", "123", "plain:127.0.0.0/8")
+    client = nbd.NBD()
+    client.connect_uri(host.uri("123"))
+    wait_until("the client is reported", lambda: host.json("volume", "show", "123")["connected"])
+    is_refused("in use by the client", "123", "--access-mode", "ReadWriteMany")
+    warning = host.qbd("volume", "claim", "123").stderr
+    require("in use by the client" in warning, f"it does not name the client: {warning}")
+    client.pread(4096, 0)
+    client.shutdown()
+    wait_until("the client is gone", lambda: not host.json("volume", "show", "123")["connected"])
+    claim("123", "--access-mode", "ReadWriteMany")
+    driver.ControllerPublishVolume(
+        volume_id=host.json("volume", "show", "123")["id"],
+        node_id=host.name,
+        volume_capability=block("MULTI_NODE_MULTI_WRITER"),
+    )
 
     say("a rebuilt Kubernetes takes a volume from the nodes of the old one")
     publication = {"volume_id": shown["id"], "node_id": host.name}

@@ -178,10 +178,16 @@ static int choose_modes(struct invocation *in, struct claim *c)
 
 /* ---- the handover ---- */
 
+/* Returns the first text in an array of the volume, or NULL. */
+static const char *first_of(const struct claim *c, const char *key)
+{
+    return json_string_value(json_array_get(json_object_get(c->volume, key), 0));
+}
+
 /* Returns true if the client list is the driver's record of the nodes of a shared volume. */
 static bool lists_nodes(const struct claim *c)
 {
-    const char *first = json_string_value(json_array_get(json_object_get(c->volume, "clients"), 0));
+    const char *first = first_of(c, "clients");
     return first && client_element_marks_volume(first, c->id);
 }
 
@@ -189,8 +195,7 @@ static bool lists_nodes(const struct claim *c)
 static const char *find_user(const struct claim *c)
 {
     json_t *clients = json_object_get(c->volume, "clients");
-    const char *host =
-        json_string_value(json_array_get(json_object_get(c->volume, "attached_hosts"), 0));
+    const char *host = first_of(c, "attached_hosts");
     if (!host && lists_nodes(c))
         host = json_string_value(json_array_get(clients, json_array_size(clients) - 1));
     return host ? host : json_text_or(c->volume, "attached_to", NULL);
@@ -231,19 +236,58 @@ static bool fence_users(struct invocation *in, const struct claim *c, const char
            verb_call(in, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true", c->id);
 }
 
+/* The driver keeps the nodes of a shared volume in its client list, and refuses any other list. */
+static bool has_foreign_list(const struct claim *c)
+{
+    const char *first = first_of(c, "clients");
+    bool is_shared =
+        strcmp(c->access_mode, "ReadOnlyMany") == 0 || strcmp(c->access_mode, "ReadWriteMany") == 0;
+    return is_shared && first && client_element_kind(first) != ELEMENT_CSI;
+}
+
+/* A client can be connected without an attachment. The driver does not fence it. */
+static int check_clients(struct invocation *in, const struct claim *c)
+{
+    const char *client = find_user(c) ? NULL : first_of(c, "connected");
+    if (client && has_foreign_list(c) && !in->option[VERB_FORCE])
+        return why_set(&in->why,
+                       "the volume %s is in use by the client %s, which a %s claim would no longer "
+                       "admit; stop that client, or add --force",
+                       in->argument[0], client, c->access_mode);
+    if (client && !has_foreign_list(c))
+        fprintf(stderr,
+                "%s: warning: %s is in use by the client %s. If that client can write, stop it, "
+                "because it keeps the pods from starting\n",
+                in->name, in->argument[0], client);
+    return 0;
+}
+
+static bool clear_foreign_list(struct invocation *in, const struct claim *c)
+{
+    if (!has_foreign_list(c))
+        return true;
+    if (!verb_call(in, "PATCH", json_pack("{s[]}", "clients"), "/v1/volumes/%s", c->id))
+        return false;
+    fprintf(stderr,
+            "%s: warning: the client list of %s is now empty, because the driver needs it for the "
+            "nodes of a %s claim\n",
+            in->name, in->argument[0], c->access_mode);
+    return true;
+}
+
+/* The driver's right comes first, so that a caller who may not give it fences no host. */
 static int hand_over(struct invocation *in, const struct claim *c)
 {
     const char *user = find_user(c);
-    if (user && !fence_users(in, c, user))
+    if (json_flag(c->volume, "csi"))
+        fprintf(stderr,
+                "%s: warning: the CSI driver already manages %s. If it still has a "
+                "PersistentVolume, set the reclaim policy of that to Retain, and delete it and its "
+                "claim first\n",
+                in->name, in->argument[0]);
+    else if (!verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id))
         return -1;
-    if (!json_flag(c->volume, "csi"))
-        return verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id) ? 0
-                                                                                               : -1;
-    fprintf(stderr,
-            "%s: warning: the CSI driver already manages %s. If it still has a PersistentVolume, "
-            "set the reclaim policy of that to Retain, and delete it and its claim first\n",
-            in->name, in->argument[0]);
-    return 0;
+    return (!user || fence_users(in, c, user)) && clear_foreign_list(in, c) ? 0 : -1;
 }
 
 /* ---- the objects ---- */
@@ -310,7 +354,8 @@ int claim_volume(struct invocation *in)
     c.id = json_text(c.volume, "id");
     if (!c.volume)
         return -1;
-    if (check_volume(in, &c) < 0 || read_contents(in, &c) < 0 || choose_modes(in, &c) < 0)
+    if (check_volume(in, &c) < 0 || read_contents(in, &c) < 0 || choose_modes(in, &c) < 0 ||
+        check_clients(in, &c) < 0)
         return why_append(&in->why, "nothing was changed");
     if (hand_over(in, &c) < 0)
         return -1;
