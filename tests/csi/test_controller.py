@@ -379,6 +379,10 @@ def readers(lab):
     for node in "n1", "n2", "n1":
         require(lab.connect(node, v, csi.publish(v, node, reader)).pread(SIZE, 0) == image, node)
     require(csi.nodes(v) == ["n1", "n2"], csi.nodes(v))
+    growth = {"volume_id": v, "capacity_range": {"required_bytes": 2 * SIZE}}
+    for capability, needs_node in (reader, False), (block("MULTI_NODE_READER_ONLY"), True):
+        reply = csi.ControllerExpandVolume(**growth, volume_capability=capability)
+        require(reply.node_expansion_required == needs_node, reply)
     for node in "n1", "n2":
         for writer in mount(), SHARED:
             is_refused("ALREADY_EXISTS", "n2", writer)

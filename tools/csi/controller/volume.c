@@ -211,6 +211,7 @@ int controller_expand_volume(struct grpc_call *call,
                              Csi__V1__ControllerExpandVolumeResponse *response)
 {
     struct size_range range;
+    struct csi_access access = {0};
     struct volume_view v;
     if (CSI_REQUIRE(call, request, volume_id) < 0 ||
         controller_parse_range(call, request->capacity_range, &range) < 0)
@@ -218,7 +219,7 @@ int controller_expand_volume(struct grpc_call *call,
     if (range.required_bytes == 0 && range.limit_bytes == INT64_MAX)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "capacity_range is missing");
     if ((request->volume_capability &&
-         csi_require_access(call, request->volume_capability, NULL) < 0) ||
+         csi_require_access(call, request->volume_capability, &access) < 0) ||
         csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
         return -1;
@@ -239,8 +240,9 @@ int controller_expand_volume(struct grpc_call *call,
         log_info("volume %s was expanded to %s", v.name, units_size((uint64_t)size_bytes).s);
     }
     response->capacity_bytes = size_bytes;
-    /* For a raw block volume too, only the node can tell when its device has the new size. */
-    response->node_expansion_required = true;
+    /* For a raw block volume too, only the node can tell when its device has the new size. No node
+     * can grow a read-only file system, and kubelet would fail each later mount at that step. */
+    response->node_expansion_required = access.block || !access.read_only;
     return 0;
 }
 
