@@ -4,6 +4,7 @@
 
 #include "base/rpc/book_json.h"
 #include "manager/routes/routes.h"
+#include "manager/view/inventory/reach.h"
 
 void route_get_book(struct api_request *rq)
 {
@@ -168,12 +169,13 @@ void route_change_settings(struct api_request *rq)
 }
 
 /* The replica of a dead drive cannot start to report a new build. If no process is left of it, its
- * next one has the build of its host's front end. */
+ * next one has the build of its host's front end. A firewall may also refuse the connection. */
 static int level_max_of(const struct manager *m, const struct node *n)
 {
     const struct inventory *inv = m->inventory;
     const struct inventory_node *disk = inventory_find_node(inv, &n->identity);
-    if (n->role != ROLE_REPLICA || !disk || disk->up || disk->error != -ECONNREFUSED)
+    if (n->role != ROLE_REPLICA || !disk || disk->up || disk->error != -ECONNREFUSED ||
+        reach_is_cut_off(inv, disk, manager_now(m)))
         return n->level_max;
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
         const struct inventory_node *f = inv->frontends.at[i];
