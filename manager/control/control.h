@@ -156,6 +156,7 @@ struct managed_volume {
 /* The size at which a shard was full although it reported free space, as it does under a quota. */
 struct hidden_limit {
     uint64_t bytes, until_ns, period_ns;
+    bool is_brief; /* Open groups explain the shortage, so it only delays moves to the shard. */
 };
 
 /* What the leader knows about a disk. */
@@ -632,7 +633,7 @@ void move_survey_take(struct manager *m, struct move_survey *ret);
 void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */
 struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
-/* Like health_shard_space(), but with the limit at which the shard was recently full. */
+/* Like health_shard_space(), but with a lasting limit at which the shard was recently full. */
 struct plan_shard moves_shard_space(const struct manager *m, const struct inventory_node *disk,
                                     uint32_t shard);
 uint8_t moves_default_copies(struct manager *m, const char *disk_class);

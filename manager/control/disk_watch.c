@@ -168,7 +168,9 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
     /* A shard needs room for two of the largest writes of each open group. On a small disk, that
      * explains the shortage without any quota, and it ends when the groups close. The limit is then
      * remembered only briefly, because it also keeps healing away from the disk. */
-    if (s->capacity_bytes - s->used_bytes < 2ull * s->groups * CHARGE_MAX_BLOCKS * BLOCK_SIZE)
+    limit->is_brief =
+        s->capacity_bytes - s->used_bytes < 2ull * s->groups * CHARGE_MAX_BLOCKS * BLOCK_SIZE;
+    if (limit->is_brief)
         limit->period_ns = LIMIT_BRIEF_NS;
     else if (now_ns >= limit->until_ns)
         limit->period_ns = min_u64(max_u64(2 * limit->period_ns, LIMIT_MIN_NS), LIMIT_MAX_NS);

@@ -20,14 +20,23 @@ static uint32_t number_of(json_t *numbers, const char *name)
     return (uint32_t)json_count(numbers, name);
 }
 
+/* Returns true if the shard has a limit of this kind. */
+static bool apply_limit(const struct manager *m, uint32_t disk, uint32_t shard, bool is_brief,
+                        struct plan_shard *space)
+{
+    const struct hidden_limit *limit =
+        disk < m->term.n_disks ? &m->term.disks[disk].limit[shard] : NULL;
+    if (!limit || limit->is_brief != is_brief || manager_now(m) >= limit->until_ns)
+        return false;
+    space->capacity_bytes = space->limit_bytes = min_u64(space->capacity_bytes, limit->bytes);
+    return true;
+}
+
 struct plan_shard moves_shard_space(const struct manager *m, const struct inventory_node *disk,
                                     uint32_t shard)
 {
     struct plan_shard space = health_shard_space(disk, &disk->shard[shard]);
-    const struct hidden_limit *limit =
-        disk->index < m->term.n_disks ? &m->term.disks[disk->index].limit[shard] : NULL;
-    if (limit && manager_now(m) < limit->until_ns)
-        space.capacity_bytes = space.limit_bytes = min_u64(space.capacity_bytes, limit->bytes);
+    apply_limit(m, disk->index, shard, false, &space);
     return space;
 }
 
@@ -342,6 +351,20 @@ static struct membership apply_step(const struct managed_group *g, const struct 
     return m;
 }
 
+/* Keeps moves away from the shards that were briefly full. Returns an array, which the caller
+ * frees, that is true for each disk with such a shard that is no longer full. */
+static bool *delay_moves(const struct manager *m, struct move_survey *s)
+{
+    bool *has_room_soon = must_calloc(s->input.n_disks, sizeof *has_room_soon);
+    for (uint32_t i = 0; i < s->input.n_disks; i++) {
+        const struct inventory_node *disk = m->inventory->disks.at[i];
+        for (uint32_t k = 0; k < disk->n_shards; k++)
+            has_room_soon[i] |= apply_limit(m, i, k, true, &s->disks[i].shard[k]) &&
+                                !(disk->shard[k].summary.flags & SHARD_FULL);
+    }
+    return has_room_soon;
+}
+
 void moves_on_timer(struct timer *timer)
 {
     struct manager *m = container_of(timer, struct manager, plan_timer);
@@ -349,6 +372,7 @@ void moves_on_timer(struct timer *timer)
     struct plan_output out;
     user_tick(m);
     move_survey_take(m, &s);
+    bool *has_room_soon = delay_moves(m, &s);
     plan(&s.input, &out);
     m->term.guard = out.guard;
     m->term.purge = out.purge;
@@ -360,11 +384,12 @@ void moves_on_timer(struct timer *timer)
         g->unplaced = false;
     for (uint32_t i = 0; i < out.n_unplaced; i++) {
         g = s.managed[out.unplaced[i].group];
-        g->unplaced = true;
         g->obstacle = out.unplaced[i].obstacle;
+        g->unplaced = g->obstacle.fit != FIT_NO_ROOM || !has_room_soon[g->obstacle.disk];
         if (s.groups[out.unplaced[i].group].n_leftovers)
             group_wake(g, 0);
     }
+    free(has_room_soon);
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];
         MARK_IF(g->surveyed.is_coded && out.steps[i].reason == PLAN_SHRINK,

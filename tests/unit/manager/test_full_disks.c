@@ -62,6 +62,37 @@ TEST(healing_that_would_still_fail_purges_nothing)
     expect_problem("no_placement", "d3", "");
 }
 
+static void report_many_open_groups(struct msg *m)
+{
+    struct inventory_reply *reply = (struct inventory_reply *)m->u.inventory_reply;
+    reply->shard.flags |= SHARD_FULL;
+    reply->shard.groups = 100;
+}
+
+TEST(a_disk_that_open_groups_have_filled_has_room_at_once)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    tamper("d4", NULL, MSG_INVENTORY_REPLY, report_many_open_groups);
+    pass_s(5);
+    power_off("d3");
+    pass_s(5);
+    ask("POST /v1/disks/d3/lost");
+    expect_problem("disk_lost", "d3", "they need d4, but it has too little room");
+    release_messages();
+    pass_s(4);
+    for (unsigned s = 0; s < 10; s++, pass_s(1)) {
+        json_t *problems = json_object_get(status(), "problems"), *problem;
+        size_t i;
+        json_array_foreach(problems, i, problem) {
+            assert_string_not_equal(json_text(problem, "code"), "no_placement");
+            assert_null(strstr(json_text(problem, "advice"), "too little room"));
+        }
+        assert_int_equal(json_count(ask("GET /v1/disks/d3/lost"), "volumes_blocked"), 0);
+    }
+    pass_s(10);
+    assert_int_equal(json_count(ask("GET /v1/volumes/%" PRIu64, db), "copies_up_to_date"), 3);
+}
+
 TEST(only_the_entry_that_helps_is_purged)
 {
     put_in_trash("small", BLOCK_SIZE);
