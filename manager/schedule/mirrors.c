@@ -474,6 +474,19 @@ static bool is_all_paused(const struct mirror_volumes *volumes)
     return volumes->n == 0 && !volumes->missing;
 }
 
+static void add_unreadable(const struct managed_volume *v, const char *name, json_t *all)
+{
+    enum mirror_role role = managed_label(v)->mirror_role;
+    json_t *range;
+    size_t i;
+    if (role == MIRROR_PRIMARY)
+        return;
+    json_array_foreach(mirror_lost_ranges(v), i, range)
+        json_array_append_new(all, json_pack("{ss sI sI}", "volume", name, "offset",
+                                             (json_int_t)json_count(range, "offset"), "length",
+                                             (json_int_t)json_count(range, "length")));
+}
+
 static json_t *describe_volumes(const struct manager *m, const json_t *record,
                                 const struct mirror_volumes *volumes)
 {
@@ -496,9 +509,8 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
         }
         if (!v && !deleted)
             json_array_append_new(missing, json_string(shown));
-        if (v && managed_label(v)->mirror_role != MIRROR_PRIMARY && mirror_lost_ranges(v))
-            json_array_append_new(unreadable, json_pack("{ss so}", "volume", shown, "ranges",
-                                                        json_deep_copy(mirror_lost_ranges(v))));
+        if (v)
+            add_unreadable(v, shown, unreadable);
         for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
             if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
                 json_add_unique(diverged, json_string(v->snapshots->row[i].name));
@@ -510,7 +522,7 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
                                                              : "unknown";
     return json_pack("{ss so ss so so so so}", "name", list, "volumes", names, "role", role,
                      "diverged_snapshots", diverged, "missing_volumes", missing, "paused_volumes",
-                     paused, "unreadable", unreadable);
+                     paused, "unreadable_ranges", unreadable);
 }
 
 /* Returns why the mirror makes no progress, or null. */

@@ -325,20 +325,23 @@ static void check_orphans(const struct health_input *in, struct problems *p)
                      in->n_orphan_pins);
 }
 
+/* The ranges of one volume follow each other. */
 static void check_unreadable(const json_t *mirror, struct problems *p)
 {
-    size_t i;
-    json_t *volume;
-    json_array_foreach(json_object_get(mirror, "unreadable"), i, volume) {
-        const json_t *ranges = json_object_get(volume, "ranges"),
-                     *first = json_array_get(ranges, 0);
-        problems_add(p, HEALTH_WARNING, "mirror_unreadable", json_text(volume, "volume"),
+    const json_t *ranges = json_object_get(mirror, "unreadable_ranges");
+    for (size_t i = 0, n; i < json_array_size(ranges); i += n) {
+        const json_t *first = json_array_get(ranges, i);
+        const char *volume = json_text(first, "volume");
+        for (n = 1; i + n < json_array_size(ranges); n++)
+            if (!json_text_is(json_array_get(ranges, i + n), "volume", volume))
+                break;
+        problems_add(p, HEALTH_WARNING, "mirror_unreadable", volume,
                      "Run `qbd status` at the primary, and repair or overwrite the data there. "
                      "`qbd mirror list` shows the ranges. Older snapshots here may have the data.",
                      "the primary could not read %" PRIu64 " bytes at offset %" PRIu64
                      "%s, so reads of them fail at this site too; all other data is mirrored",
                      json_count(first, "length"), json_count(first, "offset"),
-                     json_array_size(ranges) > 1 ? " and further ranges" : "");
+                     n > 1 ? " and further ranges" : "");
     }
 }
 

@@ -36,7 +36,7 @@ NOT_PROVOKED = (
     "Orphan",
     "Backup.damage",
     "Backup.lost",
-    "Mirror.unreadable",
+    "Mirror.unreadable_ranges",
     "ErrorDetail.outage_since",
 )
 VOLUME = "/v1/volumes/{id}"

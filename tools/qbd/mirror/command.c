@@ -237,13 +237,12 @@ static void put_duration(json_t *o, const char *key, const char *from)
 
 static void print_unreadable(FILE *to, const json_t *mirror)
 {
-    json_t *volume, *range;
-    size_t i, k;
-    json_array_foreach(json_object_get(mirror, "unreadable"), i, volume)
-        json_array_foreach(json_object_get(volume, "ranges"), k, range)
-            fprintf(to, "%s: reads of %llu bytes at offset %llu fail, as they did at the primary\n",
-                    json_text(volume, "volume"), (unsigned long long)json_count(range, "length"),
-                    (unsigned long long)json_count(range, "offset"));
+    json_t *range;
+    size_t i;
+    json_array_foreach(json_object_get(mirror, "unreadable_ranges"), i, range)
+        fprintf(to, "%s: reads of %llu bytes at offset %llu fail, as they did at the primary\n",
+                json_text(range, "volume"), (unsigned long long)json_count(range, "length"),
+                (unsigned long long)json_count(range, "offset"));
 }
 
 static int list_mirrors(struct invocation *in)

@@ -251,8 +251,8 @@ static void write_at_primary(uint64_t block, uint32_t n_blocks)
 
 static json_t *unreadable_at(unsigned site)
 {
-    return json_object_get(json_array_get(json_object_get(mirror_at(site), "unreadable"), 0),
-                           "ranges");
+    json_t *ranges = json_object_get(mirror_at(site), "unreadable_ranges");
+    return json_array_size(ranges) > 0 ? ranges : NULL;
 }
 
 static void expect_only_block_2_to_fail(unsigned site, const char *export)
