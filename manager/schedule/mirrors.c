@@ -474,12 +474,14 @@ static bool is_all_paused(const struct mirror_volumes *volumes)
     return volumes->n == 0 && !volumes->missing;
 }
 
+/* The clients of a primary may have overwritten the ranges, so they are unknown until it has
+ * followed the other site again. */
 static void add_unreadable(const struct managed_volume *v, const char *name, json_t *all)
 {
     enum mirror_role role = managed_label(v)->mirror_role;
     json_t *range;
     size_t i;
-    if (role == MIRROR_PRIMARY)
+    if (role == MIRROR_PRIMARY || role == MIRROR_DEMOTED)
         return;
     json_array_foreach(mirror_lost_ranges(v), i, range)
         json_array_append_new(all, json_pack("{ss sI sI}", "volume", name, "offset",

@@ -317,6 +317,29 @@ TEST(a_lost_block_stays_unreadable_after_a_promotion_and_on_the_way_back)
     expect_block_2_of_newest(A, 0);
 }
 
+TEST(a_planned_switch_passes_a_lost_block)
+{
+    lose_block_2();
+    catch_up(B);
+    must_order(A, "demote", false);
+    must_run_at(B);
+    must_run_at(B); /* This round repeats the last snapshot. */
+    must_order(B, "promote", false);
+    expect_one_instant(B);
+    expect_only_block_2_to_fail(B, "db+ro");
+    connect_client("fe1", "db");
+    write_data(2 * BLOCK_SIZE, BLOCK_SIZE);
+    catch_up(A);
+    expect_block_2_of_newest(A, 0);
+    must_order(B, "demote", false);
+    assert_null(unreadable_at(B)); /* The block was overwritten. */
+    must_order(A, "promote", false);
+    expect_one_instant(A);
+    write_both(A, 3);
+    catch_up(B);
+    assert_null(unreadable_at(B));
+}
+
 TEST(a_block_that_becomes_readable_again_is_fetched_without_a_change)
 {
     write_cell(A, 0, 1);
