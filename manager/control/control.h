@@ -56,6 +56,13 @@ struct snapshots_query {
 
 enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
 
+/* The disk of a group's newest former member, until it has freed that space. */
+struct freeing {
+    uint32_t disk;             /* Its index. */
+    uint64_t used_after_bytes; /* What its shard should use without the member. */
+    uint64_t until_ns;         /* The planner no longer expects the space after this time. */
+};
+
 /* What the leader knows about a group. Members and moves belong to groups. */
 struct managed_group {
     struct manager *manager;
@@ -73,6 +80,7 @@ struct managed_group {
     bool unplaced;  /* It needs a member that no disk can take. */
     struct plan_obstacle obstacle; /* Why it is unplaced. */
     struct plan_memory memory;
+    struct freeing freeing;
     /* The learners that this leader has proposed last, and has sent no CREATE for. Others are
      * zero. */
     struct uuid uncreated[MEMBERS_MAX];

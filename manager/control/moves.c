@@ -10,6 +10,7 @@
 #define PLAN_IDLE_POLLS 10u
 #define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
 #define REOPEN_NS (10 * NS_PER_S)
+#define FREEING_POLLS 60u /* For a disk to free the blocks of a dropped member. */
 #define SURVEY_REUSE_POLLS 60u
 
 /* Gives equal names equal numbers, counting from 0. */
@@ -226,6 +227,27 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
     MARK_IF(g->memory.is_stalled, "manager: a move has passed its deadline");
 }
 
+/* A disk reports the space of a dropped member as used until it has freed the blocks. The planner
+ * must wait for that space, or it would move further members, and later move them back. */
+static void count_freeing(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
+{
+    const struct plan_group *p = &g->surveyed;
+    struct freeing *f = &g->freeing;
+    bool awaits_drop = p->awaits_drop && p->former_copies && rule_has_majority(g, 0);
+    if (awaits_drop)
+        *f = (struct freeing){.disk = p->leftover[__builtin_ctz(p->former_copies)],
+                              .until_ns = now_ns + FREEING_POLLS * g->manager->timing.poll_ns};
+    if (now_ns >= f->until_ns || f->disk >= s->input.n_disks || s->disks[f->disk].n_shards == 0)
+        return;
+    struct plan_disk *d = &s->disks[f->disk];
+    struct plan_shard *shard = &d->shard[shard_of_group(g->id, d->n_shards)];
+    if (awaits_drop)
+        f->used_after_bytes = minus_u64(shard->used_bytes, p->used_bytes);
+    uint64_t left = min_u64(minus_u64(shard->used_bytes, f->used_after_bytes), p->used_bytes);
+    shard->freeing_bytes += left;
+    f->until_ns = left > 0 ? f->until_ns : 0;
+}
+
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
@@ -243,6 +265,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
         check_deadline(s, g, now_ns);
     else
         g->copied_ns = 0;
+    count_freeing(s, g, now_ns);
     g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
     g->memory.localizes &= g->memory.rebalances;

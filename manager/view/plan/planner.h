@@ -249,8 +249,8 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
 
 /* ---- room.c ---- */
 
-/* Adds moves of other groups, after which a disk has room for the search. Returns true if the
- * caller should wait for such moves. */
+/* Adds moves of other groups, after which each missing member of the search has a disk with room.
+ * Returns true if the caller should wait for such moves, or for the space of former members. */
 bool room_make(struct planner *p, const struct search *s);
 /* Asks for temporary fragments to be released, or else for a purge of the trash, if a disk then has
  * room for the search. Returns true if the caller should wait. */

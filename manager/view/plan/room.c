@@ -20,11 +20,69 @@ static bool may_move(const struct planner *p, const struct plan_group *g)
 
 struct eviction {
     const struct plan_group *group;
-    uint32_t to;
+    uint32_t from, to;
 };
 
+/* The moves that free all disks which a search still needs. A group has at most one of them. Its
+ * bytes count as arriving at the target while the list has it. */
+struct evictions {
+    struct search search; /* Its kept disks include those that the moves free. */
+    struct eviction *at;
+    uint32_t n;
+    bool *has_group; /* One for each group. */
+};
+
+static void push_eviction(struct planner *p, struct evictions *list, struct eviction e)
+{
+    list->at[list->n++] = e;
+    list->has_group[e.group - p->in->groups] = true;
+    planner_load(p, e.group, e.to)->arriving_bytes += e.group->used_bytes;
+}
+
+static void pop_evictions(struct planner *p, struct evictions *list, uint32_t n_left)
+{
+    while (list->n > n_left) {
+        const struct eviction *e = &list->at[--list->n];
+        list->has_group[e->group - p->in->groups] = false;
+        planner_load(p, e->group, e->to)->arriving_bytes -= e->group->used_bytes;
+    }
+}
+
+/* Returns the searched shard after the moves into the disk, and without its former members. */
+static struct plan_shard foresee_shard(const struct planner *p, const struct search *s,
+                                       uint32_t disk)
+{
+    const struct plan_disk *d = &p->in->disks[disk];
+    const struct plan_shard *own = planner_shard(p, s->group, disk);
+    struct plan_shard shard = *own;
+    for (uint32_t i = 0; i < d->n_shards; i++) {
+        uint64_t *used = &d->shard[i] == own ? &shard.used_bytes : &shard.others_used_bytes;
+        *used = minus_u64(*used + p->load[disk].shard[i].arriving_bytes, d->shard[i].freeing_bytes);
+    }
+    return shard;
+}
+
+/* Returns true if the group would take room that the search needs. The next plan would then move a
+ * member back, and the moves would never end. */
+static bool takes_needed_room(const struct planner *p, const struct search *s,
+                              const struct plan_group *g, uint32_t to)
+{
+    bool is_chosen = disk_set_has(&s->kept, to);
+    for (unsigned i = 0; i < s->group->n_voters; i++)
+        is_chosen &= s->group->voter[i].disk != to;
+    if (!is_chosen && place_fit(p, s, to) < FIT_NO_ROOM)
+        return false;
+    struct plan_shard shard = foresee_shard(p, s, to);
+    if (!is_chosen && !place_has_room(p, s, shard))
+        return false;
+    bool same_shard = planner_shard(p, g, to) == planner_shard(p, s->group, to);
+    *(same_shard ? &shard.used_bytes : &shard.others_used_bytes) += g->used_bytes;
+    return !place_has_room(p, s, shard);
+}
+
 /* Returns the first disk that could take the group's copy from `from`, or PLAN_NONE. */
-static uint32_t find_target(const struct planner *p, const struct plan_group *g, uint32_t from)
+static uint32_t find_target(const struct planner *p, const struct search *needy,
+                            const struct plan_group *g, uint32_t from)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
         if (g->voter[i].disk != from || g->voter[i].is_witness ||
@@ -33,66 +91,79 @@ static uint32_t find_target(const struct planner *p, const struct plan_group *g,
         struct search s = place_successor(g, i, SPACE_FOR_HEALING);
         s.resyncs = false;
         for (uint32_t to = 0; to < p->in->n_disks; to++)
-            if (place_fit(p, &s, to) == FIT_OK)
+            if (place_fit(p, &s, to) == FIT_OK && !takes_needed_room(p, needy, g, to))
                 return to;
     }
     return PLAN_NONE;
 }
 
-/* Lists moves after which the disk has room. Returns their number, or 0 if it finds none. The order
- * is fixed, so the next plan finds the rest of the same list. */
-static uint32_t find_evictions(struct planner *p, const struct search *s, uint32_t disk,
-                               struct eviction *list)
+/* Appends moves after which the disk has room, or returns false. The order is fixed, so the next
+ * plan finds the rest of the same list. */
+static bool find_evictions(struct planner *p, struct evictions *list, uint32_t disk)
 {
+    const struct search *s = &list->search;
     const struct plan_shard *present = planner_shard(p, s->group, disk);
-    struct plan_shard shard = *present;
-    uint32_t n = 0;
+    struct plan_shard shard = foresee_shard(p, s, disk), empty = shard;
+    uint32_t n_before = list->n;
+    empty.used_bytes = empty.others_used_bytes = empty.groups = 0;
+    if (p->n_visits >= max_u64(VISITS_MAX, 2 * (uint64_t)p->in->n_groups) ||
+        !place_has_room(p, s, empty))
+        return false;
+    p->n_visits += p->in->n_groups;
     for (uint32_t i = 0; i < p->in->n_groups && !place_has_room(p, s, shard); i++) {
         const struct plan_group *g = &p->in->groups[i];
         bool same_shard = planner_shard(p, g, disk) == present;
-        bool helps =
-            g->id != s->group->id && (same_shard || shard.limit_bytes > shard.capacity_bytes);
-        uint32_t to = helps && may_move(p, g) ? find_target(p, g, disk) : PLAN_NONE;
+        bool helps = g->id != s->group->id && !list->has_group[i] &&
+                     (same_shard || shard.limit_bytes > shard.capacity_bytes);
+        uint32_t to = helps && may_move(p, g) ? find_target(p, s, g, disk) : PLAN_NONE;
         if (to == PLAN_NONE)
             continue;
-        list[n++] = (struct eviction){g, to};
-        planner_load(p, g, to)->arriving_bytes += g->used_bytes;
+        push_eviction(p, list, (struct eviction){g, disk, to});
         uint64_t *used = same_shard ? &shard.used_bytes : &shard.others_used_bytes;
         *used -= min_u64(*used, g->used_bytes);
         shard.groups -= same_shard && shard.groups > 0;
     }
-    for (const struct eviction *e = list; e < list + n; e++)
-        planner_load(p, e->group, e->to)->arriving_bytes -= e->group->used_bytes;
-    return place_has_room(p, s, shard) ? n : 0;
+    if (place_has_room(p, s, shard))
+        return true;
+    pop_evictions(p, list, n_before);
+    return false;
 }
 
-static bool evict_from(struct planner *p, const struct search *s, uint32_t disk)
+/* Adds one disk to the kept ones, or returns false. It prefers a disk that needs no move. */
+static bool free_a_disk(struct planner *p, struct evictions *list)
 {
-    struct eviction *list = must_calloc(p->in->n_groups, sizeof *list);
-    uint32_t n = find_evictions(p, s, disk, list);
-    for (const struct eviction *e = list; e < list + n; e++)
-        if (p->load[e->to].moves_into < PLAN_MOVES_INTO_DISK &&
-            planner_source(p, e->group) != PLAN_NONE)
-            planner_add_move(p, e->group, PLAN_ROOM, disk, e->to);
-    free(list);
-    return n > 0;
+    struct search *s = &list->search;
+    for (int may_evict = 0; may_evict <= 1; may_evict++) {
+        for (uint32_t disk = 0; disk < p->in->n_disks; disk++) {
+            if (place_fit(p, s, disk) >= FIT_NO_ROOM &&
+                (may_evict ? find_evictions(p, list, disk)
+                           : place_has_room(p, s, foresee_shard(p, s, disk)))) {
+                s->kept.disk[s->kept.n++] = disk;
+                return true;
+            }
+        }
+    }
+    return false;
 }
 
+/* No move starts unless all missing members get a disk, because they are added in one step. */
 bool room_make(struct planner *p, const struct search *s)
 {
-    const struct plan_input *in = p->in;
-    for (uint32_t disk = 0; disk < in->n_disks && !p->makes_room; disk++) {
-        if (p->n_visits >= max_u64(VISITS_MAX, 2 * (uint64_t)in->n_groups))
-            return false;
-        if (place_fit(p, s, disk) != FIT_NO_ROOM)
-            continue;
-        struct plan_shard empty = *planner_shard(p, s->group, disk);
-        empty.used_bytes = empty.others_used_bytes = empty.groups = 0;
-        if (!place_has_room(p, s, empty))
-            continue;
-        p->n_visits += in->n_groups;
-        p->makes_room = evict_from(p, s, disk);
-    }
+    if (p->makes_room)
+        return true;
+    struct evictions list = {*s, must_calloc(p->in->n_groups, sizeof *list.at),
+                             .has_group = must_calloc(p->in->n_groups, sizeof *list.has_group)};
+    do
+        p->makes_room = free_a_disk(p, &list);
+    while (p->makes_room && !s->for_witness && list.search.kept.n < s->n_copies);
+    uint32_t n = p->makes_room ? list.n : 0;
+    pop_evictions(p, &list, 0);
+    for (const struct eviction *e = list.at; e < list.at + n; e++)
+        if (p->load[e->to].moves_into < PLAN_MOVES_INTO_DISK &&
+            planner_source(p, e->group) != PLAN_NONE)
+            planner_add_move(p, e->group, PLAN_ROOM, e->from, e->to);
+    free(list.at);
+    free(list.has_group);
     return p->makes_room;
 }
 

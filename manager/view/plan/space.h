@@ -24,6 +24,8 @@ struct plan_shard {
     /* The part that healing and the moves under way will free: temporary data and former members.
      */
     uint64_t transient_bytes;
+    /* The part that former members have and need not keep, also for a while after their drop. */
+    uint64_t freeing_bytes;
 };
 
 /* No claim may fill a shard further than an earlier one. */

@@ -361,6 +361,55 @@ TEST(other_volumes_make_room_for_a_degraded_one)
     assert_true(model_is_whole(&m, false));
 }
 
+/* Adds a group that wants three copies, with a voter on each disk of the mask. */
+static void add_group_on(unsigned disks, uint64_t gib)
+{
+    struct plan_group *g = &m.groups[m.in.n_groups++];
+    *g = (struct plan_group){.id = m.in.n_groups * UINT64_C(1024), .n_wanted = 3};
+    for (; disks; disks &= disks - 1) {
+        g->voter[g->n_voters++].disk = (uint32_t)__builtin_ctz(disks);
+        m.disks[__builtin_ctz(disks)].shard->groups++;
+    }
+    model_write(&m, g, gib * GIB);
+}
+
+static void start_with_small_disks(uint32_t n_disks)
+{
+    start(n_disks, 0, 0);
+    m.in.rebalance = false;
+    for (uint32_t i = 0; i < n_disks; i++)
+        set_capacity(i, 100);
+}
+
+TEST(room_for_a_second_new_copy_is_not_taken_from_the_first)
+{
+    start_with_small_disks(4);
+    add_group_on(0x1, 50);
+    add_group_on(0xe, 25);
+    add_group_on(0x7, 35);
+    assert_false(model_step(&m));
+    assert_true(m.n_unplaced == 1 && m.obstacle.fit == FIT_NO_ROOM);
+    set_capacity(3, 130);
+    model_settle(&m);
+    assert_true(model_is_whole(&m, false));
+}
+
+TEST(healing_waits_for_the_space_of_a_former_member)
+{
+    start_with_small_disks(5);
+    add_group_on(0x13, 50);
+    add_group_on(0xd, 25);
+    add_group_on(0xd, 10);
+    m.disks[2].shard->used_bytes += 20 * GIB;
+    m.disks[3].shard->used_bytes += 20 * GIB;
+    m.disks[3].shard->freeing_bytes = 20 * GIB;
+    model_set_state(&m, 4, PLAN_DISK_LOST);
+    assert_false(model_step(&m));
+    assert_int_equal(m.n_unplaced, 0);
+    m.disks[3].shard->freeing_bytes = 0;
+    assert_true(model_step(&m) && m.moved_bytes[PLAN_ROOM] > 0);
+}
+
 TEST(a_shard_may_use_the_free_space_of_the_others)
 {
     struct plan_shard s = {
