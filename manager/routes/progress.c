@@ -58,6 +58,15 @@ static bool has_silent_learner(const struct managed_group *g)
     return false;
 }
 
+static bool has_full_learner(const struct managed_group *g)
+{
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
+        if (membership_has_learner(&g->membership, &m->row.identity) && inventory_member_works(m) &&
+            !(m->row.flags & MEMBER_COMPLETE) && (m->shard->summary.flags & SHARD_FULL))
+            return true;
+    return false;
+}
+
 static const char *find_obstacle(struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
@@ -72,6 +81,8 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
                "rebuild` for it";
+    if (has_full_learner(g))
+        return "its new disk is full; free space there, or add a disk";
     if (awaits_successor(p, g) && g->unplaced)
         return "no disk can take it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))

@@ -176,6 +176,25 @@ TEST(a_drain_names_a_new_disk_that_has_died)
     assert_true(json_is_true(json_object_get(ask("POST /v1/disks/d3/drain"), "done")));
 }
 
+TEST(a_rebuild_names_a_new_disk_that_has_filled_up)
+{
+    fill("db", RIG_DISK_BYTES / 2);
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    cut("d4", "d1 d2");
+    power_off("d3");
+    pass_s(10);
+    ask("POST /v1/disks/d3/lost");
+    pass_s(5);
+    sim_dir_set_capacity(dir_of("d4"), sim_dir_used(dir_of("d4")));
+    repair_network();
+    pass_s(20);
+    assert_non_null(strstr(json_dumps(ask("POST /v1/disks/d3/lost"), 0), "new disk is full"));
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(30);
+    assert_true(json_is_true(json_object_get(ask("POST /v1/disks/d3/lost"), "done")));
+}
+
 /* Advice: healing_paused */
 TEST(disks_that_are_really_lost_are_rebuilt)
 {
