@@ -74,6 +74,9 @@ static bool has_full_copy_beside_witness(const struct verdict *v)
 static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     static const char bring_back[] = "Bring back the disks that the other problems name.";
+    /* Without a leader, no operator can declare those disks lost. */
+    static const char or_recover[] =
+        " If they are lost, check what a recovery would lose: run `qbd recover --catalog`.";
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
     bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
     bool is_full = v->n_full > 0 && (v->may_fail < 0 || has_full_copy_beside_witness(v));
@@ -89,7 +92,8 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
         v->may_fail = 0;
     else if (is_catalog(v))
         problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
-                     lost ? advice_to_recover(v).s : bring_back,
+                     lost ? advice_to_recover(v).s
+                          : advice_format("%s%s", bring_back, or_recover).s,
                      "the catalog has no majority, so no manager can lead");
     else if (lost)
         problems_add(p, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v).s,

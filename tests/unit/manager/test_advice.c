@@ -49,6 +49,7 @@ TEST(daemons_are_started_again)
     power_off("d2 d3");
     expect_problem("no_majority", "", "Bring back the disks");
     expect_problem("catalog_unavailable", "", "Bring back the disks");
+    expect_problem("catalog_unavailable", "", "`qbd recover --catalog`");
     expect_problem("frontend_waiting", "fe1", "Fix the other problems");
     assert_int_equal(write_bytes(0, BLOCK_SIZE), -1);
     expect_problem("requests_wait", "fe1", "Fix the other problems");
