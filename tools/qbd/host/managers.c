@@ -313,7 +313,8 @@ static void print_next_steps(const struct host *h, const struct pki_digest *key)
     printf("%s runs a manager. Now run this command as root on every other host:\n\n"
            "  qbd cluster reconnect %s --manager-key %s\n\n"
            "Then copy %s/tls/ca-cert.pem to each NBD client that has not joined, and follow qbd "
-           "status.\nThe tokens of the lost hosts are revoked. qbd events names the users, hosts "
+           "status.\nA site that mirrors this cluster needs qbd site add with a new token.\n"
+           "The tokens of the lost hosts are revoked. qbd events names the users, hosts "
            "and clients that they have admitted.\n",
            h->name, manager.client_address, pki_digest_text(key, text), h->dir);
 }
