@@ -4,6 +4,8 @@
 
 #define ALL_DISKS DISKS(0, 1, 2)
 #define SHARE_TOLERANCE_PERCENT 25u
+/* An idle store has made a checkpoint after two of its periods of 5 s. */
+#define IDLE_CHECKPOINT_NS (12 * NS_PER_S)
 /* Beside each other, a writer and a stream must keep this much of their rates. */
 #define WRITER_KEEPS_PERCENT 5u
 #define STREAM_KEEPS_PERCENT 40u
@@ -110,7 +112,7 @@ static void compare_shares(struct load *l, uint32_t disks, uint32_t read_percent
             load_run_pattern(
                 v, (struct load_pattern){MIB, .depth = v == l->volume ? 24 : 6, .once = true});
         load_drain(l);
-        load_settle(l); /* After a checkpoint, all reads need the drive. */
+        load_wait(l, IDLE_CHECKPOINT_NS); /* After a checkpoint, all reads need the drive. */
     }
     for (unsigned i = 0; i < l->n_volumes; i++) {
         struct load_pattern pattern = patterns[i];
