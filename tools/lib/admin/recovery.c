@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <time.h>
 
+#include "base/proto/mirror.h"
 #include "base/proto/pair_recovery.h"
 #include "base/util/json.h"
 #include "base/util/uuid.h"
@@ -831,9 +832,12 @@ static int check_no_holder(const struct recovery *r, uint64_t id, struct why *wh
     for (const struct inventory_member *m = lead ? lead->members : NULL; m; m = m->next)
         if (inventory_member_works(m) && m->row.leased)
             return why_set(why,
-                           "%s has a lease of %s; detach the volume or stop that front end, and "
+                           "%s has a lease of %s; detach the volume or stop that front end, %sand "
                            "run this command again in a few seconds",
-                           m->row.holder, lead->membership.label.name);
+                           m->row.holder, lead->membership.label.name,
+                           lead->membership.label.mirror_role == MIRROR_PRIMARY
+                               ? "raise --every of its mirror to a minute at the other site, "
+                               : "");
     return 0;
 }
 
