@@ -6,12 +6,12 @@ Two small packages stand in for those of Proxmox VE. They have the documented be
 Proxmox's code. The container has only the packages on which qbd and qbd-proxmox depend.
 """
 import json
-import shutil
 from pathlib import Path
 
 import deb
+from container import Container
 from guide import guide
-from qbdtest import SCALE, main, require, run, say, wait_until
+from qbdtest import main, require, run, wait_until
 
 PLUGIN = "/usr/share/perl5/PVE/Storage/Custom/QbdPlugin.pm"
 STORAGE_PM = r"""package PVE::Storage;
@@ -74,55 +74,19 @@ def build_stand_in(t, name):
     return t.path(name) + ".deb"
 
 
-class Container:
+class Node(Container):
     def __init__(self, t, packages):
         names = {name.split(":")[0] for p in packages for name in deb.dependencies(p)}
         names = [*deb.SYSTEM, *names - {"qbd", *STAND_INS}]
         system = deb.bootstrap(f"{deb.BUILD}/tests/package/proxmox", deb.SUITE, "apt", names)
-        self.t, self.root = t, t.path("root")
-        run(["cp", "-a", system, self.root], 600)
-        for path in *packages, *(build_stand_in(t, name) for name in STAND_INS):
-            shutil.copy(path, f"{self.root}/root")
-        Path(self.root, "etc/hostname").write_text("pve1\n")
-        Path(self.root, "etc/apt/apt.conf.d/yes").write_text('APT::Get::Assume-Yes "true";\n')
-
-    def boot(self):
-        options = ["--register=no", "--keep-unit", "--link-journal=no", "--private-network"]
-        argv = ["systemd-nspawn", *options, "--console=pipe", "--boot", "-D", self.root]
-        # The private /run keeps the locks of systemd-nspawn apart from those of other tests.
-        script = 'mount -nt tmpfs run /run; exec "$@"'
-        argv = ["unshare", "--mount", "sh", "-ec", script, "-", *argv]
-        self.process = self.t.popen(argv)
-        wait_until("systemd runs", self._find_systemd, 300)
-        self.sh("systemctl is-system-running --wait || true")
-
-    def _find_systemd(self):
-        require(self.process.poll() is None, "systemd-nspawn has failed")
-        pid = self.process.pid
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        self.enter = ["nsenter", "--all", "--root", "--wd", "--target", *children[-1:]]
-        probe = ["test", "-d", "/run/systemd/system", "-a", "-S", "/run/systemd/private"]
-        return children and run([*self.enter, *probe], check=False).returncode == 0
-
-    def sh(self, script, status=0):
-        say("$ " + script.strip())
-        env = ["env", "-i", "PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive"]
-        shell = [*self.enter, *env, "bash", "-ec"]
-        r = run([*shell, f"cd /root; exec 2>&1; {script}"], 900, check=False)
-        if r.returncode != status:
-            log = run([*shell, "journalctl -b -n 60"], check=False).stdout
-            require(False, f"the exit status is {r.returncode}: {r.stdout}{r.stderr}\n{log}")
-        return r.stdout.strip()
+        files = [*packages, *(build_stand_in(t, name) for name in STAND_INS)]
+        super().__init__(t, system, "pve1", files)
 
     def unit(self, name):
         return self.sh(f"systemctl show --value -p {name} qbd-proxmox")
 
     def wait_for_unit(self, name, value):
         wait_until(f"the unit's {name} is {value}", lambda: self.unit(name) == value, 300, 1)
-
-    def shut_down(self):
-        self.process.terminate()
-        self.process.wait(300 * SCALE)
 
 
 def install(c):
@@ -175,7 +139,7 @@ def upgrade_and_remove(c):
 
 def scenario(t):
     deb.need("systemd-nspawn")
-    c = Container(t, deb.build_all())
+    c = Node(t, deb.build_all())
     try:
         c.boot()
         for step in install, release_at_boot, upgrade_and_remove:

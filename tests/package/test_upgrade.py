@@ -1,12 +1,13 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Upgrades three machines with systemd from the package of an earlier release to this build's.
+"""Upgrades three hosts with systemd from the package of an earlier release to this build's.
 
     test_upgrade.py COMMIT
 
-The upgrade follows the guide, host by host, and ends by raising the format level. Meanwhile, the
-first host verifies its writes to a mounted file system. The second host has a raw device with a
-writer that uses io_uring, whose writes a new kernel fails most easily.
+The upgrade follows the guide, host by host, and ends by raising the format level. The second host
+is a virtual machine, and the others are containers. The machine verifies its writes to a mounted
+file system meanwhile. It also has a raw device with a writer that uses io_uring, whose writes a new
+kernel fails most easily.
 """
 import os
 import re
@@ -14,9 +15,10 @@ import shlex
 import sys
 
 import deb
+from container import Container
 from guide import guide
 from machine import Machine
-from qbdtest import BIN, main, require, run
+from qbdtest import BIN, main, require, run, say
 from upgrades import build_baseline, highest_level
 
 SMALL = "--wal-size 64M --extent-size 64M --capacity 4G"
@@ -41,87 +43,87 @@ done
 """
 # A process whose program the package has replaced shows "(deleted)".
 OLD_PROCESSES = "readlink /proc/[0-9]*/exe | grep -c '/qbd.*(deleted)' || true"
-WRITES = "$(awk '{ print $5 }' /sys/block/nbd0/stat)"
 
 
-def wait(m, condition):
-    m.sh(f"timeout 500 bash -c {shlex.quote(f'until {condition}; do sleep 5; done')}")
+def wait(host, condition):
+    host.sh(f"timeout 500 bash -c {shlex.quote(f'until {condition}; do sleep 5; done')}")
 
 
-def wait_healthy(m):
-    wait(m, "qbd status --check")
+def wait_healthy(host):
+    wait(host, "qbd status --check")
 
 
-def keeps_writing(m):
-    before = m.sh(f"echo {WRITES}")
-    wait(m, f"[ {WRITES} -gt {int(before) + 8} ] || ! systemctl -q is-active load")
-    m.sh("systemctl is-active load")
-
-
-def deploy(machines):
-    first = machines[0]
-    for number, m in enumerate(machines, 11):
-        m.boot()
-        m.sh("mkdir old; mv old.deb old; apt install ./old/old.deb; qbd --version")
-        verb = "init" if m is first else f"join {first.sh('qbd cluster token 2>/dev/null')}"
-        m.sh(f"qbd cluster {verb} --address 192.0.2.{number} {SMALL} /srv/qbd/disk1")
+def deploy(hosts):
+    first = hosts[0]
+    for number, host in enumerate(hosts, 11):
+        host.boot()
+        host.sh("apt install ./old.deb; qbd --version")
+        verb = "init" if host is first else f"join {first.sh('qbd cluster token 2>/dev/null')}"
+        host.sh(f"qbd cluster {verb} --address 192.0.2.{number} {SMALL} /srv/qbd/disk1")
     wait_healthy(first)
     first.sh("qbd volume create db 1G; qbd volume create raw 64M")
 
 
-def start_loads(a, b):
-    a.sh(MOUNT)
-    a.sh(f"systemd-run --unit=load --remain-after-exit bash -eo pipefail -c {shlex.quote(LOAD)}")
-    b.sh("qbd attach raw")
-    b.sh("systemd-run --unit=load /root/ring_rewrite /dev/nbd0")
+def start_loads(m):
+    m.sh(MOUNT)
+    m.sh(f"systemd-run --unit=load-nbd0 -r bash -eo pipefail -c {shlex.quote(LOAD)}")
+    m.sh("qbd attach raw /dev/nbd1; systemd-run --unit=load-nbd1 /root/ring_rewrite /dev/nbd1")
 
 
-def upgrade(m):
-    m.sh("".join(guide("upgrade", "Upgrade each host")))
-    require(m.sh(OLD_PROCESSES) == "0", f"{m.name} still runs a program of the earlier package")
-    m.require_running()
+def keeps_writing(m):
+    for device in "nbd0", "nbd1":
+        writes = f"$(awk '{{ print $5 }}' /sys/block/{device}/stat)"
+        is_running = f"systemctl is-active load-{device}"
+        wait(m, f"[ {writes} -gt {int(m.sh(f'echo {writes}')) + 8} ] || ! {is_running} -q")
+        m.sh(is_running)
 
 
-def finish_loads(a, b):
-    a.sh("touch /run/stop; while systemctl show -p SubState load | grep -q run; do sleep 1; done")
-    require(a.sh("systemctl show --value -p SubState load") == "exited", "the load has failed")
-    b.sh("systemctl stop load; journalctl -u load | grep 'each read back'")
-    b.sh("grep -x 1024 /sys/block/nbd0/queue/max_sectors_kb; qbd detach raw")
+def upgrade(host):
+    require(host.sh(OLD_PROCESSES) == "0", "a program was replaced before the upgrade")
+    install, restart = guide("upgrade", "Upgrade each host")[0].splitlines()
+    host.sh(install)
+    require(host.sh(OLD_PROCESSES) != "0", "the package has restarted the daemons")
+    host.sh(restart)
+    require(host.sh(OLD_PROCESSES) == "0", f"{host.name} still runs a program of the old package")
+    host.sh("! systemctl --failed | grep qbd")
 
 
-def require_no_io_error(m):
-    log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
-    require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
+def finish_loads(m):
+    state = "systemctl show --value -p SubState load-nbd0"
+    m.sh(f"touch /run/stop; while {state} | grep -q running; do sleep 1; done")
+    require(m.sh(state) == "exited", "the load has failed")
+    m.sh("systemctl stop load-nbd1; journalctl --sync; journalctl -u load-nbd1 | grep 'read back'")
+    m.sh("grep -x 1024 /sys/block/nbd1/queue/max_sectors_kb; qbd detach raw")
 
 
 def scenario(t):
     tree = build_baseline(t, sys.argv[1])
     built = run([tree / "tools/packaging/build-deb", tree / "build/release"], timeout=600)
-    old = t.path("old.deb")
+    old, new = t.path("old.deb"), deb.build()
     os.symlink(built.stdout.split()[0], old)
-    new, files = deb.build(), [old, f"{BIN}/ring_rewrite"]
-    machines = [Machine(t, new, f"host-{n}", f"192.0.2.1{n}", [], files) for n in (1, 2, 3)]
-    a, b, c = machines
-    deploy(machines)
-    start_loads(a, b)
-    for m in machines:
-        keeps_writing(a)
-        keeps_writing(b)
-        upgrade(m)
+    m = Machine(t, new, "host-2", "192.0.2.12", [], [old, f"{BIN}/ring_rewrite"])
+    system = deb.system(deb.dependencies(new))
+    first, last = (Container(t, system, f"host-{n}", [old, new], f"192.0.2.1{n}") for n in (1, 3))
+    deploy([first, m, last])
+    start_loads(m)
+    for host in first, m, last:
+        keeps_writing(m)
+        upgrade(host)
     together = "qbd snapshot create db,raw@both"
     if highest_level(tree / "build/release/bin") == 1:
-        require("qbd cluster upgrade" in a.sh(together, status=1), "the refusal gives no advice")
-    c.confirm("".join(guide("upgrade", "Raise the level")))
-    a.sh(together)
-    keeps_writing(a)
-    keeps_writing(b)
-    finish_loads(a, b)
-    a.reboot()
-    wait(a, "findmnt /srv/db")
-    a.sh("sha256sum --quiet --check /root/sums; wc -l /root/sums")
-    wait_healthy(a)
-    for m in a, b:
-        require_no_io_error(m)
+        require("qbd cluster upgrade" in first.sh(together, status=1), "the refusal has no advice")
+    say(last.sh(guide("upgrade", "Raise the level")[0]))
+    first.sh(together)
+    keeps_writing(m)
+    finish_loads(m)
+    m.reboot()
+    wait(m, "findmnt /srv/db")
+    m.sh("sha256sum --quiet --check /root/sums; wc -l /root/sums")
+    wait_healthy(first)
+    log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
+    require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
+    for container in first, last:
+        container.shut_down()
 
 
 main(scenario)
