@@ -66,7 +66,9 @@ def deploy(hosts):
 
 def start_loads(m):
     m.sh(MOUNT)
-    m.sh(f"systemd-run --unit=load-nbd0 -r bash -eo pipefail -c {shlex.quote(LOAD)}")
+    # After a reload, systemd 252 cannot read a transient unit whose command has several lines.
+    m.sh(f"echo {shlex.quote(LOAD)} >load")
+    m.sh("systemd-run --unit=load-nbd0 --remain-after-exit bash -eo pipefail /root/load")
     m.sh("qbd attach raw /dev/nbd1; systemd-run --unit=load-nbd1 /root/ring_rewrite /dev/nbd1")
 
 
