@@ -1,9 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """A container that boots Debian with systemd. It needs no emulation, but has no nbd driver."""
+import atexit
+import contextlib
+import os
 import shutil
+import signal
 from pathlib import Path
 
 from qbdtest import SCALE, require, run, say, wait_until
+
+
+def kill(pidfd):
+    with contextlib.suppress(ProcessLookupError):
+        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
 
 
 class Container:
@@ -26,6 +35,8 @@ class Container:
         argv = ["unshare", "--mount", "sh", "-ec", script, "-", *argv]
         self.process = self.t.popen(argv)
         wait_until("systemd runs", self._find_systemd, 300)
+        # After a failure, the test kills systemd-nspawn, and the container would outlive it.
+        atexit.register(kill, os.pidfd_open(int(self.enter[-1])))
         if self.address:
             ip = ["nsenter", "--net", "--target", self.enter[-1], "ip"]
             run([*ip, "address", "add", f"{self.address}/24", "dev", "host0"])
