@@ -17,11 +17,11 @@ import sys
 import deb
 from container import Container
 from guide import guide
+from hosts import SMALL
 from machine import Machine
 from qbdtest import BIN, main, require, run, say
 from upgrades import build_baseline, highest_level
 
-SMALL = "--wal-size 64M --extent-size 64M --capacity 4G"
 # The commands of the earlier release are not those of the present guide.
 MOUNT = """
 systemctl enable --now qbd-attach@db
@@ -59,7 +59,7 @@ def deploy(hosts):
         host.boot()
         host.sh("apt install ./old.deb; qbd --version")
         verb = "init" if host is first else f"join {first.sh('qbd cluster token 2>/dev/null')}"
-        host.sh(f"qbd cluster {verb} --address 192.0.2.{number} {SMALL} /srv/qbd/disk1")
+        host.sh(f"qbd cluster {verb} --address 192.0.2.{number} {shlex.join(SMALL)} /srv/qbd/disk1")
     wait_healthy(first)
     first.sh("qbd volume create db 1G; qbd volume create raw 64M")
 
