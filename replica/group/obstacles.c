@@ -67,6 +67,11 @@ void obstacles_note_fragment(struct replica_group *g, const struct peer *p)
     note_obstacle(g, p, NULL);
 }
 
+void obstacles_note_damage(struct replica_group *g, const struct peer *p)
+{
+    note_obstacle(g, p, "it cannot read some of the blocks");
+}
+
 /* A fragment is no progress by itself, because its partner may be out of reach. */
 static void note_blocks(struct replica_group *g, const struct peer *p, const struct msg *m)
 {

@@ -890,7 +890,10 @@ static enum group_state state_of(const struct replica_group *g)
         return GROUP_RESYNCING;
     if (g->acceptor.needs_resync || s->phase != RESYNC_NONE)
         return GROUP_NEEDS_RESYNC;
-    if (s->catchup != CATCHUP_IDLE && s->target.slot > g->acceptor.commit)
+    /* An entry whose value is lost may be chosen, and no catch-up fetches it before it is committed.
+     * This state makes the manager open an idle group, whose holder then sends the entry again. */
+    if (g->acceptor.n_lost > 0 ||
+        (s->catchup != CATCHUP_IDLE && s->target.slot > g->acceptor.commit))
         return GROUP_BEHIND;
     return voter ? GROUP_UP_TO_DATE : GROUP_LEARNER_COMPLETE;
 }

@@ -16,6 +16,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/must.h"
+#include "replica/group/obstacles.h"
 #include "replica/resync/fill.h"
 
 /* How long to wait for the return of a peer that may have the block. */
@@ -147,6 +148,7 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
             continue;
         peer_want(p);
         if (said_all_bad(rq, p)) {
+            obstacles_note_damage(g, p);
             asked = true;
             continue;
         }

@@ -121,6 +121,8 @@ TEST(a_new_copy_takes_blocks_from_the_witness)
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     pass_s(60);
     assert_true(peek_acceptor(daemon_named("d4")->machine, db)->needs_resync);
+    json_t *stall = expect_problem("resync_stalled", "d4", "connect to each other");
+    assert_non_null(strstr(json_text(stall, "message"), "cannot read some of the blocks"));
     repair_network();
     pass_s(30);
     assert_true(can_read("d4"));

@@ -96,6 +96,31 @@ TEST(only_changed_rows_follow_the_first_listing)
     rr_free(rr);
 }
 
+/* No peer can supply an uncommitted entry, so the manager must have the group opened. */
+TEST(a_member_with_a_lost_value_is_behind)
+{
+    begin(1);
+    create(RR_GROUP, (struct label){0});
+    struct rr_probe *p = open_stream(RR_GROUP);
+    for (uint64_t slot = 1; slot <= 3; slot++) {
+        rr_accept(p, 3, rr_entry(rr, slot, 3, 0, 2, (uint8_t)(0xa0 + slot)), 0);
+        rr_run(rr, NS_PER_S / 10);
+    }
+    rr_crash(rr, SIM_POWER);
+    rr_rot_log(rr, 0xa1);
+    rr_start_ok(rr);
+    rr_run(rr, 20 * NS_PER_S);
+    manager = rr_greet(rr, ROLE_MANAGER);
+    assert_true(only_change()->flags & MEMBER_BEHIND);
+
+    p = rr_greet(rr, ROLE_FRONTEND);
+    rr_open(p, 3, (struct log_pos){0});
+    rr_accept(p, 3, rr_entry(rr, 1, 3, 0, 2, 0xa1), 1);
+    rr_applied(rr, 1);
+    assert_false(only_change()->flags & MEMBER_BEHIND);
+    rr_free(rr);
+}
+
 /* Overwrites the first blocks, and keeps the lease for this time. */
 static void write_and_wait(struct rr_probe *p, uint64_t slot, uint32_t nblocks, unsigned seconds)
 {
