@@ -325,8 +325,10 @@ TEST(an_interrupted_promotion_continues_with_the_same_snapshot)
         ask("POST /v1/mirrors {'volumes':['wal','db'],'from':'%s'}", site == A ? "b" : "a");
         ask("POST /v1/mirrors/promote {'volumes':['db'],'force':true}");
         die_at(site, i < 2 ? "promote" : "roll-back", "db");
-        if (i == 2)
+        if (i == 2) {
+            assert_true(json_flag(ask("GET " VOLUME, volume_id(site, "wal")), "secondary"));
             ask("POST /v1/mirrors/promote {" LIST ",'force':true}");
+        }
         must_run_at(site);
         expect_one_instant(site);
         ask("POST /v1/mirrors {" LIST ",'to':'%s'}", site == A ? "b" : "a");

@@ -83,9 +83,10 @@ TEST(new_volumes_on_an_empty_cluster_stay_where_they_are)
 
 TEST(the_space_that_is_set_aside_for_writes_moves_no_member)
 {
-    start(12, 0, 1);
+    start(12, 0, 0);
+    assert_int_equal(model_add_group(&m, 3, percent_bytes(10)), 0);
     for (unsigned i = 0; i < 3; i++)
-        m.disks[m.groups->voter[i].disk].shard->used_bytes += MODEL_DISK_BYTES / 4;
+        m.disks[m.groups->voter[i].disk].shard->used_bytes += percent_bytes(25);
     assert_false(model_step(&m));
 }
 
