@@ -22,6 +22,8 @@ endforeach()
 add_compile_options(-Wall -Wextra $<$<BOOL:${QBD_WERROR}>:-Werror> -Wshadow -Wstrict-prototypes
   -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter
   -fno-strict-aliasing -fno-common -fstack-protector-strong)
+# A security update of the system may deprecate a library function. A release must still build.
+add_compile_options(-Wno-error=deprecated-declarations)
 add_compile_definitions(_GNU_SOURCE QBD_VERSION="${PROJECT_VERSION}${QBD_VERSION_SUFFIX}")
 include_directories(${CMAKE_SOURCE_DIR})
 if(QBD_SANITIZE)

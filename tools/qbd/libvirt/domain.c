@@ -64,6 +64,12 @@ static void take_path(struct reader *r, const char *path)
     take_volume(r->domain, path, MAPPING_DIR MAPPING_PREFIX, NULL);
 }
 
+/* Expat 2.9 has deprecated these functions, and older versions lack their successors. */
+#if XML_MAJOR_VERSION > 2 || XML_MINOR_VERSION >= 9
+#define XML_GetCurrentByteIndex XML_GetCurrentByteIndex64
+#define XML_GetCurrentByteCount XML_GetCurrentByteCount64
+#endif
+
 static size_t tag_start(const struct reader *r)
 {
     return (size_t)XML_GetCurrentByteIndex(r->parser);
