@@ -115,7 +115,7 @@ struct book_reply {
 
 enum member_flag {
     MEMBER_COMPLETE = 1 << 0,    /* It needs no resync. */
-    MEMBER_BEHIND = 1 << 1,      /* It knows that it lacks committed entries. */
+    MEMBER_BEHIND = 1 << 1,      /* It lacks committed entries, or has a LOST value. */
     MEMBER_IN_STREAM = 1 << 2,   /* A holder streams entries to it. */
     MEMBER_CHANGING = 1 << 3,    /* Its log has an uncommitted membership. */
     MEMBER_QUARANTINED = 1 << 4, /* It keeps its data, but answers "unknown". */
@@ -199,6 +199,8 @@ enum shard_flag {
     SHARD_STORAGE_LOST = 1 << 2,  /* Its members do not vote. */
     SHARD_WENT_BACK = 1 << 3,     /* The disk has failed the check of a stamp. */
     SHARD_LOG_ABANDONED = 1 << 4, /* Uncommitted entries without a holder fill 1/4 of its log. */
+    /* A listing leaves out a member whose drop is not durable, so a crash would bring it back. */
+    SHARD_DROPPING = 1 << 5,
 };
 
 struct shard_summary {

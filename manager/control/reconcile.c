@@ -28,7 +28,8 @@ static void await_listings(struct managed_group *g)
     const struct inventory_nodes *disks = &g->manager->inventory->disks;
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
-        if (disk->up && !inventory_is_removed(disk) && inventory_listed_ns(disk) <= g->settled_ns) {
+        if (disk->up && !inventory_is_removed(disk) &&
+            (inventory_listed_ns(disk) <= g->settled_ns || rule_disk_may_hide_members(disk))) {
             group_wake(g, g->manager->timing.poll_ns);
             return;
         }

@@ -96,12 +96,17 @@ bool rule_member_is_absent(const struct managed_group *g, const struct uuid *mem
     return disk && g->n_creates == 0 && !find_member(g, member) && disk_has_reported(g, disk);
 }
 
+bool rule_disk_may_hide_members(const struct inventory_node *disk)
+{
+    return !inventory_is_removed(disk) && (inventory_disk_summary(disk).flags & SHARD_DROPPING);
+}
+
 bool rule_all_disks_reported(const struct managed_group *g)
 {
     const struct inventory_nodes *disks = &g->manager->inventory->disks;
     bool reported = true;
     for (uint32_t i = 0; reported && i < disks->n; i++)
-        reported = disk_has_reported(g, disks->at[i]);
+        reported = disk_has_reported(g, disks->at[i]) && !rule_disk_may_hide_members(disks->at[i]);
     return reported;
 }
 

@@ -50,6 +50,8 @@ bool rule_all_disks_reported(const struct managed_group *g);
 /* M12: returns true if a majority of a new volume's voters is absent or unused. The volume has then
  * not been live, whatever the members on silent disks have stored. */
 bool rule_creation_has_no_data(const struct managed_group *g);
+/* M14: returns true if a crash of the disk could bring back a member that it does not list. */
+bool rule_disk_may_hide_members(const struct inventory_node *disk);
 /* M14: returns true if every disk has reported that it has no member of the volume. */
 bool rule_volume_has_vanished(const struct managed_volume *v);
 /* M14: returns true if an earlier leader may have dropped this member of a silent disk, and has

@@ -86,6 +86,14 @@ static struct replica_group *find_dropping(struct replica *r, uint64_t id)
     return NULL;
 }
 
+bool drop_is_pending(const struct replica *r)
+{
+    list_for_each(l, &r->groups->dropped)
+        if (container_of(l, struct replica_group, link)->life == GROUP_DROPPING)
+            return true;
+    return false;
+}
+
 bool drop_is_unused(const struct replica_group *g)
 {
     const struct acceptor *a = &g->acceptor;

@@ -162,6 +162,7 @@ static struct shard_summary summarize_shard(const struct replica *r)
         .flags = (store_is_full(r->store) ? SHARD_FULL : 0) |
                  (status_shard_has_problem(r) ? SHARD_HAS_PROBLEM : 0) |
                  (r->storage_lost ? SHARD_STORAGE_LOST : 0) |
+                 (drop_is_pending(r) ? SHARD_DROPPING : 0) |
                  (book_encrypts_data(r->book) ? 0 : SYMPTOM_UNENCRYPTED) |
                  (abandoned ? SHARD_LOG_ABANDONED : 0) | symptoms_flags(r->storage->symptoms),
         .n_shards = n_shards,

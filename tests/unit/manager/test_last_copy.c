@@ -128,10 +128,15 @@ TEST(a_new_copy_takes_blocks_from_the_witness)
     assert_true(can_read("d4"));
 }
 
-static void hang_writes_of_d3(void)
+static void set_write_time_of_d3(uint64_t ns)
 {
     for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)
-        sim_disk_timing(f)->write_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
+        sim_disk_timing(f)->write_ns = (struct sim_range){ns, ns};
+}
+
+static void hang_writes_of_d3(void)
+{
+    set_write_time_of_d3(3600 * NS_PER_S);
 }
 
 /* A disk that hangs on writes still answers, but never reaches the slot that the resync needs. */
@@ -148,6 +153,27 @@ TEST(healing_ends_beside_a_source_that_hangs_on_writes)
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     pass_s(180);
     assert_true(acceptor_is_voter(peek_acceptor(daemon_named("d4")->machine, db)));
+}
+
+/* The first listing for a new leader lacks the member, although its drop is not durable. */
+TEST(a_tombstone_outlasts_a_drop_on_a_hung_disk)
+{
+    write_blocks();
+    disconnect_client();
+    pass_s(30);
+    hang_writes_of_d3();
+    ask("DELETE /v1/volumes/%" PRIu64 "?now=true", db);
+    pass_s(1);
+    assert_false(has_member("d3"));
+    power_off("m1 m2 m3");
+    start("m1 m2 m3");
+    pass_s(30);
+    power_off("d3");
+    set_write_time_of_d3(NS_PER_MS);
+    start("d3");
+    pass_s(60);
+    assert_false(has_member("d3"));
+    expect_healthy();
 }
 
 /* The disk still reports its former members, and cannot drop them. */
