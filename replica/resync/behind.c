@@ -890,7 +890,7 @@ static enum group_state state_of(const struct replica_group *g)
         return GROUP_RESYNCING;
     if (g->acceptor.needs_resync || s->phase != RESYNC_NONE)
         return GROUP_NEEDS_RESYNC;
-    /* An entry whose value is lost may be chosen, and no catch-up fetches it before it is committed.
+    /* An entry with a LOST value may be chosen, and no catch-up fetches it before it is committed.
      * This state makes the manager open an idle group, whose holder then sends the entry again. */
     if (g->acceptor.n_lost > 0 ||
         (s->catchup != CATCHUP_IDLE && s->target.slot > g->acceptor.commit))
