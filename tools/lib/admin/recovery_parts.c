@@ -144,8 +144,8 @@ static struct membership found_lead(const struct membership *lead)
 /* Adds the fewest voters that can hold the data. Returns false if there are too few disks. */
 static bool choose_founders(const struct inventory *inv, uint64_t group, struct membership *m)
 {
-    for (const struct node *disk = NULL; m->n_voters < label_unit_blocks(&m->label);
-         m->n_voters++) {
+    uint8_t n_founders = (uint8_t)label_unit_blocks(&m->label);
+    for (const struct node *disk = NULL; m->n_voters < n_founders; m->n_voters++) {
         struct uuid *voter = &m->voter[m->n_voters];
         if (!(disk = choose_disk(inv, group, disk)))
             return false;
