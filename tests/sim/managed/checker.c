@@ -19,7 +19,7 @@
 struct member {
     struct member *next;
     struct uuid identity;
-    bool created, reported, dropped, quarantined;
+    bool created, reported, durable, dropped, quarantined;
     /* From its newest report. */
     uint32_t recoveries;
     uint64_t durable_slot;
@@ -103,7 +103,7 @@ unsigned checker_count_existing(struct managed *s, const struct group *g)
 {
     unsigned n = 0;
     for (const struct member *m = g->members; m; m = m->next)
-        n += m->reported && !m->dropped && membership_has_voter(&g->membership, &m->identity) &&
+        n += m->durable && !m->dropped && membership_has_voter(&g->membership, &m->identity) &&
              daemon_of_member(s, &m->identity);
     return n;
 }
@@ -295,6 +295,8 @@ static void on_row(struct managed *s, const struct member_row *row)
         !member->reported && g->lead->membership.label.state == LABEL_DELETED &&
         (g != g->lead || membership_has_learner(&row->membership, &row->identity));
     member->reported = true;
+    /* A power failure erases a new member whose first record is not durable. */
+    member->durable |= (row->flags & MEMBER_COMPLETE) || row->commit > 0;
     g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
     if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))
         g->n_pins = row->n_pins;

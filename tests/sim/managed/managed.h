@@ -226,7 +226,7 @@ struct user_volume *checker_volume_of(struct managed *s, const struct group *g);
 /* Returns true for the newest catalog, and for the listed groups of a live volume that was not
  * deleted by force. */
 bool checker_must_survive(struct managed *s, const struct group *g);
-/* Counts the voters that were reported, were not dropped, and are on a disk that still exists. */
+/* Counts the voters that are durable, were not dropped, and are on a disk that still exists. */
 unsigned checker_count_existing(struct managed *s, const struct group *g);
 /* Returns false once a connection with this admission is certain to have been fenced. */
 bool checker_may_write(const struct group *g, const struct admission *a);
