@@ -199,7 +199,7 @@ enum shard_flag {
     SHARD_STORAGE_LOST = 1 << 2,  /* Its members do not vote. */
     SHARD_WENT_BACK = 1 << 3,     /* The disk has failed the check of a stamp. */
     SHARD_LOG_ABANDONED = 1 << 4, /* Uncommitted entries without a holder fill 1/4 of its log. */
-    /* A listing leaves out a member whose drop is not durable, so a crash would bring it back. */
+    /* The drop of a member is not durable yet. Listings omit it, but a crash can restore it. */
     SHARD_DROPPING = 1 << 5,
 };
 

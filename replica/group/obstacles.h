@@ -9,8 +9,8 @@
 void obstacles_note_reply(struct replica_group *g, const struct peer *p, const struct msg *m);
 /* Notes that the peer's last reply has yielded a fragment that this coded member needs. */
 void obstacles_note_fragment(struct replica_group *g, const struct peer *p);
-/* Notes that the peer has reported damage for all blocks that a resync still needs of a chunk. The
- * peer is not asked again for them, so its last reply may have been helpful. */
+/* Notes that the peer cannot read any block that a resync still needs from one chunk. Without this
+ * call, the peer would count as helpful if its last reply has supplied other blocks. */
 void obstacles_note_damage(struct replica_group *g, const struct peer *p);
 /*
  * Reports a catch-up, resync or repair that has made no progress for a while because no peer helps.

@@ -64,7 +64,7 @@ static void take_path(struct reader *r, const char *path)
     take_volume(r->domain, path, MAPPING_DIR MAPPING_PREFIX, NULL);
 }
 
-/* Expat 2.9 has deprecated these functions, and older versions lack their successors. */
+/* Expat 2.9 deprecates these two functions. Older versions lack their 64-bit replacements. */
 #if XML_MAJOR_VERSION > 2 || XML_MINOR_VERSION >= 9
 #define XML_GetCurrentByteIndex XML_GetCurrentByteIndex64
 #define XML_GetCurrentByteCount XML_GetCurrentByteCount64
