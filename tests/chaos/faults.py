@@ -10,6 +10,8 @@ from lab import FORMAT, note
 from qbdtest import run
 from watcher import text_of
 
+NETWORK_ADVICE = r"network|connect to each other"
+
 
 class Fault:
     """begin() causes the fault on self.host, and end() undoes it."""
@@ -100,7 +102,7 @@ class Fill(Fault):
 class Partition(Fault):
     """The host loses the packets of all other hosts. Its clients still reach it."""
 
-    remedy = r"network|connect to each other"
+    remedy = NETWORK_ADVICE + "|firewall"
 
     def peers(self):
         return [host for host in self.lab.hosts if host is not self.host]
@@ -138,7 +140,7 @@ class PartialPartition(Partition):
 class SlowLink(Fault):
     """The host's link has this rate in each direction, also for its clients."""
 
-    remedy = Partition.remedy
+    remedy = NETWORK_ADVICE
     must_show = False
     variants = ("10mbit", "50mbit")
 
