@@ -5,6 +5,7 @@ import glob
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import ssl
@@ -15,6 +16,8 @@ import tempfile
 from qbdtest import QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
+# A transfer prints such lines only if it takes long, which depends on the machine's speed.
+PROGRESS_LINE = re.compile(r"^[a-z ]+ \d.*, [\d.]+ \w+/s(, .* left)?\n", re.MULTILINE)
 
 
 def loopback_address():
@@ -23,8 +26,9 @@ def loopback_address():
 
 
 def refused(result, text, status=1):
+    message = PROGRESS_LINE.sub("", result.stderr)
     require(
-        result.returncode == status and text in result.stderr and result.stderr.count("\n") == 1,
+        result.returncode == status and text in message and message.count("\n") == 1,
         f"expected one line with '{text}' and status {status}: {result}",
     )
 
