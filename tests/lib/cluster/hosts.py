@@ -16,7 +16,7 @@ import tempfile
 from qbdtest import QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
-# A transfer prints such lines only if it takes long, which depends on the machine's speed.
+# On a slow machine, a command can print "verified 1 MiB of 5 MiB, 1 MiB/s" before its error.
 PROGRESS_LINE = re.compile(r"^[a-z ]+ \d.*, [\d.]+ \w+/s(, .* left)?\n", re.MULTILINE)
 
 
