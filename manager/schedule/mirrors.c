@@ -35,10 +35,16 @@ struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
             return container_of(l, struct mirror_state, link);
     struct mirror_state *s = must_calloc(1, sizeof *s);
     TEXT_SET(s->key, key);
-    s->active_ns = s->due_ns = manager_now(all->manager);
+    s->started_ns = s->due_ns = manager_now(all->manager);
     list_push_back(&all->states, &s->link);
     list_push_back(&all->turns, &s->turn.link);
     return s;
+}
+
+/* Returns for how long this leader has waited for the progress of a round. */
+static uint64_t waited_ns(const struct mirror_state *s, uint64_t now_ns)
+{
+    return now_ns - max_u64(s->started_ns, s->active_ns);
 }
 
 json_t *mirrors_find_run(struct mirrors *all, const char *run)
@@ -191,8 +197,8 @@ void mirror_restart(struct mirrors *all, const json_t *record)
 {
     struct mirror_state *s = mirror_state(all, record);
     stop_run(all, s);
-    s->due_ns = s->active_ns = manager_now(all->manager);
-    s->peer_ns = 0;
+    s->started_ns = s->due_ns = manager_now(all->manager);
+    s->active_ns = s->peer_ns = 0;
     wake(all, 0);
 }
 
@@ -406,7 +412,7 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
         group_is_busy(&v->first) || now_ns < v->first.retry_ns || !rule_has_majority(&v->first, 0))
         return;
     const json_t *record = mirror_of(v);
-    if (!record || now_ns - mirror_state(all, record)->active_ns > ABANDONED_NS ||
+    if (!record || waited_ns(mirror_state(all, record), now_ns) > ABANDONED_NS ||
         shortage_refuses_snapshot(v))
         change_make_bookmark(v, &row->ref.id);
 }
@@ -533,7 +539,7 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
 {
     const char *site = json_text(record, "site"), *error = json_text(record, "error");
     bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
-    bool is_active = manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
+    bool is_active = s->active_ns && manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
     /* A large round may take hours, and may then fail for the same reason. */
     if (*error && s->turn.is_large && is_active)
         return json_sprintf("a round is fetching data; the one before it has failed: %s", error);
@@ -548,9 +554,9 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
         return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
     if (!is_behind)
         return json_null();
-    if (is_active && s->peer_ns)
-        return json_string("a round takes longer than the interval; raise --every, or the rate "
-                           "with `qbd site set`");
+    if (is_active) /* The rounds may be too slow, or may only be catching up after an outage. */
+        return json_string("a round is making progress; if the mirror stays behind, raise --every, "
+                           "or the rate with `qbd site set`");
     return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
                               : "no data arrives from site %s",
                         site);
@@ -585,8 +591,8 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS,
              synced_ms = json_count(record, "synced_ms");
     uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
-    uint64_t lag_s = synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000
-                               : (now_ns - s->active_ns) / NS_PER_S;
+    uint64_t lag_s =
+        synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000 : waited_ns(s, now_ns) / NS_PER_S;
     bool is_starting = !synced_ms || json_flag(record, "has_new_volumes");
     /* Rounds that always fail make progress too, but must not count as a start forever. */
     bool keeps_failing = is_starting && json_count(record, "failures") >= FAILURES_MAX;

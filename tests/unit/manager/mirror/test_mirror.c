@@ -338,6 +338,20 @@ TEST(a_new_volume_does_not_hide_the_lag_of_the_others)
     assert_string_equal(json_text(mirror_at(B), "state"), "behind");
 }
 
+TEST(a_new_leader_does_not_take_its_start_for_the_progress_of_a_round)
+{
+    rig_select(A);
+    pass_s(100);
+    power_off(leader());
+    while (!*leader())
+        pass_s(1);
+    pass_s(5);
+    assert_int_equal(step_as_site(A, "{'step':'list'," LIST ",'is_primary':false}"), 200);
+    expect_words(json_text(mirror_at(A), "error"), "does not fetch");
+    assert_int_equal(step_as_site(A, "{'step':'snapshot'," LIST "}"), 201);
+    expect_words(json_text(mirror_at(A), "error"), "raise --every");
+}
+
 TEST(a_site_changes_nothing_at_a_secondary)
 {
     static const char *const steps[] = {"delete", "snapshot",  "demote", "promote", "begin",
