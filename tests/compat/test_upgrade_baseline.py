@@ -183,6 +183,7 @@ def scenario(t):
     if highest_level(old) == 1:
         refused(a.qbd(*create_coded, check=False), "qbd cluster upgrade")
     say(a.qbd("cluster", "upgrade").stdout.strip())
+    a.qbd("snapshot", "create", "pair,attached@raised")
     a.qbd(*create_coded)
     t.write_random(client.attach_socket("coded"), "coded", 2)
     client.qbd("detach", "coded")

@@ -95,7 +95,8 @@ def finish_loads(m):
     m.sh(f"touch /run/stop; while {state} | grep -q running; do sleep 1; done")
     require(m.sh(state) == "exited", "the load has failed")
     m.sh("systemctl stop load-nbd1; journalctl --sync; journalctl -u load-nbd1 | grep 'read back'")
-    m.sh("grep -x 1024 /sys/block/nbd1/queue/max_sectors_kb; qbd detach raw")
+    m.sh("grep -x 1024 /sys/block/nbd1/queue/max_sectors_kb")
+    m.sh("udevadm settle --timeout=500; qbd detach raw")  # udev probes what a writer has closed.
 
 
 def scenario(t):
@@ -115,9 +116,11 @@ def scenario(t):
     if highest_level(tree / "build/release/bin") == 1:
         require("qbd cluster upgrade" in first.sh(together, status=1), "the refusal has no advice")
     say(last.sh(guide("upgrade", "Raise the level")[0]))
-    first.sh(together)
     keeps_writing(m)
     finish_loads(m)
+    # An emulated holder can miss the snapshot's time limit, so each attempt has its own name.
+    # compat/upgrade_* takes such a snapshot under load, and with a single attempt.
+    wait(first, f"{together}-$SECONDS")
     m.reboot()
     wait(m, "findmnt /srv/db")
     m.sh("sha256sum --quiet --check /root/sums; wc -l /root/sums")
