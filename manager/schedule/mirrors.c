@@ -35,7 +35,7 @@ struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
             return container_of(l, struct mirror_state, link);
     struct mirror_state *s = must_calloc(1, sizeof *s);
     TEXT_SET(s->key, key);
-    s->started_ns = s->due_ns = manager_now(all->manager);
+    s->reset_ns = s->due_ns = manager_now(all->manager);
     list_push_back(&all->states, &s->link);
     list_push_back(&all->turns, &s->turn.link);
     return s;
@@ -44,7 +44,7 @@ struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
 /* Returns for how long this leader has waited for the progress of a round. */
 static uint64_t waited_ns(const struct mirror_state *s, uint64_t now_ns)
 {
-    return now_ns - max_u64(s->started_ns, s->active_ns);
+    return now_ns - max_u64(s->reset_ns, s->active_ns);
 }
 
 json_t *mirrors_find_run(struct mirrors *all, const char *run)
@@ -197,7 +197,7 @@ void mirror_restart(struct mirrors *all, const json_t *record)
 {
     struct mirror_state *s = mirror_state(all, record);
     stop_run(all, s);
-    s->started_ns = s->due_ns = manager_now(all->manager);
+    s->reset_ns = s->due_ns = manager_now(all->manager);
     s->active_ns = s->peer_ns = 0;
     wake(all, 0);
 }
@@ -555,8 +555,8 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
     if (!is_behind)
         return json_null();
     if (is_active) /* The rounds may be too slow, or may only be catching up after an outage. */
-        return json_string("a round is making progress; if the mirror stays behind, raise --every, "
-                           "or the rate with `qbd site set`");
+        return json_string("a round is making progress; if the mirror stays behind, raise --every "
+                           "with `qbd mirror add`, or the rate with `qbd site set`");
     return json_sprintf(sends ? "site %s does not fetch the changes; run `qbd mirror list` there"
                               : "no data arrives from site %s",
                         site);

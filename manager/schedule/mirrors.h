@@ -23,8 +23,8 @@ struct mirror_state {
     uint64_t began_ns;    /* When the last run began. */
     uint64_t ended_ns;    /* When the last process ended. */
     uint64_t heard_ns;    /* The last request of the present run. */
-    uint64_t started_ns;  /* When this leader took over the mirror, or last restarted it. */
-    uint64_t active_ns;   /* When a round last made progress since then, at either site, or 0. */
+    uint64_t reset_ns;    /* When this leader took over the mirror, or last restarted it. */
+    uint64_t active_ns;   /* The last progress of a round at either site since reset_ns, or 0. */
     uint64_t used_ns;     /* When a command announced that it clones the newest snapshot, or 0. */
     uint64_t run_bytes;   /* What the present run has received. */
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */

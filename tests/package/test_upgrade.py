@@ -96,7 +96,8 @@ def finish_loads(m):
     require(m.sh(state) == "exited", "the load has failed")
     m.sh("systemctl stop load-nbd1; journalctl --sync; journalctl -u load-nbd1 | grep 'read back'")
     m.sh("grep -x 1024 /sys/block/nbd1/queue/max_sectors_kb")
-    m.sh("udevadm settle --timeout=500; qbd detach raw")  # udev probes what a writer has closed.
+    # udev opens the device after the writer has closed it, and qbd detach refuses an open device.
+    m.sh("udevadm settle --timeout=500; qbd detach raw")
 
 
 def scenario(t):
@@ -118,8 +119,9 @@ def scenario(t):
     say(last.sh(guide("upgrade", "Raise the level")[0]))
     keeps_writing(m)
     finish_loads(m)
-    # An emulated holder can miss the snapshot's time limit, so each attempt has its own name.
-    # compat/upgrade_* takes such a snapshot under load, and with a single attempt.
+    # The emulated front end can be too slow for a snapshot, so the command is repeated. A failed
+    # attempt may leave a snapshot, so each attempt uses a new name. compat/upgrade_* needs no
+    # emulator, and requires that the first attempt succeeds under load.
     wait(first, f"{together}-$SECONDS")
     m.reboot()
     wait(m, "findmnt /srv/db")
