@@ -3,7 +3,7 @@ apiVersion: v2
 name: qbd-csi
 description: The CSI driver of qbd, which stores persistent volumes in an existing qbd cluster.
 type: application
-version: 0.3.0
-appVersion: 0.3.0
+version: 0.4.0-dev
+appVersion: 0.4.0-dev
 kubeVersion: ">=1.29.0-0"
 keywords: [csi, storage, block]
