@@ -167,6 +167,14 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
     return why_set(why, "interrupted; %s was not attached", w->device);
 }
 
+/* This host must not activate the logical volumes of a guest or a pod. Those in a snapshot have the
+ * same identity as the ones in its volume. */
+static bool is_disk_of_host(const struct attachment *a)
+{
+    bool is_for_pod = a->is_raw || a->staged_at[0];
+    return !a->is_guest && !is_for_pod && uuid_is_zero(&a->snapshot);
+}
+
 static int connect_device(struct worker *w, struct why *why)
 {
     struct nbd_export x = {0};
@@ -198,7 +206,7 @@ static int connect_device(struct worker *w, struct why *why)
     for (until_ms = clock_now_ms() + ROUND_MS;
          !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
-    nbd_device_announce(w->setup.index);
+    nbd_device_announce(w->setup.index, is_disk_of_host(w->attachment));
     return 0;
 }
 

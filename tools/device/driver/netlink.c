@@ -305,14 +305,14 @@ void nbd_device_remove_partitions(int fd)
         ioctl(fd, BLKPG, &(struct blkpg_ioctl_arg){BLKPG_DEL_PARTITION, 0, sizeof p, &p});
 }
 
-void nbd_device_announce(uint32_t index)
+void nbd_device_announce(uint32_t index, bool as_new_disk)
 {
     char path[64];
     snprintf(path, sizeof path, "/sys/block/nbd%u/uevent", (unsigned)index);
     FILE *f = fopen(path, "we");
     if (!f)
         return;
-    fputs("change", f);
+    fputs(as_new_disk ? "add" : "change", f);
     fclose(f);
 }
 

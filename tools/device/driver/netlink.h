@@ -80,8 +80,13 @@ struct nbd_work {
 struct nbd_work nbd_device_work(uint32_t index);
 /* Makes the kernel forget the partitions of an open device. The data does not change. */
 void nbd_device_remove_partitions(int fd);
-/* Makes udev read the device again. Linux 6.1 announces a device before it has its backend. */
-void nbd_device_announce(uint32_t index);
+/*
+ * Makes udev read the device again. Linux 6.1 announces a device before it has its backend.
+ *
+ * The kernel sends the event "add" only while the device is still empty, and LVM ignores all other
+ * events. `as_new_disk` repeats that event, so that LVM activates the logical volumes.
+ */
+void nbd_device_announce(uint32_t index, bool as_new_disk);
 /*
  * Stores the backend identifier of an attached device in `ret`. It is empty if none was set, as
  * with another NBD client.
