@@ -16,6 +16,7 @@
 #include "base/process/child.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
+#include "base/util/text.h"
 #include "tools/device/freeze.h"
 #include "tools/lib/common/program.h"
 
@@ -108,6 +109,19 @@ static bool flush_device(const struct cluster_option *option, struct attachment 
     return own == 0 && stacked == 0;
 }
 
+/* nbd-client may use the socket of an attachment, which ends with the front end. Its device could
+ * also be the root of this host, so it is neither unmounted nor disconnected. */
+static bool flush_other_device(const struct cluster_option *option, struct attachment a)
+{
+    (void)option;
+    if (flush_with_limit(&a, flush_stacked_data) == 0)
+        return true;
+
+    TEXT_SET(a.volume, "of another NBD client");
+    device_tell_console(&a, "could not be flushed, so writes that were not synced may be lost");
+    return false;
+}
+
 static bool end_device(const struct cluster_option *option, struct attachment a)
 {
     static struct cluster_handle c;
@@ -127,8 +141,11 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
     return true;
 }
 
-/* Runs the step for all devices of qbd at once. Returns true if it has succeeded for each. */
-static bool for_all_devices(bool (*step)(const struct cluster_option *, struct attachment),
+typedef bool device_step(const struct cluster_option *option, struct attachment a);
+
+/* Runs a step for all connected devices at once. `for_others` is the step for the devices that qbd
+ * has not connected, or NULL. Returns true if each step has succeeded. */
+static bool for_all_devices(device_step *for_own, device_step *for_others,
                             const struct cluster_option *option)
 {
     glob_t disks;
@@ -136,14 +153,19 @@ static bool for_all_devices(bool (*step)(const struct cluster_option *, struct a
     bool has_failed = false;
     if (glob("/sys/block/nbd*", 0, NULL, &disks) != 0)
         return true;
+
     for (size_t i = 0; i < disks.gl_pathc; i++) {
         struct attachment a = {0};
         char backend[NBD_BACKEND_BYTES];
         if (nbd_device_parse(basename(disks.gl_pathv[i]), &a.index, &ignored) < 0)
             continue;
+
         nbd_device_backend(a.index, backend);
-        if (sscanf(backend, "qbd %*s %127s", a.volume) != 1)
+        bool is_own = sscanf(backend, "qbd %*s %127s", a.volume) == 1;
+        if (!is_own && (!for_others || !nbd_device_is_attached(a.index)))
             continue;
+
+        device_step *step = is_own ? for_own : for_others;
         pid_t child = child_fork((struct child_setup){0});
         if (child == 0)
             _exit(step(option, a) ? 0 : 1);
@@ -151,6 +173,7 @@ static bool for_all_devices(bool (*step)(const struct cluster_option *, struct a
             has_failed |= !step(option, a);
     }
     globfree(&disks);
+
     for (int status; wait(&status) > 0;)
         has_failed |= status != 0;
     return !has_failed;
@@ -160,8 +183,8 @@ static bool for_all_devices(bool (*step)(const struct cluster_option *, struct a
 int shutdown_devices(const struct cluster_option *option, struct why *why)
 {
     log_open("qbd devices", LOG_INFO);
-    bool are_flushed = for_all_devices(flush_device, option);
-    if (for_all_devices(end_device, option) && are_flushed)
+    bool are_flushed = for_all_devices(flush_device, flush_other_device, option);
+    if (for_all_devices(end_device, NULL, option) && are_flushed)
         return 0;
     return why_set(why, "not all devices were flushed and disconnected; see the messages above");
 }
