@@ -17,7 +17,6 @@ target_link_libraries(ring_rewrite PRIVATE PkgConfig::URING)
 
 kernel_test(ext4 test_kernel.py)
 kernel_test(ext4_tls test_kernel.py --tls)
-kernel_test(readme test_readme.py)
 kernel_test(device_races test_device_races.py)
 kernel_test(image test_image.py)
 kernel_test(libvirt test_libvirt.py)

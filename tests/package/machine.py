@@ -45,6 +45,12 @@ ExecStart=/usr/local/bin/test-shell
 WorkingDirectory=/root
 Environment=HOME=/root DEBIAN_FRONTEND=noninteractive
 """
+# By default, ext4 writes 220 MiB of zeros to the new volume, most of them after the mount. An
+# emulated host needs minutes for that, and its replica is not up to date meanwhile.
+SMALL_EXT4 = (
+    r"sed -i 's/inode_ratio = 16384/inode_ratio = 4194304\nlazy_journal_init = true/'"
+    " /etc/mke2fs.conf"
+)
 
 
 def drive(number):
@@ -148,9 +154,11 @@ class Machine(VM):
             options = f"file={path},id={name},format=raw,if=none,cache=unsafe,discard=unmap"
             self.devices += ("-drive", options, "-device", f"scsi-hd,drive={name},serial={name}")
 
-    def boot(self):
+    def boot(self, is_running=True):
+        """With `is_running`, it also waits until all units have started."""
         self._boot()
-        self.require_running()
+        if is_running:
+            self.require_running()
 
     def require_running(self):
         self.sh("systemctl is-system-running --wait || { systemctl --failed; false; }")
@@ -174,6 +182,9 @@ class Machine(VM):
             self._result()
             raise Failure(f"the exit status of this script is {actual}: {script}")
         return output.strip()
+
+    def until(self, condition):
+        self.sh(f"until {condition}; do [ $SECONDS -lt 300 ]; sleep 0.5; done")
 
     def confirm(self, command):
         """Runs a command on a terminal, and answers its question with yes."""

@@ -41,7 +41,7 @@ echo "${{#seen[@]}} children have waited, and the device has $size sectors"
 class Rig:
     def __init__(self, t):
         self.m = Machine(t, deb.build(), "app", ADDRESS, [STORAGE], [f"{BIN}/rewrite"])
-        self.sh, self.size_mib = self.m.sh, 128
+        self.sh, self.until, self.size_mib = self.m.sh, self.m.until, 128
         self.storage = Host(t, "storage", STORAGE)
         self.storage.init("--fixed-address")
         self.storage.qbd("volume", "create", "db", "128M", "--replicas", 1)
@@ -53,12 +53,9 @@ class Rig:
         self.sh("lvcreate -n lv -L 64M data; mkfs.ext4 -q /dev/data/lv; touch synced")
         self.mount()
 
-    def until(self, condition):
-        self.sh(f"until {condition}; do [ $SECONDS -lt 300 ]; sleep 0.5; done")
-
     def mount(self):
         """Checks the synced files, and starts the load that adds more."""
-        self.until("vgchange -ay data")
+        self.until("[ -e /dev/data/lv ]")  # After a boot, the host must activate it by itself.
         self.sh("mount /dev/data/lv /srv; xargs -r cat <synced | cmp - synced; wc -l synced")
         self.sh(f"systemd-run --unit=files bash -eo pipefail -c {shlex.quote(FILES)}")
         self.require_files()

@@ -11,7 +11,7 @@ import shlex
 import deb
 from guide import guide
 from hosts import Host
-from machine import Machine
+from machine import SMALL_EXT4, Machine
 from qbdtest import SCALE, main, require, wait_until
 
 ADDRESS, NEIGHBORS = "192.0.2.11", ["192.0.2.12", "192.0.2.13"]  # The first one is in deploy.md.
@@ -26,12 +26,6 @@ until [ -e /run/stop ]; do
     sleep 0.3
 done
 """
-# By default, ext4 writes 220 MiB of zeros to the new volume, most of them after the mount. An
-# emulated host needs minutes for that, and its replica is not up to date meanwhile.
-SMALL_EXT4 = (
-    r"sed -i 's/inode_ratio = 16384/inode_ratio = 4194304\nlazy_journal_init = true/'"
-    " /etc/mke2fs.conf"
-)
 
 
 def follow(m, page, heading):

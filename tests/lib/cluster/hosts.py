@@ -13,7 +13,7 @@ import struct
 import sys
 import tempfile
 
-from qbdtest import QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
+from qbdtest import BIN, QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
 # On a slow machine, a command can print "verified 1 MiB of 5 MiB, 1 MiB/s" before its error.
@@ -64,6 +64,13 @@ class Host:
 
     def qbd(self, *args, **kw):
         return run(self.argv(*args), **kw)
+
+    def sh(self, script):
+        """Runs commands of the documents on this host. Returns their output."""
+        environment = os.environ | {"QBD_ROOT": self.dir, "PATH": f"{BIN}:{os.environ['PATH']}"}
+        output = run([*self.prefix, "bash", "-ec", script], env=environment, timeout=600).stdout
+        say(output)
+        return output
 
     def json(self, *args):
         return json.loads(self.qbd(*args, "--json").stdout)

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd client, for NBD clients that do not join the cluster (docs/guide/security.md). */
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "base/tls/pki.h"
 #include "base/util/parse.h"
+#include "tools/qbd/cluster/client_unit.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/host.h"
 
@@ -21,32 +23,61 @@ static char *obtain_key(const char *dir, const char *key_path, bool *is_new, str
     return key;
 }
 
+static void print_client_options(const struct book *book, const char *dir)
+{
+    struct host_port server = {.host = "HOST", .port = 10809};
+    char address[ADDRESS_MAX_BYTES] = "HOST";
+    struct node n;
+    if (book_next(book, ROLE_FRONTEND, &(uint32_t){0}, &n) && !parse_unix_path(n.client_address) &&
+        parse_host_port(n.client_address, &server) == 0)
+        memcpy(address, n.client_address, sizeof address);
+
+    printf("\nlibnbd       nbds://%s/VOLUME?tls-certificates=%s\n", address, dir);
+    printf("fio          --ioengine=nbd --uri=nbds://%s/VOLUME, with the files in /etc/pki/libnbd "
+           "for root, or else in ~/.pki/libnbd\n",
+           address);
+    printf("qemu         -object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
+           "driver=nbd,host=%s,port=%u,export=VOLUME,tls-creds=qbd\n",
+           dir, server.host, server.port);
+    printf("libvirt      nbd_tls_x509_cert_dir = \"%s\" in qemu.conf, and tls='yes' in the disk's "
+           "<source>\n",
+           dir);
+}
+
+static void print_mount_commands(const char *name)
+{
+    printf("\nFor a file system on nbd-client, the machine needs the directory "
+           "as " CLIENT_UNIT_PKI_DIR "/%s. Run these commands there:\n\n",
+           name);
+    printf("cp " CLIENT_UNIT_PKI_DIR "/%s/" CLIENT_UNIT_FILE " /etc/systemd/system/\n", name);
+    puts("systemctl enable --now " CLIENT_UNIT_PREFIX "VOLUME\n"
+         "mkfs.ext4 /dev/nbd0  # only on a new volume, because it erases the data\n"
+         "echo '/dev/nbd0 /srv/VOLUME ext4 _netdev,nofail,x-systemd.device-timeout=infinity 0 2' "
+         ">>/etc/fstab\n"
+         "systemctl daemon-reload\n"
+         "systemctl start /srv/VOLUME\n"
+         "\n"
+         "That device fails when its server stops. A device of qbd attach only pauses.");
+}
+
 static int print_usage(struct invocation *in, json_t *reply)
 {
     const char *name = in->argument[0];
-    struct host_port server = {.host = "HOST", .port = 10809};
-    char address[ADDRESS_MAX_BYTES] = "HOST", dir[PATH_MAX];
-    struct node n;
-    if (book_next(in->cluster.book, ROLE_FRONTEND, &(uint32_t){0}, &n) &&
-        !parse_unix_path(n.client_address) && parse_host_port(n.client_address, &server) == 0)
-        memcpy(address, n.client_address, sizeof address);
+    char dir[PATH_MAX];
     if (!realpath(in->argument[1], dir))
         snprintf(dir, sizeof dir, "%s", in->argument[1]);
-    return output_result(
+
+    int err = output_result(
         in, reply,
         "added the client %s. Move %s to its machine, and let the client's user read it.\n"
-        "To admit it to a volume, run: qbd volume allow%s VOLUME %s\n\n"
-        "libnbd       nbds://%s/VOLUME?tls-certificates=%s\n"
-        "fio          --ioengine=nbd --uri=nbds://%s/VOLUME, with the files in /etc/pki/libnbd for "
-        "root, or else in ~/.pki/libnbd\n"
-        "nbd-client   %s %u /dev/nbd0 -N VOLUME -cacertfile %s/ca-cert.pem -certfile "
-        "%s/client-cert.pem -keyfile %s/client-key.pem\n"
-        "qemu         -object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
-        "driver=nbd,host=%s,port=%u,export=VOLUME,tls-creds=qbd\n"
-        "libvirt      nbd_tls_x509_cert_dir = \"%s\" in qemu.conf, and tls='yes' in the disk's "
-        "<source>",
-        name, dir, in->cluster.option, name, address, dir, address, server.host, server.port, dir,
-        dir, dir, dir, server.host, server.port, dir);
+        "To admit it to a volume, run: qbd volume allow%s VOLUME %s",
+        name, dir, in->cluster.option, name);
+    if (err || in->option[VERB_JSON])
+        return err;
+
+    print_client_options(in->cluster.book, dir);
+    print_mount_commands(name);
+    return 0;
 }
 
 static int add_client(struct invocation *in)
@@ -74,7 +105,10 @@ static int add_client(struct invocation *in)
     pki_text_free(trusted);
     pki_text_free(key);
     pki_text_free(csr);
-    return err ? -1 : print_usage(in, reply);
+
+    if (err || client_unit_write(dir, name, in->cluster.book, &in->why) < 0)
+        return -1;
+    return print_usage(in, reply);
 }
 
 static int list_clients(struct invocation *in)
@@ -102,7 +136,8 @@ int command_client(int argc, char **argv)
         {"add", "NAME DIR", "Write the TLS credentials of a new NBD client to DIR", add_client,
          .options = TAKES(JSON),
          .details = "The certificate is valid until you remove the client. If DIR already has the "
-                    "client's key, the command only writes a new certificate."},
+                    "client's key, the command keeps it. DIR also gets a systemd unit for "
+                    "nbd-client."},
         {"list", "", "List the NBD clients that have credentials", list_clients,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"remove", "NAME", "Revoke the credentials of a client, and end its connections",

@@ -1,0 +1,116 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A machine without qbd follows docs/guide/nbd-clients.md for its whole life.
+
+It has systemd, the kernel's nbd driver and Debian's nbd-client, which uses TLS.
+"""
+import base64
+import re
+
+import deb
+from client_machine import ClientMachine, cut_power, restore_power, start_servers
+from guide import guide
+from qbdtest import main, require, run
+
+MOUNT = "/srv/db"
+PKI = "/etc/pki"
+
+
+def section(heading):
+    return guide("nbd-clients", heading)
+
+
+def without_comments(script):
+    return re.sub(r" *#.*", "", script)
+
+
+def admit_and_mount(t, m, server):
+    server.qbd("volume", "create", "db", "1G")
+    printed = server.sh(section("Admit the machine")[0].replace(PKI, t.path("pki")))
+    (recipe,) = section("Connect and mount")
+    require(recipe in without_comments(printed).replace("VOLUME", "db"), "the guide differs")
+
+    run(["tar", "-czf", t.path("app-1.tgz"), "-C", t.path("pki"), "app-1"])
+    with open(t.path("app-1.tgz"), "rb") as f:
+        archive = base64.b64encode(f.read()).decode()
+    m.sh(f"mkdir -p {PKI}; base64 -d <<<{archive} | tar -xzm -C {PKI}")
+
+    # A shutdown ends the scope of a login before it unmounts the file systems.
+    m.sh(f"cat >recipe <<'END'\n{recipe}END")
+    m.sh("systemd-run --scope -p After=systemd-user-sessions.service bash -e recipe")
+
+
+def follow_refusal(m, server):
+    """nbd-client shortens a refusal, and must still show the whole command."""
+    name = "a-name-that-has-thirty-letters"
+    server.qbd("volume", "create", name, "16M")
+    connect = f"nbd-client {server.address} /dev/nbd1 -N {name}"
+    command = re.search("`(qbd .*)`", m.sh(connect, status=1))
+    require(command, "the refusal has no command")
+
+    server.sh(command[1])
+    m.sh(f"{connect}; nbd-client -d /dev/nbd1")
+
+
+def check_after_boot(m):
+    m.until(f"mountpoint -q {MOUNT}")
+    m.check_files()
+    require("recovery complete" not in m.sh("dmesg | grep EXT4"), "it was not unmounted")
+
+
+def reboot_with_unsynced_data(m):
+    m.leave_unsynced(MOUNT)
+    m.start_late_savers(MOUNT)
+    m.reboot_without_errors()
+    check_after_boot(m)
+
+
+def grow(m, server):
+    resize, reconnect = section("Grow the file system")
+    server.sh(resize)
+    m.sh(reconnect)
+    require(int(m.sh(f"df --output=size -BM {MOUNT} | tr -dc 0-9")) > 1900, "it has not grown")
+
+
+def lose_server(m, server):
+    m.start_writers(MOUNT)
+    cut_power(server)
+    m.until("systemctl -q is-failed writer0")
+    m.sh("systemctl reset-failed writer0")
+
+    m.sh(*section("When the server dies"))
+    m.check_files()
+    m.start_writers(MOUNT)
+    m.stop_writers()
+
+
+def reboot_without_servers(m, servers):
+    """The shutdown and the boot must end, and the file system must return with the servers."""
+    for server in servers[1:]:
+        cut_power(server)
+    m.shut_down()
+    m.boot(is_running=False)
+    m.until("systemctl -q is-active multi-user.target")
+
+    restore_power(*servers)
+    m.until(f"mountpoint -q {MOUNT}")
+    m.check_files()
+
+
+def scenario(t):
+    m = ClientMachine(t, deb.build(), "app-1")
+    servers = start_servers(t)
+    m.first_boot()
+
+    admit_and_mount(t, m, servers[0])
+    follow_refusal(m, servers[0])
+    reboot_with_unsynced_data(m)
+    grow(m, servers[0])
+    lose_server(m, servers[0])
+    reboot_without_servers(m, servers)
+
+    m.sh(*section("Disconnect"))
+    m.sh("! grep nbd0 /etc/fstab /proc/mounts && ! nbd-client -c /dev/nbd0")
+
+
+main(scenario)
