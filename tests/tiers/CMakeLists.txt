@@ -13,6 +13,7 @@ set(rows
   "lint/python_format           full     -        -     15"
   "lint/symbols                 quick    full     -     1"
   "lint/*                       quick    -        -     5"
+  "tiers/resume                 quick    -        -     5"
   "mutants/stale*               quick    -        -     1"
   "mutants/*                    nightly  -        -     1200"
   "unit/base/test_uring_conn    quick    full  nightly  4"
@@ -163,6 +164,9 @@ set(rows
   "package/upgrade_*            release  -        -     1500"
   "package/*                    release  -        -     240"
   "bench/*                      nightly  -        -     30")
+
+add_test(NAME tiers/resume COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_resume.py)
+set_tests_properties(tiers/resume PROPERTIES TIMEOUT 600)
 
 if(QBD_FUZZ OR QBD_COVERAGE)
   return() # tests/fuzz/run and tools/coverage choose what runs in these builds
