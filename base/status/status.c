@@ -110,6 +110,14 @@ const struct field status_outage_fields[] = {
     {0},
 };
 
+const struct field status_remote_client_fields[] = {
+    {FIELD("volume", remote_client, volume)},
+    {FIELD("address", remote_client, address)},
+    {FIELD("name", remote_client, name), .optional = true},
+    {FIELD("writes", remote_client, writes)},
+    {0},
+};
+
 static const struct field frontend_fields[] = {
     {FIELD("accept_error", daemon_status, accept_error)},
     {FIELD("uptime_ms", daemon_status, uptime_ms)},
@@ -118,6 +126,12 @@ static const struct field frontend_fields[] = {
     {FIELD_LIST_OF(status_lookup_fields, "lookups", daemon_status, lookups)},
     {FIELD_LIST_OF(status_outage_fields, "outages", daemon_status, outages)},
     {FIELD_LIST_OF(thread_fields, "missing_threads", daemon_status, missing_threads),
+     .optional = true},
+    /* Versions 0.2 and 0.3 lack the remaining keys. */
+    {FIELD("n_remote_clients", daemon_status, n_remote_clients), .optional = true},
+    {FIELD_LIST_OF(status_remote_client_fields, "remote_writers", daemon_status, remote_writers),
+     .optional = true},
+    {FIELD_LIST_OF(status_remote_client_fields, "remote_readers", daemon_status, remote_readers),
      .optional = true},
     {0},
 };
@@ -174,6 +188,7 @@ struct daemon_status status_decode(enum node_role role, json_t *json)
                : has_failed            ? failed_disk_fields
                                        : disk_fields;
     s.bad_key = fields_decode(s.fields, json, &s);
+    s.reports_remote_clients = json_object_get(json, "n_remote_clients");
     if (s.failure && !json_object_get(json, "state_lost"))
         s.has_lost_state = strncmp(s.failure, STATE_LOST_0_2, strlen(STATE_LOST_0_2)) == 0;
     const char *bad_key =

@@ -57,6 +57,14 @@ struct reported_outage {
     bool standby;
 };
 
+/* An NBD client that is connected to a front end over TCP, and cannot move to another one. */
+struct remote_client {
+    const char *volume;  /* VOLUME or VOLUME@SNAPSHOT. */
+    const char *address; /* Without the port. */
+    const char *name;    /* Of its certificate or pre-shared key, or NULL. */
+    bool writes;
+};
+
 struct scrub_findings {
     int64_t n_blocks;
     uint64_t *groups; /* Some of the groups that have these blocks. */
@@ -82,6 +90,10 @@ struct daemon_status {
     struct reported_outage *lookups, *outages;
     int *missing_threads;
     size_t n_lookups, n_outages, n_missing_threads;
+    bool reports_remote_clients; /* Versions 0.2 and 0.3 do not. */
+    int64_t n_remote_clients;    /* The two lists may be too short for all of them. */
+    struct remote_client *remote_writers, *remote_readers;
+    size_t n_remote_writers, n_remote_readers;
 
     /* Only for a manager (manager/view/inventory/reach.h): */
     bool leads, can_lead;
@@ -95,7 +107,20 @@ struct daemon_status {
 /* The tables of the structs above, for fields_encode(). */
 extern const struct field status_problem_fields[], status_report_fields[],
     status_unreadable_fields[], status_lookup_fields[], status_outage_fields[],
-    status_identity_fields[];
+    status_identity_fields[], status_remote_client_fields[];
+
+static inline size_t status_count_listed_clients(const struct daemon_status *s)
+{
+    return s->n_remote_writers + s->n_remote_readers;
+}
+
+/* Returns one of the listed remote clients of a front end. The writers come first. */
+static inline const struct remote_client *status_listed_client(const struct daemon_status *s,
+                                                               size_t i)
+{
+    return i < s->n_remote_writers ? &s->remote_writers[i]
+                                   : &s->remote_readers[i - s->n_remote_writers];
+}
 
 /* These functions take the reference to `json`. */
 struct daemon_status status_decode(enum node_role role, json_t *json);

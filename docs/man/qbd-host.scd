@@ -6,6 +6,10 @@ host is away. Its volumes have less redundancy meanwhile.
 *ok-to-stop* succeeds only if the catalog and every volume keep an up-to-date majority without the
 host. The check reserves nothing, so stop only one host at a time.
 
+*ok-to-stop*, *maintenance* and *restart* name the remote clients of the host. These NBD clients are
+connected to its front end over TCP, and get I/O errors when it stops. They do not change the exit
+status. On a terminal, *maintenance* and *restart* ask whether to continue.
+
 *restart* acts on the host on which it runs. If it fails or is interrupted, the host stays under
 maintenance, and the restarts of other hosts wait. Run it again, or end the maintenance.
 

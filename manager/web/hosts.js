@@ -20,7 +20,8 @@ function startMaintenance(host) {
         body: (check) => [
             h("p", "The manager will not replace this host's replicas, however long the host is ",
                 "away. Its volumes have less redundancy while it is stopped."),
-            notice(check.ok ? "ok" : "warning", prose(check.message)),
+            notice(check.ok && check.remote_client_count === 0 ? "ok" : "warning",
+                prose(check.message), check.warnings?.map((text) => h("p", prose(text)))),
         ],
         async submit(values, { ok }) {
             const url = path`/v1/hosts/${host.name}`;

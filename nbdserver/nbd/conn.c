@@ -648,6 +648,18 @@ void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *w
     }
 }
 
+void nbd_server_visit_clients(const struct nbd_server *s,
+                              void (*visit)(void *user, const struct export_client *client,
+                                            const struct export *x),
+                              void *user)
+{
+    list_for_each(n, &s->connections) {
+        const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (nbd_client_is_active(&c->client))
+            visit(user, &c->client, c->export);
+    }
+}
+
 void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding)
 {
     list_for_each(n, &s->connections) {

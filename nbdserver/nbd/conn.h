@@ -130,6 +130,11 @@ void nbd_server_accept(struct nbd_server *s, struct conn *c);
 void nbd_server_accept_local(struct nbd_server *s, struct conn *c, struct nbd_binding *binding);
 /* Sets stalled_ns in the bindings of the clients that have waited for longer than limit_ns. */
 void nbd_server_mark_stalls(struct nbd_server *s, uint64_t limit_ns);
+/* Calls `visit` for each client in the transmission phase. It must not end a connection. */
+void nbd_server_visit_clients(const struct nbd_server *s,
+                              void (*visit)(void *user, const struct export_client *client,
+                                            const struct export *x),
+                              void *user);
 /* Closes all connections with this binding. */
 void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
 /* Abandons the writes to x that continue after their client has sent DISC and left. */

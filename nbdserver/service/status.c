@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/rpc/findings.h"
+#include "base/rpc/principal.h"
 #include "base/status/status.h"
 #include "base/log/log.h"
 #include "base/util/mark.h"
@@ -17,7 +18,7 @@
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
 
-/* A status without a group lists this many volumes, lookups and outages. */
+/* A status without a group lists this many volumes, lookups, outages and remote clients. */
 #define LISTED_MAX 16u
 #define LISTED_VOLUME_BYTES 4096u
 #define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
@@ -144,6 +145,65 @@ static struct why name_client(const struct client_identity *who)
     return text;
 }
 
+/* A backup, a restore or a mirror connects again by itself, to any front end. It has the
+ * certificate of a host, and the export names of tools/lib/transfer/export.c. */
+static bool is_own_transfer(const struct export_client *c)
+{
+    const struct export_name *asked = &c->asked;
+    bool is_host = c->peer && principal_role_of(c->peer->unit) >= PRINCIPAL_CLIENT;
+    bool has_transfer_option =
+        asked->read_only || asked->has_token || !uuid_is_zero(&asked->snapshot_id);
+    return is_host && asked->group != 0 && has_transfer_option;
+}
+
+/* Returns true unless the client is an attachment, another front end or a transfer. */
+static bool is_direct(const struct export_client *c)
+{
+    return !c->binding && !c->asked.relay && !is_own_transfer(c);
+}
+
+struct remote_clients {
+    json_t *seen; /* A set, because a client may have several connections. */
+    json_t *writers, *readers;
+};
+
+static void note_remote_client(void *user, const struct export_client *c, const struct export *x)
+{
+    struct remote_clients *all = user;
+    if (c->is_local || !is_direct(c))
+        return;
+
+    struct host_port from;
+    const char *name = c->who.host[0] ? c->who.host : c->who.psk;
+    struct remote_client client = {
+        .volume = x->name,
+        .address = parse_host_port(c->who.address, &from) == 0 ? from.host : c->who.address,
+        .name = *name ? name : NULL,
+        .writes = nbd_client_writes(c) && !x->read_only};
+
+    struct why key;
+    why_set(&key, "%d %s %s", client.writes, client.volume, name_client(&c->who).text);
+    if (json_object_get(all->seen, key.text))
+        return;
+    json_object_set_new_nocheck(all->seen, key.text, json_true());
+
+    json_t *list = client.writes ? all->writers : all->readers;
+    if (json_array_size(list) < LISTED_MAX)
+        json_array_append_new(list, fields_encode(status_remote_client_fields, &client));
+}
+
+/* The writers have their own list, so that many readers cannot hide them. */
+static void add_remote_clients(const struct service *s, json_t *o)
+{
+    struct remote_clients all = {json_object(), json_array(), json_array()};
+    nbd_server_visit_clients(&s->nbd, note_remote_client, &all);
+
+    json_put_count(o, "n_remote_clients", json_object_size(all.seen));
+    json_object_set_new(o, "remote_writers", all.writers);
+    json_object_set_new(o, "remote_readers", all.readers);
+    json_decref(all.seen);
+}
+
 static const char *sender_of(const struct export_client *c)
 {
     return c->peer ? c->peer->name : "";
@@ -202,7 +262,7 @@ static json_t *describe_usage(const struct served_volume *sv)
             json_object_set_new(writers, host,
                                 json_sprintf("%" PRIx64 " %s", c->asked.token,
                                              c->asked.device ? "device" : "socket"));
-        if (!c->binding && !c->asked.relay && json_array_size(direct) < LISTED_MAX)
+        if (is_direct(c) && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)
             json_add_unique(names, json_lossy_string(name_client(&c->who).text));
@@ -266,6 +326,7 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     json_put_count(counters, "write_us", s->nbd.traffic.count[TRAFFIC_WRITE_US]);
     json_object_set_new(o, "counters", counters);
     add_lookups(s, o);
+    add_remote_clients(s, o);
     json_put_count(o, "volumes_open", s->by_group.n);
     json_object_set_new(o, "volumes", list_volumes(s, group));
     json_object_set_new(o, "outages", list_outages(s));

@@ -118,6 +118,7 @@ set(rows
   "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
   "cluster/client_host          nightly  -        -     100"
+  "cluster/remote_clients       nightly  -        -     30"
   "cluster/late_host            nightly  -        -     60"
   "cluster/lost_managers        nightly  -        -     90"
   "cluster/join                 full     -        -     40"

@@ -140,8 +140,11 @@ bool health_key_manages_volumes(const json_t *host_records, const struct node *k
 
 /* Says whether every volume and the catalog keep a majority without this host and those under
  * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
- * `volume_count`, and some of those volumes' names in `volumes`. */
+ * `volume_count`, and some of those volumes' names in `volumes`. It also describes the host's
+ * remote clients (openapi.json). They do not affect `ok`, because they may never disconnect. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+/* Returns an array of texts that name the remote clients in a front end's status, with advice. */
+json_t *health_remote_client_warnings(const struct daemon_status *s);
 /* Returns true if half of the managers that a client host has last reported still exist, not
  * counting that of the host `without`. It is also true if the host's record has no such report. */
 bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without);

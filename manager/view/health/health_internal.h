@@ -114,6 +114,15 @@ struct advice health_advice_for_silent_managers(const struct inventory *inv);
 
 void health_check_leftovers(const struct health_input *in, struct problems *p);
 
+/* ---- remote_clients.c ---- */
+
+/* Sets `remote_clients`, `remote_client_count` and `warnings` in the result of ok-to-stop. Returns
+ * the words that must follow "HOST may stop", which are empty if it surely has no such client. */
+struct advice health_add_remote_clients(const struct health_input *in, const char *host,
+                                        json_t *verdict);
+/* Returns the message of the note `remote_writers`, or NULL. */
+json_t *health_describe_remote_writers(const struct health_input *in);
+
 /* ---- space.c ---- */
 
 void health_check_space(const struct health_input *in, struct problems *p);

@@ -193,8 +193,9 @@ static bool stores_fragments(const struct inventory *inv, const char *host)
     return false;
 }
 
-static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
-                            bool has_only_copy, uint32_t n_one_copy, bool has_fragments)
+static json_t *stop_message(const char *host, const char *proviso, json_t *names, uint32_t count,
+                            bool has_catalog, bool has_only_copy, uint32_t n_one_copy,
+                            bool has_fragments)
 {
     const char *advice = has_only_copy
                              ? "the host has the only replica of a volume, so add replicas, or "
@@ -215,10 +216,11 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
                                       : "";
     if (n_one_copy > 0)
         return json_sprintf(
-            "%s may stop: every volume keeps a majority without it, but %" PRIu32
+            "%s may stop%s: every volume keeps a majority without it, but %" PRIu32
             " will have only one copy, and can be written only until the witness is full%s",
-            host, n_one_copy, coded);
-    return json_sprintf("%s may stop: every volume keeps a majority without it%s", host, coded);
+            host, proviso, n_one_copy, coded);
+    return json_sprintf("%s may stop%s: every volume keeps a majority without it%s", host, proviso,
+                        coded);
 }
 
 static bool is_under_maintenance(const json_t *host)
@@ -331,12 +333,17 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
                                 host);
     if (count == 0 && !has_catalog && !obstacle)
         obstacle = state_obstacle(in, host);
-    json_t *message = obstacle ? obstacle
-                               : stop_message(host, names, count, has_catalog, has_only_copy,
-                                              n_one_copy, stores_fragments(inv, host));
-    return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
-                     count == 0 && !has_catalog && !obstacle, "message", message, "volume_count",
-                     (int)count, "volumes", names);
+
+    json_t *verdict = json_pack("{s:s, s:b, s:i, s:o}", "host", host, "ok",
+                                count == 0 && !has_catalog && !obstacle, "volume_count", (int)count,
+                                "volumes", names);
+    struct advice proviso = health_add_remote_clients(in, host, verdict);
+    json_t *message = obstacle
+                          ? obstacle
+                          : stop_message(host, proviso.s, names, count, has_catalog, has_only_copy,
+                                         n_one_copy, stores_fragments(inv, host));
+    json_object_set_new(verdict, "message", message);
+    return verdict;
 }
 
 static const struct inventory_node *find_down(const struct health_input *in,

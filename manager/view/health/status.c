@@ -670,6 +670,9 @@ json_t *health_status(const struct health_input *in)
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
     json_t *upgrade = health_add_versions(in, status), *notes = notes_json(status, in, &t);
+    json_t *remote_writers = health_describe_remote_writers(in);
+    if (remote_writers)
+        add_note(notes, "remote_writers", remote_writers);
     if (upgrade)
         add_note(notes, "upgrade_unfinished", upgrade);
     json_object_set_new(status, "notes", notes);

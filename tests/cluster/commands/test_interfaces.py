@@ -16,6 +16,7 @@ import re
 import sys
 from pathlib import Path
 
+import nbd
 from hosts import Api, Host, next_token
 from openapi import TYPES, Description
 from qbdtest import BIN, MIB, eventually, main, require, run, wait_until
@@ -410,6 +411,19 @@ def metrics(page):
         yield name, re.findall(r'(\w+)="[^"]*"', labels)
 
 
+def use_remote_client(call, a):
+    client = nbd.NBD()
+    client.set_uri_allow_local_file(True)
+    client.connect_uri(a.uri("db").replace("nbd:", "nbds:") + f"?tls-certificates={a.dir}/tls")
+
+    def is_named():
+        verdict = call("GET", "/v1/hosts/{name}/ok-to-stop", name="a")
+        return any("name" in remote for remote in verdict["remote_clients"])
+
+    wait_until("the remote client is named", is_named)
+    client.shutdown()
+
+
 def scenario(t):
     a, b, w = Host(t, "a").shorten_sockets(), Host(t, "b"), Host(t, "w")
     b.join(next_token(a.init()), b.disk())
@@ -427,6 +441,7 @@ def scenario(t):
     use_clone(call)
     use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)
+    use_remote_client(call, a)
     a.qbd("scrub", "--now")
     keep_promise("json.txt", outputs(t, call.description, a))
     wait_until("the catalog has three voters", lambda: call("GET", "/v1/catalog")["voters"] == 3)

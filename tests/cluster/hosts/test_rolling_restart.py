@@ -51,7 +51,8 @@ def a_failed_restart_keeps_its_turn(t, a, b):
     for name in "qbd", "qbd-manager":
         shutil.copy(os.path.join(os.path.dirname(qbd), name), t.path(name))
     r = run([t.path("qbd"), "host", "restart", "--root", b.dir], check=False)
-    r.stderr = re.sub(r"(?m)^warning: volume .*\n", "", r.stderr)  # The load may be connected.
+    # The load may be connected.
+    r.stderr = re.sub(r"(?m)^warning: (volume|a remote client) .*\n", "", r.stderr)
     refused(r, "b stays under maintenance")
     require(under_maintenance(a) == ["b"], "b is not under maintenance")
     refused(a.qbd("host", "ok-to-stop", "a", check=False), "while b is restarting")

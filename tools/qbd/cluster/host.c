@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
+#include <unistd.h>
+
 #include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/host/command.h"
@@ -69,10 +71,44 @@ static int show_host(struct invocation *in)
     return output_details(in, host, fields, disks, columns);
 }
 
+/* Returns the answer of ok-to-stop, or NULL. Its warnings name the host's remote clients. */
+static json_t *check_host(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    json_t *verdict = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", host);
+    if (!verdict || json_object_get(verdict, "remote_clients"))
+        return verdict;
+
+    json_t *warning = json_sprintf("the remote clients of %s are not known, because the leading "
+                                   "manager runs an older version; check the column CONNECTED of "
+                                   "`qbd volume list`",
+                                   host);
+    json_object_set_new(verdict, "warnings", json_pack("[o]", warning));
+    return verdict;
+}
+
+/* Without a terminal it only warns, so that a script never waits for a remote client. */
+static int confirm_maintenance(struct invocation *in)
+{
+    json_t *verdict = check_host(in);
+    if (!verdict)
+        return -1;
+
+    output_warnings(in, verdict);
+    bool has_clients = json_array_size(json_object_get(verdict, "remote_clients")) > 0;
+    if (!has_clients || !isatty(STDIN_FILENO))
+        return 0;
+    return verb_confirm(in, "prepares a stop of %s, which will cut off these clients",
+                        in->argument[0]);
+}
+
 static int set_maintenance(struct invocation *in)
 {
     const char *host = in->argument[0];
     bool on = verb_switch(in->argument[1]);
+    if (on && confirm_maintenance(in) < 0)
+        return -1;
+
     json_t *reply =
         verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
     /* A leader of version 0.2 has no turns, and would not accept `force`. */
@@ -106,8 +142,14 @@ static int set_manages_volumes(struct invocation *in)
 
 static int ok_to_stop(struct invocation *in)
 {
-    json_t *reply = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", in->argument[0]);
+    json_t *reply = check_host(in);
     const char *message = json_text_or(reply, "message", "");
+
+    /* The remote clients are a part of the answer, and a refusal is the only line on stderr. */
+    json_t *warnings = in->option[VERB_JSON] ? NULL : json_object_get(reply, "warnings");
+    for (size_t i = 0; i < json_array_size(warnings); i++)
+        printf("warning: %s\n", json_string_value(json_array_get(warnings, i)));
+
     if (!reply || json_is_true(json_object_get(reply, "ok")))
         return output_result(in, reply, "%s", message);
     if (in->option[VERB_JSON])
@@ -161,9 +203,10 @@ int command_host(int argc, char **argv)
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"name", "", "Print the name that this host has in the cluster", .run = print_name},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
-         set_maintenance, .options = TAKES(JSON) | TAKES(FORCE),
+         set_maintenance, .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES),
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "
-                    "no turn while a volume needs it in place of another host that has one."},
+                    "no turn while a volume needs it in place of another host that has one. "
+                    "It names the host's remote clients, and then asks on a terminal."},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
         {"manage-volumes", "HOST on|off", "Let a client host manage volumes", set_manages_volumes,
          .options = TAKES(JSON),
@@ -171,7 +214,10 @@ int command_host(int argc, char **argv)
              "A hypervisor without disks needs this right to create volumes and to fence other "
              "hosts. It gets no rights over hosts, disks, settings, schedules and credentials."},
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
-         .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
+         .options = TAKES(JSON),
+         .details = "The exit status is 0 only if the volumes can serve without the host. It also "
+                    "names the host's remote clients, which a stop cuts off. They do not change "
+                    "the exit status."},
         {"restart", "", "Restart the daemons of this host when that is safe",
          .command = command_host_restart},
         {"promote", "", "Run a manager on this storage host", .command = command_host_promote},

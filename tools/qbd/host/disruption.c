@@ -8,6 +8,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
+#include "manager/view/health/health.h"
 #include "tools/device/attachment.h"
 
 #define STATUS_MS 5000u
@@ -93,30 +94,65 @@ static const char *name_of(json_t *volumes, const char *id)
     return id;
 }
 
+/* `client` has the same form as for is_host(). */
+static bool is_listed_as_remote(const struct daemon_status *s, const char *volume,
+                                const char *client)
+{
+    const char *at = strrchr(client, '@'), *address = at ? at + 1 : client;
+    for (size_t i = 0; i < status_count_listed_clients(s); i++) {
+        const struct remote_client *c = status_listed_client(s, i);
+        if (strcmp(c->volume, volume) == 0 && strcmp(c->address, address) == 0)
+            return true;
+    }
+    return false;
+}
+
+/* Names the clients of unix sockets, and all clients of a front end of version 0.2 or 0.3. */
+static void check_unlisted_clients(struct disruption *d, const struct daemon_status *s)
+{
+    json_t *by_volume = json_object_get(s->json, "usage"), *usage, *client;
+    if (json_object_size(by_volume) == 0)
+        return;
+
+    struct why ignored;
+    json_auto_t *volumes =
+        cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/volumes?poll=false");
+    const char *id;
+    size_t i;
+    json_object_foreach(by_volume, id, usage) {
+        /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
+        json_t *direct = json_array_get(usage, AT_DIRECT);
+        const char *volume = name_of(volumes, id);
+        json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client) {
+            const char *text = json_string_value(client);
+            bool is_direct = text && (direct || !is_host(d->cluster.book, text));
+            if (is_direct && !is_listed_as_remote(s, volume, text))
+                warn_of(d, "volume %s: the NBD client %s gets I/O errors unless it reconnects",
+                        volume, text);
+        }
+    }
+}
+
 static int check_direct_clients(void *user, const struct node_config *c, struct why *why)
 {
     struct disruption *d = user;
     struct node frontend;
     if (c->node.role != ROLE_FRONTEND || !book_find(d->cluster.book, &c->node.identity, &frontend))
         return 0;
-    json_auto_t *status = cluster_node_status(&d->cluster, &frontend, 0, STATUS_MS, why);
-    json_t *by_volume = json_object_get(status, "usage"), *usage, *client;
-    if (!status)
+
+    json_t *reply = cluster_node_status(&d->cluster, &frontend, 0, STATUS_MS, why);
+    if (!reply) {
         warn_of(d, "cannot ask %s for its NBD clients: %s", frontend.name, why->text);
-    if (json_object_size(by_volume) == 0)
         return 0;
-    json_auto_t *volumes = cluster_call(&d->cluster, "GET", NULL, why, "/v1/volumes?poll=false");
-    const char *id;
-    size_t i;
-    json_object_foreach(by_volume, id, usage) {
-        /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
-        json_t *direct = json_array_get(usage, AT_DIRECT);
-        json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client)
-            if (json_is_string(client) &&
-                (direct || !is_host(d->cluster.book, json_string_value(client))))
-                warn_of(d, "volume %s: the NBD client %s gets I/O errors unless it reconnects",
-                        name_of(volumes, id), json_string_value(client));
     }
+
+    struct daemon_status status = status_decode(ROLE_FRONTEND, reply);
+    check_unlisted_clients(d, &status);
+
+    json_auto_t *warnings = health_remote_client_warnings(&status);
+    for (size_t i = 0; i < json_array_size(warnings); i++)
+        warn_of(d, "%s", json_string_value(json_array_get(warnings, i)));
+    status_clear(&status);
     return 0;
 }
 

@@ -142,6 +142,52 @@ static bool has_note(const char *code)
     return found;
 }
 
+/* `count` is -1 if it must be unknown. The JSON of the answer must have the words. */
+static void expect_remote_clients(int count, const char *words)
+{
+    json_auto_t *answer = health_ok_to_stop(&rig.in, "host-1");
+    char text[4000] = "";
+    json_dumpb(answer, text, sizeof text - 1, 0);
+
+    assert_true(json_flag(answer, "ok"));
+    assert_int_equal(json_number_or(answer, "remote_client_count", -1), count);
+    assert_non_null(strstr(text, words));
+    assert_true((strstr(text, "may stop:") != NULL) == (count == 0));
+}
+
+TEST(remote_clients_qualify_the_consent_to_a_stop)
+{
+    rig_start(3);
+    rig_status(rig.frontend, "{'clients':2,'n_remote_clients':0}");
+    expect_remote_clients(0, "may stop:");
+
+    rig_status(rig.frontend, "{'n_remote_clients':20,'remote_readers':["
+                             "{'volume':'vol7@s','address':'192.0.2.8','writes':false}]}");
+    expect_remote_clients(20, "further remote clients: 19");
+    assert_false(has_note("remote_writers"));
+
+    rig_status(rig.frontend,
+               "{'n_remote_clients':1,'remote_writers':["
+               "{'volume':'vol7','address':'192.0.2.7','name':'app','writes':true}]}");
+    expect_remote_clients(1, "disconnected its remote client app at 192.0.2.7 from volume vol7");
+    assert_true(has_note("remote_writers"));
+    expect("ok", 1, "");
+}
+
+TEST(unreported_remote_clients_are_unknown)
+{
+    rig_start(3);
+    rig_status(rig.frontend, "{'clients':2}");
+    expect_remote_clients(-1, "runs an older version");
+    rig_status(rig.frontend, "{'clients':0}");
+    expect_remote_clients(0, "may stop:");
+
+    rig_status(rig.frontend, "{'n_remote_clients':0,'missing_threads':[1]}");
+    expect_remote_clients(-1, "incomplete status");
+    inventory_take_failure(rig.inventory, rig.frontend, 0, -ETIMEDOUT, "it is silent");
+    expect_remote_clients(-1, "does not answer");
+}
+
 TEST(the_health_counts_hosts)
 {
     rig_start(3);

@@ -1,0 +1,117 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The commands that prepare the stop of a host name its remote clients, and no other connection."""
+import json
+import os
+import pty
+import subprocess
+
+import nbd
+from hosts import Host, refused
+from qbdtest import MIB, main, require, wait_until
+from upgrades import wait_healthy
+
+
+def connect(uri):
+    handle = nbd.NBD()
+    handle.set_uri_allow_local_file(True)
+    handle.connect_uri(uri)
+    return handle
+
+
+def await_count(host, count):
+    """Returns the answer of ok-to-stop when it agrees, and counts so many remote clients."""
+    verdict = {}
+
+    def has_count():
+        result = host.qbd("host", "ok-to-stop", host.name, "--json", check=False)
+        verdict.update(json.loads(result.stdout or "{}"))
+        return result.returncode == 0 and verdict["remote_client_count"] == count
+
+    wait_until(f"{host.name} has {count} remote clients", has_count, 60, 0.2)
+    return verdict
+
+
+def note(host):
+    return {n["code"]: n["message"] for n in host.json("status")["notes"]}.get("remote_writers")
+
+
+def on_terminal(host, answer, *words):
+    ours, theirs = pty.openpty()
+    os.write(ours, answer)
+    result = subprocess.run(host.argv(*words), stdin=theirs, capture_output=True, text=True)
+    os.close(ours)
+    os.close(theirs)
+    return result
+
+
+def own_connections_do_not_count(t, a):
+    def connections():
+        return a.json("status")["clients"]["connections"]
+
+    wait_until("no client is connected", lambda: connections() == 0, 60, 0.2)
+    backup = t.popen(a.argv("backup", "create", "db@s", t.path("backups"), "--rate", "64K"))
+    wait_until("the backup is connected", lambda: connections() > 0, 60, 0.2)
+
+    attached = connect(a.attach_socket("db", "--shared"))
+    require(not a.json("host", "ok-to-stop", "a")["remote_clients"], "a has a remote client")
+    require("a may stop: " in await_count(a, 0)["message"] and not note(a), "a has a proviso")
+
+    attached.shutdown()
+    backup.kill()
+    backup.wait()
+
+
+def remote_clients_are_named(t, a, b, c):
+    a.qbd("client", "add", "app", t.path("app"))
+    secure = a.uri("db").replace("nbd:", "nbds:") + f"?tls-certificates={t.path('app')}"
+    clients = [connect(uri) for uri in (secure, secure, b.uri("db"), a.uri("db@s"))]
+
+    # Either a or b relays its client to the other.
+    listed = await_count(a, 2)["remote_clients"]
+    found = [(client["volume"], client.get("name"), client["writes"]) for client in listed]
+    require(found == [("db", "app", True), ("db@s", None, False)], listed)
+    await_count(b, 1)
+    await_count(c, 0)
+    require("db (on " in note(a) and "`qbd attach`" in note(a), note(a))
+
+    warning = f"volume db: the remote client app at {listed[0]['address']} gets I/O errors"
+    result = a.qbd("host", "ok-to-stop", "a")
+    require("may stop only after" in result.stdout and warning in result.stdout, result)
+
+    for command in ("maintenance", "a", "on"), ("restart",):
+        result = on_terminal(a, b"n\n", "host", *command)
+        require(result.returncode == 1 and "not confirmed" in result.stderr, result)
+        require(warning in result.stderr and result.stderr.count("volume db:") == 1, result)
+        require(not a.json("host", "show", "a")["maintenance"], "a is under maintenance")
+
+    require(on_terminal(a, b"y\n", "host", "maintenance", "a", "on").returncode == 0, "no consent")
+    result = on_terminal(a, b"n\n", "host", "maintenance", "a", "on", "--yes")
+    require(result.returncode == 0, result)
+    require(warning in a.qbd("host", "maintenance", "a", "on").stderr, "a script gets no warning")
+    a.qbd("host", "maintenance", "a", "off")
+
+    for client in clients[:3]:
+        client.shutdown()
+    wait_until("a reader causes no note", lambda: not note(a), 60, 0.2)
+    await_count(a, 1)
+
+
+def scenario(t):
+    a, b, c = (Host(t, name).shorten_sockets() for name in "abc")
+    a.init()
+    for host in b, c:
+        host.join(a.token(), host.disk())
+    a.qbd("volume", "create", "db", "64M")
+    writer = connect(a.uri("db"))
+    writer.pwrite(os.urandom(32 * MIB), 0)
+    writer.shutdown()
+    a.qbd("snapshot", "create", "db@s")
+    wait_healthy(a)
+
+    own_connections_do_not_count(t, a)
+    remote_clients_are_named(t, a, b, c)
+    refused(a.qbd("host", "maintenance", "x", "on", check=False), "no host")
+
+
+main(scenario)
