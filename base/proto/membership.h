@@ -131,8 +131,8 @@ enum label_flag {
     LABEL_CLONE = 4,
     /* The volume is in the trash, or its deletion was deferred. It only serves its clones. */
     LABEL_HIDDEN = 8,
-    /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
-     * because partition tables and file systems depend on it. */
+    /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag changes only
+     * while no client is connected. It also applies to the volume's snapshots. */
     LABEL_SMALL_SECTORS = 16,
     LABEL_CSI = 32, /* A login with the role csi may change the volume. */
     /* An operator has made the attachment, so its host needs no element in the list of clients. */

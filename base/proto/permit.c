@@ -55,15 +55,16 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         EINVAL, "it belongs to a mirror; first take it out with `qbd mirror add` and a shorter "
                 "list, or run `qbd mirror remove` at both sites"},
     [IS_DEMOTED] = {"demoted",
-        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_DEMOTE,
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_DEMOTE |
+            ACTION_SET_SECTOR_SIZE,
         ROUND,
         EINVAL, SECONDARY_REFUSAL},
     [IS_RECEIVING] = {"receiving",
-        SETTINGS | HISTORY | DELETE | ACTION_RENAME,
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SET_SECTOR_SIZE,
         ROUND | ACTION_SNAPSHOT | ACTION_CONNECT,
         EINVAL, SECONDARY_REFUSAL},
     [IS_COMPLETE] = {"complete",
-        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT,
+        SETTINGS | HISTORY | DELETE | ACTION_RENAME | ACTION_SNAPSHOT | ACTION_SET_SECTOR_SIZE,
         ROUND,
         EINVAL, SECONDARY_REFUSAL},
     [IS_ROLLING_BACK] = {"rolling back",
@@ -72,7 +73,7 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         EINPROGRESS, "it is being rolled back; wait for that, or run `qbd volume rollback VOLUME "
                      "--cancel`"},
     [IS_FLATTENING] = {"flattening",
-        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME,
+        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SET_SECTOR_SIZE,
         0,
         EINPROGRESS, "it is being flattened; wait for that, or run `qbd volume flatten VOLUME "
                      "--cancel`"},
@@ -86,7 +87,8 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first, or `qbd detach VOLUME "
                "--host HOST --force` on a host with disks"},
     [IS_READ_ONLY] = {"read-only",
-        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SNAPSHOT,
+        SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SNAPSHOT |
+            ACTION_SET_SECTOR_SIZE,
         0,
         EINVAL, "it is read-only; run `qbd volume set VOLUME read-only off` first"},
     [IS_DELETED_CLAIM] = {"deleted claim",
@@ -178,13 +180,15 @@ static uint32_t property_actions(const struct label *a, const struct label *b, s
         actions |= ACTION_SET;
     if ((a->flags ^ b->flags) & LABEL_READ_ONLY)
         actions |= b->flags & LABEL_READ_ONLY ? ACTION_SET_READ_ONLY : ACTION_SET;
+    if ((a->flags ^ b->flags) & LABEL_SMALL_SECTORS)
+        actions |= ACTION_SET_SECTOR_SIZE;
     if (DIFFERS(mirror_role))
         actions |= a->mirror_role == MIRROR_PRIMARY ? ACTION_DEMOTE : ACTION_FOLLOW;
     TAKE(n_replicas);
     TAKE(limit);
     TAKE(disk_class);
     TAKE(mirror_role);
-    take_flags(rest, b, LABEL_READ_ONLY | LABEL_CSI);
+    take_flags(rest, b, LABEL_READ_ONLY | LABEL_CSI | LABEL_SMALL_SECTORS);
     return actions;
 }
 
@@ -276,7 +280,7 @@ int permit_check(const struct label *label, uint32_t conditions, uint32_t owned,
                  struct why *why)
 {
     if (actions & ACTION_UNKNOWN) {
-        why_set(why, "the command changes a fixed property, such as its sector size or its base; "
+        why_set(why, "the command changes a fixed property, such as its base; "
                      "make a new volume instead");
         return -EINVAL;
     }

@@ -67,7 +67,8 @@ enum volume_action {
     ACTION_UNDELETE = 1 << 20,
     ACTION_DESTROY = 1 << 21, /* Deletes it for good, at once or deferred. */
     ACTION_FINISH_CREATION = 1 << 22,
-    ACTION_UNKNOWN = 1 << 23, /* A difference that has no name. It is always refused. */
+    ACTION_SET_SECTOR_SIZE = 1 << 23,
+    ACTION_UNKNOWN = 1 << 24, /* A difference that has no name. It is always refused. */
 };
 
 struct permit_row {

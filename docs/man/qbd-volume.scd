@@ -14,7 +14,9 @@ given. To convert a volume, clone it and flatten the clone. See _guide/erasure.m
 When one storage host has used a volume for the time of the setting *heal-after*, the manager moves
 one replica to that host. *set NAME locality off* prevents that. See _guide/locality.md_.
 
-The sector size is chosen by *create*, and cannot change. Snapshots and clones keep it.
+The sector size is chosen by *create*. *set* can correct it while the volume has no attachment, no
+client and no mirror. That converts no data, so the size must be the one for which the file system
+or partition table was made. It also applies to the snapshots, but not to existing clones.
 
 Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a
 rollback continue if you interrupt the command.

@@ -63,6 +63,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     json_put_text(o, "class", l->disk_class);
     json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
+    json_put_count(o, "sector_size_bytes", label_sector_bytes(l));
     json_put_count(o, "replicas", l->n_replicas);
     json_put_count(o, "iops_limit", l->limit.iops);
     json_put_count(o, "bandwidth_limit_bytes", (uint64_t)l->limit.kib_per_s << 10);

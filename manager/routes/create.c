@@ -369,14 +369,6 @@ static void start_clone(struct creation *c, json_t *from)
                        "there is no volume with the id %.64s; see `qbd volume list`", id);
 }
 
-static bool check_sector_size(struct api_request *rq, json_int_t bytes)
-{
-    if (bytes == SMALL_SECTOR_BYTES || bytes == BLOCK_SIZE)
-        return true;
-    api_fail(rq, 400, "invalid", "the sector size must be 512 or 4096 bytes");
-    return false;
-}
-
 void route_create_volume(struct api_request *rq)
 {
     const char *name, *template = NULL;
@@ -395,7 +387,7 @@ void route_create_volume(struct api_request *rq)
                         &template) ||
         (template && !request_check_name(rq, "template", template)) ||
         !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
-        (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
+        (has_sector_size && !volumes_check_sector_size(rq, sector_bytes)) ||
         (has_replicas && !volumes_check_replicas(rq, replicas)) || !volumes_check_erasure(rq))
         return;
     struct creation *c = operation_start(rq, sizeof *c, "create volume %s", name);

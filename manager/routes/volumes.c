@@ -50,6 +50,14 @@ bool volumes_check_replicas(struct api_request *rq, json_int_t n)
     return false;
 }
 
+bool volumes_check_sector_size(struct api_request *rq, json_int_t bytes)
+{
+    if (bytes == SMALL_SECTOR_BYTES || bytes == BLOCK_SIZE)
+        return true;
+    api_fail(rq, 400, "invalid", "the sector size must be 512 or 4096 bytes");
+    return false;
+}
+
 bool volumes_check_erasure(struct api_request *rq)
 {
     if (!json_object_get(rq->body, "erasure"))
@@ -132,7 +140,7 @@ struct referrers {
 struct alteration {
     struct operation op;
     const char *name;
-    json_int_t size_bytes, replicas;
+    json_int_t size_bytes, replicas, sector_bytes;
     int shrink, read_only, csi, locality, restore;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
@@ -195,6 +203,40 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
     return 0;
 }
 
+/* An older front end keeps the sector size with which it has opened a volume. One of version 0.2
+ * would also accept the change while clients are connected. */
+static const struct node *find_older_frontend(const struct manager *m)
+{
+    const struct inventory_nodes *all = &m->inventory->frontends;
+    for (uint32_t i = 0; i < all->n; i++) {
+        const struct inventory_node *n = all->at[i];
+        const char *version = json_text(n->status.json, "version");
+        bool is_older =
+            n->node.level_max == LEVEL_MIN || (*version && strverscmp(version, "0.4") < 0);
+        if (is_older && !inventory_is_removed(n))
+            return &n->node;
+    }
+    return NULL;
+}
+
+/* The table of conditions refuses an attached volume, and the holder refuses one with clients. */
+static int alter_sector_size(struct change *c, struct label *label)
+{
+    const struct alteration *a = c->user;
+    if (a->sector_bytes == 0 || a->sector_bytes == label_sector_bytes(label))
+        return 0;
+
+    const struct node *older = find_older_frontend(a->op.manager);
+    if (older)
+        return change_refuse(c, -EINVAL,
+                             "its sector size can change only if all storage hosts run qbd 0.4 or "
+                             "later; upgrade %s, and run `qbd host restart` there",
+                             older->host);
+
+    label->flags ^= LABEL_SMALL_SECTORS;
+    return 0;
+}
+
 static int alter(struct change *c, struct membership *m)
 {
     const struct alteration *a = c->user;
@@ -227,6 +269,8 @@ static int alter(struct change *c, struct membership *m)
     if (rights_check_list(a->op.rq, label_clients(&m->label), list, &why) < 0)
         return change_refuse(c, -EACCES, "%s", why.text);
     err = attachment_set_clients(c, &m->label, list, !a->clients && !a->remove_clients);
+    if (err == 0)
+        err = alter_sector_size(c, &m->label);
     if (err < 0)
         return err;
     if (asks_for(a, "read_only"))
@@ -332,6 +376,17 @@ static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings
     }
 }
 
+static void warn_of_sector_size(json_t *warnings)
+{
+    json_array_append_new(
+        warnings, json_string("the data is not converted, so a partition table or a file system "
+                              "that was made for another sector size may be unreadable until you "
+                              "set that size again"));
+    json_array_append_new(warnings,
+                          json_string("the sector size also applies to the volume's "
+                                      "snapshots, but not to existing clones and backups"));
+}
+
 static void reply_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
@@ -341,6 +396,8 @@ static void reply_altered(struct operation *op)
     json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
     warn_of_level(op, json_object_get(volume, "warnings"));
     warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
+    if (a->sector_bytes)
+        warn_of_sector_size(json_object_get(volume, "warnings"));
     if (a->name)
         leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
     api_reply(op->rq, 200, volume);
@@ -457,16 +514,17 @@ void route_change_volume(struct api_request *rq)
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
     operation_claim(&a->op, v);
     if (!check_code(a) ||
-        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b s?b}", "name",
+        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b s?b s?I}", "name",
                         &a->name, "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
                         "remove_clients", &a->remove_clients, "read_only", &a->read_only,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
                         "csi", &a->csi, "class", &(const char *){0}, "locality", &a->locality,
-                        "restore", &a->restore) ||
+                        "restore", &a->restore, "sector_size_bytes", &a->sector_bytes) ||
         (a->name && !volumes_check_name(rq, a->name, true)) ||
         (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
+        (asks_for(a, "sector_size_bytes") && !volumes_check_sector_size(rq, a->sector_bytes)) ||
         !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a))
         return;
     /* An import resizes its draft. That of version 0.2 does not say that it is one. */

@@ -41,9 +41,12 @@ export function parseRedundancy(text) {
     return text.includes("+") ? { erasure: text } : { replicas: text ? Number(text) : undefined };
 }
 
+const SECTOR_CHOICES = [
+    [4096, "4096 bytes (fastest)"], [512, "512 bytes (for images of other disks)"],
+];
+
 function sectorField() {
-    return choice("Sector size", "sector", 4096,
-        [[4096, "4096 bytes (fastest)"], [512, "512 bytes (for images of other disks)"]]);
+    return choice("Sector size", "sector", 4096, SECTOR_CHOICES);
 }
 
 export function classChoices(chosen) {
@@ -127,7 +130,7 @@ export async function patch(volume, changes) {
 
 const PROPERTY_PARSERS = {
     name: String, class: String, replicas: Number, iops_limit: Number, read_only: Boolean,
-    locality: Boolean,
+    locality: Boolean, sector_size_bytes: Number,
     clients: (text) => splitClients(text) ?? [],
     bandwidth_limit_bytes: (text) => (Number(text) === 0 ? 0 : format.parseSize(text)),
 };
@@ -161,6 +164,9 @@ export function changeVolume(volume) {
                     "Per second, such as 100M.")),
             !volume.erasure && choice("Locality", "locality", old.locality,
                 [["on", "Keep a replica where it is used"], ["", "Off"]]),
+            choice("Sector size", "sector_size_bytes", old.sector_size_bytes, SECTOR_CHOICES,
+                "It must be the size for which the file system or partition table was made. " +
+                "It can change only while nothing uses the volume."),
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
         async submit(values) {

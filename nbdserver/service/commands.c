@@ -149,10 +149,14 @@ void commands_evict_clients(void *served_volume, const struct group_command *com
     struct served_volume *sv = served_volume;
     const struct label *from = &volume_membership(sv->volume)->label,
                        *to = &command->membership.label;
-    bool ends_service = rules_ends_service(from, to);
-    admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
-                           : ends_service                  ? "the volume is being deleted"
-                                          : "the attachment of the volume is being changed");
+    const char *why = "the attachment of the volume is being changed";
+    if (rules_starts_rollback(from, to))
+        why = "the volume is being rolled back";
+    else if (rules_ends_service(from, to))
+        why = "the volume is being deleted";
+    else if (label_sector_bytes(from) != label_sector_bytes(to))
+        why = "the sector size of the volume is being changed";
+    admission_drop_all(sv, why);
 }
 
 bool commands_allow_change(void *served_volume, const struct group_command *command,
@@ -164,9 +168,9 @@ bool commands_allow_change(void *served_volume, const struct group_command *comm
     bool ends_service = rules_ends_service(from, to);
     char addresses[120], by_name[64];
     unsigned n = list_clients(sv,
-                              ends_service               ? is_client
-                              : from->token != to->token ? writes
-                                                         : loses_token,
+                              rules_ends_connections(from, to) ? is_client
+                              : from->token != to->token       ? writes
+                                                               : loses_token,
                               to, addresses, sizeof addresses);
     if (n > 0 && !(command->flags & COMMAND_FORCE)) {
         why_set(why, "volume %.63s is in use by %u connection%s from %s", sv->relay.export.name, n,

@@ -604,6 +604,8 @@ static void follow_session(struct relay *r)
     /* Before it has served, the session knows only the size in its hint. */
     if (r->own || x->size_bytes == 0)
         x->size_bytes = session->size_bytes;
+    if (r->own)
+        x->sector_bytes = session->sector_bytes;
 }
 
 void relay_update(struct relay *r)

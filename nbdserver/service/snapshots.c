@@ -185,6 +185,8 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
     }
     struct served_snapshot *ss = open_snapshot(s, r, row);
     follow_limit(ss);
+    /* The volume's sector size may have changed since an earlier client opened the snapshot. */
+    ss->export.export.sector_bytes = label_sector_bytes(&r->membership.label);
     list_remove(&a->link);
     list_push_back(&ss->admissions, &a->link);
     a->client->asked.is_bound = true;

@@ -98,7 +98,7 @@ static void change_begin(struct volume *v)
     }
     rules_raise_change_number(from, &c->command);
     bool evicts =
-        to->label.token != from->label.token || rules_ends_service(&from->label, &to->label);
+        to->label.token != from->label.token || rules_ends_connections(&from->label, &to->label);
     c->state = to->size_blocks < from->size_blocks ? CHANGE_DRAINING : CHANGE_WAITING;
     c->since_ns = io_now(v->reactor);
     c->starts_rollback = rules_starts_rollback(&from->label, &to->label);

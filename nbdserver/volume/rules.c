@@ -36,6 +36,12 @@ bool rules_ends_service(const struct label *from, const struct label *to)
            rules_starts_rollback(from, to);
 }
 
+/* A client learns the sector size only when it connects. */
+bool rules_ends_connections(const struct label *from, const struct label *to)
+{
+    return rules_ends_service(from, to) || label_sector_bytes(from) != label_sector_bytes(to);
+}
+
 bool rules_need_table(const struct membership *from, const struct group_command *command)
 {
     const struct label *to = &command->membership.label;

@@ -14,6 +14,8 @@
 bool rules_starts_rollback(const struct label *from, const struct label *to);
 /* Returns true if no client may use the volume after the step, not even a reader. */
 bool rules_ends_service(const struct label *from, const struct label *to);
+/* Returns true if no client may stay connected during the step, not even a reader. */
+bool rules_ends_connections(const struct label *from, const struct label *to);
 /* Asks the table of conditions (base/proto/permit.h). Returns 0, or -errno and sets `why`. */
 MUST_USE int rules_permit(const struct membership *from, const struct group_command *command,
                           struct why *why);

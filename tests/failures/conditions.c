@@ -44,6 +44,7 @@ const struct expectation expectations[] = {
     {"shrink",              "n R R n R . R R R R R . . R R"},
     {"rename",              "n R R n . R . . . . . . . . ."},
     {"read-only",           "n R R n R . R R R R . . . . R"},
+    {"sector-size",         "n R R n R R . . . R . R R . R"},
     {"limit locality allow",
                             "n R R n . . . . . . . . . . ."},
     {"replicas-1 replicas-2 replicas-3 move move-cancel",

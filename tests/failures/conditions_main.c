@@ -201,7 +201,8 @@ static const char *const action_names[] = {"connect",
                                            "move to the trash",
                                            "undelete",
                                            "delete for good",
-                                           "end the creation"};
+                                           "end the creation",
+                                           "set `sector-size`"};
 static_assert(1 << ARRAY_LEN(action_names) == ACTION_UNKNOWN, "each action has a name");
 
 static void print_table(FILE *out)

@@ -51,6 +51,8 @@ const struct command commands[] = {
         {DB, "'name':'new'"}, .needs_no_client = true, .removes_db = true, .new_export = "new"},
     {"read-only", "PATCH " DB " {'read_only':true}",
         {DB, "'read_only':true"}, .makes_read_only = true},
+    {"sector-size", "PATCH " DB " {'sector_size_bytes':512}",
+        {DB, "'sector_size_bytes':512"}, .needs_no_client = true},
     {"limit", "PATCH " DB " {'iops_limit':5000}",
         {DB, "'iops_limit':5000"}},
     {"locality", "PATCH " DB " {'locality':false}",
@@ -232,8 +234,8 @@ const struct refusal refusals[] = {
         "Each member has only half of the data, so none of them can stay as a copy."},
     {"rebuild-catalog", "*", "*", "has a majority and works",
         "One failure leaves the catalog a majority, and a rebuild would discard its records."},
-    {"clone grow shrink rename read-only limit allow replicas-[23] delete* undelete attach* "
-     "detach* move snapshot snapshots snapshot-[!u]* rollback mirror-[!r]*",
+    {"clone grow shrink rename read-only sector-size limit allow replicas-[23] delete* undelete "
+     "attach* detach* move snapshot snapshots snapshot-[!u]* rollback mirror-[!r]*",
      "one-copy*", "host-down disk-lost disk-hung", "majority",
         "The command is an entry in the volume's log or needs its data, and both are only on d2."},
     {"replicas-1 rollback-cancel flatten*", "one-copy*", "host-down disk-lost", "majority",

@@ -140,7 +140,6 @@ def create_volume(call, a, target):
     body |= {"class": "any", "sector_size_bytes": 512, **LIMITS}
     call("POST", "/v1/volumes", body)
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
-    del body["sector_size_bytes"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
     call("PATCH", VOLUME, {"locality": True})
     call("PATCH", VOLUME, {"restore": False})

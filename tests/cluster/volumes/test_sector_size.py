@@ -5,6 +5,7 @@ import re
 import socket
 import struct
 
+import nbd
 from qbdtest import REPLICAS, main, require, say, socket_path, wait_until
 
 OPT_INFO, REP_INFO, INFO_QBD_SECTOR = 6, 3, 0x7164
@@ -30,6 +31,29 @@ def expect(c, volume, size):
     require(found == (size, size), f"{volume} has sectors of {found} instead of {size} bytes")
 
 
+def connect(c, export):
+    handle = nbd.NBD()
+    handle.set_export_name(export)
+    handle.connect_unix(socket_path(c.uri))
+    return handle
+
+
+def correct(c):
+    """Gives "clone" sectors of 4096 bytes while the front end has it and its snapshot open."""
+    c.tool("snapshot", "create", "clone@s")
+    reader, snapshot_reader = connect(c, "clone+ro"), connect(c, "clone@s")
+    r = c.tool("volume", "set", "clone", "sector-size", 4096, check=False)
+    require(r.returncode == 1 and "in use by 1 connection" in r.stderr, r.stderr)
+    expect(c, "clone", 512)
+
+    reader.shutdown()
+    r = c.tool("volume", "set", "clone", "sector-size", 4096)
+    require("the data is not converted" in r.stderr, r.stderr)
+    expect(c, "clone", 4096)
+    require(reported(c, "clone@s") == 4096, "the snapshot does not follow its volume")
+    snapshot_reader.shutdown()
+
+
 def scenario(t):
     c = t.cluster()
     c.small()
@@ -49,6 +73,9 @@ def scenario(t):
     c.tool("volume", "clone", "vm@s", "clone")
     c.tool("volume", "flatten", "clone")
     expect(c, "clone", 512)
+
+    say("it can be corrected while no client is connected")
+    correct(c)
 
     say("a backup keeps it")
     c.tool("backup", "create", "vm@s", t.path("backups"))

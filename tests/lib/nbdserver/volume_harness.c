@@ -95,7 +95,7 @@ static bool allows_change(void *user, const struct group_command *command, struc
                        *to = &command->membership.label;
     why_set(why, "a writer is connected");
     return !f->has_writers || (command->flags & COMMAND_FORCE) ||
-           (from->token == to->token && !rules_ends_service(from, to));
+           (from->token == to->token && !rules_ends_connections(from, to));
 }
 
 static void evict_clients(void *user, const struct group_command *command)

@@ -273,4 +273,29 @@ TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup)
     assert_string_equal(json_text(after, "next_at"), json_text(before, "next_at"));
 }
 
+static void pretend_version_0_3(struct msg *m)
+{
+    static char text[WIRE_BODY_MAX];
+    json_auto_t *status = json_loadb(m->u.status_reply.json, m->u.status_reply.len, 0, NULL);
+    json_put_text(status, "version", "0.3.0");
+    m->u.status_reply.len = (uint32_t)json_dumpb(status, text, sizeof text, JSON_COMPACT);
+    m->u.status_reply.json = text;
+}
+
+TEST(the_sector_size_needs_new_front_ends_without_clients)
+{
+    tamper("fe3", NULL, MSG_STATUS_REPLY, pretend_version_0_3);
+    status();
+    refused("refused", "PATCH " DB " {'sector_size_bytes':512}", db);
+    release_messages();
+    status();
+
+    connect_reader("fe2", "db+ro");
+    refused("in_use", "PATCH " DB " {'sector_size_bytes':512}", db);
+    refused("invalid", "PATCH " DB " {'sector_size_bytes':1024}", db);
+    disconnect_client();
+    json_t *volume = ask("PATCH " DB " {'sector_size_bytes':512}", db);
+    assert_int_equal(json_count(volume, "sector_size_bytes"), 512);
+}
+
 EACH_TEST(WITH(rig_setup, rig_teardown));

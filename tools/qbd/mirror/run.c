@@ -220,7 +220,8 @@ static int check_listing(struct run *r, struct why *why)
             json_count(v->at[HERE], "sector_bytes") != json_count(v->at[THERE], "sector_bytes"))
             return why_set(why,
                            "volume %s has another sector size at site %s; remove the mirror, and "
-                           "delete or rename one of the two volumes",
+                           "delete or rename one of the two volumes, or correct the size with "
+                           "`qbd volume set`",
                            v->name, site);
         v->base = find_base(r, v);
     }

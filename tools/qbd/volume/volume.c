@@ -56,13 +56,13 @@ static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
     return volume;
 }
 
-static int sector_size_option(struct invocation *in)
+/* Returns the default if `text` is NULL. */
+static int parse_sector_size(const char *text)
 {
-    const char *text = in->option[VERB_SECTOR_SIZE];
     uint64_t bytes = BLOCK_SIZE;
     if (text &&
         (parse_size(text, &bytes) < 0 || (bytes != SMALL_SECTOR_BYTES && bytes != BLOCK_SIZE)))
-        options_fail("--sector-size must be 512 or 4096, not \"%s\"", text);
+        options_fail("the sector size must be 512 or 4096, not \"%s\"", text);
     return (int)bytes;
 }
 
@@ -94,7 +94,8 @@ static json_t *properties_of(struct invocation *in)
     if (option[VERB_REPLICAS])
         json_put_count(o, "replicas", (uint64_t)verb_replicas(option[VERB_REPLICAS]));
     if (option[VERB_SECTOR_SIZE])
-        json_put_count(o, "sector_size_bytes", (uint64_t)sector_size_option(in));
+        json_put_count(o, "sector_size_bytes",
+                       (uint64_t)parse_sector_size(in->option[VERB_SECTOR_SIZE]));
     if (option[VERB_CLIENTS])
         json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
     if (option[VERB_IOPS_LIMIT])
@@ -444,6 +445,8 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:s}", key, value); /* The manager explains how to convert. */
     else if (strcmp(key, "csi") == 0 || strcmp(key, "locality") == 0)
         change = json_pack("{s:b}", key, verb_switch(value));
+    else if (strcmp(key, "sector-size") == 0)
+        change = json_pack("{s:i}", "sector_size_bytes", parse_sector_size(value));
     else if (strcmp(key, "iops-limit") == 0)
         change = json_pack("{s:I}", "iops_limit", limit_argument(value, false));
     else if (strcmp(key, "bandwidth-limit") == 0)
@@ -451,7 +454,7 @@ static int set_property(struct invocation *in)
     else
         options_fail(
             "unknown key \"%s\"; expected replicas, clients, read-only, class, locality, csi, "
-            "iops-limit or bandwidth-limit",
+            "sector-size, iops-limit or bandwidth-limit",
             key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
@@ -712,6 +715,7 @@ static const struct verb volume_verbs[] = {
                 "  class            The class of its disks, such as ssd, or any\n"
                 "  locality         Keep a replica on the host that uses it: on or off\n"
                 "  csi              Let the CSI driver manage it: on or off\n"
+                "  sector-size      512 or 4096, while nothing uses the volume\n"
                 "  iops-limit       Requests per second, at least 10, or none\n"
                 "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
     {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,

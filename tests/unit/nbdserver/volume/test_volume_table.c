@@ -67,8 +67,8 @@ TEST(pins_keep_the_snapshot_and_the_volume)
     reopen(rig);
     assert_int_equal(relabel(rig, LABEL_DELETED, 0), EMLINK);
     assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_CLONE), EINVAL);
-    assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_SMALL_SECTORS), EINVAL);
     rig->frontend[0].has_writers = true;
+    assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_SMALL_SECTORS), EUSERS);
     assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), EUSERS);
     rig->frontend[0].has_writers = false;
     assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), 0);
