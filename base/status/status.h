@@ -57,7 +57,8 @@ struct reported_outage {
     bool standby;
 };
 
-/* An NBD client that is connected to a front end over TCP, and cannot move to another one. */
+/* An NBD client that uses TCP, and whose connection ends when a front end stops. It is connected to
+ * that front end, or it writes to a volume that this front end holds. */
 struct remote_client {
     const char *volume;  /* VOLUME or VOLUME@SNAPSHOT. */
     const char *address; /* Without the port. */

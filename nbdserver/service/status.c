@@ -170,7 +170,11 @@ struct remote_clients {
 static void note_remote_client(void *user, const struct export_client *c, const struct export *x)
 {
     struct remote_clients *all = user;
-    if (c->is_local || !is_direct(c))
+    bool writes = nbd_client_writes(c) && !x->read_only;
+
+    /* C6: a remote writer ends with the holder's session, even if a standby relays it. */
+    bool is_relayed_writer = c->asked.relay && !c->asked.watcher && writes && !is_own_transfer(c);
+    if (c->is_local || !(is_direct(c) || is_relayed_writer))
         return;
 
     struct host_port from;
@@ -179,7 +183,7 @@ static void note_remote_client(void *user, const struct export_client *c, const 
         .volume = x->name,
         .address = parse_host_port(c->who.address, &from) == 0 ? from.host : c->who.address,
         .name = *name ? name : NULL,
-        .writes = nbd_client_writes(c) && !x->read_only};
+        .writes = writes};
 
     struct why key;
     why_set(&key, "%d %s %s", client.writes, client.volume, name_client(&c->who).text);

@@ -62,17 +62,29 @@ def own_connections_do_not_count(t, a):
     backup.wait()
 
 
+def a_relayed_writer_counts_for_the_holder(a, b, c):
+    """The first client makes b the holder. It uses a socket, so it is not remote itself."""
+    a.qbd("volume", "create", "relayed", "4M")
+    wait_until("no holder", lambda: not a.json("volume", "show", "relayed")["holder"], 60, 0.2)
+    local = connect(b.attach_socket("relayed", "--shared"))
+    remote = connect(c.uri("relayed"))
+    await_count(b, 1)
+    await_count(c, 1)
+
+    remote.shutdown()
+    await_count(b, 0)
+    local.shutdown()
+
+
 def remote_clients_are_named(t, a, b, c):
     a.qbd("client", "add", "app", t.path("app"))
     secure = a.uri("db").replace("nbd:", "nbds:") + f"?tls-certificates={t.path('app')}"
-    clients = [connect(uri) for uri in (secure, secure, b.uri("db"), a.uri("db@s"))]
+    clients = [connect(uri) for uri in (secure, secure, a.uri("db@s"))]
 
-    # Either a or b relays its client to the other.
     listed = await_count(a, 2)["remote_clients"]
     found = [(client["volume"], client.get("name"), client["writes"]) for client in listed]
     require(found == [("db", "app", True), ("db@s", None, False)], listed)
-    await_count(b, 1)
-    await_count(c, 0)
+    a_relayed_writer_counts_for_the_holder(a, b, c)
     require("db (on " in note(a) and "`qbd attach`" in note(a), note(a))
 
     warning = f"volume db: the remote client app at {listed[0]['address']} gets I/O errors"
@@ -91,7 +103,7 @@ def remote_clients_are_named(t, a, b, c):
     require(warning in a.qbd("host", "maintenance", "a", "on").stderr, "a script gets no warning")
     a.qbd("host", "maintenance", "a", "off")
 
-    for client in clients[:3]:
+    for client in clients[:2]:
         client.shutdown()
     wait_until("a reader causes no note", lambda: not note(a), 60, 0.2)
     await_count(a, 1)
