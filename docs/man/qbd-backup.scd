@@ -26,7 +26,8 @@ With *--json*, the verbs print these results:
 	A backup, with _parent_ (a name or null), _read_bytes_, _written_bytes_ and _warnings_.
 
 *list*
-	An array of backups, oldest first.
+	An array of backups, oldest first. Without _TARGET_, it has one target after the other, and
+	each backup also has _target_.
 
 *verify*
 	_ok_, _verified_bytes_, _backups_ and _problems_.

@@ -118,6 +118,29 @@ static json_t *describe(const json_t *event, bool is_public)
         user ? "user" : (host ? "host" : NULL), "volume_id", text_at(event, AT_VOLUME));
 }
 
+static bool has_text(const json_t *event, const struct event_filter *filter)
+{
+    static const size_t searched[] = {AT_MESSAGE, AT_CODE, AT_HOST, AT_USER};
+    if (!filter->search || !*filter->search)
+        return true;
+
+    for (size_t i = 0; i < ARRAY_LEN(searched); i++) {
+        /* A search must not reveal a name that the reply leaves out. */
+        bool is_secret = searched[i] == AT_USER && filter->is_public;
+        const char *text = text_at(event, searched[i]);
+        if (text && !is_secret && strcasestr(text, filter->search))
+            return true;
+    }
+    return false;
+}
+
+static unsigned rank_of(const char *severity)
+{
+    if (severity && strcmp(severity, "error") == 0)
+        return 2;
+    return severity && strcmp(severity, "warning") == 0;
+}
+
 static bool matches(const json_t *event, const struct event_filter *filter)
 {
     static const char *const hidden[] = {"login",  "user_", "password_",
@@ -126,6 +149,9 @@ static bool matches(const json_t *event, const struct event_filter *filter)
     for (size_t i = 0; filter->is_public && code && i < ARRAY_LEN(hidden); i++)
         if (strncmp(code, hidden[i], strlen(hidden[i])) == 0)
             return false;
+    if (rank_of(text_at(event, AT_SEVERITY)) < rank_of(filter->severity) ||
+        !has_text(event, filter))
+        return false;
     return sequence_of(event) > filter->after &&
            (!filter->before || sequence_of(event) < filter->before) &&
            (!filter->volume_id || (id && group_key_parse(id) == filter->volume_id));

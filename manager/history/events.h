@@ -37,7 +37,10 @@ struct event_filter {
     uint64_t volume_id; /* Selects the events of one volume, unless it is 0. */
     uint64_t after;     /* Selects higher sequence numbers. */
     uint64_t limit;
-    bool is_public; /* Leaves out users, tokens and backup jobs. */
+    /* NULL or "" selects all events. */
+    const char *search;   /* A part of the message, the code or the actor, in any case. */
+    const char *severity; /* The lowest severity: "info", "warning" or "error". */
+    bool is_public;       /* Leaves out users, tokens and backup jobs. */
 };
 
 /* Returns an array of EVENT (openapi.json), with the newest first. */

@@ -187,8 +187,9 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
                  name, managed_name(last->volume),
                  last->volume->orphan ? "orphan delete" : "volume delete --force");
     else if (n && (works || has_voters(rq->manager, &disk->node.identity)))
-        api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
-                 name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild", name);
+        api_fail(rq, 409, "disk_in_use", "disk %s still has replicas of %s; run `qbd %s %s` first",
+                 name, progress_name_contents(rq->manager, disk).text,
+                 works ? "disk drain" : "rebuild", name);
     else if (n) {
         give_up_moves(rq->manager, &disk->node.identity);
         operation_retry(op, again, "the moves to disk %s are still being given up", name);

@@ -8,10 +8,18 @@
 /* An obstacle ends the command, which a restart or an overload of the new disk must not do. */
 #define SILENT_TARGET_NS (60 * NS_PER_S)
 
+/* All messages count whole volumes, and name separately what `qbd disk list` does not count. */
+struct contents {
+    uint32_t n_volumes, n_trashed;
+    uint32_t n_vacated; /* Coded volumes that have dropped the disk, and await its successor. */
+    bool has_catalog;
+};
+
 struct progress {
     const struct inventory_node *disk;
     struct move_survey survey;
     json_t *volumes;
+    struct contents contents;
     json_int_t n_left, n_blocked, left_bytes;
     unsigned n_checked;
     bool is_emptied; /* Otherwise only one volume leaves the disk. */
@@ -24,6 +32,59 @@ struct volume_progress {
     uint64_t left_bytes;
     const char *to, *obstacle; /* Those of one part, or NULL. */
 };
+
+static void count_volume(struct contents *c, const struct managed_volume *v, bool has_left)
+{
+    if (managed_label(v)->flags & LABEL_CATALOG)
+        c->has_catalog = true;
+    else if (label_is_in_trash(managed_label(v)))
+        c->n_trashed++;
+    else if (has_left)
+        c->n_vacated++;
+    else
+        c->n_volumes++;
+}
+
+/* Returns a phrase such as "6 volumes and the catalog". */
+static struct why name_contents(struct contents c)
+{
+    struct why items[4], text;
+    size_t n = 0;
+    if (c.n_volumes > 0)
+        why_set(&items[n++], "%u volume%s", c.n_volumes, c.n_volumes == 1 ? "" : "s");
+    if (c.n_trashed > 0)
+        why_set(&items[n++], "%u volume%s in the trash", c.n_trashed, c.n_trashed == 1 ? "" : "s");
+    if (c.n_vacated > 0)
+        why_set(&items[n++], "%u coded volume%s already left the disk", c.n_vacated,
+                c.n_vacated == 1 ? " that has" : "s that have");
+    if (c.has_catalog)
+        why_set(&items[n++], "the catalog");
+
+    why_set(&text, "%s", n > 0 ? items[0].text : "no volume");
+    for (size_t i = 1; i < n; i++) {
+        struct why before = text;
+        why_set(&text, "%s%s%s", before.text, i + 1 < n ? ", " : " and ", items[i].text);
+    }
+    return text;
+}
+
+static bool lists_disk(const struct managed_volume *v, const struct inventory_node *disk)
+{
+    for_each_group(g, v)
+        if (group_lists_disk(g, &disk->node.identity) && group_is_wanted(g))
+            return true;
+    return false;
+}
+
+struct why progress_name_contents(struct manager *m, const struct inventory_node *disk)
+{
+    struct contents contents = {0};
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        if (lists_disk(v, disk))
+            count_volume(&contents, v, false);
+    return name_contents(contents);
+}
 
 /* E15: a lost voter may leave before its successor is listed. */
 static bool awaits_successor(const struct progress *p, const struct managed_group *g)
@@ -139,6 +200,7 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
             add_group(p, &sum, g);
     if (sum.n_parts == 0)
         return;
+    count_volume(&p->contents, v, label_is_coded(managed_label(v)) && !lists_disk(v, p->disk));
     p->n_left++;
     p->n_blocked += sum.obstacle != NULL;
     p->left_bytes += (json_int_t)sum.left_bytes;
@@ -176,11 +238,11 @@ static json_t *describe(struct manager *m, const struct inventory_node *disk,
             ? json_pack("[s]", "without this disk, fewer than three hosts remain, so the catalog "
                                "keeps only one replica until a third host has a disk again")
             : NULL;
-    return json_pack("{so* so? ss? sb sI sI sI so}", "warnings", warnings, "id",
-                     disk ? record_encode_id(&disk->node.identity) : NULL, "name",
-                     disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
-                     "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes",
-                     p.volumes);
+    return json_pack(
+        "{so* ss so? ss? sb sI sI sI so}", "warnings", warnings, "contents",
+        name_contents(p.contents).text, "id", disk ? record_encode_id(&disk->node.identity) : NULL,
+        "name", disk ? disk->node.name : NULL, "done", p.n_left == 0, "volumes_left", p.n_left,
+        "left_bytes", p.left_bytes, "volumes_blocked", p.n_blocked, "volumes", p.volumes);
 }
 
 json_t *progress_describe(struct manager *m, const struct inventory_node *disk, bool is_lost)

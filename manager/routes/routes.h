@@ -133,6 +133,8 @@ uint64_t rewrite_room_for_rollback(const struct managed_volume *v);
 
 /* ---- progress.c ---- */
 
+/* Names the volumes with a member on the disk, as in "6 volumes and the catalog". */
+struct why progress_name_contents(struct manager *m, const struct inventory_node *disk);
 /* Describes how far the members have left a disk, as if it were marked as lost or as draining. */
 json_t *progress_describe(struct manager *m, const struct inventory_node *disk, bool is_lost);
 /* Returns true if the volume needs the disk `from` for n_copies, so a move off it would not end. */

@@ -200,7 +200,16 @@ void route_list_orphans(struct api_request *rq)
 
 void route_list_events(struct api_request *rq)
 {
-    struct event_filter filter = {.limit = EVENTS_DEFAULT, .is_public = rq->role < API_OPERATOR};
+    struct event_filter filter = {.limit = EVENTS_DEFAULT,
+                                  .search = json_text(rq->query, "search"),
+                                  .severity = json_text(rq->query, "severity"),
+                                  .is_public = rq->role < API_OPERATOR};
+    if (*filter.severity && strcmp(filter.severity, "info") != 0 &&
+        strcmp(filter.severity, "warning") != 0 && strcmp(filter.severity, "error") != 0) {
+        api_fail(rq, 400, "invalid", "the parameter severity must be info, warning or error");
+        return;
+    }
+
     if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
         request_number(rq, "after", 0, UINT64_MAX, &filter.after) &&
         request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&

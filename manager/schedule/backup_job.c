@@ -153,6 +153,8 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
     if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
         command.launch.variable = job->run[0] ? job->variable : NULL;
+        if (job->flags & BACKUP_SCHEDULED) /* The command then causes no event. */
+            command.launch.variable = "QBD_BACKUP_SCHEDULED=1";
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
     }
     job->advanced_ns = io_now(jobs->reactor);

@@ -38,7 +38,9 @@ static void note_silence(struct cluster_observer *o, const char *subject, const 
                          const struct inventory_node *n, const char *down_code, const char *up_code)
 {
     struct why down, up;
-    why_set(&down, "%s is unreachable: %s", name, n->why.text);
+    /* The text of this error guesses at causes. An event would keep a wrong guess for good. */
+    const char *reason = n->error == -ECONNREFUSED ? "connection refused" : n->why.text;
+    why_set(&down, "%s is unreachable: %s", name, reason);
     why_set(&up, "%s answers again", name);
     conditions_note(&o->conditions,
                     &(struct condition){
@@ -75,6 +77,37 @@ static void note_daemons(struct cluster_observer *o, const struct health_input *
         else if (!inventory_is_removed(n) || book_host_is_removed(o->manager->book, host))
             conditions_drop(catalog, "host_down", host);
     }
+}
+
+/* A host reports the fault of a drive some seconds after its disk has become unreachable, so the
+ * cause gets an event of its own. The event disk_up also ends this condition. */
+static void note_drive(struct cluster_observer *o, const struct health_input *in,
+                       const struct inventory_node *disk)
+{
+    struct catalog *catalog = o->manager->term.catalog;
+    char id[37];
+    uuid_format(&disk->node.identity, id);
+    if (disk->up || inventory_is_removed(disk)) {
+        conditions_drop(catalog, "drive_unusable", id);
+        return;
+    }
+
+    /* The condition lasts even if the host's reports stop. */
+    const char *fault = health_drive_fault(in, disk);
+    if (!fault && !conditions_have(catalog, "drive_unusable", id))
+        return;
+
+    struct why begin, end;
+    why_set(&begin, "disk %s on host %s cannot run: %s", disk->node.name, disk->node.host,
+            fault ? fault : "");
+    why_set(&end, "this problem is over: %s", begin.text);
+    conditions_note(&o->conditions, &(struct condition){.subject = id,
+                                                        .urgent = true,
+                                                        .begin = {.severity = "warning",
+                                                                  .code = "drive_unusable",
+                                                                  .message = begin.text},
+                                                        .end_code = "problem_ended",
+                                                        .end_message = end.text});
 }
 
 static void note_problem(struct cluster_observer *o, const json_t *problem)
@@ -194,6 +227,8 @@ static void look(void *user)
     view_take(m, &v);
     json_t *status = view_status(m, &v);
     note_daemons(o, &v.in, &inv->disks, "disk", "disk_down", "disk_up");
+    for (uint32_t k = 0; k < inv->disks.n; k++)
+        note_drive(o, &v.in, inv->disks.at[k]);
     note_daemons(o, &v.in, &inv->frontends, "front end", "frontend_down", "frontend_up");
     note_daemons(o, &v.in, &inv->managers, "manager", "manager_down", "manager_up");
     bool is_unsettled = note_each_volume(o, &v.in, json_object_get(status, "volumes"));

@@ -53,6 +53,18 @@ static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
                      "expires_at", record_show_time(record_now_s(m->reactor) + left_s));
 }
 
+static json_t *describe_last_backup(void *user, uint64_t group)
+{
+    const struct managed_volume *v = managed_peek(user, group);
+    const json_t *backup = v ? json_object_get(managed_record(v), "last_backup") : NULL;
+    if (!backup)
+        return json_null();
+
+    return json_pack("{ss ss ss so}", "snapshot", json_text(backup, "snapshot"), "target",
+                     json_text(backup, "target"), "host", json_text(backup, "host"), "created_at",
+                     record_show_time(json_count(backup, "created_s")));
+}
+
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
 static const struct pin_row *next_orphan_pin(const struct managed_volume *v, unsigned *cursor)
 {
@@ -79,6 +91,19 @@ static void take_outlooks(struct manager *m, struct view *view)
     move_survey_take(m, &s);
     view->in.guard = plan_foresee(&s.input, view->outlooks);
     move_survey_free(&s);
+}
+
+/* The planner's outlook covers only voters, but a lost disk also waits for the successors in the
+ * coded groups that have dropped it. */
+static void add_vacancy_to_outlook(struct view *view, const struct managed_group *g)
+{
+    const struct inventory_node *disk = health_vacated_disk(&view->in, &g->membership);
+    if (!disk || !view->outlooks || !g->unplaced)
+        return;
+
+    struct plan_outlook *outlook = &view->outlooks[disk->index];
+    if (outlook->n_unplaced++ == 0)
+        outlook->obstacle = g->obstacle;
 }
 
 static void take_former_members(struct view *view, const struct managed_group *g)
@@ -131,6 +156,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.rewrite_obstacle = rewrite_obstacle;
     view->in.trash_entry = describe_trash_entry;
     view->in.locality_state = locality_state;
+    view->in.last_backup = describe_last_backup;
     view->in.user = m;
     view->in.leading_since_ns = m->term.started_ns;
     take_outlooks(m, view);
@@ -143,6 +169,7 @@ void view_take(struct manager *m, struct view *view)
             view->in.n_orphan_pins++;
         for_each_group(g, v) {
             take_former_members(view, g);
+            add_vacancy_to_outlook(view, g);
             if (g->unplaced && !awaits_former_disk(g))
                 view->unplaced[view->in.n_unplaced++] =
                     (struct health_unplaced){g->id, g->obstacle};
@@ -186,10 +213,13 @@ json_t *view_warnings(const struct view *view, const struct managed_volume *v, j
     json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
     uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
     size_t i;
-    if (json_count(request, "size_bytes") > most)
-        json_array_append_new(texts, json_sprintf("the volume is larger than the disks can hold, "
-                                                  "so its writes fail before it has %s of data",
-                                                  units_size(most).s));
+    if (json_count(request, "size_bytes") > most) {
+        uint64_t free_bytes = min_u64(most, health_volume_free_bytes(&view->in, managed_label(v)));
+        json_array_append_new(
+            texts, json_sprintf("the volume is larger than the disks can hold; they have %s free "
+                                "for its data, and its writes fail only when that space is used up",
+                                units_size(free_bytes).s));
+    }
     json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
         if (is_unknown_client(v->manager->book, json_string_value(element)))
             json_array_append_new(texts,

@@ -3,8 +3,7 @@
 #include "replica/shard/pace.h"
 
 #define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */
-#define PACE_FLOOR_DEFAULT (UINT64_C(4) << 20)
-#define PACE_CEILING_DEFAULT (UINT64_C(1) << 30)
+#include "base/proto/resync_rate.h"
 
 static uint64_t bytes_in(uint64_t rate, uint64_t ns)
 {
@@ -13,8 +12,8 @@ static uint64_t bytes_in(uint64_t rate, uint64_t ns)
 
 void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, unsigned n_shards, uint64_t now_ns)
 {
-    ceiling = ceiling ? ceiling : PACE_CEILING_DEFAULT;
-    floor = min_u64(floor ? floor : PACE_FLOOR_DEFAULT, ceiling);
+    ceiling = ceiling ? ceiling : RESYNC_CEILING_DEFAULT_BYTES_PER_S;
+    floor = min_u64(floor ? floor : RESYNC_FLOOR_DEFAULT_BYTES_PER_S, ceiling);
     *p = (struct pace){.floor = (floor + n_shards - 1) / n_shards,
                        .ceiling = (ceiling + n_shards - 1) / n_shards,
                        .at_ns = now_ns};

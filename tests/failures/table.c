@@ -124,6 +124,8 @@ const struct command commands[] = {
         {"/v1/schedule-templates", "'gold'"}},
     {"template-delete", "DELETE /v1/schedule-templates/gold",
         {"/v1/schedule-templates", "!'gold'"}, .before = {TEMPLATE}},
+    {"backup-report", "PUT " DB "/last-backup {'snapshot':'old','target':'/b','created_s':1}",
+        {DB, "'target':'/b'"}},
     {"backup-job", RESTORE,
         {"/v1/backup-jobs", "'restore'"}},
     {"backup-job-cancel", "DELETE /v1/backup-jobs/$id",

@@ -79,6 +79,84 @@ static void usage(FILE *f)
     fprintf(f, "\nRun qbd COMMAND --help for the options of a command.\n");
 }
 
+/* Words that users know from other systems, and verbs without their noun. */
+static const char *const other_words[][2] = {
+    {"init", "qbd cluster init"},
+    {"join", "qbd cluster join"},
+    {"token", "qbd cluster token"},
+    {"start", "qbd cluster start"},
+    {"stop", "qbd cluster stop"},
+    {"upgrade", "qbd cluster upgrade"},
+    {"config", "qbd cluster get or qbd cluster set"},
+    {"settings", "qbd cluster get or qbd cluster set"},
+    {"create", "qbd volume create"},
+    {"list", "qbd volume list"},
+    {"ls", "qbd volume list"},
+    {"delete", "qbd volume delete"},
+    {"rm", "qbd volume delete"},
+    {"resize", "qbd volume resize"},
+    {"clone", "qbd volume clone"},
+    {"restore", "qbd backup restore or qbd volume rollback"},
+    {"trash", "qbd volume list --trash"},
+    {"volumes", "qbd volume list"},
+    {"snapshots", "qbd snapshot list"},
+    {"backups", "qbd backup list"},
+    {"schedules", "qbd schedule list"},
+    {"disks", "qbd disk list"},
+    {"drive", "qbd disk, as in qbd disk list"},
+    {"hosts", "qbd host list"},
+    {"nodes", "qbd host list"},
+    {"node", "qbd host, as in qbd host list"},
+    {"server", "qbd host, as in qbd host list"},
+    {"map", "qbd attach"},
+    {"mount", "qbd attach"},
+    {"unmap", "qbd detach"},
+    {"umount", "qbd detach"},
+    {"health", "qbd status"},
+    {"info", "qbd status"},
+    {"df", "qbd status"},
+    {"log", "qbd events"},
+    {"logs", "qbd events"},
+};
+
+/* Returns true if one letter is wrong, missing or extra, or if two letters are swapped. */
+static bool is_typo_of(const char *word, const char *name)
+{
+    while (*word && *word == *name) {
+        word++;
+        name++;
+    }
+
+    bool has_extra = *word && strcmp(word + 1, name) == 0;
+    bool lacks_one = *name && strcmp(word, name + 1) == 0;
+    if (has_extra || lacks_one || !*word || !*name)
+        return has_extra || lacks_one;
+
+    bool is_swapped = word[0] == name[1] && word[1] == name[0] && strcmp(word + 2, name + 2) == 0;
+    return is_swapped || strcmp(word + 1, name + 1) == 0;
+}
+
+static void refuse_command(const char *word)
+{
+    fprintf(stderr, "qbd: unknown command \"%s\"; ", word);
+
+    for (size_t i = 0; i < ARRAY_LEN(other_words); i++) {
+        if (strcmp(word, other_words[i][0]) == 0) {
+            fprintf(stderr, "use %s\n", other_words[i][1]);
+            return;
+        }
+    }
+
+    for (const struct subcommand *c = subcommands; c < subcommands + ARRAY_LEN(subcommands); c++) {
+        if (c->summary && is_typo_of(word, c->name)) {
+            fprintf(stderr, "did you mean qbd %s?\n", c->name);
+            return;
+        }
+    }
+
+    fputs("qbd --help lists the commands\n", stderr);
+}
+
 /* If the caller closed stdout or stderr, the next socket or file would get its number and receive
  * our output. A read-only descriptor makes the writes fail instead. */
 static void reserve_standard_descriptors(void)
@@ -122,7 +200,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "qbd: expected a command before %s; qbd --help lists the commands\n",
                 argv[1]);
     else if (argc >= 2)
-        fprintf(stderr, "qbd: unknown command \"%s\"; qbd --help lists the commands\n", argv[1]);
+        refuse_command(argv[1]);
     else
         usage(stderr);
     return options_exit_status;

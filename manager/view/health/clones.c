@@ -30,6 +30,21 @@ json_t *health_describe_base(const struct health_input *in, const struct clone_b
                      snapshot_id_text(&base->snapshot.id).s);
 }
 
+uint32_t health_count_hidden_snapshots(const struct health_input *in,
+                                       const struct inventory_group *lead)
+{
+    const struct group_table *table = NULL;
+    uint32_t n = 0;
+    if (in->snapshots_of)
+        in->snapshots_of(in->user, lead->id, &table);
+
+    for (unsigned i = 0; i < table_n_rows(table); i++)
+        n += table->row[i].state == SNAPSHOT_HIDDEN;
+
+    /* The table may be older than the count that the disks report. */
+    return (uint32_t)min_u64(n, inventory_space(lead).n_snapshots);
+}
+
 /* Any complete copy serves a snapshot, even without a majority. A coded group needs two members, so
  * its first one does not count. */
 static int count_sources(const struct health_input *in, const struct inventory_group *g)

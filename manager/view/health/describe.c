@@ -137,6 +137,7 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
     uint32_t n;
     struct disk_share *shares = verdict_shares(in, v, &n);
     json_object_set_new(o, "witnesses", json_array());
+    json_object_set_new(o, "unavailable_disks", json_array());
     if (detailed)
         json_object_set_new(o, "members", json_array());
     for (const struct disk_share *s = shares; s < shares + n; s++) {
@@ -147,6 +148,9 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         health_count(o, "raw_bytes", s->raw_bytes);
         if (s->votes)
             list_voter(o, &s->copy);
+        if (s->votes && s->copy.state != COPY_UP_TO_DATE && !copy_catches_up(&s->copy))
+            json_array_append_new(json_object_get(o, "unavailable_disks"),
+                                  json_string(s->copy.name));
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(in, s));
     }
@@ -262,6 +266,9 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                      "base", health_describe_base(in, &label->base), "job",
                                      label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
                                      "hidden", label->flags & LABEL_HIDDEN));
+    health_count(o, "hidden_snapshots", health_count_hidden_snapshots(in, g));
+    if (in->last_backup)
+        json_object_set_new(o, "last_backup", in->last_backup(in->user, g->id));
     health_count(o, "part_count", layout_count_groups(label));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));

@@ -93,13 +93,11 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
                      "after the catalog has a majority again.",
                      "%s", failure);
     else if (failure)
-        problems_add(
-            p, HEALTH_WARNING, "replica_failed", name,
-            advice_format("It does not recover automatically. Read its log on %s. To replace "
-                          "it, run `qbd rebuild %s`.%s",
-                          disk->node.host, name, health_describe_unplaced(in, disk).s)
-                .s,
-            "%s", failure);
+        problems_add(p, HEALTH_WARNING, "replica_failed", name,
+                     advice_format("It does not recover automatically. Read its log on %s. %s",
+                                   disk->node.host, health_advice_for_lost_disk(in, disk).s)
+                         .s,
+                     "%s", failure);
     else if (!disk->up)
         health_check_silence(in, disk, p);
     else

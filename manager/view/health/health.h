@@ -81,6 +81,8 @@ struct health_input {
     /* Returns the `locality_state` of a VOLUME that lacks a local copy, or NULL if it is unknown.
      */
     const char *(*locality_state)(void *user, uint64_t group);
+    /* Returns the member `last_backup` of a VOLUME. */
+    json_t *(*last_backup)(void *user, uint64_t group);
     void *user;
 };
 
@@ -150,6 +152,13 @@ json_t *health_remote_client_warnings(const struct daemon_status *s);
 bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without);
 /* Returns true if no daemon of a storage host is known to run. */
 bool health_host_is_down(const struct health_input *in, const char *host);
+/* Returns what the host of a silent disk reports about its drive, or NULL. The text lives as long
+ * as the input. */
+const char *health_drive_fault(const struct health_input *in, const struct inventory_node *disk);
+/* E15: a coded group drops a lost disk before it has a successor. Returns the lost disk that has
+ * probably left such a vacancy in this group, or NULL. */
+const struct inventory_node *health_vacated_disk(const struct health_input *in,
+                                                 const struct membership *m);
 /* Returns a string that names another host whose turn to stop excludes this host, or NULL. */
 json_t *health_turn_obstacle(const struct health_input *in, const char *host);
 /* Returns true if another host is restarting. */
@@ -163,6 +172,8 @@ json_t *health_space_warnings(const struct health_input *in);
 
 /* Returns how much data the volume with this label could hold if all disks were empty. */
 uint64_t health_volume_capacity_bytes(const struct health_input *in, const struct label *label);
+/* Returns how much further data fits on the disks with the layout and the class of this label. */
+uint64_t health_volume_free_bytes(const struct health_input *in, const struct label *label);
 /* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
  * each domain to its free bytes. */
 uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);

@@ -37,6 +37,9 @@ bool health_owner_is_down(const struct health_input *in, const struct label *lab
 /* ---- clones.c ---- */
 
 json_t *health_describe_base(const struct health_input *in, const struct clone_base *base);
+/* Returns how many of the volume's snapshots have no name, and exist only for its clones. */
+uint32_t health_count_hidden_snapshots(const struct health_input *in,
+                                       const struct inventory_group *lead);
 /* Adds the problems of a clone's bases, and lowers may_fail to what they allow. */
 void health_check_bases(const struct health_input *in, struct verdict *v, struct problems *p);
 
@@ -88,11 +91,9 @@ bool health_check_paths(const struct health_input *in, const struct inventory_no
 struct advice health_path_name(const char *host, const char *other_host);
 /* Returns a phrase that says why a daemon does not answer. It lives as long as the input. */
 const char *health_silence_cause(const struct health_input *in, const struct inventory_node *n);
+/* Returns the steps that replace a disk that does not return, in their order. */
 struct advice health_advice_for_lost_disk(const struct health_input *in,
                                           const struct inventory_node *disk);
-/* Returns sentences to append to the advice if the disk's replicas cannot be replaced, or "". */
-struct advice health_describe_unplaced(const struct health_input *in,
-                                       const struct inventory_node *disk);
 /* Returns true if the problem of a host that is down already says why healing is paused. */
 bool health_host_explains_guard(const struct health_input *in);
 /* Returns true if the problem of a disk or a host already says why the group does not heal. */
@@ -127,10 +128,18 @@ json_t *health_describe_remote_writers(const struct health_input *in);
 
 void health_check_space(const struct health_input *in, struct problems *p);
 
-/* In a set of layouts, bit N stands for N replicas, and this bit for the erasure code. */
-#define LAYOUT_BIT_CODED 0u
+/* The number of volumes with each layout. The index is their number of replicas, or LAYOUT_CODED.
+ */
+struct layout_counts {
+    uint64_t n_volumes[MEMBERS_MAX + 1];
+};
+#define LAYOUT_CODED 0u
+unsigned health_layout_index(const struct label *label);
 /* Sets `available_bytes`, `replicas`, `classes` and `layouts` in the capacity of the status. */
-void health_add_available(const struct health_input *in, uint32_t layouts, json_t *capacity);
+void health_add_available(const struct health_input *in, struct layout_counts layouts,
+                          json_t *capacity);
+/* Returns the message of the note `too_few_hosts`, or NULL. */
+json_t *health_describe_missing_hosts(const struct health_input *in);
 
 /* ---- usage.c ---- */
 

@@ -67,6 +67,19 @@ bool problems_have(const struct problems *p, const char *code, const char *subje
     return json_object_get(p->by_key, key_of(code, subject).s) != NULL;
 }
 
+bool problems_set_cause(struct problems *p, const char *code, const char *subject,
+                        const char *cause_code, const char *cause_subject)
+{
+    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
+    if (!problem || !problems_have(p, cause_code, cause_subject))
+        return false;
+
+    json_object_set_new(
+        problem, "cause",
+        json_pack("{ss so}", "code", cause_code, "subject", json_lossy_string(cause_subject)));
+    return true;
+}
+
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {

@@ -36,6 +36,9 @@ void problems_select(struct problems *p, uint64_t id, const char *name);
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
 bool problems_have(const struct problems *p, const char *code, const char *subject);
+/* Records that a problem only follows from another one, if the set has both. Returns true then. */
+bool problems_set_cause(struct problems *p, const char *code, const char *subject,
+                        const char *cause_code, const char *cause_subject);
 /* Adds the problems from a daemon's status as warnings. */
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n);

@@ -5,6 +5,7 @@
 
 #include <errno.h>
 
+#include "base/proto/erasure.h"
 #include "manager/view/health/rehearsals.h"
 
 /* ---- healing ---- */
@@ -85,6 +86,11 @@ static struct plan_outlook outlook_of(const struct health_input *in,
                                       const struct inventory_node *disk)
 {
     return in->outlooks ? in->outlooks[disk->index] : (struct plan_outlook){0};
+}
+
+static bool is_blocked(struct plan_outlook o)
+{
+    return o.n_unplaced + o.n_without_majority > 0;
 }
 
 static uint64_t time_to_healing_ns(const struct health_input *in, const struct inventory_node *disk)
@@ -173,19 +179,23 @@ static struct advice advice_for_host(const struct health_input *in, const char *
     }
     if (disk && disk_marks(in, disk).maintenance)
         return advice_for_maintenance(host);
-    return advice_format(
-        "Check its power, its network and its daemons. If it is lost, run %s`qbd "
-        "host remove %s`.%s",
-        rebuild.s, host,
-        describe_healing(in, sum, host, disk ? time_to_healing_ns(in, disk) : 0).s);
+    return advice_format("Check its power, its network and its daemons.%s If the host is lost, "
+                         "%srun %s`qbd host remove %s`.",
+                         describe_healing(in, sum, host, disk ? time_to_healing_ns(in, disk) : 0).s,
+                         is_blocked(sum) ? "then " : "", rebuild.s, host);
 }
 
 /* ---- daemons ---- */
 
+const char *health_drive_fault(const struct health_input *in, const struct inventory_node *disk)
+{
+    const char *unmounted = rehearsals_unmounted_drive(in, disk);
+    return unmounted ? unmounted : rehearsals_failed_drive(in, disk);
+}
+
 const char *health_silence_cause(const struct health_input *in, const struct inventory_node *n)
 {
-    const char *drive = rehearsals_unmounted_drive(in, n);
-    drive = drive ? drive : rehearsals_failed_drive(in, n);
+    const char *drive = health_drive_fault(in, n);
     return drive ? drive : n->why.text;
 }
 
@@ -203,33 +213,25 @@ static struct advice advice_for_disk(const struct health_input *in,
                             "system, run `qbd cluster start` there afterward.",
                             host)
             : advice_format("Check qbd-replica on %s, and the network.", host);
-    return advice_format(
-        "%s If the disk is lost, replace it and run `qbd rebuild %s`.%s", check.s, name,
-        describe_healing(in, outlook_of(in, disk), host, time_to_healing_ns(in, disk)).s);
-}
 
-struct advice health_describe_unplaced(const struct health_input *in,
-                                       const struct inventory_node *disk)
-{
+    /* A rebuild cannot finish before the obstacle is removed, so it is the last step. */
     struct plan_outlook o = outlook_of(in, disk);
-    if (o.n_unplaced + o.n_without_majority == 0)
-        return (struct advice){""};
-    return advice_format(" %s", describe_unplaced(in, o, disk->node.host).s);
+    return advice_format("%s%s If the disk is lost, %s run `qbd rebuild %s`.", check.s,
+                         describe_healing(in, o, host, time_to_healing_ns(in, disk)).s,
+                         is_blocked(o) ? "then" : "replace it and", name);
 }
 
 struct advice health_advice_for_lost_disk(const struct health_input *in,
                                           const struct inventory_node *disk)
 {
-    const char *name = disk->node.name;
     struct plan_outlook o = outlook_of(in, disk);
-    if (!disk_marks(in, disk).lost)
-        return advice_format("Run `qbd rebuild %s` to replace its replicas and to remove it.%s",
-                             name, health_describe_unplaced(in, disk).s);
-    return advice_format("%s Afterward, when the healing has ended, run `qbd disk remove %s`.",
-                         o.n_unplaced + o.n_without_majority > 0
-                             ? describe_unplaced(in, o, disk->node.host).s
-                             : "The manager replaces its replicas.",
-                         name);
+    struct advice rebuild = advice_format(
+        "`qbd rebuild %s`, which waits for the new replicas and removes the disk", disk->node.name);
+
+    if (is_blocked(o))
+        return advice_format("%s Then run %s.", describe_unplaced(in, o, disk->node.host).s,
+                             rebuild.s);
+    return advice_format("Run %s.", rebuild.s);
 }
 
 static void add_closed_host(const struct inventory_node *n, struct problems *p)
@@ -308,6 +310,33 @@ static bool names_obstacle(const struct health_input *in, const struct inventory
            (is_due && (problems_have(p, "disk_gone", name) || problems_have(p, "disk_down", name)));
 }
 
+static bool has_voter_on(const struct inventory *inv, const struct membership *m, const char *host)
+{
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        const struct inventory_node *disk = inventory_find_node(inv, &m->voter[i]);
+        if (disk && strcmp(disk->node.host, host) == 0)
+            return true;
+    }
+    return false;
+}
+
+const struct inventory_node *health_vacated_disk(const struct health_input *in,
+                                                 const struct membership *m)
+{
+    if (!label_is_coded(&m->label) || m->n_voters >= ERASURE_MEMBERS)
+        return NULL;
+
+    /* The membership no longer names the disk, but it was on a host without another voter. */
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        enum disk_state state = health_judge(in, disk).state;
+        bool is_lost = state == DISK_LOST || state == DISK_FAILED || state == DISK_GONE;
+        if (is_lost && !has_voter_on(in->inventory, m, disk->node.host))
+            return disk;
+    }
+    return NULL;
+}
+
 bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
                               enum fit fit, const struct problems *p)
 {
@@ -319,5 +348,7 @@ bool health_explains_obstacle(const struct health_input *in, const struct invent
         if (n && names_obstacle(in, n, fit, heals_early, p))
             return true;
     }
-    return false;
+
+    const struct inventory_node *vacated = health_vacated_disk(in, &g->membership);
+    return vacated && names_obstacle(in, vacated, fit, heals_early, p);
 }

@@ -351,21 +351,39 @@ static uint64_t room_for_replicas(json_t *rooms, uint64_t witness_room, uint64_t
     return health_usable_bytes(all, min_u64(n_replicas, max_u64(json_object_size(all), 2)));
 }
 
-static json_t *describe_layout(json_t *rooms, uint64_t witness_room, unsigned bit)
+unsigned health_layout_index(const struct label *label)
 {
-    bool is_coded = bit == LAYOUT_BIT_CODED;
-    uint64_t bytes = room_for_replicas(rooms, witness_room, is_coded ? ERASURE_MEMBERS : bit);
+    return label_is_coded(label) ? LAYOUT_CODED : (unsigned)min_u64(label->n_replicas, MEMBERS_MAX);
+}
+
+static json_t *describe_layout(json_t *rooms, uint64_t witness_room, unsigned layout)
+{
+    bool is_coded = layout == LAYOUT_CODED;
+    uint64_t bytes = room_for_replicas(rooms, witness_room, is_coded ? ERASURE_MEMBERS : layout);
     /* Without the third host, the other two also keep temporary fragments. */
     if (is_coded && json_object_size(rooms) >= ERASURE_MEMBERS)
         bytes *= STRIPE_BLOCKS;
-    json_t *o =
-        is_coded ? json_pack("{ss}", "erasure", ERASURE_NAME) : json_pack("{si}", "replicas", bit);
+    json_t *o = is_coded ? json_pack("{ss}", "erasure", ERASURE_NAME)
+                         : json_pack("{si}", "replicas", layout);
     health_count(o, "available_bytes", bytes);
     return o;
 }
 
-static void set_available(const struct health_input *in, const char *disk_class, uint32_t layouts,
-                          json_t *o)
+static void add_layouts(json_t *array, json_t *rooms, uint64_t witness_room,
+                        struct layout_counts counts)
+{
+    for (unsigned layout = 0; layout <= MEMBERS_MAX; layout++) {
+        if (counts.n_volumes[layout] == 0)
+            continue;
+
+        json_t *o = describe_layout(rooms, witness_room, layout);
+        health_count(o, "volumes", counts.n_volumes[layout]);
+        json_array_append_new(array, o);
+    }
+}
+
+static void set_available(const struct health_input *in, const char *disk_class,
+                          struct layout_counts layouts, json_t *o)
 {
     json_t *hosts = json_object(), *racks = json_object();
     json_t *by_host = json_object(), *by_rack = json_object();
@@ -393,17 +411,25 @@ static void set_available(const struct health_input *in, const char *disk_class,
     uint64_t n_replicas = usual_replicas(in, hosts);
     health_count(o, "replicas", n_replicas);
     health_count(o, "available_bytes", room_for_replicas(rooms, witness_room, n_replicas));
-    for (unsigned bit = 0; bit <= MEMBERS_MAX; bit++)
-        if (layouts >> bit & 1)
-            json_array_append_new(json_object_get(o, "layouts"),
-                                  describe_layout(rooms, witness_room, bit));
+    add_layouts(json_object_get(o, "layouts"), rooms, witness_room, layouts);
     json_decref(hosts);
     json_decref(racks);
     json_decref(by_host);
     json_decref(by_rack);
 }
 
-void health_add_available(const struct health_input *in, uint32_t layouts, json_t *capacity)
+uint64_t health_volume_free_bytes(const struct health_input *in, const struct label *label)
+{
+    json_auto_t *space = json_pack("{s[]}", "layouts");
+    struct layout_counts only = {0};
+    only.n_volumes[health_layout_index(label)] = 1;
+
+    set_available(in, label->disk_class, only, space);
+    return json_count(json_array_get(json_object_get(space, "layouts"), 0), "available_bytes");
+}
+
+void health_add_available(const struct health_input *in, struct layout_counts layouts,
+                          json_t *capacity)
 {
     json_t *counts = json_object(), *classes = json_array(), *n_disks;
     const char *name;
@@ -414,11 +440,45 @@ void health_add_available(const struct health_input *in, uint32_t layouts, json_
     }
     json_object_foreach(counts, name, n_disks) {
         json_t *one = json_pack("{ss sO}", "name", name, "disks", n_disks);
-        set_available(in, name, 0, one);
+        set_available(in, name, (struct layout_counts){0}, one);
         json_array_append_new(classes, one);
     }
     json_decref(counts);
     json_object_set_new(capacity, "layouts", json_array());
     set_available(in, "", layouts, capacity);
     json_object_set_new(capacity, "classes", health_sort(classes));
+}
+
+/* ---- the hosts that a new volume needs ---- */
+
+/* A volume gets three replicas by default, or two and a witness (plan_default_copies()). */
+#define HOSTS_FOR_DEFAULT_VOLUME 3u
+
+json_t *health_describe_missing_hosts(const struct health_input *in)
+{
+    if (!in->disks) /* Only the leader knows which disks are witnesses or are drained. */
+        return NULL;
+
+    json_auto_t *all = json_object(), *with_data = json_object();
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        if (inventory_is_removed(disk) || disk_marks(in, disk).draining)
+            continue;
+        json_put_flag(all, disk->node.host, true);
+        if (!health_is_witness_disk(in, disk))
+            json_put_flag(with_data, disk->node.host, true);
+    }
+
+    /* A volume has at most one witness, so further hosts without data do not help. */
+    bool has_witness = json_object_size(all) > json_object_size(with_data);
+    size_t n_hosts = json_object_size(with_data) + has_witness;
+    if (n_hosts >= HOSTS_FOR_DEFAULT_VOLUME)
+        return NULL;
+
+    size_t n_missing = HOSTS_FOR_DEFAULT_VOLUME - n_hosts;
+    return json_sprintf("%zu more %s for volumes that survive the failure of a host; see `qbd "
+                        "cluster token` and `qbd cluster join`%s; until then, `qbd volume create` "
+                        "needs `--replicas 1`",
+                        n_missing, n_missing == 1 ? "host is needed" : "hosts are needed",
+                        has_witness ? "" : ", where one host may be a small `--witness`");
 }

@@ -15,8 +15,8 @@
 struct totals {
     uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_with_clients, n_plain;
     uint64_t size_bytes, provisioned_bytes;
-    uint32_t layouts; /* See LAYOUT_BIT_CODED. */
-    uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
+    struct layout_counts layouts;
+    uint64_t n_snapshots, n_hidden_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
     uint64_t n_trashed, trash_bytes;
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
@@ -39,6 +39,7 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
     const struct label *label = &g->membership.label;
     bool hidden = label->flags & LABEL_HIDDEN;
     t->n_snapshots += inventory_space(g).n_snapshots;
+    t->n_hidden_snapshots += health_count_hidden_snapshots(in, g);
     t->n_clones += label->base.group != 0;
     t->n_hidden += hidden;
     t->n_rollbacks += label->rewrite == LABEL_REWRITE_ROLLBACK;
@@ -126,7 +127,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->n_with_clients += v->leased && v->n_clients > 0;
     t->n_plain += client_list_count(label_clients(&m->label), ELEMENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
-    t->layouts |= 1u << (verdict_is_coded(v) ? LAYOUT_BIT_CODED : m->label.n_replicas % 32);
+    t->layouts.n_volumes[health_layout_index(&m->label)]++;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
                             label_unit_blocks(&m->label);
     do
@@ -448,6 +449,7 @@ static json_t *volumes_json(const struct totals *t)
                                        : json_null());
     health_count(o, "size_bytes", t->size_bytes);
     health_count(o, "snapshots", t->n_snapshots);
+    health_count(o, "hidden_snapshots", t->n_hidden_snapshots);
     health_count(o, "clones", t->n_clones);
     health_count(o, "hidden", t->n_hidden);
     health_count(o, "trash", t->n_trashed);
@@ -573,6 +575,9 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
+    json_t *missing_hosts = health_describe_missing_hosts(in);
+    if (missing_hosts)
+        add_note(notes, "too_few_hosts", missing_hosts);
     if (t->n_plain > 0 && !book_requires_tls(in->inventory->book))
         add_note(notes, "plain_access",
                  json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,

@@ -342,6 +342,25 @@ static bool check_shared_rack(const struct health_input *in, const struct verdic
     return true;
 }
 
+static void check_copy_count(const struct health_input *in, const struct verdict *v,
+                             struct problems *p)
+{
+    const struct membership *m = &v->group->membership;
+    if (membership_count_copies(m) >= v->lead->membership.label.n_replicas)
+        return;
+
+    /* The loss of a disk stays one problem after a coded group has dropped that disk. */
+    uint64_t before = p->n_added;
+    const struct inventory_node *vacated = health_vacated_disk(in, m);
+    if (vacated)
+        health_check_disk(in, vacated, p);
+
+    if (p->n_added == before)
+        problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
+                     "The manager adds replicas if enough hosts have a disk with room.",
+                     "there are fewer replicas than wanted");
+}
+
 void health_check_part(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     check_majority(in, v, p);
@@ -353,11 +372,8 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
         if (c->disk && check_shared_rack(in, v, c->disk, p))
             break;
-    if (!is_catalog(v) &&
-        membership_count_copies(&v->group->membership) < v->lead->membership.label.n_replicas)
-        problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
-                     "The manager adds replicas if enough hosts have a disk with room.",
-                     "there are fewer replicas than wanted");
+    if (!is_catalog(v))
+        check_copy_count(in, v, p);
     if (!is_catalog(v) && count_hidden_voters(in, v) == 0)
         health_check_witness(in, v, p);
     check_failed_reads(v, p);

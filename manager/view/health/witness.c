@@ -196,6 +196,19 @@ bool health_check_witness_alone(const struct verdict *v, struct problems *p)
     return true;
 }
 
+/* The absence of a disk is one problem for the operator, whatever it does to each layout. The
+ * command and the page show this problem as a part of its cause, and only with that advice. */
+static void name_cause(struct problems *p, const char *code, const struct copy *absent)
+{
+    static const char *const of_disk[] = {"disk_lost", "disk_gone", "disk_down", "replica_failed"};
+    for (size_t i = 0; i < ARRAY_LEN(of_disk); i++)
+        if (problems_set_cause(p, code, absent->name, of_disk[i], absent->name))
+            return;
+
+    if (absent->disk)
+        problems_set_cause(p, code, absent->name, "host_down", absent->disk->node.host);
+}
+
 static void check_absent(const struct health_input *in, const struct verdict *v, struct problems *p)
 {
     const struct copy *absent = find_absent(v);
@@ -212,6 +225,8 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
                      .s,
                  "without this disk, only one copy is up to date; %s",
                  is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+    if (!is_urgent) /* The urgent advice has a way out that the disk's advice lacks. */
+        name_cause(p, "one_copy_reachable", absent);
 }
 
 static void check_fragments(const struct health_input *in, const struct verdict *v,
@@ -228,6 +243,21 @@ static void check_fragments(const struct health_input *in, const struct verdict 
                      .s,
                  "without this disk, older data with erasure coding has no redundancy; %s",
                  is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+    name_cause(p, "fragments_missing", absent);
+}
+
+static void add_witness_down(const struct copy *witness, struct problems *p)
+{
+    struct advice advice =
+        witness->state == COPY_LOST
+            ? advice_for_lost(witness)
+            : advice_format("Bring %s back. If it is lost, add a disk on a third host, and run "
+                            "`qbd rebuild %s`.",
+                            witness->name, witness->name);
+    problems_add(p, HEALTH_WARNING, "witness_down", witness->name, advice.s,
+                 "this witness does not work; there are two copies, but one more failure stops "
+                 "the volume");
+    name_cause(p, "witness_down", witness);
 }
 
 void health_check_witness(const struct health_input *in, const struct verdict *v,
@@ -239,16 +269,7 @@ void health_check_witness(const struct health_input *in, const struct verdict *v
     else if (v->n_current_copies != 2)
         check_absent(in, v, p);
     else if (witness && witness->state != COPY_UP_TO_DATE && !copy_catches_up(witness))
-        problems_add(
-            p, HEALTH_WARNING, "witness_down", witness->name,
-            witness->state == COPY_LOST
-                ? advice_for_lost(witness).s
-                : advice_format("Bring %s back. If it is lost, add a disk on a third host, and "
-                                "run `qbd rebuild %s`.",
-                                witness->name, witness->name)
-                      .s,
-            "this witness does not work; there are two copies, but one more failure stops "
-            "the volume");
+        add_witness_down(witness, p);
     else if (v->n_voters == 2 && v->lead->membership.label.n_replicas == 2)
         problems_add(p, HEALTH_WARNING, "witness_down", "",
                      "The manager adds a witness if a third host has a disk with room.",

@@ -94,6 +94,8 @@ def schedule(t, c, where):
 
     set_schedule("1d")
     first = wait_until("the first backup", lambda: state()["last_backup"], 120, 0.1)
+    require(c.status("db")["last_backup"]["snapshot"] == first, "the volume lacks its last backup")
+    require(f"db@{first}" not in c.tool("events").stdout, "a routine backup has an event")
     c.tool("volume", "clone", f"db@{first}", "clone")
     set_schedule("1s")
     wait_until("retention", lambda: first not in snapshots() + backups(), 120, 0.2)

@@ -173,6 +173,8 @@ def use_backup_jobs(call, target):
         call.arguments["job"] = call("POST", "/v1/backup-jobs", body | target)["id"]
         wait_until("the job ends", lambda: call("GET", "/v1/backup-jobs/{job}")["ended_at"])
     call("DELETE", "/v1/backup-jobs/{job}")
+    report = {"snapshot": "s", "target": target["target"], "created_s": 1, "scheduled": False}
+    call("PUT", VOLUME + "/last-backup", report)
 
 
 def use_clone(call):
@@ -312,6 +314,7 @@ def use_hosts(call, b):
     call("PATCH", "/v1/disks/{disk}", {"class": "fast"})
     b.kill("*-disk1")
     wait_until("the disk is down", lambda: call("GET", "/v1/disks/{disk}")["state"] == "down")
+    wait_until("a problem has a cause", lambda: "'cause'" in str(call("GET", "/v1/status")))
     call.read_all()
     for path in "/v1/disks/{disk}/drain", "/v1/disks/{disk}/lost":
         call("POST", path, {"dry_run": True})

@@ -3,6 +3,8 @@
 """The lists say where a volume is, who uses it, how busy it is, and how much more data fits."""
 import http.client
 import json
+import os
+import re
 
 from hosts import SMALL, Api, Host, refused
 from qbdtest import MIB, main, require, say, wait_until
@@ -31,6 +33,40 @@ def classes(a):
     require(a.json("snapshot", "create", "db")["name"].startswith("manual-"), "no default name")
     a.qbd("volume", "clone", "db", "copy")
     require(a.json("volume", "show", "copy")["class"] == "slow", "the clone has another class")
+
+
+def plain_words(a):
+    """The outputs for people name values and next steps, and leave the internals out."""
+    require("2 more hosts are needed" in a.qbd("status").stdout, "the status hides a lack of hosts")
+    require("default (4 MiB/s)" in a.qbd("cluster", "get").stdout, "a default has no value")
+    refused(a.qbd("volume", "delete", "copy", check=False), "after one day")
+
+    clone = a.qbd("volume", "show", "copy").stdout
+    require(re.search(r"^base: +db$", clone, re.M), clone)
+    origin = a.qbd("volume", "show", "db").stdout
+    require(re.search(r"^snapshots: +1$", origin, re.M), origin)
+    require(a.json("volume", "show", "db")["snapshots"] == 2, "the JSON has changed its meaning")
+
+    detailed = a.qbd("volume", "show", "db", "--wide").stdout
+    for word in "voter", "parts:", "secondary:", "csi:":
+        require(word in detailed and word not in origin, f"{word}: {origin}{detailed}")
+    require("holder" not in origin, origin)
+
+
+def remembered_backups(t, a):
+    """restored_classes() has made the only backup so far."""
+    target, other = os.path.realpath(t.path("backups")), os.path.realpath(t.path("other"))
+    require(target in a.qbd("volume", "show", "kept").stdout, "the volume lacks its last backup")
+    require("backed up kept@" in a.qbd("events", "kept").stdout, "the backup has no event")
+
+    a.qbd("backup", "create", "same", "other", cwd=t.dir)
+    listed = {b["volume"]: b["target"] for b in a.json("backup", "list")}
+    require(listed == {"kept": target, "same": other}, listed)
+
+    os.rename(other, t.path("moved"))
+    partial = a.qbd("backup", "list", check=False)
+    require(partial.returncode == 1 and "kept@" in partial.stdout, partial)
+    require(other in partial.stderr, partial)
 
 
 def restored_classes(t, a):
@@ -78,6 +114,7 @@ def script_with_token(t, a):
     body = {"name": "huge", "size_bytes": 1 << 40, "replicas": 1, "clients": ["typo"]}
     warnings = str(api.expect(201, "POST", "/v1/volumes", body)["warnings"])
     require("larger than the disks" in warnings and "typo" in warnings, warnings)
+    require(re.search(r"GiB free for its data, and its writes fail only", warnings), warnings)
     wait_until("the event names the token", lambda: f"token:{token['id']}" in a.read("../events"))
     (largest,) = api.expect(200, "GET", "/v1/volumes?sort=-size_bytes&limit=1")
     require(largest["name"] == "huge", largest)
@@ -98,6 +135,27 @@ def plain_http(a):
             require((reply.status, reply.getheader("Location")) == expected, reply.headers)
 
 
+def one_lost_disk(c):
+    """The cluster has a coded volume, and more volumes with replicas."""
+
+    def has_effect():
+        return any("cause" in problem for problem in c.json("status")["problems"])
+
+    c.tool("volume", "create", "third", "1M")
+    text = c.tool("status").stdout
+    require(re.search(r"^space: .* with 3 replicas$", text, re.M), text)
+    require("more host" not in text, text)
+
+    c.kill("replica-2")
+    wait_until("the coded volume has its problem", has_effect)
+    text = c.tool("status").stdout
+    require(text.count("warning: replica-2") == 1 and "has no redundancy" in text, text)
+    require("replica-2(unavailable)" in c.tool("volume", "list", "--wide").stdout, "no mark")
+
+    c.restart("replica-2")
+    wait_until("the disk is back", lambda: c.json("status")["health"] == "ok")
+
+
 def restored_layouts(t):
     def restore(backup, name, *options):
         done = c.tool("backup", "restore", target, backup, name, "--json", *options)
@@ -115,6 +173,7 @@ def restored_layouts(t):
     require(restore("one", "single") == (1, False), "the replicas are not inherited")
     require(restore("coded", "same") == ("2+1", False), "the code is not inherited")
     require(restore("coded", "copies", "--replicas", 3) == (3, False), "--replicas has no effect")
+    one_lost_disk(c)
     c.tool("disk", "set", "replica-3", "class", "witness")
     require(restore("coded", "two") == (2, True), "a missing host needs a warning")
 
@@ -124,10 +183,12 @@ def scenario(t):
     a.init("--class", "slow")
     a.qbd("disk", "add", a.disk(2), *SMALL, "--class", "fast")
     classes(a)
+    plain_words(a)
     top(t, a)
     script_with_token(t, a)
     plain_http(a)
     restored_classes(t, a)
+    remembered_backups(t, a)
     restored_layouts(t)
 
 

@@ -63,7 +63,7 @@ def start_and_look(c):
     client = c.hold()
 
     def shows_the_volume():
-        text = c.tool("volume", "show", "db").stdout
+        text = c.tool("volume", "show", "db", "--wide").stdout
         require("3 of 3 replicas up to date" in text and "nbdserver-1" in text, text)
         return text
 

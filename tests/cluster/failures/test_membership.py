@@ -107,7 +107,14 @@ def wrong_disk(c):
     refused(c, ["rebuild", "--lost", "replica-2"], "is running", "qbd disk drain")
     refused(c, ["disk", "remove", "replica-2"], "nothing was changed")
     refused(c, ["host", "remove", host], "nothing was changed")
-    refused(c, ["rebuild", "--lost", "replica-3"], "cannot be replaced now", "vol0")
+    refused(
+        c,
+        ["rebuild", "--lost", "replica-3"],
+        "cannot be replaced now",
+        "vol0",
+        "stays marked as lost",
+        "qbd rebuild replica-3 --cancel",
+    )
     c.qbd("wipe", "replica-3")
     c.restart("replica-3")
     c.tool("rebuild", "--lost", "replica-3")

@@ -35,6 +35,7 @@ def healthy_host(t, good):
     disk = [c for c in checks if c["check"] == "disk"]
     require([c["level"] for c in disk] == ["ok", "ok"], disk)
     expect_finding(checks, "disk", "ok", f"is on ext4 at {good}")
+    expect_finding(checks, "encryption", "ok", "encryption is optional")
     expect_finding(checks, "io_uring", "ok", "works")
     expect_finding(checks, "version", "ok", "protocol")
     expect_finding(checks, "cluster", "ok", "has not joined")

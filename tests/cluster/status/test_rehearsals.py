@@ -84,6 +84,9 @@ def dead_drive(a, c):
     finally:
         run(["umount", "--lazy", disk])
     expect_cause("its drive is not mounted")
+    wait_until("an event has the cause", lambda: "drive_unusable" in str(a.json("events")), 60, 1)
+    down = [e["message"] for e in a.json("events") if e["code"] == "disk_down"]
+    require(down and "firewall" not in str(down), down)
     a.qbd("rebuild", f"{c.name}-disk2")
     wait_until("the host knows it", lambda: not c.qbd("cluster", "start", check=False).returncode)
 

@@ -35,7 +35,7 @@ def wait_healthy(c):
 
 def tables(c):
     disks = sorted((m["disk"], str(m["part_count"])) for m in c.status("big")["members"])
-    shown = c.tool("volume", "show", "big").stdout
+    shown = c.tool("volume", "show", "big", "--wide").stdout
     rows = re.findall(r"^(replica-\d) .* voter \D+(\d+)", shown, re.M)
     require("PARTS" in shown and rows == disks, f"the parts of each disk are missing: {shown}")
     listed = c.tool("volume", "list").stdout

@@ -89,22 +89,47 @@ TEST(a_dead_disk_is_replaced)
     expect_healthy();
 }
 
+static void expect_new_disk_before_rebuild(json_t *problem)
+{
+    const char *advice = json_text(problem, "advice"), *add = strstr(advice, "`qbd disk add");
+    assert_non_null(add);
+    assert_true(strstr(advice, "`qbd rebuild d3`") > add);
+}
+
 /* Advice: disk_lost */
 TEST(a_lost_disk_without_a_spare_is_one_problem)
 {
-    power_off("d3");
-    expect_problem("disk_down", "d3", "`qbd rebuild d3`");
+    power_off("h3");
+    expect_new_disk_before_rebuild(expect_problem("host_down", "h3", "Add a disk"));
+    start("fe3 m3");
+    expect_new_disk_before_rebuild(expect_problem("disk_down", "d3", "Add a disk"));
     ask("POST /v1/disks/d3/lost"); /* The command is interrupted after its first step. */
     pass_s(10);
     expect_only("disk_lost");
     json_t *problem = expect_problem("disk_lost", "d3", "Add a disk on h3");
-    assert_null(strstr(json_text(problem, "advice"), "qbd rebuild"));
+    expect_new_disk_before_rebuild(problem);
     add_disk("h3", RIG_DISK_BYTES);
     pass_s(30);
-    expect_problem("disk_lost", "d3", "`qbd disk remove d3`");
+    expect_problem("disk_lost", "d3", "Run `qbd rebuild d3`");
     assert_int_equal(json_count(ask("GET /v1/disks/d3"), "volumes"), 0);
-    ask("DELETE /v1/disks/d3");
+    rebuild("d3");
     expect_healthy();
+}
+
+TEST(all_counts_of_a_disk_agree)
+{
+    static const char contents[] = "2 volumes, 1 volume in the trash and the catalog";
+    ask("POST /v1/volumes {'name':'wal','size_bytes':1048576}");
+    ask("DELETE /v1/volumes/%" PRIu64,
+        id_of(ask("POST /v1/volumes {'name':'old','size_bytes':1048576}")));
+    power_off("d3");
+    expect_problem("disk_down", "d3", "");
+
+    assert_int_equal(json_count(ask("GET /v1/disks/d3"), "volumes"), 2);
+    assert_string_equal(json_text(ask("POST /v1/disks/d3/lost {'dry_run':true}"), "contents"),
+                        contents);
+    json_t *refusal = json_object_get(ask_manager(leader(), "DELETE /v1/disks/d3"), "error");
+    assert_non_null(strstr(json_text(refusal, "message"), contents));
 }
 
 TEST(a_lost_disk_that_returns_is_one_problem)

@@ -367,6 +367,7 @@ TEST(an_absent_member_costs_redundancy_and_space)
     json_t *problem = expect_problem("fragments_missing", "d2", "Bring d2 back");
     expect_words(problem, "message", "the other disks hold about 2");
     expect_words(problem, "message", "is full in");
+    expect_words(json_object_get(problem, "cause"), "code", "disk_down");
     expect_words(ask("GET " VOLUME, db), "redundancy", "2 of 3 fragments up to date; none");
     assert_int_equal(figure("temporary_bytes"), 2 * SIM_MIB);
     assert_false(json_flag(ask("GET /v1/hosts/h3/ok-to-stop"), "ok"));
@@ -545,6 +546,9 @@ TEST(a_voter_that_has_left_early_returns_with_half_of_the_last_pair)
         assert_true(s < 60);
     pass_s(120);
     assert_int_equal(count_voters(db), 2);
+    expect_words(expect_problem("disk_lost", "d2", "cannot be replaced"), "message", "db");
+    assert_null(strstr(json_dumps(status(), 0), "too_few_replicas"));
+    expect_words(ask("GET /v1/disks/d2/lost"), "contents", "already left the disk");
     expect_refusal("DELETE /v1/disks/d2", "may have blocks of volume");
     ask("DELETE /v1/disks/d2/lost");
     start("d2");

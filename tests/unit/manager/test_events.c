@@ -81,6 +81,30 @@ TEST(a_filter_crosses_pages)
     json_decref(found);
 }
 
+static size_t count_matches(struct event_filter filter)
+{
+    filter.limit = 9;
+    json_auto_t *found = events_list(t.catalog, &filter);
+    return json_array_size(found);
+}
+
+TEST(events_are_selected_by_text_and_severity)
+{
+    events_add(t.reactor, t.catalog, &(struct event){"error", "outage", .message = "db waited"});
+    events_add(t.reactor, t.catalog, &(struct event){"warning", "disk_down", .message = "d1"});
+    for (unsigned i = 0; i < 300; i++)
+        add("event", 0);
+
+    assert_int_equal(count_matches((struct event_filter){.search = "DB"}), 1);
+    assert_int_equal(count_matches((struct event_filter){.search = "disk_down"}), 1);
+    assert_int_equal(count_matches((struct event_filter){.severity = "warning"}), 2);
+    assert_int_equal(count_matches((struct event_filter){.severity = "error", .search = "d1"}), 0);
+
+    /* A viewer must not learn the names of users by searching for them. */
+    assert_int_equal(count_matches((struct event_filter){.search = "ann"}), 9);
+    assert_int_equal(count_matches((struct event_filter){.search = "ann", .is_public = true}), 0);
+}
+
 /* ---- conditions ---- */
 
 /* Lets the conditions with the first n subjects hold, and lets the delay pass. */

@@ -345,13 +345,19 @@ static json_t *describe_chosen(const struct choice *c)
 
 static void print_backups(json_t *rows)
 {
-    static const struct column columns[] = {
-        {"BACKUP", "name", COLUMN_ALWAYS},      {"CLUSTER", "cluster", COLUMN_LOW},
-        {"TAKEN", "created_at", COLUMN_ALWAYS}, {"SIZE", "size_bytes", COLUMN_HIGH},
-        {"DATA", "data_bytes", COLUMN_MEDIUM},  {"ID", "id", COLUMN_MEDIUM},
-        {"DAMAGE", "damage", COLUMN_ALWAYS},    {0}};
+    struct column columns[] = {{"BACKUP", "name", COLUMN_ALWAYS},
+                               {"CLUSTER", "cluster", COLUMN_LOW},
+                               {"TAKEN", "created_at", COLUMN_ALWAYS},
+                               {"SIZE", "size_bytes", COLUMN_HIGH},
+                               {"DATA", "data_bytes", COLUMN_MEDIUM},
+                               {"ID", "id", COLUMN_MEDIUM},
+                               {"DAMAGE", "damage", COLUMN_ALWAYS},
+                               {0}, /* For the target, if the rows have one. */
+                               {0}};
     size_t i;
     json_t *o;
+    if (json_object_get(json_array_get(rows, 0), "target"))
+        columns[ARRAY_LEN(columns) - 2] = (struct column){"TARGET", "target", COLUMN_ALWAYS};
     json_array_foreach(rows, i, o) {
         json_object_set_new(o, "cluster", json_sprintf("%.8s", json_text_or(o, "cluster", "-")));
         if (json_object_get(o, "damage"))
@@ -371,6 +377,16 @@ static int find_recorded_damage(struct invocation *in, struct choice *c)
     return err;
 }
 
+/* Adds the backups of one target to those of the others. */
+static void collect_rows(struct invocation *in, json_t *rows)
+{
+    json_t *row;
+    size_t i;
+    json_array_foreach(rows, i, row)
+        json_put_text(row, "target", in->argument[0]);
+    json_array_extend(in->results, rows);
+}
+
 static int list_chosen(struct invocation *in, struct choice *c)
 {
     if (find_recorded_damage(in, c) < 0)
@@ -378,7 +394,9 @@ static int list_chosen(struct invocation *in, struct choice *c)
     const struct backup *unreadable = find_unreadable(c);
     json_t *rows = keep(in, describe_chosen(c));
     warn_if_nothing_matches(in, c);
-    if (in->option[VERB_JSON])
+    if (in->results)
+        collect_rows(in, rows);
+    else if (in->option[VERB_JSON])
         output_json(rows);
     else
         print_backups(rows);
@@ -388,9 +406,68 @@ static int list_chosen(struct invocation *in, struct choice *c)
     return 0;
 }
 
+/* Returns an object that maps each target that the cluster knows to its key file or to null. Only
+ * a schedule names a key file, because any client host can report a backup. */
+static json_t *find_targets(struct invocation *in)
+{
+    json_t *volumes = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
+    json_t *schedules = volumes ? verb_call(in, "GET", NULL, "/v1/schedules") : NULL;
+    if (!schedules)
+        return NULL;
+
+    json_t *targets = keep(in, json_object()), *item;
+    size_t i;
+    json_array_foreach(volumes, i, item) {
+        const char *target = json_text(json_object_get(item, "last_backup"), "target");
+        if (*target)
+            json_object_set_new(targets, target, json_null());
+    }
+    json_array_foreach(schedules, i, item)
+        if (*json_text(item, "target") && *json_text(item, "last_backup"))
+            json_object_set(targets, json_text(item, "target"), json_object_get(item, "key_file"));
+    return targets;
+}
+
+/* A target that cannot be read does not hide the others. */
+static int list_known_targets(struct invocation *in)
+{
+    json_t *targets = find_targets(in), *key_file;
+    if (!targets)
+        return why_append(&in->why, "with a TARGET, the command needs no cluster");
+
+    const char *given_key_file = in->option[VERB_KEY_FILE], *target;
+    json_t *rows = in->results = json_array();
+    size_t n_failed = 0;
+    json_object_foreach(targets, target, key_file) {
+        in->argument[0] = target;
+        in->option[VERB_KEY_FILE] =
+            json_is_string(key_file) ? json_string_value(key_file) : given_key_file;
+        if (with_backups(in, list_chosen) < 0) {
+            fprintf(stderr, "%s: warning: %s\n", in->name, in->why.text);
+            n_failed++;
+        }
+    }
+    in->results = NULL;
+
+    if (in->option[VERB_JSON])
+        output_json(rows);
+    else if (json_object_size(targets) == 0)
+        printf("this cluster knows of no backup; to look into a target, run %s TARGET\n", in->name);
+    else
+        print_backups(rows);
+    json_decref(rows);
+
+    if (n_failed > 0)
+        return why_set(&in->why,
+                       "%zu of %zu targets could not be read completely; a directory may be on "
+                       "another host, which qbd volume show names",
+                       n_failed, json_object_size(targets));
+    return 0;
+}
+
 static int list(struct invocation *in)
 {
-    return with_backups(in, list_chosen);
+    return in->argument[0] ? with_backups(in, list_chosen) : list_known_targets(in);
 }
 
 static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems)
@@ -741,9 +818,11 @@ int command_backup(int argc, char **argv)
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup. "
                                 "A list, as in db,wal, backs up several volumes at one instant."},
-        {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON | TAKES(WIDE),
-         .details = TARGET_HELP PATTERN_HELP "SIZE is the size of the volume, and DATA is the part "
-                                             "of it that has data, before compression."},
+        {"list", "[TARGET] [PATTERN]", "List the backups", list, .options = COMMON | TAKES(WIDE),
+         .details = TARGET_HELP "Without it, the command reads the targets of the schedules and of "
+                                "each volume's last backup. " PATTERN_HELP
+                                "SIZE is the size of the volume, and DATA is the part "
+                                "of it that has data, before compression."},
         {"verify", "TARGET [PATTERN]", "Read and check all data of the backups", verify,
          .options = COPYING | TAKES(PART), .details = TARGET_HELP PATTERN_HELP},
         {"prune", "TARGET [PATTERN]", "Delete backups, and free their space", prune,

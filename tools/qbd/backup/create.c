@@ -534,6 +534,28 @@ static int prepare_snapshots(struct creation *all, unsigned n, struct why *why)
     return takes && (task_check(why) < 0 || take_snapshots(all, n, why) < 0) ? -1 : 0;
 }
 
+/* The backup is complete without this report, so a failure is only a warning. */
+static void report_backup(struct creation *c)
+{
+    if (c->m->lost.n > 0) /* An incomplete backup must not look like a protection. */
+        return;
+
+    /* Later commands run in other directories. The address of a bucket is no path, and stays. */
+    char *path = realpath(c->rq->target, NULL);
+    json_t *body =
+        json_pack("{ss so sI sb}", "snapshot", c->m->snapshot, "target",
+                  json_lossy_string(path ? path : c->rq->target), "created_s",
+                  (json_int_t)c->created_s, "scheduled", getenv("QBD_BACKUP_SCHEDULED") != NULL);
+    free(path);
+
+    struct why why;
+    json_auto_t *reply =
+        cluster_call(c->cluster, "PUT", body, &why, "/v1/volumes/%s/last-backup", c->m->volume_id);
+    /* A manager of 0.3 lacks the route. */
+    if (!reply && strcmp(c->cluster->api.code, "not_found") != 0)
+        warn(c, "the backup is complete, but the cluster may not have recorded it: %s", why.text);
+}
+
 static int back_up(struct creation *all, unsigned n, struct why *why)
 {
     if (find_sources(all, n, why) < 0)
@@ -548,6 +570,7 @@ static int back_up(struct creation *all, unsigned n, struct why *why)
         if (store(c, why) < 0)
             return -1;
         c->result->is_done = true;
+        report_backup(c);
         digest_set_clear(&c->copy.needed);
     }
     return 0;

@@ -4,8 +4,23 @@
 #include <inttypes.h>
 #include <unistd.h>
 
+#include "base/proto/resync_rate.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/host/command.h"
+
+static void print_setting(const char *key, const char *value)
+{
+    uint64_t default_rate = 0;
+    if (strcmp(key, "resync-floor") == 0)
+        default_rate = RESYNC_FLOOR_DEFAULT_BYTES_PER_S;
+    else if (strcmp(key, "resync-ceiling") == 0)
+        default_rate = RESYNC_CEILING_DEFAULT_BYTES_PER_S;
+
+    printf("%-15s %s", key, value);
+    if (default_rate > 0 && strcmp(value, "default") == 0)
+        printf(" (%s/s)", units_size(default_rate).s);
+    putchar('\n');
+}
 
 static int get_settings(struct invocation *in)
 {
@@ -23,7 +38,7 @@ static int get_settings(struct invocation *in)
         return 0;
     }
     json_object_foreach(all, key, value)
-        printf("%-15s %s\n", key, json_text_or(all, key, ""));
+        print_setting(key, json_text_or(all, key, ""));
     return 0;
 }
 
@@ -118,8 +133,8 @@ int command_cluster(int argc, char **argv)
          .details = "Keys:\n"
                     "  heal-after       How long a disk may be away, such as 15m\n"
                     "  rebalance        Move replicas for even fill and locality: on or off\n"
-                    "  resync-floor     A resync's lowest rate per second, such as 50M\n"
-                    "  resync-ceiling   A resync's highest rate per second\n"
+                    "  resync-floor     The fewest bytes per second of a resync, such as 50M\n"
+                    "  resync-ceiling   The most bytes per second of a resync\n"
                     "  default-clients  The client list of new volumes, such as all\n"
                     "  keep-trash       How long a deleted volume can be undeleted, such as 7d\n"
                     "  require-tls      Refuse NBD clients without TLS: on or off\n"

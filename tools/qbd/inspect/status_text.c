@@ -104,19 +104,32 @@ static void print_available(FILE *f, json_t *o)
         fprintf(f, "%" PRIu64 " replica%s\n", number(o, "replicas"), plural(number(o, "replicas")));
 }
 
+/* Returns the layout that the most volumes have. Without volumes, it is that of a new volume. */
+static json_t *find_main_layout(json_t *capacity)
+{
+    json_t *found = capacity, *layout;
+    size_t i;
+    json_array_foreach(json_object_get(capacity, "layouts"), i, layout)
+        if (number(layout, "volumes") >= number(found, "volumes"))
+            found = layout;
+    return found;
+}
+
 static void print_space(FILE *f, json_t *o)
 {
     uint64_t used = number(o, "used_bytes"), capacity = number(o, "capacity_bytes");
     json_t *classes = json_object_get(o, "classes"), *one;
-    json_t *layouts = json_object_get(o, "layouts");
     size_t i;
     if (capacity == 0)
         return;
     fputs("space:     ", f);
-    print_available(f, json_array_size(layouts) > 0 ? json_array_get(layouts, 0) : o);
-    for (i = 1; i < json_array_size(layouts); i++) {
+    json_t *main_layout = find_main_layout(o);
+    print_available(f, main_layout);
+    json_array_foreach(json_object_get(o, "layouts"), i, one) {
+        if (one == main_layout)
+            continue;
         fputs("           or ", f);
-        print_available(f, json_array_get(layouts, i));
+        print_available(f, one);
     }
     json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
         fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
@@ -137,8 +150,8 @@ static void print_snapshots(FILE *f, json_t *status)
     uint64_t held = number(json_object_get(status, "capacity"), "snapshot_bytes");
     if (number(volumes, "snapshots") > 0)
         fprintf(f, "snapshots: %" PRIu64 ", holding %s of the used space; %" PRIu64 " clone%s\n",
-                number(volumes, "snapshots"), units_size(held).s, number(volumes, "clones"),
-                plural(number(volumes, "clones")));
+                (uint64_t)output_count_snapshots(volumes), units_size(held).s,
+                number(volumes, "clones"), plural(number(volumes, "clones")));
 }
 
 static void print_mirrors(FILE *f, json_t *mirrors)
@@ -256,7 +269,7 @@ static void print_summary(FILE *f, json_t *status)
 
 void status_print(FILE *f, json_t *status, bool all)
 {
-    json_t *problems = json_object_get(status, "problems");
+    json_auto_t *problems = output_fold_problems(json_object_get(status, "problems"));
     json_auto_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
     size_t length, n_hidden = json_array_size(problems) - json_array_size(shown);
     char *summary;

@@ -82,14 +82,41 @@ void output_fields(json_t *o, const struct output_field *fields)
     }
 }
 
+static json_t *find_cause(json_t *problems, json_t *problem)
+{
+    json_t *cause = json_object_get(problem, "cause"), *other;
+    size_t i;
+    json_array_foreach(cause ? problems : NULL, i, other)
+        if (json_text_is(other, "code", json_text(cause, "code")) &&
+            json_text_is(other, "subject", json_text(cause, "subject")))
+            return other;
+    return NULL;
+}
+
+json_t *output_fold_problems(json_t *problems)
+{
+    json_auto_t *all = json_deep_copy(problems);
+    json_t *folded = json_array(), *problem;
+    size_t i;
+    json_array_foreach(all, i, problem) {
+        json_t *cause = find_cause(all, problem);
+        if (cause && !json_object_get(cause, "effects"))
+            json_object_set_new(cause, "effects", json_array());
+        json_array_append(cause ? json_object_get(cause, "effects") : folded, problem);
+    }
+    return folded;
+}
+
 void output_problems(FILE *f, json_t *problems)
 {
-    size_t i;
-    json_t *p;
+    size_t i, k;
+    json_t *p, *effect;
     json_array_foreach(problems, i, p) {
         const char *level = output_text(p, "level");
         terminal_wrap(f, 0, strlen(level) + 2, "%s%s: %s\n", i ? "" : "\n", level,
                       output_text(p, "message"));
+        json_array_foreach(json_object_get(p, "effects"), k, effect)
+            terminal_wrap(f, 0, 4, "  - %s\n", output_text(effect, "message"));
         terminal_wrap(f, 0, 2, "  %s\n", output_text(p, "advice"));
     }
 }
@@ -145,6 +172,31 @@ void output_warnings(const struct invocation *in, json_t *reply)
     json_array_foreach(json_object_get(reply, "warnings"), i, warning)
         if (json_is_string(warning))
             fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
+}
+
+struct unit_text output_duration(uint64_t ns)
+{
+    static const struct {
+        uint64_t seconds;
+        const char *name;
+    } units[] = {{86400, "day"}, {3600, "hour"}, {60, "minute"}, {1, "second"}};
+    uint64_t seconds = ns / NS_PER_S;
+    size_t u = 0;
+    while (seconds % units[u].seconds != 0)
+        u++;
+
+    struct unit_text text;
+    unsigned n = (unsigned)(seconds / units[u].seconds);
+    if (n == 1)
+        snprintf(text.s, sizeof text.s, "one %s", units[u].name);
+    else
+        snprintf(text.s, sizeof text.s, "%u %ss", n, units[u].name);
+    return text;
+}
+
+int64_t output_count_snapshots(json_t *o)
+{
+    return json_number_or(o, "snapshots", 0) - json_number_or(o, "hidden_snapshots", 0);
 }
 
 void output_removal(const struct invocation *in, json_t *reply)

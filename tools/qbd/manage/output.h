@@ -16,7 +16,10 @@ void output_json(json_t *value);
 void output_table(json_t *rows, const struct column *columns);
 /* Prints one line for each field that has a value. */
 void output_fields(json_t *o, const struct output_field *fields);
-/* Prints an array of problems with their advice, after an empty line. */
+/* Returns a new array without the problems that have a `cause` in `problems`. Each cause gets them
+ * in its member `effects`. */
+json_t *output_fold_problems(json_t *problems);
+/* Prints an array of problems with their effects and their advice, after an empty line. */
 void output_problems(FILE *f, json_t *problems);
 /* Prints the fields and then a table, or with --json only `o`. Returns -1 if `rows` is NULL. */
 int output_details(const struct invocation *in, json_t *o, const struct output_field *fields,
@@ -42,6 +45,11 @@ static inline struct unit_text output_size(json_t *o, const char *key)
 {
     return units_size((uint64_t)json_number_or(o, key, 0));
 }
+
+/* Returns a time in words, without rounding it, such as "one day" or "90 minutes". */
+struct unit_text output_duration(uint64_t ns);
+/* Returns the snapshots that have a name. `o` is a VOLUME, or the member `volumes` of a status. */
+int64_t output_count_snapshots(json_t *o);
 /* Says what a removed host or user had created. `reply` is a REMOVAL (openapi.json), or NULL. */
 void output_removal(const struct invocation *in, json_t *reply);
 

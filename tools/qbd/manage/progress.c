@@ -15,7 +15,6 @@
 /* A restart of a daemon blocks the work for a few seconds. */
 #define BLOCKED_MS 10000u
 
-static const char continues[] = "the manager continues the work; repeat the command to watch it";
 /* A repetition after its end would start another rollback. */
 static const char rewrite_continues[] =
     "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
@@ -31,6 +30,17 @@ struct watch {
     uint64_t total_bytes; /* The most that was ever left. */
 };
 
+/* A manager of 0.3 only counts the volumes, and includes the catalog. */
+static struct why name_contents(json_t *progress)
+{
+    struct why text;
+    if (*json_text(progress, "contents"))
+        why_set(&text, "%s", json_text(progress, "contents"));
+    else
+        why_set(&text, "%" PRId64 " volumes", json_number_or(progress, "volumes_left", 0));
+    return text;
+}
+
 void progress_print_plan(json_t *progress)
 {
     static const struct column columns[] = {{"VOLUME", "name", COLUMN_ALWAYS},
@@ -45,9 +55,9 @@ void progress_print_plan(json_t *progress)
     json_array_foreach(volumes, i, volume)
         if (!json_text_or(volume, "to", NULL) && !json_text_or(volume, "blocked", NULL))
             json_put_text(volume, "to", "automatic");
-    terminal_wrap(stdout, 0, 0, "%s (%s) has %" PRId64 " replica%s to replace, with %s to copy\n",
-                  json_text_or(progress, "name", ""), json_text_or(progress, "id", ""), n,
-                  n == 1 ? "" : "s", output_size(progress, "left_bytes").s);
+    terminal_wrap(stdout, 0, 0, "%s (%s) has %s to copy, for %s\n",
+                  json_text_or(progress, "name", ""), json_text_or(progress, "id", ""),
+                  output_size(progress, "left_bytes").s, name_contents(progress).text);
     if (n > 0)
         output_table(volumes, columns);
     if (n > (int64_t)json_array_size(volumes))
@@ -69,8 +79,7 @@ static void show(struct watch *w, json_t *progress)
     else if (is_rewrite(progress))
         meter_show(&w->meter, "passed %s", text.s);
     else
-        meter_show(&w->meter, "copied %s; replicas to go: %" PRId64, text.s,
-                   json_number_or(progress, "volumes_left", 0));
+        meter_show(&w->meter, "copied %s; left: %s", text.s, name_contents(progress).text);
 }
 
 static bool is_blocked(json_t *progress)
@@ -81,7 +90,24 @@ static bool is_blocked(json_t *progress)
     return n > 0 && n >= json_number_or(progress, "volumes_left", 0);
 }
 
-static int explain_blockage(struct invocation *in, json_t *progress)
+/* Says what remains of a rebuild, a drain or a move after its command has ended early. */
+static struct why describe_request(const struct invocation *in, json_t *progress,
+                                   const char *action)
+{
+    bool is_move = strcmp(action, "move") == 0;
+    const char *subject = is_move ? in->argument[0] : json_text(progress, "name");
+    const char *state = is_move                       ? "is still being moved"
+                        : strcmp(action, "lost") == 0 ? "stays marked as lost"
+                                                      : "stays marked as draining";
+    struct why text;
+    why_set(&text,
+            "%s %s, and the manager continues the work when it can; repeat the command to watch "
+            "it, or withdraw the request with %s %s --cancel%s",
+            subject, state, in->name, subject, in->cluster.option);
+    return text;
+}
+
+static int explain_blockage(struct invocation *in, json_t *progress, const char *outcome)
 {
     json_t *volumes = json_object_get(progress, "volumes"), *volume = json_array_get(volumes, 0);
     if (is_rewrite(progress))
@@ -91,12 +117,9 @@ static int explain_blockage(struct invocation *in, json_t *progress)
     /* A user's volume is a better example than the catalog. */
     if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
         volume = json_array_get(volumes, 1);
-    return why_set(&in->why,
-                   "%" PRId64 " of the replicas on %s cannot be replaced now (%s: %s); when the "
-                   "cause is removed, %s",
-                   json_number_or(progress, "volumes_left", 0), json_text_or(progress, "name", ""),
-                   json_text_or(volume, "name", ""),
-                   json_text_or(volume, "blocked", "see qbd status"), continues);
+    return why_set(&in->why, "the remaining replicas on %s cannot be replaced now (%s: %s); %s",
+                   json_text_or(progress, "name", ""), json_text_or(volume, "name", ""),
+                   json_text_or(volume, "blocked", "see qbd status"), outcome);
 }
 
 static int64_t rollback_position(json_t *progress)
@@ -121,9 +144,10 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     int64_t position = rollback_position(progress);
     int err = 0;
     bool is_trial = json_object_get(progress, "trial");
+    struct why request = describe_request(in, progress, action);
     const char *outcome = is_trial               ? "nothing was changed"
                           : is_rewrite(progress) ? rewrite_continues
-                                                 : continues;
+                                                 : request.text;
     outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);
@@ -151,7 +175,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
         else if (!is_blocked(progress))
             unblocked_ms = clock_now_ms();
         else if (clock_now_ms() - unblocked_ms > BLOCKED_MS)
-            err = explain_blockage(in, progress);
+            err = explain_blockage(in, progress, outcome);
     }
     meter_erase(&w.meter);
     json_decref(progress);

@@ -161,7 +161,8 @@ static const char *checked(struct invocation *in, const char *kind, const char *
     for (size_t i = 0; i < ARRAY_LEN(names); i++)
         if (strncmp(kind, names[i], strlen(names[i])) == 0)
             verb_name(in, value);
-    bool is_path = strncmp(kind, "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
+    bool is_path =
+        strncmp(kind + (*kind == '['), "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
     for (const char *p = value; *p; p++)
         if (text_is_control(*p) || ((unsigned char)*p >= 0x80 && !is_path))
             options_fail("\"%.80s\" may contain only printable ASCII characters", value);
@@ -263,7 +264,30 @@ static const char *other_command(const char *noun, const char *verb)
         {"qbd volume", "snapshot", "qbd snapshot create"},
         {"qbd volume", "backup", "qbd backup create"},
         {"qbd volume", "restore", "qbd backup restore or qbd volume rollback"},
+        {"qbd volume", "attach", "qbd attach"},
+        {"qbd volume", "map", "qbd attach"},
+        {"qbd volume", "mount", "qbd attach"},
+        {"qbd volume", "detach", "qbd detach"},
+        {"qbd volume", "unmap", "qbd detach"},
+        {"qbd volume", "status", "qbd volume show"},
+        {"qbd volume", "grow", "qbd volume resize"},
         {"qbd backup", "delete", "qbd backup prune"},
+        {"qbd backup", "schedule", "qbd schedule set"},
+        {"qbd cluster", "status", "qbd status"},
+        {"qbd cluster", "health", "qbd status"},
+        {"qbd cluster", "show", "qbd status"},
+        {"qbd cluster", "info", "qbd status"},
+        {"qbd cluster", "create", "qbd cluster init"},
+        {"qbd cluster", "leave", "qbd host remove"},
+        {"qbd disk", "replace",
+         "qbd disk add for the new drive, and then qbd rebuild for a lost "
+         "disk, or qbd disk drain for one that works"},
+        {"qbd disk", "rebuild", "qbd rebuild"},
+        {"qbd disk", "status", "qbd disk list"},
+        {"qbd host", "add", "qbd cluster token here, and qbd cluster join on the new host"},
+        {"qbd host", "join", "qbd cluster join"},
+        {"qbd host", "drain", "qbd disk drain for each of its disks"},
+        {"qbd host", "status", "qbd host list"},
     };
     for (size_t i = 0; i < ARRAY_LEN(others); i++)
         if (strcmp(noun, others[i].noun) == 0 && strcmp(verb, others[i].verb) == 0)
@@ -352,6 +376,17 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
     else if (changes && !strstr(in->why.text, "nothing was changed"))
         why_append(&in->why, "nothing was changed");
     return reply;
+}
+
+int verb_get_duration(struct invocation *in, const char *setting, uint64_t *ret_ns)
+{
+    json_t *settings = verb_call(in, "GET", NULL, "/v1/settings");
+    if (!settings)
+        return -1;
+    if (parse_duration(json_text(settings, setting), ret_ns) < 0)
+        return why_set(&in->why, "the manager has no valid setting %s; see qbd cluster get%s",
+                       setting, in->cluster.option);
+    return 0;
 }
 
 int verb_confirm(struct invocation *in, const char *loss, ...)

@@ -133,6 +133,8 @@ json_t *verb_call_if(struct invocation *in, struct basis basis, const char *meth
                      const char *path, ...) PRINTF_LIKE(5, 6);
 /* Returns true if the last call may have changed something although it failed. */
 bool verb_outcome_is_unknown(const struct invocation *in);
+/* Reads a setting of the cluster that is a time, such as keep-trash. Returns 0 or -1. */
+MUST_USE int verb_get_duration(struct invocation *in, const char *setting, uint64_t *ret_ns);
 /* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */
 MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
 /* Calls `find` for all arguments, and then `destroy` for each result. A misspelled name or a

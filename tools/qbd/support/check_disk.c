@@ -245,8 +245,7 @@ void doctor_check_encryption(const struct examination *e, const char *subject)
     else if (is_encrypted(device))
         finding_ok(p.topic, "%s is encrypted with dm-crypt", subject);
     else
-        finding_ok(p.topic, "%s is not on LUKS, which would protect it if the drive is stolen",
-                   subject);
+        finding_ok(p.topic, "encryption is optional, and %s is not on LUKS", subject);
 }
 
 void doctor_check_disk(const struct examination *e, const char *subject)

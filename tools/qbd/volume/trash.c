@@ -44,10 +44,29 @@ static json_t *find_deletable(struct invocation *in, const char *name)
     return NULL;
 }
 
+/* Sets the end of the question, which says when the data is destroyed. Returns 0 or -1. */
+static int describe_delay(struct invocation *in, struct why *ret)
+{
+    uint64_t keep_ns = 0;
+    bool skips_trash = in->option[VERB_NOW] || in->option[VERB_FORCE];
+    bool asks = !in->option[VERB_YES];
+    if (asks && !skips_trash && verb_get_duration(in, "keep-trash", &keep_ns) < 0)
+        return -1;
+
+    *ret = (struct why){""};
+    if (keep_ns >= NS_PER_S)
+        why_set(ret, ", after %s in the trash", output_duration(keep_ns).s);
+    return 0;
+}
+
 static int confirm_deletion(struct invocation *in, json_t *volume)
 {
     char snapshots[96] = "", clones[160] = "";
-    int64_t n = json_number_or(volume, "snapshots", 0);
+    int64_t n = output_count_snapshots(volume);
+    struct why delay;
+    if (describe_delay(in, &delay) < 0)
+        return -1;
+
     /* The manager cannot refuse a forced deletion for the sake of the clones. */
     json_t *all = in->option[VERB_FORCE] ? verb_find_clones(in, volume) : NULL;
     size_t n_clones = json_array_size(all);
@@ -59,10 +78,7 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
                  n_clones == 1 ? "," : "s, such as", output_text(json_array_get(all, 0), "name"));
     return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s%s",
                         output_text(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
-                        clones,
-                        in->option[VERB_NOW] || in->option[VERB_FORCE]
-                            ? ""
-                            : ", after the time of the setting keep-trash");
+                        clones, delay.text);
 }
 
 static int delete_one(struct invocation *in, const char *name, json_t *volume)
@@ -84,7 +100,7 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
         return output_result(in, reply,
                              "deleted the volume %s; within %s, qbd volume undelete %s%s brings it "
                              "back from the trash",
-                             name, units_duration(keep_s * NS_PER_S).s, name, in->cluster.option);
+                             name, output_duration(keep_s * NS_PER_S).s, name, in->cluster.option);
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
     return output_result(in, reply, "deleted the volume %s", name);
@@ -115,6 +131,8 @@ int trash_list(struct invocation *in)
     json_array_foreach(all, i, volume) {
         json_object_set(volume, "entry", json_object_get(volume, "name"));
         json_object_update(volume, json_object_get(volume, "trash"));
+        if (!in->option[VERB_JSON])
+            json_put_count(volume, "snapshots", (uint64_t)output_count_snapshots(volume));
     }
     return output_rows(in, all, columns);
 }

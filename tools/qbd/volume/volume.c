@@ -159,6 +159,14 @@ static json_t *attachment_texts(json_t *volume)
     return texts;
 }
 
+/* The id of a hidden snapshot means nothing to the user. */
+static json_t *base_text(json_t *base)
+{
+    const char *origin = json_text_or(base, "volume", json_text(base, "volume_id"));
+    const char *snapshot = json_text(base, "snapshot");
+    return json_sprintf("%s%s%s", origin, *snapshot ? "@" : "", snapshot);
+}
+
 /* Adds the texts that the table and the fields show for attachments, base and rewrite. */
 static void add_texts(json_t *volume)
 {
@@ -172,16 +180,34 @@ static void add_texts(json_t *volume)
     if (n_connections > 0 && json_array_size(json_object_get(volume, "connected")) == 0)
         json_put_count(volume, "connected", (uint64_t)n_connections);
     if (json_is_object(base))
-        json_object_set_new(
-            volume, "base_text",
-            json_sprintf("%s@%s", json_text_or(base, "volume", json_text_or(base, "volume_id", "")),
-                         json_text_or(base, "snapshot", json_text_or(base, "snapshot_id", ""))));
+        json_object_set_new(volume, "base_text", base_text(base));
+    json_put_count(volume, "snapshots", (uint64_t)output_count_snapshots(volume));
     json_object_set_new(volume, "health_text",
                         json_sprintf("%s%s%s", json_text_or(volume, "health", ""),
                                      rewrite ? "," : "", rewrite ? rewrite : ""));
 }
 
 #define LISTED_DISKS_MAX 5u /* The list only counts the disks of a volume that has more. */
+
+/* Returns the names of the disks, or their number. Both show the disks that do not serve. */
+static json_t *disks_text(json_t *volume)
+{
+    json_t *disks = json_object_get(volume, "disks"), *texts = json_array(), *disk;
+    size_t i, n = json_array_size(disks), n_unavailable = 0;
+    json_array_foreach(disks, i, disk) {
+        const char *name = json_is_string(disk) ? json_string_value(disk) : "";
+        bool is_unavailable = json_has_text(json_object_get(volume, "unavailable_disks"), name);
+        n_unavailable += is_unavailable;
+        json_array_append_new(texts,
+                              json_sprintf("%s%s", name, is_unavailable ? "(unavailable)" : ""));
+    }
+    if (n <= LISTED_DISKS_MAX)
+        return texts;
+
+    json_decref(texts);
+    return n_unavailable > 0 ? json_sprintf("%zu/%zu", n - n_unavailable, n)
+                             : json_integer((json_int_t)n);
+}
 
 static int list_volumes(struct invocation *in)
 {
@@ -214,12 +240,10 @@ static int list_volumes(struct invocation *in)
         return 0;
     }
     json_array_foreach(all, i, volume) {
-        size_t n_disks = json_array_size(json_object_get(volume, "disks"));
         add_texts(volume);
         if (json_text_or(volume, "erasure", NULL))
             columns[ARRAY_LEN(columns) - 2] = (struct column){"ERASURE", "erasure", COLUMN_MEDIUM};
-        if (n_disks > LISTED_DISKS_MAX)
-            json_object_set_new(volume, "disks", json_integer((json_int_t)n_disks));
+        json_object_set_new(volume, "disks", disks_text(volume));
     }
     output_table(all, columns);
     return 0;
@@ -237,14 +261,14 @@ static void add_limit_texts(json_t *volume)
             : json_string("no limit"));
 }
 
-static void add_locality_texts(json_t *volume)
+static void add_locality_texts(struct invocation *in, json_t *volume)
 {
     static const char *const texts[][2] = {
         {"off", "off"},
         {"local", "on"},
         {"erasure", "none, because no host has a whole copy"},
         {"no_host", "on; it acts when a single, running storage host uses the volume"},
-        {"waiting", "on; it waits until the host has used the volume for heal-after"},
+        {"waiting", "on; it waits until the host has used the volume for some time"},
         {"paused", "on; it waits for repairs or for rebalancing, or the setting rebalance is off"},
         {"moving", "on; a replica is moving to the host"},
         {"no_place", "on; no disk of the host can take more of the volume now"}};
@@ -252,31 +276,65 @@ static void add_locality_texts(json_t *volume)
     for (size_t i = 0; i < ARRAY_LEN(texts); i++)
         if (strcmp(json_text_or(volume, "locality_state", ""), texts[i][0]) == 0)
             json_put_text(volume, "locality_text", texts[i][1]);
+
+    uint64_t wait_ns;
+    if (json_text_is(volume, "locality_state", "waiting") &&
+        verb_get_duration(in, "heal-after", &wait_ns) == 0)
+        json_object_set_new(volume, "locality_text",
+                            json_sprintf("on; it waits until the host has used the volume for %s",
+                                         output_duration(wait_ns).s));
+
     if (json_is_number(share) && !json_text_is(volume, "locality_state", "no_host"))
         json_object_set_new(volume, "local_text",
                             json_sprintf("%.0f %% on %s", 100 * json_number_value(share),
                                          json_text_or(volume, "local_host", "")));
 }
 
-/* Log positions can be compared only between the replicas of one part. */
-static void print_members(json_t *volume)
+static void add_backup_text(json_t *volume)
 {
-    bool is_wide = json_number_or(volume, "part_count", 1) > 1;
-    const struct column columns[] = {
-        {"DISK", "disk", COLUMN_ALWAYS},
-        {"HOST", "host", COLUMN_MEDIUM},
-        {"ROLE", "role", COLUMN_HIGH},
-        {"STATE", "state", COLUMN_ALWAYS},
-        {is_wide ? "PARTS" : "POSITION", is_wide ? "part_count" : "position", COLUMN_LOW},
-        {"BEHIND_BY", "behind", COLUMN_HIGH},
-        {"TO_COPY", "resync_left_bytes", COLUMN_HIGH},
-        {0}};
+    json_t *backup = json_object_get(volume, "last_backup");
+    if (json_is_object(backup))
+        json_object_set_new(volume, "backup_text",
+                            json_sprintf("%s of %s, in %s, made on %s",
+                                         json_text(backup, "snapshot"),
+                                         json_text(backup, "created_at"),
+                                         json_text(backup, "target"), json_text(backup, "host")));
+}
+
+/* Leaves out how the volume works inside, and the features that it does not use. */
+static void drop_internal_fields(json_t *volume)
+{
+    json_object_del(volume, "holder");
+    json_object_del(volume, "part_count");
+    if (!json_flag(volume, "secondary"))
+        json_object_del(volume, "secondary");
+    if (!json_flag(volume, "csi"))
+        json_object_del(volume, "csi");
+}
+
+static void print_members(json_t *volume, bool shows_all)
+{
     json_t *members = json_object_get(volume, "members"), *m;
     size_t i;
-    json_array_foreach(members, i, m)
-        if (json_is_true(json_object_get(m, "parity")))
-            json_object_set_new(m, "role",
-                                json_sprintf("%s (parity)", json_text_or(m, "role", "")));
+    bool has_roles = shows_all;
+    json_array_foreach(members, i, m) {
+        if (json_flag(m, "parity"))
+            json_object_set_new(m, "role", json_sprintf("%s (parity)", json_text(m, "role")));
+        has_roles |= !json_text_is(m, "role", "voter");
+    }
+
+    struct column columns[8] = {{"DISK", "disk", COLUMN_ALWAYS}, {"HOST", "host", COLUMN_MEDIUM}};
+    size_t n = 2;
+    if (has_roles)
+        columns[n++] = (struct column){"ROLE", "role", COLUMN_HIGH};
+    columns[n++] = (struct column){"STATE", "state", COLUMN_ALWAYS};
+    /* Log positions can be compared only between the replicas of one part. */
+    if (shows_all && json_number_or(volume, "part_count", 1) > 1)
+        columns[n++] = (struct column){"PARTS", "part_count", COLUMN_LOW};
+    else if (shows_all)
+        columns[n++] = (struct column){"POSITION", "position", COLUMN_LOW};
+    columns[n++] = (struct column){"BEHIND_BY", "behind", COLUMN_HIGH};
+    columns[n++] = (struct column){"TO_COPY", "resync_left_bytes", COLUMN_HIGH};
     output_table(members, columns);
 }
 
@@ -311,6 +369,7 @@ static int show_volume(struct invocation *in)
                                                  {"on all disks:", "raw_bytes"},
                                                  {"temporary:", "temporary_bytes"},
                                                  {"base:", "base_text"},
+                                                 {"last backup:", "backup_text"},
                                                  {"job:", "job"},
                                                  {"rollback:", "rollback_text"},
                                                  {"health:", "health"},
@@ -342,12 +401,16 @@ static int show_volume(struct invocation *in)
     }
     add_texts(volume);
     add_limit_texts(volume);
-    add_locality_texts(volume);
+    add_locality_texts(in, volume);
+    add_backup_text(volume);
+    if (!in->option[VERB_WIDE])
+        drop_internal_fields(volume);
     output_fields(volume, fields);
     putchar('\n');
-    print_members(volume);
+    print_members(volume, in->option[VERB_WIDE]);
     print_attachments(volume);
-    output_problems(stdout, json_object_get(volume, "problems"));
+    json_auto_t *problems = output_fold_problems(json_object_get(volume, "problems"));
+    output_problems(stdout, problems);
     return 0;
 }
 
@@ -700,7 +763,9 @@ static const struct verb volume_verbs[] = {
                 "Each replica takes their sum. Both may lack the most recent writes. CONNECTED "
                 "names the clients that are connected now."},
     {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
-     .options = TAKES(JSON) | TAKES(WIDE)},
+     .options = TAKES(JSON) | TAKES(WIDE),
+     .details = "With --wide, it also shows the parts, the front end that holds the volume, and "
+                "the role and the log position of each replica."},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
      .options = TAKES(SHRINK) | TAKES(WAIT) | TAKES(YES) | TAKES(JSON),
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},

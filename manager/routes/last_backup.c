@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The route by which `qbd backup create` reports a finished backup. The volume's record keeps the
+ * last report. It only informs the operator: no backup, restore or deletion depends on it. */
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "manager/routes/routes.h"
+
+#define TARGET_MAX_BYTES 500u
+#define YEAR_10000_S INT64_C(253402300800)
+
+/* The target is shown on terminals. */
+static bool is_valid_target(const char *target)
+{
+    for (const char *p = target; *p; p++)
+        if (text_is_control(*p))
+            return false;
+    return *target && strlen(target) <= TARGET_MAX_BYTES;
+}
+
+void route_report_backup(struct api_request *rq)
+{
+    const char *snapshot, *target;
+    json_int_t created_s;
+    int is_scheduled = 0;
+    struct managed_volume *v = request_volume(rq);
+    if (!v || !request_unpack(rq, "{ss ss sI s?b}", "snapshot", &snapshot, "target", &target,
+                              "created_s", &created_s, "scheduled", &is_scheduled))
+        return;
+
+    bool has_valid_time = created_s > 0 && created_s < YEAR_10000_S;
+    if (!parse_is_valid_name(snapshot) || !is_valid_target(target) || !has_valid_time) {
+        api_fail(rq, 400, "invalid",
+                 "a backup needs the name and the time of its snapshot, and a target of at most %u "
+                 "printable characters",
+                 TARGET_MAX_BYTES);
+        return;
+    }
+
+    /* The routine backups of the schedules would displace all other events. */
+    rq->without_event = is_scheduled && rq->role == API_OPERATOR;
+
+    const char *host = rq->host ? rq->host : rq->manager->self.host;
+    json_t *changes = json_pack("{s{ss ss ss sI}}", "last_backup", "snapshot", snapshot, "target",
+                                target, "host", host, "created_s", created_s);
+    if (request_check_stored(rq, managed_update_record(v, changes)))
+        api_reply_when_durable(rq, 200, json_object());
+}
