@@ -27,6 +27,7 @@ function(embed path source)
   set(type.css "text/css; charset=utf-8")
   set(type.js "text/javascript; charset=utf-8")
   set(type.svg "image/svg+xml")
+  set(type.md "text/plain; charset=utf-8")
   set(type.json "application/json")
   get_filename_component(suffix ${source} LAST_EXT)
   string(MAKE_C_IDENTIFIER "page${path}" name)
@@ -44,6 +45,12 @@ file(GLOB web_files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/web
 foreach(name ${web_files})
   string(REPLACE /assets/index.html / path /assets/${name})
   embed(${path} ${CMAKE_CURRENT_SOURCE_DIR}/web/${name})
+endforeach()
+# The screen Help links to these documents, so they always describe the version that serves them.
+file(GLOB documents CONFIGURE_DEPENDS RELATIVE ${CMAKE_SOURCE_DIR}
+  ../docs/README.md ../docs/glossary.md ../docs/guide/*.md ../docs/reference/*.md)
+foreach(name ${documents})
+  embed(/${name} ${CMAKE_SOURCE_DIR}/${name})
 endforeach()
 file(CONFIGURE OUTPUT generated/page_files.h CONTENT "${page_files}" @ONLY)
 

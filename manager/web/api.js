@@ -80,6 +80,19 @@ export async function get(url, signal) {
     return (await request("GET", url, undefined, signal)).body;
 }
 
+/* Returns the id of the volume with this name or id, or null. A name may consist of digits, so an
+ * id has priority only if that volume exists. A deleted volume keeps its id, for its events. */
+export async function findVolumeId(idOrName, signal) {
+    const [named] = await get(path`/v1/volumes?poll=false&name=${idOrName}`, signal);
+    if (!/^\d+$/.test(idOrName))
+        return named?.id ?? null;
+    if (!named)
+        return idOrName;
+
+    const all = await get("/v1/volumes?poll=false&hidden=true", signal);
+    return all.some(({ id }) => id === idOrName) ? idOrName : named.id;
+}
+
 /* Returns these members of an object. Without an object, they are null. */
 export function pick(object, ...keys) {
     return Object.fromEntries(keys.map((key) => [key, object ? object[key] : null]));

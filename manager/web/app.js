@@ -4,18 +4,20 @@
  * The fragment of the address selects a screen. A screen's open function starts its sources and
  * returns { title(), describe() }. Each answer from the manager draws the whole page again. */
 import { get, request, whenSessionEnds } from "./api.js";
-import { openBackups } from "./backups.js";
+import { openBackups, openSchedules } from "./backups.js";
 import { closeDialogs, toast } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { openEvents } from "./events.js";
 import * as format from "./format.js";
+import { openHelp } from "./help.js";
 import { openHosts } from "./hosts.js";
 import { icon } from "./icons.js";
 import { openLoad } from "./load.js";
 import { openLogin } from "./login.js";
 import { openMirrors } from "./mirrors.js";
 import { openOverview } from "./overview.js";
-import { badge, empty, heading, loading, notice, outageSince, prose } from "./parts.js";
+import { badge, empty, foldProblems, heading, loading } from "./parts.js";
+import { notice, outageSince, prose } from "./parts.js";
 import { openSettings } from "./settings.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
 import { openTrash } from "./trash.js";
@@ -23,17 +25,29 @@ import { openVolume } from "./volume.js";
 import { openVolumes } from "./volumes.js";
 
 const STATUS_PAUSE_MS = 1000;
+/* Its screens have tabs of their own (protectionHeading() in parts.js). */
+const PROTECTION =
+    { name: "schedules", label: "Protection", symbol: "backup", open: openSchedules };
 const SECTIONS = [
     { name: "", label: "Overview", symbol: "overview", open: openOverview },
     { name: "hosts", label: "Hosts", symbol: "host", open: openHosts },
     { name: "volumes", label: "Volumes", symbol: "volume", open: openVolumes, item: openVolume },
     { name: "load", label: "Load", symbol: "load", open: openLoad },
-    { name: "backups", label: "Backups", symbol: "backup", open: openBackups, item: openMirrors },
+    PROTECTION,
     { name: "trash", label: "Trash", symbol: "trash", open: openTrash },
     { name: "events", label: "Events", symbol: "events", open: openEvents },
 ];
-/* A phone has no room for another tab, so this link is beside the user's name. */
-const SETTINGS = { name: "settings", label: "Settings", symbol: "settings", open: openSettings };
+/* A phone has no room for more tabs, so these links are beside the user's name. */
+const SIDE_SECTIONS = [
+    { name: "settings", label: "Settings", symbol: "settings", open: openSettings },
+    { name: "help", label: "Help", symbol: "help", open: openHelp },
+];
+const SCREENS = [
+    ...SECTIONS,
+    ...SIDE_SECTIONS,
+    { name: "backups", parent: PROTECTION, open: openBackups },
+    { name: "mirrors", parent: PROTECTION, open: openMirrors },
+];
 
 const root = document.getElementById("app");
 let section = null;
@@ -55,8 +69,9 @@ function navigate() {
     const [name, id] = address.split("/");
     closeDialogs();
     stopSources({ except: state.status });
-    section = [...SECTIONS, SETTINGS].find((s) => s.name === name);
-    const open = (id ? section?.item : section?.open) ?? openNotFound;
+    const chosen = SCREENS.find((s) => s.name === name);
+    const open = (id ? chosen?.item : chosen?.open) ?? openNotFound;
+    section = chosen?.parent ?? chosen;
     screen = open({ ...Object.fromEntries(new URLSearchParams(parameters)), id });
     screenNumber++;
     draw();
@@ -96,7 +111,7 @@ function health() {
     if (!value || isStale)
         return { text: "unknown", tone: "unknown" };
     const text = value.health === "ok" ? "healthy"
-        : format.plural(value.problems.length, "problem");
+        : format.plural(foldProblems(value.problems).length, "problem");
     return { text, tone: value.health };
 }
 
@@ -104,16 +119,17 @@ function topBar() {
     const { text, tone } = health();
     const link = (s) => h("a", { href: `#/${s.name}`, "aria-current": s === section && "page" },
         icon(s.symbol), s.label);
+    const sideLink = (s) => h("a.side",
+        { href: `#/${s.name}`, "aria-label": s.label, "aria-current": s === section && "page" },
+        icon(s.symbol), h("span", s.label));
     return h("header.top", h("div.width",
         h("a.brand", { href: "#/" },
             h("img", { src: "/assets/icon.svg", alt: "", width: 24, height: 24 }), "qbd"),
         h("nav", { "aria-label": "Sections" }, SECTIONS.map(link)),
         h("a.health", { id: "health", href: "#/", "aria-live": "polite" },
             h("span.unseen", "Cluster: "), badge(text, tone)),
-        h("a.settings", { href: "#/settings", "aria-label": SETTINGS.label,
-            "aria-current": section === SETTINGS && "page" },
-            icon(SETTINGS.symbol), h("span", SETTINGS.label)),
-        h("span.user", state.session.name,
+        SIDE_SECTIONS.map(sideLink),
+        h("span.user", h("span.optional", state.session.name),
             state.session.role !== "operator" && h("span.tag", "read-only")),
         h("button.small", { type: "button", onclick: logOut }, "Log out")));
 }

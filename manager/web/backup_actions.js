@@ -48,12 +48,15 @@ export async function listBackups(place, signal) {
     return job.result;
 }
 
-export function chooseTarget() {
+export function chooseTarget(place = lastPlace()) {
     ask({
         title: "Open a target",
         confirm: "Open",
-        body: () => placeFields(lastPlace(), true),
-        submit: (values) => `The backups in ${remember(values).target} are being listed.`,
+        body: () => placeFields(place, true),
+        submit(values) {
+            location.hash = "#/backups";
+            return `The backups in ${remember(values).target} are being listed.`;
+        },
     });
 }
 

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The card with a volume's schedules and their backups, and the screen of all backups. */
+/* The card with a volume's schedules and their backups, and the screens of all of them. */
 import { get, path } from "./api.js";
 import { cancelJob, chooseTarget, deleteSchedule, lastPlace } from "./backup_actions.js";
 import { deleteTemplate, setTemplate } from "./backup_actions.js";
 import { listBackups, restore, setSchedule } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { action, badge, card, empty, fill, heading, list, muted } from "./parts.js";
-import { notice, prose, show, time, volumeLink } from "./parts.js";
+import { action, badge, card, empty, fill, list, muted } from "./parts.js";
+import { notice, prose, protectionHeading, show, time, volumeLink } from "./parts.js";
 import { Source, mayChange } from "./state.js";
 
 const BACKUPS_SHOWN = 5;
@@ -86,7 +86,7 @@ function backupList({ backups }, schedule) {
 function contents(watched, volume) {
     if (watched.length === 0)
         return empty("backup", "No schedule", "A schedule takes snapshots and backups, and ",
-            "deletes the old ones. ", h("a", { href: "#/backups" }, "Other backups"));
+            "deletes the old ones.");
     return watched.map(({ schedule, listing }) => [
         scheduleText(schedule, volume),
         schedule.error && notice("warning", prose(schedule.error)),
@@ -94,15 +94,28 @@ function contents(watched, volume) {
     ]);
 }
 
+function lastBackup({ last_backup: backup }) {
+    if (!backup)
+        return null;
+
+    const { snapshot, created_at: createdAt, target, host } = backup;
+    const place = lastPlace().target === target ? lastPlace() : { target };
+    return h("p.lead.last-backup",
+        h("span.actions", quietAction("Open target", () => chooseTarget(place))),
+        h("strong", "Last backup"), `: the snapshot ${snapshot} of `, time(createdAt), ", in ",
+        h("code", target), ".", muted(`It was made on the host ${host}.`));
+}
+
 export function backupsCard(source, volume) {
     const states = source.value?.map(({ schedule }) => schedule.state) ?? [];
     const state = states.find((s) => s !== "ok") ?? states[0];
     const add = action("Add schedule", () => setSchedule(volume), { kind: "small" });
-    return card("Schedules", h("div.actions", state && scheduleBadge(state), !volume.hidden && add),
+    return card("Schedules and backups",
+        h("div.actions", state && scheduleBadge(state), !volume.hidden && add), lastBackup(volume),
         show(source, (value) => contents(value, volume)));
 }
 
-/* ---- the screen ---- */
+/* ---- the screens ---- */
 
 function scheduleBadge(state) {
     return state === "ok" ? badge("on schedule", "ok") : badge(state, "warning");
@@ -129,7 +142,10 @@ const SCHEDULE_COLUMNS = [
         cell: (s) => volumeLink(s.volume_id, s.volumes?.join(", ") ?? s.volume) },
     { title: "Schedule", sort: "name", cell: (s) => [s.name, muted(`, every ${s.every}`)] },
     { title: "State", sort: "state", cell: (s) => scheduleBadge(s.state) },
-    { title: "Target", kind: "text optional", sort: "target", cell: (s) => muted(s.target) },
+    { title: "Last snapshot", kind: "number optional", sort: "last_snapshot_at",
+        cell: (s) => s.last_snapshot_at && time(s.last_snapshot_at) },
+    { title: "Target", kind: "text optional", sort: "target",
+        cell: (s) => muted(s.target ?? "Snapshots only") },
     { title: "Last backup", kind: "number optional", sort: "last_backup_at",
         cell: (s) => s.last_backup_at && time(s.last_backup_at) },
 ];
@@ -137,7 +153,8 @@ const SCHEDULE_COLUMNS = [
 const TEMPLATE_COLUMNS = [
     { title: "Template", kind: "text long", sort: "name",
         cell: (t) => [t.name, muted(`, every ${t.every}`)] },
-    { title: "Target", kind: "text optional", sort: "target", cell: (t) => muted(t.target) },
+    { title: "Target", kind: "text optional", sort: "target",
+        cell: (t) => muted(t.target ?? "Snapshots only") },
     { title: "Used by", kind: "number optional", sort: "volumes",
         cell: (t) => format.plural(t.volumes, "volume") },
     { title: "Actions", kind: "buttons",
@@ -183,19 +200,29 @@ function watchJobs(opened, schedules) {
 export function openBackups() {
     const opened = {};
     const schedules = new Source(() => get("/v1/schedules"), 5000);
-    const templates = new Source(() => get("/v1/schedule-templates"), 5000);
     const jobs = mayChange() && watchJobs(opened, schedules);
     const describe = () => [
-        heading("Backups", "The page of a volume starts its backups and sets its schedules.",
-            h("button", { onclick: () => (location.hash = "#/backups/mirrors") }, "Mirrors"),
-            action("Open a target", chooseTarget, { kind: "primary", symbol: "backup" })),
+        protectionHeading("Backups", "The page of a volume starts its backups.",
+            action("Open a target", () => chooseTarget(), { kind: "primary", symbol: "backup" })),
         jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job is running."),
         jobs && targetCard(opened),
+        !jobs && h("section.card", empty("backup", "Only an operator can open a target",
+            h("a", { href: "#/volumes" }, "The list of volumes"), " shows their last backups.")),
+    ];
+    return { title: () => "Backups", describe };
+}
+
+export function openSchedules() {
+    const schedules = new Source(() => get("/v1/schedules"), 5000);
+    const templates = new Source(() => get("/v1/schedule-templates"), 5000);
+    const describe = () => [
+        protectionHeading("Schedules",
+            "A schedule takes snapshots, and can back them up. The page of a volume sets it."),
+        listCard("Schedules of volumes", schedules, SCHEDULE_COLUMNS,
+            (s) => `${s.volume_id} ${s.name}`, "No volume has a schedule."),
         listCard("Templates for new volumes", templates, TEMPLATE_COLUMNS, (t) => t.name,
             "There is no template.",
             action("Add template", () => setTemplate(), { kind: "small" })),
-        listCard("Schedules", schedules, SCHEDULE_COLUMNS, (s) => `${s.volume_id} ${s.name}`,
-            "No volume has a schedule."),
     ];
-    return { title: () => "Backups", describe };
+    return { title: () => "Schedules", describe };
 }

@@ -17,7 +17,9 @@ function usage({ capacity, disks }) {
     const data = used - snapshots - trash;
     const leftFor = ({ replicas, erasure }) => " left for data with " +
         (erasure ? `the erasure code ${erasure}` : format.plural(replicas, "replica"));
-    const [first = capacity, ...others] = capacity.layouts ?? [];
+    /* The layout of the most volumes gives the main figure. Replicas win a tie with the code. */
+    const [first = capacity, ...others] = [...capacity.layouts ?? []].reverse()
+        .sort((a, b) => (b.volumes ?? 0) - (a.volumes ?? 0));
     const entry = (tone, label, bytes) =>
         h("li", swatch(tone), muted(label), format.size(bytes));
     return h("div.usage",

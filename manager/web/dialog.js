@@ -110,8 +110,8 @@ class Dialog {
             h("div.actions",
                 /* A request that was sent cannot be canceled. */
                 h("button", { type: "button", onclick: () => this.element.close() },
-                    this.isBusy ? "Close" : "Cancel"),
-                h("button", submitButton, this.isBusy ? "Working…" : confirm))));
+                    this.isBusy || !confirm ? "Close" : "Cancel"),
+                confirm && h("button", submitButton, this.isBusy ? "Working…" : confirm))));
     }
 }
 
@@ -124,6 +124,11 @@ class Dialog {
  *   submit(values, prepared)   makes the change, and may return a message or throw an error */
 export function ask(options) {
     new Dialog(options).open();
+}
+
+/* Opens a dialog that only shows a text. */
+export function tell(title, ...children) {
+    ask({ title, body: () => children });
 }
 
 export function closeDialogs() {

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The event log: its own screen, and the card with the latest events on other screens. */
-import { get, path, query } from "./api.js";
+import { findVolumeId, get, path, query } from "./api.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
-import { badge, card, empty, heading, list, muted, prose, show, time } from "./parts.js";
-import { Source } from "./state.js";
+import { badge, card, empty, heading, list, muted, prose, searchBox, show, time } from "./parts.js";
+import { Source, redraw } from "./state.js";
 
 const PAGE_EVENTS = 50;
 const RECENT_EVENTS = 6;
+const SEVERITIES = [["", "All"], ["warning", "Warnings and errors"], ["error", "Errors"]];
 
 function message(event) {
     return [prose(event.message), event.volume_id && ["\u2002",
@@ -42,27 +43,60 @@ export function recentEventsCard(events, volumeId) {
         show(events, (all) => (all.length ? h("ul.events", all.map(item)) : noEvents())));
 }
 
-function pager(events, { volume, before }) {
-    const link = (label, from) =>
-        h("a.button.small", { href: `#/events${query({ volume, before: from })}` }, label);
+function pager(events, filter) {
+    const link = (label, before) =>
+        h("a.button.small", { href: `#/events${query({ ...filter, before })}` }, label);
     const hasOlder = events.length > PAGE_EVENTS;
-    return (before || hasOlder) && h("footer", h("span"), h("div.actions",
-        before && link("Newest"), hasOlder && link("Older", events[PAGE_EVENTS - 1].sequence)));
+    return (filter.before || hasOlder) && h("footer", h("span"), h("div.actions",
+        filter.before && link("Newest"),
+        hasOlder && link("Older", events[PAGE_EVENTS - 1].sequence)));
 }
 
-export function openEvents(parameters) {
-    const { volume, before } = parameters;
+/* `volume` is a name or an id. */
+async function loadEvents({ volume, ...filter }, signal) {
+    const id = volume && await findVolumeId(volume, signal);
+    if (volume && !id)
+        throw new Error(`There is no volume ${volume}.`);
+
     /* The extra event shows whether there is an older page. */
-    const url = `/v1/events${query({ limit: PAGE_EVENTS + 1, volume_id: volume, before })}`;
-    const events = new Source(() => get(url), 2000);
+    return get(`/v1/events${query({ ...filter, limit: PAGE_EVENTS + 1, volume_id: id })}`, signal);
+}
+
+function toolbar(filter, change) {
+    const button = ([severity, label]) => h("button", {
+        type: "button",
+        "aria-pressed": String(severity === filter.severity),
+        onclick: () => change({ severity }),
+    }, label);
+    return h("header.toolbar",
+        searchBox("Search the events", filter.search, (search) => change({ search })),
+        h("div.choices", { role: "group", "aria-label": "Severity" }, SEVERITIES.map(button)));
+}
+
+function results(events, filter) {
+    if (events.length > 0)
+        return list(COLUMNS, events.slice(0, PAGE_EVENTS), (event) => event.sequence);
+    return filter.search || filter.severity ? empty("search", "No event matches") : noEvents();
+}
+
+export function openEvents({ volume, before, search = "", severity = "" }) {
+    let filter = { volume, before, search, severity };
+    const events = new Source((signal) => loadEvents(filter, signal), 2000);
+
+    /* The address follows the filter, so the back button and a bookmark return to this view. */
+    function change(changes) {
+        filter = { ...filter, before: null, ...changes };
+        history.replaceState(null, "", `#/events${query(filter)}`);
+        events.refresh();
+        redraw();
+    }
+
     const describe = () => [
         heading("Events", volume
             ? ["The events of one volume. ", h("a", { href: "#/events" }, "Show all events")]
             : "What happened to the cluster, when, and who ordered it."),
-        h("section.card.log", show(events, (all) => [
-            all.length ? list(COLUMNS, all.slice(0, PAGE_EVENTS), (e) => e.sequence) : noEvents(),
-            pager(all, parameters),
-        ])),
+        h("section.card.log", toolbar(filter, change),
+            show(events, (all) => [results(all, filter), pager(all, filter)])),
     ];
     return { title: () => "Events", describe };
 }

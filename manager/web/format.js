@@ -98,6 +98,18 @@ export function parseSize(text) {
     return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
 }
 
+/* The hidden snapshots of a volume exist only for its clones, so the page does not count them. */
+export function namedSnapshots({ snapshots, hidden_snapshots: hidden = 0 }) {
+    return snapshots - hidden;
+}
+
+/* Spells out a setting such as "1d" or "90m". */
+export function settingTime(text) {
+    const [, n, unit] = /^(\d+)([smhdw])$/.exec(text) ?? [];
+    const noun = { s: "second", m: "minute", h: "hour", d: "day", w: "week" }[unit];
+    return noun ? plural(Number(n), noun) : text;
+}
+
 const NAMES_MAX = 5;
 
 /* Lists a few names, and only counts many. */

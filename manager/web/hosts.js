@@ -1,16 +1,52 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
+/* The screen of hosts, disks and resyncs, with the actions that add, drain and maintain them. */
 import { get, path, query, pick, request, requestIf } from "./api.js";
-import { ask, field } from "./dialog.js";
+import { ask, choice, field, tell } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { action, badge, card, fill, heading, muted } from "./parts.js";
+import { action, badge, card, commandList, fill, heading, muted } from "./parts.js";
 import { notice, prose, row, show, sorted, table } from "./parts.js";
 import { resyncsCard, watchResyncs } from "./resyncs.js";
 import { Source, state } from "./state.js";
 
 /* ---- actions ---- */
+
+const NEW_HOSTS = {
+    storage: { label: "Storage host", role: "storage", rest: " /dev/DRIVE" },
+    witness: { label: "Small host for witnesses", role: "storage", rest: " /dev/DRIVE --witness" },
+    client: { label: "Client, without disks", role: "client", rest: "" },
+};
+
+/* Only a command on the new host can set it up, so the page gives that command its token. */
+function addHost() {
+    ask({
+        title: "Add a host",
+        confirm: "Create token",
+        body: () => [
+            h("p", "A new host joins with a command and a token. The token admits one host."),
+            choice("Kind of host", "kind", "storage",
+                Object.entries(NEW_HOSTS).map(([kind, { label }]) => [kind, label])),
+        ],
+        async submit({ kind }) {
+            const { role, rest } = NEW_HOSTS[kind];
+            const { body } = await request("POST", "/v1/tokens", { role });
+            tell("Join the new host",
+                commandList(["Install qbd on the new host, and run there as root:",
+                    `qbd cluster join ${body.token}${rest}`]),
+                h("p", rest && "Replace /dev/DRIVE with an empty drive or a directory. ",
+                    `Keep the token secret. It expires at ${format.moment(body.expires_at)}.`));
+        },
+    });
+}
+
+function addDisk() {
+    tell("Add a disk",
+        commandList(["Connect an empty drive to a storage host, and run there as root:",
+            "qbd disk add /dev/DRIVE"]),
+        h("p", "A directory can take the place of the drive. The new disk then appears in this ",
+            "list, and the manager begins to use it."));
+}
 
 function startMaintenance(host) {
     ask({
@@ -47,9 +83,15 @@ function endMaintenance(host) {
 function obstacle(progress) {
     const first = progress.volumes.find((volume) => volume.blocked);
     return progress.volumes_blocked > 0 && [
-        `${format.plural(progress.volumes_blocked, "replica")} cannot move`,
+        progress.volumes_blocked < progress.volumes_left ? "Some replicas" : "The replicas",
+        " cannot move",
         first && [` (${first.name}: `, prose(first.blocked), ")"], ".",
     ];
+}
+
+/* A leader of version 0.3 only counts the volumes, and includes the catalog. */
+function contents(progress) {
+    return progress.contents ?? format.plural(progress.volumes_left, "volume");
 }
 
 function startDrain(disk) {
@@ -62,7 +104,7 @@ function startDrain(disk) {
             ...(await request("POST", url, { dry_run: true })).body,
         }),
         body: (plan) => [
-            h("p", `This moves ${format.plural(plan.volumes_left, "replica")} with `,
+            h("p", `This moves the replicas of ${contents(plan)} with `,
                 `${format.size(plan.left_bytes)} to other disks, and the disk gets no new ones. `,
                 "The volumes stay in use and keep their redundancy."),
             obstacle(plan) && notice("warning", obstacle(plan)),
@@ -152,8 +194,7 @@ function diskRemark({ error, silent_seconds: silentS, drain }) {
     if (error)
         return [`Silent for at least ${format.duration(1000 * silentS)}: `, error];
     return drain && [
-        `${format.plural(drain.volumes_left, "replica")} and ${format.size(drain.left_bytes)} `,
-        "left. ", obstacle(drain),
+        `${format.size(drain.left_bytes)} left, for ${contents(drain)}. `, obstacle(drain),
     ];
 }
 
@@ -214,7 +255,9 @@ export function openHosts() {
     const cluster = new Source(load, 1500);
     const resyncs = watchResyncs();
     const describe = () => [
-        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0"),
+        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0",
+            action("Add disk", addDisk),
+            action("Add host", addHost, { kind: "primary", symbol: "plus" })),
         h("div.hosts", card("Hosts and disks", null, show(cluster, hostTable))),
         resyncsCard(resyncs, state.status.value?.resync),
     ];

@@ -4,7 +4,8 @@ import { get, path, request } from "./api.js";
 import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { action, badge, card, empty, heading, list, muted, prose, show } from "./parts.js";
+import { action, badge, card, empty, list, muted } from "./parts.js";
+import { prose, protectionHeading, show } from "./parts.js";
 import { Source } from "./state.js";
 import { parseRedundancy } from "./volume_actions.js";
 
@@ -212,8 +213,10 @@ export function openMirrors() {
     const mirrors = new Source(() => get("/v1/mirrors"), 1000);
     const sites = new Source(() => get("/v1/sites"), 5000);
     const describe = () => [
-        heading("Mirrors", "A disaster would lose the writes of the time that the lag shows.",
-            action("Promote all", () => giveOrder("all mirrors", "promote", canTakeOver)),
+        protectionHeading("Mirrors",
+            "A disaster would lose the writes of the time that the lag shows.",
+            mirrors.value?.some(canTakeOver) &&
+                action("Promote all", () => giveOrder("all mirrors", "promote", canTakeOver)),
             action("Add mirror", () => setMirror(), { kind: "primary" })),
         h("section.card", show(mirrors, (all) => (all.length === 0
             ? empty("mirror", "No mirror", "A mirror keeps a copy of volumes in another cluster.")

@@ -6,12 +6,13 @@ import { h } from "./dom.js";
 import { recentEventsCard, watchRecentEvents } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { card, facts, problems, prose, show } from "./parts.js";
+import { card, facts, foldProblems, problems, prose, show } from "./parts.js";
 import { resyncSummary } from "./resyncs.js";
 import { Source, state } from "./state.js";
 import { trafficCard } from "./traffic.js";
 
-function headline({ health, volumes, problems: all }) {
+function headline({ health, volumes, problems: unfolded }) {
+    const all = foldProblems(unfolded);
     const are = (n) => `${format.plural(n, "volume")} ${n === 1 ? "is" : "are"}`;
     if (health === "ok")
         return "The cluster is healthy";
@@ -58,7 +59,8 @@ function counts({ volumes, disks, frontends, managers, clients, leader }) {
         : disks.maintenance > 0 ? `${disks.maintenance} under maintenance` : "All in service";
     return facts(
         ["Volumes", format.count(volumes.total), volumeRemark(volumes)],
-        ["Snapshots", format.count(volumes.snapshots), format.plural(volumes.clones, "clone")],
+        ["Snapshots", format.count(format.namedSnapshots(volumes)),
+            format.plural(volumes.clones, "clone")],
         ["Disks", upOf(disks), missing(disks) || diskRemark],
         ["Front ends", upOf(frontends),
             missing(frontends) || format.plural(clients.connections, "connection")],

@@ -8,6 +8,9 @@ import { mayChange, redraw, state } from "./state.js";
 
 const PROBLEMS_SHOWN = 5;
 const FILL_WARNING = 0.85;
+const TYPING_PAUSE_MS = 150;
+
+let typingTimer;
 
 /* The tones of the states of volumes, replicas, disks and hosts. Any other state is an error. */
 const TONES = {
@@ -59,6 +62,37 @@ export function heading(title, subtitle, ...actions) {
     return h("div.heading",
         h("div", h("h1", { tabindex: -1 }, title), h("p.muted", subtitle)),
         h("div.actions", actions));
+}
+
+/* The heading of the screens Schedules, Backups and Mirrors, with the tabs that lead to them. */
+export function protectionHeading(title, subtitle, ...actions) {
+    const tab = (label) => h("a",
+        { href: `#/${label.toLowerCase()}`, "aria-current": label === title && "page" }, label);
+    return [
+        h("div.tabs", { role: "navigation", "aria-label": "Protection" },
+            ["Schedules", "Backups", "Mirrors"].map(tab)),
+        heading(title, subtitle, ...actions),
+    ];
+}
+
+/* Calls `change` with the text when the user pauses. */
+export function searchBox(placeholder, value, change) {
+    const oninput = ({ target }) => {
+        clearTimeout(typingTimer);
+        /* The user may have left the screen meanwhile. */
+        const report = () => target.isConnected && change(target.value.trim());
+        typingTimer = setTimeout(report, TYPING_PAUSE_MS);
+    };
+    return h("label.search", icon("search"), h("span.unseen", "Search"), h("input", {
+        type: "search", name: "search", placeholder, autocomplete: "off", spellcheck: "false",
+        value, oninput,
+    }));
+}
+
+/* Each step is [text, ...commands]. A click selects a whole command. */
+export function commandList(...steps) {
+    return h("dl.connect", steps.filter(Boolean).map(([text, ...commands]) =>
+        [h("dt", text), commands.map((one) => h("dd", h("code", one)))]));
 }
 
 export function card(title, aside, ...children) {
@@ -179,11 +213,21 @@ function problemText({ subject, message, volume_count: n }) {
         ? [h("strong", subject), prose(text.slice(subject.length))] : prose(text);
 }
 
+/* Returns the problems that have no other as their cause. Each has the others as its `effects`. */
+export function foldProblems(all) {
+    const follows = ({ cause }, other) =>
+        cause?.code === other.code && cause.subject === other.subject;
+    return all.filter((one) => !all.some((other) => follows(one, other)))
+        .map((one) => ({ ...one, effects: all.filter((other) => follows(other, one)) }));
+}
+
 /* The manager lists errors first. */
-export function problems(all, { namesVolumes = true } = {}) {
+export function problems(unfolded, { namesVolumes = true } = {}) {
+    const all = foldProblems(unfolded);
     const problem = ({ level = "warning", ...p }) =>
         h("li.problem", { key: `${p.code} ${p.subject}` }, badge(level, level),
             h("div", h("p.message", problemText(p)), namesVolumes && affectedVolumes(p),
+                p.effects.map(({ message }) => h("p.effect", prose(message))),
                 h("p.advice", h("strong", "Next step: "), prose(p.advice))));
     const more = all.slice(PROBLEMS_SHOWN);
     return all.length > 0 && h("div.problems",

@@ -230,8 +230,9 @@ function detachDownHosts(volumes) {
 }
 
 function deletionRemark({ volume, clones }) {
+    const snapshots = format.namedSnapshots(volume);
     return [format.size(volume.size_bytes),
-        volume.snapshots > 0 && `, ${format.plural(volume.snapshots, "snapshot")}`,
+        snapshots > 0 && `, ${format.plural(snapshots, "snapshot")}`,
         clones.length > 0 && `, kept for ${format.plural(clones.length, "clone")}`,
         (volume.connections > 0 || attachedHosts(volume)) &&
             [", ", h("span.flag.warning", "in use")]];
@@ -252,7 +253,8 @@ function deleteVolumes(volumes) {
         remark: (volume, { states }) => deletionRemark(states.get(volume)),
         body: ({ keep }) => [
             h("p", parseInt(keep, 10)
-                ? [`The trash keeps the volumes and their snapshots for ${keep}, or until a disk `,
+                ? ["The trash keeps the volumes and their snapshots for ",
+                    `${format.settingTime(keep)}, or until a disk `,
                     "is nearly full. Then all their data is lost."]
                 : ["You lose all their data and snapshots. ",
                     h("strong", "This cannot be undone.")],

@@ -8,16 +8,25 @@ import { action, card, facts, heading, list, muted, notice, prose, show } from "
 import { Source, state } from "./state.js";
 
 const SETTING_HINTS = {
-    "heal-after": "How long a disk may be away.",
+    "heal-after": "How long a disk may be away before its replicas are replaced.",
     "rebalance": "Move replicas for even fill and locality.",
-    "resync-floor": "Lowest rate per second, such as 50M.",
-    "resync-ceiling": "Highest rate per second.",
+    "resync-floor": "The fewest bytes per second that a resync copies to a disk, such as 50M.",
+    "resync-ceiling": "The most bytes per second that a resync copies to a disk.",
     "require-tls": "Refuse NBD clients without TLS.",
     "encrypt-data": "Encrypt the data between hosts.",
-    "lease": "The length of a front end's lease.",
-    "keep-trash": "How long a volume can be undeleted.",
+    "lease": "How long a front end keeps a volume after it fails, before another one takes over.",
+    "keep-trash": "How long a deleted volume can be undeleted.",
     "default-clients": "The clients that a new volume admits, such as all.",
 };
+
+/* The values of base/proto/resync_rate.h, in bytes per second. */
+const DEFAULT_RATES = { "resync-floor": 4 * 2 ** 20, "resync-ceiling": 2 ** 30 };
+
+function settingValue({ name, value }) {
+    const isDefaultRate = value === "default" && name in DEFAULT_RATES;
+    return [h("span.name", value || muted("none")),
+        isDefaultRate && muted(` (${format.rate(DEFAULT_RATES[name])})`)];
+}
 
 function settingField([name, value]) {
     return ["on", "off"].includes(value) && name !== "default-clients"
@@ -43,7 +52,7 @@ function changeSettings() {
 
 const COLUMNS = [
     { title: "Setting", cell: ({ name }) => h("strong", name) },
-    { title: "Value", cell: ({ value }) => h("span.name", value || muted("none")) },
+    { title: "Value", cell: settingValue },
     { title: "Meaning", kind: "long", cell: ({ name }) => muted(SETTING_HINTS[name]) },
 ];
 

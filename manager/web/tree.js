@@ -32,13 +32,13 @@ function branch(key, line, ...children) {
 }
 
 function cloneBranch(clone) {
-    const isCut = !clone.tree && clone.snapshots > 0;
+    const isCut = !clone.tree && format.namedSnapshots(clone) > 0;
     return branch(clone.id, [
         icon("clone"), volumeLink(clone.id, clone.trash?.name ?? clone.name),
         clone.hidden && h("span.tag", clone.trash ? "in the trash" : "deleted"),
         clone.health !== "healthy" && badge(clone.health),
         muted(`${format.size(clone.used_bytes)} of its own`,
-            isCut && `, ${format.plural(clone.snapshots, "snapshot")}`),
+            isCut && `, ${format.plural(format.namedSnapshots(clone), "snapshot")}`),
     ], clone.tree?.map(snapshotBranch));
 }
 
@@ -48,7 +48,7 @@ function snapshotBranch(snapshot) {
     const unlisted = snapshot.clones.length - snapshot.volumes.length;
     return branch(snapshot.id, [
         icon("snapshot"),
-        snapshot.name ? h("span.name", snapshot.name) : muted("Deleted, but kept for its clones"),
+        snapshot.name ? h("span.name", snapshot.name) : muted("Hidden, and kept for its clones"),
         time(snapshot.created_at),
         isLive && h("span.actions",
             action("Clone", () => cloneSnapshot(snapshot), options),
@@ -67,7 +67,7 @@ function tree(volume, snapshots) {
             : branch("none", muted("No snapshots yet")));
     return h("ul.tree", !base ? self : branch("origin",
         [icon("volume"), volumeLink(base.volume_id, base.volume ?? "unknown"), muted("origin")],
-        branch("base", [icon("snapshot"), h("span.name", base.snapshot || "deleted snapshot")],
+        branch("base", [icon("snapshot"), h("span.name", base.snapshot || "hidden snapshot")],
             self)));
 }
 

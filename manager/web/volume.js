@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of one volume. */
-import { get, path, query } from "./api.js";
+import { findVolumeId, get, path, query } from "./api.js";
 import { attachedHosts, attachmentsCard } from "./attachments.js";
 import { backUp } from "./backup_actions.js";
 import { backupsCard, watchBackups } from "./backups.js";
@@ -9,9 +9,9 @@ import { recentEventsCard, watchRecentEvents } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { layoutCard } from "./layout.js";
-import { action, badge, card, empty, facts, heading, notice } from "./parts.js";
+import { action, badge, card, commandList, empty, facts, heading, notice } from "./parts.js";
 import { problems, prose, show, toneOf } from "./parts.js";
-import { Source, stopSources, state } from "./state.js";
+import { Source, redraw, stopSources, state } from "./state.js";
 import { traceCard, watchTrace } from "./trace.js";
 import { trashActions } from "./trash.js";
 import { loadTree, treeCard } from "./tree.js";
@@ -68,7 +68,7 @@ function figures(volume) {
         ["Size", format.size(size), redundancy(volume)],
         ["Data", format.size(used), `${format.percent(used, size)} of the size`],
         ["Held by snapshots", format.size(volume.snapshot_bytes),
-            format.plural(volume.snapshots, "snapshot")],
+            format.plural(format.namedSnapshots(volume), "snapshot")],
         load && ["Load", `${format.compact(load.read_iops + load.write_iops)} IOPS`,
             format.rate(load.read_bytes_per_second + load.write_bytes_per_second)],
         users(volume),
@@ -175,29 +175,33 @@ function uri(scheme, address, name, ...parameters) {
 
 function connectCard({ name, hidden, clients = [] }, hosts, settings) {
     const address = hosts.value?.find((host) => host.nbd_address)?.nbd_address ?? "HOST";
-    const way = (text, ...commands) => [h("dt", text), commands.map((c) => h("dd", h("code", c)))];
     const admitted = (prefix) => clients.filter((client) => client.startsWith(prefix))
         .map((client) => client.slice(prefix.length));
     const networks = settings.value?.["require-tls"] === "off" ? admitted("plain:") : [];
     const keys = admitted("psk:");
     const allow = clients.includes("all") ? "" : ` && qbd volume allow ${name} CLIENT`;
-    return !hidden && card("How to connect", null, h("dl.connect",
-        way(`As the device /dev/qbd/${name}, on a host of the cluster:`, `qbd attach ${name}`),
-        way("As a socket for qemu, on a host of the cluster:", `qbd attach ${name} --socket`),
-        way("A host without disks must be admitted first:", `qbd volume allow ${name} HOST`),
+    return !hidden && card("How to connect", null, commandList(
+        [`As the device /dev/qbd/${name}, on a host of the cluster:`, `qbd attach ${name}`],
+        ["As a socket for qemu, on a host of the cluster:", `qbd attach ${name} --socket`],
+        ["A host without disks must be admitted first:", `qbd volume allow ${name} HOST`],
         networks.length > 0 &&
-            way(`Without TLS, from ${networks.join(", ")}:`, uri("nbd", address, name)),
-        keys.length > 0 && way(`With the pre-shared key of ${keys.join(", ")}:`,
-            uri("nbds", address, name, "tls-psk-file=FILE")),
-        way(networks.length + keys.length > 0 ? "With a certificate, from anywhere:"
+            [`Without TLS, from ${networks.join(", ")}:`, uri("nbd", address, name)],
+        keys.length > 0 && [`With the pre-shared key of ${keys.join(", ")}:`,
+            uri("nbds", address, name, "tls-psk-file=FILE")],
+        [networks.length + keys.length > 0 ? "With a certificate, from anywhere:"
             : "Any other NBD client needs a certificate:",
-            `qbd client add CLIENT DIR${allow}`,
-            uri("nbds", address, name, "tls-certificates=DIR"))));
+        `qbd client add CLIENT DIR${allow}`,
+        uri("nbds", address, name, "tls-certificates=DIR")]));
 }
 
 /* ---- the screen ---- */
 
-export function openVolume({ id }) {
+function notFound(title, ...remark) {
+    return [heading(title), h("section.card",
+        empty("volume", "This volume does not exist", "It may have been deleted. ", remark))];
+}
+
+function openById(id) {
     const volume = new Source(() => get(path`/v1/volumes/${id}`), 1000);
     const trace = watchTrace(id);
     const tree = new Source(() => loadTree(id), 5000);
@@ -219,16 +223,32 @@ export function openVolume({ id }) {
     ];
 
     function describe() {
-        const back = h("a.back", { href: "#/volumes" }, "Volumes");
         const v = volume.value;
         if (volume.error?.status !== 404)
-            return [back, v ? heading(title(v), null, actions(v)) : heading("Volume"),
+            return [v ? heading(title(v), null, actions(v)) : heading("Volume"),
                 show(volume, details)];
         stopSources({ except: state.status });
-        return [back, heading(v?.name ?? "Volume"), h("section.card",
-            empty("volume", "This volume does not exist", "It may have been deleted. ",
-                h("a", { href: `#/events${query({ volume: id })}` }, "See its events")))];
+        return notFound(v?.name ?? "Volume",
+            h("a", { href: `#/events${query({ volume: id })}` }, "See its events"));
     }
 
     return { title: () => volume.value?.name ?? "Volume", describe };
+}
+
+/* The address has the volume's id or its name. */
+export function openVolume({ id: idOrName }) {
+    let screen = null;
+    const search = new Source(async (signal) => {
+        const id = await findVolumeId(idOrName, signal);
+        if (!signal.aborted) {
+            screen = id ? openById(id) : { describe: () => notFound(idOrName) };
+            search.stop();
+            redraw();
+        }
+        return id;
+    }, 2000);
+
+    const describe = () => [h("a.back", { href: "#/volumes" }, "Volumes"),
+        screen ? screen.describe() : [heading("Volume"), show(search, () => null)]];
+    return { title: () => screen?.title?.() ?? "Volume", describe };
 }

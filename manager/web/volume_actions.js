@@ -306,7 +306,9 @@ export function deleteSnapshot(snapshot) {
     });
 }
 
-function lossText({ name, size_bytes: size, used_bytes: used, snapshots }) {
+function lossText(volume) {
+    const { name, size_bytes: size, used_bytes: used } = volume;
+    const snapshots = format.namedSnapshots(volume);
     /* The amount of data is counted at checkpoints, so zero does not prove an empty volume. */
     return h("p", `You lose all data of ${name} (${format.size(size)}`,
         used > 0 && `, with at least ${format.size(used)} written`, ")",
@@ -354,8 +356,9 @@ export function deleteVolume({ id, name, trash }) {
         prepare: () => prepareDeletion({ id, trash }),
         body: ({ volume, keep, clones }) => [
             trash || !parseInt(keep, 10) ? lossText({ ...volume, name })
-                : h("p", `The trash keeps the volume and its snapshots for ${keep}, or until a `,
-                    "disk is nearly full. Then all its data is lost. Its backups are kept."),
+                : h("p", "The trash keeps the volume and its snapshots for ",
+                    `${format.settingTime(keep)}, or until a disk is nearly full. `,
+                    "Then all its data is lost. Its backups are kept."),
             usersNotice(volume),
             clonesNotice(clones, "volume"),
             field("Type the volume's name to confirm", { name: "name" }),

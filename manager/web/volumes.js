@@ -5,17 +5,18 @@ import { attachedHosts } from "./attachments.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { action, badge, empty, fill, heading, list, muted, show, volumeLink } from "./parts.js";
+import { action, badge, empty, fill, heading, list, muted, searchBox } from "./parts.js";
+import { show, time, volumeLink } from "./parts.js";
 import { Selection } from "./selection.js";
 import { Source, mayChange, redraw, state } from "./state.js";
 import { createVolume } from "./volume_actions.js";
 
 const PAGE_VOLUMES = 50;
-const TYPING_PAUSE_MS = 150;
 const HEALTHS = ["", "healthy", "degraded", "unavailable"];
 
 function name(volume) {
     return [volumeLink(volume.id, volume.name), volume.base && h("span.tag", "clone"),
+        volume.erasure && h("span.tag", `erasure code ${volume.erasure}`),
         volume.class && h("span.tag", volume.class), volume.job && h("span.tag", volume.job)];
 }
 
@@ -28,6 +29,16 @@ function user(volume) {
         (volume.connected?.join(", ") || muted(volume.connections ? "shared" : format.UNKNOWN));
 }
 
+/* A volume that has dropped a lost disk lists fewer disks than it needs. */
+function diskCount({ disks, replicas = 0, unavailable_disks: unavailable = [] }) {
+    const isUnavailable = (disk) => unavailable.includes(disk);
+    const working = disks.length - disks.filter(isUnavailable).length;
+    const wanted = Math.max(disks.length, replicas);
+    const title = disks.map((d) => (isUnavailable(d) ? `${d} (unavailable)` : d)).join(", ");
+    return working === wanted ? h("span.muted", { title }, wanted)
+        : h("span.flag.warning", { title }, icon("warning"), `${working}\u00a0of\u00a0${wanted}`);
+}
+
 const COLUMNS = [
     { title: "Name", kind: "text", sort: "name", cell: name },
     { title: "Health", sort: "health", cell: (v) => badge(v.health) },
@@ -36,14 +47,14 @@ const COLUMNS = [
         cell: (v) => format.size(v.used_bytes) },
     { title: "Written", kind: "optional plain", cell: (v) => fill(v.used_bytes, v.size_bytes) },
     { title: "Snapshots", kind: "number optional", sort: "snapshots",
-        cell: (v) => v.snapshots || muted(0) },
+        cell: (v) => format.namedSnapshots(v) || muted(0) },
     { title: "Used by", kind: "optional", cell: user },
-    { title: "Disks", kind: "number optional",
-        cell: (v) => h("span.muted", { title: v.disks.join(", ") }, v.disks.length) },
+    { title: "Last backup", kind: "number optional",
+        cell: (v) => (v.last_backup ? time(v.last_backup.created_at) : muted(format.UNKNOWN)) },
+    { title: "Disks", kind: "number optional", cell: diskCount },
 ];
 
 class VolumeList {
-    #typingTimer;
     #selection = new Selection();
 
     constructor({ search = "", health = "", disk = "", sort = "", offset }) {
@@ -69,18 +80,6 @@ class VolumeList {
         redraw();
     }
 
-    searchBox() {
-        const oninput = ({ target }) => {
-            clearTimeout(this.#typingTimer);
-            this.#typingTimer =
-                setTimeout(() => this.change({ search: target.value.trim() }), TYPING_PAUSE_MS);
-        };
-        return h("label.search", icon("search"), h("span.unseen", "Search"), h("input", {
-            type: "search", name: "search", placeholder: "Search by name",
-            autocomplete: "off", spellcheck: "false", value: this.filter.search, oninput,
-        }));
-    }
-
     healthButton(health) {
         const n = state.status.value?.volumes[health || "total"];
         const isChosen = String(health === this.filter.health);
@@ -91,7 +90,8 @@ class VolumeList {
 
     toolbar() {
         const { disk } = this.filter;
-        return h("header.toolbar", this.searchBox(),
+        return h("header.toolbar",
+            searchBox("Search by name", this.filter.search, (search) => this.change({ search })),
             disk && h("button", { type: "button", onclick: () => this.change({ disk: "" }) },
                 `On ${disk}`, muted("×"), h("span.unseen", "Remove this filter")),
             h("div.choices", { role: "group", "aria-label": "Health" },

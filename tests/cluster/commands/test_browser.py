@@ -54,6 +54,11 @@ CREATE = """
     fetch(url + "v1/volumes", { method: "POST", mode: "no-cors", credentials: "include", body })
         .then((reply) => done(reply.status), () => done(null));"""
 
+BROKEN_LINKS = """
+    const urls = [...document.querySelectorAll("main a")].map((link) => link.href);
+    Promise.all(urls.map(async (url) => ((await fetch(url)).ok ? [] : url)))
+        .then((all) => arguments[0](all.flat()));"""
+
 OVERFLOWS = """
     return [...document.querySelectorAll("html, nav, .scroll")]
         .some((element) => element.scrollWidth > element.clientWidth + 1);"""
@@ -141,6 +146,13 @@ def test_snapshots(c, b):
     confirm(b, "Clone")
     b.see("copy", "h1")
     b.see("Erasure code 2+1, ")
+    b.press("Overview")
+    b.see("left for data with the erasure code", ".usage")
+    b.see("with 3 replicas", ".usage > p:first-child")
+    b.press("Volumes")
+    b.see("erasure code 2+1", "tbody .tag")
+    b.press("copy")
+    b.see("copy", "h1")
     b.press("db")
     b.see("copy", ".tree li li li a")
     b.press("copy")
@@ -180,13 +192,19 @@ def test_properties(c, b):
     change(b, "Roll back: db@monday", {}, "Roll back")
     wait_until("the rollback ends", lambda: not c.status("db")["job"], 60, 0.1)
     change(b, "Add schedule", {}, "Save")
+    b.press("Protection")
+    b.see("Snapshots only", "tbody")
+    open_volume(b, "db")
     change(b, "Delete: daily", {}, "Delete schedule")
     require(not names(c, "schedule"), "the schedule still exists")
-    b.press("Backups")
+    b.press("Protection")
     change(b, "Add template", {"Name": "gold"}, "Save")
     change(b, "Change: gold", {"Snapshots to keep": "3"}, "Save")
     require(c.json("schedule", "list", "--templates")[0]["keep"] == 3, "the template is unchanged")
     change(b, "Delete: gold", {}, "Delete template")
+    b.press("Mirrors")
+    b.see("No mirror", "main")
+    require("Promote all" not in b.text("main"), "there is nothing to promote")
     b.press("Volumes")
     for first in "db", "vol0":
         b.press("Sort by Size")
@@ -238,10 +256,10 @@ def test_phone(c, b):
     claim = "pvc-0b6f3c1e-7d52-4a9b-8c34-5e1f2a7d9b60"
     c.create(claim, "4M")
     b.emulate_width(390)
-    sections = "Overview", "Hosts", "Load", "Backups", "Trash", "Events", "Settings", "Volumes"
-    for link in *sections, claim:
+    sections = "Overview Hosts Load Protection Backups Mirrors Trash Events Settings Help Volumes"
+    for link in *sections.split(), claim:
         b.press(link)
-        b.see(link, "h1")
+        b.see("Schedules" if link == "Protection" else link, "h1")
         wait_until("the screen is complete", lambda: b.count(".loading") == 0, 60, 0.1)
         require(not b.script(OVERFLOWS), f"the screen {link} is wider than a phone")
     require(b.script(TAB_GAP) >= 10, "the tabs run together")
@@ -257,6 +275,12 @@ def test_mishap(t, c, b):
     open_volume(b, "mail")
     change(b, "Back up", {"Target": t.path("backups")}, "Back up")
     b.see("Restore", "tbody button")
+    b.press("Volumes")
+    b.see(":", "tbody time")
+    open_volume(b, "mail")
+    b.see(os.path.realpath(t.path("backups")), ".last-backup")
+    change(b, "Open target", {}, "Open")
+    b.see("Restore", "tbody button")
     open_volume(b, "mail")
     change(b, "Delete", {"Type the volume's name to confirm": "mail"}, "Delete volume")
     require("mail" not in names(c, "volume"), "the volume still exists")
@@ -264,6 +288,7 @@ def test_mishap(t, c, b):
     change(b, "Undelete: mail", {}, "Undelete")
     b.see("mail", "h1")
     t.compare(c.uri_of("mail"), "data")
+    b.press("Protection")
     b.press("Backups")
     (backup,) = json.loads(run([QBD, "backup", "list", t.path("backups"), "--json"]).stdout)
     change(b, f"Restore: {backup['name']}", {"Name of the new volume": "restored"}, "Restore")
@@ -288,6 +313,51 @@ def test_hosts(c, b):
     b.see("alice", "tbody")
 
 
+def test_new_hosts(c, b):
+    b.press("Hosts")
+    b.press("Add disk")
+    b.see("qbd disk add /dev/DRIVE", "dialog")
+    confirm(b, "Close")
+    b.press("Add host")
+    b.press("Create token")
+    b.see("qbd cluster join ", "dialog code")
+    require(len(c.json("cluster", "token", "--list")) == 1, "the command has no real token")
+    confirm(b, "Close")
+
+
+def test_event_filters(b):
+    def wait_for_rows(what, condition):
+        wait_until(what, lambda: condition(b.text("tbody")), 60, 0.1)
+
+    b.press("Events")
+    b.see("took snapshot", "tbody")
+    b.fill("Search", "MAINTENANCE")
+    wait_for_rows("the search filters", lambda rows: "host-2" in rows and "snapshot" not in rows)
+    b.press("Errors")
+    b.see("No event matches")
+
+
+def test_addresses(b, page):
+    """An address may have the name of a volume in place of its id."""
+    b.driver.get(f"{page}#/volumes/db")
+    b.see("3 of 3 replicas up to date")
+    b.see("db", "h1")
+    b.driver.get(f"{page}#/volumes/unknown")
+    b.see("This volume does not exist")
+    b.driver.get(f"{page}#/events?volume=db")
+    b.see("took snapshot db@monday", "tbody")
+    b.require_quiet_console()
+
+
+def test_help(b):
+    b.press("Help")
+    b.see("qbd support-bundle", "main")
+    b.see("Replace a disk", ".documents a")
+    b.see("Glossary", ".documents a")
+    broken = b.driver.execute_async_script(BROKEN_LINKS)
+    require(not broken, f"the manager does not serve {broken}")
+
+
 def test_settings(c, b):
     """The ways to connect depend on the volume's clients, and on the setting require-tls."""
     version = c.json("status")["versions"][0]
@@ -303,6 +373,11 @@ def test_settings(c, b):
         open_volume(b, "db")
         b.see("192.0.2.0/24" if offers_plain else "needs a certificate", ".connect")
     require("needs a certificate" not in b.text(".connect"), "a plain client needs none")
+    b.press("Settings")
+    defaults = re.findall(r"(?m)^(\S+) +(default \(.*\))$", c.tool("cluster", "get").stdout)
+    require(len(defaults) == 2, defaults)
+    for name, value in defaults:
+        b.see(f"{name}\t{value}", "tbody")
     b.press("Hosts")
     b.see(f"version {version}", "tbody")
 
@@ -363,6 +438,9 @@ def test_layout(c, b):
         lambda: [b.count(f".cells .{tone}") for tone in ("ok", "warning", "error")]
         == [2 * n_parts, n_parts, n_parts],
     )
+    b.press("Volumes")
+    b.see("2\u00a0of\u00a03", "tbody .flag.warning")
+    open_volume(b, "wide")
     c.restart("replica-2")
     c.tool("volume", "resize", "wide", "65G")
     b.see("65 GiB", ".axis > :last-child")
@@ -465,6 +543,7 @@ def test_together(c, b):
     for name in "left", "right":
         c.create(name, "1M")
         b.use("input", f"Select {name}", None)
+    b.see("2 volumes selected")
     b.press("Take snapshots")
     b.fill("Name", "both")
     b.press("Take snapshots")
@@ -505,6 +584,10 @@ def scenario(t):
         test_search(b)
         test_together(c, b)
         test_hosts(c, b)
+        test_new_hosts(c, b)
+        test_event_filters(b)
+        test_addresses(b, page)
+        test_help(b)
         test_settings(c, b)
         test_properties(c, b)
         test_detach(c, b)
