@@ -141,6 +141,9 @@ def schedule(t, c, where):
     say("a second schedule needs a name, and leaves the first one alone")
     hourly = ["schedule", "set", "db", "--every", "1h", "--at", "00:15", "--keep", 1]
     require("ends its backups" in c.tool(*hourly, check=False).stderr, "the backups have ended")
+    same_target = "--backup", where["target"], "--key-file", where["key_file"]
+    question = c.tool(*hourly, *same_target, check=False).stderr
+    require("only 1 instead of 2 backups" in question, "a lower --keep has deleted backups")
     require(c.json(*hourly, "--name", "hourly")["next_at"].endswith(":15:00Z"), "the time is wrong")
     listed = [(s["name"], s["keep_backups"]) for s in c.json("schedule", "list")]
     require(listed == [("default", 2), ("hourly", None)], listed)

@@ -99,8 +99,10 @@ static int confirm_replacement(struct invocation *in, json_t *old, json_t *reque
                             schedule_name(in), volumes, target,
                             in->argument[0] ? " (another --name adds a second schedule instead)"
                                             : "");
-    if (!in->option[VERB_KEEP_BACKUPS] && n_backups > keep &&
-        n_backups != json_number_or(old, "keep", 0))
+
+    /* The number of backups follows --keep then. Equal old numbers do not show that the operator
+     * wants that, because both may have been chosen. */
+    if (target && !in->option[VERB_KEEP_BACKUPS] && n_backups > keep)
         return verb_confirm(
             in, "keeps only %d instead of %d backups of %s, because --keep-backups is missing",
             (int)keep, (int)n_backups, volumes);
