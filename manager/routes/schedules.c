@@ -67,15 +67,31 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
     return !row || row->state != SNAPSHOT_LIVE;
 }
 
+/* Returns true if the mirror is known to work, so that an unchanged secondary means an unchanged
+ * primary. The lack of an error proves nothing, because a stopped mirror makes no attempt. */
+static bool mirror_is_known_to_work(const struct manager *m, const json_t *record, uint64_t since_s)
+{
+    bool has_site = catalog_get(m->term.catalog, SITE_KIND, json_text(record, "site"));
+    if (!has_site || *json_text(record, "error"))
+        return false;
+
+    uint64_t synced_s = json_count(record, "synced_ms") / 1000;
+    bool next_round_is_due = record_now_s(m->reactor) >= synced_s + json_count(record, "every_s");
+    return synced_s >= since_s || !next_round_is_due;
+}
+
 static bool host_awaits_round(void *user, const char *key, uint64_t since_s)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
     if (!v)
         return false;
+    if (mirror_is_in_round(v))
+        return true;
+
     const struct snapshot_row *newest = mirror_newest_row(v->snapshots);
-    return mirror_is_in_round(v) ||
-           (managed_label(v)->mirror_role == MIRROR_COMPLETE && newest &&
-            newest->created_at < since_s && *json_text(mirror_of(v), "error"));
+    bool is_secondary = managed_label(v)->mirror_role == MIRROR_COMPLETE;
+    bool is_unchanged = is_secondary && newest && newest->created_at < since_s;
+    return is_unchanged && !mirror_is_known_to_work(user, mirror_of(v), since_s);
 }
 
 static bool host_round_lacks_space(void *user, const char *key)

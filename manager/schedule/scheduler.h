@@ -38,7 +38,8 @@ struct scheduler_host {
     /* Optional. Returns true if the volume is known to have no snapshot with this name. */
     bool (*lacks_snapshot)(void *user, const char *key, const char *name);
     /* Optional. Returns true while a round of the volume's mirror allows no snapshot, or while the
-     * rounds fail and none has ended since the date `since_s`. With 0, only the former counts. */
+     * rounds fail or have stopped, and none has ended since the date `since_s`. With 0, only the
+     * former counts. */
     bool (*awaits_round)(void *user, const char *key, uint64_t since_s);
     /* It is set with awaits_round. Returns true if a disk is too full for that round. */
     bool (*round_lacks_space)(void *user, const char *key);

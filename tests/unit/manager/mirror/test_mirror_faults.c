@@ -121,11 +121,19 @@ static size_t count_history(void)
     return json_array_size(snapshots_named(B, "wal", "auto-"));
 }
 
+/* The history takes its snapshot only after a round has shown that the mirror works. */
+static void reach_hour(int64_t hour)
+{
+    set_clock_ahead(B, hour * 3600);
+    catch_up(B);
+    pass_s(5);
+}
+
 TEST(the_history_expires_during_a_round_that_lacks_space)
 {
     int64_t hours = 0;
-    while (count_history() < 5)
-        set_clock_ahead(B, ++hours * 3600);
+    while (hours < 5)
+        reach_hour(++hours);
     set_history(4);
     assert_int_equal(count_history(), 4);
     write_both(A, 1);
@@ -151,7 +159,7 @@ TEST(the_history_expires_during_a_round_that_lacks_space)
 TEST(a_dead_link_does_not_displace_the_history)
 {
     set_history(3);
-    set_clock_ahead(B, 3600);
+    reach_hour(1);
     write_both(A, 1);
     catch_up(B);
     json_t *before = snapshots_named(B, "wal", "auto-");
@@ -168,6 +176,35 @@ TEST(a_dead_link_does_not_displace_the_history)
     assert_string_equal(json_text(json_array_get(snapshots_named(B, "wal", "auto-"), 1), "id"),
                         json_text(json_array_get(after, 0), "id"));
     expect_healthy();
+}
+
+static void expect_history_to_stay_after(const char *removal)
+{
+    set_history(3);
+    reach_hour(1);
+    write_both(A, 1);
+    catch_up(B);
+    json_t *before = json_array_get(snapshots_named(B, "wal", "auto-"), 0);
+
+    ask("DELETE %s", removal);
+    for (int64_t hours = 2; hours < 7; hours++)
+        set_clock_ahead(B, hours * 3600);
+
+    /* The only newer snapshot shows the last round. */
+    json_t *second_newest = json_array_get(snapshots_named(B, "wal", "auto-"), 1);
+    assert_string_equal(json_text(second_newest, "id"), json_text(before, "id"));
+}
+
+TEST(the_removal_of_the_site_does_not_displace_the_history)
+{
+    expect_history_to_stay_after("/v1/sites/a");
+}
+
+TEST(the_removal_of_the_mirror_does_not_displace_the_history)
+{
+    char path[128];
+    snprintf(path, sizeof path, "/v1/mirrors/%s", json_text(mirror_at(B), "id"));
+    expect_history_to_stay_after(path);
 }
 
 TEST(rounds_stop_before_they_fill_the_secondary)

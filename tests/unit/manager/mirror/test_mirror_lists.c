@@ -19,11 +19,14 @@ static size_t count_paused(unsigned site)
     return json_array_size(json_object_get(mirror_at(site), "paused_volumes"));
 }
 
-/* Sets the clock of B, and returns true if its history then takes a snapshot of this volume. */
+/* Sets the clock of B, and tries a round. Returns true if the history then takes a snapshot of this
+ * volume. */
 static bool history_goes_on(const char *volume, int64_t hours)
 {
     const json_t *before = json_array_get(snapshots_named(B, volume, "auto-"), 0);
     set_clock_ahead(B, hours * 3700);
+    if (json_text_is(mirror_at(B), "role", "secondary"))
+        (void)run_at(B);
     pass_s(10);
     const json_t *after = json_array_get(snapshots_named(B, volume, "auto-"), 0);
     assert_non_null(after);
