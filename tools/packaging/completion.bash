@@ -37,7 +37,7 @@ _qbd_values() {
     local command="${arguments[0]} ${arguments[1]-}" choice
     case "$command:$1" in
     *" create:NAME" | *" add:NAME" | "backup restore:"* | "pki "*:NAME | *" import:NAME") return ;;
-    "volume undelete:NAME") _qbd_names volume list --trash && return ;;
+    "volume undelete:NAME" | "trash delete:ENTRY") _qbd_names trash list && return ;;
     esac
     for choice in ${1//|/ }; do
         case $choice in

@@ -73,6 +73,29 @@ def expires(c):
     c.set("keep-trash", "1w")
 
 
+def never_means_a_live_volume(t, c):
+    """The volume `old` has a live clone, and a new volume takes its name."""
+    c.tool("volume", "clone", "old@s", "child")
+    wait_until_unused(c, "old")
+    delete(c, "old", "--deferred")
+    c.create("old", "1M")
+    for option in "--now", "--force":
+        result = c.tool("volume", "delete", "old", option, "--yes", check=False)
+        refused(result, "qbd trash delete old-deleted-")
+
+    entry = c.tool("trash", "list").stdout.splitlines()[1].split()[0]
+    refused(c.tool("trash", "delete", entry, check=False), "--yes")
+    c.tool("trash", "delete", "old", "--yes")
+    refused(c.tool("trash", "delete", "old", "--yes", check=False), "no volume old in the trash")
+    t.compare(c.uri_of("child"), "data")
+
+    wait_until_unused(c, "child")
+    delete(c, "child")
+    refused(c.tool("trash", "empty", check=False), "destroys 1 volume")
+    c.tool("trash", "empty", "--yes")
+    require(not trash(c) and c.status("old")["size_bytes"] == MIB, "the wrong volume is gone")
+
+
 def makes_room(t, c):
     for name, size in ("older", 32), ("newer", 4):
         t.write_random(c.create(name), name, size)
@@ -104,6 +127,7 @@ def scenario(t):
     comes_back_whole(t, c)
     survives_the_catalog(t, c)
     expires(c)
+    never_means_a_live_volume(t, c)
     makes_room(t, c)
 
 

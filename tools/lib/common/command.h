@@ -48,6 +48,7 @@ int command_site(int argc, char **argv);
 int command_pki(int argc, char **argv);
 int command_metrics(int argc, char **argv);
 int command_schedule(int argc, char **argv);
+int command_trash(int argc, char **argv);
 int command_scrub(int argc, char **argv);
 int command_snapshot(int argc, char **argv);
 int command_status(int argc, char **argv);

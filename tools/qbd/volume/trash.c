@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See trash.h. */
+/* The command qbd trash, and the verbs of trash.h.
+ *
+ * Invariant: a name that could mean a volume in the trash never destroys a live volume. */
 #include "tools/qbd/volume/trash.h"
 
 #include <inttypes.h>
@@ -9,27 +11,47 @@
 
 #define TRASH_PATH "/v1/volumes?trash=true"
 
+static bool had_name(json_t *entry, const char *name)
+{
+    return json_text_is(json_object_get(entry, "trash"), "name", name);
+}
+
 /* Finds a volume by the name of its entry, or by the name that it had. */
 static json_t *find_entry(struct invocation *in, const char *name)
 {
     json_t *volume, *found = NULL, *all = verb_call(in, "GET", NULL, TRASH_PATH);
     size_t i, n = 0;
     json_array_foreach(all, i, volume) {
-        if (strcmp(output_text(volume, "name"), name) == 0 ||
-            strcmp(output_text(json_object_get(volume, "trash"), "name"), name) == 0) {
+        if (json_text_is(volume, "name", name) || had_name(volume, name)) {
             found = volume;
             n++;
         }
     }
+
     if (n > 1)
         why_set(&in->why,
-                "the trash has %zu volumes that were named %s; choose an entry of qbd volume list "
-                "--trash --wide%s, such as %s",
+                "the trash has %zu volumes that were named %s; choose an entry of qbd trash "
+                "list%s, such as %s",
                 n, name, in->cluster.option, output_text(found, "name"));
     else if (all && n == 0)
-        why_set(&in->why, "there is no volume %s in the trash; qbd volume list --trash%s lists it",
-                name, in->cluster.option);
+        why_set(&in->why, "there is no volume %s in the trash; qbd trash list%s lists it", name,
+                in->cluster.option);
     return n == 1 ? found : NULL;
+}
+
+/* Fails if the name of a live volume could also mean an entry of the trash. */
+static int check_name_is_clear(struct invocation *in, const char *name)
+{
+    json_t *entry, *all = verb_call(in, "GET", NULL, TRASH_PATH);
+    size_t i;
+    json_array_foreach(all, i, entry)
+        if (had_name(entry, name))
+            return why_set(&in->why,
+                           "%s is the name of a live volume and of one in the trash, so nothing "
+                           "was deleted; to destroy the one in the trash, run qbd trash delete "
+                           "%s%s; to destroy the live one at once, rename it first",
+                           name, output_text(entry, "name"), in->cluster.option);
+    return all ? 0 : -1;
 }
 
 static json_t *find_deletable(struct invocation *in, const char *name)
@@ -38,10 +60,21 @@ static json_t *find_deletable(struct invocation *in, const char *name)
     struct why missing = in->why;
     if (!volume && in->cluster.api.status == 200 && !(volume = find_entry(in, name)))
         in->why = missing;
-    if (!json_object_get(volume, "trash") || in->option[VERB_NOW] || in->option[VERB_FORCE])
-        return volume;
-    why_set(&in->why, "%s is already in the trash; add --now to destroy it", name);
-    return NULL;
+    if (!volume)
+        return NULL;
+
+    bool is_in_trash = json_object_get(volume, "trash");
+    bool is_final = in->option[VERB_NOW] || in->option[VERB_FORCE];
+    if (is_in_trash && !is_final) {
+        why_set(&in->why, "%s is already in the trash; qbd trash delete %s%s destroys it", name,
+                output_text(volume, "name"), in->cluster.option);
+        return NULL;
+    }
+
+    /* Any other deletion of a live volume can be undone. */
+    if (!is_in_trash && is_final && check_name_is_clear(in, name) < 0)
+        return NULL;
+    return volume;
 }
 
 /* Sets the end of the question, which says when the data is destroyed. Returns 0 or -1. */
@@ -121,11 +154,12 @@ int trash_delete(struct invocation *in)
 
 int trash_list(struct invocation *in)
 {
+    /* The entry comes first, because a live volume may have taken the former name. */
     static const struct column columns[] = {
-        {"NAME", "name", COLUMN_ALWAYS},          {"SIZE", "size_bytes", COLUMN_HIGH},
-        {"USED", "used_bytes", COLUMN_MEDIUM},    {"SNAPSHOTS", "snapshots", COLUMN_LOW},
-        {"DELETED", "deleted_at", COLUMN_MEDIUM}, {"EXPIRES", "expires_at", COLUMN_ALWAYS},
-        {"ENTRY", "entry", COLUMN_LOW},           {0}};
+        {"ENTRY", "entry", COLUMN_ALWAYS},        {"NAME", "name", COLUMN_LOW},
+        {"SIZE", "size_bytes", COLUMN_HIGH},      {"USED", "used_bytes", COLUMN_MEDIUM},
+        {"SNAPSHOTS", "snapshots", COLUMN_LOW},   {"DELETED", "deleted_at", COLUMN_MEDIUM},
+        {"EXPIRES", "expires_at", COLUMN_ALWAYS}, {0}};
     json_t *volume, *all = verb_call(in, "GET", NULL, TRASH_PATH);
     size_t i;
     json_array_foreach(all, i, volume) {
@@ -150,4 +184,60 @@ int trash_undelete(struct invocation *in)
                           in->cluster.option);
     return output_result(in, volume, "the volume %s is back, with its snapshots and schedules",
                          output_text(volume, "name"));
+}
+
+/* ---- qbd trash ---- */
+
+/* The clones of an entry keep the snapshots that they need, whether they are live or not. */
+static void choose_final_deletion(struct invocation *in)
+{
+    in->option[VERB_NOW] = in->option[VERB_DEFERRED] = "";
+}
+
+static json_t *find_entry_and_confirm(struct invocation *in, const char *name)
+{
+    json_t *entry = find_entry(in, name);
+    return entry && confirm_deletion(in, entry) == 0 ? entry : NULL;
+}
+
+static int delete_entries(struct invocation *in)
+{
+    choose_final_deletion(in);
+    return verb_delete_each(in, find_entry_and_confirm, delete_one);
+}
+
+/* It destroys only the entries that the question has counted. */
+static int empty_trash(struct invocation *in)
+{
+    json_t *entry, *all = verb_call(in, "GET", NULL, TRASH_PATH);
+    size_t i, n = json_array_size(all);
+    if (n == 0)
+        return output_result(in, all, "the trash is empty");
+
+    if (verb_confirm(in, "destroys %zu volume%s in the trash, such as %s, with all snapshots", n,
+                     n == 1 ? "" : "s", output_text(json_array_get(all, 0), "name")) < 0)
+        return -1;
+
+    choose_final_deletion(in);
+    json_array_foreach(all, i, entry) {
+        bool is_deleted = delete_one(in, output_text(entry, "name"), entry) == 0;
+        bool has_expired = !is_deleted && strcmp(in->cluster.api.code, "not_found") == 0;
+        if (!is_deleted && !has_expired)
+            return why_append(&in->why, "the command has deleted %zu of the %zu", i, n);
+    }
+    return 0;
+}
+
+int command_trash(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"list", "", "List the deleted volumes that can be brought back", trash_list,
+         .options = TAKES(JSON) | TAKES(WIDE)},
+        {"delete", "ENTRY...", "Destroy volumes in the trash", delete_entries,
+         .options = TAKES(YES),
+         .details = "ENTRY is an entry of qbd trash list, or the name that its volume had. It "
+                    "never means a live volume."},
+        {"empty", "", "Destroy all volumes in the trash", empty_trash, .options = TAKES(YES)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

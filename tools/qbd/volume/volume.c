@@ -839,9 +839,8 @@ static const struct verb volume_verbs[] = {
                 "--force, a volume without a majority is destroyed at once."},
     {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
      .options = TAKES(JSON),
-     .details =
-         "NAME is a name or an entry that qbd volume list --trash --wide shows. NEW gives the "
-         "volume another name."},
+     .details = "NAME is a name or an entry that qbd trash list shows. NEW gives the "
+                "volume another name."},
 };
 
 int command_volume(int argc, char **argv)
