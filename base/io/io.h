@@ -20,6 +20,7 @@
 #include <stdatomic.h>
 #include <sys/uio.h>
 
+#include "base/io/drive_errors.h"
 #include "base/util/buf.h"
 #include "base/util/list.h"
 #include "base/util/types.h"
@@ -55,7 +56,9 @@ struct iteration_hook {
 
 /* ---- devices: flat byte ranges, opened and locked before the logic starts ---- */
 
-/* The write is on stable media when it completes. Like a drive's FUA, it covers only this write. */
+/* The write is on stable media when it completes. Like a drive's FUA, it covers only this write.
+ * A drive without FUA gets a write and a flush. The caller must therefore treat an error as a
+ * failed flush, which may have lost any earlier write that was not durable. */
 #define IO_DURABLE 1u
 /* The caller shares one dev_flush() among several writes in place of IO_DURABLE. The flag changes
  * nothing, but lets the simulator tell such a write from write-back. */
@@ -236,6 +239,7 @@ struct reactor {
      * requests, and the io_uring implementation counts the disk operations. This number affects
      * only whether the reactor polls (base/io/spin.h). */
     unsigned queue_depth;
+    struct drive_errors drive_errors;
 };
 
 struct dir {

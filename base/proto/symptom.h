@@ -15,7 +15,7 @@ enum symptom {
     SYMPTOM_SLOW = 1 << 18,    /* Nearly all recent writes took SYMPTOM_SLOW_MS. */
     /* These two are set for a few seconds after the event. */
     SYMPTOM_CRASHED = 1 << 19, /* The previous process has ended without an orderly stop. */
-    SYMPTOM_DAMAGED = 1 << 20, /* Further blocks were found to be damaged. */
+    SYMPTOM_DAMAGED = 1 << 20, /* Further blocks were damaged, or the drive had an error. */
     /* Its address book has encrypt-data off. This says nothing about the disk's health. */
     SYMPTOM_UNENCRYPTED = 1 << 21,
 };

@@ -78,8 +78,23 @@ static void explain_cancellation(void)
 
 static void complete(struct io_op *op, int64_t result)
 {
+    static const char *const verbs[] = {
+        [OP_READ] = "read",
+        [OP_READ_CACHED] = "read",
+        [OP_WRITE] = "write",
+        [OP_WRITE_DURABLE] = "write",
+        [OP_FLUSH] = "flush",
+        [OP_ALLOCATE] = "allocate",
+        [OP_ALLOCATE_REFUSED] = "allocate",
+        [OP_DISCARD] = "discard",
+    };
+    const struct dev *dev = (const struct dev *)(uintptr_t)op->scratch[0];
+
+    if (result < 0)
+        drive_errors_note(dev->reactor, verbs[op->scratch[1] >> 16], dev->name, result);
     if (result == -ECANCELED)
         explain_cancellation();
+
     op->result = result;
     op->link = NULL;
     op->fn(op);
@@ -147,6 +162,7 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
 {
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
     uint64_t user_data = sqe->user_data;
+    op->scratch[0] = (uintptr_t)d;
     op->scratch[1] = (uint64_t)OP_FLUSH << 16;
     io_uring_prep_fsync(sqe, udev_of(d)->fd, IORING_FSYNC_DATASYNC);
     sqe->user_data = user_data;
@@ -199,6 +215,7 @@ static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint
     assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && len > 0 && off <= d->size_bytes &&
            len <= d->size_bytes - off);
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
+    op->scratch[0] = (uintptr_t)d;
     op->scratch[1] = (uint64_t)what << 16;
     if (what == OP_ALLOCATE_REFUSED || (what == OP_ALLOCATE && udev_of(d)->is_block_device))
         return; /* the entry is still a no-op, and completes as such */

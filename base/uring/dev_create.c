@@ -250,6 +250,7 @@ static void creation_finish(void *arg)
     op->dev = NULL;
     op->why = j->why;
     op->op.result = j->result < 0 ? j->result : 0;
+    drive_errors_note(&j->u->reactor, "create", j->name, op->op.result);
     if (j->result >= 0) {
         struct uring_dev *d =
             uring_dev_new(&j->u->reactor, j->result, j->name, j->size_bytes, false);

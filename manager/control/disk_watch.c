@@ -96,7 +96,7 @@ static const char *find_incident(const struct inventory_node *disk, const struct
     if (symptoms & SYMPTOM_CRASHED)
         return "its daemon crashed or lost power";
     if (symptoms & SYMPTOM_DAMAGED)
-        return "more of its blocks were damaged";
+        return "its drive returned an error or damaged blocks";
     if (d->judgment.state == DISK_HANGS && !(symptoms & SYMPTOM_HUNG))
         return "it hung";
     if (d->was_cut_off && d->incarnation == disk->shard[0].summary.stamp.incarnation)

@@ -283,6 +283,13 @@ static json_t *replica_problems(const struct replica *r)
     if (json_object_get(findings, FINDING_STATE))
         problem_add(problems, "state_unwritable", WRITE_CHECK_ADVICE, "%s",
                     json_text_or(findings, FINDING_STATE, ""));
+    if (symptoms_has_recent_drive_error(r->storage->symptoms))
+        problem_add(problems, "drive_errors",
+                    "Check the kernel log and the drive's SMART data on its host. If the drive is "
+                    "failing, replace it with `qbd rebuild DISK`. Otherwise this problem ends "
+                    "after a minute without errors.",
+                    "its drive has returned errors within the last minute; the last one was: %s",
+                    symptoms_drive_errors(r->storage->symptoms)->last);
     uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
@@ -521,6 +528,7 @@ static json_t *counters_json(const struct replica *r)
     json_put_count(counters, "served_entries", r->stats.served_entries);
     json_put_count(counters, "repairs_open", r->repairs->n);
     json_put_count(counters, "refused", r->server.n_refused);
+    json_put_count(counters, "drive_errors", symptoms_drive_errors(r->storage->symptoms)->n);
     json_put_count(counters, "blocks_served", r->stats.blocks_served);
     json_put_count(counters, "bytes_resynced", r->stats.bytes_resynced);
     json_put_count(counters, "bytes_unchanged", unchanged);
@@ -530,6 +538,20 @@ static json_t *counters_json(const struct replica *r)
     if (r->shard == 0)
         json_put_count(counters, "log_lines_dropped", log_dropped_lines());
     return counters;
+}
+
+/* Adds the last error of the drive or the last finding of damage, whichever is newer. */
+static void describe_last_disk_error(json_t *o, const struct replica *r, uint64_t now)
+{
+    const struct drive_errors *drive = symptoms_drive_errors(r->storage->symptoms);
+    uint64_t at_ns = max_u64(drive->last_ns, r->stats.last_error_ns);
+    if (at_ns == 0)
+        return;
+
+    const char *text = at_ns == r->stats.last_error_ns ? r->stats.last_error.text : drive->last;
+    json_object_set_new(
+        o, "last_disk_error",
+        json_pack("{s:s, s:I}", "text", text, "ago_ms", (json_int_t)((now - at_ns) / NS_PER_MS)));
 }
 
 json_t *replica_status_of(struct replica *r, uint64_t only)
@@ -558,10 +580,7 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     json_object_set_new(o, "groups_omitted",
                         json_integer(r->groups->live_by_id.n + r->groups->quarantined_by_id.n - n));
     json_object_set_new(o, "group_states", states);
-    if (r->stats.last_error_ns)
-        json_object_set_new(o, "last_disk_error",
-                            json_pack("{s:s, s:I}", "text", r->stats.last_error.text, "ago_ms",
-                                      (json_int_t)((now - r->stats.last_error_ns) / NS_PER_MS)));
+    describe_last_disk_error(o, r, now);
     json_object_set_new(o, "problems", replica_problems(r));
     json_object_set_new(o, "scrub", scrub_json(r, listed, n));
     return o;

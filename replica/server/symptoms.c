@@ -15,6 +15,8 @@
 #define SAMPLES 10u
 #define SLOW_SAMPLES 8u
 #define EVENT_NS (10 * NS_PER_S)
+/* The manager remembers older errors, as incidents of the disk. */
+#define RECENT_ERROR_NS (60 * NS_PER_S)
 #define PARALLEL_OPERATIONS 4u
 #define RUNNING_MAGIC UINT64_C(0x4556494c41444251) /* "QBDALIVE" */
 
@@ -74,20 +76,43 @@ static void begin_operation(struct symptoms *s, void (*done)(struct io_op *op))
     s->queue_depth = s->replica->reactor->queue_depth;
     s->op.fn = done;
     replica_begin_operation(s->replica);
+    store_begin_write_probe(s->replica->store);
+}
+
+static void end_operation(struct symptoms *s, int flush_err)
+{
+    store_end_write_probe(s->replica->store, flush_err);
+    replica_end_operation(s->replica);
 }
 
 static void write_page(struct symptoms *s);
 
-/* An error is left to the store and to the storage watch, which know what it means for the data. */
-static void on_written(struct io_op *op)
+static void end_probe(struct symptoms *s, int flush_err)
 {
-    struct symptoms *s = container_of(op, struct symptoms, op);
     s->is_busy = false;
     if (!s->replica->closing)
         take_sample(s);
-    else if (s->page[0] == RUNNING_MAGIC)
+    else if (s->page[0] == RUNNING_MAGIC && !flush_err)
         write_page(s);
-    replica_end_operation(s->replica);
+    end_operation(s, flush_err);
+}
+
+static void on_flushed(struct io_op *op)
+{
+    end_probe(container_of(op, struct symptoms, op), (int)op->result);
+}
+
+/* The flush is a separate operation, because only its failure concerns the store's data. */
+static void on_written(struct io_op *op)
+{
+    struct symptoms *s = container_of(op, struct symptoms, op);
+    if (op->result < 0) {
+        end_probe(s, 0);
+        return;
+    }
+
+    op->fn = on_flushed;
+    dev_flush(s->meta, op);
 }
 
 static void write_page(struct symptoms *s)
@@ -96,7 +121,7 @@ static void write_page(struct symptoms *s)
         return;
     s->page[0] = s->replica->closing ? 0 : RUNNING_MAGIC;
     begin_operation(s, on_written);
-    dev_write(s->meta, &s->iov, 1, page_offset(s), IO_DURABLE, &s->op);
+    dev_write(s->meta, &s->iov, 1, page_offset(s), IO_FLUSH_FOLLOWS, &s->op);
 }
 
 static void on_read(struct io_op *op)
@@ -107,7 +132,7 @@ static void on_read(struct io_op *op)
         s->crashed_until_ns = io_now(s->replica->reactor) + EVENT_NS;
     memset(s->page, 0, BLOCK_SIZE);
     write_page(s);
-    replica_end_operation(s->replica);
+    end_operation(s, 0);
 }
 
 void symptoms_probe(struct symptoms *s)
@@ -136,15 +161,36 @@ uint64_t symptoms_wait_ns(const struct symptoms *s)
     return max_u64(store_disk_wait_ns(r->store), s->is_busy ? io_now(r->reactor) - s->began_ns : 0);
 }
 
+const struct drive_errors *symptoms_drive_errors(const struct symptoms *s)
+{
+    static const struct drive_errors none;
+    const struct replica *r = s->replica;
+
+    /* Shard K runs on thread K mod threads, so this is the first shard of its reactor. */
+    return r->shard == r->reactor->index ? &r->reactor->drive_errors : &none;
+}
+
+static bool has_drive_error_within(const struct symptoms *s, uint64_t ns)
+{
+    const struct drive_errors *e = symptoms_drive_errors(s);
+    return e->n > 0 && io_now(s->replica->reactor) - e->last_ns < ns;
+}
+
+bool symptoms_has_recent_drive_error(const struct symptoms *s)
+{
+    return has_drive_error_within(s, RECENT_ERROR_NS);
+}
+
 /* If all disks slow down together, each is delayed before any is slow, and also for longer. */
 uint32_t symptoms_flags(const struct symptoms *s)
 {
     uint64_t now = io_now(s->replica->reactor);
     uint64_t wait_ns = max_u64(symptoms_wait_ns(s), storage_watch_wait_ns(s->replica));
     bool is_delayed = count_samples(s, SYMPTOM_DELAYED_MS) > min_u64(s->n_samples, SAMPLES) / 4;
+    bool is_damaged = now < s->damaged_until_ns || has_drive_error_within(s, EVENT_NS);
     return (wait_ns >= REPORT_STALL_NS ? SYMPTOM_HUNG : 0) | (is_delayed ? SYMPTOM_DELAYED : 0) |
            (s->is_slow ? SYMPTOM_SLOW : 0) | (now < s->crashed_until_ns ? SYMPTOM_CRASHED : 0) |
-           (now < s->damaged_until_ns ? SYMPTOM_DAMAGED : 0);
+           (is_damaged ? SYMPTOM_DAMAGED : 0);
 }
 
 struct symptoms *symptoms_new(struct replica *r, struct dev *meta)

@@ -411,6 +411,23 @@ void store_probe_disk(struct store *s)
         prober_watch(&s->prober);
 }
 
+void store_begin_write_probe(struct store *s)
+{
+    s->meta.n_probes++;
+    env_begin_operation(&s->env);
+}
+
+void store_end_write_probe(struct store *s, int flush_err)
+{
+    if (flush_err)
+        env_fail(&s->env, flush_err, "cannot flush meta");
+
+    assert(s->meta.n_probes > 0);
+    s->meta.n_probes--;
+    env_end_operation(&s->env);
+    env_kick(&s->env);
+}
+
 uint64_t store_disk_wait_ns(const struct store *s)
 {
     uint64_t since = wal_oldest_write_ns(s->wal);

@@ -421,6 +421,11 @@ struct store_stats {
 /* Reads one page of the disk in the background, at most once a second, so that an idle disk that
  * hangs is noticed. If several pages in a row cannot be read, on_fatal follows. */
 void store_probe_disk(struct store *s);
+/* These two calls enclose the I/O of a caller that writes and flushes a spare page of meta. A file
+ * reports a lost write to only one flush, so the store writes no checkpoint header meanwhile, and
+ * does not close. `flush_err` is 0, or the -errno of a failed flush, which on_fatal then gets. */
+void store_begin_write_probe(struct store *s);
+void store_end_write_probe(struct store *s, int flush_err);
 /* Returns how long the oldest unfinished WAL write or disk probe has been waiting for the disk, or
  * 0. */
 uint64_t store_disk_wait_ns(const struct store *s);

@@ -111,6 +111,8 @@ static const struct metric_row replica_rows[] = {
             "Damaged blocks found on this disk since the daemon started."),
     COUNTER("qbd_replica_repaired_blocks_total", "store.repaired_blocks", PLAIN,
             "Blocks repaired from peers since the daemon started."),
+    COUNTER("qbd_replica_drive_errors_total", "counters.drive_errors", PLAIN,
+            "Operations that the drive has failed since the daemon started."),
     GAUGE("qbd_replica_last_disk_error_age_seconds", "last_disk_error.ago_ms", MILLI,
           "Time since the last disk error. Absent if there was none since the daemon started."),
     COUNTER("qbd_replica_wal_written_bytes_total", "store.wal.bytes", PLAIN,

@@ -373,7 +373,8 @@ bool meta_commit_advance(struct meta *m)
         m->state = META_FLUSH;
         dev_flush(m->dev, begin_write(idle_write(m)));
     }
-    if (m->state == META_FLUSH && m->in_flight == 0) {
+    /* The flush of a write probe may be the one that reports the loss of these pages. */
+    if (m->state == META_FLUSH && m->in_flight == 0 && m->n_probes == 0) {
         m->state = META_HEADER;
         write_header(m);
     }

@@ -58,6 +58,7 @@ struct meta {
     /* The commit. */
     enum meta_state state;
     uint32_t cursor, in_flight;
+    uint32_t n_probes; /* See store_begin_write_probe(). */
     struct meta_write write[META_IN_FLIGHT];
     uint8_t *write_pages;
 

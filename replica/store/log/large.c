@@ -16,7 +16,6 @@ struct large_batch {
     struct large *large;
     struct list runs;
     unsigned pending; /* The writes in flight, and later the flushes. */
-    bool needs_flush;
 };
 
 /* Adjacent slabs of a batch. They are one write. */
@@ -358,7 +357,7 @@ static void flush_slabs(struct large_batch *b)
         struct large_run *run = container_of(n, struct large_run, link);
         if (!is_first_in_file(run))
             continue;
-        MARK("large: one flush serves several writes");
+        MARK_IF(b->runs.next != b->runs.prev, "large: one flush serves several writes");
         MARK_IF(b->pending > 0, "large: a batch has slabs in several files");
         b->pending++;
         b->large->n_flushing++;
@@ -373,26 +372,26 @@ static void on_run(struct io_op *op)
     struct large_batch *b = container_of(op, struct large_run, op)->batch;
     if (--b->pending > 0)
         return;
-    if (b->needs_flush && !b->large->env->dead)
+    if (!b->large->env->dead)
         flush_slabs(b);
     else
         end_runs(b);
 }
 
-/* A single run is a durable write, which saves a request, and the flush if the drive has FUA. */
+/* Even a single run has a separate flush. The store survives a failed write but not a failed flush,
+ * and the error of an IO_DURABLE write does not say which of the two has failed. */
 void large_submit(struct large *l)
 {
     struct large_batch *b = l->open;
     if (!b)
         return;
     l->open = NULL;
-    b->needs_flush = b->runs.next != b->runs.prev;
     list_for_each(n, &b->runs) {
         struct large_run *run = container_of(n, struct large_run, link);
         MARK_IF(run->n_pieces > 1, "large: the slabs of several entries are one write");
         b->pending++;
         dev_write(dev_of(run), run->iov, run->n_pieces, extents_offset(l->extents, run->place),
-                  b->needs_flush ? IO_FLUSH_FOLLOWS : IO_DURABLE, &run->op);
+                  IO_FLUSH_FOLLOWS, &run->op);
     }
 }
 

@@ -26,7 +26,7 @@ struct sim_disk *large_slab_at(struct store_test *t, uint64_t slot, unsigned k, 
     return t_find_place(t, large_place(large_slabs(t, slot), k * SLAB_BLOCKS), ret_off);
 }
 
-void large_set_durable_ns(struct store_test *t, uint64_t ns)
+void large_set_write_ns(struct store_test *t, uint64_t ns)
 {
-    sim_disk_timing(t_extent(t, 0))->durable_ns = (struct sim_range){ns, ns};
+    sim_disk_timing(t_extent(t, 0))->write_ns = (struct sim_range){ns, ns};
 }

@@ -15,6 +15,6 @@ const struct large_value *large_slabs(struct store_test *t, uint64_t slot);
 /* Returns the disk that has an entry's k-th slab, and stores the slab's byte offset. */
 struct sim_disk *large_slab_at(struct store_test *t, uint64_t slot, unsigned k, uint64_t *ret_off);
 /* Sets how long a write to the slabs of the first extent takes. */
-void large_set_durable_ns(struct store_test *t, uint64_t ns);
+void large_set_write_ns(struct store_test *t, uint64_t ns);
 
 #endif

@@ -69,6 +69,7 @@ static void op_tell(struct sim_ready *s)
     sim_note(o->reactor->world, o->reactor, 30 + o->info.kind, (uint64_t)op->result,
              "%s: %s %llu is told: %lld", o->disk->name, io_names[o->info.kind],
              (unsigned long long)o->info.nth, (long long)op->result);
+    drive_errors_note(&o->reactor->r, io_names[o->info.kind], o->dev->dev.name, op->result);
     o->dev->n_ops--;
     op_free(o);
     op->fn(op);

@@ -559,6 +559,36 @@ TEST(a_disk_is_rebuilt_beside_a_very_slow_disk)
     assert_non_null(peek_member(daemon_named("d4")->machine, db));
 }
 
+/* The store survives this, because it writes the block to another place. */
+static void fail_one_write_back(const char *disk)
+{
+    sim_disk_fail(sim_dir_find(dir_of(disk), "extents/00000"), SIM_WRITE, 0, 1, EIO);
+    fill("db", BLOCK_SIZE);
+}
+
+/* Advice: drive_errors */
+TEST(the_errors_of_a_drive_are_a_problem_until_they_end)
+{
+    fail_one_write_back("d3");
+    json_t *problem = expect_problem("drive_errors", "d3", "`qbd rebuild");
+    assert_non_null(strstr(json_text(problem, "message"), "cannot write extents/00000"));
+    expect_only("drive_errors");
+
+    pass_s(60);
+    expect_healthy();
+}
+
+TEST(a_drive_whose_errors_go_on_is_unreliable_and_is_rebuilt)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    for (unsigned i = 0; i < 6; i++, pass_s(100))
+        fail_one_write_back("d3");
+    expect_problem("disk_unreliable", "d3", "`qbd rebuild d3`");
+
+    rebuild("d3");
+    expect_healthy();
+}
+
 /* Advice: disk_unreliable */
 TEST(a_disk_that_no_longer_crashes_is_trusted_again)
 {

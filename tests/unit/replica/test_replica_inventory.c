@@ -319,6 +319,30 @@ TEST(only_a_crash_is_reported_after_a_restart)
     rr_free(rr);
 }
 
+/* The error is counted for the drive, which is an incident of the disk. */
+TEST(a_failed_write_of_the_write_probe_is_a_symptom)
+{
+    begin(10);
+    sim_disk_fail(rr->meta, SIM_WRITE, 0, UINT32_MAX, EIO);
+    assert_int_equal(symptoms_after(2, 1), SYMPTOM_DAMAGED);
+    assert_int_equal(rr->fatal, 0);
+
+    sim_disk_fail(rr->meta, SIM_WRITE, 0, 0, EIO);
+    assert_int_equal(symptoms_after(12, 1), 0);
+    rr_free(rr);
+}
+
+/* The flush may have lost pages that a checkpoint has written to the same file. */
+TEST(a_failed_flush_of_the_write_probe_is_fatal)
+{
+    begin(11);
+    sim_disk_fail(rr->meta, SIM_FLUSH, 0, 1, EIO);
+    symptoms_after(1, 1);
+    assert_int_equal(rr->fatal, -EIO);
+    assert_string_equal(rr->fatal_what, "cannot flush meta");
+    rr_free(rr);
+}
+
 TEST(a_new_member_is_complete_only_when_it_is_durable)
 {
     begin(9);

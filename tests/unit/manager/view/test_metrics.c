@@ -34,7 +34,8 @@ static const char full_replica[] =
     "peak_bytes\":78,"
     "\"map_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
-    "\"can_grow\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
+    "\"can_grow\":false},\"counters\":{\"drive_errors\":7,"
+    "\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
     "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
     "\"bytes_resynced\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_reserved_bytes\":11,"
     "\"log_"
@@ -231,6 +232,7 @@ TEST(metrics_have_the_values_of_the_statuses)
         {"qbd_replica_wal_write_latency_seconds", "replica=\"disk-1\"", "0.00125"},
         {"qbd_replica_store_provisioned_bytes", "replica=\"disk-1\"", "67108864"},
         {"qbd_replica_store_can_grow", "replica=\"disk-1\"", "0"},
+        {"qbd_replica_drive_errors_total", "", "7"},
         {"qbd_replica_last_disk_error_age_seconds", "", "60"},
         {"qbd_replica_memory_bytes", "replica=\"disk-1\"", "10"},
         {"qbd_replica_memory_reserved_bytes", "replica=\"disk-1\"", "11"},

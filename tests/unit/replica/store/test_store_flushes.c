@@ -274,3 +274,42 @@ TEST(a_checkpoint_waits_for_the_result_of_a_flush_of_slabs)
     t_restart(t, SIM_POWER);
     t_free(t);
 }
+
+/* A drive without FUA turns a durable write into a write and a flush. */
+static void fail_every_flush(void *user, struct sim_disk *d, const struct sim_io_info *io)
+{
+    if (!io->complete && (io->kind == SIM_FLUSH || io->flags & IO_DURABLE))
+        sim_disk_fail(d, io->kind, 0, 1, EIO);
+}
+
+/* The flush may have lost blocks of write-back, so it must not pass for a failed write. */
+TEST(a_failed_flush_of_a_single_run_stops_the_store)
+{
+    large_begin(t, 6);
+    uint64_t durable_seq = t->group[0].durable_seq;
+    sim_disk_set_hook(t_extent(t, 0), fail_every_flush, NULL);
+
+    t_append(t, 0, ENTRY_WRITE, 0, SLAB_BLOCKS);
+    t_run(t, NS_PER_S);
+    assert_int_equal(t->fatal, -EIO);
+    assert_int_equal(t->group[0].durable_seq, durable_seq);
+
+    t_close(t);
+    t_free(t);
+}
+
+TEST(a_checkpoint_waits_for_the_result_of_a_write_probe)
+{
+    large_begin(t, 7);
+    t_apply(t, 0, ENTRY_WRITE, 500, 1);
+    uint64_t done = t_stats(t).checkpoints_done;
+
+    store_begin_write_probe(t->store);
+    store_checkpoint(t->store);
+    t_run(t, NS_PER_S);
+    assert_int_equal(t_stats(t).checkpoints_done, done);
+
+    store_end_write_probe(t->store, 0);
+    T_UNTIL(t, t_stats(t).checkpoints_done > done);
+    large_end(t);
+}

@@ -70,7 +70,7 @@ static uint64_t slab_writes(void)
 TEST(the_slabs_of_a_batch_are_one_write)
 {
     large_begin(t, 3);
-    large_set_durable_ns(t, NS_PER_S);
+    large_set_write_ns(t, NS_PER_S);
     for (unsigned i = 0; i < 5; i++)
         t_append(t, 0, ENTRY_WRITE, 500 * i, 16);
     assert_int_equal(slab_writes(), 0);
@@ -148,10 +148,10 @@ TEST(a_failed_slab_waits_for_earlier_writes)
 {
     for (unsigned crash = 0; crash < 2; crash++) {
         large_begin(t, 30 + crash);
-        large_set_durable_ns(t, 50 * NS_PER_MS);
+        large_set_write_ns(t, 50 * NS_PER_MS);
         t_append(t, 0, ENTRY_WRITE, 0, 64);
         t_run(t, 5 * NS_PER_MS);
-        large_set_durable_ns(t, NS_PER_MS);
+        large_set_write_ns(t, NS_PER_MS);
         sim_disk_fail(t_extent(t, 0), SIM_WRITE, 0, 1, EIO);
         t_append(t, 0, ENTRY_WRITE, 100, 40);
         t_run(t, 20 * NS_PER_MS);
@@ -210,11 +210,11 @@ TEST(a_cut_slab_is_not_reused_while_it_is_written)
         t_append(t, 0, ENTRY_WRITE, 0, 64);
         t_save(t);
         uint64_t free_bytes = t_stats(t).free_bytes;
-        large_set_durable_ns(t, 3 * NS_PER_S);
+        large_set_write_ns(t, 3 * NS_PER_S);
         t_append(t, 0, ENTRY_WRITE, 0, 64);
         struct large_value old = *large_slabs(t, 2);
         t_run(t, 10 * NS_PER_MS);
-        large_set_durable_ns(t, NS_PER_MS);
+        large_set_write_ns(t, NS_PER_MS);
         assert_false(list_empty(&t->store->large.writes));
         t_cut(t, 0, 2);
         t->store->allocator.cursor[FREE_SLABS] = old.slab[0]; /* The allocator looks there next. */

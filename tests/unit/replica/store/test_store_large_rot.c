@@ -158,14 +158,14 @@ TEST(numbers_that_the_header_confirms_are_reused)
         flip_wal(at);
     t_start_ok(t);
     assert_int_equal(t->group[0].promised, 3);
-    large_set_durable_ns(t, 100 * NS_PER_S);
+    large_set_write_ns(t, 100 * NS_PER_S);
     t_append(t, 0, ENTRY_WRITE, 16, 32);
     t_run(t, 100 * NS_PER_MS); /* The batch is written, but the slabs are not. */
     struct sim_disk *extent = t_extent(t, 0);
     sim_disk_set_landing(extent, t_lose_writes, NULL);
     t_crash(t, SIM_POWER);
     sim_disk_set_landing(extent, NULL, NULL);
-    large_set_durable_ns(t, NS_PER_MS);
+    large_set_write_ns(t, NS_PER_MS);
     t_start_ok(t);
     large_end(t);
 }
@@ -354,6 +354,7 @@ TEST(a_checkpoint_does_not_retire_a_failed_slab_too_early)
     store_checkpoint(t->store);
     t_run(t, 100 * NS_PER_MS);
     assert_int_equal(t->store->checkpoint.state, CHECKPOINT_FLUSH);
+    sim_disk_timing(extent)->flush_ns = t_exactly(NS_PER_MS); /* For the flush of the slabs. */
     sim_disk_set_landing(extent, lands, NULL);
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(t, 0, ENTRY_WRITE, 0, 48);
@@ -384,7 +385,7 @@ TEST(a_failed_slab_of_a_cut_entry_does_not_look_torn)
         large_begin(t, 61 + cut_first);
         struct sim_disk *extent = t_extent(t, 0);
         sim_disk_timing(t->wal)->durable_ns = t_exactly(50 * NS_PER_MS);
-        large_set_durable_ns(t, (cut_first ? 30 : 10) * NS_PER_MS);
+        large_set_write_ns(t, (cut_first ? 30 : 10) * NS_PER_MS);
         sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
         t_append(t, 0, ENTRY_WRITE, 500, 1);
         t_append(t, 0, ENTRY_WRITE, 0, 48);
