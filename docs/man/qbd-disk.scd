@@ -12,7 +12,7 @@ disk that no longer works, use *qbd-rebuild*(8) instead. *qbd disk drain --cance
 manager trust an unreliable disk again.
 
 *adopt* takes over an intact disk of the cluster after a reinstallation, from another host, or after
-its removal. It also accepts a drive whose name in _/dev/disk/by-id_ has changed. *grow* raises the
+its removal. It also accepts a drive whose WWN and serial number have changed. *grow* raises the
 capacity after you have enlarged the file system.
 
 *Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has

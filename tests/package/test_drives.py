@@ -37,6 +37,11 @@ def refused(m, command, text):
     require(text in m.sh(command, status=1), f"the refusal lacks '{text}'")
 
 
+def require_warning(m, command, text):
+    output = m.sh(command)
+    require("stays down" in output and text in output, f"the warning lacks '{text}'")
+
+
 def require_empty(m, path):
     m.sh(f"cmp -n 1M {path} /dev/zero")
 
@@ -150,9 +155,34 @@ def reboot_with_other_names(m):
 def drive_is_pulled_and_returns(m):
     unplug(m, THIRD)
     wait_problem(m, "disk_down", DISKS[2], "is missing")
-    refused(m, "qbd cluster start", "cannot start host-1-disk3: its drive")
+    require_warning(m, "qbd cluster start", "cannot start host-1-disk3: its drive")
     plug_all(m)
     wait_healthy(m)
+
+
+def busy_drive_is_pulled_and_returns(m):
+    """systemd cannot unmount a directory that is in use, so the dead mount stays."""
+    directory = m.sh(f"findmnt -no TARGET -S {THIRD}")
+    m.sh(f"systemd-run -u holder -p Type=exec sh -c 'cd {directory}; exec sleep 1h'")
+    unplug(m, THIRD)
+    wait_problem(m, "disk_down", DISKS[2], "has vanished")
+    plug_all(m)
+    wait_healthy(m)
+    m.sh(f"findmnt -S {THIRD}; systemctl stop holder")
+
+
+def drive_keeps_its_mount_with_new_names(m):
+    """The rules are first cut to those of version 0.3, which have only one name."""
+    m.sh("sed -i '/^# These rules recognize/,$d' /etc/udev/rules.d/90-qbd-*")
+    m.sh("/var/lib/dpkg/info/qbd.postinst configure 0.3.0")
+    require(m.sh("grep -l ID_SERIAL /etc/udev/rules.d/90-qbd-* | wc -l") == "3", "an old rule")
+
+    # For udev, it makes no difference whether the name changes in the rule or at the device.
+    m.sh("sed -i '/SYMLINK==/s/QEMU_HARDDISK/FORMER_MODEL/' /etc/udev/rules.d/90-qbd-*")
+    m.reboot()
+    check_data(m)
+    wait_healthy(m)
+    m.sh("sed -i s/FORMER_MODEL/QEMU_HARDDISK/ /etc/udev/rules.d/90-qbd-*")
 
 
 def copy_start(m, original, copy):
@@ -173,7 +203,7 @@ def boot_beside_a_copy(m):
     require(not m.sh("find /srv/qbd-drives -mindepth 2 -o ! -user root"), "a mount point is used")
     m.sh("for id in 0 2 3; do echo 0 $id 0 | tee /sys/class/scsi_host/*/scan || true; done")
     wait_problem(m, "disk_down", DISKS[1], "may be an old copy")
-    refused(m, "qbd cluster start", "run qbd disk adopt /dev/sd")
+    require_warning(m, "qbd cluster start", "run qbd disk adopt /dev/sd")
     refused(m, f"qbd disk add {SPARE}", "may be an old copy")
     m.sh(f"test ! -e {SECOND}; test -z $(lsblk -no MOUNTPOINT {SPARE})")
     plug_all(m)
@@ -193,7 +223,7 @@ def copy_with_the_same_name_is_reported(m):
     wait_healthy(m)
 
 
-def drive_with_a_new_name_is_adopted(m):
+def drive_with_a_new_serial_number_is_adopted(m):
     m.sh("sed -i s/drive3/former/ /etc/udev/rules.d/90-qbd-*; udevadm control --reload")
     unplug(m, THIRD)
     plug_all(m)
@@ -243,7 +273,7 @@ def join_without_systemd(m):
     require("no stable name" in m.sh(qbd(f"{join} b")), "the join does not warn")
     m.sh(qbd("cluster stop"))
     loop = m.sh(f"head -c 2M {SPARE} >/root/copy; losetup --find --show /root/copy")
-    refused(m, qbd("cluster start"), "have the same file system")
+    require_warning(m, qbd("cluster start"), "have the same file system")
     m.sh(f"losetup --detach {loop}")
     m.sh(qbd("cluster start"))
 
@@ -259,10 +289,12 @@ def scenario(t):
     killed_command_continues(m)
     use_volume(m)
     reboot_with_other_names(m)
+    drive_keeps_its_mount_with_new_names(m)
     boot_beside_a_copy(m)
     copy_with_the_same_name_is_reported(m)
     drive_is_pulled_and_returns(m)
-    drive_with_a_new_name_is_adopted(m)
+    busy_drive_is_pulled_and_returns(m)
+    drive_with_a_new_serial_number_is_adopted(m)
     copy_of_an_encrypted_drive_gets_no_link(m)
     removed_drive_is_released_and_adopted(m)
     join_without_systemd(m)

@@ -10,7 +10,7 @@ add_dependencies(product qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi manua
 
 # The units name the programs by their full path. They are written during the installation, because
 # `cmake --install --prefix` can change that path after the configuration.
-foreach(name attach@ devices encrypted manager@ nbdserver@ renew replica@ shutdown)
+foreach(name attach@ devices drives encrypted manager@ nbdserver@ renew replica@ shutdown)
   set(unit qbd-${name}.service)
   install(CODE "
     get_filename_component(prefix \"\${CMAKE_INSTALL_PREFIX}/\" ABSOLUTE)
@@ -26,6 +26,7 @@ install(FILES systemd/sysctl.conf DESTINATION lib/sysctl.d RENAME 10-qbd.conf)
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
 install(FILES systemd/udev.rules DESTINATION lib/udev/rules.d RENAME 59-qbd.rules)
+install(FILES systemd/drives.rules DESTINATION lib/udev/rules.d RENAME 91-qbd-drives.rules)
 # libvirt searches only /etc/libvirt/hooks, so the package has a copy there.
 install(PROGRAMS libvirt-hook DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd)
 

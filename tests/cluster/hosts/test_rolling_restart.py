@@ -107,6 +107,8 @@ def a_dead_drive_is_skipped(a, c):
     r = c.qbd("host", "restart", "--force")
     require("the disk c-disk2 stays down" in r.stderr, r)
     require(len(all_pids([c]) - before) == 4 and not under_maintenance(a), r)
+    r = c.qbd("cluster", "start")
+    require("the disk c-disk2 stays down" in r.stderr, r)
 
 
 def an_old_build_stops_nothing_at_a_higher_level(hosts):

@@ -88,7 +88,7 @@ def dead_drive(a, c):
     down = [e["message"] for e in a.json("events") if e["code"] == "disk_down"]
     require(down and "firewall" not in str(down), down)
     a.qbd("rebuild", f"{c.name}-disk2")
-    wait_until("the host knows it", lambda: not c.qbd("cluster", "start", check=False).returncode)
+    wait_until("the host knows it", lambda: "stays down" not in c.qbd("cluster", "start").stderr)
 
 
 # Advice: renewal_fails

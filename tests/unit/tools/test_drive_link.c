@@ -6,7 +6,9 @@
 #include <sched.h>
 #include <sys/mount.h>
 #include <sys/sysmacros.h>
+#include <unistd.h>
 
+#include "base/rpc/findings.h"
 #include "tests/lib/test.h"
 #include "tools/qbd/setup/drive_mount.h"
 
@@ -14,11 +16,15 @@
 #define UUID "01234567-89ab-cdef-0123-456789abcdef"
 #define FILE_SYSTEM "E:ID_FS_UUID_ENC=" UUID "\nE:ID_FS_TYPE=ext4\nS:disk/by-uuid/" UUID "\n"
 #define LINK "S:" DRIVE_LINK_DIR "/" UUID "\n"
+#define NVME "S:disk/by-id/nvme-eui.1\nE:ID_WWN=eui.1\nE:ID_SERIAL_SHORT=S 1\nE:ID_NSID=1\n"
+#define RULES_DIR "/etc/udev/rules.d"
+#define RULE_FILE "90-qbd-drive-" UUID ".rules"
 #define MOUNT_POINT "/srv/qbd-drives/01234567"
 
 static int forget_devices(void **state)
 {
-    return mount("none", "/run", "tmpfs", 0, NULL) || mount("none", "/sys", "tmpfs", 0, NULL);
+    return mount("none", "/run", "tmpfs", 0, NULL) || mount("none", "/sys", "tmpfs", 0, NULL) ||
+           mount("none", "/etc", "tmpfs", 0, NULL);
 }
 EACH_TEST(WITH(forget_devices, NULL));
 
@@ -72,6 +78,56 @@ TEST(an_encrypted_drive_needs_the_name_of_the_drive_below_it)
     expect_rule(top, "");
     add_device(16, "S:disk/by-id/wwn-1\n");
     expect_rule(top, "test /dev/disk/by-id/wwn-1 -ef");
+    add_device(16, NVME);
+    expect_rule(top, "grep -cx -e ID_SERIAL_SHORT=S.1 -e ID_NSID=1'\", RESULT==\"2\"");
+}
+
+TEST(the_rule_also_accepts_the_wwn_or_the_serial_number)
+{
+    dev_t drive = add_device(0, NVME);
+    expect_rule(drive, UUID "\", \\\n  ENV{ID_WWN}==\"eui.1\", \\\n  ENV{ID_NSID}==\"1\", \\\n");
+    expect_rule(drive, UUID "\", \\\n  ENV{ID_SERIAL_SHORT}==\"S?1\", \\\n  ENV{ID_NSID}==\"1\"");
+
+    /* Another namespace has the same serial number, and may hold a copy. */
+    add_device(16, "E:ID_WWN=eui.2\nE:ID_SERIAL_SHORT=S 1\nE:ID_NSID=2\n");
+    expect_rule(drive, "ENV{ID_SERIAL_SHORT}");
+
+    dev_t partition =
+        add_device(33, "S:disk/by-id/virtio-A-part1\nE:ID_SERIAL=A\nE:ID_PART_ENTRY_NUMBER=1\n");
+    expect_rule(partition, "ENV{ID_SERIAL}==\"A\", \\\n  ENV{ID_PART_ENTRY_NUMBER}==\"1\"");
+}
+
+TEST(a_serial_number_of_two_drives_is_not_recorded)
+{
+    add_device(16, "E:ID_WWN=eui.2\nE:ID_SERIAL_SHORT=S 1\nE:ID_NSID=1\n");
+    struct drive_rule rule = drive_link_rule(UUID, add_device(0, NVME));
+    assert_non_null(strstr(rule.s, "ENV{ID_WWN}"));
+    assert_null(strstr(rule.s, "ENV{ID_SERIAL"));
+}
+
+static struct drive_rule complete_rule(void)
+{
+    struct drive_rule rule;
+    assert_int_equal(drive_link_complete(UUID, &(struct why){0}), 0);
+    assert_true(file_read_text(rule.s, sizeof rule.s, RULES_DIR "/" RULE_FILE));
+    return rule;
+}
+
+TEST(a_rule_with_only_a_name_gets_the_numbers_of_the_original)
+{
+    static const char old[] = "SYMLINK==\"disk/by-id/nvme-eui.1\"\n";
+    put(RULES_DIR, RULE_FILE, old);
+    add_device(16, "S:disk/by-id/ata-copy\nE:ID_SERIAL_SHORT=copy\n" FILE_SYSTEM);
+    assert_null(strstr(complete_rule().s, "ENV{ID_SERIAL"));
+
+    add_device(0, NVME FILE_SYSTEM LINK);
+    struct drive_rule rule = complete_rule();
+    assert_memory_equal(rule.s, old, strlen(old));
+    assert_non_null(strstr(rule.s, "ENV{ID_SERIAL_SHORT}==\"S?1\""));
+
+    /* Only qbd disk adopt replaces the numbers. */
+    add_device(0, "S:disk/by-id/ata-B\nE:ID_SERIAL_SHORT=B\n" FILE_SYSTEM LINK);
+    assert_string_equal(complete_rule().s, rule.s);
 }
 
 TEST(a_copy_does_not_stand_in_for_its_original)
@@ -80,7 +136,7 @@ TEST(a_copy_does_not_stand_in_for_its_original)
     struct why why;
     dev_t copy = add_device(16, FILE_SYSTEM);
     assert_true(drive_mount_excludes(&m, copy));
-    assert_int_equal(drive_mount_check(&m, &why), -1);
+    assert_int_equal(drive_mount_state(&m, NULL, &why), MOUNT_ABSENT);
     assert_non_null(strstr(why.text, "may be an old copy"));
 
     assert_false(drive_mount_excludes(&m, add_device(0, FILE_SYSTEM LINK)));
@@ -92,6 +148,35 @@ TEST(a_copy_does_not_stand_in_for_its_original)
     m.has_link = true;
     add_device(16, FILE_SYSTEM LINK);
     assert_int_equal(drive_mount_check_unique(&m, &why), -1);
+}
+
+/* The root directory stands in for the mount point. */
+TEST(a_mount_is_usable_only_with_the_living_original)
+{
+    struct drive_mount m = {UUID, "/", .has_link = true};
+    struct drive_probe failed = {.finding = FINDING_FAILED}, empty = {.finding = FINDING_UNMOUNTED};
+    struct why why;
+    char name[32], path[64];
+    dev_t device = drive_mount_device(&m);
+    if (major(device) == 0)
+        skip(); /* The root is not on a block device. */
+
+    add_device(255, "");
+    assert_int_equal(drive_mount_state(&m, NULL, &why), MOUNT_VANISHED);
+
+    snprintf(path, sizeof path, "/sys/dev/block/%u:%u", major(device), minor(device));
+    assert_int_equal(host_make_dir("/sys/sda/holders", 0755, &why), 0);
+    assert_int_equal(symlink("/sys/sda", path), 0);
+    snprintf(name, sizeof name, "b%u:%u", major(device), minor(device));
+    put("/run/udev/data", name, FILE_SYSTEM);
+    assert_int_equal(drive_mount_state(&m, NULL, &why), MOUNT_FOREIGN);
+
+    put("/run/udev/data", name, FILE_SYSTEM LINK);
+    assert_int_equal(drive_mount_state(&m, NULL, &why), MOUNT_USABLE);
+    assert_int_equal(drive_mount_state(&m, &empty, &why), MOUNT_USABLE);
+    assert_int_equal(drive_mount_state(&m, &failed, &why), MOUNT_FAILED);
+    failed.hangs = true;
+    assert_int_equal(drive_mount_state(&m, &failed, &why), MOUNT_HANGS);
 }
 
 /* udev keeps no other property of the file system when it cannot read a device. */

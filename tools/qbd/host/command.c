@@ -29,7 +29,7 @@ static struct {
     struct host host;
     struct new_disks disks;
     struct pki_digest key;
-    bool no_systemd, has_key, watch, prepare, force, yes, minority;
+    bool no_systemd, has_key, watch, prepare, force, yes, minority, drives;
 } args = {.name = "", .rack = "", .user = "", .address = ""};
 
 static struct why why;
@@ -283,6 +283,17 @@ int command_host_demote(int argc, char **argv)
     return command_end(argv[0], managers_demote(&args.host, &why), &why);
 }
 
+/* It does not take the host's lock, because a drive also appears while qbd disk add has that. */
+static int tend_drives(void)
+{
+    json_auto_t *down = json_object();
+    if (host_load(&args.host, &why) < 0 || service_tend_drives(&args.host, down, &why) < 0)
+        return -1;
+
+    service_warn_of_disks(down);
+    return 0;
+}
+
 int command_cluster_start(int argc, char **argv)
 {
     const struct option_row options[] = {
@@ -290,17 +301,27 @@ int command_cluster_start(int argc, char **argv)
          "Serve although fewer than half of the storage hosts answer, until half answer again. "
          "This host may then admit a host or client that was removed while it was away",
          .flag = &args.minority},
+        /* Only do the work of qbd-drives.service. */
+        {"drives", NULL, NULL, .flag = &args.drives},
         {0},
     };
     struct command_line line = {.options = options,
-                                .help = "Start the daemons of this host that do not run."};
+                                .help = "Start the daemons of this host that do not run.\vThe "
+                                        "command mounts their drives, and replaces dead mounts. A "
+                                        "disk that does not start is skipped with a warning."};
     parse(line, NULL, DIRS_NONE, argc, argv);
+    if (args.drives)
+        return command_end(argv[0], tend_drives(), &why);
+
+    json_auto_t *down = json_object();
     bool good = load_and_lock() && credentials_repair(&args.host, &why) == 0 &&
                 host_check_level(&args.host, &why) == 0 &&
                 (!args.minority || host_allow_minority(&args.host, &why) == 0);
     if (good)
         service_await_removals(&args.host);
-    good = good && service_start_all(&args.host, NULL, &why) == 0;
+    good = good && service_start_all(&args.host, down, &why) == 0;
+    service_warn_of_disks(down);
+
     if (good && args.minority)
         printf(
             "Within seconds, %s serves without half of the storage hosts. That ends when half of "

@@ -254,7 +254,7 @@ static int examine_formatted(const struct host *h, struct given_drive *d, const 
     if (mounted && mounted != d->number)
         return why_set(why,
                        "%s has the same file system as the drive that is mounted at %s; disconnect "
-                       "the copy, or unmount that directory if its drive is gone",
+                       "the copy, or run qbd cluster start if the mounted drive is gone",
                        d->path, d->mount.dir);
     file_read_text(intent, sizeof intent, "%s/" INTENT_FILE, h->dir);
     d->is_own = strcmp(intent, d->mount.uuid) == 0 || has_line;

@@ -15,6 +15,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/rpc/findings.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
@@ -207,11 +208,9 @@ bool drive_mount_excludes(const struct drive_mount *m, dev_t device)
            drives[1] != device;
 }
 
-int drive_mount_check(const struct drive_mount *m, struct why *why)
+static int explain_absence(const struct drive_mount *m, struct why *why)
 {
     dev_t drives[2];
-    if (drive_mount_device(m))
-        return 0;
     int n = drive_link_find(m->uuid, m->has_link, drives);
     if (n > 0)
         return why_set(why, "its drive /dev/%s is not mounted at %s",
@@ -223,25 +222,96 @@ int drive_mount_check(const struct drive_mount *m, struct why *why)
                    n == 0 ? "missing" : "missing or not mounted");
 }
 
+/* A mount outlives its device. The kernel does not reuse the device's number meanwhile. */
+static bool has_vanished(dev_t device)
+{
+    bool has_sysfs = access("/sys/dev/block", F_OK) == 0;
+    bool is_block_device = major(device) != 0;
+    return has_sysfs && is_block_device && !drive_mount_device_name(device).s[0];
+}
+
+enum mount_state drive_mount_state(const struct drive_mount *m, const struct drive_probe *probe,
+                                   struct why *why)
+{
+    dev_t device = drive_mount_device(m);
+    if (!device) {
+        explain_absence(m, why);
+        return MOUNT_ABSENT;
+    }
+
+    if (has_vanished(device)) {
+        why_set(why, "its drive has vanished, and the mount at %s is dead", m->dir);
+        return MOUNT_VANISHED;
+    }
+
+    /* A missing superblock is no fault of the mount, because a new drive has none yet. */
+    if (probe && probe->finding && strcmp(probe->finding, FINDING_FAILED) == 0) {
+        *why = probe->why;
+        return probe->hangs ? MOUNT_HANGS : MOUNT_FAILED;
+    }
+
+    if (drive_mount_excludes(m, device)) {
+        why_set(why, "/dev/%s is mounted at %s, but it may be an old copy of its drive",
+                drive_mount_device_name(device).s, m->dir);
+        return MOUNT_FOREIGN;
+    }
+    return MOUNT_USABLE;
+}
+
+enum mount_state drive_mount_examine(const struct drive_mount *m, struct why *why)
+{
+    struct drive_probe probe = {0};
+    if (drive_mount_device(m))
+        drive_probe_await(&probe, m->dir);
+    return drive_mount_state(m, &probe, why);
+}
+
 /* ---- mounting ---- */
+
+int drive_mount_drop(const struct drive_mount *m, struct why *why)
+{
+    /* Only a plain unmount ends the old file system at once. A drive that returns under the same
+     * name needs that. The lazy unmount is for a directory that another process still uses. */
+    if (drive_mount_device(m))
+        (void)!program_run((const char *[]){"umount", "-c", m->dir, NULL}, why);
+    if (drive_mount_device(m))
+        (void)!program_run((const char *[]){"umount", "-c", "--lazy", m->dir, NULL}, why);
+    return drive_mount_device(m) ? -1 : 0;
+}
+
+/* Adds the advice for a mount that exists. Returns 0 if it is usable, and otherwise -1. */
+static int advise(const struct drive_mount *m, enum mount_state state, struct why *why)
+{
+    if (state == MOUNT_USABLE)
+        return 0;
+    if (state == MOUNT_FOREIGN)
+        return why_append(why, "unmount it and " DRIVE_ADOPT_OTHER "/dev/%s",
+                          drive_mount_device_name(drive_mount_device(m)).s);
+    return why_append(why, "read the kernel log, and see docs/guide/replace-a-disk.md");
+}
 
 int drive_mount_start(const struct drive_mount *m, struct why *why)
 {
     struct why output;
     dev_t drives[2];
-    if (drive_mount_device(m))
-        return 0;
+    enum mount_state state = drive_mount_examine(m, why);
+    if (state != MOUNT_ABSENT)
+        return advise(m, state, why);
+
     if (drive_mount_check_unique(m, why) < 0 ||
         (!m->has_link && check_unique_by_reading(m, why) < 0))
         return why_append(why, DRIVE_REMOVE_COPY);
     if (host_make_dir(m->dir, 0755, why) < 0)
         return -1;
+
     /* systemd also checks the file system. Because of nofail, mount succeeds without a drive. */
     int status = program_run(systemd_runs() ? (const char *[]){"systemctl", "start", m->dir, NULL}
                                             : (const char *[]){"mount", "--target", m->dir, NULL},
                              &output);
-    if (drive_mount_check(m, why) == 0)
-        return 0;
+    state = drive_mount_examine(m, why);
+    if (state != MOUNT_ABSENT)
+        return advise(m, state, why);
+
     int n = drive_link_find(m->uuid, m->has_link, drives);
     if (status != 0 && n != 0)
         return why_append(why, "%s", output.text);

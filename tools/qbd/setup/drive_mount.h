@@ -5,6 +5,7 @@
 #ifndef QBD_TOOLS_QBD_SETUP_DRIVE_MOUNT_H
 #define QBD_TOOLS_QBD_SETUP_DRIVE_MOUNT_H
 
+#include "tools/qbd/setup/drive_probe.h"
 #include "tools/qbd/setup/host.h"
 
 #define DRIVE_REMOVE_COPY "disconnect the copy, or set up multipath if it is the same drive"
@@ -27,14 +28,31 @@ dev_t drive_mount_device(const struct drive_mount *m);
 MUST_USE int drive_mount_check_unique(const struct drive_mount *m, struct why *why);
 /* Returns true if the line would not mount this device, although it has the file system. */
 bool drive_mount_excludes(const struct drive_mount *m, dev_t device);
-/* Fails, without advice, unless the file system is mounted. It needs no privilege. */
-MUST_USE int drive_mount_check(const struct drive_mount *m, struct why *why);
+
+enum mount_state {
+    MOUNT_USABLE,
+    MOUNT_ABSENT,   /* Nothing is mounted. */
+    MOUNT_VANISHED, /* The mounted device no longer exists. */
+    MOUNT_FAILED,   /* The mounted device cannot be read, or its file system is read-only. */
+    MOUNT_HANGS,
+    MOUNT_FOREIGN, /* The mounted device is not the recorded drive, and may be a copy. */
+};
+
+/* Decides whether the mount belongs to a living device with the right identity. Unless it does,
+ * `why` has the reason, without advice. `probe` has the last result for the directory, or is NULL
+ * if the drive is known to answer. This needs no privilege, and does no I/O to the drive. */
+MUST_USE enum mount_state drive_mount_state(const struct drive_mount *m,
+                                            const struct drive_probe *probe, struct why *why);
+/* Does the same with a new probe, for which it waits. */
+MUST_USE enum mount_state drive_mount_examine(const struct drive_mount *m, struct why *why);
 
 /* These functions need root, and may be repeated. */
 
 /* Writes the line for the drive at the path `node`, sets m->has_link, and mounts the drive. */
 MUST_USE int drive_mount_add(struct drive_mount *m, const char *node, struct why *why);
-/* Mounts the drive that the line names. */
+/* Unmounts the directory, even if it is in use. The replica must not run. */
+MUST_USE int drive_mount_drop(const struct drive_mount *m, struct why *why);
+/* Mounts the drive that the line names, unless it is mounted. Fails unless the mount is usable. */
 MUST_USE int drive_mount_start(const struct drive_mount *m, struct why *why);
 /* Unmounts the drive, and removes its line, its rule and its mount point. Its data stays. */
 MUST_USE int drive_mount_remove(const struct drive_mount *m, struct why *why);

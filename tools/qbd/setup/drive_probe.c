@@ -8,6 +8,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/io/drive_errors.h"
 #include "base/rpc/findings.h"
 #include "base/util/text.h"
 #include "tools/lib/common/command.h"
@@ -17,13 +18,23 @@
 #define POLL_MS 10u
 #define HANG_S 20u
 
-/* Exits with 0 or an errno. The parent has threads, so this makes only system calls. */
-static _Noreturn void read_and_exit(const char *path)
+/* Returns 0 or an errno. */
+static int read_start(const char *path)
 {
     static _Alignas(READ_BYTES) char block[READ_BYTES];
-    close_range(0, ~0u, 0); /* A hung child must not keep the service's lock or connections. */
     int fd = open(path, O_RDONLY | O_DIRECT | O_NOFOLLOW | O_NONBLOCK);
-    _exit(fd < 0 || read(fd, block, sizeof block) < 0 ? errno : 0);
+    return fd < 0 || read(fd, block, sizeof block) < 0 ? errno : 0;
+}
+
+/* Exits with 0 or an errno. The parent has threads, so this makes only system calls. */
+static _Noreturn void read_and_exit(const char *superblock, const char *meta)
+{
+    close_range(0, ~0u, 0); /* A hung child must not keep the service's lock or connections. */
+    int error = read_start(superblock);
+
+    /* A replica survives one bad sector, so the drive works if another file can be read. */
+    bool is_bad_sector = drive_errors_include(-error) && read_start(meta) == 0;
+    _exit(is_bad_sector ? 0 : error);
 }
 
 /* The service's sandbox makes every mount read-only, so only the flag of the file system itself
@@ -45,20 +56,13 @@ static bool is_read_only(const char *dir)
     return result;
 }
 
-/* Other errors, such as a lack of permission, say nothing about the drive. */
-static bool is_drive_error(int error)
-{
-    return error == EIO || error == ENXIO || error == ENODEV || error == ENODATA ||
-           error == EREMOTEIO || error == ENOLINK || error == ETIMEDOUT || error == EILSEQ ||
-           error == EUCLEAN || error == EBADMSG;
-}
-
 static void take_result(struct drive_probe *p, const char *dir, int error)
 {
+    p->hangs = false;
     p->finding = error == ENOENT ? FINDING_UNMOUNTED : FINDING_FAILED;
     if (error == ENOENT)
         why_set(&p->why, "its drive is not mounted or was erased: %s has no superblock", dir);
-    else if (is_drive_error(error))
+    else if (drive_errors_include(-error))
         why_set(&p->why, "its drive has failed: %s cannot be read (%s)", dir, strerror(error));
     else if (is_read_only(dir))
         why_set(&p->why, "the file system of %s is read-only, as after an error of its drive", dir);
@@ -79,15 +83,16 @@ static bool reap(struct drive_probe *p, int *ret_error)
 
 void drive_probe_run(struct drive_probe *p, const char *dir)
 {
-    char path[PATH_MAX + 16];
+    char superblock[PATH_MAX + 16], meta[PATH_MAX + 16];
     int error;
-    snprintf(path, sizeof path, "%s/superblock", dir);
+    snprintf(superblock, sizeof superblock, "%s/superblock", dir);
+    snprintf(meta, sizeof meta, "%s/meta", dir);
     if (!p->child) {
         pid_t child = fork();
         if (child < 0)
             return;
         if (child == 0)
-            read_and_exit(path);
+            read_and_exit(superblock, meta);
         p->child = child;
         p->started_ms = clock_now_ms();
     }
@@ -95,6 +100,7 @@ void drive_probe_run(struct drive_probe *p, const char *dir)
         uint64_t age_ms = clock_now_ms() - p->started_ms;
         if (age_ms >= HANG_S * UINT64_C(1000)) {
             p->finding = FINDING_FAILED;
+            p->hangs = true;
             why_set(&p->why, "its drive hangs: a read in %s has taken over %u s", dir, HANG_S);
         }
         if (age_ms >= WAIT_MS)
@@ -102,6 +108,16 @@ void drive_probe_run(struct drive_probe *p, const char *dir)
         clock_sleep_ms(POLL_MS);
     }
     take_result(p, dir, error);
+}
+
+void drive_probe_await(struct drive_probe *p, const char *dir)
+{
+    *p = (struct drive_probe){0};
+    drive_probe_run(p, dir);
+    while (p->child && !p->hangs) {
+        clock_sleep_ms(POLL_MS);
+        drive_probe_run(p, dir);
+    }
 }
 
 bool drive_probe_end(struct drive_probe *p)

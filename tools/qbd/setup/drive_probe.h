@@ -17,6 +17,7 @@ struct drive_probe {
     /* The last result: FINDING_FAILED or FINDING_UNMOUNTED with a phrase, or NULL. */
     const char *finding;
     struct why why;
+    bool hangs; /* The finding is that the read does not end. */
 
     /* Private: */
     pid_t child;
@@ -26,6 +27,8 @@ struct drive_probe {
 /* Starts a read in the data directory `dir`, unless the last one still runs, and updates the
  * result. It waits for a fraction of a second. A later call takes the result of a slower read. */
 void drive_probe_run(struct drive_probe *p, const char *dir);
+/* Initializes the probe, and runs it until it has a result. That takes 20 s if the drive hangs. */
+void drive_probe_await(struct drive_probe *p, const char *dir);
 /* Returns true if the probe has no child any more, so that it may be freed. It does not wait. */
 bool drive_probe_end(struct drive_probe *p);
 

@@ -104,18 +104,6 @@ static void note_drive(json_t *findings, const char *key, const char *disk, cons
     json_put_text(json_object_get(findings, key), disk, why->text);
 }
 
-static int check_drive_of(void *findings, const struct node_config *c, struct why *why)
-{
-    struct drive_mount m;
-    if (!drive_mount_find(c->data, &m))
-        return 0;
-    if (drive_mount_check(&m, why) < 0)
-        note_drive(findings, FINDING_UNMOUNTED, c->node.name, why);
-    if (drive_mount_check_unique(&m, why) < 0)
-        note_drive(findings, FINDING_CLONED, c->node.name, why);
-    return 0;
-}
-
 static struct silent_disk *find_silent(struct silent_disk *d, const char *name)
 {
     while (d && strcmp(d->name, name) != 0)
@@ -160,6 +148,31 @@ static int probe_drive_of(void *silent, const struct node_config *c, struct why 
     return 0;
 }
 
+struct drive_check {
+    struct silent_disk *silent;
+    json_t *findings;
+};
+
+/* Only a silent disk has a probe. The replica of any other disk watches its drive itself. */
+static int check_drive_of(void *user, const struct node_config *c, struct why *why)
+{
+    const struct drive_check *check = user;
+    struct drive_mount m;
+    if (!drive_mount_find(c->data, &m))
+        return 0;
+
+    const struct silent_disk *d = find_silent(check->silent, c->node.name);
+    enum mount_state state = drive_mount_state(&m, d && !d->has_returned ? &d->probe : NULL, why);
+    bool is_broken = state == MOUNT_FAILED || state == MOUNT_HANGS;
+    if (state != MOUNT_USABLE)
+        note_drive(check->findings, is_broken ? FINDING_FAILED : FINDING_UNMOUNTED, c->node.name,
+                   why);
+
+    if (drive_mount_check_unique(&m, why) < 0)
+        note_drive(check->findings, FINDING_CLONED, c->node.name, why);
+    return 0;
+}
+
 static json_t *collect_findings(const struct reporter *r, const struct host *h, bool is_settled)
 {
     json_t *findings = NULL;
@@ -174,7 +187,7 @@ static json_t *collect_findings(const struct reporter *r, const struct host *h, 
         if (d->probe.finding && !d->has_returned)
             note_drive(findings, d->probe.finding, d->name, &d->probe.why);
     /* This comes second, because it knows more about a drive that is not mounted. */
-    (void)!host_each_node(h, check_drive_of, findings, &why);
+    (void)!host_each_node(h, check_drive_of, &(struct drive_check){r->silent, findings}, &why);
     if (write_check(host_path(h, "tls").s, &why) < 0)
         json_put_text(findings, FINDING_STATE, why.text);
     add_lasting_failure(&failed_renewals, findings);

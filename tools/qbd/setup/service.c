@@ -20,6 +20,7 @@
 #include "base/util/text.h"
 #include "tools/lib/common/program.h"
 #include "tools/device/device_service.h"
+#include "tools/qbd/setup/drive_link.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/operator_key.h"
 
@@ -345,14 +346,47 @@ struct pass {
     bool start, failed;
     host_node_fn *fn; /* If it is set, it takes the place of starting and stopping. */
     void *user;
-    json_t *down; /* If it is set, it takes the disks that do not start. */
+    json_t *down; /* It takes the disks that do not start. */
 };
+
+static void complete_rule(const struct node_config *c, const struct drive_mount *m)
+{
+    struct why why;
+    if (m->has_link && drive_link_complete(m->uuid, &why) < 0)
+        fprintf(stderr, "warning: %s will not be mounted if the name of its drive changes: %s\n",
+                c->node.name, why.text);
+}
+
+/* Such a mount never works again, not even after its drive has returned. */
+static bool is_dead(const struct drive_mount *m)
+{
+    struct why ignored;
+    enum mount_state state = drive_mount_examine(m, &ignored);
+    return state == MOUNT_VANISHED || state == MOUNT_FAILED;
+}
+
+/* An idle replica may still run on a dead mount. */
+static int drop_dead_mount(const struct host *h, const struct node_config *c,
+                           const struct drive_mount *m, struct why *why)
+{
+    if (service_stop_node(h, &c->node, false, why) < 0 || drive_mount_drop(m, why) < 0)
+        return -1;
+    printf("Unmounted %s, because the drive of %s had vanished or failed.\n", m->dir, c->node.name);
+    return 0;
+}
 
 static int mount_and_start(const struct host *h, const struct node_config *c, struct why *why)
 {
     struct drive_mount m;
     struct why cause;
-    if (drive_mount_find(c->data, &m) && drive_mount_start(&m, &cause) < 0) {
+    if (!drive_mount_find(c->data, &m))
+        return service_start_node(h, &c->node, why);
+
+    complete_rule(c, &m);
+    if (is_dead(&m) && drop_dead_mount(h, c, &m, why) < 0)
+        return -1;
+
+    if (drive_mount_start(&m, &cause) < 0) {
         /* An enabled unit starts when the drive appears. */
         if (h->systemd && systemctl(h, "enable", &c->node, why) < 0)
             return -1;
@@ -380,7 +414,7 @@ static int stop_and_unmount(const struct host *h, const struct node_config *c, s
 static int start_or_note(const struct pass *p, const struct node_config *c, struct why *why)
 {
     struct why cause;
-    if (!p->down || c->node.role != ROLE_REPLICA)
+    if (c->node.role != ROLE_REPLICA)
         return mount_and_start(p->host, c, why);
     if (mount_and_start(p->host, c, &cause) < 0)
         json_object_set_new(p->down, c->node.name, json_lossy_string(cause.text));
@@ -452,6 +486,21 @@ int service_start_all(const struct host *h, json_t *down, struct why *why)
         printf("Warning: %s has no operator key: %s\n", h->name, why->text);
     int err = visit_all((struct pass){.host = h, .start = true, .down = down}, why);
     return device_service_await_all(h->dir, false, why) < 0 ? -1 : err;
+}
+
+static int tend_drive(void *pass, const struct node_config *c, struct why *why)
+{
+    struct drive_mount m;
+    if (!drive_mount_find(c->data, &m))
+        return 0;
+
+    complete_rule(c, &m);
+    return is_dead(&m) ? start_or_note(pass, c, why) : 0;
+}
+
+int service_tend_drives(const struct host *h, json_t *down, struct why *why)
+{
+    return service_each(h, tend_drive, &(struct pass){.host = h, .down = down}, why);
 }
 
 void service_warn_of_disks(json_t *down)

@@ -31,10 +31,13 @@ MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, st
 /* Waits a few seconds until a storage host has saved the latest removals of disks. */
 void service_await_removals(const struct host *h);
 /* These functions continue after a failure, and report the last one. Both unmount the drives of
- * removed disks for good. If `down` is an object, a replica that does not start is no failure, and
- * the object maps its name to the cause. */
+ * removed disks for good. The start also replaces dead mounts. A replica that does not start is no
+ * failure, and the object `down` maps its name to the cause. */
 MUST_USE int service_start_all(const struct host *h, json_t *down, struct why *why);
 MUST_USE int service_stop_all(const struct host *h, struct why *why);
+/* Does only the part of a start that the drives need: it completes their udev rules, and starts the
+ * replicas whose mount is dead. */
+MUST_USE int service_tend_drives(const struct host *h, json_t *down, struct why *why);
 /* Prints a warning for each disk of such an object. */
 void service_warn_of_disks(json_t *down);
 

@@ -257,8 +257,9 @@ void doctor_check_disk(const struct examination *e, const char *subject)
         check_contents(e, &p);
         return;
     }
-    if (drive_mount_find(subject, &m) && drive_mount_check(&m, &why) < 0) {
-        finding_add(p.topic, SEVERITY_ERROR, "Connect the drive, and run qbd cluster start.",
+    if (drive_mount_find(subject, &m) && drive_mount_examine(&m, &why) != MOUNT_USABLE) {
+        finding_add(p.topic, SEVERITY_ERROR,
+                    "Connect the drive, and run qbd cluster start. It also replaces a dead mount.",
                     "cannot use %s: %s", subject, why.text);
         return;
     }
