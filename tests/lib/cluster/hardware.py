@@ -71,25 +71,30 @@ def spawn(stack, *argv):
 class Drive:
     """The block device `device`. pattern_drive.c describes the model, and which data is cheap."""
 
-    def __init__(self, stack, size_gib, kind="ssd"):
+    def __init__(self, stack, size_gib, kind="ssd", power_file=None):
+        """With the file of a power.Power, the drive has a volatile write cache."""
         self.stack, self.dir = stack, tempfile.mkdtemp()
-        file = Path(self.dir, "drive")
+        self.file = file = Path(self.dir, "drive")
         file.touch()
         # The server has its own mount namespace. As the last process in ours, it would unmount the
         # file system of its own drive when it is killed, and wait for itself forever.
         argv = self.program, file, *map(str, (size_gib, *MODELS[kind]))
-        self.server = spawn(stack, "unshare", "--mount", *argv)
+        self.server = spawn(stack, "unshare", "--mount", *argv, *filter(None, [power_file]))
 
         def is_served():
             require(self.server.poll() is None, f"{self.program} has ended")
             return os.path.getsize(f"/proc/{self.server.pid}/root{file}")
 
         wait_until("the drive is served", is_served)
+        self.connect()
+
+    def connect(self):
+        """Gives the drive a new loop device."""
         losetup = "losetup --find --show --sector-size 4096 --direct-io=on".split()
         inside = "nsenter", f"--mount=/proc/{self.server.pid}/ns/mnt"
-        self.device = run([*inside, *losetup, file]).stdout.strip()
+        self.device = run([*inside, *losetup, self.file]).stdout.strip()
         # The kernel detaches an open loop device only when its last user closes it.
-        stack.enter_context(open(self.device, "rb"))
+        self.handle = self.stack.enter_context(open(self.device, "rb"))
         run(["losetup", "--detach", self.device])
 
     def mount(self):
