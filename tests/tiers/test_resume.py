@@ -82,6 +82,7 @@ class Resume(unittest.TestCase):
         # Without --resume all tests run, and a failure cancels the earlier pass.
         self.assertEqual(self.check(ON_a="exit 1"), ALL)
         self.assertEqual(self.check("--resume"), ["a"])
+        self.assertIn("passed after a failure: release:a\n", self.output)
 
     def test_only_passes_with_the_same_settings_count(self):
         self.check("--resume", QBD_FRESH_SEEDS="1")
