@@ -144,6 +144,11 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     return -1;
 }
 
+static bool runs_as_unit(void)
+{
+    return getenv("NOTIFY_SOCKET");
+}
+
 /* Under a service manager it waits without limit, because this host may start before the others. */
 static int first_connection(struct worker *w, struct nbd_export *ret, struct why *why)
 {
@@ -156,7 +161,7 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
             return why_set(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
         if (clock_now_ms() < until_ms)
             continue;
-        if (!getenv("NOTIFY_SOCKET"))
+        if (!runs_as_unit())
             return why_set(why, "no front end serves %s: %s; %s was not attached", volume,
                            w->refusal.text, w->device);
         /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
@@ -167,12 +172,12 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
     return why_set(why, "interrupted; %s was not attached", w->device);
 }
 
-/* This host must not activate the logical volumes of a guest or a pod. Those in a snapshot have the
- * same identity as the ones in its volume. */
-static bool is_disk_of_host(const struct attachment *a)
+/* Only the unit qbd-attach@ activates logical volumes. A volume that is attached by hand may be a
+ * copy, which LVM would take for its original. A shared one may be active on another host. */
+static bool activates_logical_volumes(const struct attachment *a)
 {
-    bool is_for_pod = a->is_raw || a->staged_at[0];
-    return !a->is_guest && !is_for_pod && uuid_is_zero(&a->snapshot);
+    bool is_for_guest_or_pod = a->is_guest || a->is_raw || a->staged_at[0];
+    return runs_as_unit() && !a->shared && !is_for_guest_or_pod;
 }
 
 static int connect_device(struct worker *w, struct why *why)
@@ -206,7 +211,7 @@ static int connect_device(struct worker *w, struct why *why)
     for (until_ms = clock_now_ms() + ROUND_MS;
          !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
-    nbd_device_announce(w->setup.index, is_disk_of_host(w->attachment));
+    nbd_device_announce(w->setup.index, activates_logical_volumes(w->attachment));
     return 0;
 }
 
