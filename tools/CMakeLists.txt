@@ -19,6 +19,16 @@ library(qbd_tools_lib lib/* device/* device USES qbd_view
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX Threads::Threads m)
 library(qbd_tools qbd/* USES qbd_tools_lib)
+
+# qbd client add writes this unit for machines without qbd, so its text is part of the program.
+set(client_unit qbd/cluster/qbd-nbd@.service)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${client_unit})
+file(READ ${client_unit} hex HEX)
+string(REGEX REPLACE "(..)" "0x\\1," bytes ${hex})
+file(CONFIGURE OUTPUT generated/client_unit.inc CONTENT "${bytes}\n")
+set_property(SOURCE qbd/cluster/client_unit.c
+  PROPERTY INCLUDE_DIRECTORIES ${CMAKE_CURRENT_BINARY_DIR}/generated)
+
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)
 add_subdirectory(csi)

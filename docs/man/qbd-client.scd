@@ -5,7 +5,7 @@ creates its TLS credentials, and the cluster records its name and its key. The f
 that qemu and libnbd expect. They give access only to the volumes that list the client, and no
 access to the API.
 
-The directory also gets the systemd unit _qbd-nbd0@.service_. On the client's machine, it connects
+The directory also gets the systemd unit _qbd-nbd@.service_. On the client's machine, it connects
 a volume with nbd-client at boot, and keeps the connection at shutdown until the file system is
 unmounted. The command prints how to use it.
 

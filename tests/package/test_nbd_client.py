@@ -14,6 +14,14 @@ from qbdtest import main, require, run
 
 MOUNT = "/srv/db"
 PKI = "/etc/pki"
+SWAP_DEVICES = """umount /srv/db /srv/web-1
+systemctl stop qbd-nbd@db qbd-nbd@web-1
+systemctl start qbd-nbd@web-1
+systemctl start qbd-nbd@db
+systemctl start /srv/db /srv/web-1
+[ $before != $(readlink /dev/qbd-nbd/db) ]
+ls /srv/db/db /srv/web-1/web
+"""
 
 
 def section(heading):
@@ -44,12 +52,27 @@ def follow_refusal(m, server):
     """nbd-client shortens a refusal, and must still show the whole command."""
     name = "a-name-that-has-thirty-letters"
     server.qbd("volume", "create", name, "16M")
-    connect = f"nbd-client {server.address} /dev/nbd1 -N {name}"
+    connect = f"nbd-client {server.address} /dev/nbd9 -N {name}"
     command = re.search("`(qbd .*)`", m.sh(connect, status=1))
     require(command, "the refusal has no command")
 
     server.sh(command[1])
-    m.sh(f"{connect}; nbd-client -d /dev/nbd1")
+    m.sh(f"{connect}; nbd-client -d /dev/nbd9")
+
+
+def add_second_volume(m, server):
+    """Each volume must keep its mount point, whichever device it gets."""
+    server.qbd("volume", "create", "web-1", "32M", "--clients", "app-1")
+    m.sh(re.sub(r"\bdb\b", "web-1", *section("Connect and mount")))
+    m.sh(f"touch /srv/web-1/web {MOUNT}/db; before=$(readlink /dev/qbd-nbd/db)\n" + SWAP_DEVICES)
+
+
+def restart_while_mounted(m):
+    """needrestart does this after an upgrade of the TLS library."""
+    m.start_writers(MOUNT)
+    m.sh("systemctl restart qbd-nbd@db")
+    m.stop_writers()
+    m.require_no_kernel_error()
 
 
 def check_after_boot(m):
@@ -103,6 +126,8 @@ def scenario(t):
     m.first_boot()
 
     admit_and_mount(t, m, servers[0])
+    restart_while_mounted(m)
+    add_second_volume(m, servers[0])
     follow_refusal(m, servers[0])
     reboot_with_unsynced_data(m)
     grow(m, servers[0])
@@ -110,7 +135,7 @@ def scenario(t):
     reboot_without_servers(m, servers)
 
     m.sh(*section("Disconnect"))
-    m.sh("! grep nbd0 /etc/fstab /proc/mounts && ! nbd-client -c /dev/nbd0")
+    m.sh(f"! grep {MOUNT} /etc/fstab /proc/mounts && [ ! -e /dev/qbd-nbd/db ]")
 
 
 main(scenario)

@@ -51,9 +51,10 @@ static void print_mount_commands(const char *name)
            name);
     printf("cp " CLIENT_UNIT_PKI_DIR "/%s/" CLIENT_UNIT_FILE " /etc/systemd/system/\n", name);
     puts("systemctl enable --now " CLIENT_UNIT_PREFIX "VOLUME\n"
-         "mkfs.ext4 /dev/nbd0  # only on a new volume, because it erases the data\n"
-         "echo '/dev/nbd0 /srv/VOLUME ext4 _netdev,nofail,x-systemd.device-timeout=infinity 0 2' "
-         ">>/etc/fstab\n"
+         "mkfs.ext4 /dev/qbd-nbd/VOLUME  # only on a new volume, because it erases the data\n"
+         "echo '/dev/qbd-nbd/VOLUME /srv/VOLUME ext4 "
+         "_netdev,nofail,x-systemd.device-timeout=infinity 0 2' \\\n"
+         "  >>/etc/fstab\n"
          "systemctl daemon-reload\n"
          "systemctl start /srv/VOLUME\n"
          "\n"

@@ -12,7 +12,7 @@
 #include "base/rpc/book.h"
 #include "base/util/why.h"
 
-#define CLIENT_UNIT_PREFIX "qbd-nbd0@"
+#define CLIENT_UNIT_PREFIX "qbd-nbd@"
 #define CLIENT_UNIT_FILE CLIENT_UNIT_PREFIX ".service"
 /* The unit reads the credentials of a client from CLIENT_UNIT_PKI_DIR/NAME. */
 #define CLIENT_UNIT_PKI_DIR "/etc/pki"

@@ -780,7 +780,7 @@ static const struct verb volume_verbs[] = {
                 "  class            The class of its disks, such as ssd, or any\n"
                 "  locality         Keep a replica on the host that uses it: on or off\n"
                 "  csi              Let the CSI driver manage it: on or off\n"
-                "  sector-size      512 or 4096, while nothing uses the volume\n"
+                "  sector-size      512 or 4096, while the volume has no client\n"
                 "  iops-limit       Requests per second, at least 10, or none\n"
                 "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
     {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
