@@ -322,7 +322,7 @@ TEST(a_throttled_client_that_has_hung_up_does_not_block_the_volume)
     pass_s(1);
     hang_up(c);
     c = dial(local("fe1"), "db");
-    pass_s(5);
+    pass_ms(5200); /* The old connection is retired after 5 s, and the handshake then ends. */
     expect_bytes(c, 0, 4096, 1);
 }
 
