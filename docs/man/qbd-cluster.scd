@@ -19,7 +19,7 @@ after all addresses have changed. *recover-manager* creates a manager and a cert
 after the hosts of all managers are lost.
 
 *start* mounts the drives of its host, and replaces the mount of a drive that has vanished or
-failed. It warns of each disk that stays down, and still exits with 0. See _guide/drives.md_.
+failed. It warns of each drive that does not work, and still exits with 0. See _guide/drives.md_.
 
 A storage host that boots serves once half of the storage hosts answer it. If most hosts are lost,
 run *start --minority* on each of the others. See _guide/rescue.md_.

@@ -110,6 +110,13 @@ def a_dead_drive_is_skipped(a, c):
     r = c.qbd("cluster", "start")
     require("the disk c-disk2 stays down" in r.stderr, r)
 
+    # A replica that fails on a working drive is still an error.
+    c.kill("c-disk1")
+    wait_until("the replica has ended", lambda: not any(c.pids("c-disk1")))
+    environment = os.environ | {"QBD_REPLICA_OPTIONS": "--no-such-option"}
+    require(c.qbd("cluster", "start", env=environment, check=False).returncode == 1, "no error")
+    c.qbd("cluster", "start")
+
 
 def an_old_build_stops_nothing_at_a_higher_level(hosts):
     """c is away when the level rises, so its own files do not have the level."""

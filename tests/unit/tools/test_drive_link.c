@@ -88,6 +88,8 @@ TEST(the_rule_also_accepts_the_wwn_or_the_serial_number)
     expect_rule(drive, UUID "\", \\\n  ENV{ID_WWN}==\"eui.1\", \\\n  ENV{ID_NSID}==\"1\", \\\n");
     expect_rule(drive, UUID "\", \\\n  ENV{ID_SERIAL_SHORT}==\"S?1\", \\\n  ENV{ID_NSID}==\"1\"");
 
+    expect_rule(drive, "ENV{ID_WWN}==\"|nvme.*\"");
+
     /* Another namespace has the same serial number, and may hold a copy. */
     add_device(16, "E:ID_WWN=eui.2\nE:ID_SERIAL_SHORT=S 1\nE:ID_NSID=2\n");
     expect_rule(drive, "ENV{ID_SERIAL_SHORT}");

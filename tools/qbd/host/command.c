@@ -306,9 +306,11 @@ int command_cluster_start(int argc, char **argv)
         {0},
     };
     struct command_line line = {.options = options,
-                                .help = "Start the daemons of this host that do not run.\vThe "
-                                        "command mounts their drives, and replaces dead mounts. A "
-                                        "disk that does not start is skipped with a warning."};
+                                .help =
+                                    "Start the daemons of this host that do not run.\vThe "
+                                    "command mounts their drives, and replaces dead mounts. A "
+                                    "disk whose drive is missing or has failed is skipped with a "
+                                    "warning."};
     parse(line, NULL, DIRS_NONE, argc, argv);
     if (args.drives)
         return command_end(argv[0], tend_drives(), &why);
@@ -319,8 +321,10 @@ int command_cluster_start(int argc, char **argv)
                 (!args.minority || host_allow_minority(&args.host, &why) == 0);
     if (good)
         service_await_removals(&args.host);
-    good = good && service_start_all(&args.host, down, &why) == 0;
-    service_warn_of_disks(down);
+    good = good && service_start_all(&args.host, down, &why) == 0 &&
+           service_require_drive_faults(&args.host, down, &why) == 0;
+    if (good)
+        service_warn_of_disks(down);
 
     if (good && args.minority)
         printf(

@@ -152,6 +152,8 @@ static struct stable_name choose_name(dev_t device)
  * driver. An identity is the drive's own number, in one of these properties. */
 static const char *const wwn_keys[] = {"ID_WWN_WITH_EXTENSION", "ID_WWN", NULL};
 static const char *const serial_keys[] = {"ID_SERIAL_SHORT", "ID_SERIAL", NULL};
+/* Linux makes up a WWN with this prefix for an NVMe drive whose own one it does not trust. */
+#define MADE_UP_WWN "nvme."
 /* The partitions, NVMe namespaces and USB units of one drive share its numbers. */
 static const char *const part_keys[] = {"ID_PART_ENTRY_NUMBER", "ID_NSID", "ID_INSTANCE"};
 
@@ -314,6 +316,23 @@ static void require_identity_below(struct drive_rule *rule, const struct identit
     append(rule, "'\", RESULT==\"%u\", \\\n", id->n);
 }
 
+/* A serial number may belong to a slot or a controller, so a copy can have it too. Only a device
+ * that shows no WWN of its own can be the original then. */
+static void forbid_other_wwn(struct drive_rule *rule, const struct subject *s)
+{
+    struct identity wwn;
+    bool has_own_wwn = find_identity(s->device, wwn_keys, &wwn) &&
+                       strncmp(wwn.property[0].value, MADE_UP_WWN, strlen(MADE_UP_WWN)) != 0;
+    if (!has_own_wwn)
+        return;
+
+    if (s->luks.s[0])
+        append(rule, "  PROGRAM=\"/bin/sh -c '! udevadm info -q property " DEVICE_BELOW
+                     " | grep ^ID_WWN= | grep -qv =" MADE_UP_WWN "'\", \\\n");
+    else
+        append(rule, "  ENV{ID_WWN}==\"|" MADE_UP_WWN "*\", \\\n");
+}
+
 /* Appends one alternative for the WWN and one for the serial number, if the drive has them. */
 static void append_identities(struct drive_rule *rule, const char *uuid, const struct subject *s)
 {
@@ -335,6 +354,8 @@ static void append_identities(struct drive_rule *rule, const char *uuid, const s
             require_identity_below(rule, &id);
         else
             require_own_identity(rule, &id);
+        if (kinds[i] == serial_keys)
+            forbid_other_wwn(rule, s);
         end_alternative(rule, uuid);
     }
 }

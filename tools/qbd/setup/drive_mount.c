@@ -290,6 +290,19 @@ static int advise(const struct drive_mount *m, enum mount_state state, struct wh
     return why_append(why, "read the kernel log, and see docs/guide/replace-a-disk.md");
 }
 
+/* Repairs what a boot would repair. The mount explains any other failure, such as a missing drive.
+ */
+static int check_file_system(const struct drive_mount *m, struct why *why)
+{
+    enum { FSCK_ERRORS_LEFT = 4 };
+    struct why output;
+    int status = program_run((const char *[]){"fsck", "-T", "-a", m->dir, NULL}, &output);
+    if (status < 0 || !(status & FSCK_ERRORS_LEFT))
+        return 0;
+    return why_set(why, "the file system of its drive is damaged; run fsck %s, or replace the disk",
+                   m->dir);
+}
+
 int drive_mount_start(const struct drive_mount *m, struct why *why)
 {
     struct why output;
@@ -304,7 +317,11 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
     if (host_make_dir(m->dir, 0755, why) < 0)
         return -1;
 
-    /* systemd also checks the file system. Because of nofail, mount succeeds without a drive. */
+    /* systemd checks the file system by itself. */
+    if (!systemd_runs() && check_file_system(m, why) < 0)
+        return -1;
+
+    /* Because of nofail, mount succeeds without a drive. */
     int status = program_run(systemd_runs() ? (const char *[]){"systemctl", "start", m->dir, NULL}
                                             : (const char *[]){"mount", "--target", m->dir, NULL},
                              &output);

@@ -488,19 +488,48 @@ int service_start_all(const struct host *h, json_t *down, struct why *why)
     return device_service_await_all(h->dir, false, why) < 0 ? -1 : err;
 }
 
-static int tend_drive(void *pass, const struct node_config *c, struct why *why)
+/* After qbd cluster stop, the operator may have mounted a drive read-only for a rescue. */
+static bool is_started_by_systemd(const struct host *h)
 {
+    struct why ignored;
+    const char *const argv[] = {"systemctl", "--quiet", "is-active", "qbd-renew.service", NULL};
+    return h->systemd && program_run(argv, &ignored) == 0;
+}
+
+static int tend_drive(void *user, const struct node_config *c, struct why *why)
+{
+    const struct pass *pass = user;
     struct drive_mount m;
     if (!drive_mount_find(c->data, &m))
         return 0;
 
     complete_rule(c, &m);
-    return is_dead(&m) ? start_or_note(pass, c, why) : 0;
+    return is_started_by_systemd(pass->host) && is_dead(&m) ? start_or_note(pass, c, why) : 0;
 }
 
 int service_tend_drives(const struct host *h, json_t *down, struct why *why)
 {
     return service_each(h, tend_drive, &(struct pass){.host = h, .down = down}, why);
+}
+
+static int require_drive_fault(void *down, const struct node_config *c, struct why *why)
+{
+    const char *cause = json_text_or(down, c->node.name, NULL);
+    if (!cause)
+        return 0;
+
+    struct drive_mount m;
+    if (drive_mount_find(c->data, &m) && drive_mount_examine(&m, why) != MOUNT_USABLE)
+        return 0;
+
+    struct drive_probe probe;
+    drive_probe_await(&probe, c->data);
+    return probe.finding ? 0 : why_set(why, "%s", cause);
+}
+
+int service_require_drive_faults(const struct host *h, json_t *down, struct why *why)
+{
+    return service_each(h, require_drive_fault, down, why);
 }
 
 void service_warn_of_disks(json_t *down)

@@ -36,8 +36,10 @@ void service_await_removals(const struct host *h);
 MUST_USE int service_start_all(const struct host *h, json_t *down, struct why *why);
 MUST_USE int service_stop_all(const struct host *h, struct why *why);
 /* Does only the part of a start that the drives need: it completes their udev rules, and starts the
- * replicas whose mount is dead. */
+ * replicas whose mount is dead. It starts none on a host that is stopped or has no systemd. */
 MUST_USE int service_tend_drives(const struct host *h, json_t *down, struct why *why);
+/* Fails with the cause of a disk in `down` whose drive is present and works. */
+MUST_USE int service_require_drive_faults(const struct host *h, json_t *down, struct why *why);
 /* Prints a warning for each disk of such an object. */
 void service_warn_of_disks(json_t *down);
 
