@@ -5,6 +5,7 @@
 #include "tools/qbd/volume/trash.h"
 
 #include <inttypes.h>
+#include <stdio.h>
 
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/snapshot.h"
@@ -49,7 +50,7 @@ static int check_name_is_clear(struct invocation *in, const char *name)
             return why_set(&in->why,
                            "%s is the name of a live volume and of one in the trash, so nothing "
                            "was deleted; to destroy the one in the trash, run qbd trash delete "
-                           "%s%s; to destroy the live one at once, rename it first",
+                           "%s%s; after that, the name means the live one",
                            name, output_text(entry, "name"), in->cluster.option);
     return all ? 0 : -1;
 }
@@ -219,12 +220,21 @@ static int empty_trash(struct invocation *in)
         return -1;
 
     choose_final_deletion(in);
+    size_t n_left = 0;
     json_array_foreach(all, i, entry) {
         bool is_deleted = delete_one(in, output_text(entry, "name"), entry) == 0;
         bool has_expired = !is_deleted && strcmp(in->cluster.api.code, "not_found") == 0;
-        if (!is_deleted && !has_expired)
-            return why_append(&in->why, "the command has deleted %zu of the %zu", i, n);
+        if (is_deleted || has_expired)
+            continue;
+        fprintf(stderr, "%s: warning: %s\n", in->name, in->why.text);
+        n_left++;
     }
+
+    if (n_left > 0)
+        return why_set(&in->why,
+                       "%zu of the %zu entries may be left; if the disks of one are lost, run qbd "
+                       "volume delete ENTRY --force%s",
+                       n_left, n, in->cluster.option);
     return 0;
 }
 
