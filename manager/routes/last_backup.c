@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route by which `qbd backup create` reports a finished backup. The volume's record keeps the
- * last report. It only informs the operator: no backup, restore or deletion depends on it. */
+ * newest report. No backup, restore or deletion depends on it, but `qbd backup list` opens its
+ * target, so an ordinary client host may not report. */
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "manager/routes/routes.h"
 
 #define TARGET_MAX_BYTES 500u
-#define YEAR_10000_S INT64_C(253402300800)
+#define CLOCK_SKEW_MAX_S 3600u
 
 /* The target is shown on terminals. */
 static bool is_valid_target(const char *target)
@@ -27,7 +28,9 @@ void route_report_backup(struct api_request *rq)
                               "created_s", &created_s, "scheduled", &is_scheduled))
         return;
 
-    bool has_valid_time = created_s > 0 && created_s < YEAR_10000_S;
+    bool has_valid_time =
+        created_s > 0 &&
+        (uint64_t)created_s <= record_now_s(rq->manager->reactor) + CLOCK_SKEW_MAX_S;
     if (!parse_is_valid_name(snapshot) || !is_valid_target(target) || !has_valid_time) {
         api_fail(rq, 400, "invalid",
                  "a backup needs the name and the time of its snapshot, and a target of at most %u "
@@ -38,6 +41,13 @@ void route_report_backup(struct api_request *rq)
 
     /* The routine backups of the schedules would displace all other events. */
     rq->without_event = is_scheduled && rq->role == API_OPERATOR;
+
+    /* The backup of an old snapshot does not replace that of a newer one. */
+    const json_t *recorded = json_object_get(managed_record(v), "last_backup");
+    if ((uint64_t)created_s < json_count(recorded, "created_s")) {
+        api_reply(rq, 200, json_object());
+        return;
+    }
 
     const char *host = rq->host ? rq->host : rq->manager->self.host;
     json_t *changes = json_pack("{s{ss ss ss sI}}", "last_backup", "snapshot", snapshot, "target",

@@ -547,7 +547,9 @@ TEST(a_voter_that_has_left_early_returns_with_half_of_the_last_pair)
     pass_s(120);
     assert_int_equal(count_voters(db), 2);
     expect_words(expect_problem("disk_lost", "d2", "cannot be replaced"), "message", "db");
-    assert_null(strstr(json_dumps(status(), 0), "too_few_replicas"));
+    char *text = json_dumps(status(), 0);
+    assert_null(strstr(text, "too_few_replicas"));
+    free(text);
     expect_words(ask("GET /v1/disks/d2/lost"), "contents", "already left the disk");
     expect_refusal("DELETE /v1/disks/d2", "may have blocks of volume");
     ask("DELETE /v1/disks/d2/lost");

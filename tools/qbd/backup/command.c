@@ -407,7 +407,7 @@ static int list_chosen(struct invocation *in, struct choice *c)
 }
 
 /* Returns an object that maps each target that the cluster knows to its key file or to null. Only
- * a schedule names a key file, because any client host can report a backup. */
+ * a schedule names a key file. */
 static json_t *find_targets(struct invocation *in)
 {
     json_t *volumes = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
@@ -458,10 +458,11 @@ static int list_known_targets(struct invocation *in)
     json_decref(rows);
 
     if (n_failed > 0)
-        return why_set(&in->why,
-                       "%zu of %zu targets could not be read completely; a directory may be on "
-                       "another host, which qbd volume show names",
-                       n_failed, json_object_size(targets));
+        return why_set(
+            &in->why,
+            "%zu of %zu targets could not be read completely; list each of them by name, "
+            "with its key file and on the host that qbd volume show names",
+            n_failed, json_object_size(targets));
     return 0;
 }
 

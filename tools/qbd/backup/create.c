@@ -551,8 +551,10 @@ static void report_backup(struct creation *c)
     struct why why;
     json_auto_t *reply =
         cluster_call(c->cluster, "PUT", body, &why, "/v1/volumes/%s/last-backup", c->m->volume_id);
-    /* A manager of 0.3 lacks the route. */
-    if (!reply && strcmp(c->cluster->api.code, "not_found") != 0)
+
+    /* A manager of 0.3 lacks the route, and a client host lacks the right to use it. */
+    const char *code = c->cluster->api.code;
+    if (!reply && strcmp(code, "not_found") != 0 && strcmp(code, "forbidden") != 0)
         warn(c, "the backup is complete, but the cluster may not have recorded it: %s", why.text);
 }
 
