@@ -89,13 +89,16 @@ def reused_names(c, a, b, stranger):
     a.call("free_image", disk)
     equal((trash(c).count(volume), a.images(120)), (2, []))
     a.activate(disk, fails="has no volume")
-    for name, n_in_trash in ("vm-120-fleece-0", 1), ("vm-120-state-s", 2):
+    disk = a.alloc(120, name="vm-120-fleece-0")
+    a.call("free_image", disk)
+    equal((trash(c).count(a.volume(disk)), a.images(120)), (0, []))
+    for name in "vm-120-fleece-0", "vm-120-state-s":
         disk = a.alloc(120, name=name)
         c.qbd("volume", "delete", a.volume(disk), "--yes")
         a.alloc(120, name=name)
         for _ in range(2):
             a.call("free_image", disk)
-            equal(trash(c).count(a.volume(disk)), n_in_trash)
+            equal(trash(c).count(a.volume(disk)), 2)
 
 
 def right_to_fence(c, a, b, stranger):

@@ -701,7 +701,13 @@ sub free_image {
     # If the volume is gone, --now would destroy an entry of the trash that had its name.
     my $volume = find_volume($disk->{volume}) // return undef;
     detach_everywhere($disk, $volume, discard => 1);
-    qbd(qw(volume delete --yes), $disk->{volume}, is_temporary($disk) ? '--now' : ());
+
+    # qbd refuses --now if an entry of the trash had this name. The image then joins that entry.
+    if (is_temporary($disk)) {
+        my (undef, $error) = try_qbd(qw(volume delete --yes), $disk->{volume}, '--now');
+        return undef if !$error;
+    }
+    qbd(qw(volume delete --yes), $disk->{volume});
     return undef;
 }
 
