@@ -144,7 +144,7 @@ def check_fence(host, client, volume, *options):
     """The list of clients admits the client host throughout, so only its token keeps it out."""
     host.qbd("volume", "create", volume, "8M")
     uri = client.attach_socket(volume, *options)
-    old, new = nbd.NBD(), nbd.NBD()
+    old = nbd.NBD()
     old.connect_uri(uri)
     old.pwrite(b"a" * BLOCK, 0)
     host.qbd("detach", volume, "--host", client.name, "--force")
@@ -155,9 +155,11 @@ def check_fence(host, client, volume, *options):
             continue
         raise Failure(f"the fenced host can use {volume}")
     client.qbd("detach", volume)
-    new.connect_uri(client.attach_socket(volume, *options))
-    require(new.pread(BLOCK, 0) == b"a" * BLOCK, f"a fenced write has changed {volume}")
-    new.shutdown()
+
+    # From version 0.3 on, a socket refuses a process that was fenced, so another one reads.
+    uri = client.attach_socket(volume, *options)
+    read = run(["qemu-io", "-f", "raw", "-c", f"read -P {ord('a')} 0 {BLOCK}", uri], check=False)
+    require(read.returncode == 0, f"a fenced write has changed {volume}: {read}")
     client.qbd("detach", volume)
 
 
