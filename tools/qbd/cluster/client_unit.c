@@ -12,7 +12,7 @@
 
 /* The build makes these bytes from the file qbd-nbd@.service in this folder. */
 static const char common_text[] = {
-#include "client_unit.inc"
+#include <client_unit.inc>
     '\0'};
 
 /* Stores "HOST PORT HOST PORT ...". A front end of a client host has no such address. */
