@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/api/site_steps.h"
 #include "base/proto/client_list.h"
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
@@ -212,10 +213,11 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
     size_t i = 0;
     while (i < ARRAY_LEN(steps) && !step_is(rq, steps[i].name))
         i++;
-    if (i == ARRAY_LEN(steps) || (rq->site[0] && steps[i].edit != delete_snapshot)) {
-        api_fail(rq, 400, "invalid", "this caller has no such step in version " QBD_VERSION);
+    if (i == ARRAY_LEN(steps)) {
+        api_fail(rq, 400, "invalid", "a run has no such step in version " QBD_VERSION);
         return;
     }
+    assert(!rq->site[0] || steps[i].edit == delete_snapshot);
     if (steps[i].edit == resize &&
         !volumes_check_size(rq, json_number_or(rq->body, "size_bytes", 0)))
         return;
@@ -535,49 +537,75 @@ static const json_t *find_offer(const struct api_request *rq)
     return n_found == json_array_size(names) || step_is(rq, "list") ? found : NULL;
 }
 
+/* Returns false after it has ended the request. The many reads of a round have no limit. */
+static bool admit_step(struct api_request *rq, enum site_step step, const json_t *record,
+                       struct mirror_state *s)
+{
+    if (step == SITE_CHANGES || step == SITE_BLOCKS) {
+        s->active_ns = manager_now(rq->manager);
+        return true;
+    }
+
+    const json_t *ids = json_object_get(record, "volumes");
+    return rights_check_rate(rq, step == SITE_DELETE ? json_text(ids, json_text(rq->body, "volume"))
+                                                     : s->key);
+}
+
+static void take_mirror_step(struct api_request *rq, enum site_step step, const json_t *record)
+{
+    struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+    note_peer(s, rq, "is_primary");
+    if (!s->called_ns)
+        s->called_ns = manager_now(rq->manager);
+    if (!admit_step(rq, step, record, s))
+        return;
+
+    switch (step) {
+    case SITE_LIST:
+        mirror_step_list(rq, record);
+        break;
+    case SITE_REPORT:
+        take_site_report(rq, record, s);
+        api_reply(rq, 200, json_object());
+        break;
+    case SITE_HAND_OVER:
+        hand_over(rq, record);
+        break;
+    case SITE_SNAPSHOT:
+        s->active_ns = manager_now(rq->manager); /* Y5 would otherwise free them at once. */
+        take_snapshots(rq, record);
+        break;
+    default:
+        assert(step == SITE_CHANGES || step == SITE_BLOCKS || step == SITE_DELETE);
+        use_volume(rq, record);
+    }
+}
+
 void route_site_step(struct api_request *rq)
 {
+    enum site_step step;
+    struct why why;
     rq->without_event = true;
     if (!rq->site[0]) {
         api_fail(rq, 403, "forbidden",
                  "this request needs a token from `qbd cluster token --role site`");
         return;
     }
-    if (step_is(rq, "hello")) {
+    if (site_steps_accept_request(rq->body, &step, &why) < 0) {
+        api_fail(rq, 400, "invalid", "%s", why.text);
+        return;
+    }
+    if (step == SITE_HELLO) {
         api_reply(rq, 200, json_pack("{ss}", "name", rq->site));
         return;
     }
+
     bool is_short = json_array_size(json_object_get(rq->body, "volumes")) <= MIRROR_VOLUMES_MAX;
     const json_t *record = is_short ? find_offer(rq) : NULL;
-    if (!record) {
-        if (step_is(rq, "list"))
-            api_reply(rq, 200, json_pack("{s{} ss}", "volumes", "name", rq->site));
-        else
-            api_fail(rq, 404, "not_found", "it does not offer these volumes");
-        return;
-    }
-    struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
-    note_peer(s, rq, "is_primary");
-    if (!s->called_ns)
-        s->called_ns = manager_now(rq->manager);
-    if (step_is(rq, "changes") || step_is(rq, "blocks"))
-        s->active_ns = manager_now(rq->manager);
-    else if (!rights_check_rate(rq, step_is(rq, "delete")
-                                        ? json_text(json_object_get(record, "volumes"),
-                                                    json_text(rq->body, "volume"))
-                                        : s->key))
-        return;
-    if (step_is(rq, "list")) {
-        mirror_step_list(rq, record);
-    } else if (step_is(rq, "report")) {
-        take_site_report(rq, record, s);
-        api_reply(rq, 200, json_object());
-    } else if (step_is(rq, "hand-over")) {
-        hand_over(rq, record);
-    } else if (step_is(rq, "snapshot")) {
-        s->active_ns = manager_now(rq->manager); /* Y5 would otherwise free them at once. */
-        take_snapshots(rq, record);
-    } else {
-        use_volume(rq, record);
-    }
+    if (record)
+        take_mirror_step(rq, step, record);
+    else if (step == SITE_LIST)
+        api_reply(rq, 200, json_pack("{s{} ss}", "volumes", "name", rq->site));
+    else
+        api_fail(rq, 404, "not_found", "it does not offer these volumes");
 }

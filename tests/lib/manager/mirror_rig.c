@@ -79,6 +79,11 @@ const char *refusal_of(unsigned site, const char *format, ...)
     return error_of(send_text(site, text, false, NULL));
 }
 
+const struct api_response *send_as_site(unsigned site, const json_t *step)
+{
+    return &send_text(site, "POST /v1/site-steps", true, step)->response;
+}
+
 unsigned step_as_site(unsigned site, const char *format, ...)
 {
     char text[1024] = "POST /v1/site-steps ";
@@ -180,6 +185,8 @@ static json_t *call_here(struct mirror_io *io, unsigned thread, const char *meth
 static void *ask_there(struct mirror_io *io, unsigned thread, json_t *body, size_t *ret_bytes,
                        struct why *why)
 {
+    if (run_faults.check_request)
+        run_faults.check_request(body);
     struct api_request *rq = request(
         &(struct action){!rig.site, true, "POST", "/v1/site-steps", .body = json_deep_copy(body)},
         why);

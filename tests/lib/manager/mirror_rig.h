@@ -7,6 +7,7 @@
 #define QBD_TESTS_LIB_MANAGER_MIRROR_RIG_H
 
 #include "base/util/why.h"
+#include "manager/api/request.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 enum { A, B };
@@ -23,7 +24,8 @@ extern struct run_faults {
     const char *dies_at_step;   /* Or the name of that step... */
     const char *dies_at_volume; /* ...and optionally its volume. */
     bool is_link_down;
-    void (*before)(const char *step); /* It is called before each action. */
+    void (*before)(const char *step);          /* It is called before each action. */
+    void (*check_request)(const json_t *step); /* For the other site. */
     void (*edit_reply)(const char *step, char **reply, size_t *bytes); /* Of the other site. */
 } run_faults;
 
@@ -50,6 +52,7 @@ json_t *snapshots_of(unsigned site, const char *volume);
 const char *refusal_of(unsigned site, const char *format, ...) PRINTF_LIKE(2, 3);
 /* Sends the JSON of a step with the other site's token. Returns the HTTP status. */
 unsigned step_as_site(unsigned site, const char *format, ...) PRINTF_LIKE(2, 3);
+const struct api_response *send_as_site(unsigned site, const json_t *step);
 
 /* Waits until the site's leader starts a run, and executes it. Returns true if it succeeds. */
 bool run_at(unsigned site);

@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 
+#include "base/api/site_steps.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/mirror/run_internal.h"
@@ -39,12 +40,19 @@ json_t *run_send(struct run *r, enum side side, unsigned thread, const char *ste
         json_put_text(own, "run", r->id);
         return r->io->call(r->io, thread, "POST", "/v1/run-steps", own, why);
     }
+
     char *text = ask_site(r, thread, step, own, &len, why);
-    json_t *reply = text ? json_loadb(text, len, 0, NULL) : NULL;
-    if (text && !reply)
-        blame_site(r, "its reply is not valid", why);
+    if (!text)
+        return NULL;
+    json_auto_t *reply = json_loadb(text, len, 0, NULL);
     free(text);
-    return reply;
+
+    struct why cause;
+    if (site_steps_accept_answer(step, reply, &cause) < 0) {
+        blame_site(r, cause.text, why);
+        return NULL;
+    }
+    return json_incref(reply);
 }
 
 /* ---- the changed blocks of one side ---- */
@@ -72,7 +80,7 @@ static int fetch_page(struct run *r, const struct run_volume *v, struct cursor *
         return -1;
     bool is_last = json_is_null(json_object_get(c->page, "next_offset"));
     c->next_page = is_last ? NO_BLOCK : json_count(c->page, "next_offset") / BLOCK_SIZE;
-    if (c->next_page <= first || !json_is_array(json_object_get(c->page, "extents")))
+    if (c->next_page <= first)
         return blame_site(r, "its list of changes is not valid", why);
     return 0;
 }
