@@ -56,6 +56,7 @@ static const struct field record_fields[] = {
     {FIELD("retry_s", schedule, retry_s)},
     {FIELD("snapshot", schedule, snapshot)},
     {FIELD("snapshot_s", schedule, snapshot_s)},
+    {FIELD("unchanged_s", schedule, unchanged_s)},
     {FIELD("bookmark", schedule, bookmark)},
     {FIELD("error", schedule, error)},
     {FIELD("n_forced", schedule, n_forced)},
@@ -464,11 +465,23 @@ static struct unit_text age_text(uint64_t since_s, uint64_t now_s)
     return units_duration((now_s - since_s) * NS_PER_S);
 }
 
+/* Returns the time up to which the changes of the volume have a backup. */
+static uint64_t backed_up_s(const struct schedule *s, uint64_t now_s)
+{
+    uint64_t since_s = max_u64(s->backup_s, s->target_s);
+
+    /* Y4: a schedule pauses with its mirror. That time counts once the last round has its backup,
+     * and still counts during the first backup after the pause. */
+    bool has_resumed = s->snapshot_s >= s->unchanged_s;
+    bool pause_counts = has_resumed || strcmp(s->backup, s->snapshot) == 0;
+    return pause_counts && s->unchanged_s <= now_s ? max_u64(since_s, s->unchanged_s) : since_s;
+}
+
 /* Returns why the schedule is overdue, or NULL. After one interval the next snapshot is taken, and
  * its backup has another interval to finish. */
 static json_t *lateness(const struct schedule *s, uint64_t now_s)
 {
-    uint64_t since_s = max_u64(s->backup_s, s->target_s);
+    uint64_t since_s = backed_up_s(s, now_s);
     if (now_s > s->due_s + LATE_S)
         return json_sprintf("its snapshot is %s late, because other schedules came first or no "
                             "manager led the cluster",
@@ -476,11 +489,15 @@ static json_t *lateness(const struct schedule *s, uint64_t now_s)
     if (*s->target && (since_s == 0 || since_s > now_s + SKEW_S))
         return json_string("the age of its newest backup is unknown, because the clock has gone "
                            "back; the next backup ends this warning");
-    if (*s->target && now_s > since_s + 2 * s->every_s)
-        return json_sprintf("the changes of the last %s have no backup, because backups are too "
-                            "slow or no manager led the cluster",
-                            age_text(since_s, now_s).s);
-    return NULL;
+    if (!*s->target || now_s <= since_s + 2 * s->every_s)
+        return NULL;
+
+    /* A run that is repeated without an error waits for a round. */
+    bool awaits_round = *s->pending && s->retry_s && strcmp(s->backup, s->snapshot) == 0;
+    return json_sprintf("the changes of the last %s have no backup, because %s",
+                        age_text(since_s, now_s).s,
+                        awaits_round ? "a round of the mirror is unfinished; see `qbd mirror list`"
+                                     : "backups are too slow or no manager led the cluster");
 }
 
 /* Returns why the schedule does not do what the operator has asked for, or NULL. */

@@ -56,6 +56,8 @@ struct schedule {
     uint64_t retry_s;     /* When that run is tried again after a failure. */
     const char *snapshot; /* The newest snapshot that was taken. */
     uint64_t snapshot_s;
+    /* The last run that took no snapshot for a backup, because the mirror had brought no change. */
+    uint64_t unchanged_s;
     const char *bookmark; /* The id of the bookmark that retention has left for the next backup. */
     const char *error;
     /* The number of consecutive snapshots that were taken on nearly full disks, and the number of

@@ -130,12 +130,15 @@ bool scheduler_wants_snapshot(const struct scheduler *s, const struct catalog *c
     return false;
 }
 
-/* Y4: equal snapshots of a secondary would displace its history. A backup still needs a new one. */
+/* Y4: equal snapshots of a secondary would displace its history, and then its backups. */
 bool scheduler_awaits_round(const struct scheduler *s, const struct schedule *schedule)
 {
+    /* The last round gets its backup from the newest snapshot, unless that snapshot is gone. */
+    bool backup_needs_snapshot =
+        *schedule->target && (!*schedule->snapshot || has_lost_snapshot(s, schedule));
+    uint64_t since_s = backup_needs_snapshot ? 0 : schedule->snapshot_s;
     return s->host.awaits_round &&
-           s->host.awaits_round(s->host.user, schedule->volume.text,
-                                *schedule->target ? 0 : schedule->snapshot_s);
+           s->host.awaits_round(s->host.user, schedule->volume.text, since_s);
 }
 
 /* The CSI driver flattens some new clones, and that allows no snapshot. A failed first run would

@@ -286,9 +286,18 @@ static void on_taken(struct snapshot_run *run, const struct schedule *s)
     }
 }
 
+/* Outside a round, a run waits only because the newest snapshot has the present contents. */
+static void note_unchanged(struct snapshot_run *run, const struct schedule *s)
+{
+    const struct scheduler_host *host = &run->scheduler->host;
+    if (*s->target && !host->awaits_round(host->user, s->volume.text, 0))
+        update(run, json_pack("{sI}", "unchanged_s", (json_int_t)now_s(run)));
+}
+
 static void defer(struct snapshot_run *run, const struct schedule *s)
 {
     const struct scheduler_host *host = &run->scheduler->host;
+    note_unchanged(run, s);
     run->defers = true;
     if (!run->resumed && host->round_lacks_space(host->user, s->volume.text))
         update(run, json_pack("{sI}", "n_skipped",

@@ -418,7 +418,8 @@ static json_t *check_schedules(const struct health_input *in, struct problems *p
                          json_text_or(s, "error", ""));
         else
             problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
-                         "Check `qbd schedule list`. If the schedule does not catch up, choose a "
+                         "Check `qbd schedule list`. If the schedule waits for a mirror, follow "
+                         "the advice for that mirror. If it does not catch up otherwise, choose a "
                          "longer interval, a higher rate or a faster target.",
                          "the schedule %s of %s is overdue: %s", name, volume,
                          json_text_or(s, "error", ""));

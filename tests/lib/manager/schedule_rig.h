@@ -20,6 +20,8 @@ extern struct schedule_rig {
     struct catalog *catalog;
     int64_t clock_offset_s;
     bool volumes_are_deleted;
+    bool is_in_round;      /* The volumes are secondaries, and a round is unfinished. */
+    uint64_t last_round_s; /* If it is not 0, their mirror has stopped at this date. */
 
     json_t *snapshots; /* Oldest first. A deferred deletion hides those with the member "pinned". */
     json_t *bookmarks; /* Its keys are their ids. */

@@ -78,6 +78,37 @@ TEST(retention_deletes_only_its_own_and_defers_those_with_clones)
     assert_string_equal(shown("state"), "ok");
 }
 
+TEST(a_stopped_mirror_keeps_its_snapshots_and_backups_after_the_backup_of_its_last_round)
+{
+    set(1, "1h", 3, "/target");
+    rig_run(2 * HOUR - 10);
+    rig.last_round_s = record_now_s(rig.scheduler->jobs.reactor);
+    for (unsigned i = 0; i < 60; i++) {
+        rig_run(HOUR / 10);
+        assert_string_equal(shown("state"), "ok");
+    }
+    expect_snapshots("1 2 3");
+    assert_int_equal(count_children("create"), 3);
+    assert_int_equal(count_children("prune"), 3);
+
+    /* The pause does not make the next backup late. */
+    rig.last_round_s = 0;
+    rig.new_child_state = CHILD_RUNNING;
+    rig_run(5);
+    expect_snapshots("2 3 4");
+    assert_string_equal(shown("state"), "ok");
+}
+
+TEST(a_backup_that_waits_for_the_end_of_a_round_names_the_mirror)
+{
+    set(1, "1h", 3, "/target");
+    rig_run(10);
+    rig.is_in_round = true;
+    rig_run(2 * HOUR + 10);
+    assert_string_equal(shown("state"), "overdue");
+    assert_non_null(strstr(shown("error"), "qbd mirror list"));
+}
+
 TEST(a_new_leader_finishes_a_run_and_does_not_repeat_it)
 {
     set(1, "1h", 1, NULL);
