@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Assembles a manager from its parts, and takes it apart again. */
+#include "manager/control/admission.h"
 #include "manager/manager.h"
 
 #include <stdlib.h>
@@ -35,6 +36,7 @@ static void on_tick(struct manager *m)
     scheduler_tick(m->scheduler);
     claims_tick(m);
     mirrors_tick(m->mirrors);
+    admission_tick(m);
     leftovers_tick(m);
     observer_tick(m);
     trash_tick(m);

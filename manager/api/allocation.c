@@ -118,6 +118,7 @@ int allocation_plan(struct operation *op, const struct membership *lead)
     *a = (struct allocation){
         .op = op, .lead = *lead, .fewest_created = plan_count_voters(lead->label.n_replicas)};
     move_survey_take(m, &s);
+    s.input.ignores_fill = op->ignores_fill;
     list_for_each(l, &m->operations) {
         const struct allocation *other = container_of(l, struct operation, link)->allocation;
         if (other && other->n_groups > 0)

@@ -83,6 +83,7 @@ struct operation {
     const uint64_t *space;
     bool changed;              /* From now on, a failure is reported as an unknown outcome. */
     bool without_leader;       /* It survives the end of a term. */
+    bool ignores_fill;         /* Its new groups may be placed on nearly full disks. */
     operation_step_fn *on_end; /* Optional. */
     char action[160];          /* For messages, such as "delete volume db". */
     struct why why;

@@ -509,3 +509,10 @@ void change_make_bookmark(struct managed_volume *v, const struct uuid *id)
     start_background(&v->first, &v->first.membership)->table_change =
         (struct table_change){.verb = TABLE_BOOKMARK, .id = *id};
 }
+
+void change_fence_draft(struct managed_volume *v)
+{
+    struct background *b = start_background(&v->first, &v->first.membership);
+    b->wanted.label.token = manager_draw_token(v->manager);
+    b->change.flags = COMMAND_FORCE;
+}

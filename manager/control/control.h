@@ -9,6 +9,7 @@
  *
  *   leader                                      begins and ends a term, and runs the timers
  *   reconcile, moves, disk_watch                decide the next step
+ *   admission                                   reserves space for jobs, and stops them
  *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, snapshots                           send commands to holders, and fetch tables
  *   rules, evidence, mirror, permission         say what is safe
@@ -117,6 +118,20 @@ struct volume_user {
     const char *announced; /* The code of the last event during that time, or NULL. */
 };
 
+/* A draft is filled by a restore or an import. */
+enum job_kind { JOB_NONE, JOB_DRAFT, JOB_ROUND, JOB_FLATTEN, JOB_ROLLBACK };
+
+/* The job that writes to a volume, and its reservation. Only admission.c uses the fields. */
+struct volume_job {
+    enum job_kind kind;
+    bool is_loaded; /* The volume's record was read in this term. */
+    bool is_forced, has_announced_stop;
+    uint64_t peak_bytes;   /* The most that the job adds. */
+    uint64_t stored_bytes; /* What the volume and its snapshots will take at the job's peak. */
+    uint64_t seen_ns;      /* The job's last sign of life. */
+    const struct inventory_node *stopping_disk;
+};
+
 /* What the leader knows about a volume. The record or tombstone, the name, the holder and the
  * clones belong to the volume. Its first group is the lead group, which has its label and its
  * snapshot table. It has a further group for each group that the lead group lists, and for each
@@ -135,6 +150,7 @@ struct managed_volume {
         unsigned n_failures; /* Selects another front end after each failed attempt to open. */
     } holder;
     struct volume_user user;
+    struct volume_job job;
 
     /* The last snapshot table that was fetched. It may be older than the label. */
     struct group_table *snapshots;
@@ -524,6 +540,8 @@ void change_in_background(struct managed_group *g, const struct membership *want
 void change_raise_version(struct managed_volume *v);
 /* Likewise, but it turns a snapshot into a bookmark. */
 void change_make_bookmark(struct managed_volume *v, const struct uuid *id);
+/* Likewise, but it gives a draft a new token, which ends the connection of its command. */
+void change_fence_draft(struct managed_volume *v);
 /* Ends the command of a request with an unknown outcome, if that may still take effect. */
 void change_end_doubt(struct managed_group *g);
 
@@ -611,6 +629,8 @@ struct shortage shortage_find(struct manager *m);
 const struct inventory_node *shortage_find_disk(const struct managed_volume *v);
 /* Returns a disk that the volume's writes need and that is too full for a snapshot, or NULL. */
 const struct inventory_node *shortage_refuses_snapshot(const struct managed_volume *v);
+/* Returns what the shard's members that are new or behind have yet to receive. */
+uint64_t shortage_lacking_bytes(const struct inventory_shard *shard);
 /* Sets the trash's share in each shard. `disks` has the indexes of the inventory. */
 void shortage_count_trash(const struct manager *m, struct plan_disk *disks);
 

@@ -7,6 +7,8 @@
  * older entries alone do not (M20). Space whose amount is unknown counts as none. */
 #include <stdlib.h>
 
+#include "base/proto/mirror.h"
+#include "base/proto/permit.h"
 #include "base/util/must.h"
 #include "manager/control/rules.h"
 
@@ -105,6 +107,14 @@ static uint64_t lacking_bytes(const struct inventory_member *m)
     return most - stored_bytes(m);
 }
 
+uint64_t shortage_lacking_bytes(const struct inventory_shard *shard)
+{
+    uint64_t sum = 0;
+    list_for_each(l, &shard->members)
+        sum += lacking_bytes(container_of(l, struct inventory_member, shard_link));
+    return sum;
+}
+
 static uint64_t missing_write_room(const struct inventory_shard *shard)
 {
     return shard->summary.flags & SHARD_FULL ? WRITE_ROOM_BYTES : 0;
@@ -185,6 +195,15 @@ static bool needs_each_copy(const struct membership *m)
     return membership_count_witnesses(m) > 0 || label_is_coded(&m->label);
 }
 
+/* The writer of such a volume is a restore, an import or a round, for which no entry is purged. */
+static bool is_written_by_job(const struct manager *m, const struct inventory_group *g)
+{
+    const struct managed_group *known = group_peek(m, g->id);
+    const struct label *label = known ? managed_label(known->volume) : &g->membership.label;
+    return label_is(label, IS_RESTORING) ||
+           (label->mirror_role != MIRROR_PRIMARY && !label->rewrite);
+}
+
 /* Finds a purge that lets a group in use write again. */
 static struct shortage find_for_writes(const struct entries *e, const struct inventory_group *g)
 {
@@ -228,14 +247,18 @@ static bool is_short(const struct inventory_shard *shard)
                          !space_admits_members(s->groups + 1, s->groups_max, SPACE_FOR_VOLUME));
 }
 
-static struct shortage find_on_shard(const struct entries *e, const struct inventory_node *disk,
+static struct shortage find_on_shard(const struct manager *m, const struct entries *e,
+                                     const struct inventory_node *disk,
                                      const struct inventory_shard *shard)
 {
     list_for_each(l, &shard->members) {
         if (!(shard->summary.flags & SHARD_FULL))
             break;
-        struct shortage found =
-            find_for_writes(e, container_of(l, struct inventory_member, shard_link)->group);
+        const struct inventory_group *g =
+            container_of(l, struct inventory_member, shard_link)->group;
+        if (is_written_by_job(m, g))
+            continue;
+        struct shortage found = find_for_writes(e, g);
         if (found.entry)
             return found;
     }
@@ -264,7 +287,7 @@ struct shortage shortage_find(struct manager *m)
                 continue;
             if (!e.at)
                 e = list_entries(m);
-            struct shortage found = find_on_shard(&e, disk, &disk->shard[k]);
+            struct shortage found = find_on_shard(m, &e, disk, &disk->shard[k]);
             if (!best.entry || found.stops_writes)
                 best = found;
         }
@@ -304,9 +327,7 @@ static void count_member(const struct inventory_member *m, struct plan_disk *d)
 /* As in choose(), members that are behind take the freed space before any new claim gets it. */
 static void subtract_lacking(const struct inventory_shard *shard, struct plan_shard *s)
 {
-    uint64_t lacking = missing_write_room(shard);
-    list_for_each(l, &shard->members)
-        lacking += lacking_bytes(container_of(l, struct inventory_member, shard_link));
+    uint64_t lacking = missing_write_room(shard) + shortage_lacking_bytes(shard);
     s->trash_bytes = minus_u64(s->trash_bytes, lacking);
 }
 

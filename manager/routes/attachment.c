@@ -5,6 +5,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
+#include "manager/control/admission.h"
 #include "manager/routes/routes.h"
 
 #define TOKEN_TEXT_BYTES 17
@@ -324,6 +325,14 @@ void route_attach(struct api_request *rq)
     a->shared = shared;
     a->restores = restore && rq->role == API_OPERATOR;
     a->op.change.owned = a->restores ? CONDITION(IS_RESTORING) : 0;
+
+    /* With force, a job of the manager takes over the draft. It states its need after that. */
+    const struct inventory_node *full = admission_stopping_disk(a->op.volume);
+    if (a->restores && !force && full) {
+        api_fail(rq, 507, "no_space", "the manager has stopped the copy, because %s",
+                 admission_explain_stop(full).text);
+        return;
+    }
     operation_change(&a->op, attach, reply);
 }
 

@@ -8,6 +8,7 @@
 #include <inttypes.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/template.h"
@@ -378,13 +379,13 @@ void route_create_volume(struct api_request *rq)
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = 0;
     if (!request_unpack(rq,
-                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s s?s}"
-                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s s?s}",
+                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s s?s s?b}"
+                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s s?s s?b}",
                         "name", &name, "size_bytes", &size_bytes, "replicas", &replicas,
                         "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients,
                         "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
                         "class", &(const char *){0}, "erasure", &(const char *){0}, "schedule",
-                        &template) ||
+                        &template, "force", &(int){0}) ||
         (template && !request_check_name(rq, "template", template)) ||
         !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
         (has_sector_size && !volumes_check_sector_size(rq, sector_bytes)) ||
@@ -406,6 +407,7 @@ void route_create_volume(struct api_request *rq)
     if (json_object_get(rq->body, "erasure"))
         use_code(&c->first.label);
     c->template = template;
+    c->op.ignores_fill = json_flag(rq->body, "force") && draft_has_name(name);
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));

@@ -2,13 +2,11 @@
 /* The routes for the two rewrites of a volume: flatten and rollback. A request only puts the
  * rewrite into the label. Every holder of the volume continues it, and removes it when it is
  * done. */
-#include <stdlib.h>
-
 #include "base/proto/client_list.h"
 #include "base/proto/rollback_trial.h"
-#include "base/util/must.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "manager/control/admission.h"
 #include "manager/routes/routes.h"
 
 struct rewrite {
@@ -23,9 +21,28 @@ struct rewrite {
     uint64_t token, token_slot; /* The last command's token or 0, and the revision that it named. */
 };
 
+/* The label has only the need of a rollback that has not fitted, so this adds the missing amount.
+ */
+static json_t *describe_rollback(struct managed_volume *v)
+{
+    const struct label *label = managed_label(v);
+    json_t *rollback = health_rollback(label);
+    if (label->rewrite || label->rollback_state != ROLLBACK_NO_SPACE)
+        return rollback;
+
+    struct job_need need = {v, .peak_bytes = label->rollback_need_bytes};
+    struct shortfall lack =
+        admission_check(v->manager, &(struct job){JOB_ROLLBACK, false, &need, 1});
+    if (lack.disk)
+        json_object_set_new(
+            rollback, "message",
+            json_sprintf("%s (%s)", json_text(rollback, "message"), admission_explain(lack).text));
+    return rollback;
+}
+
 static void reply(struct operation *op, unsigned status)
 {
-    const struct managed_volume *v = op->volume;
+    struct managed_volume *v = op->volume;
     const struct label *label = managed_label(v);
     enum label_rewrite kind = container_of(op, struct rewrite, op)->kind;
     bool running = label->rewrite == kind;
@@ -43,7 +60,7 @@ static void reply(struct operation *op, unsigned status)
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
                         running ? rule_rewrite_obstacle(v) : NULL, "rollback",
-                        kind == LABEL_REWRITE_ROLLBACK ? health_rollback(label) : NULL, "trial",
+                        kind == LABEL_REWRITE_ROLLBACK ? describe_rollback(v) : NULL, "trial",
                         trial));
 }
 
@@ -71,149 +88,59 @@ static struct rewrite *start(struct api_request *rq, enum label_rewrite kind, co
 
 /* ---- room ---- */
 
-static uint64_t room_bytes(const struct inventory_member *m)
+uint64_t rewrite_room_for_rollback(struct managed_volume *v)
 {
-    const struct shard_summary *s = &m->shard->summary;
-    return s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
+    struct space_survey *s = admission_survey(v->manager);
+    uint64_t room_bytes = admission_room_bytes(s, JOB_ROLLBACK, &v, 1);
+    admission_survey_free(s);
+
+    /* In the label, 0 means no limit. A rollback that needs no space passes with any value. */
+    return room_bytes == UINT64_MAX ? 0 : max_u64(room_bytes, 1);
 }
 
-/* Estimates how much a rewrite writes to this part, relative to the other parts. A rollback copies
- * data that only snapshots hold, and a flatten copies the range of the base. */
-static double weight_of(const struct managed_group *g, enum label_rewrite kind)
-{
-    const struct label *label = managed_label(g->volume);
-    if (kind == LABEL_REWRITE_ROLLBACK)
-        return (double)inventory_space(group_reports(g)).snapshot_bytes + 1;
-    struct layout layout = layout_of(g->volume->id, label);
-    struct stripe_set set = layout_stripe_set_of(&layout, g->index);
-    return (double)stripe_set_blocks_before(&set, g->index, label->base.size_blocks) + 1;
-}
-
-/* The shard that a rewrite would fill first. */
-struct bottleneck {
-    const struct inventory_member *member; /* NULL if the request ignores the space. */
-    double share;                          /* The fraction of the rewrite's data that it gets. */
-};
-
-static uint64_t rewrite_room_bytes(struct bottleneck b)
-{
-    double bytes = (double)room_bytes(b.member) / b.share;
-    return bytes < (double)INT64_MAX ? (uint64_t)bytes : INT64_MAX;
-}
-
-/* A witness stores the rewrite's blocks only while a copy is missing. */
-static bool stores_new_blocks(const struct managed_group *g, const struct inventory_member *m)
-{
-    return inventory_member_works(m) && membership_has_voter(&g->membership, &m->row.identity) &&
-           (!member_is_witness(&m->row.identity) || rule_count_copies(g) < 2);
-}
-
-/* A voter of a coded group keeps half of the data, but all of it while another voter is missing. */
-static double stored_fraction(const struct managed_group *g)
-{
-    return rule_count_copies(g) < ERASURE_MEMBERS ? 1
-                                                  : 1.0 / label_unit_blocks(&g->membership.label);
-}
-
-static size_t count_shards(const struct manager *m)
-{
-    return (size_t)m->inventory->disks.n * INVENTORY_SHARDS_MAX;
-}
-
-/* Distributes `amount` over the shards as a rewrite of the volume distributes its data. */
-static void add_shares(struct bottleneck *all, const struct managed_volume *v,
-                       enum label_rewrite kind, double amount)
-{
-    double total = 0;
-    for_each_group(g, v)
-        total += group_is_wanted(g) && group_reports(g) ? weight_of(g, kind) : 0;
-    for_each_group(g, v) {
-        if (!group_is_wanted(g) || !group_reports(g))
-            continue;
-        double share = amount * weight_of(g, kind) / total * stored_fraction(g);
-        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-            struct bottleneck *b =
-                all + (size_t)m->disk->index * INVENTORY_SHARDS_MAX + (m->shard - m->disk->shard);
-            if (stores_new_blocks(g, m))
-                *b = (struct bottleneck){m, b->share + share};
-        }
-    }
-}
-
-/* It frees `all`. */
-static struct bottleneck take_worst(const struct manager *m, struct bottleneck *all)
-{
-    struct bottleneck worst = {0};
-    for (const struct bottleneck *b = all; b < all + count_shards(m); b++)
-        if (b->member && (!worst.member || rewrite_room_bytes(*b) < rewrite_room_bytes(worst)))
-            worst = *b;
-    free(all);
-    return worst;
-}
-
-uint64_t rewrite_room_for_rollback(const struct managed_volume *v)
-{
-    struct bottleneck *all = must_calloc(count_shards(v->manager), sizeof *all);
-    add_shares(all, v, LABEL_REWRITE_ROLLBACK, 1);
-    struct bottleneck b = take_worst(v->manager, all);
-    return b.member ? max_u64(rewrite_room_bytes(b), 1) : 0;
-}
-
-static struct bottleneck find_bottleneck(const struct change *c)
-{
-    const struct rewrite *r = c->user;
-    struct bottleneck *all = must_calloc(count_shards(r->op.manager), sizeof *all);
-    if (!r->force)
-        add_shares(all, c->group->volume, r->kind, 1);
-    return take_worst(r->op.manager, all);
-}
-
-static uint64_t trial_need_bytes(const struct manager *m, const json_t *id,
-                                 const struct managed_volume **ret)
-{
-    *ret = json_is_string(id) ? managed_peek(m, group_key_parse(json_string_value(id))) : NULL;
-    return *ret ? rollback_trial_need_bytes(managed_label(*ret)) : 0;
-}
-
-/* G5: the volumes of a list may share disks, so their needs add up. */
+/* G5: the volumes of a list may share disks, so the needs that their trials have found add up. */
 static int check_room_for_list(struct change *c)
 {
     const struct rewrite *r = c->user;
-    const struct manager *m = r->op.manager;
-    const struct managed_volume *v;
-    uint64_t total_bytes = 0;
+    struct job_need needs[SNAPSHOT_VOLUMES_MAX];
+    struct job job = {JOB_ROLLBACK, .needs = needs};
     json_t *id;
     size_t i;
-    json_array_foreach(r->volume_ids, i, id)
-        total_bytes += trial_need_bytes(m, id, &v);
-    if (r->force || total_bytes == 0)
-        return 0;
-    struct bottleneck *all = must_calloc(count_shards(m), sizeof *all);
     json_array_foreach(r->volume_ids, i, id) {
-        uint64_t need_bytes = trial_need_bytes(m, id, &v);
+        struct managed_volume *v =
+            managed_peek(r->op.manager, group_key_parse(json_string_value(id)));
+        uint64_t need_bytes = v ? rollback_trial_need_bytes(managed_label(v)) : 0;
         if (need_bytes > 0)
-            add_shares(all, v, LABEL_REWRITE_ROLLBACK, (double)need_bytes / (double)total_bytes);
+            needs[job.n_needs++] = (struct job_need){v, .peak_bytes = need_bytes};
     }
-    struct bottleneck b = take_worst(m, all);
-    if (!b.member || rewrite_room_bytes(b) >= total_bytes)
+    if (r->force || job.n_needs == 0)
+        return 0;
+
+    struct shortfall lack = admission_check(r->op.manager, &job);
+    if (!lack.disk)
         return 0;
     return change_refuse(c, -ENOSPC,
-                         "the volumes of its list need %s on the disk %s, which has %s free; free "
-                         "space, or use `qbd volume clone`, which shares the snapshots' data",
-                         units_size((uint64_t)((double)total_bytes * b.share)).s,
-                         b.member->disk->node.name, units_size(room_bytes(b.member)).s);
+                         "for the volumes of its list, %s; free space, or use `qbd volume clone`, "
+                         "which shares the snapshots' data",
+                         admission_explain(lack).text);
 }
 
-static int check_room(struct change *c, uint64_t need_bytes)
+/* The holder counts the exact need, and refuses more than the room in the label. Without a trial,
+ * the reservation is an upper bound, because a rollback copies only data that snapshots hold. */
+static void reserve_for_rollback(struct change *c, uint64_t room_bytes)
 {
-    struct bottleneck b = find_bottleneck(c);
-    if (!b.member || rewrite_room_bytes(b) >= need_bytes)
-        return 0;
-    return change_refuse(c, -ENOSPC,
-                         "that may need up to %s on a disk, and %s has %s free; free "
-                         "space, or use --force and let it wait if the disks fill up",
-                         units_size((uint64_t)((double)need_bytes * b.share)).s,
-                         b.member->disk->node.name, units_size(room_bytes(b.member)).s);
+    const struct rewrite *r = c->user;
+    struct managed_volume *v = c->group->volume;
+    const struct inventory_group *lead = group_reports(&v->first);
+    struct job_need need = {.volume = v};
+    if (rollback_trial_has_passed(managed_label(v)))
+        need.peak_bytes = rollback_trial_need_bytes(managed_label(v));
+    else if (lead)
+        need.peak_bytes = inventory_volume_space(v->manager->inventory, lead).snapshot_bytes;
+
+    if (room_bytes > 0)
+        need.peak_bytes = min_u64(need.peak_bytes, room_bytes);
+    admission_reserve(&(struct job){JOB_ROLLBACK, r->force, &need, 1});
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */
@@ -234,6 +161,26 @@ static uint64_t base_bytes(const struct managed_volume *v)
 }
 
 /* ---- flatten ---- */
+
+/* A forced flatten waits if the disks fill up, so it needs no check. */
+static int admit_flatten(struct change *c)
+{
+    const struct rewrite *r = c->user;
+    struct job_need need = {c->group->volume, .peak_bytes = base_bytes(c->group->volume)};
+    struct job job = {JOB_FLATTEN, r->force, &need, 1};
+    if (r->force) {
+        admission_reserve(&job);
+        return 0;
+    }
+
+    struct shortfall lack = admission_request(r->op.manager, &job);
+    if (!lack.disk)
+        return 0;
+    return change_refuse(c, -ENOSPC,
+                         "that may need up to %s, and %s; free space, or use --force and let it "
+                         "wait if the disks fill up",
+                         units_size(need.peak_bytes).s, admission_explain(lack).text);
+}
 
 static int begin_flatten(struct change *c, struct membership *m)
 {
@@ -256,7 +203,7 @@ static int begin_flatten(struct change *c, struct membership *m)
                              "snapshot list %s`)",
                              m->label.name);
     m->label.rewrite = LABEL_REWRITE_FLATTEN;
-    return check_room(c, base_bytes(c->group->volume));
+    return admit_flatten(c);
 }
 
 void route_flatten(struct api_request *rq)
@@ -302,6 +249,8 @@ static int begin_rollback(struct change *c, struct membership *m)
     label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
                                  : r->force ? 0
                                             : rewrite_room_for_rollback(c->group->volume);
+    if (!r->trial && !c->only_checks)
+        reserve_for_rollback(c, label->rollback_room_bytes);
     return 0;
 }
 

@@ -129,7 +129,7 @@ void mirror_step_read(struct api_request *rq, const struct managed_volume *v);
 /* ---- rewrite.c ---- */
 
 /* Returns the value for the label's rollback_room_bytes. */
-uint64_t rewrite_room_for_rollback(const struct managed_volume *v);
+uint64_t rewrite_room_for_rollback(struct managed_volume *v);
 
 /* ---- progress.c ---- */
 

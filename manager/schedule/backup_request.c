@@ -27,7 +27,8 @@ enum member {
     PART = 64,
     SALVAGE = 128,
     CLIENTS = 256,
-    ERASURE = 512
+    ERASURE = 512,
+    FORCE = 1024
 };
 
 static const struct action {
@@ -35,7 +36,7 @@ static const struct action {
     unsigned required, optional;
 } actions[] = {
     {"create", BACKUP, RATE | FULL | SALVAGE},
-    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE},
+    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE | FORCE},
     {"verify", 0, BACKUP | RATE | PART},
     {"prune", 0, BACKUP | KEEP | RATE | PART},
     {"list", 0, BACKUP},
@@ -43,8 +44,9 @@ static const struct action {
 
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
-    static const char *const names[] = {"backup",   "name", "keep",    "rate_bytes", "full",
-                                        "replicas", "part", "salvage", "clients",    "erasure"};
+    static const char *const names[] = {"backup",  "name",     "keep", "rate_bytes",
+                                        "full",    "replicas", "part", "salvage",
+                                        "clients", "erasure",  "force"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -106,9 +108,9 @@ int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s}", "action", "target",
-                       "key_file", "backup", "name", "keep", "rate_bytes", "full", "replicas",
-                       "part", "salvage", "clients", "erasure") < 0)
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b}", "action",
+                       "target", "key_file", "backup", "name", "keep", "rate_bytes", "full",
+                       "replicas", "part", "salvage", "clients", "erasure", "force") < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, json_text(request, "action")) == 0)
@@ -158,6 +160,7 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         add(l, c->clients);
     add(l, json_object_get(request, "erasure") ? "--erasure=" ERASURE_NAME : "");
     add(l, json_flag(request, "salvage") ? "--salvage" : "");
+    add(l, json_flag(request, "force") ? "--force" : "");
     add(l, json_flag(request, "full") ? "--full" : "");
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");

@@ -3,7 +3,7 @@
  *
  * A place is { target, key_file }. The browser remembers the last one, as the default. */
 import { get, path, pick, request, requestIf } from "./api.js";
-import { ask, field, optionalField } from "./dialog.js";
+import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { NAME_HINT, clientsField, splitClients } from "./volume_actions.js";
@@ -88,12 +88,17 @@ export function restore(backup) {
                 NAME_HINT),
             restoredReplicasField(),
             clientsField({ placeholder: "The setting default-clients" }),
+            choice("Space", "space", "limited", {
+                limited: "Only if it fits below the limit for new volumes",
+                all: "Use all free space, even if other volumes then lack it",
+            }),
         ],
-        async submit({ name, replicas, clients }) {
+        async submit({ name, replicas, clients, space }) {
             await startJob({
                 action: "restore", name, ...parseRedundancy(replicas),
                 backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
                 clients: splitClients(clients), ...remember(backup.place),
+                ...space === "all" && { force: true },
             });
             location.hash = "#/backups";
             return `The restore to ${name} has begun.`;

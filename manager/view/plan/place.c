@@ -466,7 +466,7 @@ int plan_place_span(const struct plan_input *in, const struct membership *lead,
         p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
         err = place_group(&p, &added[i].group, ret_disk[i]);
         /* Growing stores no data, and the volume's other parts are on such disks too. */
-        if (err < 0 && l.n_spans > 1) {
+        if (err < 0 && (l.n_spans > 1 || in->ignores_fill)) {
             added[i].group.ignores_data = true;
             p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
             err = place_group(&p, &added[i].group, ret_disk[i]);

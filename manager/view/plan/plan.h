@@ -122,6 +122,7 @@ struct plan_input {
     bool lacks_volumes; /* No disk reports some volume, so its number of copies is unknown. */
     bool rebalance;     /* The setting of this name. */
     bool rebalancing;   /* plan_output.rebalancing of the previous call, or false. */
+    bool ignores_fill;  /* plan_place_span() also takes nearly full disks if it finds no others. */
     uint64_t seed;
 };
 

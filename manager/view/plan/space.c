@@ -10,8 +10,9 @@
 unsigned space_limit_percent(enum space_claim claim)
 {
     static const unsigned limits[] = {
-        [SPACE_FOR_REDUNDANCY] = 100, [SPACE_FOR_WRITES] = 100, [SPACE_FOR_HEALING] = 90,
-        [SPACE_FOR_SNAPSHOT] = 85,    [SPACE_FOR_VOLUME] = 85,  [SPACE_FOR_BALANCE] = 70,
+        [SPACE_FOR_REDUNDANCY] = 100, [SPACE_FOR_WRITES] = 100,  [SPACE_FOR_JOB] = 95,
+        [SPACE_FOR_HEALING] = 90,     [SPACE_FOR_SNAPSHOT] = 85, [SPACE_FOR_VOLUME] = 85,
+        [SPACE_FOR_BALANCE] = 70,
     };
     return limits[claim];
 }
@@ -54,8 +55,21 @@ bool space_admits_members(uint32_t n, uint32_t n_max, enum space_claim claim)
     return space_admits_fill(at_least(0, n, n_max), claim);
 }
 
+int64_t space_room_bytes(const struct plan_shard *s, enum space_claim claim)
+{
+    uint64_t own_limit = space_share(max_u64(s->capacity_bytes, s->limit_bytes), claim);
+    int64_t own = (int64_t)own_limit - (int64_t)s->used_bytes;
+    if (s->limit_bytes <= s->capacity_bytes)
+        return own;
+
+    /* The shards of the disk share the free space of one file system. */
+    uint64_t common_limit = space_share(s->capacity_bytes + s->others_capacity_bytes, claim);
+    int64_t common = (int64_t)common_limit - (int64_t)(s->used_bytes + s->others_used_bytes);
+    return common < own ? common : own;
+}
+
 /* The trash keeps its places for members, because a creation cannot wait for a purge. */
-static struct plan_shard without_trash(struct plan_shard s)
+struct plan_shard space_without_trash(struct plan_shard s)
 {
     s.used_bytes = minus_u64(s.used_bytes, s.trash_bytes);
     s.others_used_bytes = minus_u64(s.others_used_bytes, s.others_trash_bytes);
@@ -77,7 +91,7 @@ enum space_answer space_ask(const struct plan_shard *s, struct space_demand d)
     peak.regions += (uint32_t)(d.bytes / REGION_BYTES);
     peak.groups += d.adds_member;
 
-    struct plan_shard lasting = d.counts_freed ? without_trash(peak) : peak;
+    struct plan_shard lasting = d.counts_freed ? space_without_trash(peak) : peak;
     lasting.used_bytes = minus_u64(lasting.used_bytes, d.counts_freed ? s->transient_bytes : 0);
     if (peak.groups > peak.groups_max || !space_admits(&lasting, d.claim))
         return SPACE_REFUSED;
@@ -86,7 +100,7 @@ enum space_answer space_ask(const struct plan_shard *s, struct space_demand d)
     peak.used_bytes += d.map_bytes;
     if (space_admits(&peak, SPACE_FOR_WRITES))
         return SPACE_GRANTED;
-    peak = without_trash(peak);
+    peak = space_without_trash(peak);
     return d.counts_freed && space_admits(&peak, SPACE_FOR_WRITES) ? SPACE_AFTER_PURGE
                                                                    : SPACE_REFUSED;
 }

@@ -32,6 +32,7 @@ struct plan_shard {
 enum space_claim {
     SPACE_FOR_REDUNDANCY, /* A new member of a group that survives no further failure. */
     SPACE_FOR_WRITES,
+    SPACE_FOR_JOB,     /* The peak of a job, such as a restore or a round of a mirror. */
     SPACE_FOR_HEALING, /* Any other member that a group needs, and a clone. */
     SPACE_FOR_SNAPSHOT,
     SPACE_FOR_VOLUME,
@@ -58,6 +59,12 @@ bool space_admits(const struct plan_shard *s, enum space_claim claim);
 /* Likewise for a fill in percent, or for the number of members alone. */
 bool space_admits_fill(double fill_percent, enum space_claim claim);
 bool space_admits_members(uint32_t n, uint32_t n_max, enum space_claim claim);
+
+/* Returns how many bytes the shard can take until it reaches the claim's limit. The result is
+ * negative if the shard is beyond that limit. */
+int64_t space_room_bytes(const struct plan_shard *s, enum space_claim claim);
+/* Returns the shard as it would be after a purge of the whole trash. */
+struct plan_shard space_without_trash(struct plan_shard s);
 
 /* Members do not report their maps, so this returns an upper bound. The group has these bytes and
  * this size. All maps of a shard with one of its copies take at most all_maps_bytes. */

@@ -261,6 +261,7 @@ static int perform(struct export_link *l, struct export_job *j, struct why *why)
             export_close(l); /* No request may refer to the job any longer. */
         if (is_unreadable)
             return EXPORT_UNREADABLE;
+        l->lacks_space |= error == ENOSPC;
         if (error == ENOSPC || error == EPERM ||
             (attempt >= ATTEMPTS_MIN && clock_now_ms() >= until_ms))
             return why_set(why, "cannot %s %s: %s; run qbd status%s", j->verb, l->spec->title,

@@ -36,6 +36,7 @@ struct export_link {
     struct nbd_handle *nbd;
     unsigned turn;
     bool was_refused; /* A front end has refused the export or not known it, and none serves it. */
+    bool lacks_space; /* A write has failed with ENOSPC. */
 };
 
 void export_close(struct export_link *l);

@@ -331,6 +331,59 @@ int image_skip_hole(struct image *im, struct why *why)
     return 0;
 }
 
+struct data_count {
+    uint64_t end;        /* Of the extents that were seen. */
+    uint64_t data_bytes; /* It includes the whole blocks at both ends of each extent. */
+};
+
+/* NOLINTNEXTLINE(readability-non-const-parameter): libnbd defines the type. */
+static int count_extents(void *user, const char *context, uint64_t offset, uint32_t *entries,
+                         size_t n, int *error)
+{
+    struct data_count *c = user;
+    for (size_t i = 0; i + 1 < n; i += 2) {
+        uint64_t first_block = c->end / BLOCK_SIZE;
+        c->end += entries[i];
+        if (!(entries[i + 1] & LIBNBD_STATE_ZERO))
+            c->data_bytes += ((c->end + BLOCK_SIZE - 1) / BLOCK_SIZE - first_block) * BLOCK_SIZE;
+    }
+    return 0;
+}
+
+static int count_by_map(struct image *im, uint64_t *ret_bytes, struct why *why)
+{
+    struct data_count c = {0};
+    while (c.end < im->size_bytes) {
+        uint64_t start = c.end, len = min_u64(im->size_bytes - start, STATUS_BYTES);
+        nbd_extent_callback callback = {.callback = count_extents, .user_data = &c};
+        if (task_check(why) < 0)
+            return -1;
+        if (nbd_block_status(im->nbd, len, start, callback, 0) < 0 || c.end == start)
+            return fail(im, "read the map of", nbd_get_errno(), why);
+    }
+    *ret_bytes = c.data_bytes;
+    return 0;
+}
+
+int image_count_data(struct image *im, uint8_t *buffer, uint64_t *ret_bytes, struct why *why)
+{
+    assert(image_is_file(im));
+    if (!buffer)
+        return count_by_map(im, ret_bytes, why);
+
+    uint64_t position = im->position, bytes = 0;
+    for (im->position = 0; im->position < im->size_bytes;) {
+        if (task_check(why) < 0 || image_skip_hole(im, why) < 0 ||
+            image_read(im, buffer, IMAGE_COUNT_BYTES, why) < 0)
+            return -1;
+        for (size_t at = 0; at < IMAGE_COUNT_BYTES; at += BLOCK_SIZE)
+            bytes += bytes_are_zero(buffer + at, BLOCK_SIZE) ? 0 : BLOCK_SIZE;
+    }
+    im->position = position;
+    *ret_bytes = bytes;
+    return 0;
+}
+
 static int read_stream(struct image *im, uint8_t *data, size_t len, struct why *why)
 {
     for (size_t done = 0; done < len && im->size_bytes == UINT64_MAX;) {

@@ -29,6 +29,17 @@ struct image {
 MUST_USE int image_open(struct image *im, bool follows, struct why *why);
 /* Advances the position past whole blocks that are known to be zero. */
 MUST_USE int image_skip_hole(struct image *im, struct why *why);
+/* Returns false for a stream. */
+static inline bool image_is_file(const struct image *im)
+{
+    return im->nbd;
+}
+/* Counts the bytes of a file's blocks that are not zero, and keeps the position. With a NULL
+ * `buffer`, it reads only the map, and the result is an upper bound. Otherwise it reads the data
+ * through that buffer of IMAGE_COUNT_BYTES. */
+#define IMAGE_COUNT_BYTES (1u << 20)
+MUST_USE int image_count_data(struct image *im, uint8_t *buffer, uint64_t *ret_bytes,
+                              struct why *why);
 /* Fills `data`, with zeroes beyond the end of the image. */
 MUST_USE int image_read(struct image *im, uint8_t *data, size_t len, struct why *why);
 

@@ -39,10 +39,15 @@ struct restore_request {
     const char *clients;    /* NULL selects the setting default-clients. */
     const char *disk_class; /* NULL selects the class of the backup. */
     const char *erasure;
+    bool force; /* It may use all free space. */
 };
 
 /* Returns the size that the volume gets for so many bytes: whole blocks, or whole stripes. */
 uint64_t restore_size_bytes(const struct restore_request *rq, uint64_t bytes);
+
+/* Checks that the disks have room for n restores together. It leaves no new volume behind. */
+MUST_USE int backup_check_room(struct cluster_handle *c, const struct restore_request *rq,
+                               unsigned n, struct why *why);
 
 /* Creates the volume with the data of the backup. The volume has another name until it is whole.
  * The caller releases *ret_volume, which is a VOLUME of the API, and clears *ret_lost. */

@@ -727,18 +727,24 @@ static const struct backup *find_restorable(struct invocation *in, const struct 
     return NULL;
 }
 
+static struct restore_request request_of(struct invocation *in, struct choice *c,
+                                         const struct backup *b, const char *name)
+{
+    return (struct restore_request){.repo = &c->repo,
+                                    .backup = b,
+                                    .name = name,
+                                    .n_replicas = verb_replicas(in->option[VERB_REPLICAS]),
+                                    .salvage = in->option[VERB_SALVAGE],
+                                    .clients = in->option[VERB_CLIENTS],
+                                    .disk_class = in->option[VERB_CLASS],
+                                    .erasure = in->option[VERB_ERASURE],
+                                    .force = in->option[VERB_FORCE]};
+}
+
 static int restore_as(struct invocation *in, struct choice *c, const struct backup *b,
                       const char *name)
 {
-    const char *replicas = in->option[VERB_REPLICAS];
-    struct restore_request rq = {&c->repo,
-                                 b,
-                                 name,
-                                 verb_replicas(replicas),
-                                 in->option[VERB_SALVAGE],
-                                 in->option[VERB_CLIENTS],
-                                 in->option[VERB_CLASS],
-                                 in->option[VERB_ERASURE]};
+    struct restore_request rq = request_of(in, c, b, name);
     struct ranges lost;
     json_t *volume;
     if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
@@ -760,7 +766,7 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     return !b || open_cluster(in) < 0 ? -1 : restore_as(in, c, b, in->argument[2]);
 }
 
-/* G5: all backups and all new names are checked before the first volume is created. */
+/* G5: all backups, all new names and the space are checked before the first volume is created. */
 static int restore_listed(struct invocation *in, struct choice *c)
 {
     struct volume_list list = volume_list_argument(in, in->argument[1], LIST_WITH_SNAPSHOT);
@@ -790,6 +796,13 @@ static int restore_listed(struct invocation *in, struct choice *c)
                 "restored already; nothing was restored",
                 names.name[i]);
     }
+
+    struct restore_request requests[SNAPSHOT_VOLUMES_MAX];
+    for (unsigned i = 0; i < list.n; i++)
+        requests[i] = request_of(in, c, b[i], names.name[i]);
+    if (list.n > 1 && backup_check_room(&in->cluster, requests, list.n, &in->why) < 0)
+        return -1;
+
     for (unsigned i = 0; i < list.n; i++) {
         task_ignore_signal(false);
         if (restore_as(in, c, b[i], names.name[i]) < 0)
@@ -835,10 +848,11 @@ int command_backup(int argc, char **argv)
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
          .run_list = restore,
          .options = COPYING | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) |
-                    TAKES(SALVAGE),
+                    TAKES(SALVAGE) | TAKES(FORCE),
          .details =
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
-                         "Lists restore the backups of one instant, as in db,wal@monday db2,wal2."},
+                         "Lists restore the backups of one instant, as in db,wal@monday db2,wal2. "
+                         "With --force, the volume may use all free space of the disks."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
     outcome_flush_stdout();

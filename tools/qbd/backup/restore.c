@@ -20,7 +20,9 @@
 #include "base/proto/draft.h"
 #include "base/proto/erasure.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/lib/transfer/task.h"
@@ -28,6 +30,7 @@
 
 #define RETRY_TIMEOUT_MS 600000u /* It outlasts the reboot of a host. */
 #define PAUSE_MS 500u
+#define IN_USE_TIMEOUT_MS 30000u
 #define PASSES_MAX 5u
 
 /* ---- requests to the manager ---- */
@@ -54,7 +57,43 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
              clock_now_ms() < began_ms + RETRY_TIMEOUT_MS &&
              task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
     json_decref(body);
+    r->lacks_space = !reply && strcmp(r->cluster->api.code, "no_space") == 0;
     return reply;
+}
+
+/* The front end may not have noticed yet that the connection of this command has ended. */
+int restore_change_draft(struct restore *r, const char *method, const char *suffix, json_t *body,
+                         struct why *why)
+{
+    uint64_t until_ms = clock_now_ms() + IN_USE_TIMEOUT_MS;
+    json_t *reply;
+    export_close(&r->link);
+    do {
+        reply = restore_call(r, method, suffix, json_incref(body), why);
+    } while (!reply && strcmp(r->cluster->api.code, "in_use") == 0 && clock_now_ms() < until_ms &&
+             task_sleep(PAUSE_MS, why) == 0);
+    json_decref(body);
+    json_decref(reply);
+    return reply ? 0 : -1;
+}
+
+int restore_reserve(struct restore *r, uint64_t data_bytes, uint64_t written_bytes, struct why *why)
+{
+    struct why cause;
+    json_t *body = json_pack("{sI sI sb}", "data_bytes", (json_int_t)data_bytes, "written_bytes",
+                             (json_int_t)written_bytes, "force", r->rq->force);
+    json_auto_t *reply = restore_call(r, "PUT", "/reservation", body, &cause);
+
+    /* A manager of version 0.3 lacks the route. If the draft is missing, the next step fails. */
+    if (reply || strcmp(r->cluster->api.code, "not_found") == 0)
+        return 0;
+    if (!r->lacks_space)
+        return why_set(why, "%s", cause.text);
+
+    bool may_force = r->rq->backup && !r->rq->force;
+    return why_set(why, "there is no room for the %s of data of %s: %s; free space or add a disk%s",
+                   units_size(data_bytes).s, r->rq->name, cause.text,
+                   may_force ? ", or let it use all free space with --force" : "");
 }
 
 int restore_check_name(struct restore *r, struct why *why)
@@ -100,7 +139,17 @@ static json_t *create_draft(struct restore *r, unsigned like, struct why *why)
                   "replicas", n_replicas ? json_integer(n_replicas) : NULL, "class",
                   like & LIKE_CLASS ? m->disk_class : rq->disk_class, "erasure",
                   (like & LIKE_LAYOUT) && m->is_coded ? ERASURE_NAME : rq->erasure);
-    return restore_call(r, "POST", "", with_clients(r, body), why);
+    json_t *volume = restore_call(r, "POST", "", json_incref(with_clients(r, body)), why);
+
+    /* A manager of version 0.3 refuses the member, so it is sent only if it is needed. */
+    if (!volume && r->lacks_space && rq->force) {
+        json_put_flag(body, "force", true);
+        volume = restore_call(r, "POST", "", json_incref(body), why);
+    } else if (!volume && r->lacks_space) {
+        why_append(why, "with --force, the restore may use all free space");
+    }
+    json_decref(body);
+    return volume;
 }
 
 /* The cluster may lack the hosts, the format level or the version for a property. An earlier
@@ -147,10 +196,10 @@ static json_t *list_differences(const struct restore_request *rq, json_t *volume
     return texts;
 }
 
-static int open_draft(struct restore *r, struct why *why)
+static int open_draft(struct restore *r, bool warns, struct why *why)
 {
     json_auto_t *volume = create_draft_like_backup(r, why);
-    json_auto_t *differences = volume ? list_differences(r->rq, volume) : NULL;
+    json_auto_t *differences = volume && warns ? list_differences(r->rq, volume) : NULL;
     for (size_t i = 0; i < json_array_size(differences); i++)
         fprintf(stderr, "qbd backup restore: warning: %s\n",
                 json_string_value(json_array_get(differences, i)));
@@ -234,8 +283,29 @@ static int open_journal(const char *path)
     return -EACCES;
 }
 
+static int delete_draft(struct restore *r)
+{
+    struct why ignored;
+    task_ignore_signal(true);
+    return restore_change_draft(r, "DELETE", "", NULL, &ignored);
+}
+
+/* A draft that has data from an earlier command stays, so that the restore can continue later. */
+static int reserve_or_give_up(struct restore *r, struct why *why)
+{
+    if (restore_reserve(r, r->rq->backup->manifest.data_bytes, 0, why) == 0)
+        return 0;
+    if (r->copy.is_blank && delete_draft(r) == 0)
+        return why_append(why, "nothing was restored");
+    return why_append(why, "qbd volume delete %s%s deletes the incomplete volume", r->draft.volume,
+                      r->cluster->option);
+}
+
 static int fill_draft(struct restore *r, struct why *why)
 {
+    if (reserve_or_give_up(r, why) < 0)
+        return -1;
+
     char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
     const char *dir = getenv("QBD_JOURNAL_DIR");
     enum pass_result result = restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
@@ -244,13 +314,20 @@ static int fill_draft(struct restore *r, struct why *why)
     r->copy.journal_fd = open_journal(journal);
     for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)
         result = run_pass(r, why);
+
+    /* The other volumes need the space of a restore that has run out of it. */
+    bool has_run_out = result != PASS_DONE && (r->lacks_space || r->link.lacks_space);
+    bool is_deleted = has_run_out && !r->may_be_renamed && delete_draft(r) == 0;
     if (r->copy.journal_fd >= 0) {
-        if (result == PASS_DONE || lseek(r->copy.journal_fd, 0, SEEK_END) == 0)
+        if (result == PASS_DONE || is_deleted || lseek(r->copy.journal_fd, 0, SEEK_END) == 0)
             unlink(journal);
         close(r->copy.journal_fd);
     }
     if (result == PASS_DONE)
         return 0;
+    if (is_deleted)
+        return why_append(why, "the incomplete volume was deleted to free its space; free space or "
+                               "add a disk, and repeat the restore");
     if (r->may_be_renamed)
         return why_append(why,
                           "all data was written to the volume with the id %s; if it still has the "
@@ -340,6 +417,37 @@ int restore_lock(struct restore *r, struct why *why)
     return fd < 0 ? why_set(why, "cannot take a lock: %s", strerror(-fd)) : fd;
 }
 
+/* The reservations of the earlier drafts count against the later ones. */
+int backup_check_room(struct cluster_handle *c, const struct restore_request *rq, unsigned n,
+                      struct why *why)
+{
+    struct restore *all = must_calloc(n, sizeof *all);
+    int *locks = must_calloc(n, sizeof *locks), err = 0;
+    unsigned n_begun = 0;
+    for (; n_begun < n && err == 0; n_begun++) {
+        struct restore *r = &all[n_begun];
+        const struct manifest *m = &rq[n_begun].backup->manifest;
+        *r = (struct restore){.cluster = c, .rq = &rq[n_begun], .link.spec = &r->draft};
+        r->draft.size_bytes = restore_size_bytes(r->rq, m->size_bytes);
+        restore_name_draft(r);
+        locks[n_begun] = restore_lock(r, why);
+        if (locks[n_begun] < 0 || open_draft(r, false, why) < 0 ||
+            restore_reserve(r, m->data_bytes, 0, why) < 0)
+            err = why_append(why, "nothing was restored");
+    }
+
+    for (unsigned i = 0; i < n_begun; i++) {
+        /* If that fails, the restore continues with the empty draft. */
+        if (all[i].copy.is_blank)
+            delete_draft(&all[i]);
+        if (locks[i] >= 0)
+            close(locks[i]);
+    }
+    free(locks);
+    free(all);
+    return err;
+}
+
 int backup_restore(struct cluster_handle *c, const struct restore_request *rq, json_t **ret_volume,
                    struct ranges *ret_lost, struct why *why)
 {
@@ -360,7 +468,7 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
     int fd = is_job ? -1 : restore_lock(&r, why), err;
     if ((!is_job && fd < 0) || (!has_volume && restore_check_name(&r, why) < 0) ||
         lock_take(&lock, &lineage, LOCK_READER, why) < 0 || task_check(why) < 0 ||
-        (!has_volume && open_draft(&r, why) < 0))
+        (!has_volume && open_draft(&r, true, why) < 0))
         err = why_append(why, "nothing was restored");
     else
         err = is_job ? take_over(&r, why) : fill_draft(&r, why);

@@ -14,6 +14,7 @@ struct restore {
     struct export_link link;
     struct copy_in copy;
     bool may_be_renamed;
+    bool lacks_space; /* The last request to the manager has failed with no_space. */
     json_t *volume;
     /* Only for a job of the manager: */
     char run[17];
@@ -30,6 +31,13 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
                      struct why *why);
 /* Returns 1 if the token differs from the last one, and 0 if not. It changes nothing. */
 MUST_USE int restore_update_token(struct restore *r, struct why *why);
+/* Reserves the space for data_bytes in total, of which this command has written written_bytes. */
+MUST_USE int restore_reserve(struct restore *r, uint64_t data_bytes, uint64_t written_bytes,
+                             struct why *why);
+/* Closes the link, and repeats the request until the front end has noticed that. It takes the
+ * reference to `body`. */
+MUST_USE int restore_change_draft(struct restore *r, const char *method, const char *suffix,
+                                  json_t *body, struct why *why);
 MUST_USE int restore_rename(struct restore *r, const char *name, struct why *why);
 
 #endif

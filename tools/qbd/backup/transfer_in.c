@@ -14,8 +14,9 @@
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/restore_internal.h"
 
-#define PAUSE_MS 250u
-#define IN_USE_TIMEOUT_MS 30000u
+/* An import from a stream reserves at most this much beyond the data that it has read. */
+#define RESERVE_AHEAD_MAX_BYTES (UINT64_C(1) << 30)
+static_assert(IMAGE_COUNT_BYTES <= PACK_BYTES, "the count uses a buffer of the import");
 #define GPT_SIGNATURE "EFI PART"
 #define GPT_LAST_SECTOR_OFFSET 32
 
@@ -25,24 +26,9 @@ struct import {
     struct image *image;
     pthread_mutex_t image_lock, link_lock;
     uint8_t *buffer[2];
-    uint64_t table_bytes; /* The size of the disk according to its GPT, or 0. */
+    uint64_t table_bytes;                   /* The size of the disk according to its GPT, or 0. */
+    uint64_t reserved_bytes, written_bytes; /* link_lock protects them. */
 };
-
-/* The front end may not have noticed yet that the connection of this command has ended. */
-static int change_draft(struct restore *r, const char *method, const char *suffix, json_t *body,
-                        struct why *why)
-{
-    uint64_t until_ms = clock_now_ms() + IN_USE_TIMEOUT_MS;
-    json_t *reply;
-    export_close(&r->link);
-    do {
-        reply = restore_call(r, method, suffix, json_incref(body), why);
-    } while (!reply && strcmp(r->cluster->api.code, "in_use") == 0 && clock_now_ms() < until_ms &&
-             task_sleep(PAUSE_MS, why) == 0);
-    json_decref(body);
-    json_decref(reply);
-    return reply ? 0 : -1;
-}
 
 static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
 {
@@ -52,11 +38,11 @@ static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
     r->draft.size_bytes = size_bytes;
     json_auto_t *body = json_pack("{sI sb sb}", "size_bytes", (json_int_t)size_bytes, "shrink",
                                   shrinks, "restore", true);
-    int err = change_draft(r, "PATCH", "", json_incref(body), why);
+    int err = restore_change_draft(r, "PATCH", "", json_incref(body), why);
     if (err == 0 || r->cluster->api.status != 400)
         return err;
     json_object_del(body, "restore"); /* A manager of version 0.2 does not know it. */
-    return change_draft(r, "PATCH", "", json_incref(body), why);
+    return restore_change_draft(r, "PATCH", "", json_incref(body), why);
 }
 
 /* It searches by the name, so it also finds the draft of a command that was killed. */
@@ -66,7 +52,7 @@ static int delete_draft(struct restore *r, struct why *why)
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s", r->draft.volume);
     TEXT_SET(r->draft.volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     int err = !list                   ? -1
-              : r->draft.volume_id[0] ? change_draft(r, "DELETE", "?now=true", NULL, why)
+              : r->draft.volume_id[0] ? restore_change_draft(r, "DELETE", "?now=true", NULL, why)
                                       : 0;
     r->draft.volume_id[0] = '\0';
     return err;
@@ -123,6 +109,39 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
     return !volume || restore_update_token(r, why) < 0 ? -1 : 0;
 }
 
+static int reserve(struct import *i, uint64_t data_bytes, struct why *why)
+{
+    if (restore_reserve(&i->r, data_bytes, i->written_bytes, why) < 0)
+        return -1;
+    i->reserved_bytes = data_bytes;
+    return 0;
+}
+
+/* The map of a file gives an upper bound. Only if that does not fit is the file read twice, because
+ * its allocated blocks may hold zeroes. */
+static int reserve_for_file(struct import *i, struct why *why)
+{
+    uint64_t bytes;
+    if (image_count_data(i->image, NULL, &bytes, why) < 0)
+        return -1;
+    if (reserve(i, bytes, why) == 0)
+        return 0;
+    if (!i->r.lacks_space || image_count_data(i->image, i->buffer[1], &bytes, why) < 0)
+        return -1;
+    return reserve(i, bytes, why);
+}
+
+/* The size of a stream's data is unknown, so its reservation grows in steps. */
+static int reserve_for_chunk(struct import *i, uint64_t chunk_bytes, struct why *why)
+{
+    uint64_t needed = i->written_bytes + chunk_bytes;
+    if (needed <= i->reserved_bytes)
+        return 0;
+    if (reserve(i, needed + min_u64(needed / 4, RESERVE_AHEAD_MAX_BYTES), why) == 0)
+        return 0;
+    return i->r.lacks_space ? reserve(i, needed, why) : -1;
+}
+
 /* The draft of a stream grows when that is necessary. */
 static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct why *why)
 {
@@ -135,10 +154,15 @@ static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct 
     if (pack.n_blocks == 0)
         return 0;
     uint64_t end = offset + (uint64_t)pack.n_blocks * BLOCK_SIZE;
+    uint64_t data_bytes = (uint64_t)pack_used_blocks(&pack) * BLOCK_SIZE;
+
     pthread_mutex_lock(&i->link_lock);
     int err = end > i->r.draft.size_bytes ? resize_draft(&i->r, 4 * end, why) : 0;
     if (!err)
+        err = reserve_for_chunk(i, data_bytes, why);
+    if (!err)
         err = export_write(&i->r.link, offset / MAP_BYTES, &pack, data, why);
+    i->written_bytes += err ? 0 : data_bytes;
     pthread_mutex_unlock(&i->link_lock);
     return err;
 }
@@ -172,6 +196,9 @@ static int check_token(struct restore *r, struct why *why)
 static int fill_draft(struct import *i, struct why *why)
 {
     struct restore *r = &i->r;
+    if (image_is_file(i->image) && reserve_for_file(i, why) < 0)
+        return -1;
+
     task_expect("imported", i->image->size_bytes);
     task_advance(i->image->position);
     if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
@@ -192,6 +219,12 @@ static void clean_up(struct restore *r, struct why *why)
     struct why ignored;
     export_close(&r->link);
     task_ignore_signal(true);
+
+    /* If the manager has ended the connection, its refusal of the token has the reason. */
+    struct why cause;
+    if (r->link.was_refused && restore_update_token(r, &cause) < 0 && r->lacks_space)
+        *why = cause;
+
     if (r->may_be_renamed)
         why_append(why,
                    "all data was written, but if %s is missing or was recovered, import it again",

@@ -1,0 +1,676 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See admission.h.
+ *
+ * Invariants:
+ * - The trash counts as used for a job's peak, so an admitted job causes no purge.
+ * - A reservation is stored as the size that the volume will reach. Its unused part therefore needs
+ *   no report from the job, and a new leader can compute it too.
+ * - A reservation counts only while its job shows signs of life. */
+#include "manager/control/admission.h"
+
+#include <stdlib.h>
+
+#include "base/api/snapshot_kind.h"
+#include "base/proto/client_list.h"
+#include "base/util/must.h"
+#include "base/util/units.h"
+#include "manager/control/mirror.h"
+#include "manager/control/rules.h"
+#include "manager/history/events.h"
+
+/* A restore or an import has this long to connect to its draft, or to connect again. */
+#define DRAFT_SILENT_POLLS 30u
+#define ROUND_SILENT_POLLS 5u
+
+static const struct {
+    const char *name;       /* In the volume's record. */
+    enum space_claim claim; /* Its limit applies to the fill after the job. */
+} kinds[] = {
+    [JOB_NONE] = {"", SPACE_FOR_WRITES},
+    [JOB_DRAFT] = {"draft", SPACE_FOR_VOLUME},
+    [JOB_ROUND] = {"round", SPACE_FOR_SNAPSHOT},
+    [JOB_FLATTEN] = {"flatten", SPACE_FOR_WRITES},
+    [JOB_ROLLBACK] = {"rollback", SPACE_FOR_WRITES},
+};
+
+/* ---- reservations ---- */
+
+uint64_t admission_stored_bytes(const struct managed_volume *v)
+{
+    const struct inventory_group *lead = group_reports(&v->first);
+    if (!lead)
+        return 0;
+    struct inventory_space space = inventory_volume_space(v->manager->inventory, lead);
+    return space.used_bytes + space.snapshot_bytes;
+}
+
+/* A job of an earlier leader gets as much time for a sign of life as a new one. */
+static void load_reservation(struct managed_volume *v)
+{
+    if (v->job.is_loaded || v->record_state != RECORD_LIVE)
+        return;
+    v->job.is_loaded = true;
+
+    const json_t *saved = json_object_get(managed_record(v), "reservation");
+    for (enum job_kind kind = JOB_DRAFT; saved && kind < ARRAY_LEN(kinds); kind++) {
+        if (!json_text_is(saved, "job", kinds[kind].name))
+            continue;
+        v->job.kind = kind;
+        v->job.is_forced = json_flag(saved, "force");
+        v->job.peak_bytes = json_count(saved, "peak_bytes");
+        v->job.stored_bytes = json_count(saved, "stored_bytes");
+        v->job.seen_ns = manager_now(v->manager);
+    }
+}
+
+/* A round needs no record, because it ends with the leader's term. */
+static void set_reservation(struct managed_volume *v, enum job_kind kind, bool is_forced,
+                            uint64_t peak_bytes)
+{
+    uint64_t stored_bytes = admission_stored_bytes(v) + peak_bytes;
+    v->job = (struct volume_job){.kind = kind,
+                                 .is_loaded = true,
+                                 .is_forced = is_forced,
+                                 .peak_bytes = peak_bytes,
+                                 .stored_bytes = stored_bytes,
+                                 .seen_ns = manager_now(v->manager)};
+
+    bool is_durable = kind != JOB_NONE && kind != JOB_ROUND;
+    bool has_record = json_object_get(managed_record(v), "reservation");
+    if (v->record_state != RECORD_LIVE || (!is_durable && !has_record))
+        return;
+    json_t *saved = is_durable ? json_pack("{ss sb sI sI}", "job", kinds[kind].name, "force",
+                                           is_forced, "peak_bytes", (json_int_t)peak_bytes,
+                                           "stored_bytes", (json_int_t)stored_bytes)
+                               : json_null();
+    if (managed_update_record(v, json_pack("{so}", "reservation", saved)) < 0)
+        log_warning("cannot record the space that volume %s has reserved, so another leader would "
+                    "not know it",
+                    managed_name(v));
+}
+
+void admission_reserve(const struct job *job)
+{
+    for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++)
+        set_reservation(n->volume, job->kind, job->is_forced, n->peak_bytes);
+}
+
+void admission_keep_round(struct managed_volume *v)
+{
+    if (v->job.kind == JOB_ROUND)
+        v->job.seen_ns = manager_now(v->manager);
+}
+
+void admission_end_round(struct managed_volume *v)
+{
+    if (v->job.kind == JOB_ROUND)
+        set_reservation(v, JOB_NONE, false, 0);
+}
+
+static bool is_draft(const struct managed_volume *v)
+{
+    return managed_is_wanted(v) && label_is(managed_label(v), IS_RESTORING);
+}
+
+static bool has_client(const struct managed_volume *v)
+{
+    for (const struct inventory_member *m = group_members(&v->first); m; m = m->next)
+        if (inventory_member_works(m) && m->row.leased && m->row.n_clients > 0)
+            return true;
+    return false;
+}
+
+static bool was_seen_within(const struct managed_volume *v, unsigned n_polls)
+{
+    return manager_now(v->manager) - v->job.seen_ns < n_polls * v->manager->timing.poll_ns;
+}
+
+/* An operation on the volume may be about to put the rewrite into the label. */
+static bool has_rewrite(const struct managed_volume *v, enum label_rewrite rewrite)
+{
+    return managed_is_wanted(v) && (managed_label(v)->rewrite == rewrite || v->n_operations > 0);
+}
+
+static bool is_running(const struct managed_volume *v)
+{
+    switch (v->job.kind) {
+    case JOB_DRAFT:
+        return is_draft(v) && (has_client(v) || was_seen_within(v, DRAFT_SILENT_POLLS));
+    case JOB_ROUND:
+        return was_seen_within(v, ROUND_SILENT_POLLS);
+    case JOB_FLATTEN:
+        return has_rewrite(v, LABEL_REWRITE_FLATTEN);
+    case JOB_ROLLBACK:
+        return has_rewrite(v, LABEL_REWRITE_ROLLBACK);
+    default:
+        return false;
+    }
+}
+
+static uint64_t reserved_bytes(const struct managed_volume *v)
+{
+    if (!is_running(v))
+        return 0;
+    return min_u64(minus_u64(v->job.stored_bytes, admission_stored_bytes(v)), v->job.peak_bytes);
+}
+
+/* ---- snapshots that expire ---- */
+
+bool admission_snapshot_expires(const struct group_table *t, const struct snapshot_row *row)
+{
+    enum snapshot_kind kind = snapshot_kind_of(row);
+    bool has_clones = table_count_pins(t, row->ref.at.slot) > 0;
+    return !has_clones && (kind == KIND_SCHEDULE || !snapshot_kind_is_offered(kind) ||
+                           row->state == SNAPSHOT_HIDDEN);
+}
+
+uint64_t admission_expiring_bytes(const struct managed_volume *v)
+{
+    const struct group_table *t = v->snapshots;
+    const struct inventory_group *lead = group_reports(&v->first);
+    if (!t || !lead)
+        return 0;
+    for (unsigned i = 0; i < table_n_rows(t); i++)
+        if (snapshot_has_data(&t->row[i]) && !admission_snapshot_expires(t, &t->row[i]))
+            return 0;
+    return inventory_volume_space(v->manager->inventory, lead).snapshot_bytes;
+}
+
+/* ---- from the bytes of a volume to those of the shards ---- */
+
+/* An amount of bytes for each shard of a disk. An array has the indexes of the inventory. */
+struct disk_load {
+    double shard[INVENTORY_SHARDS_MAX];
+};
+
+static struct disk_load *new_loads(const struct manager *m)
+{
+    return must_calloc(m->inventory->disks.n + 1, sizeof(struct disk_load));
+}
+
+static uint32_t shard_index(const struct inventory_member *m)
+{
+    return (uint32_t)(m->shard - m->disk->shard);
+}
+
+/* Estimates how much a job writes to this part, relative to the other parts. A rollback copies data
+ * that only snapshots hold, and a flatten copies the range of the base. */
+static double weight_of(const struct managed_group *g, enum job_kind kind)
+{
+    if (!group_is_wanted(g) || !group_reports(g))
+        return 0;
+    if (kind == JOB_ROLLBACK)
+        return (double)inventory_space(group_reports(g)).snapshot_bytes + 1;
+
+    const struct membership *lead = &g->volume->first.membership;
+    struct layout layout = layout_of(g->volume->id, &lead->label);
+    struct stripe_set set = layout_stripe_set_of(&layout, g->index);
+    uint64_t end_block = kind == JOB_FLATTEN ? lead->label.base.size_blocks : lead->size_blocks;
+    return (double)stripe_set_blocks_before(&set, g->index, end_block) + 1;
+}
+
+/* A witness stores new blocks only while a copy is missing. */
+static bool stores_new_blocks(const struct managed_group *g, const struct inventory_member *m)
+{
+    return inventory_member_works(m) && membership_has_voter(&g->membership, &m->row.identity) &&
+           (!member_is_witness(&m->row.identity) || rule_count_copies(g) < 2);
+}
+
+/* A voter of a coded group keeps half of the data, but all of it while another voter is missing. */
+static double stored_fraction(const struct managed_group *g)
+{
+    return rule_count_copies(g) < ERASURE_MEMBERS ? 1
+                                                  : 1.0 / label_unit_blocks(&g->membership.label);
+}
+
+/* Distributes the bytes over the shards as a job of this kind distributes its data. */
+static void distribute(struct disk_load *loads, const struct managed_volume *v, enum job_kind kind,
+                       double bytes)
+{
+    double total = 0;
+    for_each_group(g, v)
+        total += weight_of(g, kind);
+    if (total == 0)
+        return;
+
+    for_each_group(g, v) {
+        double weight = weight_of(g, kind);
+        for (const struct inventory_member *m = group_members(g); m && weight > 0; m = m->next)
+            if (stores_new_blocks(g, m))
+                loads[m->disk->index].shard[shard_index(m)] +=
+                    bytes * weight / total * stored_fraction(g);
+    }
+}
+
+/* Returns a shard with a further load, which may be negative. The load of the disk's other shards
+ * matters if they share a file system. */
+static struct plan_shard with_load(struct plan_shard s, const struct disk_load *load,
+                                   uint32_t shard)
+{
+    double own = (double)s.used_bytes + load->shard[shard];
+    double others = (double)s.others_used_bytes;
+    for (uint32_t i = 0; i < INVENTORY_SHARDS_MAX; i++)
+        others += i == shard ? 0 : load->shard[i];
+
+    const double most = (double)(INT64_MAX / 2);
+    s.used_bytes = (uint64_t)(own < 0 ? 0 : own < most ? own : most);
+    s.others_used_bytes = (uint64_t)(others < 0 ? 0 : others < most ? others : most);
+    return s;
+}
+
+/* ---- the survey ---- */
+
+struct space_survey {
+    struct manager *manager;
+    struct plan_disk *disks;    /* Only their shards are set. */
+    struct disk_load *healing;  /* What the members that are new or behind have yet to receive. */
+    struct disk_load *reserved; /* The unused reservations of all jobs. */
+};
+
+static void survey_disk(struct space_survey *s, const struct inventory_node *disk)
+{
+    struct plan_disk *d = &s->disks[disk->index];
+    d->n_shards = disk->n_shards;
+    for (uint32_t i = 0; i < disk->n_shards; i++) {
+        d->shard[i] = moves_shard_space(s->manager, disk, i);
+        d->shard[i].groups = 0; /* A job needs no further place for a member. */
+        s->healing[disk->index].shard[i] = (double)shortage_lacking_bytes(&disk->shard[i]);
+    }
+}
+
+struct space_survey *admission_survey(struct manager *m)
+{
+    const struct inventory_nodes *disks = &m->inventory->disks;
+    struct space_survey *s = must_calloc(1, sizeof *s);
+    *s = (struct space_survey){m, must_calloc(disks->n + 1, sizeof *s->disks), new_loads(m),
+                               new_loads(m)};
+    for (uint32_t i = 0; i < disks->n; i++)
+        survey_disk(s, disks->at[i]);
+
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        load_reservation(v);
+        if (v->job.kind != JOB_NONE)
+            distribute(s->reserved, v, v->job.kind, (double)reserved_bytes(v));
+    }
+    return s;
+}
+
+void admission_survey_free(struct space_survey *s)
+{
+    if (!s)
+        return;
+    free(s->disks);
+    free(s->healing);
+    free(s->reserved);
+    free(s);
+}
+
+/* Returns the member's shard as it will be when its healing has ended. */
+static struct plan_shard healed_shard(const struct space_survey *s,
+                                      const struct inventory_member *m)
+{
+    uint32_t disk = m->disk->index, shard = shard_index(m);
+    return with_load(s->disks[disk].shard[shard], &s->healing[disk], shard);
+}
+
+static bool is_full(const struct inventory_member *m)
+{
+    return m->shard->summary.flags & SHARD_FULL;
+}
+
+/* Returns true if the group can write with only n_with_room of its voters (T9, E7). */
+static bool can_write_with(const struct managed_group *g, unsigned n_with_room)
+{
+    const struct membership *voters = &g->membership;
+    bool needs_each_copy = membership_count_witnesses(voters) > 0 || label_is_coded(&voters->label);
+    return !needs_each_copy && membership_has_quorum(voters, n_with_room);
+}
+
+/* Returns true if the member's shard limits the peak of a job. A full minority takes no more data,
+ * so it blocks no more than disks that are switched off. */
+static bool limits_peak(const struct managed_group *g, const struct inventory_member *member)
+{
+    if (!group_is_wanted(g) || !stores_new_blocks(g, member))
+        return false;
+    if (!is_full(member))
+        return true;
+
+    unsigned n_with_room = 0;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next)
+        n_with_room += stores_new_blocks(g, m) && !is_full(m);
+    return !can_write_with(g, n_with_room);
+}
+
+/* ---- the decision ---- */
+
+/* The loads that a job adds to the present use. */
+struct forecast {
+    const struct space_survey *survey;
+    struct disk_load *peak, *final;
+};
+
+static bool job_has_volume(const struct job *job, const struct managed_volume *v)
+{
+    for (unsigned i = 0; i < job->n_needs; i++)
+        if (job->needs[i].volume == v)
+            return true;
+    return false;
+}
+
+/* The history of one mirror must not stop the rounds of all others until it has expired. */
+static void count_other_histories(struct forecast *f, const struct job *job)
+{
+    const struct manager *m = f->survey->manager;
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record) {
+        struct mirror_volumes volumes = mirror_volumes(m, record);
+        for (unsigned i = 0; i < volumes.n; i++) {
+            const struct managed_volume *v = volumes.at[i];
+            if (managed_label(v)->mirror_role != MIRROR_PRIMARY && !job_has_volume(job, v))
+                distribute(f->final, v, JOB_ROUND, -(double)admission_expiring_bytes(v));
+        }
+    }
+}
+
+static struct forecast make_forecast(const struct space_survey *s, const struct job *job,
+                                     bool counts_other_jobs)
+{
+    const struct manager *m = s->manager;
+    struct forecast f = {s, new_loads(m), new_loads(m)};
+    if (counts_other_jobs) {
+        memcpy(f.peak, s->reserved, m->inventory->disks.n * sizeof *f.peak);
+        memcpy(f.final, s->reserved, m->inventory->disks.n * sizeof *f.final);
+    }
+
+    for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++) {
+        const struct managed_volume *v = n->volume;
+        double replaced = counts_other_jobs ? (double)reserved_bytes(v) : 0;
+        distribute(f.peak, v, v->job.kind, -replaced);
+        distribute(f.final, v, v->job.kind, -replaced);
+        distribute(f.peak, v, job->kind, (double)n->peak_bytes - (double)n->given_up_bytes);
+        distribute(f.final, v, job->kind, (double)n->peak_bytes - (double)n->freed_bytes);
+    }
+    if (job->kind == JOB_ROUND)
+        count_other_histories(&f, job);
+    return f;
+}
+
+static struct shortfall judge_shard(const struct inventory_member *m, struct plan_shard space,
+                                    enum space_claim claim)
+{
+    if (space_admits(&space, claim))
+        return (struct shortfall){0};
+    int64_t room_bytes = space_room_bytes(&space, claim);
+    uint64_t missing_bytes = room_bytes > 0 ? 0 : (uint64_t)-room_bytes + BLOCK_SIZE;
+    return (struct shortfall){m->disk, missing_bytes, .claim = claim};
+}
+
+static struct shortfall worse_of(struct shortfall a, struct shortfall b)
+{
+    return !a.disk || (b.disk && b.bytes > a.bytes) ? b : a;
+}
+
+static struct shortfall judge_peak(const struct forecast *f, const struct managed_group *g,
+                                   enum space_claim claim)
+{
+    struct shortfall worst = {0};
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (!limits_peak(g, m))
+            continue;
+        struct plan_shard space =
+            with_load(healed_shard(f->survey, m), &f->peak[m->disk->index], shard_index(m));
+        worst = worse_of(worst, judge_shard(m, space, claim));
+    }
+    return worst;
+}
+
+/* As for new volumes and snapshots, the trash counts as free, and a minority may be too full. */
+static struct shortfall judge_final(const struct forecast *f, const struct managed_group *g,
+                                    enum space_claim claim)
+{
+    struct shortfall worst = {0};
+    unsigned n_with_room = 0;
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (!group_is_wanted(g) || !stores_new_blocks(g, m))
+            continue;
+        struct plan_shard space = space_without_trash(
+            with_load(healed_shard(f->survey, m), &f->final[m->disk->index], shard_index(m)));
+        struct shortfall lack = judge_shard(m, space, claim);
+        n_with_room += !lack.disk;
+        worst = worse_of(worst, lack);
+    }
+    return can_write_with(g, n_with_room) ? (struct shortfall){0} : worst;
+}
+
+static struct shortfall judge(const struct space_survey *s, const struct job *job,
+                              bool counts_other_jobs)
+{
+    struct forecast f = make_forecast(s, job, counts_other_jobs);
+    struct shortfall worst = {0};
+    for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++) {
+        if (n->peak_bytes == 0) /* The job only frees space in this volume. */
+            continue;
+        for_each_group(g, n->volume) {
+            if (job->is_forced) {
+                worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_WRITES));
+            } else {
+                worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_JOB));
+                worst = worse_of(worst, judge_final(&f, g, kinds[job->kind].claim));
+            }
+        }
+    }
+
+    free(f.peak);
+    free(f.final);
+    return worst;
+}
+
+struct shortfall admission_check(struct manager *m, const struct job *job)
+{
+    struct space_survey *s = admission_survey(m);
+    shortage_count_trash(m, s->disks);
+
+    struct shortfall lack = judge(s, job, true);
+    lack.is_for_other_jobs = lack.disk && !judge(s, job, false).disk;
+    admission_survey_free(s);
+    return lack;
+}
+
+struct shortfall admission_request(struct manager *m, const struct job *job)
+{
+    struct shortfall lack = admission_check(m, job);
+    MARK_IF(lack.disk, "manager: a job does not fit");
+    if (!lack.disk)
+        admission_reserve(job);
+    return lack;
+}
+
+/* Returns how many bytes a job may write until the member's shard reaches the limit. `share` has
+ * the fraction of the job's data that each shard of the disk gets. */
+static double room_on_shard(struct plan_shard space, const struct disk_load *share, uint32_t shard)
+{
+    int64_t room_bytes = space_room_bytes(&space, SPACE_FOR_JOB);
+    return room_bytes > 0 ? (double)room_bytes / share->shard[shard] : 0;
+}
+
+uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
+                              struct managed_volume *const *volumes, unsigned n_volumes)
+{
+    const struct manager *m = s->manager;
+    struct disk_load *shares = new_loads(m), *others = new_loads(m);
+    double total = 0, least = (double)INT64_MAX;
+    memcpy(others, s->reserved, m->inventory->disks.n * sizeof *others);
+    for (unsigned i = 0; i < n_volumes; i++)
+        total += (double)admission_stored_bytes(volumes[i]) + 1;
+    for (unsigned i = 0; i < n_volumes; i++) {
+        const struct managed_volume *v = volumes[i];
+        distribute(shares, v, kind, ((double)admission_stored_bytes(v) + 1) / total);
+        distribute(others, v, v->job.kind, -(double)reserved_bytes(v));
+    }
+
+    for (unsigned i = 0; i < n_volumes; i++) {
+        for_each_group(g, volumes[i]) {
+            for (const struct inventory_member *each = group_members(g); each; each = each->next) {
+                if (!limits_peak(g, each))
+                    continue;
+                uint32_t disk = each->disk->index, shard = shard_index(each);
+                struct plan_shard space = with_load(healed_shard(s, each), &others[disk], shard);
+                double room = room_on_shard(space, &shares[disk], shard);
+                least = room < least ? room : least;
+            }
+        }
+    }
+
+    free(shares);
+    free(others);
+    return least < (double)INT64_MAX ? (uint64_t)least : UINT64_MAX;
+}
+
+struct why admission_explain(struct shortfall lack)
+{
+    struct why text;
+    unsigned percent = space_limit_percent(lack.claim);
+    if (lack.bytes == 0)
+        why_set(&text, "the region table of disk %s is at least %u %% full", lack.disk->node.name,
+                percent);
+    else
+        why_set(&text, "disk %s lacks %s, because it would become at least %u %% full%s",
+                lack.disk->node.name, units_size(lack.bytes).s, percent,
+                lack.is_for_other_jobs ? " together with the other jobs that are running" : "");
+    return text;
+}
+
+/* ---- stopping a job ---- */
+
+const struct inventory_node *admission_stopping_disk(const struct managed_volume *v)
+{
+    return v->job.stopping_disk;
+}
+
+struct why admission_explain_stop(const struct inventory_node *disk)
+{
+    struct why text;
+    why_set(&text, "disk %s is %.0f %% full, and clients and healing need the rest",
+            disk->node.name, health_disk_fill_percent(disk));
+    return text;
+}
+
+/* Returns true if a group waits for a new member that would fit on this shard without the draft. */
+static bool blocks_healing(const struct space_survey *s, const struct inventory_member *draft)
+{
+    const struct managed_group *g;
+    struct plan_shard now = healed_shard(s, draft), without = now;
+    without.used_bytes = minus_u64(now.used_bytes, inventory_member_bytes(draft));
+
+    for (uint32_t i = 0; (g = groups_next(s->manager, &i));) {
+        bool waits_for_shard = g->unplaced && g->obstacle.fit == FIT_NO_ROOM &&
+                               g->obstacle.disk == draft->disk->index && group_reports(g) &&
+                               shard_of_group(g->id, draft->disk->n_shards) == shard_index(draft);
+        if (!waits_for_shard || g->volume->id == draft->group->id)
+            continue;
+        int64_t bytes = (int64_t)inventory_stored_bytes(group_reports(g));
+        if (space_room_bytes(&now, SPACE_FOR_HEALING) < bytes &&
+            space_room_bytes(&without, SPACE_FOR_HEALING) >= bytes)
+            return true;
+    }
+    return false;
+}
+
+static const struct inventory_node *find_stopping_disk(const struct space_survey *s,
+                                                       const struct managed_volume *v)
+{
+    for_each_group(g, v) {
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            if (!limits_peak(g, m))
+                continue;
+            struct plan_shard space = healed_shard(s, m);
+            if (!space_admits(&space, SPACE_FOR_JOB) || (is_draft(v) && blocks_healing(s, m)))
+                return m->disk;
+        }
+    }
+    return NULL;
+}
+
+/* The commands of qbd 0.3 state no need, so this asks the label. A rollback never stops, because a
+ * partly restored volume is of no use. */
+static bool may_stop(const struct managed_volume *v)
+{
+    /* A reservation includes the maps, which the volume's own size leaves out. */
+    bool needs_nothing =
+        is_running(v) && reserved_bytes(v) <= space_map_bytes(v->job.peak_bytes, 0, 0);
+    if (v->job.is_forced || needs_nothing)
+        return false;
+
+    const struct label *label = managed_label(v);
+    bool flattens = v->job.kind == JOB_FLATTEN && label->rewrite == LABEL_REWRITE_FLATTEN;
+    bool receives = label->mirror_role == MIRROR_RECEIVING && !label->rewrite;
+    return managed_is_wanted(v) && (is_draft(v) || flattens || receives);
+}
+
+static void announce_stop(struct managed_volume *v, const char *job, const char *advice)
+{
+    struct manager *m = v->manager;
+    struct why text;
+    if (v->job.has_announced_stop)
+        return;
+    v->job.has_announced_stop = true;
+
+    why_set(&text, "stopped the %s of volume %s, because %s; %s", job, managed_name(v),
+            admission_explain_stop(v->job.stopping_disk).text, advice);
+    events_add(m->reactor, m->term.catalog,
+               &(struct event){.severity = "warning",
+                               .code = "job_stopped",
+                               .message = text.text,
+                               .volume_id = v->id});
+}
+
+/* A round stops by itself, when the leader refuses its next step. */
+static void stop_job(struct managed_volume *v)
+{
+    struct membership wanted = v->first.membership;
+    if (group_is_busy(&v->first) || v->n_operations > 0 || !rule_has_majority(&v->first, 0))
+        return;
+
+    if (is_draft(v) && has_client(v)) {
+        /* The command loses its connection, and learns the reason when it asks for the token. */
+        announce_stop(v, "restore or import", "free space, and repeat the command");
+        change_fence_draft(v);
+    } else if (v->job.kind == JOB_FLATTEN) {
+        announce_stop(v, "flattening", "free space, and repeat `qbd volume flatten`");
+        wanted.label.rewrite = LABEL_REWRITE_NONE;
+        change_in_background(&v->first, &wanted);
+    }
+}
+
+/* A draft keeps its reservation on record, because a command that has only stalled may continue. */
+static void review_reservation(struct managed_volume *v)
+{
+    load_reservation(v);
+    if (v->job.kind == JOB_NONE || !managed_has_label(v))
+        return;
+
+    if (v->job.kind == JOB_DRAFT && has_client(v))
+        v->job.seen_ns = manager_now(v->manager);
+    if (v->job.kind == JOB_DRAFT ? !is_draft(v) : !is_running(v))
+        set_reservation(v, JOB_NONE, false, 0);
+}
+
+void admission_tick(struct manager *m)
+{
+    struct space_survey *s = NULL;
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        review_reservation(v);
+        v->job.stopping_disk = NULL;
+        if (!may_stop(v))
+            continue;
+
+        s = s ? s : admission_survey(m);
+        v->job.stopping_disk = find_stopping_disk(s, v);
+        if (v->job.stopping_disk)
+            stop_job(v);
+    }
+    admission_survey_free(s);
+}
