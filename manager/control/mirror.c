@@ -100,19 +100,6 @@ bool mirror_is_in_round(const struct managed_volume *v)
             (mirror_volumes(v->manager, mirror_of(v)).roles & ROLE_BIT(RECEIVING)));
 }
 
-const struct inventory_node *mirror_find_full_disk_of_list(const struct manager *m,
-                                                           const json_t *record)
-{
-    const struct inventory_node *full = NULL;
-    const char *name;
-    json_t *id;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
-        const struct managed_volume *v = mirror_volume(m, record, name);
-        full = full || !v ? full : shortage_refuses_snapshot(v);
-    }
-    return full;
-}
-
 /* An acknowledged write is in the log of one voter of each majority. */
 static bool part_is_idle(const struct managed_group *g, uint64_t since_ns)
 {

@@ -79,9 +79,6 @@ bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v
 json_t *mirror_of(const struct managed_volume *v);
 /* Returns true while any volume of its mirror is receiving. Other snapshots must wait then. */
 bool mirror_is_in_round(const struct managed_volume *v);
-/* Returns a disk of the listed volumes that is too full for a round, or NULL. */
-const struct inventory_node *mirror_find_full_disk_of_list(const struct manager *m,
-                                                           const json_t *record);
 /* Returns true if reports from since_ns on show that no acknowledged write has followed the
  * mirror's newest snapshot. */
 bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns);

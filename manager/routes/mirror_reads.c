@@ -57,6 +57,8 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
     json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
+    if (json_flag(op->rq->body, "all_snapshots"))
+        json_object_set_new(o, "all_snapshots", mirror_describe_snapshots(v));
     json_put_text(o, "rollback",
                   l->rewrite == LABEL_REWRITE_ROLLBACK ? "running"
                   : l->rollback_state == ROLLBACK_DONE ? "done"

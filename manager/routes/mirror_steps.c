@@ -7,6 +7,7 @@
 
 #include "base/api/site_steps.h"
 #include "base/proto/client_list.h"
+#include "manager/control/admission.h"
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
 
@@ -190,6 +191,8 @@ static int delete_snapshot(struct change *c, struct membership *m)
 static void reply_changed(struct operation *op)
 {
     const struct step *s = container_of(op, struct step, op);
+    if (s->edit == commit)
+        admission_end_round(op->volume);
     api_reply(op->rq, 200,
               json_pack("{so*}", "token",
                         s->edit == delete_snapshot ? NULL : json_sprintf("%" PRIx64, s->token)));
@@ -397,18 +400,30 @@ static void ask_for_turn(struct api_request *rq, struct mirror_state *s)
     reply_turn(rq, s, wait_ms == 0, wait_ms);
 }
 
-/* The other site decides how much data arrives, so it must not be able to fill this one. */
+static const struct inventory_node *find_stopping_disk(const struct manager *m,
+                                                       const json_t *record)
+{
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    const struct inventory_node *disk = NULL;
+    for (unsigned i = 0; i < volumes.n && !disk; i++)
+        disk = admission_stopping_disk(volumes.at[i]);
+    return disk;
+}
+
+/* Clients or healing may have taken the space of an admitted round. */
 static void take_progress(struct api_request *rq, const json_t *record, struct mirror_state *s,
                           uint64_t new_bytes)
 {
     struct list *turns = &rq->manager->mirrors->turns;
     unsigned wait_ms = turn_pay(turns, &s->turn, s->heard_ns, new_bytes, site_rate_bytes(rq, s));
-    const struct inventory_node *full = mirror_find_full_disk_of_list(rq->manager, record);
-    if (full && !json_flag(rq->body, "only_compares"))
+    bool has_written = json_object_get(rq->body, "bytes") && !json_flag(rq->body, "only_compares");
+    const struct inventory_node *full =
+        has_written ? find_stopping_disk(rq->manager, record) : NULL;
+    if (full)
         api_fail(rq, 507, "no_space",
-                 "the secondary's disk %s is at least %u %% full; free space, add a disk, or "
-                 "lower --keep of the schedule history",
-                 full->node.name, space_limit_percent(SPACE_FOR_SNAPSHOT));
+                 "the round has stopped, because the secondary's %s; free space there or add a "
+                 "disk, and the mirror continues by itself",
+                 admission_explain_stop(full).text);
     else
         reply_turn(rq, s, turn_continues(turns, &s->turn, s->heard_ns), wait_ms);
 }
@@ -440,6 +455,8 @@ void route_run_step(struct api_request *rq)
         take_pause(rq, record);
     } else if (step_is(rq, "lost")) {
         take_lost_ranges(rq, record);
+    } else if (step_is(rq, "progress") && json_object_get(rq->body, "needs")) {
+        mirror_step_admit(rq);
     } else if (step_is(rq, "progress")) {
         take_progress(rq, record, s, s->run_bytes - old_bytes);
     } else if (step_is(rq, "turn")) {

@@ -126,6 +126,14 @@ void changes_list(struct api_request *rq, const struct managed_volume *v, const 
 void mirror_step_list(struct api_request *rq, const json_t *record);
 void mirror_step_read(struct api_request *rq, const struct managed_volume *v);
 
+/* ---- mirror_space.c ---- */
+
+/* Answers a step that states the needs of a round, and ends the request. */
+void mirror_step_admit(struct api_request *rq);
+/* Returns an array with the volume's snapshots that have data, oldest first. It says which of them
+ * expire by themselves, and which of them a run may delete to make room. */
+json_t *mirror_describe_snapshots(const struct managed_volume *v);
+
 /* ---- rewrite.c ---- */
 
 /* Returns the value for the label's rollback_room_bytes. */

@@ -94,12 +94,6 @@ static bool host_awaits_round(void *user, const char *key, uint64_t since_s)
     return is_unchanged && !mirror_is_known_to_work(user, mirror_of(v), since_s);
 }
 
-static bool host_round_lacks_space(void *user, const char *key)
-{
-    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
-    return v && mirror_find_full_disk_of_list(user, mirror_of(v));
-}
-
 static bool host_is_flattening(void *user, const char *key)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
@@ -114,9 +108,9 @@ static void host_submit(void *user, struct api_request *rq)
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
-        host_catalog,           host_volume_name,       host_submit,       m,
-        *book_cluster(m->book), host_paused_name,       host_has_problem,  host_lacks_snapshot,
-        host_awaits_round,      host_round_lacks_space, host_is_flattening};
+        host_catalog,           host_volume_name,  host_submit,      m,
+        *book_cluster(m->book), host_paused_name,  host_has_problem, host_lacks_snapshot,
+        host_awaits_round,      host_is_flattening};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

@@ -6,6 +6,7 @@
 
 #include "base/proto/layout.h"
 #include "base/util/must.h"
+#include "manager/control/admission.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 #include "manager/schedule/scheduler.h"
@@ -21,6 +22,8 @@
 #define PEER_ROLE_NS (120 * NS_PER_S) /* The other site's role counts for this long. */
 #define ERROR_BYTES 280
 #define FAILURES_MAX 3u
+#define MIRROR_LONG_OUTAGE_S (48 * 3600u)
+#define HISTORY_SPAN_MIN_S 3600u
 
 static json_t *record_of(const struct mirrors *all, const struct mirror_state *s)
 {
@@ -247,6 +250,8 @@ void mirror_end_run(struct mirrors *all, const json_t *record, const char *error
          promotes = json_text_is(record, "order", "promote");
     json_t *changes = json_pack("{so sI}", "error", mirror_error(error), "received_bytes",
                                 (json_int_t)(json_count(record, "received_bytes") + s->run_bytes));
+    for (unsigned i = 0; i < volumes.n; i++)
+        admission_end_round(volumes.at[i]);
     s->run = (struct group_key){""};
     s->run_bytes = 0;
     turn_end(&s->turn);
@@ -417,6 +422,17 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
         change_make_bookmark(v, &row->ref.id);
 }
 
+static void keep_reservations(struct manager *m, const json_t *record)
+{
+    const char *name;
+    json_t *id;
+    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+        struct managed_volume *v = mirror_volume(m, record, name);
+        if (v)
+            admission_keep_round(v);
+    }
+}
+
 void mirrors_tick(struct mirrors *all)
 {
     struct manager *m = all->manager;
@@ -428,6 +444,8 @@ void mirrors_tick(struct mirrors *all)
     json_object_foreach_safe(catalog_all(m->term.catalog, MIRROR_KIND), next, key, record)
     {
         const struct mirror_state *s = mirror_state(all, record);
+        if (s->run.text[0])
+            keep_reservations(m, record);
         if (json_count(record, "synced_ms") > now_ms) /* The wall clock has gone back. */
             mirror_update(m, record, json_pack("{sI}", "synced_ms", (json_int_t)now_ms));
         take_out_if(all, s, is_destroyed);
@@ -629,6 +647,51 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
     return o;
 }
 
+/* Estimates what a round would write after a long outage. The history shows how much data the
+ * primary replaces. A history of less than an hour is too short to be extrapolated. */
+static uint64_t estimate_outage_bytes(const struct managed_volume *v, struct inventory_space space)
+{
+    uint64_t now_s = record_now_s(v->manager->reactor), oldest_s = now_s;
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++)
+        if (snapshot_has_data(&v->snapshots->row[i]))
+            oldest_s = min_u64(oldest_s, v->snapshots->row[i].created_at);
+
+    uint64_t span_s = now_s - oldest_s;
+    double bytes = (double)space.snapshot_bytes;
+    if (span_s >= HISTORY_SPAN_MIN_S)
+        bytes *= (double)MIRROR_LONG_OUTAGE_S / (double)span_s;
+    return bytes < (double)space.used_bytes ? (uint64_t)bytes : space.used_bytes;
+}
+
+/* The blocks of a round would distort the figures, so the earlier ones stay until it ends. *survey
+ * is taken at its first use, and the caller frees it. */
+static void add_room(json_t *o, struct manager *m, const json_t *record,
+                     struct space_survey **survey)
+{
+    struct mirror_state *s = mirror_state(m->mirrors, record);
+    struct mirror_volumes volumes = mirror_volumes(m, record);
+    if (volumes.roles & ROLE_BIT(PRIMARY))
+        return;
+
+    if (volumes.roles == ROLE_BIT(COMPLETE)) {
+        *survey = *survey ? *survey : admission_survey(m);
+        s->room = (struct mirror_room){
+            .room_bytes = admission_room_bytes(*survey, JOB_ROUND, volumes.at, volumes.n)};
+        s->room.is_known = s->room.room_bytes != UINT64_MAX;
+        for (unsigned i = 0; i < volumes.n; i++) {
+            const struct inventory_group *lead = group_reports(&volumes.at[i]->first);
+            if (!lead)
+                continue;
+            struct inventory_space space = inventory_volume_space(m->inventory, lead);
+            s->room.outage_bytes += estimate_outage_bytes(volumes.at[i], space);
+        }
+    }
+    if (!s->room.is_known)
+        return;
+    json_put_count(o, "room_bytes", s->room.room_bytes);
+    json_put_count(o, "outage_bytes", s->room.outage_bytes);
+}
+
 json_t *mirror_describe(struct mirrors *all, const json_t *record)
 {
     return describe(all->manager, record, mirror_state(all, record));
@@ -640,8 +703,14 @@ json_t *mirrors_describe(struct mirrors *all)
     const struct managed_volume *v;
     const char *key;
     json_t *list = json_array(), *record;
-    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record)
-        json_array_append_new(list, mirror_describe(all, record));
+    struct space_survey *survey = NULL;
+    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record) {
+        json_t *described = mirror_describe(all, record);
+        add_room(described, all->manager, record, &survey);
+        json_array_append_new(list, described);
+    }
+    admission_survey_free(survey);
+
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         if (managed_label(v)->mirror_role == MIRROR_PRIMARY || v->n_operations || mirror_of(v))
             continue;

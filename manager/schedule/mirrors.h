@@ -13,6 +13,12 @@
 #define MIRROR_EVERY_MIN_S 5u
 #define MIRROR_EVERY_MAX_S 604800u
 
+/* The largest round that a secondary can take, and the round to expect after a long outage. */
+struct mirror_room {
+    bool is_known;
+    uint64_t room_bytes, outage_bytes;
+};
+
 /* What the leader knows about a mirror besides its record. */
 struct mirror_state {
     struct list link;
@@ -28,9 +34,12 @@ struct mirror_state {
     uint64_t used_ns;     /* When a command announced that it clones the newest snapshot, or 0. */
     uint64_t run_bytes;   /* What the present run has received. */
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
+    /* Since when the rounds have lacked about this much space, or 0. */
+    uint64_t short_since_ns, missing_bytes;
     bool peer_is_primary;
     bool has_promoted; /* The present run has asked for the first change of a role. */
     struct turn turn;
+    struct mirror_room room;
     /* At a primary: when its runs began to fail, and the other site's first request after that. */
     uint64_t failed_ns, called_ns;
 };

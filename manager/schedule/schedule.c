@@ -61,7 +61,6 @@ static const struct field record_fields[] = {
     {FIELD("error", schedule, error)},
     {FIELD("n_forced", schedule, n_forced)},
     {FIELD("forced_keep", schedule, forced_keep)},
-    {FIELD("n_skipped", schedule, n_skipped)},
     {FIELD("target_s", schedule, target_s)},
     {FIELD("backup", schedule, backup)},
     {FIELD("backup_s", schedule, backup_s)},

@@ -63,8 +63,6 @@ struct schedule {
     /* The number of consecutive snapshots that were taken on nearly full disks, and the number of
      * snapshots that the schedule had with the first of them. */
     uint64_t n_forced, forced_keep;
-    /* The runs since the last snapshot that found a round of the mirror waiting for space. */
-    uint64_t n_skipped;
 
     uint64_t target_s;    /* When the target was chosen. It is 0 after the first backup. */
     const char *backup;   /* The newest snapshot whose backup is not known to be damaged. */

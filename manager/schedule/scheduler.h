@@ -41,8 +41,6 @@ struct scheduler_host {
      * rounds fail or have stopped, and none has ended since the date `since_s`. With 0, only the
      * former counts. */
     bool (*awaits_round)(void *user, const char *key, uint64_t since_s);
-    /* It is set with awaits_round. Returns true if a disk is too full for that round. */
-    bool (*round_lacks_space)(void *user, const char *key);
     /* Optional. Returns true while the volume is being flattened. */
     bool (*is_flattening)(void *user, const char *key);
 };

@@ -8,8 +8,7 @@
  * - While the volume has unreadable blocks, the oldest `keep` snapshots stay as well as the newest.
  * - On nearly full disks the number of snapshots does not grow. Those from before that time still
  *   stay for `keep` runs.
- * - A run that waits for a round of a mirror applies only the retention. If the round lacks space,
- *   the run counts as a snapshot, so the old ones expire on time.
+ * - A run that waits for a round of a mirror applies only the retention.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
@@ -161,8 +160,6 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
 static bool is_kept(const struct schedule *s, size_t i, size_t n)
 {
     uint64_t keep = s->forced_keep ? min_u64(s->forced_keep, s->keep) : s->keep;
-    if (s->n_skipped && n - i + s->n_skipped > s->keep)
-        return false;
     /* Until the oldest snapshot has had its time, a forced snapshot replaces the one before it. */
     if (s->forced_keep && s->forced_keep + s->n_forced - 1 <= s->keep)
         return i + 1 < keep || i + 1 == n;
@@ -236,7 +233,7 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
 static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
 {
     bool is_new = run->rq.response.status == 201;
-    json_t *changes = json_pack("{sn ss sI}", "n_skipped", "snapshot", s->pending, "snapshot_s",
+    json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
                                 (json_int_t)(is_new ? now_s(run) : s->pending_s));
     if (run->forced || (!is_new && s->n_forced))
         json_put_count(changes, "n_forced", s->n_forced + 1);
@@ -296,12 +293,8 @@ static void note_unchanged(struct snapshot_run *run, const struct schedule *s)
 
 static void defer(struct snapshot_run *run, const struct schedule *s)
 {
-    const struct scheduler_host *host = &run->scheduler->host;
     note_unchanged(run, s);
     run->defers = true;
-    if (!run->resumed && host->round_lacks_space(host->user, s->volume.text))
-        update(run, json_pack("{sI}", "n_skipped",
-                              (json_int_t)min_u64(s->n_skipped + 1, SCHEDULE_KEEP_MAX)));
     call(run, "GET", "", NULL, on_listed);
 }
 

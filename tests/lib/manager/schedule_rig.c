@@ -190,11 +190,6 @@ static bool awaits_round(void *user, const char *key, uint64_t since_s)
     return rig.is_in_round || (rig.last_round_s && rig.last_round_s < since_s);
 }
 
-static bool round_lacks_space(void *user, const char *key)
-{
-    return false;
-}
-
 static void on_loaded(void *user, uint32_t n_invalid)
 {
     assert(n_invalid == 0);
@@ -206,8 +201,7 @@ static void begin_term(void)
     struct scheduler_host host = {.catalog = leading_catalog,
                                   .volume_name = volume_name,
                                   .submit = submit,
-                                  .awaits_round = awaits_round,
-                                  .round_lacks_space = round_lacks_space};
+                                  .awaits_round = awaits_round};
     rig.catalog = catalog_open(reactor, &volume.x, &(struct catalog_callbacks){on_loaded, 0, 0});
     rig.scheduler = scheduler_new(reactor, &host, &launcher, "manager-1");
     sim_run_for(world, NS_PER_S);

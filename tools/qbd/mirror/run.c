@@ -503,8 +503,6 @@ static int receive(struct run *r, struct run_volume *v, const char *source, stru
                          .local = "",
                          .end_block = size_of(v, THERE, source),
                          .retried = v->recorded};
-    if (t.end_block == 0)
-        return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
     if (resize(r, v, t.end_block, why) < 0)
         return -1;
     if (!*t.base || strcmp(v->contents, t.base) != 0) {
@@ -529,6 +527,24 @@ static int change_all(struct run *r, const char *name, struct why *why)
         if (change(r, v, name, "", why) < 0)
             return -1;
     return 0;
+}
+
+/* Y17: the count needs a snapshot of the local blocks. A volume has one, unless it is receiving. */
+static int admit_round(struct run *r, const char *source, struct why *why)
+{
+    struct snapshot_id_text partial = derive_id(source, MIRROR_OWNER_PARTIAL);
+    for_each_volume(v, r) {
+        v->space.end_block = size_of(v, THERE, source);
+        TEXT_SET(v->space.local, *v->contents ? v->contents : partial.s);
+        if (v->space.end_block == 0)
+            return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
+        if (*v->contents)
+            continue;
+        if (resize(r, v, max_u64(v->space.end_block, v->size_blocks), why) < 0 ||
+            change(r, v, "take-partial", partial.s, why) < 0)
+            return -1;
+    }
+    return space_admit_round(r, source, why);
 }
 
 /* If a full list becomes shorter, a repair finds the ranges that it has left out. */
@@ -556,7 +572,7 @@ static int run_round(struct run *r, struct why *why)
         !step(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         keep_diverged(r, why) < 0)
         return -1;
-    /* Complete volumes stay so if the primary refuses the snapshot, so their backups continue. */
+    /* Complete volumes stay so if either site refuses the round, so their backups continue. */
     bool begins_late = is_complete(r);
     if (change_all(r, begins_late ? "fence" : "begin", why) < 0 || tidy(r, why) < 0)
         return -1;
@@ -568,7 +584,7 @@ static int run_round(struct run *r, struct why *why)
             return why_set(why, "a volume of the other site was recovered during the round");
         source = id_at(taken, 0);
     }
-    if (begins_late && change_all(r, "begin", why) < 0)
+    if (admit_round(r, source, why) < 0 || (begins_late && change_all(r, "begin", why) < 0))
         return -1;
     for (int established = 1; established >= 0; established--)
         for_each_volume(v, r)

@@ -114,11 +114,56 @@ int transfer_has_changes(struct run *r, const struct run_volume *v, const char *
     return err < 0 ? -1 : c.block != NO_BLOCK;
 }
 
+/* Visits the next range in which no list begins or ends. Returns 0 if there is none. */
+static int visit_next_range(struct cursor *cursors, unsigned n, uint64_t end_block,
+                            block_visitor_fn *visit, void *user)
+{
+    uint64_t block = NO_BLOCK, end = end_block;
+    for (unsigned i = 0; i < n; i++)
+        block = min_u64(block, cursors[i].block);
+    if (block >= end_block)
+        return 0;
+
+    for (unsigned i = 0; i < n; i++)
+        end = min_u64(end, cursors[i].block == block ? cursors[i].end : cursors[i].block);
+    unsigned lists = 0;
+    for (unsigned i = 0; i < n; i++) {
+        if (cursors[i].block != block)
+            continue;
+        lists |= 1u << i;
+        cursors[i].block = end;
+    }
+    visit(user, lists, block, end);
+    return 1;
+}
+
+int transfer_visit_lists(struct run *r, const struct run_volume *v, const struct block_list *lists,
+                         unsigned n, uint64_t end_block, block_visitor_fn *visit, void *user,
+                         struct why *why)
+{
+    struct cursor cursors[BLOCK_LISTS_MAX];
+    assert(n <= BLOCK_LISTS_MAX);
+    for (unsigned i = 0; i < n; i++)
+        cursors[i] = (struct cursor){lists[i].side, lists[i].snapshot, .since = lists[i].since};
+
+    int result = 1;
+    while (result > 0) {
+        for (unsigned i = 0; i < n && result > 0; i++)
+            result = advance(r, v, &cursors[i], end_block, 0, why) < 0 ? -1 : 1;
+        if (result > 0)
+            result = visit_next_range(cursors, n, end_block, visit, user);
+    }
+
+    for (unsigned i = 0; i < n; i++)
+        json_decref(cursors[i].page);
+    return result;
+}
+
 /* ---- batches ---- */
 
 struct work {
     struct run *run;
-    const struct run_volume *volume;
+    struct run_volume *volume;
     struct transfer *transfer;
     struct uuid cluster;
     pthread_mutex_t lock; /* For the following fields. */
@@ -215,6 +260,23 @@ static int fetch_batch(struct work *w, struct mirror_batch *b, const bool *has_c
     return 0;
 }
 
+/* The other site decides how much data arrives, so it must not be able to fill this one. */
+static int admit_batch(struct work *w, const struct mirror_batch *b, unsigned thread,
+                       uint64_t *ret_bytes, struct why *why)
+{
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < b->n; i++)
+        bytes += b->state[i] != BATCH_EQUAL && b->state[i] != BATCH_ZERO ? BLOCK_SIZE : 0;
+
+    pthread_mutex_lock(&w->lock);
+    int err = space_admit_blocks(w->run, w->volume, bytes, thread, why);
+    w->has_failed |= err < 0;
+    pthread_mutex_unlock(&w->lock);
+    if (err == 0)
+        *ret_bytes = bytes;
+    return err;
+}
+
 /* Sends a step whose reply says how this run may use the link. Returns 1 if it has the turn. */
 static int ask_leader(struct run *r, unsigned thread, const char *step, json_t *body,
                       struct why *why)
@@ -249,10 +311,14 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
     if (fetch_batch(w, &b, has_changed, has_local_change || t->only_compares, data, thread, why) <
         0)
         return -1;
+    uint64_t data_bytes = 0;
+    if (!t->only_compares && admit_batch(w, &b, thread, &data_bytes, why) < 0)
+        return -1;
     for (uint32_t i = 0; i < b.n; i++)
         t->n_different += b.state[i] != BATCH_EQUAL;
     if (!t->only_compares && r->io->write(r->io, &target, &b, data, why) < 0)
         return -1;
+    w->volume->space.pending_bytes -= data_bytes;
     json_t *body =
         json_pack("{sI sb}", "bytes", (json_int_t)r->bytes, "only_compares", t->only_compares);
     return ask_leader(r, thread, "progress", body, why) < 0 ? -1 : 1;
@@ -278,7 +344,7 @@ static int await_turn(struct run *r, struct why *why)
 }
 
 /* A range without changes needs no turn. The run keeps its turn for the next volume. */
-int transfer_range(struct run *r, const struct run_volume *v, struct transfer *t, struct why *why)
+int transfer_range(struct run *r, struct run_volume *v, struct transfer *t, struct why *why)
 {
     struct work w = {r, v, t, .lock = PTHREAD_MUTEX_INITIALIZER};
     if (uuid_parse(json_text(r->listing[HERE], "cluster"), &w.cluster) < 0)

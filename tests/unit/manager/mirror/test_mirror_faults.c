@@ -129,7 +129,7 @@ static void reach_hour(int64_t hour)
     pass_s(5);
 }
 
-TEST(the_history_expires_during_a_round_that_lacks_space)
+TEST(the_retention_of_the_history_does_not_wait_for_a_round)
 {
     int64_t hours = 0;
     while (hours < 5)
@@ -142,17 +142,20 @@ TEST(the_history_expires_during_a_round_that_lacks_space)
     assert_int_equal(count_history(), 4);
     set_history(3);
     assert_int_equal(count_history(), 3);
+
+    /* No round could use the space of these snapshots. */
     fill_secondary(86);
-    for (size_t n = 3; n-- > 0;) { /* A jump of the clock counts as one run. */
+    for (unsigned i = 0; i < 3; i++) {
         set_clock_ahead(B, (hours += 100) * 3600);
-        assert_int_equal(count_history(), n);
+        assert_int_equal(count_history(), 3);
     }
+
     disconnect_client();
     ask("DELETE " VOLUME, volume_id(B, "ballast"));
     pass_s(20);
     catch_up(B);
     pass_s(5);
-    assert_int_equal(count_history(), 1);
+    assert_int_equal(count_history(), 3);
     expect_consistent_snapshots(B);
 }
 
