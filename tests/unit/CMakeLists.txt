@@ -83,10 +83,11 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
+unit_tests(manager jobs USES cluster_rig)
 unit_tests(manager attachments coded_volumes locality steps USES cluster_rig)
 unit_tests(manager given_up tokens USES cluster_rig)
 unit_tests(manager/mirror mirror* USES mirror_rig)
-foreach(name mirror mirror_faults mirror_lists mirror_orders)
+foreach(name mirror mirror_faults mirror_lists mirror_orders mirror_space)
   set_tests_properties(unit/manager/mirror/test_${name} PROPERTIES TIMEOUT ${long_timeout_s})
 endforeach()
 unit_tests(manager/mirror site_steps USES mirror_rig)
