@@ -126,6 +126,10 @@ const struct command commands[] = {
         {"/v1/schedule-templates", "!'gold'"}, .before = {TEMPLATE}},
     {"backup-report", "PUT " DB "/last-backup {'snapshot':'old','target':'/b','created_s':1}",
         {DB, "'target':'/b'"}},
+    {"reserve", "PUT /v1/volumes/$id/reservation {'data_bytes':4096}",
+        {"/v1/volumes", "'name':'incomplete-restore-"}, .may_be_in_effect = true,
+        .before = {"POST /v1/volumes {'name':'incomplete-restore-01234567-new',"
+                   "'size_bytes':8388608,'replicas':$wanted}"}},
     {"backup-job", RESTORE,
         {"/v1/backup-jobs", "'restore'"}},
     {"backup-job-cancel", "DELETE /v1/backup-jobs/$id",

@@ -177,6 +177,15 @@ def use_backup_jobs(call, target):
     call("PUT", VOLUME + "/last-backup", report)
 
 
+def use_draft(call):
+    earlier = call.arguments["id"]
+    draft = {"name": "incomplete-restore-01234567-new", "size_bytes": 1 << 20, "force": True}
+    call.arguments["id"] = call("POST", "/v1/volumes", draft)["id"]
+    call("PUT", VOLUME + "/reservation", {"data_bytes": 4096, "written_bytes": 0, "force": False})
+    call("DELETE", VOLUME)
+    call.arguments["id"] = earlier
+
+
 def use_clone(call):
     origin = {"volume_id": call.arguments["id"], "snapshot": "t"}
     clone = call("POST", "/v1/volumes", {"name": "clone", "from": origin, "replicas": 1})
@@ -440,6 +449,7 @@ def scenario(t):
     Path(target["key_file"]).write_bytes(os.urandom(32))
     create_volume(call, a, target)
     use_backup_jobs(call, target)
+    use_draft(call)
     use_clone(call)
     use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)

@@ -68,7 +68,7 @@ ROUTES = [
     (PROVISIONERS, "DELETE", "V"),
     (PROVISIONERS - HYPERVISOR, "DELETE", "V/schedule"),
     (OPERATORS | HYPERVISOR, "POST", "V/undelete V/rollback"),
-    (OPERATORS | HYPERVISOR, "PUT", "V/last-backup"),
+    (OPERATORS | HYPERVISOR, "PUT", "V/last-backup V/reservation"),
     (OPERATORS | HYPERVISOR, "DELETE", "V/flatten V/rollback"),
     (OPERATORS, "GET POST", "users tokens clients backup-jobs"),
     (OPERATORS, "GET DELETE", "backup-jobs/{}"),

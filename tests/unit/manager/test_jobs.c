@@ -5,7 +5,6 @@
 
 #include "base/proto/draft.h"
 #include "base/proto/nbd.h"
-#include "manager/api/request.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #define VOLUME "/v1/volumes/%" PRIu64
@@ -192,8 +191,9 @@ static uint64_t clone_of_filled(double percent)
 {
     uint64_t origin = create_filled("origin", percent);
     ask("POST " VOLUME "/snapshots {'name':'s'}", origin);
-    return id_of(ask(
-        "POST /v1/volumes {'name':'clone','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}", origin));
+    return id_of(ask("POST /v1/volumes {'name':'clone','from':{'volume_id':'%" PRIu64
+                     "','snapshot':'s'}}",
+                     origin));
 }
 
 TEST(a_flatten_counts_together_with_a_restore)

@@ -529,16 +529,18 @@ static int change_all(struct run *r, const char *name, struct why *why)
     return 0;
 }
 
-/* Y17: the count needs a snapshot of the local blocks. A volume has one, unless it is receiving. */
-static int admit_round(struct run *r, const char *source, struct why *why)
+/* Y17: the count needs a snapshot of the local blocks. Volumes that have not begun the round still
+ * have their newest one. */
+static int admit_round(struct run *r, const char *source, bool has_begun, struct why *why)
 {
     struct snapshot_id_text partial = derive_id(source, MIRROR_OWNER_PARTIAL);
     for_each_volume(v, r) {
+        bool has_snapshot = !has_begun || (*v->base && strcmp(v->contents, v->base) == 0);
         v->space.end_block = size_of(v, THERE, source);
-        TEXT_SET(v->space.local, *v->contents ? v->contents : partial.s);
+        TEXT_SET(v->space.local, has_snapshot ? v->contents : partial.s);
         if (v->space.end_block == 0)
             return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
-        if (*v->contents)
+        if (has_snapshot)
             continue;
         if (resize(r, v, max_u64(v->space.end_block, v->size_blocks), why) < 0 ||
             change(r, v, "take-partial", partial.s, why) < 0)
@@ -584,7 +586,8 @@ static int run_round(struct run *r, struct why *why)
             return why_set(why, "a volume of the other site was recovered during the round");
         source = id_at(taken, 0);
     }
-    if (admit_round(r, source, why) < 0 || (begins_late && change_all(r, "begin", why) < 0))
+    if (admit_round(r, source, !begins_late, why) < 0 ||
+        (begins_late && change_all(r, "begin", why) < 0))
         return -1;
     for (int established = 1; established >= 0; established--)
         for_each_volume(v, r)

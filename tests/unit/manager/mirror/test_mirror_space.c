@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/proto/nbd.h"
+#include "manager/control/control.h"
 #include "tests/lib/manager/mirror_steps.h"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));
@@ -54,8 +55,22 @@ static void end_hour(void)
     pass_s(10);
 }
 
+/* A shard also calls itself full if it lacks about 2 MiB for each open part. That is a fifth of
+ * these tiny disks, and would hide the limits that apply to disks of a real size. */
+static void ignore_credits_of_open_parts(struct msg *m)
+{
+    ((struct inventory_reply *)m->u.inventory_reply)->shard.flags &= ~(uint32_t)SHARD_FULL;
+}
+
 static void begin_with_data(void)
 {
+    /* Each open part takes a share of the credits, so the tests use few parts. */
+    for (unsigned site = A; site <= B; site++) {
+        rig_select(site);
+        daemon_named(leader())->frontend->manager->span_bounds = SPAN_BOUNDS_DEFAULT;
+    }
+    tamper(NULL, NULL, MSG_INVENTORY_REPLY, ignore_credits_of_open_parts);
+
     hour = 0;
     resize_volume(A, 0, 64 * SIM_MIB);
     change_primary(NBD_CMD_WRITE, 0, DATA_MIB);
