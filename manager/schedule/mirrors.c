@@ -670,10 +670,10 @@ static void add_room(json_t *o, struct manager *m, const json_t *record,
 {
     struct mirror_state *s = mirror_state(m->mirrors, record);
     struct mirror_volumes volumes = mirror_volumes(m, record);
-    if (volumes.roles & ROLE_BIT(PRIMARY))
+    if (volumes.n == 0 || (volumes.roles & ROLE_BIT(PRIMARY)))
         return;
 
-    if (volumes.roles == ROLE_BIT(COMPLETE)) {
+    if (!(volumes.roles & ROLE_BIT(RECEIVING))) {
         *survey = *survey ? *survey : admission_survey(m);
         s->room = (struct mirror_room){
             .room_bytes = admission_room_bytes(*survey, JOB_ROUND, volumes.at, volumes.n)};

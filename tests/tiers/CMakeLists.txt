@@ -105,6 +105,7 @@ set(rows
   "cluster/recipes              nightly  -        -     150"
   "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
+  "cluster/jobs                 nightly  -        -     30"
   "cluster/wide                 nightly  -        -     90"
   "cluster/wide_commands        nightly  -        -     60"
   "cluster/witness              full     nightly  -     70"

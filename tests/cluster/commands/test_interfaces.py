@@ -167,7 +167,14 @@ def use_backup_jobs(call, target):
             "salvage": True,
             "rate_bytes": 1 << 30,
         },
-        {"action": "restore", "backup": "db@s", "name": "copy", "replicas": 1, "clients": []},
+        {
+            "action": "restore",
+            "force": True,
+            "backup": "db@s",
+            "name": "copy",
+            "replicas": 1,
+            "clients": [],
+        },
         {"action": "prune", "keep": 9, "part": "1/2"},
     ):
         call.arguments["job"] = call("POST", "/v1/backup-jobs", body | target)["id"]
