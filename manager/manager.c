@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Assembles a manager from its parts, and takes it apart again. */
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/manager.h"
 
 #include <stdlib.h>

@@ -12,7 +12,7 @@
  *   host      name      rack, role, removed, maintenance, restarting, and for the last two
  *                       MARK_by and MARK_s (manager/watch/leftovers.c)
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
- *                       base, trash_age_s, health, reservation (manager/control/admission.c)
+ *                       base, trash_age_s, health, reservation (manager/space/admission.c)
  *   uncreated identity  recoveries, claimed (manager/control/founders.c)
  *   schedule  id/name   see manager/schedule/schedule.h
  *   template  name      see manager/schedule/template.h

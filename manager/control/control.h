@@ -9,7 +9,6 @@
  *
  *   leader                                      begins and ends a term, and runs the timers
  *   reconcile, moves, disk_watch                decide the next step
- *   admission                                   reserves space for jobs, and stops them
  *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, snapshots                           send commands to holders, and fetch tables
  *   rules, evidence, mirror, permission         say what is safe
@@ -121,7 +120,7 @@ struct volume_user {
 /* A draft is filled by a restore or an import. */
 enum job_kind { JOB_NONE, JOB_DRAFT, JOB_ROUND, JOB_FLATTEN, JOB_ROLLBACK };
 
-/* The job that writes to a volume, and its reservation. Only admission.c uses the fields. */
+/* The job that writes to a volume, and its reservation. Only manager/space/ uses the fields. */
 struct volume_job {
     enum job_kind kind;
     bool is_loaded; /* The volume's record was read in this term. */

@@ -5,7 +5,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/routes/routes.h"
 
 #define TOKEN_TEXT_BYTES 17

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route by which a restore or an import states the size of its data before it writes. */
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/routes/routes.h"
 
 struct statement {

@@ -4,7 +4,7 @@
  *
  * Invariant: a run may delete history only if the shortage has lasted, and no running job explains
  * it. The disks free the space of a deleted snapshot slowly, so a fresh shortage proves nothing. */
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 

@@ -7,7 +7,7 @@
 
 #include "base/api/site_steps.h"
 #include "base/proto/client_list.h"
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/history/events.h"
 #include "manager/routes/routes.h"
 

@@ -6,7 +6,7 @@
 #include "base/proto/rollback_trial.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/routes/routes.h"
 
 struct rewrite {

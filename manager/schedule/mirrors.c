@@ -6,7 +6,7 @@
 
 #include "base/proto/layout.h"
 #include "base/util/must.h"
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 #include "manager/schedule/scheduler.h"

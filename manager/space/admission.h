@@ -6,8 +6,8 @@
  * later jobs and shrinks while the job writes. Clients and healing ignore the reservations.
  *
  * Amounts are bytes of a volume, as for one replica, unless a comment says otherwise. */
-#ifndef QBD_MANAGER_CONTROL_ADMISSION_H
-#define QBD_MANAGER_CONTROL_ADMISSION_H
+#ifndef QBD_MANAGER_SPACE_ADMISSION_H
+#define QBD_MANAGER_SPACE_ADMISSION_H
 
 #include "manager/control/control.h"
 

@@ -6,7 +6,7 @@
  * - A reservation is stored as the size that the volume will reach. Its unused part therefore needs
  *   no report from the job, and a new leader can compute it too.
  * - A reservation counts only while its job shows signs of life. */
-#include "manager/control/admission.h"
+#include "manager/space/admission.h"
 
 #include <stdlib.h>
 
