@@ -13,7 +13,7 @@
 
 /* After a recovery, the manager restores a volume's size and pins, and makes its name unique. */
 #define REPAIR (ACTION_GROW | ACTION_RENAME | ACTION_CLONE)
-#define SETTINGS (ACTION_SET | ACTION_SET_REPLICAS)
+#define SETTINGS (ACTION_SET | ACTION_PLACE)
 /* These actions change neither the present contents nor who uses them. */
 #define HISTORY \
     (ACTION_READ_SNAPSHOT | ACTION_DELETE_SNAPSHOT | ACTION_CLONE | ACTION_SCHEDULE | ACTION_MIRROR)
@@ -28,16 +28,16 @@
 /* clang-format off */
 const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
     [IS_CREATING] = {"creating",
-        ACTION_FINISH_CREATION | ACTION_SET_REPLICAS | ACTION_DESTROY,
+        ACTION_FINISH_CREATION | ACTION_PLACE | ACTION_DESTROY,
         0,
         ENOENT, "it is being created; wait for that"},
     [IS_IN_TRASH] = {"in trash",
-        ACTION_SET_REPLICAS | ACTION_DELETE_SNAPSHOT | ACTION_UNDELETE | ACTION_DESTROY,
+        ACTION_PLACE | ACTION_DELETE_SNAPSHOT | ACTION_UNDELETE | ACTION_DESTROY,
         ACTION_GROW | ACTION_RENAME,
         EIDRM, "it was deleted, and is in the trash; run `qbd volume undelete VOLUME` first"},
     [IS_HIDDEN] = {"hidden",
-        ACTION_SET_REPLICAS | ACTION_DELETE_SNAPSHOT | ACTION_DESTROY,
-        ACTION_GROW | ACTION_RENAME,
+        ACTION_PLACE | ACTION_DELETE_SNAPSHOT | ACTION_DESTROY,
+        ACTION_GROW | ACTION_SHRINK | ACTION_RENAME,
         EIDRM, "it was deleted, and stays only for its clones; use one of those"},
     [IS_DELETED] = {"deleted",
         0,
@@ -175,8 +175,8 @@ static uint32_t client_actions(const struct label *a, const struct label *b, str
 
 static uint32_t property_actions(const struct label *a, const struct label *b, struct label *rest)
 {
-    uint32_t actions = DIFFERS(n_replicas) ? ACTION_SET_REPLICAS : 0;
-    if (DIFFERS(limit) || DIFFERS(disk_class) || ((a->flags ^ b->flags) & LABEL_CSI))
+    uint32_t actions = DIFFERS(n_replicas) || DIFFERS(disk_class) ? ACTION_PLACE : 0;
+    if (DIFFERS(limit) || ((a->flags ^ b->flags) & LABEL_CSI))
         actions |= ACTION_SET;
     if ((a->flags ^ b->flags) & LABEL_READ_ONLY)
         actions |= b->flags & LABEL_READ_ONLY ? ACTION_SET_READ_ONLY : ACTION_SET;

@@ -46,8 +46,8 @@ enum volume_condition {
 enum volume_action {
     ACTION_CONNECT = 1 << 0, /* An NBD client uses the present contents. */
     ACTION_ATTACH = 1 << 1,
-    ACTION_SET = 1 << 2, /* Any property that has no action of its own. */
-    ACTION_SET_REPLICAS = 1 << 3,
+    ACTION_SET = 1 << 2,           /* Any property that has no action of its own. */
+    ACTION_PLACE = 1 << 3,         /* Sets the number of replicas, or the class of their disks. */
     ACTION_SET_READ_ONLY = 1 << 4, /* Turns it on. */
     ACTION_RENAME = 1 << 5,
     ACTION_GROW = 1 << 6,

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/permit.h"
 #include "base/util/must.h"
 #include "manager/control/rules.h"
 
@@ -111,26 +112,41 @@ bool clones_release_first(struct change *c, const struct snapshot_row *only)
 
 /* ---- commands to an origin ---- */
 
-/* An origin has at most one of these commands. With TABLE_KEEP, the command deletes the origin. */
+/* An origin has at most one of these commands. */
 struct upkeep {
     struct change change;
     struct managed_volume *origin;
-    struct table_change wanted;
+    struct table_change wanted; /* Only for edit_table(). */
 };
 
-static int edit_origin(struct change *c, struct membership *m)
+static int edit_table(struct change *c, struct membership *m)
 {
     const struct table_change *wanted = &container_of(c, struct upkeep, change)->wanted;
     const struct managed_volume *clone = managed_find(c->group->manager, wanted->clone);
     const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &wanted->id);
     c->table_change = *wanted;
-    if (wanted->verb == TABLE_KEEP)
-        m->label.state = LABEL_DELETED;
+
     if (wanted->verb == TABLE_PIN && !(clone && managed_needs_base(clone)))
         return change_refuse(c, -ESTALE, "the clone no longer needs its base");
-    return wanted->verb == TABLE_KEEP || (wanted->verb == TABLE_DELETE && row)
-               ? clones_refuse(c, row)
-               : 0;
+    return wanted->verb == TABLE_DELETE && row ? clones_refuse(c, row) : 0;
+}
+
+static int delete_origin(struct change *c, struct membership *m)
+{
+    m->label.state = LABEL_DELETED;
+    return clones_refuse(c, NULL);
+}
+
+/* A hidden volume cannot come back, and its clones read only its snapshots. A shrink to the
+ * smallest size makes its holders trim the rest (docs/internals/resize.md). */
+static int discard_own_data(struct change *c, struct membership *m)
+{
+    if (!label_is(&m->label, IS_HIDDEN))
+        return change_refuse(c, -ESTALE, "it is not hidden");
+
+    MARK("manager: a hidden volume gives up its own data");
+    m->size_blocks = label_unit_blocks(&m->label);
+    return 0;
 }
 
 static void forget_origin(struct managed_volume *clone)
@@ -163,8 +179,9 @@ static void on_upkeep_done(struct change *c, int err)
 }
 
 /* The caller, `v`, is checked again, because this is only one attempt and it may have to wait. */
-static void command_origin(struct managed_volume *v, struct managed_volume *origin,
-                           struct table_change wanted)
+static void start_upkeep(struct managed_volume *v, struct managed_volume *origin,
+                         int (*edit)(struct change *c, struct membership *m),
+                         struct table_change wanted)
 {
     struct manager *m = v->manager;
     managed_wake(v, m->timing.poll_ns);
@@ -173,9 +190,15 @@ static void command_origin(struct managed_volume *v, struct managed_volume *orig
         return;
     struct upkeep *u = must_calloc(1, sizeof *u);
     *u = (struct upkeep){
-        {.edit = edit_origin, .done = on_upkeep_done, .needs_snapshots = true}, origin, wanted};
+        {.edit = edit, .done = on_upkeep_done, .needs_snapshots = true}, origin, wanted};
     origin->has_upkeep = true;
     change_start(&u->change, &origin->first);
+}
+
+static void command_origin(struct managed_volume *v, struct managed_volume *origin,
+                           struct table_change wanted)
+{
+    start_upkeep(v, origin, edit_table, wanted);
 }
 
 /* ---- as a clone ---- */
@@ -225,9 +248,10 @@ static void finish_deletion(struct managed_volume *v)
 {
     if (!has_clones(v, NULL)) {
         MARK("manager: a deferred deletion is finished");
-        command_origin(v, v, (struct table_change){.verb = TABLE_KEEP});
+        start_upkeep(v, v, delete_origin, (struct table_change){0});
         return;
     }
+
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (row->state == SNAPSHOT_LIVE && !has_clones(v, row)) {
@@ -235,6 +259,9 @@ static void finish_deletion(struct managed_volume *v)
             return;
         }
     }
+
+    if (v->first.membership.size_blocks > label_unit_blocks(managed_label(v)))
+        start_upkeep(v, v, discard_own_data, (struct table_change){0});
 }
 
 static void tend_origin(struct managed_volume *v)

@@ -153,6 +153,9 @@ struct managed_volume {
 
     /* The last snapshot table that was fetched. It may be older than the label. */
     struct group_table *snapshots;
+    /* NULL, or for each row of that table the data that only this snapshot had at the time of the
+     * query. Such an amount never falls. */
+    uint64_t *snapshot_space, snapshot_space_ns;
     uint32_t snapshots_recoveries;
     struct snapshots_query fetch;
     bool is_origin;               /* It has had a pin or a clone during this term. */
@@ -167,6 +170,7 @@ struct managed_volume {
         uint64_t token;           /* Of the label. It identifies one stay in the trash. */
         uint64_t seen_ns, age_ns; /* When this leader first saw that stay, and its age then. */
         uint64_t announced;       /* The token of the stay whose end has an event. */
+        uint64_t base_freed_ns; /* The last purge of a clone that has kept one of its snapshots. */
     } trash;
     struct {                 /* For manager/schedule/claims.c, if its claim was deleted. */
         uint64_t counted_ns; /* The record's claim_age_s counts up to this time. */
@@ -478,6 +482,7 @@ struct managed_volume *managed_name_user(struct manager *m, const char *name);
 bool managed_knows_snapshots(const struct managed_volume *v);
 /* Has the table fetched in the background, and the volume checked again after that. */
 void managed_fetch_snapshots(struct managed_volume *v);
+void managed_fetch_snapshot_space(struct managed_volume *v); /* It also sets snapshot_space. */
 void snapshots_query_start(struct snapshots_query *q, const struct managed_volume *v);
 /* Ends a query without calling `done`. Does nothing unless the query is under way. */
 void snapshots_query_cancel(struct snapshots_query *q);
@@ -615,6 +620,12 @@ bool trash_may_purge(const struct managed_volume *v);
 bool trash_has_pins(const struct managed_volume *v);
 /* Returns true if the volume and all its clones are deleted. It accepts NULL. */
 bool trash_can_free(const struct managed_volume *v);
+
+/* Returns the fraction of the volume's snapshot bytes that emptying the trash is known to free. It
+ * accepts NULL, and returns 0 for a volume that trash_can_free() as a whole. */
+double trash_share_of_snapshots(const struct managed_volume *origin);
+/* Returns the origin if the clone's base would end with the trash, and else NULL. */
+const struct managed_volume *trash_origin_of_kept_base(const struct managed_volume *clone);
 
 /* ---- shortage.c ---- */
 

@@ -86,6 +86,7 @@ static void free_volume(struct managed_volume *v)
     timer_cancel(v->manager->reactor, &v->first.timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
+    free(v->snapshot_space);
     free(v);
 }
 

@@ -136,6 +136,32 @@ static void add_gain(const struct need *need, const struct managed_volume *v, st
     }
 }
 
+/* Adds the snapshots that end with entry i. Those of one origin count for the newest of its clones,
+ * because they may share their data, and several clones may share one snapshot. */
+static void add_gain_of_base(const struct need *need, const struct entries *e, uint32_t i,
+                             struct gain *sum)
+{
+    const struct managed_volume *origin = trash_origin_of_kept_base(e->at[i]);
+    if (!origin)
+        return;
+
+    for (uint32_t newer = i + 1; newer < e->n; newer++)
+        if (managed_label(e->at[newer])->base.group == origin->id &&
+            trash_origin_of_kept_base(e->at[newer]))
+            return;
+
+    double share = trash_share_of_snapshots(origin);
+    for_each_group(g, origin) {
+        for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+            uint64_t bytes = (uint64_t)(share * (double)m->row.snapshot_bytes);
+            if (m->shard == need->shard)
+                sum->bytes += bytes;
+            else if (m->disk == need->disk)
+                sum->bytes_of_other_shards += bytes;
+        }
+    }
+}
+
 /* A full shard also reports a problem if its limit is the file system, which all shards share. */
 static bool shards_share_space(const struct inventory_shard *full)
 {
@@ -181,6 +207,7 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
     }
     for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
         add_gain(&need, e->at[i], &sum);
+        add_gain_of_base(&need, e, i, &sum);
         if (suffices(&need, &sum))
             return first_to_purge(e->at[i]);
     }
@@ -324,6 +351,15 @@ static void count_member(const struct inventory_member *m, struct plan_disk *d)
     }
 }
 
+static void count_snapshots(const struct inventory_member *m, double share, struct plan_disk *d)
+{
+    for (uint32_t i = 0; i < d->n_shards; i++) {
+        bool is_own = m->shard == &m->disk->shard[i];
+        *(is_own ? &d->shard[i].trash_bytes : &d->shard[i].others_trash_bytes) +=
+            (uint64_t)(share * (double)m->row.snapshot_bytes);
+    }
+}
+
 /* As in choose(), members that are behind take the freed space before any new claim gets it. */
 static void subtract_lacking(const struct inventory_shard *shard, struct plan_shard *s)
 {
@@ -335,11 +371,19 @@ void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
 {
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        if (!trash_can_free(v))
+        bool is_whole = trash_can_free(v);
+        double share = trash_share_of_snapshots(v);
+        if (!is_whole && share == 0)
             continue;
-        for_each_group(g, v)
-            for (const struct inventory_member *each = group_members(g); each; each = each->next)
-                count_member(each, &disks[each->disk->index]);
+
+        for_each_group(g, v) {
+            for (const struct inventory_member *each = group_members(g); each; each = each->next) {
+                if (is_whole)
+                    count_member(each, &disks[each->disk->index]);
+                else
+                    count_snapshots(each, share, &disks[each->disk->index]);
+            }
+        }
     }
     for (uint32_t i = 0; i < m->inventory->disks.n; i++)
         for (uint32_t k = 0; k < disks[i].n_shards; k++)

@@ -44,6 +44,8 @@ static void keep(struct managed_volume *v, const struct group_table *table)
 {
     if (managed_knows_snapshots(v))
         return;
+    free(v->snapshot_space);
+    v->snapshot_space = NULL;
     free(v->snapshots);
     v->snapshots = table_version(table) ? table_copy(table) : NULL;
     v->snapshots_recoveries = managed_label(v)->recoveries;
@@ -268,6 +270,12 @@ void snapshots_query_start(struct snapshots_query *q, const struct managed_volum
 static void on_fetched(struct snapshots_query *q, int err, const uint64_t *space)
 {
     struct managed_volume *v = container_of(q, struct managed_volume, fetch);
+    if (space) {
+        size_t bytes = table_n_rows(v->snapshots) * sizeof *space;
+        v->snapshot_space = memcpy(must_realloc(v->snapshot_space, bytes + 1), space, bytes);
+    }
+
+    q->wants_space = false;
     v->fetch_ns = err ? manager_now(v->manager) + v->manager->timing.poll_ns : 0;
     managed_wake(v, err ? v->manager->timing.poll_ns : 0);
 }
@@ -280,4 +288,14 @@ void managed_fetch_snapshots(struct managed_volume *v)
         managed_wake(v, v->fetch_ns - now_ns);
     else if (!v->fetch.manager)
         snapshots_query_start(&v->fetch, v);
+}
+
+void managed_fetch_snapshot_space(struct managed_volume *v)
+{
+    if (v->fetch.manager)
+        return;
+
+    v->snapshot_space_ns = manager_now(v->manager);
+    v->fetch.wants_space = true;
+    managed_fetch_snapshots(v);
 }

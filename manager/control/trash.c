@@ -9,11 +9,14 @@
 
 #include "base/api/claim.h"
 #include "base/proto/client_list.h"
+#include "base/proto/permit.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
 
 #define FREEING_POLLS 10u     /* A disk gets this time to report the space that it has freed. */
 #define FREEING_FULL_POLLS 3u /* The same time for a full disk, on which writes wait. */
+#define RECLAIM_POLLS 30u     /* The same time for the snapshot of a purged clone. */
+#define COUNTING_POLLS 300u   /* Between two counts of the data in hidden snapshots. */
 #define LASTING_POLLS 60u     /* A shortage that stops no client must last this long. */
 #define STALLED_POLLS 60u     /* Without progress for this time, writes fail instead of waiting. */
 
@@ -75,11 +78,106 @@ bool trash_can_free(const struct managed_volume *v)
     return can;
 }
 
+/* ---- snapshots that only the trash keeps ---- */
+
+static bool keeps_snapshot(const struct managed_volume *origin, const struct snapshot_row *row)
+{
+    bool ends_with_its_clones =
+        row->state == SNAPSHOT_HIDDEN || label_is(managed_label(origin), IS_HIDDEN);
+    if (!ends_with_its_clones || !snapshot_has_data(row))
+        return false;
+
+    for (unsigned i = 0; i < table_n_pins(origin->snapshots); i++) {
+        const struct pin_row *pin = &table_pins(origin->snapshots)[i];
+        if (pin->slot == row->ref.at.slot &&
+            !trash_can_free(managed_peek(origin->manager, pin->clone)))
+            return false;
+    }
+    return true;
+}
+
+static unsigned count_kept_snapshots(const struct managed_volume *origin)
+{
+    bool is_known = origin && table_n_pins(origin->snapshots) > 0 &&
+                    managed_knows_snapshots(origin) && rule_has_majority(&origin->first, 0);
+    if (!is_known || trash_can_free(origin))
+        return 0;
+
+    unsigned n = 0;
+    for (unsigned i = 0; i < table_n_rows(origin->snapshots); i++)
+        n += keeps_snapshot(origin, &origin->snapshots->row[i]);
+    return n;
+}
+
+double trash_share_of_snapshots(const struct managed_volume *origin)
+{
+    unsigned n_kept = count_kept_snapshots(origin);
+    if (n_kept == 0)
+        return 0;
+    if (n_kept == table_count_snapshots(origin->snapshots))
+        return 1;
+
+    /* Data that several snapshots share is in no row's amount, so the sum is a lower bound. */
+    uint64_t kept_bytes = 0;
+    for (unsigned i = 0; origin->snapshot_space && i < table_n_rows(origin->snapshots); i++)
+        if (keeps_snapshot(origin, &origin->snapshots->row[i]))
+            kept_bytes += origin->snapshot_space[i];
+
+    uint64_t all_bytes =
+        inventory_volume_space(origin->manager->inventory, group_reports(&origin->first))
+            .snapshot_bytes;
+    return (double)kept_bytes / (double)max_u64(max_u64(all_bytes, kept_bytes), 1);
+}
+
+/* Counting is work for a disk, so it is frequent only while a purge may soon depend on it. */
+static void refresh_snapshot_space(struct managed_volume *origin)
+{
+    unsigned n_kept = count_kept_snapshots(origin);
+    if (n_kept == 0 || n_kept == table_count_snapshots(origin->snapshots))
+        return;
+
+    const struct manager *m = origin->manager;
+    bool is_urgent = !origin->snapshot_space || shortage_find_disk(origin);
+    uint64_t polls = is_urgent ? FREEING_FULL_POLLS : COUNTING_POLLS;
+    if (manager_now(m) - origin->snapshot_space_ns >= polls * m->timing.poll_ns)
+        managed_fetch_snapshot_space(origin);
+}
+
+const struct managed_volume *trash_origin_of_kept_base(const struct managed_volume *clone)
+{
+    const struct clone_base *base = &managed_label(clone)->base;
+    const struct managed_volume *origin =
+        base->group ? managed_peek(clone->manager, base->group) : NULL;
+    if (count_kept_snapshots(origin) == 0)
+        return NULL;
+
+    const struct snapshot_row *row = table_find_id(origin->snapshots, &base->snapshot.id);
+    return row && keeps_snapshot(origin, row) ? origin : NULL;
+}
+
 /* ---- promises of space (docs/internals/full-volume.md#space-in-the-trash) ---- */
 
 static bool is_dropping(const struct inventory_node *disk)
 {
     return inventory_disk_summary(disk).groups > disk->n_members;
+}
+
+static bool has_member_on(const struct managed_volume *v, const struct inventory_node *disk)
+{
+    for_each_group(g, v)
+        for (const struct inventory_member *each = group_members(g); each; each = each->next)
+            if (each->disk == disk)
+                return true;
+    return false;
+}
+
+/* The purge of a clone frees its base only after the UNPIN and a reclaim pass. No report shows the
+ * end of that pass, so it gets a fixed time. */
+static bool awaits_reclaim(const struct managed_volume *origin)
+{
+    const struct manager *m = origin->manager;
+    return origin->trash.base_freed_ns &&
+           manager_now(m) - origin->trash.base_freed_ns < RECLAIM_POLLS * m->timing.poll_ns;
 }
 
 /* Returns true if the disk is about to get space back from an earlier deletion. */
@@ -91,11 +189,8 @@ static bool is_freeing(const struct manager *m, const struct inventory_node *dis
         const struct label *l = managed_label(v);
         bool ends = l->state == LABEL_DELETED || (managed_is_hidden(v) && !label_is_in_trash(l) &&
                                                   rule_has_majority(&v->first, 0));
-        if (!ends || trash_has_pins(v))
-            continue;
-        for_each_group(g, v)
-            for (const struct inventory_member *each = group_members(g); each; each = each->next)
-                found |= each->disk == disk;
+        bool frees_space = (ends && !trash_has_pins(v)) || awaits_reclaim(v);
+        found = frees_space && has_member_on(v, disk);
     }
     return found;
 }
@@ -148,8 +243,10 @@ static void note_members(struct manager *m, const struct inventory_member *first
 
 static void note_disks(const struct managed_volume *v, bool is_new)
 {
-    if (!trash_can_free(v))
+    bool can_give_space = trash_can_free(v) || count_kept_snapshots(v) > 0 || awaits_reclaim(v);
+    if (!can_give_space)
         return;
+
     for_each_group(g, v)
         note_members(v->manager, group_members(g), is_new);
 }
@@ -210,6 +307,9 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
                                    .message = text.text,
                                    .volume_id = v->id});
     v->trash.announced = wanted.label.token;
+    if (trash_origin_of_kept_base(v))
+        managed_peek(m, wanted.label.base.group)->trash.base_freed_ns = manager_now(m);
+
     wanted.label.trash = (struct trash_entry){0};
     change_in_background(&v->first, &wanted);
 }
@@ -254,6 +354,7 @@ void trash_tick(struct manager *m)
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         trash_notice(v);
         note_disks(v, false);
+        refresh_snapshot_space(v);
         if (!is_in_trash(v))
             continue;
         if (saves)

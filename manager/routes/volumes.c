@@ -242,9 +242,10 @@ static int alter(struct change *c, struct membership *m)
     const struct alteration *a = c->user;
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
     const struct membership before = *m;
-    bool sets_only_replicas = a->replicas && json_object_size(a->op.rq->body) == 1;
+    size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class");
+    bool only_places = n_placing > 0 && n_placing == json_object_size(a->op.rq->body);
     /* The API has always answered `refused` here for a volume that is only hidden. */
-    if (permission_ask(c, &m->label, sets_only_replicas ? ACTION_SET_REPLICAS : ACTION_SET) < 0)
+    if (permission_ask(c, &m->label, only_places ? ACTION_PLACE : ACTION_SET) < 0)
         return label_is(&m->label, IS_DELETED) ? -EIDRM : -EINVAL;
     size_blocks += size_blocks % label_unit_blocks(&m->label);
     int err = check_resize(c, m, size_blocks);

@@ -27,6 +27,11 @@ static bool snapshots_of(void *user, uint64_t group, const struct group_table **
     return v && managed_knows_snapshots(v);
 }
 
+static double trash_share(void *user, uint64_t group)
+{
+    return trash_share_of_snapshots(managed_peek(user, group));
+}
+
 /* A restart of a daemon blocks a rewrite for a few seconds. */
 static const char *rewrite_obstacle(void *user, uint64_t group)
 {
@@ -153,6 +158,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.late_hosts = late_hosts(m, true);
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
+    view->in.trash_share = trash_share;
     view->in.rewrite_obstacle = rewrite_obstacle;
     view->in.trash_entry = describe_trash_entry;
     view->in.locality_state = locality_state;

@@ -182,7 +182,7 @@ static void run_condition(void)
 static const char *const action_names[] = {"connect",
                                            "attach",
                                            "set a property",
-                                           "set `replicas`",
+                                           "set `replicas` or `class`",
                                            "set `read-only on`",
                                            "rename",
                                            "grow",

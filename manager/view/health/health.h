@@ -74,6 +74,8 @@ struct health_input {
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     /* Sets *ret to the last known table of a group, and returns true if that table is current. */
     bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
+    /* Returns the fraction of a volume's snapshot bytes that only clones in the trash keep. */
+    double (*trash_share)(void *user, uint64_t group);
     /* Returns why the rewrite of a group has stalled, or NULL if it has not. */
     const char *(*rewrite_obstacle)(void *user, uint64_t group);
     /* Returns the member `trash` of a VOLUME (openapi.json). */

@@ -55,13 +55,19 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
     }
 }
 
-static void count_part(struct totals *t, const struct verdict *v)
+static void count_part(const struct health_input *in, struct totals *t, const struct verdict *v)
 {
     bool hidden = v->lead->membership.label.flags & LABEL_HIDDEN;
+    double trash_share = in->trash_share ? in->trash_share(in->user, v->lead->id) : 0;
+
     for (const struct inventory_member *m = v->group->members; m; m = m->next) {
         if (member_is_witness(&m->row.identity))
             continue;
-        t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
+
+        uint64_t snapshot_bytes = m->disk->up ? m->row.snapshot_bytes : 0;
+        uint64_t trash_bytes = (uint64_t)(trash_share * (double)snapshot_bytes);
+        t->trash_bytes += trash_bytes;
+        t->snapshot_bytes += snapshot_bytes - trash_bytes;
         t->hidden_bytes += m->disk->up && hidden ? inventory_member_bytes(m) : 0;
     }
     for (unsigned i = 0; i < v->n_copies; i++) {
@@ -131,7 +137,7 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
                             label_unit_blocks(&m->label);
     do
-        count_part(t, v);
+        count_part(in, t, v);
     while (verdict_next_part(in, v));
 }
 

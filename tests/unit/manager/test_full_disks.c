@@ -112,6 +112,112 @@ TEST(only_the_entry_that_helps_is_purged)
     expect_purges(1);
 }
 
+static uint64_t clone_db_and_write(unsigned n_mibs)
+{
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'base'}", db);
+    uint64_t clone = id_of(ask("POST /v1/volumes {'name':'test','from':{'volume_id':'%" PRIu64
+                               "','snapshot':'base'}}",
+                               db));
+    assert_int_equal(write_mibs(n_mibs), n_mibs);
+    return clone;
+}
+
+/* Returns the id of a clone of db, whose base alone keeps 20 MiB. */
+static uint64_t clone_and_rewrite_db(void)
+{
+    connect_client("fe1", "db");
+    assert_int_equal(write_mibs(20), 20);
+    return clone_db_and_write(20);
+}
+
+static uint64_t capacity_bytes(const char *key)
+{
+    return json_count(json_object_get(status(), "capacity"), key);
+}
+
+static void hide_base_and_trash(uint64_t clone)
+{
+    ask("DELETE /v1/volumes/%" PRIu64 "/snapshots/base?deferred", db);
+    ask("DELETE /v1/volumes/%" PRIu64, clone);
+    pass_s(40);
+}
+
+static void write_beyond_the_free_space(void)
+{
+    for (uint64_t at = 20 * SIM_MIB; at < 44 * SIM_MIB; at += SIM_MIB / 8) {
+        int rc = write_bytes(at, SIM_MIB / 8);
+        assert_int_equal(rc < 0 ? await_reply(60) : rc, 0);
+    }
+}
+
+TEST(the_trash_gives_up_the_snapshot_that_only_its_clone_keeps)
+{
+    put_in_trash("small", BLOCK_SIZE);
+    hide_base_and_trash(clone_and_rewrite_db());
+    assert_true(capacity_bytes("trash_bytes") >= 3 * 20 * SIM_MIB);
+    assert_int_equal(capacity_bytes("snapshot_bytes"), 0);
+
+    write_beyond_the_free_space();
+    expect_purges(1);
+    assert_non_null(strstr(json_string_value(json_array_get(events("trash_emptied"), 0)), "test"));
+}
+
+TEST(a_hidden_snapshot_also_counts_beside_other_snapshots)
+{
+    uint64_t clone = clone_and_rewrite_db();
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'newer'}", db);
+    hide_base_and_trash(clone);
+    assert_true(capacity_bytes("trash_bytes") >= 3 * 20 * SIM_MIB);
+
+    write_beyond_the_free_space();
+    expect_purges(1);
+}
+
+TEST(a_clone_stays_in_the_trash_if_another_snapshot_has_the_same_data)
+{
+    connect_client("fe1", "db");
+    assert_int_equal(write_mibs(20), 20);
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'twin'}", db);
+    hide_base_and_trash(clone_db_and_write(20));
+    assert_true(capacity_bytes("trash_bytes") < SIM_MIB);
+
+    assert_true(write_mibs(64) < 64);
+    expect_purges(0);
+}
+
+TEST(a_clone_stays_in_the_trash_if_its_base_would_stay)
+{
+    uint64_t clone = clone_and_rewrite_db();
+    ask("DELETE /v1/volumes/%" PRIu64, clone);
+    pass_s(40);
+
+    assert_true(write_mibs(64) < 64);
+    expect_purges(0);
+}
+
+TEST(a_hidden_volume_frees_its_own_data_and_can_be_placed)
+{
+    clone_and_rewrite_db();
+    connect_client("fe1", "test");
+    pass_s(10);
+    ask("DELETE /v1/volumes/%" PRIu64 "?deferred", db);
+    pass_s(40);
+    assert_int_equal(json_count(ask("GET /v1/volumes/%" PRIu64, db), "used_bytes"), 20 * SIM_MIB);
+
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
+    pass_s(40);
+    json_t *hidden = ask("GET /v1/volumes/%" PRIu64, db);
+    assert_true(json_count(hidden, "used_bytes") <= BLOCK_SIZE);
+    assert_true(json_count(hidden, "snapshot_bytes") <= 20 * SIM_MIB);
+
+    add_disk("h4", RIG_DISK_BYTES);
+    for (unsigned i = 1; i <= 4; i++)
+        ask("PATCH /v1/disks/d%u {'class':'%s'}", i, i == 4 ? "slow" : "fast");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1,'class':'slow'}", db);
+    pass_s(120);
+    assert_true(json_count(ask("GET /v1/disks/d4"), "used_bytes") >= 20 * SIM_MIB);
+}
+
 TEST(the_trash_makes_room_for_healing)
 {
     add_disk("h4", RIG_DISK_BYTES);
