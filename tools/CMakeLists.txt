@@ -32,3 +32,4 @@ set_property(SOURCE qbd/cluster/client_unit.c
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)
 add_subdirectory(csi)
+add_subdirectory(nbdkit)

@@ -10,6 +10,10 @@ verb can be interrupted and repeated. A repeated *restore* on the same host cont
 *verify* records the damage that it finds, and the next backup stores that data again.
 *prune --keep* _N_ keeps the newest _N_ backups, and the newest _N_ without known damage.
 
+*open* serves a backup over NBD with *nbdkit*(1), on a unix socket that only its user can reach. It
+prints the URI, and runs until it gets a signal. A read of damaged data fails with EIO. Writes go to
+a temporary file, and are then lost.
+
 The first backup decides whether a target is encrypted. Keep a copy of the key outside the cluster.
 *Without the key, nothing can be restored.*
 
@@ -39,6 +43,9 @@ With *--json*, the verbs print these results:
 *restore*
 	The new volume. Its _warnings_ say if it lacks the layout or the class of the original.
 
+*open*
+	The backup, with _uri_ and _socket_, as soon as the socket accepts clients.
+
 Progress then goes to standard error, as an object with _done_bytes_ and _total_bytes_ of the
 current phase. A line appears at most once a second, and only if the command has advanced.
 
@@ -51,6 +58,10 @@ backup, or if *--salvage* has skipped data.
 
 *QBD_JOURNAL_DIR*
 	The directory for the journal with which a restore continues (default: that of *--root*).
+
+*TMPDIR*
+	The directory for the socket of *open* (default: /tmp), and for its writes
+	(default: /var/tmp).
 
 *AWS_ACCESS_KEY_ID*, *AWS_SECRET_ACCESS_KEY*
 	The credentials for S3. Profiles and instance roles are not supported.

@@ -3,6 +3,8 @@
 include(GNUInstallDirs)
 
 install(TARGETS qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi)
+# qbd backup open looks for its plugin in ../lib/qbd, from the directory of the program.
+install(TARGETS nbdkit-qbd-plugin LIBRARY DESTINATION ${CMAKE_INSTALL_BINDIR}/../lib/qbd)
 
 # This target builds all that is installed, and no tests.
 add_custom_target(product)

@@ -13,33 +13,11 @@ import ssl
 import threading
 
 from backups import SIZE, SMALL, Volume, read_image, require_equal, script_image
-from hosts import loopback_address, refused
-from qbdtest import QBD, SKIPPED, main, require, run, say, wait_until
+from hosts import refused
+from minio_server import PASSWORD, USER, s3, start_minio
+from qbdtest import QBD, main, require, run, say, wait_until
 
 TARGET = "s3://bucket/some/prefix"
-USER, PASSWORD = "operator", "pass:word/+1"
-
-
-def start_minio(t):
-    address = loopback_address()
-    with socket.create_server((address, 0)) as s:
-        server = f"{address}:{s.getsockname()[1]}"
-    settings = dict(MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=PASSWORD, MINIO_SITE_REGION="eu-1")
-    settings |= dict(MINIO_BROWSER="off", MINIO_UPDATE="off", HOME=t.dir)
-    with open(t.path("minio.log"), "w") as log:
-        argv = ["minio", "server", "--address", server, t.path("minio")]
-        t.popen(argv, env=os.environ | settings, stdout=log, stderr=log)
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
-        del os.environ[name]
-    os.environ.update(AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=PASSWORD, AWS_REGION="eu-1")
-    os.environ.update(AWS_ENDPOINT_URL=f"http://{server}", no_proxy="*")
-    wait_until("MinIO runs", lambda: not s3("/bucket", "-XPUT", check=False).returncode, 60, 0.1)
-    return server
-
-
-def s3(path, *args, service="s3", **kw):
-    argv = ["curl", "-fsS", "--aws-sigv4", f"aws:amz:eu-1:{service}", "-u", f"{USER}:{PASSWORD}"]
-    return run([*argv, *args, os.environ["AWS_ENDPOINT_URL"] + path], **kw)
 
 
 class Proxy(http.server.BaseHTTPRequestHandler):
@@ -151,9 +129,6 @@ def moving_bytes_are_progress(t):
 
 def scenario(t):
     moving_bytes_are_progress(t)
-    if not shutil.which("minio") or not shutil.which("curl"):
-        print("SKIP: minio or curl is not on the PATH; see tools/install-conda minio-server")
-        raise SystemExit(SKIPPED)
     old, new, images = t.cluster("old"), t.cluster("new"), {}
     minio = start_minio(t)
     old.start(*SMALL)

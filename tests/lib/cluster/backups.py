@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Test helpers for backups: a volume whose contents the test knows."""
+import json
 import os
+import signal
+import subprocess
 import sys
 
 import nbd
-from qbdtest import BLOCK, MIB, require, run
+from qbdtest import BLOCK, MIB, QBD, require, run
 
 REGION = 256 * MIB
 SIZE = 2 * REGION + 5 * BLOCK  # The last region is short.
@@ -70,6 +73,40 @@ def script_image(t, target, name, *key_file):
 def require_equal(actual, expected, what):
     wrong = [at for at in actual.keys() | expected.keys() if actual.get(at) != expected.get(at)]
     require(not wrong, f"{what} differs in {len(wrong)} blocks, such as at {wrong[:5]}")
+
+
+class Opened:
+    """A running `qbd backup open`. As a context manager, it stops the command at the end."""
+
+    def __init__(self, t, *args, **kw):
+        self.log = t.path(f"open-{len(t.processes)}.log")
+        with open(self.log, "w") as log:
+            argv = [QBD, "backup", "open", *args, "--json"]
+            self.process = t.popen(argv, stdout=subprocess.PIPE, stderr=log, text=True, **kw)
+
+        text = ""
+        while not text.endswith("\n}\n"):
+            line = self.process.stdout.readline()
+            require(line, f"qbd backup open has failed: {self.errors()}")
+            text += line
+        self.backup = json.loads(text)
+        self.uri, self.socket = self.backup["uri"], self.backup["socket"]
+
+        pid = self.process.pid
+        with open(f"/proc/{pid}/task/{pid}/children") as f:
+            self.server = int(f.read())
+
+    def errors(self):
+        with open(self.log) as f:
+            return f.read()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        self.process.send_signal(signal.SIGINT)
+        status = self.process.wait()
+        require(kind or status == 0, f"qbd backup open has ended with {status}: {self.errors()}")
 
 
 class Volume:

@@ -358,6 +358,31 @@ static void note_closing(struct target *t)
     sem_post(&is_closed);
 }
 
+static int remove_nothing(struct target *t, const char *key, struct why *unused)
+{
+    return 0;
+}
+
+/* An open backup runs for days, and must outlive a reboot of the file server. */
+TEST(a_target_works_again_when_the_hung_call_has_ended)
+{
+    static const struct target_ops ops = {
+        .list = list_late, .remove = remove_nothing, .close = note_closing};
+    static struct target hung = {&ops, "hung"};
+    struct target *t = target_with_timeout(&hung, 1);
+    sem_init(&may_answer, 0, 0);
+    sem_init(&is_closed, 0, 0);
+    assert_int_equal(t->ops->list(t, "locks/", note_entry, NULL, &why), -ETIMEDOUT);
+    assert_int_equal(t->ops->remove(t, "locks/own", &why), -ETIMEDOUT);
+
+    sem_post(&may_answer);
+    while (t->ops->remove(t, "locks/own", &why) < 0)
+        clock_sleep_ms(1);
+
+    t->ops->close(t);
+    sem_wait(&is_closed);
+}
+
 TEST(a_call_that_hangs_is_abandoned)
 {
     static const struct target_ops ops = {.list = list_late, .close = note_closing};

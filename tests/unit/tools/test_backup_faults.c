@@ -4,8 +4,10 @@
 
 #include <malloc.h>
 
+#include "base/util/uuid.h"
 #include "tests/lib/test.h"
 #include "tests/lib/tools/backup_world.h"
+#include "tools/lib/admin/cluster.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/survey.h"
 
@@ -348,6 +350,30 @@ TEST(a_pattern_must_not_mix_clusters)
     REQUIRE(world_run("restore T db new") == 1 && strstr(world_output, "several clusters"));
     REQUIRE(world_run("prune T ab/db --keep=1 --yes") == 0 && !exists(3));
     REQUIRE(restore(0) && restore(4));
+}
+
+/* Returns the number of requests of a prune with the pattern of a schedule. */
+static unsigned prune_by_ids(unsigned n_kept_in_target)
+{
+    char cluster[37], kept[32];
+    world.cluster = 0;
+    plan = (struct plan){0};
+    REQUIRE(world_run("prune T %s/1@* --keep=3 --json", uuid_format(book_cluster(NULL), cluster)) ==
+            0);
+
+    snprintf(kept, sizeof kept, "\"kept\": %u,", n_kept_in_target);
+    REQUIRE(strstr(world_output, kept));
+    return plan.n_operations;
+}
+
+TEST(the_prune_of_a_schedule_reads_no_manifest_of_other_volumes)
+{
+    make_three_backups();
+    unsigned n_alone = prune_by_ids(3);
+
+    world.cluster = 0xab;
+    REQUIRE(create() && create());
+    assert_int_equal(prune_by_ids(5), n_alone);
 }
 
 TEST(a_target_that_disappears_is_not_salvaged)

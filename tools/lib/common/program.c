@@ -22,7 +22,7 @@ struct child {
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct list children = LIST_INIT(children);
 
-int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
+static int join_path(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
 {
     char self[PATH_MAX];
     if (dir) {
@@ -34,10 +34,27 @@ int program_find(const char *dir, const char *name, char path[PATH_MAX], struct 
         self[n] = '\0';
         *strrchr(self, '/') = '\0';
     }
+
     if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX)
         return why_set(why, "the path of %s in %.100s... is too long", name, self);
+    return 0;
+}
+
+int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why)
+{
+    if (join_path(dir, name, path, why) < 0)
+        return -1;
     if (access(path, X_OK) < 0)
         return why_set(why, "cannot run the program %s: %s", path, strerror(errno));
+    return 0;
+}
+
+int program_find_file(const char *name, char path[PATH_MAX], struct why *why)
+{
+    if (join_path(NULL, name, path, why) < 0)
+        return -1;
+    if (access(path, R_OK) < 0)
+        return why_set(why, "cannot read %s: %s", path, strerror(errno));
     return 0;
 }
 

@@ -12,6 +12,8 @@
  * Returns 0 or -1.
  */
 MUST_USE int program_find(const char *dir, const char *name, char path[PATH_MAX], struct why *why);
+/* Finds a file of qbd. `name` is relative to the directory of the running executable. */
+MUST_USE int program_find_file(const char *name, char path[PATH_MAX], struct why *why);
 
 /* Runs a program from PATH, and waits for it. Returns its exit status, or -1 if it did not start or
  * was killed. `why` always has the outcome and the start of the output. */

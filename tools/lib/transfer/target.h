@@ -60,7 +60,8 @@ struct target *target_dir_open(const char *path, struct why *why);
 struct target *target_s3_open(const char *url, struct why *why);
 
 /* Takes the ownership of a target whose calls can block forever. A call of the result fails if it
- * is interrupted, or makes no progress for timeout_ms. After a timeout, all calls fail at once. */
+ * is interrupted, or makes no progress for timeout_ms. After a timeout, all calls fail at once
+ * until the blocked ones have ended. */
 struct target *target_with_timeout(struct target *inner, unsigned timeout_ms);
 /* The inner target calls this when a part of a file has moved. It restarts the time limit. */
 void target_note_progress(void);

@@ -20,7 +20,7 @@
 struct guard {
     struct target target, *inner;
     _Atomic unsigned timeout_ms, references;
-    _Atomic bool hangs;
+    _Atomic unsigned n_hung; /* The calls that have timed out, and have not ended yet. */
 };
 
 struct call {
@@ -31,6 +31,7 @@ struct call {
     enum put_mode mode;
     int err;
     struct why why;
+    bool has_timed_out;
     _Atomic unsigned references, idle_ms;
     pthread_mutex_t lock; /* It protects `visit`, which is NULL once the call is abandoned. */
     target_visit *visit;
@@ -72,6 +73,8 @@ static void call_release(struct call *c)
 {
     if (--c->references > 0)
         return;
+    if (c->has_timed_out)
+        c->guard->n_hung--;
     guard_release(&c->guard->target);
     free(c->data.p);
     free(c);
@@ -125,9 +128,8 @@ static bool ends_within_a_tick(pthread_t thread)
     return pthread_timedjoin_np(thread, NULL, &t) == 0;
 }
 
-static int timed_out(struct guard *g, struct why *why)
+static int timed_out(const struct guard *g, struct why *why)
 {
-    g->hangs = true;
     why_set(why, "%s has not answered for %u s; check its file system and its server",
             g->target.name, g->timeout_ms / 1000);
     return -ETIMEDOUT;
@@ -147,7 +149,9 @@ static int wait_for_call(struct call *c, struct why *why)
     while (!err && !ends_within_a_tick(thread)) {
         c->idle_ms += TICK_MS;
         unsigned idle_ms = c->idle_ms;
-        if (idle_ms >= c->guard->timeout_ms || c->guard->hangs) {
+        if (idle_ms >= c->guard->timeout_ms || c->guard->n_hung > 0) {
+            c->has_timed_out = true;
+            c->guard->n_hung++;
             err = timed_out(c->guard, why);
         } else if (idle_ms >= CLEANUP_MS && task_check(why) < 0) {
             c->guard->timeout_ms = CLEANUP_MS;
@@ -169,7 +173,7 @@ static int wait_for_call(struct call *c, struct why *why)
 /* Releases the call. `ret` is NULL unless the call reads a file. */
 static int perform(struct call *c, struct blob *ret, struct why *why)
 {
-    int err = c->guard->hangs ? timed_out(c->guard, why) : wait_for_call(c, why);
+    int err = c->guard->n_hung > 0 ? timed_out(c->guard, why) : wait_for_call(c, why);
     if (!err && ret) {
         *ret = c->data;
         c->data.p = NULL;

@@ -7,6 +7,7 @@
 
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "tools/qbd/backup/open.h"
 #include "tools/qbd/backup/prune.h"
 #include "tools/qbd/backup/survey.h"
 #include "tools/lib/transfer/task.h"
@@ -150,6 +151,7 @@ static int create(struct invocation *in)
 struct choice {
     struct repo repo;
     struct backups list;
+    size_t n_unrelated; /* The backups in the target that the pattern cannot concern. */
     size_t n_chosen;
     struct tags lineages; /* Those of the chosen backups. */
     struct verification verification;
@@ -215,6 +217,29 @@ static void choose(struct choice *c, const char *pattern)
     }
 }
 
+/* Returns true if the pattern, which may be NULL, has the whole ids of a cluster and a volume. */
+static bool find_named_lineage(const struct choice *c, const char *pattern, struct tag *ret)
+{
+    char cluster[37], volume_id[21], next = '@';
+    if (!pattern || sscanf(pattern, "%36[0-9a-f-]/%20[0-9]%c", cluster, volume_id, &next) < 2)
+        return false;
+    if (strlen(cluster) != 36 || next != '@')
+        return false;
+
+    *ret = repo_lineage(&c->repo, cluster, volume_id);
+    return true;
+}
+
+/* Only its manifest has the name of a backup, so most patterns need all manifests. A schedule uses
+ * the ids, and its work therefore does not grow with the number of volumes in the target. */
+static int load_backups(struct invocation *in, struct choice *c)
+{
+    struct tag lineage;
+    if (!in->results && find_named_lineage(c, in->argument[1], &lineage))
+        return repo_load_related_backups(&c->repo, &lineage, &c->list, &c->n_unrelated, &in->why);
+    return repo_load_backups(&c->repo, NULL, &c->list, &in->why);
+}
+
 static int with_backups(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
 {
     struct choice c = {.verification.parts = parts_option(in)};
@@ -222,7 +247,7 @@ static int with_backups(struct invocation *in, int (*act)(struct invocation *in,
     c.verification.problems = keep(in, json_array());
     bool is_open =
         repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why) == 0 &&
-        repo_load_backups(&c.repo, NULL, &c.list, &in->why) == 0;
+        load_backups(in, &c) == 0;
     choose(&c, in->argument[1]);
     int err = is_open ? act(in, &c) : -1;
     free(c.lineages.tag);
@@ -559,9 +584,10 @@ static int confirm_loss(struct invocation *in, const struct choice *c)
         return -1;
     if (n <= 1)
         return n ? verb_confirm(in, "destroys the backup %s", label(first).s) : 0;
-    if (n == c->list.n)
+    size_t n_all = c->list.n + c->n_unrelated;
+    if (n == n_all)
         return verb_confirm(in, "destroys all %zu backups in %s", n, in->argument[0]);
-    return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", n, c->list.n,
+    return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", n, n_all,
                         label(first).s, label(last).s);
 }
 
@@ -604,17 +630,6 @@ static int delete_expired(struct invocation *in, struct choice *c, json_t *delet
     return 0;
 }
 
-/* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
-static void add_named_lineage(struct choice *c, const char *pattern)
-{
-    char cluster[37], volume_id[21], next = '@';
-    if (sscanf(pattern, "%36[0-9a-f-]/%20[0-9]%c", cluster, volume_id, &next) < 2 ||
-        strlen(cluster) != 36 || next != '@')
-        return;
-    struct tag tag = repo_lineage(&c->repo, cluster, volume_id);
-    tags_add(&c->lineages, &tag);
-}
-
 /* A problem with one volume does not stop the others. in->why gets the worst problem. */
 static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
                                       uint64_t *freed_bytes)
@@ -641,7 +656,7 @@ static json_t *describe_kept(const struct choice *c)
 {
     json_t *damaged = json_array();
     const struct backup *good = NULL;
-    json_int_t n = 0;
+    json_int_t n = (json_int_t)c->n_unrelated;
     for (size_t i = 0; i < c->list.n; i++) {
         const struct backup *b = &c->list.backup[i];
         n += !b->is_deleted;
@@ -686,8 +701,12 @@ static int collect_and_report(struct invocation *in, struct choice *c, json_t *d
 static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = keep(in, json_array());
-    if (in->argument[1])
-        add_named_lineage(c, in->argument[1]);
+
+    /* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
+    struct tag named;
+    if (find_named_lineage(c, in->argument[1], &named))
+        tags_add(&c->lineages, &named);
+
     /* A script with a mistyped pattern would otherwise let the target fill up unnoticed. */
     if (in->argument[1] && c->lineages.n == 0)
         return nothing_matches(in, c);
@@ -817,6 +836,93 @@ static int restore(struct invocation *in)
     return with_backups(in, in->results ? restore_listed : restore_chosen);
 }
 
+/* ---- open ---- */
+
+/* Returns the newest chosen backup that can be read, or NULL. All must be of one volume. */
+static const struct backup *find_newest(struct invocation *in, const struct choice *c)
+{
+    if (c->lineages.n > 1) {
+        why_set(&in->why,
+                "%s matches the backups of several volumes, which may have had the same name; name "
+                "one backup, as qbd backup list --wide shows it",
+                in->argument[1]);
+        return NULL;
+    }
+
+    const struct backup *newest = NULL, *unreadable = NULL;
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+        if (b->is_chosen && backup_is_loaded(b)) {
+            newest = b;
+            unreadable = NULL;
+        } else if (!backup_is_loaded(b) && tags_have(&c->lineages, &b->lineage)) {
+            unreadable = b;
+        }
+    }
+
+    if (!newest && unreadable)
+        why_set(&in->why, "%s; choose another backup", unreadable->damage);
+    else if (!newest)
+        nothing_matches(in, c);
+    else if (unreadable)
+        fprintf(stderr, "%s: warning: a newer backup of this volume cannot be read: %s\n", in->name,
+                unreadable->damage);
+    return newest;
+}
+
+static void print_opened(struct invocation *in, const struct backup *b, const struct open_backup *o)
+{
+    if (b->damage)
+        fprintf(stderr, "%s: warning: reads of some data will fail, because %s\n", in->name,
+                b->damage);
+    if (!o->is_locked)
+        fprintf(stderr,
+                "%s: warning: %s does not accept a lock, so reads will fail if a prune deletes "
+                "this backup; give the command the right to write there, or pause the prunes\n",
+                in->name, in->argument[0]);
+
+    if (in->option[VERB_JSON]) {
+        json_t *result = keep(in, describe(b));
+        json_put_text(result, "uri", o->uri);
+        json_object_set_new(result, "socket", json_lossy_string(o->socket));
+        output_json(result);
+    } else {
+        fprintf(stderr, "%s of %s is open until Ctrl-C, which discards all writes:\n", label(b).s,
+                b->manifest.created_at);
+        puts(o->uri);
+    }
+    fflush(stdout);
+}
+
+static int open_chosen(struct invocation *in, struct choice *c)
+{
+    if (check_one_cluster(in, c) < 0)
+        return -1;
+
+    /* Two snapshots may have had the same name, and the user may mean either of them. */
+    bool names_snapshot = strchr(in->argument[1], '@');
+    const struct backup *b = names_snapshot ? the_only_one(in, c) : find_newest(in, c);
+    if (!b)
+        return -1;
+    if (!backup_is_loaded(b))
+        return why_set(&in->why, "%s; choose another backup", b->damage);
+
+    struct open_backup opened;
+    int err = open_backup_start(&opened, &c->repo, b, &in->why);
+    if (!err) {
+        print_opened(in, b, &opened);
+        err = open_backup_wait(&opened, &in->why);
+    }
+    open_backup_stop(&opened);
+    return err;
+}
+
+static int open_verb(struct invocation *in)
+{
+    /* With --json, the command would otherwise report progress, and it has none. */
+    in->option[VERB_QUIET] = "";
+    return with_backups(in, open_chosen);
+}
+
 #define COMMON (TAKES(KEY_FILE) | TAKES(JSON))
 #define COPYING (COMMON | TAKES(RATE) | TAKES(QUIET))
 #define TARGET_HELP "TARGET is a directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. "
@@ -853,6 +959,12 @@ int command_backup(int argc, char **argv)
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
                          "Lists restore the backups of one instant, as in db,wal@monday db2,wal2. "
                          "With --force, the volume may use all free space of the disks."},
+        {"open", "TARGET VOLUME[@BACKUP]", "Serve a backup over NBD, without restoring it",
+         open_verb, .options = COMMON,
+         .details = TARGET_HELP
+         "Without @BACKUP, the command opens the newest backup of the volume. It needs no cluster. "
+         "It prints the URI of a private unix socket, and runs until it is stopped. Writes go to a "
+         "temporary file in $TMPDIR or /var/tmp, and never change the backup."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
     outcome_flush_stdout();

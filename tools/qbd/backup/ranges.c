@@ -40,6 +40,19 @@ void ranges_merge(struct ranges *r)
     r->n = (size_t)(last - r->range) + 1;
 }
 
+const struct byte_range *ranges_find_next(const struct ranges *r, uint64_t offset)
+{
+    size_t low = 0, high = r->n;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        if (r->range[middle].offset + r->range[middle].length <= offset)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low < r->n ? &r->range[low] : NULL;
+}
+
 uint64_t ranges_bytes(const struct ranges *r)
 {
     uint64_t bytes = 0;

@@ -18,6 +18,8 @@ struct ranges {
 void ranges_add(struct ranges *r, uint64_t offset, uint64_t length);
 /* Sorts the ranges, and joins those that touch or overlap. */
 void ranges_merge(struct ranges *r);
+/* Returns the first range that ends after `offset`, or NULL. The ranges must be merged. */
+const struct byte_range *ranges_find_next(const struct ranges *r, uint64_t offset);
 uint64_t ranges_bytes(const struct ranges *r);
 /* Returns a new array of objects with `offset` and `length`. */
 json_t *ranges_to_json(const struct ranges *r);

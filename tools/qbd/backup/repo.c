@@ -101,13 +101,18 @@ static int do_without_config(struct repo *r, int problem, bool may_create, struc
     return problem;
 }
 
+struct target *repo_open_target(const char *name, struct why *why)
+{
+    return strncmp(name, "s3://", 5) == 0 ? target_s3_open(name, why) : target_dir_open(name, why);
+}
+
 int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
               struct why *why)
 {
     *r = (struct repo){0};
     if (key_file && seal_keys_load(key_file, &r->keys, why) < 0)
         return -ENOKEY;
-    r->target = (strncmp(target, "s3://", 5) == 0 ? target_s3_open : target_dir_open)(target, why);
+    r->target = repo_open_target(target, why);
     if (!r->target)
         return -EINVAL;
     int err = read_config(r, key_file, why);
@@ -536,14 +541,14 @@ static int load_one(void *user, uint64_t i, unsigned thread, struct why *why)
     return err;
 }
 
-/* Another command may delete a backup after the listing. A missing manifest counts as deleted only
- * if the listings no longer have it. */
-int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
+/* Takes the ownership of `listed`. Another command may delete a backup after the listing. A missing
+ * manifest counts as deleted only if the listings no longer have it. */
+static int load_listed(struct repo *r, struct backups listed, struct backups *ret, struct why *why)
 {
-    struct loading l = {.repo = r};
+    struct loading l = {.repo = r, .list = listed};
     struct backups later = {0};
     size_t n = 0;
-    if (repo_list_backups(r, only, &l.list, why) < 0 || task_run(l.list.n, load_one, &l, why) < 0 ||
+    if (task_run(l.list.n, load_one, &l, why) < 0 ||
         (l.misses_listed && repo_list_backups(r, NULL, &later, why) < 0)) {
         backups_clear(&l.list);
         return -EIO;
@@ -557,6 +562,44 @@ int repo_load_backups(struct repo *r, const struct tag *only, struct backups *re
     backups_clear(&later);
     *ret = (struct backups){l.list.backup, n};
     return 0;
+}
+
+int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
+{
+    struct backups listed;
+    return repo_list_backups(r, only, &listed, why) < 0 ? -EIO : load_listed(r, listed, ret, why);
+}
+
+static struct digest instant_of(const struct backup *b)
+{
+    return digest_sha256(&b->id, sizeof b->id);
+}
+
+/* The snapshots of one instant have the same id, and the name of a manifest's file shows it. */
+int repo_load_related_backups(struct repo *r, const struct tag *lineage, struct backups *ret,
+                              size_t *ret_n_others, struct why *why)
+{
+    struct backups all;
+    if (repo_list_backups(r, NULL, &all, why) < 0)
+        return -EIO;
+
+    struct digest_set instants = {0};
+    for (size_t i = 0; i < all.n; i++) {
+        struct digest instant = instant_of(&all.backup[i]);
+        if (tag_equal(&all.backup[i].lineage, lineage))
+            digest_set_put(&instants, &instant, 1);
+    }
+
+    struct backups related = {.backup = all.backup};
+    for (size_t i = 0; i < all.n; i++) {
+        struct digest instant = instant_of(&all.backup[i]);
+        if (digest_set_get(&instants, &instant))
+            related.backup[related.n++] = all.backup[i];
+    }
+    digest_set_clear(&instants);
+
+    *ret_n_others = all.n - related.n;
+    return load_listed(r, related, ret, why);
 }
 
 /* ---- writing manifests ---- */

@@ -40,6 +40,9 @@ struct tags {
 bool tags_have(const struct tags *set, const struct tag *tag);
 void tags_add(struct tags *set, const struct tag *tag);
 
+/* Opens a directory or a prefix in S3, and reads nothing. Returns NULL on failure. */
+struct target *repo_open_target(const char *name, struct why *why);
+
 /* `key_file` may be NULL. With may_create, it prepares a target that has no backups yet. */
 MUST_USE int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
                        struct why *why);
@@ -134,6 +137,10 @@ MUST_USE int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
 /* Lists and loads the backups, and leaves out those that were deleted. */
 MUST_USE int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret,
                                struct why *why);
+/* Like repo_load_backups(), but loads only the backups of one lineage, and the backups of other
+ * volumes that were taken at the same instants. *ret_n_others counts the remaining ones. */
+MUST_USE int repo_load_related_backups(struct repo *r, const struct tag *lineage,
+                                       struct backups *ret, size_t *ret_n_others, struct why *why);
 /* Fails unless both files of the manifest are sound. */
 MUST_USE int repo_check_backup(struct repo *r, const struct backup *b, struct why *why);
 
