@@ -82,10 +82,18 @@ struct group *checker_catalog(const struct managed *s)
     return newest;
 }
 
+/* The size of a volume tells its index. Only a volume that cannot come back may lose its size. */
 struct user_volume *checker_volume_of(struct managed *s, const struct group *g)
 {
-    return is_catalog(g) || g->lead != g ? NULL
-                                         : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
+    if (is_catalog(g) || g->lead != g)
+        return NULL;
+
+    const struct label *label = &g->membership.label;
+    bool may_have_shrunk = (label->flags & LABEL_HIDDEN) && !label_is_in_trash(label);
+    for (unsigned i = 0; may_have_shrunk && i < s->n_volumes; i++)
+        if (s->volume[i].group == g)
+            return &s->volume[i];
+    return &s->volume[g->membership.size_blocks % VOLUMES_MAX];
 }
 
 /* EXEMPT(user_deletion) */
