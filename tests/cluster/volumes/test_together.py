@@ -95,6 +95,10 @@ def back_up(t, c):
 
 def delete(t, c):
     refuses(c, "snapshot delete db,wal@apart --yes", "not taken together")
+    c.tool("snapshot", "create", "db,wal@rescue")
+    c.tool("volume", "clone", "db,wal@rescue", "g,h")
+    c.tool("volume", "delete", "g", "h", "--yes")
+    c.tool("snapshot", "delete", "db,wal@rescue", "--yes")  # Clones in the trash only defer it.
     c.tool("snapshot", "delete", "db@apart", "--yes")
     c.tool("snapshot", "delete", "db,wal@apart", "--yes")
     c.tool("snapshot", "delete", "db,wal@s", "--yes", "--deferred")

@@ -46,6 +46,34 @@ static json_t *delete_one(struct invocation *in, json_t *snapshot, bool is_defer
                         output_text(snapshot, "id"), is_deferred ? "?deferred=true" : "");
 }
 
+static bool is_in_list(json_t *volumes, const char *name)
+{
+    for (size_t i = 0; i < json_array_size(volumes); i++)
+        if (strcmp(text_at(volumes, i, "name"), name) == 0)
+            return true;
+    return false;
+}
+
+/* Returns -1 if the manager would refuse the deletion. Clones in the trash only defer it. */
+static int check_clones(struct invocation *in, json_t *snapshot)
+{
+    json_t *clones = json_object_get(snapshot, "clones"), *name;
+    size_t i;
+    if (in->option[VERB_DEFERRED] || json_array_size(clones) == 0)
+        return 0;
+
+    json_t *trash = verb_call(in, "GET", NULL, "/v1/volumes?trash=true");
+    if (!trash)
+        return -1;
+    json_array_foreach(clones, i, name)
+        if (!is_in_list(trash, json_string_value(name)))
+            return why_set(&in->why,
+                           "clones need %s@%s; add --deferred to free it with its last clone; "
+                           "nothing was changed",
+                           output_text(snapshot, "volume"), output_text(snapshot, "name"));
+    return 0;
+}
+
 int together_delete(struct invocation *in)
 {
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITH_SNAPSHOT);
@@ -54,11 +82,8 @@ int together_delete(struct invocation *in)
     json_t *all = find_snapshots(in, volume_list_find(in, &list, false), list.snapshot, true), *s;
     size_t i;
     json_array_foreach(all, i, s)
-        if (!in->option[VERB_DEFERRED] && json_array_size(json_object_get(s, "clones")) > 0)
-            return why_set(&in->why,
-                           "clones need %s@%s; add --deferred to free it with its last clone; "
-                           "nothing was changed",
-                           list.name[i], list.snapshot);
+        if (check_clones(in, s) < 0)
+            return -1;
     if (!all || verb_confirm(in, "destroys the snapshots %s", in->argument[0]) < 0)
         return -1;
     json_array_foreach(all, i, s) {
