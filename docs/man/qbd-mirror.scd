@@ -6,6 +6,10 @@ complete round.
 
 The leading manager carries out *promote* and *demote*, so they continue if the command is
 interrupted. Both can be given again. In all commands but *add*, any volume names its whole mirror.
+With *--all*, both take every mirror that does not have that role yet.
+
+A forced promotion first shows the age of the data, and the space that it needs and frees to undo an
+unfinished round.
 
 # EXAMPLES
 

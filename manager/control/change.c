@@ -504,10 +504,9 @@ void change_raise_version(struct managed_volume *v)
         (struct table_change){.verb = TABLE_UNPIN, .clone = 1};
 }
 
-void change_make_bookmark(struct managed_volume *v, const struct uuid *id)
+void change_table(struct managed_volume *v, const struct table_change *change)
 {
-    start_background(&v->first, &v->first.membership)->table_change =
-        (struct table_change){.verb = TABLE_BOOKMARK, .id = *id};
+    start_background(&v->first, &v->first.membership)->table_change = *change;
 }
 
 void change_fence_draft(struct managed_volume *v)

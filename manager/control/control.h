@@ -542,8 +542,8 @@ int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIK
 void change_in_background(struct managed_group *g, const struct membership *wanted);
 /* Likewise, but it only raises the version of the lead group's table. */
 void change_raise_version(struct managed_volume *v);
-/* Likewise, but it turns a snapshot into a bookmark. */
-void change_make_bookmark(struct managed_volume *v, const struct uuid *id);
+/* Likewise, but it changes the table of snapshots. */
+void change_table(struct managed_volume *v, const struct table_change *change);
 /* Likewise, but it gives a draft a new token, which ends the connection of its command. */
 void change_fence_draft(struct managed_volume *v);
 /* Ends the command of a request with an unknown outcome, if that may still take effect. */

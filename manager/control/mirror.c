@@ -51,6 +51,27 @@ void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause)
         log_error("cannot record whether the mirror of volume %s pauses", managed_name(v));
 }
 
+bool mirror_awaits_offer(const struct managed_volume *v)
+{
+    return json_flag(managed_record(v), "mirror_awaits_offer");
+}
+
+void mirror_set_awaits_offer(struct managed_volume *v, bool awaits)
+{
+    if (v->record_state != RECORD_LIVE || mirror_awaits_offer(v) == awaits)
+        return;
+
+    json_t *changes = json_pack("{so}", "mirror_awaits_offer", awaits ? json_true() : json_null());
+    if (managed_update_record(v, changes) < 0)
+        log_error("cannot record whether volume %s is new in its mirror", managed_name(v));
+}
+
+int mirror_set_lost_ranges(struct managed_volume *v, const json_t *ranges)
+{
+    json_t *stored = json_array_size(ranges) > 0 ? json_deep_copy(ranges) : json_null();
+    return managed_update_record(v, json_pack("{so}", "mirror_lost", stored));
+}
+
 /* A record without a site exists only for an order, which has named its volumes. */
 bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v)
 {

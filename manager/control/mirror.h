@@ -17,8 +17,8 @@
  *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *
- * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause, and
- * mirror_lost (mirror_lost_ranges()).
+ * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause,
+ * mirror_awaits_offer (mirror_awaits_offer()) and mirror_lost (mirror_lost_ranges()).
  *
  * The key of a site is its name. Its members are token, rate_bytes and addresses (with commas). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
@@ -73,6 +73,11 @@ static inline const json_t *mirror_lost_ranges(const struct managed_volume *v)
 {
     return json_object_get(managed_record(v), "mirror_lost");
 }
+/* Copies the ranges, which may be NULL. Fails like managed_update_record(). */
+MUST_USE int mirror_set_lost_ranges(struct managed_volume *v, const json_t *ranges);
+/* Y13: an operator has added this existing secondary to a list, and it has had no round since. */
+bool mirror_awaits_offer(const struct managed_volume *v);
+void mirror_set_awaits_offer(struct managed_volume *v, bool awaits);
 /* Returns true if a mirror has the volume, and an order must leave it out. */
 bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v);
 /* Returns the record of the volume's mirror, or NULL. */

@@ -9,6 +9,7 @@
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/schedule.h"
 #include "nbdserver/volume/snapshot/reader.h"
 
 /* Each batch takes up to 4 MiB of the manager's buffers, which its catalog needs too. */
@@ -53,6 +54,8 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
         return o;
     json_put_text(o, "id", group_key(v->id).text);
     json_object_set_new(o, "lost", json_deep_copy(mirror_lost_ranges(v)));
+    json_put_count(o, "history_room",
+                   schedule_room(v->manager->term.catalog, group_key(v->id).text, MIRROR_HISTORY));
     json_put_flag(o, "is_left_behind", mirror_has_left_behind(mirror_of(v), v));
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));

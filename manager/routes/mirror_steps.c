@@ -322,8 +322,10 @@ static void take_report(struct api_request *rq, const json_t *record, struct mir
         const char *name =
             json_string_value(json_array_get(json_object_get(rq->body, "current"), i));
         struct managed_volume *v = name ? mirror_volume(m, record, name) : NULL;
-        if (v)
+        if (v) {
             mirror_set_pause(v, PAUSE_NONE);
+            mirror_set_awaits_offer(v, false);
+        }
     }
     if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
         json_object_set_new(changes, "memory", json_deep_copy(memory));
@@ -352,10 +354,14 @@ static void take_pause(struct api_request *rq, const json_t *record)
         struct managed_volume *deleted = mirror_deleted_volume(m, find_run(rq), name);
         if (json_has_text(remaining, name) || (!v && !deleted))
             continue;
+
+        /* A volume that was added here first waits for the same command at the other site. */
+        bool may_return = deleted || mirror_awaits_offer(v) ||
+                          json_has_text(json_object_get(rq->body, "deleted"), name);
         if (json_array_size(remaining) == 0) {
             if (v && !mirror_pause_of(v))
                 mirror_set_pause(v, PAUSE_WITH_OTHERS);
-        } else if (deleted || json_has_text(json_object_get(rq->body, "deleted"), name)) {
+        } else if (may_return) {
             mirror_set_pause(v ? v : deleted, PAUSE_ALONE);
         } else {
             mirror_take_out(m, find_run(rq), name);
@@ -370,10 +376,7 @@ static void take_lost_ranges(struct api_request *rq, const json_t *record)
     const json_t *ranges = json_object_get(rq->body, "ranges");
     if (!v)
         return;
-    if (v->record_state != RECORD_LIVE ||
-        managed_update_record(
-            v, json_pack("{so}", "mirror_lost",
-                         json_array_size(ranges) ? json_deep_copy(ranges) : json_null())) < 0)
+    if (v->record_state != RECORD_LIVE || mirror_set_lost_ranges(v, ranges) < 0)
         api_fail(rq, 503, "unavailable", "cannot record the unreadable ranges of volume %s",
                  managed_name(v));
     else

@@ -267,7 +267,7 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 }
 
 /* The volumes that an addition has left out keep their data. The only ones of a new mirror are
- * behind no others. */
+ * behind no others. The other site may not offer the added ones yet. */
 static void follow_list(struct manager *m, const json_t *old_volumes, const json_t *record)
 {
     json_t *volumes = json_object_get(record, "volumes"), *id;
@@ -275,9 +275,13 @@ static void follow_list(struct manager *m, const json_t *old_volumes, const json
     json_object_foreach((json_t *)old_volumes, name, id)
         if (json_string_length(id) && !json_object_get(volumes, name))
             mirror_release(managed_peek(m, group_key_parse(json_string_value(id))));
-    json_object_foreach(old_volumes ? NULL : volumes, name, id) {
+
+    json_object_foreach(volumes, name, id) {
         struct managed_volume *v = mirror_volume(m, record, name);
-        if (v && mirror_pause_of(v))
+        if (!v || json_object_get(old_volumes, name))
+            continue;
+        mirror_set_awaits_offer(v, managed_label(v)->mirror_role != MIRROR_PRIMARY);
+        if (!old_volumes && mirror_pause_of(v))
             mirror_set_pause(v, PAUSE_WITH_OTHERS);
     }
 }

@@ -9,6 +9,7 @@
 #include "manager/space/admission.h"
 #include "manager/control/rules.h"
 #include "manager/history/events.h"
+#include "manager/schedule/lost_ranges.h"
 #include "manager/schedule/scheduler.h"
 
 #define EVERY_DEFAULT_S 60u
@@ -419,7 +420,7 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
     const json_t *record = mirror_of(v);
     if (!record || waited_ns(mirror_state(all, record), now_ns) > ABANDONED_NS ||
         shortage_refuses_snapshot(v))
-        change_make_bookmark(v, &row->ref.id);
+        change_table(v, &(struct table_change){.verb = TABLE_BOOKMARK, .id = row->ref.id});
 }
 
 static void keep_reservations(struct manager *m, const json_t *record)
@@ -455,6 +456,7 @@ void mirrors_tick(struct mirrors *all)
         if (managed_has_label(v) && managed_label(v)->mirror_role == MIRROR_PRIMARY)
             mirror_set_pause(v, PAUSE_NONE);
     }
+    lost_ranges_tick(all->lost_ranges);
     if (!list_empty(&all->states))
         wake(all, 0);
 }
@@ -463,6 +465,7 @@ struct mirrors *mirrors_new(struct manager *m, struct launcher *launcher)
 {
     struct mirrors *all = must_calloc(1, sizeof *all);
     *all = (struct mirrors){.manager = m, .launcher = launcher, .timer.fn = on_timer};
+    all->lost_ranges = lost_ranges_new(m);
     list_init(&all->states);
     list_init(&all->turns);
     return all;
@@ -470,6 +473,7 @@ struct mirrors *mirrors_new(struct manager *m, struct launcher *launcher)
 
 void mirrors_abort(struct mirrors *all)
 {
+    lost_ranges_abort(all->lost_ranges);
     list_for_each(l, &all->states) {
         stop_run(all, container_of(l, struct mirror_state, link));
         wake(all, POLL_NS);
@@ -485,6 +489,7 @@ void mirrors_free(struct mirrors *all)
             all->launcher->free(s->child);
         free(s);
     }
+    lost_ranges_free(all->lost_ranges);
     timer_cancel(all->manager->reactor, &all->timer);
     if (all->rpc)
         rpc_free(all->rpc);
@@ -498,14 +503,13 @@ static bool is_all_paused(const struct mirror_volumes *volumes)
     return volumes->n == 0 && !volumes->missing;
 }
 
-/* The clients of a primary may have overwritten the ranges, so they are unknown until it has
- * followed the other site again. */
+/* The last clients of a demoted volume may have overwritten the ranges, so they are unknown until
+ * its next round or promotion. */
 static void add_unreadable(const struct managed_volume *v, const char *name, json_t *all)
 {
-    enum mirror_role role = managed_label(v)->mirror_role;
     json_t *range;
     size_t i;
-    if (role == MIRROR_PRIMARY || role == MIRROR_DEMOTED)
+    if (managed_label(v)->mirror_role == MIRROR_DEMOTED)
         return;
     json_array_foreach(mirror_lost_ranges(v), i, range)
         json_array_append_new(all, json_pack("{ss sI sI}", "volume", name, "offset",
@@ -602,6 +606,15 @@ static json_t *find_way_back_error(const struct manager *m, const json_t *record
     return json_text_or_null(json_flag(record, "is_one_way") ? json_text(record, "error") : "");
 }
 
+/* Y10: the runs count the blocks that a promotion would have to undo. */
+static void add_undo(json_t *o, const json_t *record, const struct mirror_volumes *volumes)
+{
+    bool is_in_round = volumes->roles & ROLE_BIT(RECEIVING);
+    const json_t *memory = is_in_round ? json_object_get(record, "memory") : NULL;
+    json_put_count(o, "undo_need_bytes", json_count(memory, "trimmed"));
+    json_put_count(o, "undo_freed_bytes", json_count(memory, "written"));
+}
+
 /* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
 static json_t *describe(const struct manager *m, const json_t *record, const struct mirror_state *s)
 {
@@ -634,6 +647,7 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
                         : synced_ms && !is_paused && volumes.roles != ROLE_BIT(DEMOTED)
                             ? json_integer((json_int_t)lag_s)
                             : estimate_age(&volumes, now_ms / 1000));
+    add_undo(o, record, &volumes);
     json_put_count(o, "every_seconds", every_s);
     json_put_count(o, "round_bytes", json_count(record, "round_bytes"));
     json_put_count(o, "received_bytes", json_count(record, "received_bytes") + s->run_bytes);
@@ -712,12 +726,20 @@ json_t *mirrors_describe(struct mirrors *all)
     admission_survey_free(survey);
 
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        if (managed_label(v)->mirror_role == MIRROR_PRIMARY || v->n_operations || mirror_of(v))
+        bool is_primary = managed_label(v)->mirror_role == MIRROR_PRIMARY;
+        if ((is_primary ? !mirror_lost_ranges(v) : v->n_operations > 0) || mirror_of(v))
             continue;
+
         json_auto_t *alone =
             json_pack("{s{ss}}", "volumes", managed_name(v), group_key(v->id).text);
-        if (mirror_volume(m, alone, managed_name(v)))
-            json_array_append_new(list, describe(m, alone, &(struct mirror_state){0}));
+        if (!mirror_volume(m, alone, managed_name(v)))
+            continue;
+
+        /* A primary needs no mirror. It is listed only for its unreadable ranges. */
+        json_t *shown = describe(m, alone, &(struct mirror_state){0});
+        if (is_primary)
+            json_object_update_new(shown, json_pack("{ss sn}", "state", "ok", "error"));
+        json_array_append_new(list, shown);
     }
     return list;
 }

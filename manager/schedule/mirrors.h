@@ -48,6 +48,7 @@ struct mirrors {
     struct manager *manager;
     struct launcher *launcher; /* Without one, no run starts. */
     struct list states, turns;
+    struct lost_ranges *lost_ranges;
     struct timer timer;
     struct rpc *rpc;    /* Blocks have their own connections, so that they delay no command. */
     unsigned n_batches; /* The requests for blocks that are being read. */
@@ -80,7 +81,7 @@ json_t *mirror_error(const char *text);
 uint64_t mirror_every_s(const struct manager *m, const json_t *record);
 
 /* These functions return a Mirror (openapi.json), and an array of them. The array also has each
- * secondary that has no mirror. */
+ * secondary, and each primary with unreadable ranges, that has no mirror. */
 json_t *mirror_describe(struct mirrors *all, const json_t *record);
 json_t *mirrors_describe(struct mirrors *all);
 

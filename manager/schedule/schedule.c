@@ -341,27 +341,47 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
     return changes;
 }
 
-int schedule_check_room(const struct catalog *c, const char *key, const char *volume_id,
-                        uint64_t keep, struct why *why)
+/* What the other schedules of a volume leave for one schedule. */
+struct room {
+    uint64_t n_others, n_snapshots;
+    bool is_name_taken;
+};
+
+static struct room find_room(const struct catalog *c, const char *key, const char *volume_id)
 {
     json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
-    uint64_t n_others = 0, left = SCHEDULE_KEEP_MAX;
+    struct room room = {.n_snapshots = SCHEDULE_KEEP_MAX};
     const char *other;
     json_object_foreach(all, other, record) {
         if (!schedule_record_covers(record, volume_id) || strcmp(other, key) == 0)
             continue;
-        if (strcmp(decode(record).name, key + strcspn(key, "/") + 1) == 0)
-            return why_set(
-                why, "it has another schedule with this name; delete that, or choose another name");
-        n_others++;
-        left -= min_u64(left, json_count(record, "keep") + SCHEDULE_EXTRA_SNAPSHOTS);
+        room.is_name_taken |= strcmp(decode(record).name, key + strcspn(key, "/") + 1) == 0;
+        room.n_others++;
+        room.n_snapshots -=
+            min_u64(room.n_snapshots, json_count(record, "keep") + SCHEDULE_EXTRA_SNAPSHOTS);
     }
-    if (n_others >= SCHEDULES_PER_VOLUME_MAX)
+    return room;
+}
+
+uint64_t schedule_room(const struct catalog *c, const char *volume_id, const char *name)
+{
+    struct room room = find_room(c, schedule_find_key(c, volume_id, name).text, volume_id);
+    return room.n_others < SCHEDULES_PER_VOLUME_MAX ? room.n_snapshots : 0;
+}
+
+int schedule_check_room(const struct catalog *c, const char *key, const char *volume_id,
+                        uint64_t keep, struct why *why)
+{
+    struct room room = find_room(c, key, volume_id);
+    if (room.is_name_taken)
+        return why_set(
+            why, "it has another schedule with this name; delete that, or choose another name");
+    if (room.n_others >= SCHEDULES_PER_VOLUME_MAX)
         return why_set(why, "a volume can have %u schedules; delete another one first",
                        SCHEDULES_PER_VOLUME_MAX);
-    if (keep > left)
+    if (keep > room.n_snapshots)
         return why_set(why, "its other schedules leave room for %u snapshots; keep fewer",
-                       (unsigned)left);
+                       (unsigned)room.n_snapshots);
     return 0;
 }
 

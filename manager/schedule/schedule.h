@@ -101,6 +101,9 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes);
  * caller has checked `volume_ids`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
+/* Returns how many snapshots the volume's schedule with this name may keep beside its other ones.
+ */
+uint64_t schedule_room(const struct catalog *c, const char *volume_id, const char *name);
 /* Returns 0 if the volume has room for this schedule beside its other ones, or else -1. */
 MUST_USE int schedule_check_room(const struct catalog *c, const char *key, const char *volume_id,
                                  uint64_t keep, struct why *why);

@@ -109,9 +109,17 @@ const ORDERS = {
     },
 };
 
-function ageText({ name, age_seconds: s }) {
+function undoText({ undo_need_bytes: need, undo_freed_bytes: freed }) {
+    if (!need && !freed)
+        return "";
+    const amount = need ? `up to ${format.size(need)}` : "no space";
+    return ` Undoing its unfinished round needs ${amount}, and frees up to ${format.size(freed)}.`;
+}
+
+function ageText(mirror) {
+    const { name, age_seconds: s } = mirror;
     return h("p", s === null ? `The age of the data of ${name} is unknown.`
-        : `The data of ${name} is ${format.duration(1000 * s)} old.`);
+        : `The data of ${name} is ${format.duration(1000 * s)} old.`, undoText(mirror));
 }
 
 /* An order that is refused does not hold the others back. */
@@ -152,6 +160,7 @@ function callOff(m) {
 }
 
 const canTakeOver = (m) => m.site && m.role !== "primary" && m.state !== "paused";
+const canHandOver = (m) => m.site && ["primary", "mixed"].includes(m.role);
 
 function mirrorActions(m) {
     const options = { kind: "small quiet", subject: m.name };
@@ -161,7 +170,7 @@ function mirrorActions(m) {
             action("Promote", () => giveOrder(m.name, "promote", isThis), options),
         (m.role === "demoted" || m.order === "promote") &&
             action("Call off", () => callOff(m), options),
-        ["primary", "mixed"].includes(m.role) &&
+        canHandOver(m) &&
             action("Demote", () => giveOrder(m.name, "demote", isThis), options),
         action("Change", () => setMirror(m), options),
         m.id && action("Remove", () => remove(`the mirror of ${m.name}`, path`/v1/mirrors/${m.id}`,
@@ -172,7 +181,7 @@ function mirrorActions(m) {
 function remarks({ name, site, error, order, order_error: orderError, paused_volumes: paused,
     way_back_error: wayBack }) {
     return [h("span.name", name), site && muted(` with site ${site}`),
-        paused.length > 0 && h("p.remark", `Paused after a deletion: ${paused.join(", ")}`),
+        paused.length > 0 && h("p.remark", `Paused, and without rounds: ${paused.join(", ")}`),
         order && h("p.remark", `The order to ${order} is under way.`),
         orderError && h("p.remark", "The last order has failed: ", prose(orderError)),
         wayBack && h("p.remark", "After a switch, this site could not follow: ", prose(wayBack)),
@@ -217,6 +226,8 @@ export function openMirrors() {
             "A disaster would lose the writes of the time that the lag shows.",
             mirrors.value?.some(canTakeOver) &&
                 action("Promote all", () => giveOrder("all mirrors", "promote", canTakeOver)),
+            mirrors.value?.some(canHandOver) &&
+                action("Demote all", () => giveOrder("all mirrors", "demote", canHandOver)),
             action("Add mirror", () => setMirror(), { kind: "primary" })),
         h("section.card", show(mirrors, (all) => (all.length === 0
             ? empty("mirror", "No mirror", "A mirror keeps a copy of volumes in another cluster.")

@@ -342,13 +342,19 @@ static void check_unreadable(const json_t *mirror, struct problems *p)
         for (n = 1; i + n < json_array_size(ranges); n++)
             if (!json_text_is(json_array_get(ranges, i + n), "volume", volume))
                 break;
-        problems_add(p, HEALTH_WARNING, "mirror_unreadable", volume,
-                     "Run `qbd status` at the primary, and repair or overwrite the data there. "
-                     "`qbd mirror list` shows the ranges. Older snapshots here may have the data.",
-                     "the primary could not read %" PRIu64 " bytes at offset %" PRIu64
-                     "%s, so reads of them fail at this site too; all other data is mirrored",
-                     json_count(first, "length"), json_count(first, "offset"),
-                     n > 1 ? " and further ranges" : "");
+
+        bool is_promoted = json_text_is(mirror, "role", "primary");
+        const char *advice =
+            is_promoted
+                ? "Overwrite the ranges that `qbd mirror list` shows. Older snapshots may have the "
+                  "data. The warning ends about a minute later."
+                : "Run `qbd status` at the primary, and repair or overwrite the data there. `qbd "
+                  "mirror list` shows the ranges. Older snapshots here may have the data.";
+        problems_add(p, HEALTH_WARNING, "mirror_unreadable", volume, advice,
+                     "the %s could not read %" PRIu64 " bytes at offset %" PRIu64
+                     "%s, so reads of them fail at this site too; all other data has arrived",
+                     is_promoted ? "former primary" : "primary", json_count(first, "length"),
+                     json_count(first, "offset"), n > 1 ? " and further ranges" : "");
     }
 }
 
@@ -396,12 +402,14 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                          "after a switch, this site could not fetch %s: %s", name,
                          json_text(m, "way_back_error"));
         if (paused && json_text_is(m, "role", "secondary"))
-            problems_add(p, HEALTH_WARNING, "mirror_paused", paused,
-                         "Run `qbd volume undelete` at the site that has deleted it, or destroy it "
-                         "there. Until then, its copy and its history stay as they are.",
-                         "the mirror with site %s pauses for volume %s, because that was deleted "
-                         "or has had no round since its return; a promotion leaves it out",
-                         json_text(m, "site"), paused);
+            problems_add(
+                p, HEALTH_WARNING, "mirror_paused", paused,
+                "Run `qbd volume undelete` at the site that has deleted it, or destroy it "
+                "there. If you have added it only here, run `qbd mirror add` with the "
+                "same list at the primary. Until then, its copy and its history stay as they are.",
+                "the mirror with site %s pauses for volume %s, because that was deleted "
+                "or has had no round since it was added; a promotion leaves it out",
+                json_text(m, "site"), paused);
         if (diverged)
             problems_add(
                 p, HEALTH_WARNING, "mirror_diverged", first,

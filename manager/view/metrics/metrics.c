@@ -234,6 +234,9 @@ static void put_mirrors(struct page *p)
     size_t i;
     json_t *m;
     json_array_foreach(p->in->mirrors, i, m) {
+        if (has_text(m, "role", "primary") && !*json_text(m, "id"))
+            continue; /* It has only unreadable ranges, and no mirror. */
+
         const char *first = json_string_value(json_array_get(json_object_get(m, "volumes"), 0));
         struct metric_labels labels = metrics_label(&p->cluster, "volume", first);
         labels = metrics_label(&labels, "site", json_text(m, "site"));

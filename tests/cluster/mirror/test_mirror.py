@@ -80,8 +80,10 @@ def call_off_and_switch_all(t, a, b):
     require("db,wal again" in a.qbd("mirror", "promote", "db", "--cancel").stdout, "no primary")
     early = b.qbd("mirror", "promote", "--all", check=False)
     require(early.returncode == 1 and "site a is not demoted" in early.stderr, str(early))
+    refused(a.qbd("mirror", "demote", "--all", "--force", check=False), "add --yes")
+    require(b.json("mirror", "demote", "--all") == [], "--all has demoted a secondary")
     for old, new in (a, b), (b, a):
-        old.qbd("mirror", "demote", "db")
+        require([m["role"] for m in old.json("mirror", "demote", "--all")] == ["demoted"], "role")
         require([m["role"] for m in new.json("mirror", "promote", "--all")] == ["primary"], "role")
 
 

@@ -47,7 +47,7 @@ def scenario(t):
         browser.see("Primary")
         submit(browser, "Demote: db", "Demote", "Demoted")
         submit(browser, "Call off: db", "Call off", "Primary")
-        submit(browser, "Demote: db", "Demote", "Demoted")
+        submit(browser, "Demote all", "Demote", "Demoted")
         submit(browser, "Remove: a", "Remove", "no token of another site")
         submit(browser, "Remove: db", "Remove", "a secondary without a mirror")
         require(b.mirror()["site"] is None, "the mirror remains")

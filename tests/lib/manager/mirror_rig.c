@@ -185,6 +185,9 @@ static json_t *call_here(struct mirror_io *io, unsigned thread, const char *meth
 static void *ask_there(struct mirror_io *io, unsigned thread, json_t *body, size_t *ret_bytes,
                        struct why *why)
 {
+    struct mirror_batch asked;
+    if (mirror_batch_from_json(json_object_get(body, "blocks"), &asked))
+        run_result.n_compared += asked.n;
     if (run_faults.check_request)
         run_faults.check_request(body);
     struct api_request *rq = request(
@@ -211,7 +214,6 @@ static int write_batch(struct mirror_io *io, const struct mirror_target *t,
                            memcpy(must_calloc(n_data + 1, BLOCK_SIZE), data, n_data * BLOCK_SIZE)};
     snprintf(a.export, sizeof a.export, "%s+id=%s+token=%s", t->name, t->id, t->token);
     run_result.n_blocks += (unsigned)n_data;
-    run_result.n_compared += b->n;
     if (!survives(&a, "write", t->name, why))
         return -1;
     return write_action(&a) ? 0 : why_set(why, "a write has failed");
@@ -420,7 +422,7 @@ void expect_diverged(unsigned site, struct image expected)
 
 /* ---- the sites ---- */
 
-int mirror_setup_unmirrored(void **state)
+void mirror_start_sites(uint32_t group_chunks)
 {
     struct join_token token = {
         .cluster = {{1}}, .n_managers = 1, .manager = {"192.0.2.1:1"}, .n_keys = 1};
@@ -432,10 +434,15 @@ int mirror_setup_unmirrored(void **state)
         rig_select(site);
         rig.launcher[site] =
             (struct launcher){start_child, check_child, read_child, stop_child, free_child};
-        rig_start(2, LEVEL_MAX, &rig.launcher[site]);
+        rig_start(group_chunks, LEVEL_MAX, &rig.launcher[site]);
         ask("POST /v1/sites {'name':'%s','token':'%s'}", site_names[!site], text);
         last_written[site] = (struct image){.size_bytes = {CELLS * CELL_BYTES, CELLS * CELL_BYTES}};
     }
+}
+
+int mirror_setup_unmirrored(void **state)
+{
+    mirror_start_sites(2);
     rig_select(A);
     for (unsigned v = 0; v < 2; v++) {
         ask("POST /v1/volumes {'name':'%s','size_bytes':%" PRIu64 "}", volumes[v],

@@ -39,6 +39,8 @@ extern struct run_result {
 
 extern struct image last_written[2]; /* By the clients of each site. */
 
+/* Starts and pairs the sites, without volumes. group_chunks is as in rig_start(). */
+void mirror_start_sites(uint32_t group_chunks);
 /* A is the primary and has data, the sites are paired, and B has no mirror yet. */
 int mirror_setup_unmirrored(void **state);
 /* B has also completed a round. The interval is 5 s. */

@@ -157,14 +157,18 @@ static void print_snapshots(FILE *f, json_t *status)
 static void print_mirrors(FILE *f, json_t *mirrors)
 {
     uint64_t lag_s = 0;
-    size_t i, n = json_array_size(mirrors), n_without_lag = 0;
+    size_t i, n = 0, n_without_lag = 0;
     json_t *mirror;
-    if (n == 0)
-        return;
     json_array_foreach(mirrors, i, mirror) {
+        if (json_text_is(mirror, "role", "primary") && !*json_text(mirror, "id"))
+            continue; /* It has only unreadable ranges, and no mirror. */
+        n++;
         lag_s = max_u64(lag_s, number(mirror, "lag_seconds"));
         n_without_lag += !json_is_integer(json_object_get(mirror, "lag_seconds"));
     }
+    if (n == 0)
+        return;
+
     fprintf(f, "mirrors:   %zu", n);
     if (n_without_lag < n)
         fprintf(f, "; the longest lag is %" PRIu64 " s", lag_s);

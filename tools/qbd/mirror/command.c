@@ -240,7 +240,7 @@ static void print_unreadable(FILE *to, const json_t *mirror)
     json_t *range;
     size_t i;
     json_array_foreach(json_object_get(mirror, "unreadable_ranges"), i, range)
-        fprintf(to, "%s: reads of %llu bytes at offset %llu fail, as they did at the primary\n",
+        fprintf(to, "%s: reads of %llu bytes at offset %llu fail, as they did at the other site\n",
                 json_text(range, "volume"), (unsigned long long)json_count(range, "length"),
                 (unsigned long long)json_count(range, "offset"));
 }
@@ -275,7 +275,8 @@ static int list_mirrors(struct invocation *in)
             printf("\n%s: after a switch, this site could not follow: %s\n",
                    output_text(mirror, "name"), output_text(mirror, "way_back_error"));
         json_array_foreach(json_object_get(mirror, "paused_volumes"), k, name)
-            printf("\n%s: volume %s is paused after a deletion, and gets no rounds\n",
+            printf("\n%s: volume %s is paused and gets no rounds, because it was deleted or the "
+                   "primary does not offer it yet\n",
                    output_text(mirror, "name"), json_string_value(name));
         print_unreadable(stdout, mirror);
     }
@@ -403,6 +404,17 @@ static json_t *choose_mirrors(struct invocation *in, json_t *all, const json_t *
     return chosen;
 }
 
+static void print_undo(const json_t *mirror)
+{
+    uint64_t need_bytes = json_count(mirror, "undo_need_bytes");
+    uint64_t freed_bytes = json_count(mirror, "undo_freed_bytes");
+    if (need_bytes == 0 && freed_bytes == 0)
+        return;
+    fprintf(stderr, "Undoing its unfinished round needs %s%s, and frees up to %s.\n",
+            need_bytes ? "up to " : "no space", need_bytes ? units_size(need_bytes).s : "",
+            units_size(freed_bytes).s);
+}
+
 static int confirm_force(struct invocation *in, json_t *chosen)
 {
     json_t *mirror;
@@ -416,6 +428,7 @@ static int confirm_force(struct invocation *in, json_t *chosen)
                     output_text(mirror, "age"));
         else
             fprintf(stderr, "The age of the data of %s is unknown.\n", output_text(mirror, "name"));
+        print_undo(mirror);
         print_unreadable(stderr, mirror);
     }
     return verb_confirm(
@@ -428,7 +441,7 @@ static void report_failure(struct invocation *in, json_t *mirror)
 }
 
 /* All orders run at once, and one that fails does not hold the others back. */
-static int promote_all(struct invocation *in, json_t *chosen)
+static int order_all(struct invocation *in, json_t *chosen)
 {
     json_auto_t *orders = json_array();
     size_t i, n_done = 0, n = json_array_size(chosen);
@@ -462,7 +475,34 @@ static int promote(struct invocation *in)
     json_auto_t *chosen = choose_mirrors(in, all, names);
     if (!all || confirm_force(in, chosen) < 0)
         return -1;
-    return names ? give_order(in) : promote_all(in, chosen);
+    return names ? give_order(in) : order_all(in, chosen);
+}
+
+static int demote(struct invocation *in)
+{
+    if (!in->argument[0] == !in->option[VERB_ALL_MIRRORS])
+        options_fail("give either a volume of the mirror, or --all");
+    if (in->argument[0])
+        return give_order(in);
+
+    json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors"), *mirror;
+    json_auto_t *chosen = json_array();
+    size_t i;
+    if (!all)
+        return -1;
+    json_array_foreach(all, i, mirror) {
+        bool has_primaries =
+            json_text_is(mirror, "role", "primary") || json_text_is(mirror, "role", "mixed");
+        if (has_primaries && *output_text(mirror, "site"))
+            json_array_append(chosen, mirror);
+    }
+
+    size_t n = json_array_size(chosen);
+    if (in->option[VERB_FORCE] && n > 0 &&
+        verb_confirm(in, "fences all hosts that use the primaries of %zu mirror%s", n,
+                     n == 1 ? "" : "s") < 0)
+        return -1;
+    return order_all(in, chosen);
 }
 
 int command_mirror(int argc, char **argv)
@@ -478,9 +518,10 @@ int command_mirror(int argc, char **argv)
              "that, or with a longer or shorter list."},
         {"list", "", "List the mirrors and their lag", list_mirrors,
          .options = TAKES(JSON) | TAKES(WIDE)},
-        {"demote", "LIST", "End the role of primary", give_order,
-         .options = TAKES(JSON) | TAKES(FORCE),
-         .details = "The volumes then admit no client. --force also fences the attached hosts."},
+        {"demote", "[LIST]", "End the role of primary", demote,
+         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES) | TAKES(ALL_MIRRORS),
+         .details = "The volumes then admit no client. --force also fences the attached hosts. "
+                    "Together with --all, it asks first."},
         {"promote", "[LIST]", "Make the volumes of this site the primary", promote,
          .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES) | TAKES(ALL_MIRRORS) | TAKES(CANCEL),
          .details =

@@ -6,7 +6,8 @@
  *   here, there   the counts of recoveries of both sites at the last round
  *   verified_s    the time whose slice of the volumes was compared last
  *   repairs       the sites may differ outside the changes, so the next round uses no base
- *   history       a checksum of the volumes for which the schedule was set */
+ *   history       a checksum of the volumes for which the schedule was set
+ *   written, trimmed     the bytes that unfinished rounds have changed, which a promotion undoes */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -16,6 +17,7 @@
 #include "tools/qbd/mirror/run_internal.h"
 
 #define DIVERGED_MAX 8u
+#define HISTORY_KEEP 48
 #define ROLLBACK_POLL_MS 200u
 /* The disks return the space of a deleted snapshot only after a while. */
 #define ROLLBACK_ATTEMPTS 4u
@@ -286,6 +288,17 @@ static int check_one_instant(struct run *r, struct why *why)
 
 /* ---- local contents ---- */
 
+static void count_undo(struct run *r, const char *member, uint64_t bytes)
+{
+    json_put_count(r->memory, member, min_u64(json_count(r->memory, member) + bytes, INT64_MAX));
+}
+
+static void clear_undo(struct run *r)
+{
+    json_put_count(r->memory, "written", 0);
+    json_put_count(r->memory, "trimmed", 0);
+}
+
 /* Returns an id that belongs to another one, so that all volumes and all runs choose the same. */
 static struct snapshot_id_text derive_id(const char *id, enum mirror_owner owner)
 {
@@ -492,25 +505,73 @@ static int fetch_changes(struct run *r, struct run_volume *v, struct transfer *t
     if (!err)
         err = add_lost(r, v, &t->lost, why);
     ranges_clear(&t->lost);
+
+    if (is_established(v)) { /* A promotion leaves the others out. */
+        count_undo(r, "written", t->n_written * BLOCK_SIZE);
+        count_undo(r, "trimmed", t->n_trimmed * BLOCK_SIZE);
+    }
     return err;
 }
 
-static int receive(struct run *r, struct run_volume *v, const char *source, struct why *why)
+/* Writes the new data of a volume, and adds the ranges that must become holes to `trims`. */
+static int receive(struct run *r, struct run_volume *v, const char *source, struct ranges *trims,
+                   struct why *why)
 {
     struct snapshot_id_text partial = derive_id(source, MIRROR_OWNER_PARTIAL);
     struct transfer t = {.source = source,
                          .base = json_flag(r->memory, "repairs") ? "" : v->base,
                          .local = "",
                          .end_block = size_of(v, THERE, source),
-                         .retried = v->recorded};
-    if (resize(r, v, t.end_block, why) < 0)
+                         .retried = v->recorded,
+                         .trims = trims};
+    if (resize(r, v, max_u64(t.end_block, v->size_blocks), why) < 0)
         return -1;
     if (!*t.base || strcmp(v->contents, t.base) != 0) {
         t.local = partial.s;
         if (change(r, v, "take-partial", partial.s, why) < 0)
             return -1;
     }
-    return fetch_changes(r, v, &t, why) < 0 ? -1 : change(r, v, "commit", source, why);
+    return fetch_changes(r, v, &t, why);
+}
+
+/* Ends the round of a volume whose data has arrived. It needs nothing from the other site. */
+static int finish_volume(struct run *r, struct run_volume *v, const char *source,
+                         struct ranges *trims, struct why *why)
+{
+    uint64_t size_blocks = size_of(v, THERE, source);
+    uint64_t trimmed_bytes = ranges_bytes(trims) + (v->size_blocks - size_blocks) * BLOCK_SIZE;
+
+    /* Only a crash interrupts the trims, and that would leave no report. */
+    if (trimmed_bytes > 0 && is_established(v)) {
+        count_undo(r, "trimmed", trimmed_bytes);
+        if (!step(r, HERE, "report", json_pack("{sO}", "memory", r->memory), why))
+            return -1;
+    }
+
+    if (transfer_trim(r, v, trims, why) < 0 || resize(r, v, size_blocks, why) < 0)
+        return -1;
+    return change(r, v, "commit", source, why);
+}
+
+/* Y10: a promotion undoes a write in place, but needs new space to undo a trim. No volume is
+ * therefore trimmed or shrunk while the loss of the other site can still interrupt the round. */
+static int receive_all(struct run *r, bool established, const char *source, struct why *why)
+{
+    struct ranges trims[MIRROR_VOLUMES_MAX] = {0};
+    int err = 0;
+    for_each_volume(v, r)
+        if (!err && is_established(v) == established)
+            err = receive(r, v, source, &trims[v - r->volume], why);
+
+    for_each_volume(v, r) {
+        if (!err && is_established(v) == established)
+            err = finish_volume(r, v, source, &trims[v - r->volume], why);
+        ranges_clear(&trims[v - r->volume]);
+    }
+
+    if (!err)
+        clear_undo(r);
+    return err;
 }
 
 static bool is_complete(struct run *r)
@@ -589,10 +650,8 @@ static int run_round(struct run *r, struct why *why)
     if (admit_round(r, source, !begins_late, why) < 0 ||
         (begins_late && change_all(r, "begin", why) < 0))
         return -1;
-    for (int established = 1; established >= 0; established--)
-        for_each_volume(v, r)
-            if (is_established(v) == established && receive(r, v, source, why) < 0)
-                return -1;
+    if (receive_all(r, true, source, why) < 0 || receive_all(r, false, source, why) < 0)
+        return -1;
     json_put_count(r->memory, "here", count_recoveries(r, HERE));
     json_put_count(r->memory, "there", recoveries);
     return end_round(r, why);
@@ -654,18 +713,24 @@ static int keep_history(struct run *r, struct why *why)
     if (json_count(r->memory, "history") == checksum)
         return 0;
     json_auto_t *all = r->io->call(r->io, 0, "GET", "/v1/schedules", NULL, why);
-    json_auto_t *body = json_pack("{ss si s[]}", "every", "1h", "keep", 48, "volume_ids");
+    json_auto_t *body = json_pack("{ss si s[]}", "every", "1h", "keep", HISTORY_KEEP, "volume_ids");
     json_t *ids = json_object_get(body, "volume_ids");
     const json_t *existing = NULL;
     if (!all)
         return -1;
+
+    for_each_volume(v, r)
+        if (!existing)
+            existing = find_history(all, json_text(v->at[HERE], "id"));
+
+    /* A volume lacks room if its own schedules keep many snapshots. Those are its history then. */
+    uint64_t keep = existing ? json_count(existing, "keep") : HISTORY_KEEP;
     for_each_volume(v, r) {
-        const json_t *schedule = find_history(all, json_text(v->at[HERE], "id"));
-        if (schedule)
-            existing = schedule;
-        else
+        bool has_room = (uint64_t)json_number_or(v->at[HERE], "history_room", INT64_MAX) >= keep;
+        if (has_room && !find_history(all, json_text(v->at[HERE], "id")))
             json_array_append(ids, json_object_get(v->at[HERE], "id"));
     }
+
     if (json_array_size(ids) > 0 && (existing || !json_count(r->memory, "history"))) {
         if (existing)
             extend_schedule(body, existing);
@@ -938,6 +1003,7 @@ static int promote(struct run *r, struct why *why)
     for_each_volume(v, r)
         if (is_established(v) && change(r, v, "promote", "", why) < 0)
             return -1;
+    clear_undo(r);
     return 0;
 }
 

@@ -73,12 +73,18 @@ struct transfer {
     const json_t *retried; /* Ranges that are fetched even without a change, or NULL. */
     /* A block may be unchanged, so a readable local one stays if the other site has lost it. */
     bool spares_readable;
+    /* Unless it only compares, it adds the blocks that must become zeroes to these ranges, and
+     * leaves them to transfer_trim(). It trims them at once only if the list gets too long. */
+    struct ranges *trims;
     /* The results. The caller clears `lost`. */
-    _Atomic uint64_t n_different, n_spared; /* In blocks. */
+    _Atomic uint64_t n_different, n_spared, n_written, n_trimmed; /* In blocks. */
     struct ranges lost; /* The blocks that neither site can read afterward, or the first ones. */
 };
 MUST_USE int transfer_range(struct run *r, struct run_volume *v, struct transfer *t,
                             struct why *why);
+/* Makes holes of these ranges of the local volume. It sorts and joins them. */
+MUST_USE int transfer_trim(struct run *r, const struct run_volume *v, struct ranges *ranges,
+                           struct why *why);
 /* Returns 1 if a block has changed between two local snapshots, and 0 if not. */
 MUST_USE int transfer_has_changes(struct run *r, const struct run_volume *v, const char *older,
                                   const char *newer, struct why *why);

@@ -2,6 +2,7 @@
 /* Finds the blocks that a round needs, and fetches them (docs/internals/mirror.md#the-transfer).
  * The lists of changes are read page by page, so the memory does not grow with the volume. */
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 
 #include "base/api/site_steps.h"
@@ -11,6 +12,7 @@
 
 #define BATCHES_PER_S 16u /* Under a rate limit, smaller batches keep the bursts short. */
 #define LOST_RANGES_UNMERGED_MAX 4096u
+#define TRIMS_MAX (1u << 21) /* The ranges of a volume that wait for their trim take 32 MiB. */
 #define NO_BLOCK UINT64_MAX
 
 static int blame_site(const struct run *r, const char *cause, struct why *why)
@@ -292,14 +294,55 @@ static int ask_leader(struct run *r, unsigned thread, const char *step, json_t *
     return json_flag(reply, "has_turn");
 }
 
+static struct mirror_target target_of(const struct run_volume *v)
+{
+    return (struct mirror_target){v->name, json_text(v->at[HERE], "id"), v->token,
+                                  v->size_blocks * BLOCK_SIZE};
+}
+
+/* Returns false if the list is full. Several batches are under way, so the range before this one
+ * may be any of the last few. */
+static bool postpone_trim(struct ranges *trims, uint64_t offset, uint64_t length)
+{
+    for (size_t i = trims->n; i-- > trims->n - min_u64(trims->n, BATCHES_PER_TURN);) {
+        if (trims->range[i].offset + trims->range[i].length == offset) {
+            trims->range[i].length += length;
+            return true;
+        }
+    }
+
+    if (trims->n == TRIMS_MAX)
+        return false;
+    ranges_add(trims, offset, length);
+    return true;
+}
+
+static int write_batch(struct work *w, struct mirror_batch *b, const uint8_t *data, struct why *why)
+{
+    struct transfer *t = w->transfer;
+    pthread_mutex_lock(&w->lock);
+    for (uint32_t i = 0, n; i < b->n; i += n) {
+        n = mirror_batch_run(b, i);
+        if (b->state[i] == BATCH_DATA)
+            t->n_written += n;
+        if (b->state[i] != BATCH_ZERO)
+            continue;
+        if (postpone_trim(t->trims, b->block[i] * BLOCK_SIZE, (uint64_t)n * BLOCK_SIZE))
+            memset(&b->state[i], BATCH_EQUAL, n);
+        else
+            t->n_trimmed += n;
+    }
+    pthread_mutex_unlock(&w->lock);
+
+    struct mirror_target target = target_of(w->volume);
+    return w->run->io->write(w->run->io, &target, b, data, why);
+}
+
 /* Returns 1 after a batch, and 0 if none is left or the turn is over. */
 static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct why *why)
 {
     struct run *r = w->run;
     struct transfer *t = w->transfer;
-    const struct run_volume *v = w->volume;
-    struct mirror_target target = {v->name, json_text(v->at[HERE], "id"), v->token,
-                                   v->size_blocks * BLOCK_SIZE};
     struct mirror_batch b;
     bool has_changed[BATCH_BLOCKS_MAX];
     pthread_mutex_lock(&w->lock);
@@ -316,7 +359,7 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
         return -1;
     for (uint32_t i = 0; i < b.n; i++)
         t->n_different += b.state[i] != BATCH_EQUAL;
-    if (!t->only_compares && r->io->write(r->io, &target, &b, data, why) < 0)
+    if (!t->only_compares && write_batch(w, &b, data, why) < 0)
         return -1;
     w->volume->space.pending_bytes -= data_bytes;
     json_t *body =
@@ -360,4 +403,49 @@ int transfer_range(struct run *r, struct run_volume *v, struct transfer *t, stru
     json_decref(w.cursor[THERE].page);
     json_decref(w.retried.page);
     return err;
+}
+
+/* ---- postponed trims ---- */
+
+struct trimming {
+    struct run *run;
+    const struct run_volume *volume;
+    const struct ranges *_Atomic ranges; /* NULL after a worker has taken them. */
+};
+
+static int trim_range(const struct trimming *t, const struct byte_range *range,
+                      struct mirror_batch *b, bool is_last, struct why *why)
+{
+    struct mirror_io *io = t->run->io;
+    struct mirror_target target = target_of(t->volume);
+    uint64_t end = (range->offset + range->length) / BLOCK_SIZE;
+    for (uint64_t block = range->offset / BLOCK_SIZE; block < end; block++) {
+        b->block[b->n] = block;
+        b->state[b->n++] = BATCH_ZERO;
+        if (b->n < BATCH_BLOCKS_MAX && !(is_last && block + 1 == end))
+            continue;
+        if (io->write(io, &target, b, (const uint8_t *)"", why) < 0)
+            return -1;
+        b->n = 0;
+    }
+    return 0;
+}
+
+/* All workers write through one link, so one of them does all the work. */
+static int trim_ranges(void *user, unsigned thread, struct why *why)
+{
+    struct trimming *t = user;
+    const struct ranges *ranges = atomic_exchange(&t->ranges, NULL);
+    struct mirror_batch b = {0};
+    for (size_t i = 0; ranges && i < ranges->n; i++)
+        if (trim_range(t, &ranges->range[i], &b, i + 1 == ranges->n, why) < 0)
+            return -1;
+    return 0;
+}
+
+int transfer_trim(struct run *r, const struct run_volume *v, struct ranges *ranges, struct why *why)
+{
+    ranges_merge(ranges);
+    return ranges->n > 0 ? r->io->work(r->io, trim_ranges, &(struct trimming){r, v, ranges}, why)
+                         : 0;
 }

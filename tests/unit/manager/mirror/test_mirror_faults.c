@@ -266,6 +266,9 @@ TEST(a_block_that_the_secondary_has_lost_is_fetched_again)
     connect_client("fe1", "db");
     rig_select(B);
     corrupt("d1 d2 d3", BLOCK_SIZE);
+    power_off("d1 d2 d3"); /* A page cache may still have the intact block. */
+    start("d1 d2 d3");
+    pass_s(20);
     await_repair();
     force_promotion(B);
     connect_client("fe1", "db");
@@ -355,6 +358,33 @@ TEST(a_lost_block_stays_unreadable_after_a_promotion_and_on_the_way_back)
     write_data(2 * BLOCK_SIZE, BLOCK_SIZE);
     catch_up(A);
     expect_block_2_of_newest(A, 0);
+}
+
+TEST(a_promoted_volume_lists_its_lost_blocks_until_they_are_overwritten)
+{
+    write_at_primary(1, 4);
+    corrupt("d1 d2 d3", 2 * BLOCK_SIZE);
+    corrupt("d1 d2 d3", 3 * BLOCK_SIZE);
+    catch_up(B);
+    force_promotion(B);
+    pass_s(130);
+    expect_words(json_text(expect_problem("mirror_unreadable", "db", "Overwrite"), "message"),
+                 "8192 bytes at offset 8192,");
+
+    /* The list does not depend on the mirror. */
+    ask("DELETE /v1/mirrors/%s", json_text(mirror_at(B), "id"));
+    connect_client("fe1", "db");
+    write_data(2 * BLOCK_SIZE, BLOCK_SIZE);
+    pass_s(70);
+    expect_words(json_text(expect_problem("mirror_unreadable", "db", "Overwrite"), "message"),
+                 "4096 bytes at offset 12288,");
+    expect_only("mirror_unreadable");
+
+    write_data(3 * BLOCK_SIZE, BLOCK_SIZE);
+    expect_healthy();
+    pass_s(5);
+    assert_null(mirror_at(B));
+    assert_null(strstr(json_dumps(snapshots_of(B, "db"), 0), "partial"));
 }
 
 TEST(a_planned_switch_passes_a_lost_block)

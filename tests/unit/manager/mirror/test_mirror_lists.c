@@ -58,6 +58,40 @@ TEST(the_options_and_the_history_follow_a_shorter_list)
     assert_true(history_goes_on("db", 4));
 }
 
+TEST(a_volume_that_returns_at_the_secondary_first_waits_for_the_primary)
+{
+    assert_null(refusal_of(A, "POST /v1/mirrors {'volumes':['wal'],'to':'b'}"));
+    must_run_at(B);
+    assert_null(refusal_of(B, "POST /v1/mirrors {" LIST ",'from':'a'}"));
+    must_run_at(B);
+    assert_int_equal(count_paused(B), 1);
+    expect_problem("mirror_paused", "db", "same list at the primary");
+
+    write_both(A, 1);
+    assert_null(refusal_of(A, "POST /v1/mirrors {" LIST ",'to':'b'}"));
+    catch_up(B);
+    assert_int_equal(count_paused(B), 0);
+
+    /* After that round, it follows the primary's list again. */
+    assert_null(refusal_of(A, "POST /v1/mirrors {'volumes':['wal'],'to':'b'}"));
+    must_run_at(B);
+    assert_int_equal(count_paused(B), 0);
+    assert_string_equal(json_text(mirror_at(B), "name"), "wal");
+}
+
+TEST(a_volume_whose_schedules_leave_no_room_gets_no_history)
+{
+    ask("PUT " VOLUME "/schedule {'every':'1h','keep':240}", volume_id(A, "db"));
+    must_order(A, "demote", false);
+    must_order(B, "promote", false);
+    must_run_at(A);
+    assert_string_equal(json_text(mirror_at(A), "error"), "");
+
+    const json_t *history = json_array_get(ask("GET /v1/schedules"), 1);
+    assert_string_equal(json_text(history, "name"), "history");
+    assert_string_equal(json_text(history, "volume"), "wal");
+}
+
 TEST(the_primary_warns_of_a_shorter_list_at_the_secondary)
 {
     assert_null(refusal_of(B, "POST /v1/mirrors {'volumes':['db'],'from':'a'}"));

@@ -185,13 +185,8 @@ TEST(a_long_round_shows_that_the_error_is_from_the_run_before_it)
     catch_up(B);
 }
 
-/* db has ended a round that wal has not, and the disks are full. */
-static void interrupt_on_full_disks(bool trims)
+static void fill_secondary(void)
 {
-    rewrite_volume(0, false);
-    catch_up(B);
-    rewrite_volume(0, trims);
-    die_at(B, "commit", "wal");
     rig_select(B);
     uint64_t id = id_of(ask("POST /v1/volumes {'name':'ballast','size_bytes':16777216}"));
     connect_client("fe1", "ballast");
@@ -204,6 +199,39 @@ static void interrupt_on_full_disks(bool trims)
         assert_int_equal(write_bytes(i % 16 * SIM_MIB, SIM_MIB), 0);
     }
     disconnect_client();
+}
+
+/* The run has crashed after db has ended a round that wal has not, and the disks are full. */
+static void interrupt_on_full_disks(bool trims)
+{
+    rewrite_volume(0, false);
+    catch_up(B);
+    rewrite_volume(0, trims);
+    die_at(B, "commit", "wal");
+    fill_secondary();
+}
+
+static void lose_primary_after_db(const char *step)
+{
+    static bool has_written;
+    run_faults.is_link_down |= has_written;
+    has_written = strcmp(step, "write") == 0;
+}
+
+TEST(the_loss_of_the_primary_in_a_round_leaves_no_trim_to_undo)
+{
+    rewrite_volume(0, false);
+    catch_up(B);
+    rewrite_volume(0, true);
+    resize_volume(A, 0, SIM_MIB / 2);
+    write_cell(A, 1, 1);
+    run_faults.before = lose_primary_after_db;
+    assert_false(run_at(B));
+    assert_int_equal(json_count(mirror_at(B), "undo_need_bytes"), 0);
+    assert_int_equal(json_count(mirror_at(B), "undo_freed_bytes"), BLOCK_SIZE);
+
+    fill_secondary();
+    force_promotion(B);
 }
 
 TEST(a_forced_promotion_uses_the_space_of_a_newer_snapshot)
@@ -219,6 +247,7 @@ TEST(a_forced_promotion_uses_the_space_of_a_newer_snapshot)
 TEST(a_forced_promotion_that_lacks_room_to_undo_a_trim_says_so)
 {
     interrupt_on_full_disks(true);
+    assert_in_range(json_count(mirror_at(B), "undo_need_bytes"), 3 * SIM_MIB, 4 * SIM_MIB);
     assert_false(order_at(B, "promote", true));
     expect_words(json_text(mirror_at(B), "order_error"), "delete snapshots or volumes");
     ask("DELETE " VOLUME, volume_id(B, "ballast"));
