@@ -22,6 +22,7 @@ set(rows
   "unit/tools/*_backup_faults   full     nightly  -     20"
   "unit/manager/*_schedule_year full     nightly  -     6"
   "unit/*/test_site_steps       quick    full     -     2"
+  "unit/*/test_mirror_campaign  nightly  -        -     90"
   "unit/manager/mirror/*        full     nightly  -     30"
   "unit/replica/test_export     full     nightly  -     12"
   "unit/*/test_store_checkpoint quick    nightly  -     15"

@@ -24,6 +24,7 @@
 
 struct cluster *cluster;
 uint64_t db;
+uint64_t rig_disk_bytes = RIG_DISK_BYTES;
 
 static const struct node command = {.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"};
 static struct rig {
@@ -598,7 +599,7 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
         char host[] = {'h', (char)('0' + i), '\0'};
         add_frontend(ROLE_MANAGER, i, host);
         add_frontend(ROLE_FRONTEND, i, host);
-        add_disk(host, RIG_DISK_BYTES);
+        add_disk(host, rig_disk_bytes);
         if (i == 1)
             ask_manager("m1", "POST /v1/catalog {}");
     }

@@ -21,7 +21,8 @@ struct rig_daemon {
 };
 
 extern struct cluster *cluster;
-extern uint64_t db; /* The id of the volume "db", which is on d1, d2 and d3. */
+extern uint64_t rig_disk_bytes; /* The size of the disks that rig_start() makes. */
+extern uint64_t db;             /* The id of the volume "db", which is on d1, d2 and d3. */
 
 /* m1 leads, and rebalancing is off. */
 int rig_setup(void **state);
@@ -110,6 +111,7 @@ int await_reply(unsigned seconds);
 
 /* A model has the acknowledged writes, zeroes and trims of the client, by export name. */
 void write_data(uint64_t offset, uint64_t length);     /* Each block is unique. It must succeed. */
+void rig_model_reset(void);                            /* Forgets all data. */
 void copy_model(const char *volume, const char *copy); /* For a snapshot or a clone. */
 /* Flips a bit in each stored copy of the block that write_data() has put at this offset. */
 void corrupt(const char *disks, uint64_t offset);

@@ -216,7 +216,10 @@ static int write_batch(struct mirror_io *io, const struct mirror_target *t,
     run_result.n_blocks += (unsigned)n_data;
     if (!survives(&a, "write", t->name, why))
         return -1;
-    return write_action(&a) ? 0 : why_set(why, "a write has failed");
+
+    bool is_written = write_action(&a);
+    free(a.data);
+    return is_written ? 0 : why_set(why, "a write has failed");
 }
 
 static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, struct why *why)

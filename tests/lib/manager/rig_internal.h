@@ -10,7 +10,6 @@ bool rig_has_client(void);
 
 void rig_messages_reset(void);
 
-void rig_model_reset(void);
 void rig_model_select(const char *volume);
 /* Notes a request. Until it has succeeded, its range may have the old or the new data. */
 void rig_model_note(const struct nbd_io *io, bool has_succeeded);
