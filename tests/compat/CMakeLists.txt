@@ -14,6 +14,15 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
     python_test(compat/upgrade_${short} 3600 test_upgrade_baseline.py ${commit})
     list(APPEND tests compat/upgrade_${short})
   endforeach()
+  list(SUBLIST commits 1 -1 commits_with_mirrors) # Version 0.2 has none.
+  foreach(commit ${commits_with_mirrors})
+    string(SUBSTRING ${commit} 0 8 short)
+    python_test(compat/mirror_${short} 3600 test_mirror_baseline.py ${commit})
+    # Both tests build the commit in one directory.
+    set_tests_properties(compat/mirror_${short} compat/upgrade_${short}
+      PROPERTIES RESOURCE_LOCK baseline_${short})
+    list(APPEND tests compat/mirror_${short})
+  endforeach()
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
     QBD_SCALE=${QBD_TEST_SCALE} PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster
     PYTHONDONTWRITEBYTECODE=1)

@@ -143,6 +143,7 @@ set(rows
   "cluster/*                    full     -        -     25"
   "compat/formats               quick    -        -     1"
   "compat/stored_cluster        full     -        -     25"
+  "compat/mirror_*              nightly  -        -     90"
   "compat/upgrade_*             nightly  -        -     300"
   "chaos/short                  full     -        -     150"
   "chaos/mirror                 release  -        -     1900"
