@@ -95,7 +95,10 @@ static int roll_back(struct change *c, struct membership *m)
     m->label.mirror_role = MIRROR_RECEIVING;
     m->label.rewrite = LABEL_REWRITE_ROLLBACK;
     m->label.rollback_to = row_of(c)->ref.at.slot;
-    m->label.rollback_room_bytes = rewrite_room_for_rollback(c->group->volume);
+
+    const json_t *record = mirror_of(c->group->volume);
+    bool is_forced = json_text_is(record, "order", "promote") && json_flag(record, "force");
+    m->label.rollback_room_bytes = admission_room_for_rollback(c->group->volume, is_forced);
     return 0;
 }
 

@@ -88,16 +88,6 @@ static struct rewrite *start(struct api_request *rq, enum label_rewrite kind, co
 
 /* ---- room ---- */
 
-uint64_t rewrite_room_for_rollback(struct managed_volume *v)
-{
-    struct space_survey *s = admission_survey(v->manager);
-    uint64_t room_bytes = admission_room_bytes(s, JOB_ROLLBACK, &v, 1);
-    admission_survey_free(s);
-
-    /* In the label, 0 means no limit. A rollback that needs no space passes with any value. */
-    return room_bytes == UINT64_MAX ? 0 : max_u64(room_bytes, 1);
-}
-
 /* G5: the volumes of a list may share disks, so the needs that their trials have found add up. */
 static int check_room_for_list(struct change *c)
 {
@@ -248,7 +238,7 @@ static int begin_rollback(struct change *c, struct membership *m)
     label_reset_attachments(label, "", r->token);
     label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
                                  : r->force ? 0
-                                            : rewrite_room_for_rollback(c->group->volume);
+                                            : admission_room_for_rollback(c->group->volume, false);
     if (!r->trial && !c->only_checks)
         reserve_for_rollback(c, label->rollback_room_bytes);
     return 0;

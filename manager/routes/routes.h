@@ -134,11 +134,6 @@ void mirror_step_admit(struct api_request *rq);
  * expire by themselves, and which of them a run may delete to make room. */
 json_t *mirror_describe_snapshots(const struct managed_volume *v);
 
-/* ---- rewrite.c ---- */
-
-/* Returns the value for the label's rollback_room_bytes. */
-uint64_t rewrite_room_for_rollback(struct managed_volume *v);
-
 /* ---- progress.c ---- */
 
 /* Names the volumes with a member on the disk, as in "6 volumes and the catalog". */

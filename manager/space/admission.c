@@ -489,14 +489,17 @@ struct shortfall admission_request(struct manager *m, const struct job *job)
 
 /* Returns how many bytes a job may write until the member's shard reaches the limit. `share` has
  * the fraction of the job's data that each shard of the disk gets. */
-static double room_on_shard(struct plan_shard space, const struct disk_load *share, uint32_t shard)
+static double room_on_shard(struct plan_shard space, const struct disk_load *share, uint32_t shard,
+                            bool is_forced)
 {
-    int64_t room_bytes = space_room_bytes(&space, SPACE_FOR_JOB);
+    if (is_forced)
+        space = space_without_trash(space);
+    int64_t room_bytes = space_room_bytes(&space, is_forced ? SPACE_FOR_WRITES : SPACE_FOR_JOB);
     return room_bytes > 0 ? (double)room_bytes / share->shard[shard] : 0;
 }
 
-uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
-                              struct managed_volume *const *volumes, unsigned n_volumes)
+static uint64_t find_room(const struct space_survey *s, enum job_kind kind, bool is_forced,
+                          struct managed_volume *const *volumes, unsigned n_volumes)
 {
     const struct manager *m = s->manager;
     struct disk_load *shares = new_loads(m), *others = new_loads(m);
@@ -516,8 +519,10 @@ uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
                 if (!limits_peak(g, each))
                     continue;
                 uint32_t disk = each->disk->index, shard = shard_index(each);
-                struct plan_shard space = with_load(healed_shard(s, each), &others[disk], shard);
-                double room = room_on_shard(space, &shares[disk], shard);
+                struct plan_shard space =
+                    is_forced ? s->disks[disk].shard[shard]
+                              : with_load(healed_shard(s, each), &others[disk], shard);
+                double room = room_on_shard(space, &shares[disk], shard, is_forced);
                 least = room < least ? room : least;
             }
         }
@@ -526,6 +531,24 @@ uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
     free(shares);
     free(others);
     return least < (double)INT64_MAX ? (uint64_t)least : UINT64_MAX;
+}
+
+uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
+                              struct managed_volume *const *volumes, unsigned n_volumes)
+{
+    return find_room(s, kind, false, volumes, n_volumes);
+}
+
+uint64_t admission_room_for_rollback(struct managed_volume *v, bool is_forced)
+{
+    struct space_survey *s = admission_survey(v->manager);
+    if (is_forced)
+        shortage_count_trash(v->manager, s->disks);
+    uint64_t room_bytes = find_room(s, JOB_ROLLBACK, is_forced, &v, 1);
+    admission_survey_free(s);
+
+    /* In the label, 0 means no limit. A rollback that needs no space passes with any value. */
+    return room_bytes == UINT64_MAX ? 0 : max_u64(room_bytes, 1);
 }
 
 struct why admission_explain(struct shortfall lack)

@@ -52,6 +52,9 @@ void admission_reserve(const struct job *job);
  * data. Returns UINT64_MAX if no disk reports them. */
 uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
                               struct managed_volume *const *volumes, unsigned n_volumes);
+/* Returns the value for the label's rollback_room_bytes. A forced promotion may use all space,
+ * including that of the trash and of other jobs. */
+uint64_t admission_room_for_rollback(struct managed_volume *v, bool is_forced);
 /* Returns a phrase with the disk, the missing amount and the limit. */
 struct why admission_explain(struct shortfall lack);
 

@@ -185,14 +185,15 @@ TEST(a_long_round_shows_that_the_error_is_from_the_run_before_it)
     catch_up(B);
 }
 
-static void fill_secondary(void)
+/* Leaves a little less than so many bytes free. */
+static void fill_secondary(uint64_t free_bytes)
 {
     rig_select(B);
     uint64_t id = id_of(ask("POST /v1/volumes {'name':'ballast','size_bytes':16777216}"));
     connect_client("fe1", "ballast");
     for (unsigned i = 0;; i++, pass_s(2)) {
         const json_t *disk = ask("GET /v1/disks/d1");
-        if (json_count(disk, "used_bytes") + 3 * SIM_MIB > json_count(disk, "capacity_bytes"))
+        if (json_count(disk, "used_bytes") + free_bytes > json_count(disk, "capacity_bytes"))
             break;
         if (i % 16 == 0)
             ask("POST " VOLUME "/snapshots {'name':'s%u','force':true}", id, i);
@@ -208,7 +209,7 @@ static void interrupt_on_full_disks(bool trims)
     catch_up(B);
     rewrite_volume(0, trims);
     die_at(B, "commit", "wal");
-    fill_secondary();
+    fill_secondary(3 * SIM_MIB);
 }
 
 static void lose_primary_after_db(const char *step)
@@ -230,7 +231,7 @@ TEST(the_loss_of_the_primary_in_a_round_leaves_no_trim_to_undo)
     assert_int_equal(json_count(mirror_at(B), "undo_need_bytes"), 0);
     assert_int_equal(json_count(mirror_at(B), "undo_freed_bytes"), BLOCK_SIZE);
 
-    fill_secondary();
+    fill_secondary(3 * SIM_MIB);
     force_promotion(B);
 }
 
@@ -242,6 +243,16 @@ TEST(a_forced_promotion_uses_the_space_of_a_newer_snapshot)
     assert_int_equal(json_array_size(snapshots_named(B, "db", "mirror-")), 1);
     force_promotion(B);
     assert_int_not_equal(last_written[B].cell[0][0], last_written[A].cell[0][0]);
+}
+
+TEST(a_forced_promotion_may_use_all_space)
+{
+    rewrite_volume(0, false);
+    catch_up(B);
+    rewrite_volume(0, true);
+    die_at(B, "commit", "wal");
+    fill_secondary(6 * SIM_MIB); /* The rollback needs 4 MiB, and other jobs must leave 3 MiB. */
+    force_promotion(B);
 }
 
 TEST(a_forced_promotion_that_lacks_room_to_undo_a_trim_says_so)
