@@ -11,6 +11,14 @@
 #define LASTING_POLLS 20u
 #define NEED_MAX_BYTES (UINT64_C(1) << 60)
 
+/* The other site decides how large a round is. An intruder there could otherwise wipe out the whole
+ * history within minutes, by overwriting the volume a few times. */
+static bool has_had_its_time(const struct manager *m, const struct schedule *history,
+                             const struct snapshot_row *row)
+{
+    return minus_u64(record_now_s(m->reactor), row->created_at) >= history->keep * history->every_s;
+}
+
 json_t *mirror_describe_snapshots(const struct managed_volume *v)
 {
     const struct manager *m = v->manager;
@@ -28,6 +36,7 @@ json_t *mirror_describe_snapshots(const struct managed_volume *v)
         bool expires = admission_snapshot_expires(t, row);
         bool is_history = expires && has_history && row->state == SNAPSHOT_LIVE &&
                           schedule_owns(&history, row->name) &&
+                          has_had_its_time(m, &history, row) &&
                           !backup_run_reads(m->scheduler, row->name);
         json_array_append_new(rows, json_pack("{ss sb ss* sI}", "id",
                                               snapshot_id_text(&row->ref.id).s, "expires", expires,

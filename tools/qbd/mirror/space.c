@@ -316,7 +316,8 @@ int space_admit_round(struct run *r, const char *source, struct why *why)
     return refuse(answer,
                   n_deleted > 0
                       ? "the oldest snapshots of the history were deleted to make room"
-                      : "free space there or add a disk, and the mirror continues by itself",
+                      : "free space there, add a disk or lower --keep of the schedule history, "
+                        "and the mirror continues by itself",
                   why);
 }
 

@@ -156,6 +156,11 @@ TEST(only_the_history_that_the_round_needs_expires_early)
     make_history();
     const json_t *before = snapshots_named(B, "db", "auto-");
     change_primary(NBD_CMD_WRITE, 5, 10);
+
+    /* A large round may be an attack, so each snapshot first stays for its 48 hours. */
+    assert_false(resumes());
+    assert_int_equal(count_history(), json_array_size(before));
+    set_clock_ahead(B, (hour + 48) * 3600);
     assert_true(resumes());
 
     /* The lists begin with the newest snapshot. */
@@ -171,6 +176,7 @@ TEST(history_stays_if_the_round_would_not_fit_without_it)
     make_history();
     size_t n_history = count_history();
     change_primary(NBD_CMD_WRITE, 0, DATA_MIB);
+    set_clock_ahead(B, (hour + 48) * 3600);
     assert_false(resumes());
     assert_int_equal(count_history(), n_history);
 
