@@ -28,6 +28,7 @@ struct evidence {
     struct verify_request order;
     struct uuid member[FORMER_MAX];         /* The reported identities, or zero. */
     uint32_t waived;                        /* A mask of those members. */
+    uint32_t silent;                        /* A mask of those whose disks do not answer. */
     struct copy_evidence copy[MEMBERS_MAX]; /* In the order of the membership's voters. */
     uint64_t membership_slot;               /* Of the membership at the start. */
     uint64_t started_ns, progress_ns;
@@ -87,6 +88,12 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
     bool is_stalled =
         manager_now(g->manager) - e->progress_ns > STALLED_POLLS * g->manager->timing.poll_ns;
     return is_stalled ? EVIDENCE_STALLED : EVIDENCE_PENDING;
+}
+
+bool evidence_is_missing(const struct managed_group *g, const struct inventory_member *m)
+{
+    enum evidence_state state = evidence_for(g, m);
+    return state != EVIDENCE_NONE && state != EVIDENCE_SUFFICIENT;
 }
 
 const char *evidence_obstacle(const struct managed_group *g, const struct inventory_member *m)
@@ -216,16 +223,33 @@ static void cover_later_writes(struct evidence *e, const struct inventory_member
         forget_copy(&e->copy[i]);
 }
 
+/* V7: the evidence against a silent member lets an operator remove its disk. A member that was
+ * replaced during its silence needs none, because its successor has read all blocks. */
+static bool needs_evidence(const struct managed_group *g, const struct inventory_member *m)
+{
+    const struct membership *known = &m->row.membership;
+    bool has_left_before_silence =
+        mask_of(g->evidence, m) || !membership_lists(known, &m->row.identity);
+    bool has_no_successor =
+        !label_is_coded(&known->label) && !member_is_witness(&m->row.identity) &&
+        membership_count_copies(&g->membership) < membership_count_copies(known);
+    return (rule_member_obeys(m) || has_left_before_silence || has_no_successor) &&
+           rule_is_former_member(g, m);
+}
+
 void evidence_collect(struct managed_group *g)
 {
     const struct inventory_member *former[FORMER_MAX];
     struct evidence *e = g->evidence;
     uint32_t n = 0, covered = 0;
     for (const struct inventory_member *m = group_members(g); m && n < FORMER_MAX; m = m->next) {
-        if (rule_member_obeys(m) && rule_is_former_member(g, m)) {
-            former[n++] = m;
-            covered |= mask_of(e, m);
-        }
+        if (!needs_evidence(g, m))
+            continue;
+
+        /* V2: the verification begins again when a member returns. */
+        bool has_returned = e && (e->silent & mask_of(e, m)) && rule_member_obeys(m);
+        former[n++] = m;
+        covered |= has_returned ? 0 : mask_of(e, m);
     }
     if (n == 0) {
         evidence_forget(g);
@@ -237,7 +261,10 @@ void evidence_collect(struct managed_group *g)
     if (!e || (uint32_t)__builtin_popcount(covered) < n ||
         e->order.recoveries != g->membership.label.recoveries)
         start(g, former, n);
-    for (unsigned i = 0; i < n; i++)
+    for (unsigned i = 0; i < n; i++) {
+        if (!rule_member_obeys(former[i]))
+            g->evidence->silent |= mask_of(g->evidence, former[i]);
         cover_later_writes(g->evidence, former[i]);
+    }
     ask_copies(g);
 }

@@ -9,7 +9,7 @@
 #include "manager/control/control.h"
 
 enum evidence_state {
-    EVIDENCE_NONE,       /* The member is in use, or its disk does not answer. */
+    EVIDENCE_NONE,       /* The member is in use, or was replaced while its disk was silent. */
     EVIDENCE_SUFFICIENT, /* This includes an operator's acceptance of the loss. */
     EVIDENCE_PENDING,
     /* The member stays until something changes. */
@@ -24,6 +24,8 @@ void evidence_collect(struct managed_group *g);
 /* Cancels the requests, and frees g->evidence. */
 void evidence_forget(struct managed_group *g);
 enum evidence_state evidence_for(const struct managed_group *g, const struct inventory_member *m);
+/* Returns true if a verification covers the member, and has not shown that it can go. */
+bool evidence_is_missing(const struct managed_group *g, const struct inventory_member *m);
 /* Returns a phrase that says why the former member stays, or NULL if its drop only takes time. */
 const char *evidence_obstacle(const struct managed_group *g, const struct inventory_member *m);
 /* Permits the drop of a member that has an obstacle, because an operator accepts the loss. */

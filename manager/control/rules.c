@@ -426,6 +426,8 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
         if (m->disk == disk && given_up_is_kept(g, m) &&
             (rule_member_obeys(m) || given_up_state(g, m) == GIVEN_UP_HAS_WRITES))
             return true;
+        if (m->disk == disk && evidence_is_missing(g, m))
+            return true;
         may_be_there |= m->disk == disk;
         lacks_blocks |= is_listed && (m->row.flags & MEMBER_LACKS_BLOCKS);
     }

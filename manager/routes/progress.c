@@ -99,11 +99,16 @@ static bool is_on_disk(const struct progress *p, const struct managed_group *g)
     const struct inventory_node *disk = p->disk;
     if (group_lists_disk(g, &disk->node.identity) || awaits_successor(p, g))
         return true;
-    for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if (m->disk == disk && rule_member_obeys(m) &&
-            (rule_is_former_member(g, m) ||
-             (inventory_member_works(m) && p->survey.disks[disk->index].state == PLAN_DISK_UP)))
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (m->disk != disk)
+            continue;
+
+        bool works =
+            inventory_member_works(m) && p->survey.disks[disk->index].state == PLAN_DISK_UP;
+        bool awaits_drop = rule_member_obeys(m) && (rule_is_former_member(g, m) || works);
+        if (awaits_drop || evidence_is_missing(g, m))
             return true;
+    }
     return false;
 }
 

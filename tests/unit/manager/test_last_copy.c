@@ -128,6 +128,51 @@ TEST(a_new_copy_takes_blocks_from_the_witness)
     assert_true(can_read("d4"));
 }
 
+/* No read has found the damage yet, so no member reports that it lacks blocks. */
+static void silence_d3_before_verification(void)
+{
+    const unsigned *n_orders = drop(NULL, NULL, MSG_VERIFY);
+    ask("PATCH /v1/disks/d3 {'class':'witness'}");
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':1}", db);
+    await_message(n_orders);
+    pass_s(5);
+
+    add_disk("h4", RIG_DISK_BYTES);
+    power_off("d3");
+    pass_s(5);
+    ask("POST /v1/disks/d3/lost {}");
+    pass_s(30);
+    assert_true(refuses_removal_of_d3());
+    assert_false(json_flag(ask("GET /v1/disks/d3/lost"), "done"));
+}
+
+TEST(a_silent_disk_is_removed_only_after_the_verification)
+{
+    write_blocks();
+    silence_d3_before_verification();
+    release_messages();
+    pass_s(60);
+    ask("DELETE /v1/disks/d3");
+}
+
+TEST(a_silent_disk_stays_if_the_verification_finds_damage)
+{
+    write_blocks();
+    wrap_logs();
+    pass_s(10);
+    damage("d1", ALL_BLOCKS);
+    damage("d2", ALL_BLOCKS);
+    silence_d3_before_verification();
+    release_messages();
+    pass_s(60);
+    assert_true(refuses_removal_of_d3());
+
+    start("d3");
+    pass_s(120);
+    assert_false(has_member("d3"));
+    assert_true(can_read(has_member("d1") ? "d1" : "d2"));
+}
+
 static void set_write_time_of_d3(uint64_t ns)
 {
     for (struct sim_disk *f = NULL; (f = sim_dir_next(daemon_named("d3")->machine->dir, f));)
