@@ -213,12 +213,15 @@ function problemText({ subject, message, volume_count: n }) {
         ? [h("strong", subject), prose(text.slice(subject.length))] : prose(text);
 }
 
-/* Returns the problems that have no other as their cause. Each has the others as its `effects`. */
+/* Returns the problems that have no other as their cause. Each has the others as its `effects`,
+ * and the worst level among them. */
 export function foldProblems(all) {
     const follows = ({ cause }, other) =>
         cause?.code === other.code && cause.subject === other.subject;
     return all.filter((one) => !all.some((other) => follows(one, other)))
-        .map((one) => ({ ...one, effects: all.filter((other) => follows(other, one)) }));
+        .map((one) => ({ ...one, effects: all.filter((other) => follows(other, one)) }))
+        .map((one) => (one.effects.some(({ level }) => level === "error")
+            ? { ...one, level: "error" } : one));
 }
 
 /* The manager lists errors first. */

@@ -175,13 +175,22 @@ static bool is_forgotten(const struct relayed_report *report)
     return report->age_ms > (int64_t)(REPORT_FORGET_NS / NS_PER_MS);
 }
 
+/* A holder keeps a volume open for a while after its last client. If it is still connected, it may
+ * only be paused, and may have got a client just after its last report. */
+static bool has_left_idle(const struct relayed_report *report)
+{
+    bool was_idle =
+        report->role == REPORT_SERVING && report->n_clients == 0 && report->waiting_ms == 0;
+    return was_idle && (!report->connected || is_forgotten(report));
+}
+
 /* A front end that has restarted opens the volume again when a client returns. */
 bool health_report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
 {
     if (is_live(report))
         return false;
     const struct inventory_node *n = health_find_frontend(in, report->name);
-    if (is_forgotten(report) || (n && inventory_is_removed(n)))
+    if (is_forgotten(report) || has_left_idle(report) || (n && inventory_is_removed(n)))
         return true;
     if (report->role == REPORT_STOPPED)
         return report->n_clients == 0 || (n && n->up);
@@ -201,7 +210,7 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
     for (unsigned i = 0; i < v->n_reports; i++)
         if (is_later(v->report[i], last))
             last = v->report[i];
-    if (last && !is_forgotten(last))
+    if (last && (!is_forgotten(last) || has_left_idle(last)))
         return !health_report_is_obsolete(in, last);
     /* The rows name a holder until it releases the volume. Its clients may wait without limit. */
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;

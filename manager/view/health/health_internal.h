@@ -11,10 +11,18 @@
 #include "manager/view/health/verdict.h"
 #include "manager/view/inventory/reach.h"
 
+static inline uint32_t health_count_up(const struct inventory_nodes *nodes)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < nodes->n; i++)
+        n += nodes->at[i]->up;
+    return n;
+}
+
 /* ---- volumes.c ---- */
 
 /* Adds the problem that no disk reports the selected volume or part. */
-void health_add_missing(struct problems *p);
+void health_add_missing(const struct health_input *in, struct problems *p);
 
 /* ---- witness.c ---- */
 
@@ -84,6 +92,10 @@ void health_check_scrub(const struct inventory_node *disk, uint64_t group, struc
 /* Adds the problem of a daemon that does not answer this inventory or a manager. */
 void health_check_silence(const struct health_input *in, const struct inventory_node *n,
                           struct problems *p);
+/* Calls problems_blame_silence() for a problem without a subject, if a voter of `m` is on a silent
+ * disk that may return. If `m` is NULL, any disk counts. */
+void health_blame_silence(const struct health_input *in, const struct membership *m,
+                          const char *code, const char *way_out, struct problems *p);
 /* Adds the broken paths to a daemon, and returns true if there are any. `from_host` may be NULL. */
 bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
                         const char *from_host, struct problems *p);

@@ -80,6 +80,17 @@ bool problems_set_cause(struct problems *p, const char *code, const char *subjec
     return true;
 }
 
+void problems_blame_silence(struct problems *p, const char *code, const char *subject,
+                            const struct node *disk, const char *way_out)
+{
+    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
+    if (problem && !json_object_get(problem, "silence"))
+        json_object_set_new(problem, "silence",
+                            json_pack("{so so so}", "disk", json_lossy_string(disk->name), "host",
+                                      json_lossy_string(disk->host), "way_out",
+                                      json_lossy_string(way_out)));
+}
+
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {
@@ -154,21 +165,88 @@ static void name_volumes(json_t *problem)
     json_put_text(problem, "message", text);
 }
 
+/* Returns the problem that this one follows from, or NULL. */
+static json_t *find_cause(const struct problems *p, const json_t *problem)
+{
+    const json_t *cause = json_object_get(problem, "cause");
+    return json_object_get(p->by_key,
+                           key_of(json_text(cause, "code"), json_text(cause, "subject")).s);
+}
+
+static void link_to_silence(struct problems *p, json_t *problem)
+{
+    static const struct {
+        const char *code, *subject;
+    } causes[] = {{"host_closed", "host"},
+                  {"host_down", "host"},
+                  {"disk_gone", "disk"},
+                  {"disk_down", "disk"}};
+    const json_t *silence = json_object_get(problem, "silence");
+    bool is_linked = false;
+    for (size_t i = 0; silence && !is_linked && i < ARRAY_LEN(causes); i++)
+        is_linked = problems_set_cause(p, json_text(problem, "code"), json_text(problem, "subject"),
+                                       causes[i].code, json_text(silence, causes[i].subject));
+
+    /* A host that waits for the others has lost nothing, and its advice names the next step. */
+    json_t *cause = is_linked ? find_cause(p, problem) : NULL;
+    if (cause && !json_text_is(cause, "code", "host_closed") &&
+        !strstr(json_text(cause, "advice"), json_text(silence, "way_out")))
+        json_object_set_new(
+            cause, "advice",
+            json_sprintf("%s%s", json_text(cause, "advice"), json_text(silence, "way_out")));
+}
+
+static bool is_error(const json_t *problem)
+{
+    return json_text_is(problem, "level", health_level_name(HEALTH_ERROR));
+}
+
+/* `effects` maps the key of each cause to an array. */
+static void add_effect(json_t *effects, const json_t *cause, json_t *effect)
+{
+    struct advice key = key_of(json_text(cause, "code"), json_text(cause, "subject"));
+    if (!json_object_get(effects, key.s))
+        json_object_set_new_nocheck(effects, key.s, json_array());
+    json_array_append(json_object_get(effects, key.s), effect);
+}
+
+/* Appends the problem and its effects to one of the arrays. */
+static void append_with_effects(json_t *cause, json_t *effects, json_t *errors, json_t *warnings)
+{
+    bool has_error = is_error(cause);
+    for (size_t i = 0; i < json_array_size(effects); i++)
+        has_error |= is_error(json_array_get(effects, i));
+
+    json_array_append(has_error ? errors : warnings, cause);
+    json_array_extend(has_error ? errors : warnings, effects);
+}
+
 json_t *problems_finish(struct problems *p)
 {
-    json_t *array = json_array(), *problem;
+    json_auto_t *effects = json_object(), *warnings = json_array();
+    json_t *all = json_array(), *problem;
     const char *key;
-    size_t n_errors = 0;
+    json_object_foreach(p->by_key, key, problem)
+        link_to_silence(p, problem);
+
     json_object_foreach(p->by_key, key, problem) {
-        json_object_del(problem, "last_id");
+        const json_t *cause = find_cause(p, problem);
+        if (cause && json_object_get(problem, "silence"))
+            json_put_text(problem, "advice", json_text(cause, "advice"));
+        if (cause)
+            add_effect(effects, cause, problem);
         name_volumes(problem);
+        json_object_del(problem, "silence");
+        json_object_del(problem, "last_id");
         json_object_del(problem, "parts");
-        if (strcmp(json_text_or(problem, "level", ""), health_level_name(HEALTH_ERROR)) == 0)
-            json_array_insert(array, n_errors++, problem);
-        else
-            json_array_append(array, problem);
     }
+
+    json_object_foreach(p->by_key, key, problem)
+        if (!find_cause(p, problem))
+            append_with_effects(problem, json_object_get(effects, key), all, warnings);
+    json_array_extend(all, warnings);
+
     json_decref(p->by_key);
     p->by_key = NULL;
-    return array;
+    return all;
 }

@@ -4,6 +4,7 @@
 #ifndef QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 #define QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 
+#include "base/proto/cluster.h"
 #include "base/status/status.h"
 
 #define PROBLEM_VOLUMES_NAMED 5u
@@ -39,12 +40,18 @@ bool problems_have(const struct problems *p, const char *code, const char *subje
 /* Records that a problem only follows from another one, if the set has both. Returns true then. */
 bool problems_set_cause(struct problems *p, const char *code, const char *subject,
                         const char *cause_code, const char *cause_subject);
+/* Records that a problem follows from the silence of this disk, unless it has a cause already. If
+ * the finished set has a problem for that silence, the advice of that one replaces its own.
+ * `way_out` is "" or sentences that this advice then gains, for the case that the silence lasts. */
+void problems_blame_silence(struct problems *p, const char *code, const char *subject,
+                            const struct node *disk, const char *way_out);
 /* Adds the problems from a daemon's status as warnings. */
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n);
 /* Adds a warning that a daemon's status cannot be read, unless `bad_key` is NULL. */
 void problems_add_bad_key(struct problems *p, const char *subject, const char *bad_key);
-/* Returns the problems as an array with the errors first, and frees the set's memory. */
+/* Returns the problems as an array, and frees the set's memory. Each cause directly precedes its
+ * effects. The errors and their causes come first. */
 json_t *problems_finish(struct problems *p);
 
 struct advice {

@@ -276,6 +276,30 @@ void health_check_silence(const struct health_input *in, const struct inventory_
                      "this disk %s: %s", state.s, why);
 }
 
+/* An operator who declares a disk lost no longer waits for it, and needs the advice for a loss. */
+static bool may_return(const struct health_input *in, const struct inventory_node *disk)
+{
+    return disk && !disk->up && !inventory_is_removed(disk) && !disk_marks(in, disk).lost;
+}
+
+void health_blame_silence(const struct health_input *in, const struct membership *m,
+                          const char *code, const char *way_out, struct problems *p)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_node *found = NULL;
+    for (uint32_t i = 0; i < (m ? m->n_voters : inv->disks.n); i++) {
+        const struct inventory_node *disk =
+            m ? inventory_find_node(inv, &m->voter[i]) : inv->disks.at[i];
+
+        /* A disk whose host waits for the others explains the most. */
+        if (may_return(in, disk) && (!found || (disk->error == -EBUSY && found->error != -EBUSY)))
+            found = disk;
+    }
+
+    if (found)
+        problems_blame_silence(p, code, "", &found->node, way_out);
+}
+
 bool health_host_explains_guard(const struct health_input *in)
 {
     const char *host = NULL;

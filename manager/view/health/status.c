@@ -7,6 +7,7 @@
 #include "manager/view/health/health_internal.h"
 #include "manager/view/health/rehearsals.h"
 
+#include <errno.h>
 #include <stdlib.h>
 
 #define UNFENCED_NAMED 10u
@@ -185,7 +186,7 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
         health_check_volume(in, catalog, p, &v);
     for (uint32_t i = 0; i < in->n_missing; i++) {
         problems_select(p, in->missing[i].id, in->missing[i].name);
-        health_add_missing(p);
+        health_add_missing(in, p);
         t->n_volumes++;
         t->by_level[HEALTH_ERROR]++;
         t->may_fail = t->may_fail < 0 ? t->may_fail : -1;
@@ -193,20 +194,15 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
     problems_select(p, 0, NULL);
 }
 
-static uint32_t count_up(const struct inventory_nodes *nodes)
-{
-    uint32_t n = 0;
-    for (uint32_t i = 0; i < nodes->n; i++)
-        n += nodes->at[i]->up;
-    return n;
-}
-
 static void check_daemons(const struct health_input *in, struct problems *p)
 {
     const struct inventory *inv = in->inventory;
-    if (count_up(&inv->disks) == 0)
+    if (health_count_up(&inv->disks) == 0) {
         problems_add(p, HEALTH_ERROR, "no_answer", "", "Check the disks' daemons and the network.",
-                     "the state is unknown: no disk answers");
+                     "the state of the volumes is unknown until a disk serves");
+        health_blame_silence(in, NULL, "no_answer", "", p);
+    }
+
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         if (!inventory_is_removed(inv->disks.at[i])) {
             health_check_disk(in, inv->disks.at[i], p);
@@ -227,7 +223,7 @@ static void check_daemons(const struct health_input *in, struct problems *p)
 
 static const char *advice_for_leader(const struct inventory *inv)
 {
-    if (count_up(&inv->managers) == 0)
+    if (health_count_up(&inv->managers) == 0)
         return "Start a manager.";
     if (!inventory_find_catalog(inv))
         return "No disk that answers has the catalog. Start all disks. If the catalog is lost, run "
@@ -283,15 +279,36 @@ static void check_late_hosts(const struct health_input *in, struct problems *p)
                      "could admit that key while it is cut off from the other hosts");
 }
 
+static bool has_closed_disk(const struct inventory *inv)
+{
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (!inv->disks.at[i]->up && inv->disks.at[i]->error == -EBUSY)
+            return true;
+    return false;
+}
+
 static void check_management(const struct health_input *in, struct problems *p)
 {
-    if (!in->leader)
-        problems_add(p, HEALTH_WARNING, "no_manager", "",
-                     advice_format("%s%s", advice_for_leader(in->inventory),
-                                   health_advice_for_silent_managers(in->inventory).s)
-                         .s,
-                     "no leading manager answers, so healing and changes of volumes wait; I/O "
-                     "does not need a manager");
+    const struct inventory *inv = in->inventory;
+    if (in->leader)
+        return;
+
+    struct advice addresses = health_advice_for_silent_managers(inv);
+    problems_add(p, HEALTH_WARNING, "no_manager", "",
+                 advice_format("%s%s", advice_for_leader(inv), addresses.s).s,
+                 "no leading manager answers, so healing and changes of volumes wait; I/O "
+                 "does not need a manager");
+
+    /* A silent disk may have the catalog, so a new one could give up all settings in vain. */
+    bool awaits_catalog = health_count_up(&inv->managers) > 0 && !inventory_find_catalog(inv);
+    if (awaits_catalog || has_closed_disk(inv))
+        health_blame_silence(
+            in, NULL, "no_manager",
+            advice_format(" If all disks with the catalog are lost, no manager can "
+                          "lead; see docs/guide/disaster-recovery.md.%s",
+                          addresses.s)
+                .s,
+            p);
 }
 
 /* These problems follow from those of the disks, so check_daemons() must come first. */
@@ -460,7 +477,7 @@ static json_t *check_schedules(const struct health_input *in, struct problems *p
 
 static json_t *nodes_json(const struct inventory_nodes *nodes)
 {
-    json_t *o = json_pack("{s:i, s:i}", "total", 0, "up", (int)count_up(nodes));
+    json_t *o = json_pack("{s:i, s:i}", "total", 0, "up", (int)health_count_up(nodes));
     for (uint32_t i = 0; i < nodes->n; i++)
         health_count(o, "total", !inventory_is_removed(nodes->at[i]));
     return o;
@@ -676,10 +693,10 @@ json_t *health_status(const struct health_input *in)
     struct problems p = {.covers_cluster = true};
     struct totals t = {.attachments = json_object(), .hosts_with_disks = json_object()};
     char id[37];
-    check_management(in, &p);
     health_check_certificates(in, &p);
     health_check_layout(in, &p);
     check_daemons(in, &p);
+    check_management(in, &p);
     check_healing(in, &p);
     check_orphans(in, &p);
     check_former_members(in, &p);

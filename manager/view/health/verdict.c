@@ -182,8 +182,7 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
     c->stores_data = membership_stores_data(&v->group->membership, identity);
     c->is_witness = member_is_witness(identity);
     c->member = m && m->shard->up ? m : NULL;
-    c->detail =
-        c->member && (m->row.flags & INVENTORY_DETAIL_FLAGS) && m->detail ? m->detail : &none;
+    c->detail = c->member && inventory_row_has_detail(&m->row) && m->detail ? m->detail : &none;
     c->disk = m ? m->disk : inventory_find_node(in->inventory, identity);
     if (c->disk)
         c->judgment = health_judge(in, c->disk);

@@ -71,12 +71,46 @@ static bool has_full_copy_beside_witness(const struct verdict *v)
     return false;
 }
 
-static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
+static const char bring_back[] = "Bring back the disks that the other problems name.";
+
+static void add_no_majority(const struct health_input *in, const struct verdict *v,
+                            struct problems *p)
 {
-    static const char bring_back[] = "Bring back the disks that the other problems name.";
+    bool is_first = !problems_have(p, "no_majority", "");
+    problems_add(p, HEALTH_ERROR, "no_majority", "",
+                 advice_format("%s%s", bring_back, advice_to_export).s,
+                 "requests wait, because no majority of the replicas is up to date");
+
+    /* The problem keeps its first description, which may be that of a witness. */
+    if (is_first)
+        health_blame_silence(in, &v->group->membership, "no_majority",
+                             " As a last resort for a volume without a majority, `qbd-replica "
+                             "export` copies it out of stopped disks.",
+                             p);
+}
+
+static void add_catalog_unavailable(const struct health_input *in, const struct verdict *v,
+                                    bool is_lost, struct problems *p)
+{
     /* Without a leader, no operator can declare those disks lost. */
     static const char or_recover[] =
-        " If they are lost, check what a recovery would lose: run `qbd recover --catalog`.";
+        " If a majority of the catalog's disks is lost, no manager can lead; first check what a "
+        "recovery would lose: run `qbd recover --catalog`.";
+    problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
+                 is_lost ? advice_to_recover(v).s : advice_format("%s%s", bring_back, or_recover).s,
+                 "the catalog has no majority, so no manager can lead");
+
+    if (is_lost)
+        return;
+    health_blame_silence(in, &v->group->membership, "catalog_unavailable", or_recover, p);
+
+    /* Without any manager, the catalog's majority would not bring a leader. */
+    if (health_count_up(&in->inventory->managers) > 0)
+        health_blame_silence(in, &v->group->membership, "no_manager", "", p);
+}
+
+static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
+{
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
     bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
     bool is_full = v->n_full > 0 && (v->may_fail < 0 || has_full_copy_beside_witness(v));
@@ -91,17 +125,12 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
                                    v->n_up_to_date + count_hidden_voters(in, v)))
         v->may_fail = 0;
     else if (is_catalog(v))
-        problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
-                     lost ? advice_to_recover(v).s
-                          : advice_format("%s%s", bring_back, or_recover).s,
-                     "the catalog has no majority, so no manager can lead");
+        add_catalog_unavailable(in, v, lost, p);
     else if (lost)
         problems_add(p, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v).s,
                      "a majority is lost: too many replicas have lost their data");
     else if (!health_check_witness_alone(v, p))
-        problems_add(p, HEALTH_ERROR, "no_majority", "",
-                     advice_format("%s%s", bring_back, advice_to_export).s,
-                     "requests wait, because no majority of the replicas is up to date");
+        add_no_majority(in, v, p);
 }
 
 /* A front end's path to a disk may be broken while the collector's path is not. */
@@ -379,13 +408,14 @@ void health_check_part(const struct health_input *in, struct verdict *v, struct 
     check_failed_reads(v, p);
 }
 
-void health_add_missing(struct problems *p)
+void health_add_missing(const struct health_input *in, struct problems *p)
 {
     problems_add(
         p, HEALTH_ERROR, "volume_missing", "",
         "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`. If only "
         "some parts are lost, `qbd recover --volume NAME --zero-lost` keeps the others.",
         "no disk that answers has a replica");
+    health_blame_silence(in, NULL, "volume_missing", "", p);
 }
 
 /* W17: a volume is as weak as the weakest part that its lead group lists. */
@@ -428,7 +458,7 @@ static uint32_t check_parts(const struct health_input *in, struct verdict *volum
             has_more = verdict_next_part(in, &part);
         } else {
             unsigned n_witnesses = label->n_replicas == 2, n = label->n_replicas + n_witnesses;
-            health_add_missing(p);
+            health_add_missing(in, p);
             weigh_part(volume, &(struct verdict){.n_voters = n,
                                                  .n_witnesses = n_witnesses,
                                                  .may_fail = membership_failures_tolerated(n, 0)});

@@ -189,11 +189,6 @@ static bool same_state(const struct member_row *a, const struct member_row *b)
            memcmp(&a->membership, &b->membership, sizeof a->membership) == 0;
 }
 
-static bool is_flagged(const struct member_row *row)
-{
-    return row->flags & INVENTORY_DETAIL_FLAGS;
-}
-
 void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
                        struct inventory_shard *shard, const struct member_row *row)
 {
@@ -202,7 +197,8 @@ void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
     bool changed = !m || !same_state(&m->row, row);
     if (!m)
         m = add_member(inv, disk, shard, row);
-    disk->n_flagged = disk->n_flagged - is_flagged(&m->row) + is_flagged(row);
+    disk->n_flagged =
+        disk->n_flagged - inventory_row_has_detail(&m->row) + inventory_row_has_detail(row);
     m->row = *row;
     m->listing = shard->listing;
     if (changed) {
@@ -222,7 +218,7 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
     list_remove(&m->shard_link);
     list_remove(&m->detail_link);
     m->disk->n_members--;
-    m->disk->n_flagged -= is_flagged(&m->row);
+    m->disk->n_flagged -= inventory_row_has_detail(&m->row);
     status_free_member(m->detail);
     free(m);
     if (g->members)

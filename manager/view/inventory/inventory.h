@@ -21,6 +21,18 @@
 /* The health of a member with one of these flags depends on its detail. */
 #define INVENTORY_DETAIL_FLAGS (MEMBER_HAS_PROBLEM | MEMBER_CHANGING | MEMBER_FRONTEND_SILENT)
 
+/* Returns true if a holder has left the member without a release. Its last report, which is a part
+ * of the detail, tells whether it had clients. */
+static inline bool inventory_row_is_abandoned(const struct member_row *row)
+{
+    return row->holder[0] && !row->leased;
+}
+
+static inline bool inventory_row_has_detail(const struct member_row *row)
+{
+    return (row->flags & INVENTORY_DETAIL_FLAGS) || inventory_row_is_abandoned(row);
+}
+
 /* The rate at which a counter grows. */
 struct inventory_rate {
     double per_s;
@@ -72,7 +84,7 @@ struct inventory_node {
     uint64_t expires_s; /* Of its host's certificate, since 1970, or 0. */
     struct drive drive;
     uint32_t n_members;
-    uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
+    uint32_t n_flagged; /* The members for which inventory_row_has_detail() is true. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */
     uint64_t holder_heard_ns;
     uint64_t remote_heard_ns; /* The same, but only for the holders on other hosts. */

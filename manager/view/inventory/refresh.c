@@ -143,11 +143,26 @@ static void ask(struct refresh *f, struct inventory_node *disk, uint64_t group)
 
 enum urgency { NO_DETAIL, MAYBE_HARMLESS, URGENT };
 
-/* A front end that has died leaves its flag on all its volumes for a long time. */
-static enum urgency urgency_of(const struct inventory_member *m)
+static bool frontend_is_silent(const struct inventory *inv, const char *name)
+{
+    for (uint32_t i = 0; i < inv->frontends.n; i++) {
+        const struct inventory_node *n = inv->frontends.at[i];
+        if (!n->up && !inventory_is_removed(n) && strcmp(n->node.name, name) == 0)
+            return true;
+    }
+    return false;
+}
+
+/* A front end that has died leaves its flag or its name on all its volumes for a long time. */
+static enum urgency urgency_of(const struct refresh *f, const struct inventory_member *m)
 {
     uint32_t flags = m->row.flags & INVENTORY_DETAIL_FLAGS;
-    return flags == 0 ? NO_DETAIL : flags == MEMBER_FRONTEND_SILENT ? MAYBE_HARMLESS : URGENT;
+    if (flags != 0)
+        return flags == MEMBER_FRONTEND_SILENT ? MAYBE_HARMLESS : URGENT;
+
+    bool has_silent_holder = inventory_row_is_abandoned(&m->row) &&
+                             frontend_is_silent(f->collector->inventory, m->row.holder);
+    return has_silent_holder ? MAYBE_HARMLESS : NO_DETAIL;
 }
 
 /* Asks for the disk's members of this urgency, from the one with the number `first` up to `end`. */
@@ -160,7 +175,7 @@ static void ask_members(struct refresh *f, struct inventory_node *disk, enum urg
             const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
             if (!m->shard->up || n == end || f->n_details == DETAILS_MAX)
                 break;
-            if (urgency_of(m) == urgency && n++ >= first)
+            if (urgency_of(f, m) == urgency && n++ >= first)
                 ask(f, disk, m->row.group);
         }
     }
@@ -197,7 +212,7 @@ static void ask_for_details(struct refresh *f)
     }
     for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
-            if (m->shard->up && (g == lead || urgency_of(m) != NO_DETAIL))
+            if (m->shard->up && (g == lead || urgency_of(f, m) != NO_DETAIL))
                 ask(f, m->disk, g->id);
     if (!f->group) {
         ask_all_members(f, URGENT);

@@ -117,10 +117,10 @@ def check_without_manager(c):
         r = c.tool("status", "--json", "--check", check=False, timeout=20)
         status = json.loads(r.stdout)
         codes = [p["code"] for p in status["problems"]]
-        require(r.returncode == WARNING and codes == ["no_manager", "manager_down"], f"{stop}: {r}")
+        require(r.returncode == WARNING and codes == ["manager_down", "no_manager"], f"{stop}: {r}")
         require(status["volumes"]["healthy"] == 9, f"{stop}: {status}")
         require(c.status()["up_to_date"] == 3, f"{stop}: qbd volume show needs a manager")
-        c.follow(status["problems"][1]["advice"])
+        c.follow(status["problems"][0]["advice"])
         expect_ok(c)
 
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Each test provokes problems, does what their advice says, and sees them go.
  * tests/lint/check_advice demands such a test for every problem. */
+#include "base/proto/report.h"
 #include "tests/lib/manager/cluster_rig.h"
 
 #include <errno.h>
@@ -47,14 +48,14 @@ TEST(daemons_are_started_again)
 {
     connect_client("fe1", "db");
     power_off("d2 d3");
-    expect_problem("no_majority", "", "Bring back the disks");
-    expect_problem("catalog_unavailable", "", "Bring back the disks");
+    expect_problem("no_majority", "", "Check qbd-replica on h2");
+    expect_problem("catalog_unavailable", "", "Check qbd-replica on h");
     expect_problem("catalog_unavailable", "", "`qbd recover --catalog`");
     expect_problem("frontend_waiting", "fe1", "Fix the other problems");
     assert_int_equal(write_bytes(0, BLOCK_SIZE), -1);
     expect_problem("requests_wait", "fe1", "Fix the other problems");
     power_off("d1 m1 m2 m3");
-    expect_problem("no_answer", "", "Check the disks' daemons");
+    expect_problem("no_answer", "", "Check qbd-replica on h");
     expect_problem("disk_down", "d1", "Check qbd-replica on h1");
     expect_problem("manager_down", "m2", "Check qbd-manager on h2");
     expect_problem("no_manager", "", "Start a manager");
@@ -73,6 +74,18 @@ TEST(clients_move_to_another_front_end)
     expect_problem("frontend_silent", "fe1", "Check qbd-nbdserver on h1");
     start("fe1");
     expect_healthy();
+}
+
+TEST(a_front_end_that_dies_without_clients_leaves_no_error)
+{
+    fill("db", BLOCK_SIZE);
+    disconnect_client();
+    pass_s(3);
+    power_off("fe1");
+
+    /* The replicas do not notice that their connections have ended. */
+    pass_s(REPORT_FORGET_NS / NS_PER_S);
+    expect_only("frontend_silent");
 }
 
 /* Advice: disk_gone */
@@ -260,7 +273,8 @@ TEST(the_disk_of_an_origin_is_brought_back)
     power_off(disk_of(origin));
     expect_problem("base_unavailable", "a", "Bring back the disks of the origin");
     restart_managers();
-    expect_problem("volume_missing", "", "Bring back its disks");
+    json_t *missing = expect_problem("volume_missing", "", "Check qbd-replica on h");
+    assert_null(strstr(json_text(missing, "advice"), "volume delete"));
     start(disk_of(origin));
     expect_healthy();
 }

@@ -110,6 +110,15 @@ TEST(a_minority_boots_on_the_operators_order)
     pass_s(10);
     json_t *problem = expect_problem("host_closed", "h2", "`qbd cluster start --minority` on h2");
     assert_non_null(strstr(json_text_or(problem, "message", ""), "no answer from h3, h4, h5"));
+
+    /* The consequences follow their cause, and do not suggest that anything is lost. */
+    json_t *problems = json_object_get(status(), "problems");
+    assert_string_equal(json_text(json_array_get(problems, 0), "code"), "host_closed");
+    expect_problem("no_answer", "", "--minority");
+    expect_problem("no_manager", "", "--minority");
+    for (size_t i = 0; i < json_array_size(problems); i++)
+        assert_null(strstr(json_text(json_array_get(problems, i), "advice"), "catalog"));
+
     json_t *error = json_object_get(ask_manager("m1", "POST /v1/catalog {}"), "error");
     assert_non_null(strstr(json_text_or(error, "message", ""), "--minority"));
     assert_non_null(json_object_get(ask_manager("m1", "GET /v1/book"), "nodes"));

@@ -102,6 +102,8 @@ json_t *output_fold_problems(json_t *problems)
         json_t *cause = find_cause(all, problem);
         if (cause && !json_object_get(cause, "effects"))
             json_object_set_new(cause, "effects", json_array());
+        if (cause && json_text_is(problem, "level", "error"))
+            json_put_text(cause, "level", "error");
         json_array_append(cause ? json_object_get(cause, "effects") : folded, problem);
     }
     return folded;

@@ -18,12 +18,17 @@ static void expect(const char *health, int may_fail, const char *codes)
     json_t *status = health_status(&rig.in), *p;
     char found[512] = "";
     size_t i, used = 0;
+    bool has_error = false;
     json_array_foreach(json_object_get(status, "problems"), i, p) {
         used += (size_t)snprintf(found + used, sizeof found - used, "%s%s", i ? " " : "",
                                  json_text_or(p, "code", ""));
         assert_true(used < sizeof found && *json_text_or(p, "advice", ""));
-        if (i == 0)
+
+        /* The message is that of the first error, or else of the first problem. */
+        bool is_error = json_text_is(p, "level", "error");
+        if (i == 0 || (is_error && !has_error))
             TEXT_SET(message, json_text_or(p, "message", ""));
+        has_error |= is_error;
     }
     assert_string_equal(found, codes);
     assert_string_equal(json_text_or(status, "health", ""), health);
@@ -86,7 +91,7 @@ TEST(a_dead_disk_is_one_problem_among_100000_volumes)
     expect("warning", 0, "disk_down");
     assert_non_null(strstr(message, "and 295 more)"));
     rig_fail(502);
-    expect("error", -1, "no_majority disk_down disk_down");
+    expect("error", -1, "disk_down no_majority disk_down");
     assert_non_null(strstr(message, "and 95 more)"));
 }
 
@@ -309,7 +314,7 @@ TEST(members_that_do_not_count)
         expect("warning", 0, cases[i].code);
     }
     rig_fail(2);
-    expect("error", -1, "no_majority disk_down replica_lost");
+    expect("error", -1, "disk_down no_majority replica_lost");
     rig.marks[2].lost = true;
     expect("error", -1, "majority_lost disk_lost replica_lost");
 }
@@ -486,7 +491,7 @@ TEST(a_front_end_lists_outages_that_no_replica_knows)
 
 TEST(a_lost_report_of_a_release_is_no_outage)
 {
-    start_with_reports(REPORT("fe-1", "serving", "'age_ms':30000"));
+    start_with_reports(REPORT("fe-1", "serving", "'age_ms':30000,'clients':1"));
     rig_status(rig.frontend, "{'volumes_open':1,'outages':[],'missing_threads':[1]}");
     expect("error", 1, "no_frontend frontend_silent");
     rig_status(rig.frontend, "{'volumes_open':1,'outages':[]}");
@@ -521,7 +526,8 @@ TEST(a_stopped_front_end_matters_if_it_had_clients)
     expect("error", 1, "no_frontend");
     /* An orderly stop of an earlier holder does not hide the crash of a later one. */
     start_with_reports(REPORT("fe-2", "stopped", "'age_ms':10,'round':4") "," REPORT(
-        "fe-1", "serving", "'age_ms':9000,'round':5,'stalled':[{'replica':" ID(1) "}]"));
+        "fe-1", "serving",
+        "'age_ms':9000,'round':5,'clients':1,'stalled':[{'replica':" ID(1) "}]"));
     expect("error", 1, "no_frontend replica_stalled frontend_silent");
     /* After a restart, the front end opens the volume when a client returns. */
     rig_status(rig.frontend, "{'uptime_ms':2000}");
@@ -545,6 +551,13 @@ TEST(the_outage_of_a_dead_holder_does_not_end_with_time)
     }
     inventory_take_answer(rig.inventory, rig.frontend, rig.in.now_ns);
     expect("ok", 1, "");
+}
+
+TEST(a_disconnected_holder_without_clients_is_no_outage)
+{
+    start_with_reports(REPORT("fe-1", "serving", "'age_ms':9000,'clients':0"));
+    inventory_take_failure(rig.inventory, rig.frontend, 0, -ECONNREFUSED, "it has ended");
+    expect("warning", 1, "frontend_silent");
 }
 
 TEST(diverged_logs_are_an_error_although_the_volume_serves)
@@ -632,9 +645,9 @@ TEST(the_manager_adds_its_knowledge)
     rig.in.unplaced = &(struct health_unplaced){.id = RIG_GROUP};
     rig.in.missing = &(struct health_missing){9, "away"};
     rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;
-    expect("error", -1, "volume_missing disk_gone healing_paused no_placement orphans");
+    expect("error", -1, "disk_gone volume_missing healing_paused no_placement orphans");
     rig.in = (struct health_input){.inventory = rig.inventory, .now_ns = rig.in.now_ns};
-    expect("warning", 0, "no_manager disk_down");
+    expect("warning", 0, "disk_down no_manager");
 }
 
 static void expect_selection(struct volume_selection s, const char *first, unsigned total)
