@@ -102,6 +102,12 @@ Make an encrypted backup in S3:
 qbd backup create db s3://backups/qbd --key-file backup.key
 ```
 
+Restore a volume that follows the template nightly:
+
+```
+qbd backup restore s3://backups/qbd db@monday db --schedule nightly
+```
+
 # SEE ALSO
 
 *qbd*(8), *qbd-schedule*(8), *qbd-snapshot*(8)

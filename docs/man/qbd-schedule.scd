@@ -42,6 +42,12 @@ qbd schedule set --template hourly --every 1h --keep 24
 qbd volume create wal 50G --schedule hourly
 ```
 
+Let an existing volume follow it:
+
+```
+qbd volume set db schedule hourly
+```
+
 # SEE ALSO
 
 *qbd*(8), *qbd-backup*(8), *qbd-manager*(8), *qbd-snapshot*(8)

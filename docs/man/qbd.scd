@@ -38,6 +38,10 @@ it needs *--yes*.
 You can interrupt a long command and give it again. If a command cannot know whether its change took
 effect, its message says so.
 
+A command that reduces a protection, such as the copies, the backups or a mirror of a volume, says
+so and asks on a terminal. Without one, it warns and continues, unless the reduction follows from an
+option or a volume that the command leaves out. That needs *--yes*.
+
 # ENVIRONMENT
 
 *QBD_DIR*

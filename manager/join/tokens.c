@@ -229,8 +229,8 @@ void route_revoke_token(struct api_request *rq)
                  "no token has this id; qbd cluster token --list shows the ids");
         return;
     }
-    catalog_delete(rq->catalog, "token", rq->argument);
-    api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
+    if (proposal_store(rq, "token", rq->argument, NULL))
+        api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
 }
 
 json_t *tokens_find(struct api_request *rq, const char *secret)

@@ -158,10 +158,10 @@ static void write_record(struct creation *c)
 {
     struct manager *m = c->op.manager;
     struct why why;
-    json_auto_t *schedule =
-        c->template ? template_new_schedule(m->term.catalog, c->template, record_now_s(m->reactor),
-                                            manager_random(m), &why)
-                    : NULL;
+    json_auto_t *schedule = c->template
+                                ? template_apply(m->term.catalog, c->template, NULL,
+                                                 record_now_s(m->reactor), manager_random(m), &why)
+                                : NULL;
     if (c->template && !schedule) {
         operation_fail(&c->op, 400, "invalid", "%s", why.text);
         return;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that change, empty and remove disks. They mark the disk for the planner. */
 #include "base/proto/disk_class.h"
+#include "base/util/uuid.h"
 #include "manager/routes/routes.h"
 
 static bool check_expected(struct api_request *rq, const struct inventory_node *disk)
@@ -10,6 +11,17 @@ static bool check_expected(struct api_request *rq, const struct inventory_node *
     json_t *present = health_disk(&v.in, disk);
     view_free(&v);
     return expect_verify(rq, present);
+}
+
+/* Like node_update(). It ends the request if it returns false. */
+static bool update_disk(struct api_request *rq, const struct inventory_node *disk, json_t *changes)
+{
+    char key[37];
+    json_auto_t *owned = changes;
+    uuid_format(&disk->node.identity, key);
+    return proposal_check(rq, (struct proposal){.kind = "node", .key = key, .changes = changes}) &&
+           request_check_stored(rq,
+                                node_update(rq->manager, &disk->node.identity, json_incref(owned)));
 }
 
 void route_change_disk(struct api_request *rq)
@@ -23,8 +35,7 @@ void route_change_disk(struct api_request *rq)
         api_fail(rq, 400, "invalid", "cannot change disk %s: " CLASS_RULE, disk->node.name);
         return;
     }
-    if (!request_check_stored(
-            rq, node_update(rq->manager, &disk->node.identity, json_pack("{ss}", "class", name))))
+    if (!update_disk(rq, disk, json_pack("{ss}", "class", name)))
         return;
     view_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_disk(&v.in, disk));
@@ -62,8 +73,7 @@ static void set_mark(struct operation *op, const struct inventory_node *disk, bo
     json_t *changes = json_pack("{sb}", mark, on);
     if (!on) /* Otherwise the manager would go on emptying an unreliable disk. */
         json_object_set_new(changes, "incidents", json_null());
-    int err = node_update(m, &disk->node.identity, changes);
-    if (!request_check_stored(op->rq, err))
+    if (!update_disk(op->rq, disk, changes))
         return;
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
     api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, is_lost(op)));
@@ -142,7 +152,8 @@ static bool check_former_members(struct api_request *rq, const struct inventory_
                  "disk %s may have blocks of volume %s that the other replicas cannot read; %s, or "
                  "give those blocks up with --force",
                  disk->node.name, managed_name(g->volume),
-                 disk->up ? "wait until `qbd status` shows no former replica" : "start that disk");
+                 disk->up ? "wait until `qbd status` shows no former replica"
+                          : "start that disk, wait until `qbd status` shows no former replica");
     return !g;
 }
 
@@ -201,7 +212,8 @@ static void remove_disk(struct operation *op)
 {
     struct api_request *rq = op->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
-    if (!disk || !check_expected(rq, disk) || !disks_check_unused(op, disk, remove_disk))
+    if (!disk || !check_expected(rq, disk) || !disks_check_unused(op, disk, remove_disk) ||
+        !proposal_check(rq, (struct proposal){.removed_disk = disk}))
         return;
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(op->manager, &disk->node.identity);

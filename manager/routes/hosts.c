@@ -30,7 +30,7 @@ static void fail_unknown(struct api_request *rq)
 static void store_changes(struct api_request *rq)
 {
     struct node host;
-    json_t *changes = json_deep_copy(rq->body);
+    json_auto_t *changes = json_deep_copy(rq->body);
     json_object_del(changes, "force");
     /* This releases the turn of a host that cannot finish its restart. */
     if (json_is_false(json_object_get(changes, "maintenance")))
@@ -39,8 +39,7 @@ static void store_changes(struct api_request *rq)
         principal_find_host(rq->manager->book, rq->argument, &host))
         json_object_set_new(changes, "manages_volumes", record_encode_id(&host.identity));
     leftovers_sign(rq, "maintenance", changes);
-    if (!request_check_stored(
-            rq, catalog_update(rq->manager->term.catalog, "host", rq->argument, changes)))
+    if (!proposal_store(rq, "host", rq->argument, changes))
         return;
     struct view v;
     view_take(rq->manager, &v);

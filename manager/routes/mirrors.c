@@ -144,7 +144,7 @@ void route_change_site(struct api_request *rq)
 void route_remove_site(struct api_request *rq)
 {
     const json_t *record = request_site(rq);
-    if (!record)
+    if (!record || !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
         return;
     json_t *reply = describe_site(record);
     catalog_delete(rq->catalog, SITE_KIND, rq->argument);
@@ -303,7 +303,8 @@ static void change_mirror(struct api_request *rq,
     TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
     json_auto_t *old_volumes = json_deep_copy(json_object_get(s.record, "volumes"));
     json_object_update_new(s.changes, json_pack("{sn sn sn}", "error", "order_error", "failures"));
-    if (!request_check_stored(rq, catalog_update(rq->catalog, MIRROR_KIND, key, s.changes)))
+    json_auto_t *changes = s.changes;
+    if (!proposal_store(rq, MIRROR_KIND, key, changes))
         return;
     const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
     follow_list(m, old_volumes, record);
@@ -434,6 +435,8 @@ void route_remove_mirror(struct api_request *rq)
         api_fail(rq, 404, "not_found", "there is no such mirror; see `qbd mirror list`");
         return;
     }
+    if (!proposal_check(rq, (struct proposal){.kind = MIRROR_KIND, .key = rq->argument}))
+        return;
     json_t *reply = mirror_describe(rq->manager->mirrors, record);
     mirror_restart(rq->manager->mirrors, record);
     catalog_delete(rq->catalog, MIRROR_KIND, rq->argument);

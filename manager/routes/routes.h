@@ -5,6 +5,7 @@
 
 #include "base/api/join_token.h"
 #include "manager/control/rules.h"
+#include "manager/routes/proposal.h"
 #include "manager/routes/router.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/watch/watch.h"

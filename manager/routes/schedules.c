@@ -118,7 +118,7 @@ struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 
 static const char *requested_name(const struct api_request *rq)
 {
-    const char *name = json_text(rq->query, "name");
+    const char *name = json_text_or(rq->query, "template", json_text(rq->query, "name"));
     return *name ? name : SCHEDULE_DEFAULT_NAME;
 }
 
@@ -220,9 +220,50 @@ static int check_scheduled(const struct managed_volume *v, const struct schedule
                                json_count(changes, "keep"), why);
 }
 
-void route_set_schedule(struct api_request *rq)
+/* Returns the changes of the record, or NULL after it has ended the request. */
+static json_t *follow_template(struct api_request *rq, const struct managed_volume *v,
+                               const struct schedule *old)
 {
     struct manager *m = rq->manager;
+    struct why why;
+    json_t *changes = NULL;
+    if (json_object_size(rq->body) > 0 || json_object_get(rq->query, "name"))
+        why_set(&why, "a template gives the schedule its name and all its settings");
+    else if (old && *old->list)
+        why_set(&why,
+                "it shares the schedule %s with other volumes; first run `qbd schedule set` "
+                "without it",
+                old->name);
+    else
+        changes = template_apply(rq->catalog, requested_name(rq), old, record_now_s(m->reactor),
+                                 manager_random(m), &why);
+
+    if (!changes)
+        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
+                 why.text);
+    return changes;
+}
+
+/* Like follow_template(), for the settings in the body. */
+static json_t *take_settings(struct api_request *rq, const struct managed_volume *v,
+                             const struct schedule *old)
+{
+    struct manager *m = rq->manager;
+    struct why why;
+    json_auto_t *request = add_paused_volumes(rq, old);
+    if (!request)
+        return NULL;
+
+    json_t *changes =
+        schedule_configure(old, request, record_now_s(m->reactor), manager_random(m), &why);
+    if (!changes)
+        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
+                 why.text);
+    return changes;
+}
+
+void route_set_schedule(struct api_request *rq)
+{
     struct managed_volume *all[SNAPSHOT_VOLUMES_MAX];
     struct schedule_key key;
     const struct managed_volume *v = request_schedule(rq, &key);
@@ -230,15 +271,19 @@ void route_set_schedule(struct api_request *rq)
     struct why why;
     if (!v || !check_expected(rq, v, &key))
         return;
+
     bool exists = schedule_find(rq->catalog, key.text, &old);
-    unsigned n = find_scheduled(rq, exists && *old.list, all);
-    json_auto_t *request = n ? add_paused_volumes(rq, exists ? &old : NULL) : NULL;
-    if (!request)
+    bool has_template = json_object_get(rq->query, "template");
+    unsigned n = find_scheduled(rq, exists && *old.list && !has_template, all);
+    if (n == 0)
         return;
-    json_auto_t *changes = schedule_configure(exists ? &old : NULL, request,
-                                              record_now_s(m->reactor), manager_random(m), &why);
+    json_auto_t *changes =
+        (has_template ? follow_template : take_settings)(rq, v, exists ? &old : NULL);
+    if (!changes)
+        return;
+
     for (unsigned i = 0; i < n; i++) {
-        if (!changes || check_scheduled(all[i], &key, changes, &why) < 0) {
+        if (check_scheduled(all[i], &key, changes, &why) < 0) {
             api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s",
                      managed_name(all[i]), why.text);
             return;
@@ -249,7 +294,12 @@ void route_set_schedule(struct api_request *rq)
     if (exists && !*old.pending && json_count(changes, "keep") < old.keep &&
         managed_label(v)->mirror_role != MIRROR_PRIMARY)
         json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
+
     struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
+    if (!proposal_check(
+            rq, (struct proposal){SCHEDULE_KIND, own.text, changes, .former_key = key.text}))
+        return;
+
     if (!exists) /* An unreadable record must not leave any of its members. */
         catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
     else if (strcmp(key.text, own.text) != 0 &&
@@ -264,20 +314,20 @@ void route_delete_schedule(struct api_request *rq)
 {
     struct schedule_key key;
     const struct managed_volume *v = request_schedule(rq, &key);
-    json_t *schedule = v && check_expected(rq, v, &key) ? describe(rq, v, &key) : NULL;
+    json_auto_t *schedule = v && check_expected(rq, v, &key) ? describe(rq, v, &key) : NULL;
     if (!schedule)
         return;
     if (json_object_get(schedule, "volume_ids") && (rq->role < API_OPERATOR || rq->is_elevated)) {
-        json_decref(schedule);
         api_fail(rq, 403, "forbidden",
                  "the schedule %s of volume %s also covers other volumes; run `qbd schedule set` "
                  "without this volume on a host with disks",
                  requested_name(rq), managed_name(v));
         return;
     }
-    catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
+    if (!proposal_store(rq, SCHEDULE_KIND, key.text, NULL))
+        return;
     log_info("the schedule %s of volume %s was deleted", requested_name(rq), managed_name(v));
-    api_reply_when_durable(rq, 200, schedule);
+    api_reply_when_durable(rq, 200, json_deep_copy(schedule));
 }
 
 /* ---- templates ---- */
@@ -330,11 +380,11 @@ void route_set_template(struct api_request *rq)
         !expect_verify(rq, template_describe(rq->catalog, name)))
         return;
     json_auto_t *request = rq->body ? json_incref(rq->body) : json_object();
-    json_t *changes =
+    json_auto_t *changes =
         template_configure(rq->catalog, name, request, manager_random(rq->manager), &why);
     if (!changes)
         api_fail(rq, 400, "invalid", "cannot set the template %s: %s", name, why.text);
-    else if (request_check_stored(rq, catalog_update(rq->catalog, TEMPLATE_KIND, name, changes)))
+    else if (proposal_store(rq, TEMPLATE_KIND, name, changes))
         api_reply_when_durable(rq, 200, template_describe(rq->catalog, name));
 }
 

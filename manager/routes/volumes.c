@@ -507,6 +507,20 @@ static bool check_hosts(struct alteration *a)
     return err != -ENODEV;
 }
 
+static bool check_proposal(struct alteration *a)
+{
+    const struct managed_volume *v = a->op.volume;
+    struct label label = *managed_label(v);
+    struct why refusal;
+    if (a->replicas)
+        label.n_replicas = (uint8_t)a->replicas;
+
+    /* The caller need not decide about a rename that will be refused. */
+    if (a->name && permission_check(v, 0, ACTION_RENAME, &refusal) == 0)
+        TEXT_SET(label.name, a->name);
+    return proposal_check(a->op.rq, (struct proposal){.volume = v, .label = &label});
+}
+
 void route_change_volume(struct api_request *rq)
 {
     struct managed_volume *v = request_volume(rq);
@@ -526,7 +540,8 @@ void route_change_volume(struct api_request *rq)
         (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
         (asks_for(a, "sector_size_bytes") && !volumes_check_sector_size(rq, a->sector_bytes)) ||
-        !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a))
+        !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a) ||
+        !check_proposal(a))
         return;
     /* An import resizes its draft. That of version 0.2 does not say that it is one. */
     if (a->restore || book_settings(rq->manager->book).level == LEVEL_MIN)

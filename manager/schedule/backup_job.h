@@ -105,6 +105,7 @@ static inline bool backup_job_is_stalled(const struct backup_jobs *jobs,
 struct backup_command {
     struct launch launch;
     char key_file[320], keep[32], rate[32], replicas[32], part[40];
+    char schedule[sizeof "--schedule=" + NAME_MAX_BYTES];
     char clients[sizeof "--clients=" + LABEL_CLIENTS_BYTES];
 };
 /* The request must have passed backup_request_check(). */

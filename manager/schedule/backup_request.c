@@ -28,7 +28,8 @@ enum member {
     SALVAGE = 128,
     CLIENTS = 256,
     ERASURE = 512,
-    FORCE = 1024
+    FORCE = 1024,
+    SCHEDULE = 2048
 };
 
 static const struct action {
@@ -36,7 +37,7 @@ static const struct action {
     unsigned required, optional;
 } actions[] = {
     {"create", BACKUP, RATE | FULL | SALVAGE},
-    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE | FORCE},
+    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE | FORCE | SCHEDULE},
     {"verify", 0, BACKUP | RATE | PART},
     {"prune", 0, BACKUP | KEEP | RATE | PART},
     {"list", 0, BACKUP},
@@ -44,9 +45,9 @@ static const struct action {
 
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
-    static const char *const names[] = {"backup",  "name",     "keep", "rate_bytes",
-                                        "full",    "replicas", "part", "salvage",
-                                        "clients", "erasure",  "force"};
+    static const char *const names[] = {"backup",  "name",     "keep",  "rate_bytes",
+                                        "full",    "replicas", "part",  "salvage",
+                                        "clients", "erasure",  "force", "schedule"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -93,6 +94,9 @@ static int check_values(json_t *request, struct why *why)
         return why_set(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
     if (json_object_get(request, "name") && !parse_is_valid_name(json_text(request, "name")))
         return why_set(why, "the name of the new volume is not valid; " NAME_RULE);
+    if (json_object_get(request, "schedule") &&
+        !parse_is_valid_name(json_text(request, "schedule")))
+        return why_set(why, "the name of the template is not valid; " NAME_RULE);
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
         if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
             return why_set(why, "the member %s must be at least 1", numbers[i]);
@@ -108,9 +112,10 @@ int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b}", "action",
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b s?s}", "action",
                        "target", "key_file", "backup", "name", "keep", "rate_bytes", "full",
-                       "replicas", "part", "salvage", "clients", "erasure", "force") < 0)
+                       "replicas", "part", "salvage", "clients", "erasure", "force",
+                       "schedule") < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, json_text(request, "action")) == 0)
@@ -153,6 +158,10 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
     if (json_object_get(request, "part")) {
         snprintf(c->part, sizeof c->part, "--part=%s", json_text(request, "part"));
         add(l, c->part);
+    }
+    if (json_object_get(request, "schedule")) {
+        snprintf(c->schedule, sizeof c->schedule, "--schedule=%s", json_text(request, "schedule"));
+        add(l, c->schedule);
     }
     struct why absent;
     if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),

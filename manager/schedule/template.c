@@ -64,12 +64,12 @@ static json_t *apply(const json_t *template, const struct schedule *old, uint64_
     return changes;
 }
 
-json_t *template_new_schedule(const struct catalog *c, const char *name, uint64_t now_s,
-                              uint64_t random, struct why *why)
+json_t *template_apply(const struct catalog *c, const char *name, const struct schedule *old,
+                       uint64_t now_s, uint64_t random, struct why *why)
 {
     const json_t *template = catalog_get(c, TEMPLATE_KIND, name);
     if (template)
-        return apply(template, NULL, now_s, random, why);
+        return apply(template, old, now_s, random, why);
     why_set(why,
             "there is no schedule template with the name %s; see `qbd schedule list --templates`, "
             "or create it with `qbd schedule set --template %s`",

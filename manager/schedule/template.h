@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The record of a template, from which a new volume gets a schedule with the same name
+/* The record of a template, from which a volume gets a schedule with the same name
  * (docs/internals/cluster.md#schedules). Its kind is "template", its key is its name, and it has:
  *
  *   request  the SCHEDULE_REQUEST (openapi.json), without volume_ids
@@ -19,9 +19,10 @@
  * volume lacks the room for its snapshots. A new template takes its tag from `random`. */
 json_t *template_configure(const struct catalog *c, const char *name, json_t *request,
                            uint64_t random, struct why *why);
-/* Returns the record of a new volume's schedule, or NULL if there is no such template. */
-json_t *template_new_schedule(const struct catalog *c, const char *name, uint64_t now_s,
-                              uint64_t random, struct why *why);
+/* Returns the changes with which a schedule follows the template, or NULL if there is no such
+ * template. `old` is NULL for a new schedule. */
+json_t *template_apply(const struct catalog *c, const char *name, const struct schedule *old,
+                       uint64_t now_s, uint64_t random, struct why *why);
 /* Returns true if the schedule's template was changed or deleted since it was last applied. */
 bool template_has_changed(const struct catalog *c, const struct schedule *s);
 /* Returns the changes of the record for such a schedule. */

@@ -6,9 +6,9 @@ const CHANGE_TIMEOUT_MS = 120000;
 
 /* The code is that of the API, or "no_answer" with the status 0. */
 export class ApiError extends Error {
-    constructor(status, code, message, outageSince) {
+    constructor(status, code, message, { outage_since: outageSince, reductions, accept } = {}) {
         super(message);
-        Object.assign(this, { status, code, outageSince });
+        Object.assign(this, { status, code, outageSince, reductions, accept });
     }
 }
 
@@ -73,7 +73,7 @@ export async function request(method, url, body, signal) {
         throw noAnswer(method, url);
     throw new ApiError(reply.status, error?.code ?? "unknown",
         error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`,
-        error?.outage_since);
+        error);
 }
 
 export async function get(url, signal) {
@@ -111,17 +111,17 @@ async function readAgain(subject, shown) {
 
 /* Like request(), but fails with the code "changed" unless the object at the URL `subject` still
  * has the members that the dialog has shown. The page compares them itself if the leader runs
- * version 0.2, or if they do not fit into a URL. */
-export async function requestIf(subject, shown, method, url, body) {
+ * version 0.2, or if they do not fit into a URL. `sender` takes the place of request(). */
+export async function requestIf(subject, shown, method, url, body, sender = request) {
     const ascii = JSON.stringify(shown).replace(/[^ -~]/g,
         (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
     const condition = (url.includes("?") ? "&" : "?") + path`expect=${ascii}`;
     try {
-        return await request(method, url + condition, body);
+        return await sender(method, url + condition, body);
     } catch (error) {
         if (error.status !== 414 && !error.message.includes("no parameter 'expect'"))
             throw error;
     }
     await readAgain(subject, JSON.parse(ascii));
-    return request(method, url, body);
+    return sender(method, url, body);
 }

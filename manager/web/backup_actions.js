@@ -6,8 +6,9 @@ import { get, path, pick, request, requestIf } from "./api.js";
 import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { NAME_HINT, clientsField, splitClients } from "./volume_actions.js";
-import { parseRedundancy, restoredReplicasField } from "./volume_actions.js";
+import { requestReducing } from "./reductions.js";
+import { NAME_HINT, clientsField, splitClients, templateField } from "./volume_actions.js";
+import { listTemplates, parseRedundancy, restoredReplicasField } from "./volume_actions.js";
 
 const JOB_POLL_MS = 300;
 
@@ -81,21 +82,24 @@ export function restore(backup) {
     ask({
         title: `Restore ${backup.name}`,
         confirm: "Restore",
-        body: () => [
+        prepare: listTemplates,
+        body: (templates) => [
             h("p", `This creates a volume of ${format.size(backup.size_bytes)}, which gets its `,
                 "name when it has all data."),
             field("Name of the new volume", { name: "name", value: `${backup.volume}-restored` },
                 NAME_HINT),
             restoredReplicasField(),
+            templateField(templates),
             clientsField({ placeholder: "The setting default-clients" }),
             choice("Space", "space", "limited", {
                 limited: "Only if it fits below the limit for new volumes",
                 all: "Use all free space, even if other volumes then lack it",
             }),
         ],
-        async submit({ name, replicas, clients, space }) {
+        async submit({ name, replicas, clients, space, schedule }) {
             await startJob({
                 action: "restore", name, ...parseRedundancy(replicas),
+                schedule: schedule || undefined,
                 backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
                 clients: splitClients(clients), ...remember(backup.place),
                 ...space === "all" && { force: true },
@@ -163,8 +167,31 @@ export function setSchedule(volume, old, list) {
                 throw new Error(`The schedule ${name} exists already. Choose another name.`);
             const url = path`/v1/volumes/${volume.id}/schedule?name=${name}`;
             await requestIf(url, settingsOf(old), "PUT", url,
-                { ...scheduleRequest(values, old), volume_ids: ids });
+                { ...scheduleRequest(values, old), volume_ids: ids }, requestReducing);
             return `The schedule ${name} was saved.`;
+        },
+    });
+}
+
+export function followTemplate(volume) {
+    ask({
+        title: `Let ${volume.name} follow a template`,
+        confirm: "Follow",
+        async prepare() {
+            const templates = await listTemplates();
+            if (templates.length === 0)
+                throw new Error("There is no template. Add one under Protection.");
+            return templates;
+        },
+        body: (templates) => [
+            h("p", "The volume gets the template's schedule. Schedules with other names continue."),
+            choice("Template", "template", "",
+                templates.map(({ name, every }) => [name, `${name}, every ${every}`])),
+        ],
+        async submit({ template }) {
+            const url = path`/v1/volumes/${volume.id}/schedule?template=${template}`;
+            await requestReducing("PUT", url);
+            return `The volume ${volume.name} follows the template ${template}.`;
         },
     });
 }
@@ -184,7 +211,8 @@ export function setTemplate(old) {
             if (!old && all.some((other) => other.name === name))
                 throw new Error(`The template ${name} exists already. Choose another name.`);
             const url = path`/v1/schedule-templates/${name}`;
-            await requestIf(url, settingsOf(old), "PUT", url, scheduleRequest(values, old));
+            await requestIf(url, settingsOf(old), "PUT", url, scheduleRequest(values, old),
+                requestReducing);
             return `The template ${name} was saved.`;
         },
     });
@@ -214,7 +242,7 @@ export function deleteSchedule({ name, volume_id: id, target, volumes }) {
             volumes && ` It covers ${volumes.join(", ")}.`),
         async submit() {
             const url = path`/v1/volumes/${id}/schedule?name=${name}`;
-            await requestIf(url, { target }, "DELETE", url);
+            await requestIf(url, { target }, "DELETE", url, undefined, requestReducing);
             return `The schedule ${name} was deleted.`;
         },
     });

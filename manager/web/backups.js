@@ -2,7 +2,7 @@
 /* The card with a volume's schedules and their backups, and the screens of all of them. */
 import { get, path } from "./api.js";
 import { cancelJob, chooseTarget, deleteSchedule, lastPlace } from "./backup_actions.js";
-import { deleteTemplate, setTemplate } from "./backup_actions.js";
+import { deleteTemplate, followTemplate, setTemplate } from "./backup_actions.js";
 import { listBackups, restore, setSchedule } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
@@ -109,7 +109,10 @@ function lastBackup({ last_backup: backup }) {
 export function backupsCard(source, volume) {
     const states = source.value?.map(({ schedule }) => schedule.state) ?? [];
     const state = states.find((s) => s !== "ok") ?? states[0];
-    const add = action("Add schedule", () => setSchedule(volume), { kind: "small" });
+    const add = [
+        action("Follow template", () => followTemplate(volume), { kind: "small" }),
+        action("Add schedule", () => setSchedule(volume), { kind: "small" }),
+    ];
     return card("Schedules and backups",
         h("div.actions", state && scheduleBadge(state), !volume.hidden && add), lastBackup(volume),
         show(source, (value) => contents(value, volume)));

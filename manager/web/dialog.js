@@ -54,7 +54,10 @@ class Dialog {
     constructor(options) {
         this.options = options;
         this.element.setAttribute("aria-label", options.title);
-        this.element.onclose = () => this.element.remove();
+        this.element.onclose = () => {
+            this.element.remove();
+            options.onClose?.();
+        };
         document.body.append(this.element);
     }
 
@@ -121,7 +124,8 @@ class Dialog {
  *   isDestructive              true if the change destroys data
  *   prepare()                  optional; fetches what the user must know before deciding
  *   body(prepared)             describes the text and the fields
- *   submit(values, prepared)   makes the change, and may return a message or throw an error */
+ *   submit(values, prepared)   makes the change, and may return a message or throw an error
+ *   onClose()                  optional; runs when the dialog has closed for any reason */
 export function ask(options) {
     new Dialog(options).open();
 }

@@ -7,6 +7,7 @@ import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { action, badge, card, commandList, fill, heading, muted } from "./parts.js";
 import { notice, prose, row, show, sorted, table } from "./parts.js";
+import { requestReducing } from "./reductions.js";
 import { resyncsCard, watchResyncs } from "./resyncs.js";
 import { Source, state } from "./state.js";
 
@@ -110,7 +111,7 @@ function startDrain(disk) {
             obstacle(plan) && notice("warning", obstacle(plan)),
         ],
         async submit(values, { shown }) {
-            await requestIf(path`/v1/disks/${disk.id}`, shown, "POST", url, {});
+            await requestIf(path`/v1/disks/${disk.id}`, shown, "POST", url, {}, requestReducing);
             return `The disk ${disk.name} is draining.`;
         },
     });
@@ -136,7 +137,7 @@ function setClass(disk) {
             "Such as ssd, hdd or nvme. Volumes of another class move to other disks."),
         async submit(values) {
             const url = path`/v1/disks/${disk.id}`;
-            await requestIf(url, pick(disk, "class"), "PATCH", url, values);
+            await requestIf(url, pick(disk, "class"), "PATCH", url, values, requestReducing);
             return `The disk ${disk.name} has the class ${values.class}.`;
         },
     });

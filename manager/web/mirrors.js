@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { action, badge, card, empty, list, muted } from "./parts.js";
 import { prose, protectionHeading, show } from "./parts.js";
+import { requestReducing } from "./reductions.js";
 import { Source } from "./state.js";
 import { parseRedundancy } from "./volume_actions.js";
 
@@ -60,7 +61,7 @@ function remove(name, url, consequence) {
         confirm: "Remove",
         body: () => h("p", consequence),
         async submit() {
-            await request("DELETE", url);
+            await requestReducing("DELETE", url);
             return `${format.capitalize(name)} was removed.`;
         },
     });
@@ -85,7 +86,7 @@ function setMirror(old) {
                 optionalField("Their class", { name: "diskClass" })),
         ],
         async submit({ volumes, direction, site, every, replicas, diskClass }) {
-            await request("POST", "/v1/mirrors", {
+            await requestReducing("POST", "/v1/mirrors", {
                 volumes: volumes.split(",").map((name) => name.trim()),
                 [direction]: site,
                 ...parseRedundancy(replicas),
@@ -125,7 +126,7 @@ function ageText(mirror) {
 /* An order that is refused does not hold the others back. */
 async function sendOrders(mirrors, order, options) {
     const results = await Promise.allSettled(mirrors.map(({ volumes }) =>
-        request("POST", path`/v1/mirrors/${order}`, { volumes, ...options })));
+        requestReducing("POST", path`/v1/mirrors/${order}`, { volumes, ...options })));
     const failure = results.find(({ status }) => status === "rejected");
     if (failure)
         throw failure.reason;

@@ -47,8 +47,10 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
                     finished.add(volume);
                 } catch (error) {
                     errors.set(volume, error.message);
-                    /* Without a manager or a session, each further request would fail too. */
-                    if ([0, 401].includes(error.status) || error.code === "no_leader")
+                    /* Without a manager or a session, each further request would fail too.
+                     * A user who has declined a reduction is not asked again. */
+                    if ([0, 401].includes(error.status) ||
+                        ["no_leader", "not_accepted"].includes(error.code))
                         break;
                 }
             }
@@ -185,6 +187,7 @@ function changeVolumes(volumes) {
     const limit = (name, type) => ({ name, type, placeholder: "Unchanged" });
     const changes = (values) => parseProperties(Object.entries(values)
         .filter(([key, text]) => text !== (key.includes("limit") ? "" : KEEP)));
+    const acceptedKinds = new Set();
     askForEach(volumes, {
         title: `Properties of ${count(volumes)}`,
         confirm: "Save",
@@ -198,7 +201,7 @@ function changeVolumes(volumes) {
             if (Object.keys(changes(values)).length === 0)
                 throw new Error("Change at least one property.");
         },
-        apply: (volume, values) => patch(volume, changes(values)),
+        apply: (volume, values) => patch(volume, changes(values), acceptedKinds),
         done: `The properties of ${count(volumes)} were saved.`,
     });
 }

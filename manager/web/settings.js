@@ -5,6 +5,7 @@ import { ask, choice, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { action, card, facts, heading, list, muted, notice, prose, show } from "./parts.js";
+import { requestReducing } from "./reductions.js";
 import { Source, state } from "./state.js";
 
 const SETTING_HINTS = {
@@ -44,7 +45,7 @@ function changeSettings() {
             const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
             if (changes.length > 0)
                 await requestIf("/v1/settings", pick(old, ...changes.map(([name]) => name)),
-                    "PATCH", "/v1/settings", Object.fromEntries(changes));
+                    "PATCH", "/v1/settings", Object.fromEntries(changes), requestReducing);
             return `${format.plural(changes.length, "setting")} changed.`;
         },
     });

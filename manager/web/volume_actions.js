@@ -5,6 +5,7 @@ import { ask, choice, field, optionalField, warn } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { notice, prose } from "./parts.js";
+import { requestReducing } from "./reductions.js";
 import { state } from "./state.js";
 
 export const NAME_HINT = "Up to 63 letters, digits, hyphens, underscores and dots.";
@@ -66,12 +67,12 @@ export function clientsField(attributes) {
 export const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
 
 /* During an upgrade, the leader may not know templates. */
-function listTemplates() {
+export function listTemplates() {
     return get("/v1/schedule-templates")
         .catch((error) => (error.status === 404 ? [] : Promise.reject(error)));
 }
 
-function templateField(templates) {
+export function templateField(templates) {
     return templates.length > 0 && choice("Schedule", "schedule", "",
         [["", "None"], ...templates.map(({ name, every }) => [name, `${name}, every ${every}`])]);
 }
@@ -122,10 +123,12 @@ export function cloneSnapshot(snapshot) {
     });
 }
 
-export async function patch(volume, changes) {
+/* `acceptedKinds` is optional, and is that of requestReducing(). */
+export async function patch(volume, changes, acceptedKinds) {
     const url = path`/v1/volumes/${volume.id}`;
     const shown = pick(volume, "name", ...Object.keys(changes));
-    warn((await requestIf(url, shown, "PATCH", url, changes)).body);
+    const sender = (...parts) => requestReducing(...parts, acceptedKinds);
+    warn((await requestIf(url, shown, "PATCH", url, changes, sender)).body);
 }
 
 const PROPERTY_PARSERS = {

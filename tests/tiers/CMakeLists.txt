@@ -76,6 +76,7 @@ set(rows
   "cluster/web_network          full     nightly  -     12"
   "cluster/events               full     nightly  -     30"
   "cluster/browser              nightly  -        -     35"
+  "cluster/protections          nightly  -        -     200"
   "cluster/terminal             nightly  -        -     25"
   "cluster/four_hosts           full     -        -     70"
   "cluster/locality             nightly  -        -     40"

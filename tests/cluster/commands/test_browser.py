@@ -97,6 +97,17 @@ def change(b, button, fields, confirmation):
     confirm(b, confirmation)
 
 
+def reduce(b, button, fields, confirmation, words):
+    """Makes a change that the page must first name as a reduction."""
+    b.press(button)
+    for label, text in fields.items():
+        b.fill(label, text)
+    b.press(confirmation)
+    b.see(words, "dialog:last-of-type")
+    confirm(b, "Reduce protection")
+    b.require_quiet_console("accept=none.* 409")
+
+
 def open_volume(b, name):
     b.press("Volumes")
     b.see("Volumes", "h1")
@@ -195,11 +206,17 @@ def test_properties(c, b):
     b.press("Protection")
     b.see("Snapshots only", "tbody")
     open_volume(b, "db")
-    change(b, "Delete: daily", {}, "Delete schedule")
+    reduce(b, "Delete: daily", {}, "Delete schedule", "ends the schedule daily")
     require(not names(c, "schedule"), "the schedule still exists")
     b.press("Protection")
     change(b, "Add template", {"Name": "gold"}, "Save")
-    change(b, "Change: gold", {"Snapshots to keep": "3"}, "Save")
+    open_volume(b, "db")
+    change(b, "Follow template", {}, "Follow")
+    require(c.json("schedule", "list")[0]["template"] == "gold", "the volume follows no template")
+    b.press("Protection")
+    words = "only 3 instead of 7 snapshots of the schedule gold (volume db)"
+    reduce(b, "Change: gold", {"Snapshots to keep": "3"}, "Save", words)
+    c.tool("schedule", "delete", "db", "--name", "gold")
     require(c.json("schedule", "list", "--templates")[0]["keep"] == 3, "the template is unchanged")
     change(b, "Delete: gold", {}, "Delete template")
     b.press("Mirrors")
@@ -291,11 +308,22 @@ def test_mishap(t, c, b):
     b.press("Protection")
     b.press("Backups")
     (backup,) = json.loads(run([QBD, "backup", "list", t.path("backups"), "--json"]).stdout)
-    change(b, f"Restore: {backup['name']}", {"Name of the new volume": "restored"}, "Restore")
+    c.tool("schedule", "set", "--template", "silver", "--every", "1d", "--keep", 1)
+    b.press(f"Restore: {backup['name']}")
+    b.fill("Name of the new volume", "restored")
+    b.script("document.querySelector('dialog[open] [name=schedule]').value = 'silver'")
+    confirm(b, "Restore")
     wait_until("the restore ends", lambda: "restored" in names(c, "volume"), 60, 0.1)
     t.compare(c.uri_of("restored"), "data")
+    require(c.json("schedule", "list")[0]["template"] == "silver", "the restore has no schedule")
     open_volume(b, "db")
     c.tool("volume", "delete", "mail", "restored", "--yes")
+    b.press("Trash")
+    change(b, "Empty trash", {}, "Destroy all")
+    b.see("The trash is empty")
+    c.create("mail", "4M")  # A viewer finds it in the trash later.
+    c.tool("volume", "delete", "mail", "--yes")
+    open_volume(b, "db")
     b.require_quiet_console()
 
 

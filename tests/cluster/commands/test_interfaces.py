@@ -202,6 +202,11 @@ def use_clone(call):
     call("PUT", "/v1/schedule-templates/{template}", {"every": "1d", "keep": 1}, template="plain")
     protected = call("POST", "/v1/volumes", body)["id"]
     call("GET", VOLUME + "/schedule?name=plain", id=protected)
+    url = f"/v1/volumes/{protected}/schedule?name=plain&accept="
+    refusal = call.api.expect(409, "DELETE", url + "none", code="not_accepted")
+    call.description.check(refusal, call.description.schemas["Error"], "Error")
+    call.api.expect(200, "DELETE", url + refusal["error"]["accept"])
+    call("PUT", VOLUME + "/schedule?template=plain", id=protected)
     call("DELETE", VOLUME + "?now=true", id=protected)
     call("DELETE", "/v1/schedule-templates/{template}", template="plain")
     both = {"every": "1d", "keep": 1, "volume_ids": [call.arguments["id"], partner["id"]]}
@@ -306,7 +311,8 @@ def use_erasure(t, call, a, target):
     a.qbd("volume", "import", image, "imported", "--erasure", "2+1")
     a.qbd("volume", "clone", "odd,wal", "cloned,wal2", "--erasure", "2+1")
     restore = {"action": "restore", "name": "from-backup", "erasure": "2+1"}
-    inherit = {"action": "restore", "name": "like-backup"}
+    call("PUT", "/v1/schedule-templates/{template}", {"every": "1d", "keep": 1}, template="plain")
+    inherit = {"action": "restore", "name": "like-backup", "schedule": "plain"}
     for volume, last in ("odd", restore), ("imported", inherit):
         for body in {"action": "create"}, last:
             job = call("POST", "/v1/backup-jobs", body | target | {"backup": volume})["id"]

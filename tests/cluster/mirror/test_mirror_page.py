@@ -21,9 +21,16 @@ def submit(browser, button, confirm, result, fields={}, choices={}):
     browser.see(result)
 
 
+def remove(browser, name, reduction, result):
+    submit(browser, f"Remove: {name}", "Remove", reduction)
+    browser.press("Reduce protection")
+    browser.see(result)
+
+
 def scenario(t):
     a, b = Site(t, "a", 1), Site(t, "b", 1)
     token = a.hosts[0].token("--role", "site", "--name", "b")
+    b.hosts[0].token("--role", "site", "--name", "a")  # A promotion would otherwise end the mirror.
     a.qbd("volume", "create", "db", "4M", "--replicas", 1)
     a.qbd("mirror", "add", "db", "--to", "b")
     add_user = [QBD, "user", "add", "ann", "--root", b.hosts[0].dir]
@@ -48,10 +55,10 @@ def scenario(t):
         submit(browser, "Demote: db", "Demote", "Demoted")
         submit(browser, "Call off: db", "Call off", "Primary")
         submit(browser, "Demote all", "Demote", "Demoted")
-        submit(browser, "Remove: a", "Remove", "no token of another site")
-        submit(browser, "Remove: db", "Remove", "a secondary without a mirror")
+        remove(browser, "a", "stops the mirror with site a", "no token of another site")
+        remove(browser, "db", "ends the way back", "a secondary without a mirror")
         require(b.mirror()["site"] is None, "the mirror remains")
-        browser.require_quiet_console("/v1/session .* 401")
+        browser.require_quiet_console("/v1/session .* 401|accept=none.* 409")
 
 
 if why_no_chromium():

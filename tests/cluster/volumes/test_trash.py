@@ -6,7 +6,7 @@ import pathlib
 import nbd
 import wire
 from hosts import refused
-from qbdtest import MIB, main, require, run, say, wait_until
+from qbdtest import MIB, eventually, main, require, run, say, wait_until
 
 
 def trash(c):
@@ -96,6 +96,29 @@ def never_means_a_live_volume(t, c):
     require(not trash(c) and c.status("old")["size_bytes"] == MIB, "the wrong volume is gone")
 
 
+def empties_past_a_failure(c):
+    """The first and the last entry have no majority, so the order does not matter."""
+    lost = ["a-lost", "z-lost"]
+    for name in lost:
+        c.create(name, "1M", "--replicas", 1)
+        (disk,) = c.status(name)["disks"]
+        if disk != "replica-3":
+            c.tool("volume", "move", name, "--from", disk, "--to", "replica-3")
+    c.create("middle", "1M")
+    delete(c, lost[0], "middle", lost[1])
+
+    c.kill("replica-3")
+    result = c.tool("trash", "empty", "--yes", check=False)
+    require(result.returncode == 1 and "2 of the 3 entries may be left" in result.stderr, result)
+    require(all(f"{name}-deleted-" in result.stderr for name in lost), result)
+    require(trash(c) == lost, trash(c))
+
+    c.restart("replica-3")
+    eventually(lambda: c.tool("trash", "empty", "--yes"), 60)
+    require(not trash(c), "the second attempt has left an entry")
+    wait_until("all is healthy", lambda: c.json("status")["health"] == "ok", 60, 0.1)
+
+
 def makes_room(t, c):
     for name, size in ("older", 32), ("newer", 4):
         t.write_random(c.create(name), name, size)
@@ -128,6 +151,7 @@ def scenario(t):
     survives_the_catalog(t, c)
     expires(c)
     never_means_a_live_volume(t, c)
+    empties_past_a_failure(c)
     makes_room(t, c)
 
 

@@ -21,7 +21,7 @@ FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-back
 # user can reach the element: it must accept the focus, which a hidden or disabled one does not.
 USE = """
     const [selector, label, text] = arguments;
-    const scope = document.querySelector("dialog[open]") ?? document;
+    const scope = [...document.querySelectorAll("dialog[open]")].at(-1) ?? document;
     const nameOf = (e) => e.getAttribute("aria-label") ?? (e.labels?.[0] ?? e).textContent;
     const element = [...scope.querySelectorAll(selector)].find((e) => nameOf(e) === label);
     element?.focus();

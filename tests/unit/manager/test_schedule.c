@@ -471,8 +471,8 @@ TEST(a_changed_template_reaches_many_schedules_in_steps_and_despite_a_new_leader
     struct why why;
     set_template(1);
     for (unsigned i = 1; i <= 300; i++) {
-        json_t *record = template_new_schedule(rig.catalog, "gold",
-                                               record_now_s(rig.scheduler->jobs.reactor), i, &why);
+        json_t *record = template_apply(rig.catalog, "gold", NULL,
+                                        record_now_s(rig.scheduler->jobs.reactor), i, &why);
         assert_int_equal(catalog_update(rig.catalog, SCHEDULE_KIND,
                                         schedule_key(group_key(i).text, "gold").text, record),
                          0);

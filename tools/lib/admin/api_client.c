@@ -154,6 +154,8 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
     else
         json_unpack(json, "{s{ss ss}}", "error", "code", &code, "message", &message);
+    if (!x->reply && c->error)
+        json_object_update(c->error, json_object_get(json, "error"));
     TEXT_SET(c->code, x->reply ? "" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);

@@ -30,6 +30,8 @@ struct api_client {
      * request must then be safe to repeat, because libcurl does that when such a connection ends.
      */
     void *curl;
+    /* If it is set, this object of the caller receives the members of a manager's error. */
+    json_t *error;
 
     char manager[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
     /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */

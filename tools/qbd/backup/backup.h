@@ -39,7 +39,8 @@ struct restore_request {
     const char *clients;    /* NULL selects the setting default-clients. */
     const char *disk_class; /* NULL selects the class of the backup. */
     const char *erasure;
-    bool force; /* It may use all free space. */
+    bool force;           /* It may use all free space. */
+    const char *template; /* The volume follows this template of schedules, unless it is NULL. */
 };
 
 /* Returns the size that the volume gets for so many bytes: whole blocks, or whole stripes. */

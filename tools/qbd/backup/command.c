@@ -757,7 +757,8 @@ static struct restore_request request_of(struct invocation *in, struct choice *c
                                     .clients = in->option[VERB_CLIENTS],
                                     .disk_class = in->option[VERB_CLASS],
                                     .erasure = in->option[VERB_ERASURE],
-                                    .force = in->option[VERB_FORCE]};
+                                    .force = in->option[VERB_FORCE],
+                                    .template = in->option[VERB_WITH_SCHEDULE]};
 }
 
 static int restore_as(struct invocation *in, struct choice *c, const struct backup *b,
@@ -954,7 +955,7 @@ int command_backup(int argc, char **argv)
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
          .run_list = restore,
          .options = COPYING | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) |
-                    TAKES(SALVAGE) | TAKES(FORCE),
+                    TAKES(SALVAGE) | TAKES(FORCE) | TAKES(WITH_SCHEDULE),
          .details =
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
                          "Lists restore the backups of one instant, as in db,wal@monday db2,wal2. "

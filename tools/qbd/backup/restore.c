@@ -139,6 +139,8 @@ static json_t *create_draft(struct restore *r, unsigned like, struct why *why)
                   "replicas", n_replicas ? json_integer(n_replicas) : NULL, "class",
                   like & LIKE_CLASS ? m->disk_class : rq->disk_class, "erasure",
                   (like & LIKE_LAYOUT) && m->is_coded ? ERASURE_NAME : rq->erasure);
+    if (rq->template)
+        json_put_text(body, "schedule", rq->template);
     json_t *volume = restore_call(r, "POST", "", json_incref(with_clients(r, body)), why);
 
     /* A manager of version 0.3 refuses the member, so it is sent only if it is needed. */

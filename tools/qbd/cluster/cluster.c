@@ -6,6 +6,7 @@
 
 #include "base/proto/resync_rate.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"
 
 static void print_setting(const char *key, const char *value)
@@ -45,7 +46,7 @@ static int get_settings(struct invocation *in)
 static int set_setting(struct invocation *in)
 {
     const char *key = in->argument[0], *value = in->argument[1];
-    json_t *all = verb_call(in, "PATCH", json_pack("{s:s}", key, value), "/v1/settings");
+    json_t *all = reduction_call(in, NULL, "PATCH", json_pack("{s:s}", key, value), "/v1/settings");
     return output_result(in, all, "%s is %s", key, json_text_or(all, key, value));
 }
 
@@ -92,7 +93,7 @@ static int manage_tokens(struct invocation *in)
         options_fail("use only one of --list, --revoke and the options for a new token");
     if (list)
         return output_list(in, "/v1/tokens", columns);
-    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/tokens/%s", id),
+    return output_result(in, reduction_call(in, NULL, "DELETE", NULL, "/v1/tokens/%s", id),
                          "revoked the token %s", id);
 }
 
@@ -120,7 +121,7 @@ int command_cluster(int argc, char **argv)
         {"join", "TOKEN [DRIVE...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
          .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(USES) | TAKES(HOST) |
-                    TAKES(LIST) | TAKES(REVOKE) | TAKES(WIDE),
+                    TAKES(LIST) | TAKES(REVOKE) | TAKES(WIDE) | TAKES(YES),
          .details = "A token for hosts expires after an hour. A host whose name is in a "
                     "client list needs a token with --name. So does a reinstalled host, whose join "
                     "then revokes its old key. A viewer's token lets a program read the status and "
@@ -129,7 +130,7 @@ int command_cluster(int argc, char **argv)
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},
-        {"set", "KEY VALUE", "Change a setting", set_setting, .options = TAKES(JSON),
+        {"set", "KEY VALUE", "Change a setting", set_setting, .options = TAKES(JSON) | TAKES(YES),
          .details = "Keys:\n"
                     "  heal-after       How long a disk may be away, such as 15m\n"
                     "  rebalance        Move replicas for even fill and locality: on or off\n"

@@ -3,6 +3,7 @@
  * These commands only request it and watch it, so they can be interrupted and repeated. */
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"
 
 static int list_disks(struct invocation *in)
@@ -56,14 +57,16 @@ static int set_property(struct invocation *in)
     const char *disk = in->argument[0], *value = in->argument[2];
     if (strcmp(in->argument[1], "class") != 0)
         options_fail("unknown key \"%s\"; expected class", in->argument[1]);
-    json_t *reply = verb_call(in, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
+    json_t *reply =
+        reduction_call(in, NULL, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
     return output_result(in, reply, "%s has the class %s", disk, value);
 }
 
 static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
 {
-    return verb_call(in, "POST", json_pack("{s:b}", "dry_run", dry_run), "/v1/disks/%s/%s", disk,
-                     action);
+    json_t *body = json_pack("{s:b}", "dry_run", dry_run);
+    return dry_run ? verb_call(in, "POST", body, "/v1/disks/%s/%s", disk, action)
+                   : reduction_call(in, NULL, "POST", body, "/v1/disks/%s/%s", disk, action);
 }
 
 static int end_dry_run(void)
@@ -103,18 +106,10 @@ static int drain_disk(struct invocation *in)
 
 /* Returns the disk or NULL. Of two disks with this name, the first request finds the replaced one.
  */
-static json_t *confirm_removal(struct invocation *in, const char *name)
+static json_t *find_removable(struct invocation *in, const char *name)
 {
     json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s/lost", name);
-    if (disk)
-        disk = verb_call(in, "GET", NULL, "/v1/disks/%s", json_text_or(disk, "id", ""));
-    if (!disk || verb_confirm(in,
-                              "gives up all replicas on %s (state: %s, volumes: %d) for good, even "
-                              "the last replica of a volume",
-                              name, json_text_or(disk, "state", ""),
-                              (int)json_number_or(disk, "volumes", 0)) < 0)
-        return NULL;
-    return disk;
+    return disk ? verb_call(in, "GET", NULL, "/v1/disks/%s", json_text_or(disk, "id", "")) : NULL;
 }
 
 static int remove_disk(struct invocation *in)
@@ -122,13 +117,22 @@ static int remove_disk(struct invocation *in)
     const char *disk = in->argument[0];
     bool force = in->option[VERB_FORCE];
     json_t *shown = NULL;
-    if (force && !in->option[VERB_YES] && !(shown = confirm_removal(in, disk)))
+    if (force && !in->option[VERB_YES] && !(shown = find_removable(in, disk)))
         return -1;
+
+    struct why loss;
+    why_set(&loss,
+            "gives up all replicas on %s (state: %s, volumes: %d) for good, even the last replica "
+            "of a volume",
+            disk, json_text(shown, "state"), (int)json_count(shown, "volumes"));
     const char *id = json_text_or(shown, "id", disk);
-    struct basis basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id);
+    struct reduction_options options = {
+        .basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id),
+        .loss = shown ? loss.text : NULL};
     return output_result(
         in,
-        verb_call_if(in, basis, "DELETE", NULL, "/v1/disks/%s%s", id, force ? "?force=true" : ""),
+        reduction_call(in, &options, "DELETE", NULL, "/v1/disks/%s%s", id,
+                       force ? "?force=true" : ""),
         "removed the disk %s; on its host, qbd cluster start stops its replica and releases its "
         "drive, and qbd disk adopt can bring it back",
         disk);
@@ -145,11 +149,12 @@ int command_disk(int argc, char **argv)
         {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
          .options = TAKES(JSON) | TAKES(WIDE)},
         {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
-         .options = TAKES(JSON),
+         .options = TAKES(JSON) | TAKES(YES),
          .details =
              "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
-         .options = TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+         .options = TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) |
+                    TAKES(YES)},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,
          .options = TAKES(FORCE) | TAKES(YES),
          .details = "Without --force, a disk is not removed while a volume has a replica on it."},
@@ -201,7 +206,8 @@ int command_rebuild(int argc, char **argv)
         "[DISK]",
         "Rebuild the replicas of a lost disk on other disks, and remove it",
         rebuild,
-        .options = TAKES(LOST) | TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(CANCEL) | TAKES(QUIET),
+        .options =
+            TAKES(LOST) | TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(YES),
         .details =
             "The volumes stay in service. DISK is a name or an id. If a new disk has taken "
             "over the name, it means the old disk. If you interrupt the command, the manager "

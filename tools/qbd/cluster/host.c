@@ -4,6 +4,7 @@
 
 #include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"
 
 /* The API's role "manager" does not say what the host stores. */
@@ -123,7 +124,8 @@ static int set_maintenance(struct invocation *in)
 static int set_rack(struct invocation *in)
 {
     const char *host = in->argument[0], *rack = in->argument[1];
-    json_t *reply = verb_call(in, "PATCH", json_pack("{s:s}", "rack", rack), "/v1/hosts/%s", host);
+    json_t *reply =
+        reduction_call(in, NULL, "PATCH", json_pack("{s:s}", "rack", rack), "/v1/hosts/%s", host);
     return output_result(in, reply, "%s is in %s%s", host, *rack ? "the rack " : "no rack", rack);
 }
 
@@ -207,7 +209,8 @@ int command_host(int argc, char **argv)
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "
                     "no turn while a volume needs it in place of another host that has one. "
                     "It names the host's remote clients, and then asks on a terminal."},
-        {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
+        {"rack", "HOST RACK", "Change the rack of a host", set_rack,
+         .options = TAKES(JSON) | TAKES(YES)},
         {"manage-volumes", "HOST on|off", "Let a client host manage volumes", set_manages_volumes,
          .options = TAKES(JSON),
          .details =

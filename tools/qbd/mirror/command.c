@@ -7,6 +7,7 @@
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"
 #include "tools/qbd/mirror/process.h"
 #include "tools/qbd/mirror/site.h"
@@ -87,7 +88,8 @@ static int list_sites(struct invocation *in)
 
 static int remove_site(struct invocation *in)
 {
-    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/sites/%s", in->argument[0]),
+    return output_result(in,
+                         reduction_call(in, NULL, "DELETE", NULL, "/v1/sites/%s", in->argument[0]),
                          "removed site %s; to end its access to this cluster too, revoke its token",
                          in->argument[0]);
 }
@@ -106,8 +108,8 @@ int command_site(int argc, char **argv)
                     "or auto for the addresses that the "
                     "site's managers report."},
         {"list", "", "List the other sites", list_sites, .options = TAKES(JSON) | TAKES(WIDE)},
-        {"remove", "NAME", "Forget the token of a site", remove_site, .options = TAKES(JSON),
-         .details = "Its mirrors stay, and fall behind."},
+        {"remove", "NAME", "Forget the token of a site", remove_site,
+         .options = TAKES(JSON) | TAKES(YES), .details = "Its mirrors stay, and fall behind."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }
@@ -211,7 +213,7 @@ static int add_mirror(struct invocation *in)
         json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
     if (every)
         json_put_count(body, "every_seconds", every_ns / NS_PER_S);
-    json_auto_t *mirror = json_incref(verb_call(in, "POST", body, "/v1/mirrors"));
+    json_auto_t *mirror = json_incref(reduction_call(in, NULL, "POST", body, "/v1/mirrors"));
     warn_of_departures(in, find_mirror(all, names), mirror);
     while (json_array_size(json_object_get(mirror, "missing_volumes")) > 0) {
         if (*output_text(mirror, "error"))
@@ -297,7 +299,7 @@ static int remove_mirror(struct invocation *in)
             return why_set(&in->why, "the mirror of %s has no volume %s; leave it out",
                            output_text(mirror, "name"), json_string_value(name));
     return output_result(
-        in, verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
+        in, reduction_call(in, NULL, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
         "removed the mirror of %s at this site%s", output_text(mirror, "name"),
         json_text_is(mirror, "role", "primary") || json_text_is(mirror, "role", "unknown")
             ? ""
@@ -371,7 +373,7 @@ static json_t *send_order(struct invocation *in, json_t *names)
     json_t *body =
         json_pack("{sO sb so*}", "volumes", names, "force", in->option[VERB_FORCE] != NULL,
                   "cancel", in->option[VERB_CANCEL] ? json_true() : NULL);
-    return verb_call(in, "POST", body, "/v1/mirrors/%s", in->verb->name);
+    return reduction_call(in, NULL, "POST", body, "/v1/mirrors/%s", in->verb->name);
 }
 
 static int give_order(struct invocation *in)
@@ -510,7 +512,7 @@ int command_mirror(int argc, char **argv)
     static const struct verb verbs[] = {
         {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
          .options = TAKES(JSON) | TAKES(TO_SITE) | TAKES(FROM_SITE) | TAKES(EVERY) |
-                    TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS),
+                    TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS) | TAKES(YES),
          .details =
              "LIST is one volume, or several as in db,wal. Run the command with --to at the "
              "primary, and then with --from at the other site, where it creates the secondaries. "
@@ -530,7 +532,7 @@ int command_mirror(int argc, char **argv)
              "--cancel ends an unfinished promotion. At the demoted site, it calls the switch off, "
              "and makes that site the primary again."},
         {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(YES)},
         {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run,
          .is_hidden = true},
     };

@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd schedule (docs/guide/schedules.md). */
+#include "tools/qbd/volume/schedule.h"
+
 #include <errno.h>
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/api/protection.h"
 #include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"
 
 /* Returns the ids of the volumes in the first argument, which the invocation owns, or NULL. */
@@ -16,17 +20,6 @@ static json_t *find_volume_ids(struct invocation *in)
     json_t *ids = volumes ? volume_list_ids(volumes) : NULL;
     json_array_append_new(in->replies, ids);
     return ids;
-}
-
-/* Returns the name of a volume that the schedule has and `ids` lacks, or NULL. */
-static const char *find_omitted(json_t *schedule, json_t *ids)
-{
-    json_t *id;
-    size_t i;
-    json_array_foreach(json_object_get(schedule, "volume_ids"), i, id)
-        if (json_is_string(id) && !json_has_text(ids, json_string_value(id)))
-            return json_string_value(json_array_get(json_object_get(schedule, "volumes"), i));
-    return NULL;
 }
 
 /* A manager has another working directory. The path need not exist on this host. */
@@ -48,7 +41,7 @@ static const char *schedule_name(struct invocation *in)
     const char *template = in->option[VERB_TEMPLATE], *name = in->option[VERB_SCHEDULE];
     if (template && (in->argument[0] || name))
         options_fail("--template takes neither a volume nor --name; a volume gets a template's "
-                     "schedule from qbd volume create --schedule");
+                     "schedule from qbd volume set NAME schedule TEMPLATE");
     if (!template && !in->argument[0])
         options_fail("an argument is missing; expected %s VOLUME, or --template NAME", in->name);
     return verb_name(in, template ? template : name ? name : "default");
@@ -77,36 +70,40 @@ static json_t *request_of(struct invocation *in)
                      at ? json_lossy_string(at) : NULL);
 }
 
-static int confirm_omission(struct invocation *in, json_t *old, json_t *ids)
+static json_t *describe_subject(const char *volume, const char *name, json_t *schedule)
 {
-    const char *omitted = find_omitted(old, ids);
-    return omitted
-               ? verb_confirm(
-                     in, "ends the schedule %s for the volume %s, which the command does not name",
-                     schedule_name(in), omitted)
-               : 0;
+    return json_pack("{ss s{sO*}}", volume ? "volume" : "title",
+                     volume ? volume : "each of the template's volumes", "schedules", name,
+                     schedule);
 }
 
-/* An option that was merely left out must not end the backups of a schedule, or delete them. */
-static int confirm_replacement(struct invocation *in, json_t *old, json_t *request)
+/* Returns the reductions for a leader that cannot list them. The volumes `ids` get `request` in
+ * place of the schedule or template `old`, which may be NULL. The invocation owns the result. */
+static json_t *compare_here(struct invocation *in, json_t *old, json_t *request, json_t *ids)
 {
-    const char *volumes = in->argument[0] ? in->argument[0] : "each of the template's volumes";
-    const char *target = json_text_or(old, "target", NULL);
-    int64_t n_backups = json_number_or(old, "keep_backups", 0),
-            keep = json_number_or(request, "keep", 0);
-    if (target && !in->option[VERB_BACKUP])
-        return verb_confirm(in, "replaces the schedule %s of %s, and ends its backups in %s%s",
-                            schedule_name(in), volumes, target,
-                            in->argument[0] ? " (another --name adds a second schedule instead)"
-                                            : "");
+    json_auto_t *before = json_object(), *after = json_object();
+    const char *name = json_text(old, "name");
+    json_t *listed = json_object_get(old, "volume_ids");
+    for (size_t i = 0; i < max_u64(json_array_size(listed), 1); i++) {
+        const char *id = json_string_value(json_array_get(listed, i));
+        const char *volume =
+            id ? json_string_value(json_array_get(json_object_get(old, "volumes"), i))
+               : json_text_or(old, "volume", NULL);
+        bool continues = !id || json_has_text(ids, id);
+        json_object_set_new(before, id ? id : "", describe_subject(volume, name, old));
+        json_object_set_new(after, id ? id : "",
+                            describe_subject(volume, name, continues ? request : NULL));
+    }
 
-    /* The number of backups follows --keep then. Equal old numbers do not show that the operator
-     * wants that, because both may have been chosen. */
-    if (target && !in->option[VERB_KEEP_BACKUPS] && n_backups > keep)
-        return verb_confirm(
-            in, "keeps only %d instead of %d backups of %s, because --keep-backups is missing",
-            (int)keep, (int)n_backups, volumes);
-    return 0;
+    json_t *reductions = protection_compare(before, after);
+    json_array_append_new(in->replies, reductions);
+    return reductions;
+}
+
+/* The reductions of compare_here() rest on these members. */
+static const char *basis_keys(const struct invocation *in)
+{
+    return in->option[VERB_YES] ? "" : "target keep keep_backups key_file";
 }
 
 static json_t *find_named(json_t *all, const char *name)
@@ -123,12 +120,14 @@ static int set_template(struct invocation *in, const char *name, json_t *request
 {
     json_t *all = verb_call(in, "GET", NULL, "/v1/schedule-templates");
     json_t *old = find_named(all, name);
-    if (!all || confirm_replacement(in, old, request) < 0)
+    if (!all)
         return -1;
-    struct basis basis = verb_basis(in, old, in->option[VERB_YES] ? "" : "target keep keep_backups",
-                                    "/v1/schedule-templates/%s", name);
-    json_t *reply =
-        verb_call_if(in, basis, "PUT", json_incref(request), "/v1/schedule-templates/%s", name);
+
+    struct reduction_options options = {
+        .basis = verb_basis(in, old, basis_keys(in), "/v1/schedule-templates/%s", name),
+        .for_older_leader = compare_here(in, old, request, NULL)};
+    json_t *reply = reduction_call(in, &options, "PUT", json_incref(request),
+                                   "/v1/schedule-templates/%s", name);
     int n = (int)json_number_or(reply, "volumes", 0);
     return output_result(in, reply,
                          "set the template %s, which %d volume%s; a new volume gets it with qbd "
@@ -152,12 +151,12 @@ static int set_schedule(struct invocation *in)
         return -1;
     if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
         json_object_set(request, "volume_ids", ids);
-    if (confirm_omission(in, old, ids) < 0 || confirm_replacement(in, old, request) < 0)
-        return -1;
-    struct basis basis = verb_basis(in, old, in->option[VERB_YES] ? "" : "target keep keep_backups",
-                                    "/v1/volumes/%s/schedule?name=%s", id, name);
-    json_t *reply = verb_call_if(in, basis, "PUT", json_incref(request),
-                                 "/v1/volumes/%s/schedule?name=%s", id, name);
+
+    struct reduction_options options = {
+        .basis = verb_basis(in, old, basis_keys(in), "/v1/volumes/%s/schedule?name=%s", id, name),
+        .for_older_leader = compare_here(in, old, request, ids)};
+    json_t *reply = reduction_call(in, &options, "PUT", json_incref(request),
+                                   "/v1/volumes/%s/schedule?name=%s", id, name);
     if (reply && json_object_get(old, "template"))
         fprintf(stderr, "%s: warning: the schedule no longer follows the template %s\n", in->name,
                 name);
@@ -170,6 +169,34 @@ static int set_schedule(struct invocation *in)
         "regular run is at %s, and qbd schedule list%s shows the results",
         name, in->argument[0], json_text_or(reply, "every", ""), in->option[VERB_KEEP], backups,
         json_text_or(reply, "next_at", ""), in->cluster.option);
+}
+
+int schedule_follow_template(struct invocation *in, const char *volume, const char *template)
+{
+    const char *id = json_text(verb_find_volume(in, volume, true), "id");
+    json_t *other, *all = *id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
+    if (!all)
+        return -1;
+
+    json_t *reply = reduction_call(in, &(struct reduction_options){.names_nothing = true}, "PUT",
+                                   NULL, "/v1/volumes/%s/schedule?template=%s", id, template);
+    if (!reply && strstr(in->why.text, "no parameter 'template'"))
+        return why_set(&in->why,
+                       "%s cannot follow a template, because the leading manager is older than "
+                       "version 0.4; upgrade the managers; nothing was changed",
+                       volume);
+
+    size_t i;
+    json_array_foreach(reply ? all : NULL, i, other)
+        if (!json_text_is(other, "name", template))
+            fprintf(stderr,
+                    "%s: warning: the schedule %s also continues; qbd schedule delete %s --name "
+                    "%s%s ends it\n",
+                    in->name, json_text(other, "name"), volume, json_text(other, "name"),
+                    in->cluster.option);
+    return output_result(in, reply,
+                         "%s follows the template %s; qbd schedule list%s shows its runs", volume,
+                         template, in->cluster.option);
 }
 
 static int list_templates(struct invocation *in)
@@ -228,7 +255,7 @@ static int delete_schedule(struct invocation *in)
     const char *id = json_string_value(json_array_get(ids, 0));
     json_t *old =
         id ? verb_call(in, "GET", NULL, "/v1/volumes/%s/schedule?name=%s", id, name) : NULL;
-    if (!old || confirm_omission(in, old, ids) < 0)
+    if (!old)
         return -1;
     for (size_t i = 1; i < json_array_size(ids); i++)
         if (!json_has_text(json_object_get(old, "volume_ids"),
@@ -236,11 +263,14 @@ static int delete_schedule(struct invocation *in)
             return why_set(&in->why,
                            "the volumes %s do not share the schedule %s; see qbd schedule list%s",
                            in->argument[0], name, in->cluster.option);
-    return output_result(in,
-                         verb_call(in, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),
-                         "deleted the schedule %s of %s; its snapshots and backups stay until you "
-                         "delete them",
-                         name, in->argument[0]);
+
+    struct reduction_options options = {.for_older_leader = compare_here(in, old, NULL, ids)};
+    return output_result(
+        in,
+        reduction_call(in, &options, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),
+        "deleted the schedule %s of %s; its snapshots and backups stay until you "
+        "delete them",
+        name, in->argument[0]);
 }
 
 int command_schedule(int argc, char **argv)

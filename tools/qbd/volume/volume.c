@@ -13,8 +13,10 @@
 #include "tools/device/attachment.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
+#include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/snapshot.h"
 #include "tools/qbd/volume/claim.h"
+#include "tools/qbd/volume/schedule.h"
 #include "tools/qbd/volume/together.h"
 #include "tools/qbd/volume/trash.h"
 
@@ -50,7 +52,8 @@ static json_t *find_volume(struct invocation *in)
 static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
 {
     if (volume)
-        volume = verb_call(in, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
+        volume =
+            reduction_call(in, NULL, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
     json_decref(change);
     output_warnings(in, volume);
     return volume;
@@ -497,6 +500,9 @@ static int rename_volume(struct invocation *in)
 static int set_property(struct invocation *in)
 {
     const char *key = in->argument[1], *value = in->argument[2];
+    if (strcmp(key, "schedule") == 0)
+        return schedule_follow_template(in, in->argument[0], verb_name(in, value));
+
     json_t *change;
     if (strcmp(key, "replicas") == 0)
         change = json_pack("{s:i}", "replicas", verb_replicas(value));
@@ -517,7 +523,7 @@ static int set_property(struct invocation *in)
     else
         options_fail(
             "unknown key \"%s\"; expected replicas, clients, read-only, class, locality, csi, "
-            "sector-size, iops-limit or bandwidth-limit",
+            "schedule, sector-size, iops-limit or bandwidth-limit",
             key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
@@ -769,10 +775,11 @@ static const struct verb volume_verbs[] = {
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
      .options = TAKES(SHRINK) | TAKES(WAIT) | TAKES(YES) | TAKES(JSON),
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
-    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
+    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON) | TAKES(YES)},
     {"move", "NAME", "Move one replica to another disk", move_volume,
      .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
-    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property, .options = TAKES(JSON),
+    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
+     .options = TAKES(JSON) | TAKES(YES),
      .details = "Keys:\n"
                 "  replicas         1, 2 (with a witness), 3 or 5\n"
                 "  clients          The whole list (see qbd volume allow --help)\n"
@@ -780,6 +787,7 @@ static const struct verb volume_verbs[] = {
                 "  class            The class of its disks, such as ssd, or any\n"
                 "  locality         Keep a replica on the host that uses it: on or off\n"
                 "  csi              Let the CSI driver manage it: on or off\n"
+                "  schedule         A template, whose schedule the volume then follows\n"
                 "  sector-size      512 or 4096, while the volume has no client\n"
                 "  iops-limit       Requests per second, at least 10, or none\n"
                 "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},

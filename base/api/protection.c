@@ -1,0 +1,312 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See protection.h. A message is a phrase that can follow the words "This change". */
+#include "base/api/protection.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/util/crc32c.h"
+#include "base/util/parse.h"
+#include "base/util/units.h"
+#include "base/util/why.h"
+
+#define VOLUMES_NAMED 5u
+#define NAME_BYTES_SHOWN 63
+#define RACKS_FOR_SPREAD 3u /* With fewer racks, one of them must have a majority. */
+
+struct comparison {
+    json_t *found;                /* A message without the names of volumes -> its Reduction */
+    const json_t *before, *after; /* The present subject. */
+};
+
+PRINTF_LIKE(3, 4)
+static void report(struct comparison *c, const char *kind, const char *format, ...)
+{
+    struct why phrase, message;
+    va_list args;
+    va_start(args, format);
+    vsnprintf(phrase.text, sizeof phrase.text, format, args);
+    va_end(args);
+
+    const char *title = json_text(c->before, "title");
+    why_set(&message, *title ? "%s (%s)" : "%s%s", phrase.text, title);
+    if (!json_object_get(c->found, message.text))
+        json_object_set_new_nocheck(c->found, message.text,
+                                    json_pack("{ss so s[]}", "kind", kind, "message",
+                                              json_lossy_string(message.text), "volumes"));
+
+    const char *volume = json_text(c->before, "volume");
+    if (*volume)
+        json_array_append_new(json_object_get(json_object_get(c->found, message.text), "volumes"),
+                              json_lossy_string(volume));
+}
+
+static uint64_t value_before(const struct comparison *c, const char *member)
+{
+    return json_count(c->before, member);
+}
+
+static uint64_t value_after(const struct comparison *c, const char *member)
+{
+    return json_count(c->after, member);
+}
+
+static bool falls(const struct comparison *c, const char *member)
+{
+    return json_object_get(c->after, member) && value_after(c, member) < value_before(c, member);
+}
+
+static bool rises(const struct comparison *c, const char *member)
+{
+    return json_object_get(c->before, member) && value_after(c, member) > value_before(c, member);
+}
+
+static struct unit_text duration(uint64_t seconds)
+{
+    return units_duration(seconds * NS_PER_S);
+}
+
+/* ---- copies ---- */
+
+static void report_majority(struct comparison *c)
+{
+    bool is_lost = value_after(c, "majority") == MAJORITY_LOST;
+    if (json_object_get(c->before, "volume"))
+        report(c, "majority_lost", "takes the majority of the replicas, so requests wait until %s",
+               is_lost ? "you run `qbd recover`" : "another disk returns");
+    else
+        report(c, "majority_lost", "takes the majority, so no manager can lead until %s",
+               is_lost ? "you run `qbd recover --catalog`" : "another disk returns");
+}
+
+static void report_last_copy(struct comparison *c)
+{
+    report(c, "last_copy_lost", "gives up the last copy%s",
+           json_object_get(c->before, "volume")
+               ? ""
+               : ", so no manager can lead until you run `qbd cluster rebuild-catalog`");
+}
+
+/* Returns true if a voter is given up. Only the worst consequence is reported. */
+static bool compare_voters(struct comparison *c)
+{
+    if (falls(c, "copies") && value_after(c, "copies") == 0)
+        report_last_copy(c);
+    else if (falls(c, "majority"))
+        report_majority(c);
+    else if (falls(c, "copies"))
+        report(c, "fewer_copies", "leaves only %" PRIu64 " of %" PRIu64 " replicas",
+               value_after(c, "copies"), value_before(c, "copies"));
+    else if (falls(c, "voters"))
+        report(c, "fewer_copies", "gives up a witness");
+    return falls(c, "voters") || falls(c, "copies") || falls(c, "majority");
+}
+
+static void compare_copies(struct comparison *c)
+{
+    bool loses_voter = compare_voters(c);
+    if (falls(c, "replicas"))
+        report(c, "fewer_copies", "keeps only %" PRIu64 " instead of %" PRIu64 " replicas",
+               value_after(c, "replicas"), value_before(c, "replicas"));
+
+    /* Fewer voters always have less spread. */
+    if (!loses_voter && falls(c, "survives_domain"))
+        report(c, "less_spread", "puts a majority of the replicas into one rack");
+    else if (!loses_voter && falls(c, "domains"))
+        report(c, "less_spread", "puts more replicas into the same rack");
+}
+
+/* ---- schedules ---- */
+
+static uint64_t interval_s(const json_t *schedule)
+{
+    uint64_t ns;
+    return parse_duration(json_text(schedule, "every"), &ns) < 0 ? 0 : ns / NS_PER_S;
+}
+
+static uint64_t count_backups(const json_t *schedule)
+{
+    uint64_t n = json_count(schedule, "keep_backups");
+    return n ? n : json_count(schedule, "keep");
+}
+
+/* A shorter interval also deletes old data, because the same number then covers less time. */
+static void compare_retention(struct comparison *c, const char *name, const json_t *before,
+                              const json_t *after, bool of_backups)
+{
+    const char *noun = of_backups ? "backups" : "snapshots";
+    uint64_t n_before = of_backups ? count_backups(before) : json_count(before, "keep");
+    uint64_t n_after = of_backups ? count_backups(after) : json_count(after, "keep");
+    uint64_t before_s = n_before * interval_s(before), after_s = n_after * interval_s(after);
+
+    if (n_after < n_before)
+        report(c, of_backups ? "fewer_backups" : "fewer_snapshots",
+               "keeps only %" PRIu64 " instead of %" PRIu64 " %s of the schedule %s", n_after,
+               n_before, noun, name);
+    else if (after_s < before_s)
+        report(c, "shorter_history", "keeps the %s of the schedule %s for only %s instead of %s",
+               noun, name, duration(after_s).s, duration(before_s).s);
+}
+
+static void compare_backups(struct comparison *c, const char *name, const json_t *before,
+                            const json_t *after)
+{
+    const char *target = json_text(before, "target"), *key = json_text(before, "key_file");
+    const char *new_target = json_text(after, "target"), *new_key = json_text(after, "key_file");
+    if (!*new_target) {
+        report(c, "backups_ended", "replaces the schedule %s, and ends its backups in %s", name,
+               target);
+        return;
+    }
+
+    if (*key && !*new_key)
+        report(c, "encryption_ended", "ends the encryption of the backups of the schedule %s",
+               name);
+    else if (strcmp(key, new_key) != 0 && strcmp(target, new_target) == 0)
+        report(c, "key_changed",
+               "changes the key file of the schedule %s, so its backups fail unless %s has that "
+               "key",
+               name, target);
+
+    if (strcmp(target, new_target) != 0)
+        report(c, "target_changed",
+               "moves the backups of the schedule %s to %s, and no longer verifies those in %s",
+               name, new_target, target);
+    compare_retention(c, name, before, after, true);
+}
+
+static void compare_schedule(struct comparison *c, const char *name, const json_t *before,
+                             const json_t *after)
+{
+    bool has_backups = *json_text(before, "target");
+    if (!after) {
+        report(c, "schedule_ended", "ends the schedule %s, so it makes no more snapshots%s", name,
+               has_backups ? " and backups" : "");
+        return;
+    }
+
+    if (has_backups)
+        compare_backups(c, name, before, after);
+    compare_retention(c, name, before, after, false);
+    if (interval_s(after) > interval_s(before))
+        report(c, "longer_interval", "makes the snapshots%s of the schedule %s only every %s",
+               has_backups ? " and backups" : "", name, duration(interval_s(after)).s);
+}
+
+static void compare_schedules(struct comparison *c)
+{
+    const char *name;
+    json_t *schedule, *all = json_object_get(c->before, "schedules");
+    json_object_foreach(all, name, schedule)
+        compare_schedule(c, name, schedule,
+                         json_object_get(json_object_get(c->after, "schedules"), name));
+}
+
+/* ---- mirrors and the cluster ---- */
+
+static bool ends(const struct comparison *c, const char *member)
+{
+    return *json_text(c->before, member) && !*json_text(c->after, member);
+}
+
+static void compare_mirror(struct comparison *c)
+{
+    /* A switch that makes a mirror work uses its way back, and loses nothing. */
+    bool begins = !*json_text(c->before, "mirror") && *json_text(c->after, "mirror");
+    if (ends(c, "mirror"))
+        report(c, "mirror_ended", "stops the mirror with site %s", json_text(c->before, "mirror"));
+    else if (ends(c, "way_back") && !begins)
+        report(c, "mirror_ended", "ends the way back of the mirror with site %s after a switch",
+               json_text(c->before, "way_back"));
+    else if (rises(c, "mirror_every_s"))
+        report(c, "longer_interval", "runs the rounds of the mirror only every %s",
+               duration(value_after(c, "mirror_every_s")).s);
+}
+
+static void compare_cluster(struct comparison *c)
+{
+    if (value_before(c, "racks") >= RACKS_FOR_SPREAD && value_after(c, "racks") < RACKS_FOR_SPREAD)
+        report(c, "less_spread",
+               "leaves fewer than three racks, so replicas are no longer spread over racks");
+    if (falls(c, "keep_trash_s") && value_after(c, "keep_trash_s") == 0)
+        report(c, "shorter_trash", "turns the trash off, so a deletion destroys a volume at once");
+    else if (falls(c, "keep_trash_s"))
+        report(c, "shorter_trash", "keeps later deletions in the trash for only %s instead of %s",
+               duration(value_after(c, "keep_trash_s")).s,
+               duration(value_before(c, "keep_trash_s")).s);
+    if (rises(c, "heal_after_s"))
+        report(c, "later_healing", "replaces the replicas of a silent disk only after %s",
+               duration(value_after(c, "heal_after_s")).s);
+    if (falls(c, "encrypts_data"))
+        report(c, "unencrypted_data", "ends the encryption of the volumes' data between hosts");
+}
+
+/* ---- the result ---- */
+
+/* Ends the message with the volumes, as in " (volumes a, b, c, d, e and 7 more)". */
+static void name_volumes(json_t *reduction)
+{
+    const json_t *volumes = json_object_get(reduction, "volumes");
+    size_t n = json_array_size(volumes);
+    if (n == 0)
+        return;
+
+    char text[WHY_MAX + (VOLUMES_NAMED + 1) * NAME_BYTES_SHOWN * 2];
+    size_t used = (size_t)snprintf(text, sizeof text, "%s (volume%s",
+                                   json_text(reduction, "message"), n > 1 ? "s" : "");
+    for (size_t i = 0; i < min_u64(n, VOLUMES_NAMED); i++)
+        used += (size_t)snprintf(text + used, sizeof text - used, "%s %.*s", i ? "," : "",
+                                 NAME_BYTES_SHOWN, json_string_value(json_array_get(volumes, i)));
+    if (n > VOLUMES_NAMED)
+        used +=
+            (size_t)snprintf(text + used, sizeof text - used, " and %zu more", n - VOLUMES_NAMED);
+    snprintf(text + used, sizeof text - used, ")");
+    json_put_text(reduction, "message", text);
+}
+
+json_t *protection_compare(const json_t *before, const json_t *after)
+{
+    json_auto_t *found = json_object();
+    json_t *subject, *reduction, *all = json_array();
+    const char *key;
+    json_object_foreach((json_t *)before, key, subject) {
+        struct comparison c = {found, subject, json_object_get(after, key)};
+        compare_copies(&c);
+        compare_schedules(&c);
+        compare_mirror(&c);
+        compare_cluster(&c);
+    }
+
+    json_object_foreach(found, key, reduction) {
+        name_volumes(reduction);
+        json_array_append(all, reduction);
+    }
+    return all;
+}
+
+static uint32_t hash_text(const char *text)
+{
+    return crc32c(text, strlen(text));
+}
+
+/* The sum does not depend on the order of the volumes, which differs between leaders. The message
+ * is cut before their names for the same reason. */
+json_t *protection_digest(const json_t *reductions)
+{
+    uint64_t sum = 0;
+    for (size_t i = 0; i < json_array_size(reductions); i++) {
+        const json_t *reduction = json_array_get(reductions, i);
+        const json_t *volumes = json_object_get(reduction, "volumes");
+        const char *message = json_text(reduction, "message");
+        size_t length =
+            json_array_size(volumes) ? (size_t)(strrchr(message, '(') - message) : strlen(message);
+
+        uint64_t factor = 1;
+        for (size_t k = 0; k < json_array_size(volumes); k++)
+            factor += hash_text(json_string_value(json_array_get(volumes, k)));
+        sum += factor * crc32c(message, length);
+    }
+    return json_array_size(reductions) ? json_sprintf("%016" PRIx64, sum)
+                                       : json_string(PROTECTION_NO_REDUCTIONS);
+}

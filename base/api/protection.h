@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides whether a change reduces a protection (docs/internals/cluster.md#protections).
+ *
+ * It compares two states. A state is an object that maps any stable key to a subject, which is a
+ * volume, the catalog, a template or the cluster. Each member of a subject is optional:
+ *
+ *   volume             the name of a volume; other subjects have `title`, such as "the catalog"
+ *   replicas           the wanted number of copies
+ *   copies, voters     those of its weakest part that are on disks of the cluster
+ *   majority           an enum protection_majority
+ *   domains            the number of failure domains (racks, or else hosts) that have a voter
+ *   survives_domain    1 if a majority outlives the failure of any one of those domains
+ *   schedules          a name -> every, keep, keep_backups, target and key_file, as in the API
+ *   mirror, way_back   the other site, if the mirror can work now, and after a switch
+ *   mirror_every_s     the interval of the rounds that this site fetches
+ *   racks              the number of racks that can take copies
+ *   keep_trash_s, heal_after_s, encrypts_data    the settings */
+#ifndef QBD_BASE_API_PROTECTION_H
+#define QBD_BASE_API_PROTECTION_H
+
+#include "base/util/json.h"
+
+enum protection_majority {
+    MAJORITY_LOST,    /* Only a recovery helps. */
+    MAJORITY_ABSENT,  /* It needs a disk that does not answer. */
+    MAJORITY_PRESENT, /* A majority of the voters is on disks that answer. */
+};
+
+/* The digest of an empty list of reductions. */
+#define PROTECTION_NO_REDUCTIONS "none"
+
+/* Returns an array of Reduction (openapi.json), which the caller owns. Equal reductions of several
+ * volumes form one element. A subject that `after` lacks has lost its schedules and its mirror. */
+json_t *protection_compare(const json_t *before, const json_t *after);
+/* Returns a string that identifies these reductions, which the caller owns. */
+json_t *protection_digest(const json_t *reductions);
+
+#endif

@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The question before a change that reduces a protection. The manager lists the reductions. */
+import { ApiError, path, request } from "./api.js";
+import { ask } from "./dialog.js";
+import { h } from "./dom.js";
+import { notice, prose } from "./parts.js";
+
+/* Resolves to the values of the form if the user accepts, and otherwise to null. */
+function askToAccept(reductions, isInSeries) {
+    return new Promise((resolve) => ask({
+        title: "Reduce the protection",
+        confirm: "Reduce protection",
+        isDestructive: true,
+        body: () => [
+            reductions.map(({ message }) => notice("warning", prose(`This change ${message}.`))),
+            isInSeries && h("label", h("input", { type: "checkbox", name: "forAll" }),
+                " Accept reductions of these kinds for the other volumes too"),
+        ],
+        submit: (values) => resolve(values),
+        onClose: () => resolve(null),
+    }));
+}
+
+/* Like request(), for a route with the parameter `accept`. Requests that share the Set
+ * `acceptedKinds` may also share one answer. */
+export async function requestReducing(method, url, body, acceptedKinds) {
+    const separator = url.includes("?") ? "&" : "?";
+    for (let accept = "none"; ;) {
+        try {
+            return await request(method, url + separator + path`accept=${accept}`, body);
+        } catch (error) {
+            /* A leader before version 0.4 lists no reductions. */
+            if (error.status === 400 && error.message.includes("no parameter 'accept'"))
+                return request(method, url, body);
+            if (error.code !== "not_accepted")
+                throw error;
+
+            accept = error.accept;
+            if (error.reductions.every(({ kind }) => acceptedKinds?.has(kind)))
+                continue;
+
+            const answer = await askToAccept(error.reductions, !!acceptedKinds);
+            if (!answer)
+                throw new ApiError(409, error.code, "Nothing was changed.");
+            if (answer.forAll)
+                error.reductions.forEach(({ kind }) => acceptedKinds.add(kind));
+        }
+    }
+}
