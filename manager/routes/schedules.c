@@ -100,6 +100,12 @@ static bool host_is_flattening(void *user, const char *key)
     return v && label_is(managed_label(v), IS_FLATTENING);
 }
 
+static bool host_is_secondary(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    return v && managed_label(v)->mirror_role != MIRROR_PRIMARY;
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     router_submit(user, rq);
@@ -108,9 +114,9 @@ static void host_submit(void *user, struct api_request *rq)
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
     struct scheduler_host host = {
-        host_catalog,           host_volume_name,  host_submit,      m,
-        *book_cluster(m->book), host_paused_name,  host_has_problem, host_lacks_snapshot,
-        host_awaits_round,      host_is_flattening};
+        host_catalog,           host_volume_name,   host_submit,      m,
+        *book_cluster(m->book), host_paused_name,   host_has_problem, host_lacks_snapshot,
+        host_awaits_round,      host_is_flattening, host_is_secondary};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

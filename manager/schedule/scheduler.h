@@ -43,6 +43,8 @@ struct scheduler_host {
     bool (*awaits_round)(void *user, const char *key, uint64_t since_s);
     /* Optional. Returns true while the volume is being flattened. */
     bool (*is_flattening)(void *user, const char *key);
+    /* Optional. Returns true if only the rounds of a mirror change the volume. */
+    bool (*is_secondary)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */

@@ -235,7 +235,11 @@ static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
     bool is_new = run->rq.response.status == 201;
     json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
                                 (json_int_t)(is_new ? now_s(run) : s->pending_s));
-    if (run->forced || (!is_new && s->n_forced))
+
+    /* Y17: the snapshots of a secondary grow only by rounds, which delete them if they need to. */
+    const struct scheduler_host *host = &run->scheduler->host;
+    bool is_secondary = host->is_secondary && host->is_secondary(host->user, s->volume.text);
+    if (!is_secondary && (run->forced || (!is_new && s->n_forced)))
         json_put_count(changes, "n_forced", s->n_forced + 1);
     else
         json_object_update_new(changes, json_pack("{sn sn}", "n_forced", "forced_keep"));
