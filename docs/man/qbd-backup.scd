@@ -44,7 +44,7 @@ With *--json*, the verbs print these results:
 	The new volume. Its _warnings_ say if it lacks the layout or the class of the original.
 
 *open*
-	The backup, with _uri_ and _socket_, as soon as the socket accepts clients.
+	The backup, with _sector_size_bytes_, _uri_ and _socket_, as soon as clients can connect.
 
 Progress then goes to standard error, as an object with _done_bytes_ and _total_bytes_ of the
 current phase. A line appears at most once a second, and only if the command has advanced.

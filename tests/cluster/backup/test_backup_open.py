@@ -68,6 +68,8 @@ def equals_the_exports(r):
     refused(run([QBD, "backup", "open", TARGET, "db"], check=False), "--key-file")
     without_nbdkit = os.environ | {"PATH": "/nonexistent"}
     refused(r.backup("open", TARGET, "db", check=False, env=without_nbdkit), "package nbdkit")
+    without_overlay = os.environ | {"TMPDIR": "/nonexistent"}
+    refused(r.backup("open", TARGET, "db", check=False, env=without_overlay), "set TMPDIR")
     require(r.files("locks") == [], "a lock was left behind")
 
 
@@ -156,11 +158,14 @@ def damage_gives_errors(r):
 
 def survives_a_prune(r):
     with r.open("db@first") as opened:
+        refused(r.backup("prune", TARGET, "db@first", "--yes", check=False), "db@first is open")
         pruned = r.backup("prune", TARGET, "--keep=0", "--yes")
-        require(r.files("backups") == [] and "later prune" in pruned.stderr, pruned)
-        require_equal(volume_image(opened.uri), r.images["first"], "the deleted backup")
+        require(len(r.files("backups")) == 1 and "db@first stays" in pruned.stderr, pruned)
+        require_equal(volume_image(opened.uri), r.images["first"], "the open backup")
 
-    r.backup("prune", TARGET, "--keep=0", "--yes", "--force")
+    with r.open("db@first") as opened:
+        require_equal(volume_image(opened.uri), r.images["first"], "the backup after a prune")
+    r.backup("prune", TARGET, "--keep=0", "--yes")
     require(r.files("objects") == [], "the closed backup still keeps its objects")
 
 

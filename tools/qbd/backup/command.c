@@ -565,8 +565,38 @@ static int verify(struct invocation *in)
 /* Without --keep, every chosen backup expires. */
 static bool has_expired(struct invocation *in, const struct choice *c, size_t i)
 {
-    return prune_has_expired(&c->list, &c->list.backup[i],
-                             in->option[VERB_KEEP] ? keep_option(in) : 0);
+    const struct backup *b = &c->list.backup[i];
+    return !b->is_open &&
+           prune_has_expired(&c->list, b, in->option[VERB_KEEP] ? keep_option(in) : 0);
+}
+
+/* A guest may run from an open backup, and must be able to open it again after a failure. */
+static int spare_open_backups(struct invocation *in, struct choice *c)
+{
+    struct tags expiring = {0};
+    for (size_t i = 0; i < c->list.n; i++)
+        if (has_expired(in, c, i))
+            tags_add(&expiring, &c->list.backup[i].lineage);
+
+    int err = 0;
+    for (size_t i = 0; !err && i < expiring.n; i++)
+        err = lock_find_open_backups(&(struct lineage){&c->repo, expiring.tag[i]}, &c->list,
+                                     &in->why);
+    free(expiring.tag);
+    if (err)
+        return why_append(&in->why, "nothing was deleted");
+
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+        if (!b->is_open || !b->is_chosen)
+            continue;
+        if (!in->option[VERB_KEEP])
+            return why_set(&in->why,
+                           "%s is open; stop qbd backup open first, or wait %d minutes if that "
+                           "has crashed; nothing was deleted",
+                           label(b).s, LOCK_EXPIRY_S / 60);
+        fprintf(stderr, "%s: warning: %s stays, because it is open\n", in->name, label(b).s);
+    }
+    return 0;
 }
 
 static int confirm_loss(struct invocation *in, const struct choice *c)
@@ -714,7 +744,8 @@ static int prune_chosen(struct invocation *in, struct choice *c)
         return -1;
     if (in->option[VERB_KEEP] && keep_option(in) > 0 && find_damage(in, c, &c->lineages) < 0)
         return why_append(&in->why, "nothing was deleted");
-    if (confirm_loss(in, c) < 0 || check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
+    if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0 || check_kept(in, c) < 0 ||
+        delete_expired(in, c, deleted) < 0)
         return -1;
     return collect_and_report(in, c, deleted);
 }
@@ -883,12 +914,14 @@ static void print_opened(struct invocation *in, const struct backup *b, const st
 
     if (in->option[VERB_JSON]) {
         json_t *result = keep(in, describe(b));
+        json_put_count(result, "sector_size_bytes", b->manifest.sector_bytes);
         json_put_text(result, "uri", o->uri);
         json_object_set_new(result, "socket", json_lossy_string(o->socket));
         output_json(result);
     } else {
-        fprintf(stderr, "%s of %s is open until Ctrl-C, which discards all writes:\n", label(b).s,
-                b->manifest.created_at);
+        fprintf(stderr, "%s of %s has sectors of %u bytes.\n", label(b).s, b->manifest.created_at,
+                (unsigned)b->manifest.sector_bytes);
+        fprintf(stderr, "It is open until Ctrl-C, which discards all writes:\n");
         puts(o->uri);
     }
     fflush(stdout);

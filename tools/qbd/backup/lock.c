@@ -99,7 +99,7 @@ static int read_salt(const struct lock *l, uint32_t *salt, struct why *why)
 /* ---- the locks of all commands ---- */
 
 struct holder {
-    char key[96], mode[6], space[17];
+    char key[96], mode[6], token[17], space[17];
     pid_t pid;
     int64_t written_s;
 };
@@ -118,8 +118,8 @@ static void note_holder(void *user, const struct target_entry *e)
     struct holders *all = user;
     struct holder h = {.written_s = e->modified_s};
     char lineage[17], pid[10], extra;
-    if (sscanf(e->name, "%5[a-z].%16[0-9a-f].%*16[0-9a-f].%16[0-9a-f].%9[0-9]%c", h.mode, lineage,
-               h.space, pid, &extra) != 4 ||
+    if (sscanf(e->name, "%5[a-z].%16[0-9a-f].%16[0-9a-f].%16[0-9a-f].%9[0-9]%c", h.mode, lineage,
+               h.token, h.space, pid, &extra) != 5 ||
         strcmp(lineage, HEX(all->own->lineage).s) != 0)
         return;
     h.pid = (pid_t)strtol(pid, NULL, 10);
@@ -242,18 +242,63 @@ static int start_renewer(struct lock *l, struct why *why)
     return err;
 }
 
-int lock_take(struct lock *l, const struct lineage *lineage, enum lock_mode mode, struct why *why)
+static int take(struct lock *l, const struct lineage *lineage, enum lock_mode mode,
+                struct hex_text token, struct why *why)
 {
     static const char *const modes[] = {"read", "write", "sweep"};
-    struct uuid token;
-    command_random_uuid(&token);
     *l = (struct lock){.target = lineage->repo->target, .lineage = lineage->tag, .mode = mode};
     snprintf(l->key, sizeof l->key, "locks/%s.%.16s.%.16s.%.16s.%d", modes[mode], HEX(l->lineage).s,
-             HEX(token).s, pid_space().s, (int)getpid());
+             token.s, pid_space().s, (int)getpid());
     int err = acquire(l, why);
     if (!err)
         err = read_salt(l, &l->salt, why);
     return err ? err : start_renewer(l, why);
+}
+
+int lock_take(struct lock *l, const struct lineage *lineage, enum lock_mode mode, struct why *why)
+{
+    struct uuid token;
+    command_random_uuid(&token);
+    return take(l, lineage, mode, HEX(token), why);
+}
+
+/* ---- open backups ---- */
+
+static struct hex_text token_of(const struct backup *b)
+{
+    return hex_text(&b->digest, sizeof(struct tag));
+}
+
+int lock_take_for_backup(struct lock *l, struct repo *repo, const struct backup *b, struct why *why)
+{
+    return take(l, &(struct lineage){repo, b->lineage}, LOCK_READER, token_of(b), why);
+}
+
+static bool is_held_open(const struct holders *all, const struct backup *b)
+{
+    for (const struct holder *h = all->holder; h < all->holder + all->n; h++)
+        if (strcmp(h->token, token_of(b).s) == 0 && is_running(all, h))
+            return true;
+    return false;
+}
+
+/* This command's own lock only tells it the time on the target's clock. */
+int lock_find_open_backups(const struct lineage *lineage, struct backups *list, struct why *why)
+{
+    struct target *t = lineage->repo->target;
+    struct lock own;
+    struct holders all = {.own = &own, .now_s = time(NULL), .space = pid_space()};
+    int err = lock_take(&own, lineage, LOCK_READER, why);
+    if (!err)
+        err = t->ops->list(t, "locks/", note_holder, &all, why);
+
+    for (struct backup *b = list->backup; !err && b < list->backup + list->n; b++)
+        if (tag_equal(&b->lineage, &lineage->tag))
+            b->is_open = is_held_open(&all, b);
+
+    lock_release(&own);
+    free(all.holder);
+    return err;
 }
 
 void lock_release(struct lock *l)

@@ -39,6 +39,12 @@ struct lock {
 
 MUST_USE int lock_take(struct lock *l, const struct lineage *lineage, enum lock_mode mode,
                        struct why *why);
+/* Takes a LOCK_READER that also names one backup as open, so that no prune deletes it. */
+MUST_USE int lock_take_for_backup(struct lock *l, struct repo *repo, const struct backup *b,
+                                  struct why *why);
+/* Sets is_open in the backups of the lineage for which a running command holds such a lock. */
+MUST_USE int lock_find_open_backups(const struct lineage *lineage, struct backups *list,
+                                    struct why *why);
 void lock_release(struct lock *l); /* It is safe for a zeroed lock, and after a failure. */
 
 /* Takes the lock again. It may have expired meanwhile, so the caller must then check what other

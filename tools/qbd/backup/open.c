@@ -13,6 +13,7 @@
 
 #include "base/process/child.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "tools/lib/common/program.h"
 #include "tools/lib/transfer/task.h"
 
@@ -29,7 +30,7 @@
 static int lock_backup(struct open_backup *o, struct repo *repo, const struct backup *b,
                        struct why *why)
 {
-    if (lock_take(&o->lock, &(struct lineage){repo, b->lineage}, LOCK_READER, why) < 0)
+    if (lock_take_for_backup(&o->lock, repo, b, why) < 0)
         return -1;
     o->is_locked = o->lock.is_written;
 
@@ -113,6 +114,25 @@ static uint64_t overlay_block_bytes(uint64_t volume_bytes)
     return bytes;
 }
 
+/* nbdkit sizes its overlay only for the first client, and would then refuse every client. */
+static int check_overlay(uint64_t volume_bytes, struct why *why)
+{
+    char path[PATH_MAX];
+    const char *directory = getenv("TMPDIR") ? getenv("TMPDIR") : "/var/tmp";
+    snprintf(path, sizeof path, "%s/qbd-backup-XXXXXX", directory);
+
+    int fd = mkostemp(path, O_CLOEXEC);
+    bool fits = fd >= 0 && unlink(path) == 0 && ftruncate(fd, (off_t)volume_bytes) == 0;
+    if (!fits)
+        why_set(why,
+                "cannot create a sparse file of %s in %s for the writes: %s; set TMPDIR to another "
+                "directory, such as one on XFS or tmpfs",
+                units_size(volume_bytes).s, directory, strerror(errno));
+    if (fd >= 0)
+        close(fd);
+    return fits ? 0 : -1;
+}
+
 static int execute_server(struct open_backup *o, const char *const argv[], int handover,
                           struct why *why)
 {
@@ -185,7 +205,8 @@ int open_backup_start(struct open_backup *o, struct repo *repo, const struct bac
 {
     assert(backup_is_loaded(b));
     *o = (struct open_backup){0};
-    if (lock_backup(o, repo, b, why) < 0 || create_directory(o, why) < 0)
+    if (check_overlay(b->manifest.size_bytes, why) < 0 || lock_backup(o, repo, b, why) < 0 ||
+        create_directory(o, why) < 0)
         return -1;
 
     char pid_file[OPEN_SOCKET_BYTES];

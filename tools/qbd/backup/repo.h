@@ -109,6 +109,7 @@ struct backup {
     char *damage;             /* NULL, or why the backup cannot be restored completely. */
     bool is_listed;           /* Otherwise only the index names it. */
     bool is_missing;          /* Neither file of its manifest was found. */
+    bool is_open;             /* qbd backup open serves it, so it must not be deleted. */
     bool has_bad_object, is_chosen, is_deleted;
 };
 
