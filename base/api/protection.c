@@ -176,6 +176,21 @@ static void compare_backups(struct comparison *c, const char *name, const json_t
     compare_retention(c, name, before, after, true);
 }
 
+/* A schedule that returns to a former target prunes the backups that it has left there. */
+static void compare_left_backups(struct comparison *c, const char *name, const json_t *before,
+                                 const json_t *after)
+{
+    const char *target = json_text(after, "target");
+    uint64_t n_left = json_count(before, "left_backups");
+    bool gets_target = *target && strcmp(target, json_text(before, "target")) != 0;
+
+    if (gets_target && count_backups(after) < n_left)
+        report(c, "fewer_backups",
+               "keeps only %" PRIu64
+               " backups of the schedule %s in %s, where it may have left up to %" PRIu64,
+               count_backups(after), name, target, n_left);
+}
+
 static void compare_schedule(struct comparison *c, const char *name, const json_t *before,
                              const json_t *after)
 {
@@ -188,6 +203,7 @@ static void compare_schedule(struct comparison *c, const char *name, const json_
 
     if (has_backups)
         compare_backups(c, name, before, after);
+    compare_left_backups(c, name, before, after);
     compare_retention(c, name, before, after, false);
     if (interval_s(after) > interval_s(before))
         report(c, "longer_interval", "makes the snapshots%s of the schedule %s only every %s",

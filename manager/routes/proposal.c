@@ -224,12 +224,15 @@ static const json_t *find_template(const struct outlook *o, const struct schedul
 /* A schedule that follows a template is about to get the template's settings. */
 static json_t *settings_of(const struct outlook *o, const struct schedule *s)
 {
-    if (find_template(o, s))
-        return json_incref(json_object_get(find_template(o, s), "request"));
+    json_t *settings = json_copy(json_object_get(find_template(o, s), "request"));
+    if (!settings)
+        settings =
+            json_pack("{so sI sI ss ss}", "every", json_sprintf("%" PRIu64 "s", s->every_s), "keep",
+                      (json_int_t)s->keep, "keep_backups", (json_int_t)s->keep_backups, "target",
+                      s->target, "key_file", s->key_file);
 
-    return json_pack("{so sI sI ss ss}", "every", json_sprintf("%" PRIu64 "s", s->every_s), "keep",
-                     (json_int_t)s->keep, "keep_backups", (json_int_t)s->keep_backups, "target",
-                     s->target, "key_file", s->key_file);
+    json_put_count(settings, "left_backups", s->left_backups);
+    return settings;
 }
 
 /* `template` is the name of the template that the request changes, or "". */

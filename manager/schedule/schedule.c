@@ -61,6 +61,7 @@ static const struct field record_fields[] = {
     {FIELD("error", schedule, error)},
     {FIELD("n_forced", schedule, n_forced)},
     {FIELD("forced_keep", schedule, forced_keep)},
+    {FIELD("left_backups", schedule, left_backups)},
     {FIELD("target_s", schedule, target_s)},
     {FIELD("backup", schedule, backup)},
     {FIELD("backup_s", schedule, backup_s)},
@@ -337,6 +338,12 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
                                                   (json_int_t)now_s, "backup", "backup_s",
                                                   "finished", "backup_error", "verified_parts",
                                                   "verified_s", "n_damaged", "n_unswept"));
+
+    bool leaves_backups =
+        old && *old->target && !old->target_s && strcmp(old->target, s.target) != 0;
+    if (leaves_backups)
+        json_put_count(changes, "left_backups", max_u64(old->left_backups, old->keep_backups));
+
     configure_list(changes, old, json_object_get(request, "volume_ids"), now_s);
     return changes;
 }

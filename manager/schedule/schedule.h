@@ -64,6 +64,9 @@ struct schedule {
      * snapshots that the schedule had with the first of them. */
     uint64_t n_forced, forced_keep;
 
+    /* The most backups that it may have left in one of its former targets. If it returns to that
+     * target, its retention applies to them again. */
+    uint64_t left_backups;
     uint64_t target_s;    /* When the target was chosen. It is 0 after the first backup. */
     const char *backup;   /* The newest snapshot whose backup is not known to be damaged. */
     uint64_t backup_s;    /* The snapshot_s of that snapshot, if it is known. */

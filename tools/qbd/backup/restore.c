@@ -162,9 +162,27 @@ static bool may_work_with_less(const char *code)
            strcmp(code, "invalid") == 0 || strcmp(code, "name_taken") == 0;
 }
 
+/* The attempts with fewer properties would otherwise hide this cause behind another one. */
+static int check_template(struct restore *r, struct why *why)
+{
+    json_auto_t *all = cluster_call(r->cluster, "GET", NULL, why, "/v1/schedule-templates");
+    if (!all)
+        return -1;
+
+    for (size_t i = 0; i < json_array_size(all); i++)
+        if (json_text_is(json_array_get(all, i), "name", r->rq->template))
+            return 0;
+    return why_set(
+        why, "there is no schedule template with the name %s; see qbd schedule list --templates",
+        r->rq->template);
+}
+
 /* No property of the backup may prevent a restore. The class is given up before the layout. */
 static json_t *create_draft_like_backup(struct restore *r, struct why *why)
 {
+    if (r->rq->template && check_template(r, why) < 0)
+        return NULL;
+
     unsigned all = inherited_properties(r->rq);
     for (unsigned like = all;; like = (like - 1) & all) {
         json_t *volume = create_draft(r, like, why);

@@ -4,7 +4,9 @@
 
 #include <inttypes.h>
 
+#include "manager/control/control.h"
 #include "manager/routes/router.h"
+#include "manager/schedule/schedule.h"
 
 #define TEXT(...) json_string_value(json_sprintf(__VA_ARGS__))
 #define VOLUME "/v1/volumes/%" PRIu64
@@ -129,6 +131,23 @@ TEST(a_schedule_follows_its_template_through_a_rename_and_the_trash)
     assert_int_equal(count_snapshots(id), 1);
     assert_int_equal(json_count(schedule_of(own), "keep"), 9);
     assert_null(json_object_get(schedule_of(own), "template"));
+}
+
+TEST(a_return_to_a_former_target_names_the_backups_that_it_would_prune)
+{
+    ask("PUT " VOLUME "/schedule?name=gold {'every':'1h','keep':2,'target':'/b','keep_backups':8}",
+        db);
+    struct catalog *catalog = daemon_named(leader())->frontend->manager->term.catalog;
+    /* The rig runs no backups, so this stands for the first one. */
+    schedule_update(catalog, schedule_key(group_key(db).text, "gold").text,
+                    json_pack("{sn}", "target_s"));
+    ask("PUT " VOLUME "/schedule?name=gold {'every':'1h','keep':2}", db);
+
+    ask("PUT " TEMPLATE " {'every':'1h','keep':2,'target':'/b'}");
+    expect_refusal(TEXT("PUT " VOLUME "/schedule?template=gold&accept=none", db), "left up to 8");
+    ask("PUT " VOLUME
+        "/schedule?name=gold&accept=none {'every':'1h','keep':2,'target':'/b','keep_backups':8}",
+        db);
 }
 
 TEST(a_schedule_outlives_its_template_and_ignores_a_later_one)
