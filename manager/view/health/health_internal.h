@@ -96,6 +96,9 @@ void health_check_silence(const struct health_input *in, const struct inventory_
  * disk that may return. If `m` is NULL, any disk counts. */
 void health_blame_silence(const struct health_input *in, const struct membership *m,
                           const char *code, const char *way_out, struct problems *p);
+/* Call it for each further group with that problem. A cause must explain all of them. */
+void health_narrow_blame(const struct health_input *in, const struct membership *m,
+                         const char *code, struct problems *p);
 /* Adds the broken paths to a daemon, and returns true if there are any. `from_host` may be NULL. */
 bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
                         const char *from_host, struct problems *p);

@@ -91,6 +91,24 @@ void problems_blame_silence(struct problems *p, const char *code, const char *su
                                       json_lossy_string(way_out)));
 }
 
+const char *problems_blamed_host(const struct problems *p, const char *code, const char *subject)
+{
+    const json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
+    return json_text(json_object_get(problem, "silence"), "host");
+}
+
+void problems_narrow_blame(struct problems *p, const char *code, const char *subject,
+                           const struct node *disk)
+{
+    json_t *problem = json_object_get(p->by_key, key_of(code, subject).s);
+    json_t *silence = json_object_get(problem, "silence");
+
+    if (!disk)
+        json_object_del(problem, "silence");
+    else if (silence && !json_text_is(silence, "disk", disk->name))
+        json_put_text(silence, "disk", "");
+}
+
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {

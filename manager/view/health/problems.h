@@ -45,6 +45,12 @@ bool problems_set_cause(struct problems *p, const char *code, const char *subjec
  * `way_out` is "" or sentences that this advice then gains, for the case that the silence lasts. */
 void problems_blame_silence(struct problems *p, const char *code, const char *subject,
                             const struct node *disk, const char *way_out);
+/* Returns the host of the disk that the problem is blamed on, or "". */
+const char *problems_blamed_host(const struct problems *p, const char *code, const char *subject);
+/* A further volume of the problem lacks `disk` of that host, or with NULL no disk of that host. The
+ * problem then keeps only a cause that explains all its volumes. */
+void problems_narrow_blame(struct problems *p, const char *code, const char *subject,
+                           const struct node *disk);
 /* Adds the problems from a daemon's status as warnings. */
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n);

@@ -300,6 +300,19 @@ void health_blame_silence(const struct health_input *in, const struct membership
         problems_blame_silence(p, code, "", &found->node, way_out);
 }
 
+void health_narrow_blame(const struct health_input *in, const struct membership *m,
+                         const char *code, struct problems *p)
+{
+    const char *host = problems_blamed_host(p, code, "");
+    const struct node *found = NULL;
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        const struct inventory_node *disk = inventory_find_node(in->inventory, &m->voter[i]);
+        if (may_return(in, disk) && strcmp(disk->node.host, host) == 0)
+            found = &disk->node;
+    }
+    problems_narrow_blame(p, code, "", found);
+}
+
 bool health_host_explains_guard(const struct health_input *in)
 {
     const char *host = NULL;

@@ -87,6 +87,8 @@ static void add_no_majority(const struct health_input *in, const struct verdict 
                              " As a last resort for a volume without a majority, `qbd-replica "
                              "export` copies it out of stopped disks.",
                              p);
+    else
+        health_narrow_blame(in, &v->group->membership, "no_majority", p);
 }
 
 static void add_catalog_unavailable(const struct health_input *in, const struct verdict *v,

@@ -110,7 +110,7 @@ def clients_without_a_key(t, c):
     c.kill("manager-1")  # qbd status then asks the disks.
     status = [QBD, "status", "--root", t.path("stolen")]
     r = run(status, check=False)
-    require("no disk answers" in r.stdout, f"a client's certificate is enough: {r}")
+    require("daemons:   0 of " in r.stdout, f"a client's certificate is enough: {r}")
     wait_until(
         "replica-1 speaks of it",
         lambda: "its certificate is not a storage host's" in c.log("replica-1"),

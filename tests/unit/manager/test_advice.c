@@ -63,6 +63,27 @@ TEST(daemons_are_started_again)
     expect_healthy();
 }
 
+TEST(a_disk_is_no_cause_for_a_volume_that_it_does_not_have)
+{
+    static const char *const disks[] = {"d4", "d5"};
+    for (size_t i = 0; i < ARRAY_LEN(disks); i++) {
+        add_disk(i ? "h5" : "h4", RIG_DISK_BYTES);
+        ask("PATCH /v1/disks/d%zu {'class':'own%zu'}", 4 + i, i);
+    }
+    for (unsigned i = 1; i <= 3; i++)
+        ask("PATCH /v1/disks/d%u {'class':'other'}", i);
+    for (size_t i = 0; i < ARRAY_LEN(disks); i++)
+        ask("POST /v1/volumes {'name':'%s','size_bytes':4096,'replicas':1,'class':'own%zu'}",
+            disks[i], i);
+
+    pass_s(10);
+    power_off("d4 d5");
+    pass_s(10);
+    json_t *problem = expect_problem("no_majority", "", "the other problems");
+    assert_int_equal(json_count(problem, "volume_count"), 2);
+    assert_null(json_object_get(problem, "cause"));
+}
+
 /* Advice: no_frontend, frontend_silent */
 TEST(clients_move_to_another_front_end)
 {
