@@ -11,22 +11,53 @@
 #define LASTING_POLLS 20u
 #define NEED_MAX_BYTES (UINT64_C(1) << 60)
 
-/* The other site decides how large a round is. An intruder there could otherwise wipe out the whole
- * history within minutes, by overwriting the volume a few times. */
-static bool has_had_its_time(const struct manager *m, const struct schedule *history,
-                             const struct snapshot_row *row)
+/* Returns how many of the oldest snapshots of the history may go before their time. The other site
+ * decides how large a round is, so an intruder there could otherwise wipe out the history within
+ * minutes. Two for each interval are more than the history gains, so a waiting round catches up. */
+static uint64_t count_spare_history(const struct managed_volume *v, const struct schedule *history)
 {
-    return minus_u64(record_now_s(m->reactor), row->created_at) >= history->keep * history->every_s;
+    const json_t *record = mirror_of(v);
+    if (!record)
+        return 0;
+
+    uint64_t pause_s = max_u64(history->every_s / 2, 1);
+    uint64_t since_s = max_u64(mirror_state(v->manager->mirrors, record)->gave_up_s,
+                               minus_u64(json_count(record, "synced_ms") / 1000, pause_s));
+    return minus_u64(record_now_s(v->manager->reactor), since_s) / pause_s;
+}
+
+static bool find_schedule(const struct managed_volume *v, const struct snapshot_row *row,
+                          struct schedule *ret)
+{
+    const char *key;
+    json_t *record;
+    json_object_foreach(catalog_all(v->manager->term.catalog, SCHEDULE_KIND), key, record)
+        if (schedule_record_covers(record, group_key(v->id).text) && schedule_read(record, ret) &&
+            schedule_owns(ret, row->name))
+            return true;
+    return false;
+}
+
+/* All schedules of a secondary pause while no round arrives, so their snapshots do not expire by
+ * themselves. *n_history counts the older snapshots of the history that may go. */
+static bool may_be_given_up(const struct managed_volume *v, const struct snapshot_row *row,
+                            uint64_t *n_history)
+{
+    const struct manager *m = v->manager;
+    struct schedule s;
+    bool is_free = row->state == SNAPSHOT_LIVE && admission_snapshot_expires(v->snapshots, row);
+    if (!is_free || !find_schedule(v, row, &s) || backup_run_reads(m->scheduler, row->name))
+        return false;
+
+    if (strcmp(s.name, MIRROR_HISTORY) == 0 && ++*n_history <= count_spare_history(v, &s))
+        return true;
+    return minus_u64(record_now_s(m->reactor), row->created_at) >= s.keep * s.every_s;
 }
 
 json_t *mirror_describe_snapshots(const struct managed_volume *v)
 {
-    const struct manager *m = v->manager;
     const struct group_table *t = v->snapshots;
-    struct schedule_key key =
-        schedule_find_key(m->term.catalog, group_key(v->id).text, MIRROR_HISTORY);
-    struct schedule history;
-    bool has_history = schedule_find(m->term.catalog, key.text, &history);
+    uint64_t n_history = 0;
 
     json_t *rows = json_array();
     for (unsigned i = 0; i < table_n_rows(t); i++) {
@@ -34,10 +65,7 @@ json_t *mirror_describe_snapshots(const struct managed_volume *v)
         if (!snapshot_has_data(row) || row->owner == MIRROR_OWNER_PARTIAL)
             continue;
         bool expires = admission_snapshot_expires(t, row);
-        bool is_history = expires && has_history && row->state == SNAPSHOT_LIVE &&
-                          schedule_owns(&history, row->name) &&
-                          has_had_its_time(m, &history, row) &&
-                          !backup_run_reads(m->scheduler, row->name);
+        bool is_history = may_be_given_up(v, row, &n_history);
         json_array_append_new(rows, json_pack("{ss sb ss* sI}", "id",
                                               snapshot_id_text(&row->ref.id).s, "expires", expires,
                                               "history", is_history ? row->name : NULL, "created_s",
@@ -98,6 +126,8 @@ static void judge_round(struct operation *op)
     if (!lack.disk) {
         /* After a dry run, the run deletes history. That space takes a while to appear too. */
         s->short_since_ns = 0;
+        if (is_dry_run)
+            s->gave_up_s = record_now_s(m->reactor);
         api_reply(rq, 200, json_object());
         return;
     }

@@ -36,6 +36,7 @@ struct mirror_state {
     uint64_t peer_ns;     /* When this site last learned the role of the other one, or 0. */
     /* Since when the rounds have lacked about this much space, or 0. */
     uint64_t short_since_ns, missing_bytes;
+    uint64_t gave_up_s; /* When a run last deleted snapshots for its round, since 1970, or 0. */
     bool peer_is_primary;
     bool has_promoted; /* The present run has asked for the first change of a role. */
     struct turn turn;

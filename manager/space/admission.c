@@ -467,13 +467,40 @@ static struct shortfall judge(const struct space_survey *s, const struct job *jo
     return worst;
 }
 
+/* The manager stops these jobs when a forced one takes their space. */
+static void ignore_stoppable_jobs(struct space_survey *s, const struct job *forced)
+{
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(s->manager, &i));) {
+        bool can_be_stopped = !v->job.is_forced && v->job.kind != JOB_ROLLBACK;
+        if (can_be_stopped && is_running(v) && !job_has_volume(forced, v))
+            distribute(s->reserved, v, v->job.kind, -(double)reserved_bytes(v));
+    }
+}
+
+static void assume_empty_trash(struct space_survey *s)
+{
+    for (uint32_t i = 0; i < s->manager->inventory->disks.n; i++) {
+        for (uint32_t k = 0; k < s->disks[i].n_shards; k++) {
+            struct plan_shard *shard = &s->disks[i].shard[k];
+            *shard = space_without_trash(*shard);
+            shard->trash_bytes = shard->others_trash_bytes = shard->trash_regions = 0;
+        }
+    }
+}
+
 struct shortfall admission_check(struct manager *m, const struct job *job)
 {
     struct space_survey *s = admission_survey(m);
     shortage_count_trash(m, s->disks);
+    if (job->is_forced)
+        ignore_stoppable_jobs(s, job);
 
     struct shortfall lack = judge(s, job, true);
     lack.is_for_other_jobs = lack.disk && !judge(s, job, false).disk;
+
+    assume_empty_trash(s);
+    lack.is_for_trash = lack.disk && !judge(s, job, true).disk;
     admission_survey_free(s);
     return lack;
 }
@@ -562,6 +589,9 @@ struct why admission_explain(struct shortfall lack)
         why_set(&text, "disk %s lacks %s, because it would become at least %u %% full%s",
                 lack.disk->node.name, units_size(lack.bytes).s, percent,
                 lack.is_for_other_jobs ? " together with the other jobs that are running" : "");
+
+    if (lack.is_for_trash)
+        why_append(&text, "the trash holds enough space, which `qbd trash empty` frees");
     return text;
 }
 

@@ -34,6 +34,7 @@ struct shortfall {
     uint64_t bytes; /* Missing on that disk. It is 0 if the disk lacks rows of its region table. */
     enum space_claim claim;
     bool is_for_other_jobs; /* The job would fit without the reservations of other jobs. */
+    bool is_for_trash;      /* The job would fit if the trash were empty. */
 };
 
 /* The use of all disks at one moment. It is valid until the caller returns to the loop. */

@@ -381,13 +381,12 @@ static void check_mirror_room(const json_t *mirror, const char *subject, struct 
     uint64_t outage_bytes = json_count(mirror, "outage_bytes");
     if (outage_bytes <= room_bytes)
         return;
-    problems_add(
-        p, HEALTH_WARNING, "mirror_too_small", subject,
-        "Add a disk with `qbd disk add DRIVE`, free space, or lower --keep of the schedule "
-        "history. Otherwise a long outage costs history, or stops the mirror.",
-        "the secondary of %s has room for a round of %s, but its history shows that an "
-        "outage of two days may need %s",
-        json_text(mirror, "name"), units_size(room_bytes).s, units_size(outage_bytes).s);
+    problems_add(p, HEALTH_WARNING, "mirror_too_small", subject,
+                 "Add a disk with `qbd disk add DRIVE`, free space, or lower --keep of its "
+                 "schedules. Otherwise a long outage costs history, or stops the mirror.",
+                 "the secondary of %s has room for a round of %s, but its history shows that an "
+                 "outage of two days may need %s",
+                 json_text(mirror, "name"), units_size(room_bytes).s, units_size(outage_bytes).s);
 }
 
 static void check_mirrors(const struct health_input *in, struct problems *p)

@@ -139,6 +139,19 @@ TEST(jobs_count_together_also_after_a_change_of_the_leader)
     assert_null(reserve(second, 25, false));
 }
 
+TEST(an_ordinary_restore_does_not_block_a_forced_one)
+{
+    assert_null(reserve(create(DRAFT "trial"), 60, false));
+    assert_null(reserve(create(DRAFT "urgent"), 60, true));
+    expect_words(reserve(create(DRAFT "third"), 60, true), "other jobs");
+}
+
+TEST(a_refusal_says_that_the_trash_is_in_the_way)
+{
+    ask("DELETE " VOLUME, create_filled("old", 50));
+    expect_words(reserve(create(DRAFT "new"), 60, false), "qbd trash empty");
+}
+
 TEST(a_dead_job_loses_its_reservation)
 {
     uint64_t first = create(DRAFT "a"), second = create(DRAFT "b");

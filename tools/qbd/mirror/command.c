@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/util/parse.h"
+#include "manager/view/plan/space.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"
@@ -466,6 +467,26 @@ static int order_all(struct invocation *in, json_t *chosen)
                          n - n_done, n);
 }
 
+/* A secondary may be almost full with its history, which only rounds would have made room in. A
+ * failure of this check must not prevent a promotion. */
+static void warn_of_full_disk(struct invocation *in)
+{
+    json_t *disks = verb_call(in, "GET", NULL, "/v1/disks"), *disk;
+    size_t i;
+    json_array_foreach(disks, i, disk) {
+        double percent = json_number_value(json_object_get(disk, "fill_percent"));
+        if (space_admits_fill(percent, SPACE_FOR_SNAPSHOT))
+            continue;
+
+        fprintf(stderr,
+                "%s: warning: disk %s is %.0f %% full, so writes and the way back may lack space; "
+                "snapshots keep overwritten data, so delete those that you can spare (see qbd "
+                "snapshot list)\n",
+                in->name, output_text(disk, "name"), percent);
+        return;
+    }
+}
+
 static int promote(struct invocation *in)
 {
     if (!in->argument[0] == !in->option[VERB_ALL_MIRRORS])
@@ -475,6 +496,8 @@ static int promote(struct invocation *in)
     json_auto_t *names = in->argument[0] ? list_argument(in) : NULL;
     json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
     json_auto_t *chosen = choose_mirrors(in, all, names);
+    if (json_array_size(chosen) > 0 && !in->option[VERB_CANCEL])
+        warn_of_full_disk(in);
     if (!all || confirm_force(in, chosen) < 0)
         return -1;
     return names ? give_order(in) : order_all(in, chosen);

@@ -11,6 +11,7 @@
 
 /* A chunk with a change may need a leaf of the map and a page of its history. */
 #define CHUNK_MAP_BYTES (UINT64_C(2) * BLOCK_SIZE)
+#define FREEING_TIMEOUT_S 600u
 
 /* ---- counting ---- */
 
@@ -298,6 +299,24 @@ static int list_snapshots(struct run *r, struct why *why)
     return 0;
 }
 
+/* The history has gone for this round. A later run would bring a larger one, which may not fit, so
+ * this run waits while the disks free the space. */
+static int await_freed_space(struct run *r, struct why *why)
+{
+    for_each_volume(v, r)
+        v->space.given_up_bytes = 0;
+
+    for (unsigned waited_s = 0;; waited_s++) {
+        r->io->sleep(r->io, 1000);
+        json_auto_t *answer = state_needs(r, NULL, why);
+        if (!answer || !json_object_get(answer, "shortage"))
+            return answer ? 0 : -1;
+        if (waited_s == FREEING_TIMEOUT_S)
+            return refuse(answer, "the oldest snapshots of the history were deleted to make room",
+                          why);
+    }
+}
+
 int space_admit_round(struct run *r, const char *source, struct why *why)
 {
     json_auto_t *estimate = count_and_state(r, source, false, why);
@@ -311,13 +330,11 @@ int space_admit_round(struct run *r, const char *source, struct why *why)
         return answer ? 0 : -1;
 
     int n_deleted = json_flag(answer, "may_give_up_history") ? give_up_history(r, why) : 0;
-    if (n_deleted < 0)
-        return -1;
+    if (n_deleted != 0)
+        return n_deleted < 0 ? -1 : await_freed_space(r, why);
     return refuse(answer,
-                  n_deleted > 0
-                      ? "the oldest snapshots of the history were deleted to make room"
-                      : "free space there, add a disk or lower --keep of the schedule history, "
-                        "and the mirror continues by itself",
+                  "free space there, add a disk or lower --keep of its schedules, and the mirror "
+                  "continues by itself",
                   why);
 }
 

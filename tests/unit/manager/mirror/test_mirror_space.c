@@ -157,11 +157,14 @@ TEST(only_the_history_that_the_round_needs_expires_early)
     const json_t *before = snapshots_named(B, "db", "auto-");
     change_primary(NBD_CMD_WRITE, 5, 10);
 
-    /* A large round may be an attack, so each snapshot first stays for its 48 hours. */
+    /* The first snapshot is empty, so the round needs two. An intruder must not be able to wipe out
+     * the history at once, so the second one is offered only after half an interval. */
     assert_false(resumes());
     assert_int_equal(count_history(), json_array_size(before));
-    set_clock_ahead(B, (hour + 48) * 3600);
-    assert_true(resumes());
+    set_clock_ahead(B, hour * 3600 + 1800);
+
+    /* The run that deletes history also finishes its round. */
+    assert_true(run_at(B));
 
     /* The lists begin with the newest snapshot. */
     const json_t *after = snapshots_named(B, "db", "auto-");
@@ -174,9 +177,10 @@ TEST(only_the_history_that_the_round_needs_expires_early)
 TEST(history_stays_if_the_round_would_not_fit_without_it)
 {
     make_history();
+    set_clock_ahead(B, (hour + 48) * 3600);
+    pass_s(10);
     size_t n_history = count_history();
     change_primary(NBD_CMD_WRITE, 0, DATA_MIB);
-    set_clock_ahead(B, (hour + 48) * 3600);
     assert_false(resumes());
     assert_int_equal(count_history(), n_history);
 
