@@ -149,7 +149,9 @@ def one_lost_disk(c):
     c.kill("replica-2")
     wait_until("the coded volume has its problem", has_effect)
     text = c.tool("status").stdout
-    require(text.count("warning: replica-2") == 1 and "has no redundancy" in text, text)
+    # It is an error if the volume with one replica happens to be on that disk.
+    headings = re.findall(r"^(?:warning|error): replica-2", text, re.M)
+    require(len(headings) == 1 and "has no redundancy" in text, text)
     require("replica-2(unavailable)" in c.tool("volume", "list", "--wide").stdout, "no mark")
 
     c.restart("replica-2")
