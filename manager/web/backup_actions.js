@@ -91,10 +91,10 @@ export function restore(backup) {
             restoredReplicasField(),
             templateField(templates),
             clientsField({ placeholder: "The setting default-clients" }),
-            choice("Space", "space", "limited", {
-                limited: "Only if it fits below the limit for new volumes",
-                all: "Use all free space, even if other volumes then lack it",
-            }),
+            choice("Space", "space", "limited", [
+                ["limited", "Only if it fits below the limit for new volumes"],
+                ["all", "Use all free space, even if other volumes then lack it"],
+            ]),
         ],
         async submit({ name, replicas, clients, space, schedule }) {
             await startJob({
