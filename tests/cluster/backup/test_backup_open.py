@@ -117,6 +117,10 @@ def ends_with_its_server(r):
     wait_until("nbdkit has ended with the command", refuses_clients)
     shutil.rmtree(os.path.dirname(opened.socket))
 
+    # The lock would count again if another process got the pid of the killed command.
+    for lock in r.files("locks"):
+        s3(f"/bucket/{lock}", "-XDELETE")
+
 
 def outlives_its_clients(r):
     """A client that ends with requests in flight must not take the backup from the others."""

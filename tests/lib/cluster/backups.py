@@ -104,7 +104,7 @@ class Opened:
         return self
 
     def __exit__(self, kind, *_):
-        self.process.send_signal(signal.SIGINT)
+        self.process.send_signal(signal.SIGTERM)
         status = self.process.wait()
         require(kind or status == 0, f"qbd backup open has ended with {status}: {self.errors()}")
 
