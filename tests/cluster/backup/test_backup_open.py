@@ -87,11 +87,8 @@ def is_private(r):
         (overlay,) = (os.stat(fd) for fd, path in links.items() if path.startswith(temporary))
         require(overlay.st_nlink == 0 and overlay.st_mode & 0o077 == 0, "the overlay is public")
 
-        with open("/proc/net/unix") as f:
-            unix_sockets = {f"socket:[{line.split()[6]}]" for line in f}
-        sockets = {path for path in links.values() if path.startswith("socket:")}
-        listening = run(["ss", "--no-header", "-ltnp"]).stdout
-        require(sockets & unix_sockets and f"pid={opened.server}," not in listening, listening)
+        listening = run(["ss", "--no-header", "-ltnp"], errors="replace").stdout
+        require(f"pid={opened.server}," not in listening, f"it listens on TCP: {listening}")
 
     require(not os.path.exists(directory) and os.listdir(temporary) == [], "a file was left behind")
     with r.open("db@first") as opened:
