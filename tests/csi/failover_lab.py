@@ -145,6 +145,7 @@ class Cluster:
 
     def clean_up(self):
         self.lab.proxy.hook = None
+        self.k.expect("DELETE", ATTACHMENTS)
         self.k.expect("DELETE", PODS, {"gracePeriodSeconds": 0})
         for node in self.k.get(NODES)["items"]:
             if node["metadata"]["name"] not in WITNESSES:

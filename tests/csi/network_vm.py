@@ -19,7 +19,7 @@ from node_vm import install, write
 from qbdtest import require, run
 
 # The driver's image also gets these packages. The attacker of the test uses the last one.
-PACKAGES = "bash coreutils sed util-linux socat nfs-ganesha-vfs libnfs-utils".split()
+PACKAGES = "bash coreutils sed util-linux nfs-ganesha-vfs libnfs-utils".split()
 MODULES = """veth nfsv4 xfs nf_conntrack_netlink nft_chain_nat nft_ct nft_fib_ipv4 nft_fib_ipv6
     nft_masq nft_nat nft_numgen nft_reject_ipv4 nft_reject_ipv6""".split()
 CNI = """

@@ -42,11 +42,11 @@ def controller_token(k):
     return k.expect("POST", path, {"spec": {"expirationSeconds": 86400}})["status"]["token"]
 
 
-def start_controller(t, k, storage):
+def start_controller(t, k, storage, *more_options):
     os.mkdir(t.path("templates"))
     mount_templates(k, t.path("templates"))
     options = ["--managers", api_address(storage), "--credentials", credentials(t, storage)]
-    options += ["--share-templates", t.path("templates")]
+    options += ["--share-templates", t.path("templates"), *more_options]
     return Driver(t, "controller", *options, env=k.pod_environment())
 
 

@@ -84,6 +84,8 @@ MISTAKES = [
     (REQUIRED | {"storageClass": {"parameters": {"replicas": 4}}}, "replicas"),
     (REQUIRED | {"storageClass": {"parameters": {"erasure": "4+2"}}}, "erasure"),
     (REQUIRED | {"node": {"kubeletDir": "/var/lib/kubelet/"}}, "kubeletDir"),
+    (REQUIRED | {"controller": {"tolerations": [{"operator": "Exists"}]}}, "without a key"),
+    (REQUIRED | {"shares": {"tolerations": [{"operator": "Exists"}]}}, "without a key"),
 ]
 
 

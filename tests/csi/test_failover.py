@@ -269,17 +269,37 @@ def node_must_be_silent_and_unreachable(c):
 
 
 def deleted_node_is_dead(c):
-    """A slow machine may interrupt the controller, which then forgets the node. So it may retry."""
-    for name in (f"terminated-{attempt}" for attempt in range(5)):
-        claim = c.add_workload(name)
-        time.sleep(2 * HEARTBEAT_S)
-        c.remove_node(name)
-        c.move_another_pod(f"after-{name}")
-        time.sleep(HEARTBEAT_S)
-        if not c.exists(f"{PODS}/{name}"):
-            return c.wait_until_moved(name, claim)
-        c.clean_up()
-    require(False, "the pods of a deleted node are not moved")
+    claim = c.add_workload("terminated")
+    c.remove_node("terminated")
+    c.wait_until_moved("terminated", claim)
+
+    say("the next controller has never seen the node, and Kubernetes has deleted its pod")
+    claim = c.add_workload("unseen")
+    c.controller.kill()
+    c.remove_node("unseen")
+    c.k.expect("DELETE", f"{PODS}/unseen?gracePeriodSeconds=0")
+    c.controller.start()
+    claim.wait_until_released()
+
+
+def volumes_without_pods_are_released(c):
+    """A shutdown of the node has ended one pod, and an administrator has deleted another one."""
+    node = c.add_node("shut-down")
+    ended, deleted = (Claim(c, name).attach(node) for name in ("ended", "deleted"))
+    c.add_pod("ended", node, ended)
+    c.k.expect("PATCH", f"{PODS}/ended/status", {"status": {"phase": "Failed"}})
+
+    # The first is the ephemeral volume of a pod that stays.
+    kept = [Claim(c, "scratch-v0").attach(node), Claim(c, "many", "ReadWriteMany").attach(node)]
+    c.add_pod("scratch", node, TEMPORARY_VOLUMES[-1])
+    kept.append(Claim(c, "idle").attach(WITNESSES[0]))
+
+    c.kill(node)
+    for claim in ended, deleted:
+        claim.wait_until_released()
+    c.move_another_pod("after-shut-down")
+    for claim in kept:
+        claim.require_untouched()
 
 
 def outage_of_most_nodes_moves_nothing(c):
@@ -354,6 +374,7 @@ STEPS = [
     slow_controller_spares_the_successor,
     node_must_be_silent_and_unreachable,
     deleted_node_is_dead,
+    volumes_without_pods_are_released,
     outage_of_most_nodes_moves_nothing,
     outage_of_the_api_server_is_no_silence,
     volume_needs_a_majority_elsewhere,

@@ -3,8 +3,9 @@
 """Pods on two real kubelets share one claim, and keep their writes and locks when its server moves.
 
 Each pod locks a file, appends synced lines through the locked descriptor, and reports each of them
-to the test. The kernel fails such a write if the lock was lost. The server's pod is deleted and
-starts on the other node, and that node then loses its power.
+to the test. The kernel fails such a write if the lock was lost. The server moves three times. First
+its kubelet hangs, so that it is fenced while it serves. Then its pod is deleted, and then its node
+loses its power. The driver's failover does all that, without a taint.
 
 The claim has XFS and gets another device on each node, which is the hardest case for file handles.
 Each move also changes the address from which the server sees a node.
@@ -17,7 +18,7 @@ import kube
 
 import shares
 from csitest import CallError, Client, mount
-from guide_steps import blocks, replace, shell
+from guide_steps import shell
 from hosts import Host
 from kubelet_vm import DRIVER_IMAGE
 from network_vm import NetworkVm
@@ -81,7 +82,7 @@ class Rig(Kubernetes):
         self.k.start_controllers(*CONTROLLERS, *MORE_CONTROLLERS)
         for obj in shares.render(self.storage, f"image={DRIVER_IMAGE}", "storageClass.fsType=xfs"):
             self.k.create(obj)
-        controller = shares.start_controller(t, self.k, self.storage)
+        controller = shares.start_controller(t, self.k, self.storage, "--pod-failover")
         self.sidecars = shares.ProtectingSidecars(self.k, controller)
         t.on_failure.append(self.show_events)
 
@@ -128,6 +129,12 @@ class Rig(Kubernetes):
 
         self.wait(f"the server runs on {node.name}", runs, 600)
 
+    def mark_unreachable(self, node):
+        """Kubernetes' own controller would also mark a guest that is only slow."""
+        unknown = {"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}
+        path = f"/api/v1/nodes/{node.name}/status"
+        self.k.expect("PATCH", path, {"status": {"conditions": [unknown]}})
+
     def require_all_writes(self):
         for name, count in dict(self.reports.acknowledged).items():
             found = self.first.sh(f"head -n {count} {MOUNT}/{name}", timeout=300).stdout.split()
@@ -154,7 +161,7 @@ def nodes_start(rig):
 
 
 def pods_share_a_claim(rig):
-    rig.kubectl("kubectl cordon node2")
+    rig.kubectl("kubectl cordon node1")
     wanted = claim()
     wanted["spec"]["accessModes"] = ["ReadWriteMany"]
     wanted["spec"]["resources"]["requests"]["storage"] = f"{SIZE_MIB}Mi"
@@ -168,10 +175,26 @@ def pods_share_a_claim(rig):
         port = rig.reports.server.getsockname()[1]
         pod["spec"]["containers"][0]["command"] += [kube.USER_NETWORK_HOST, str(port)]
         rig.k.create(pod)
-    rig.wait_for_server(rig.first)
+    rig.wait_for_server(rig.second)
     rig.wait_for_writes("to one claim")
     rig.first.sh(f"echo password >{MOUNT}/secret")
     rig.require_locks()
+
+
+def server_is_fenced_while_it_serves(rig):
+    """Both pods still have their connections to it, and must get none of its I/O errors."""
+    rig.kubectl("kubectl uncordon node1; kubectl cordon node2")
+    rig.second.sh("kill -STOP $(pidof kubelet)")
+    rig.mark_unreachable(rig.second)
+
+    rig.wait_for_server(rig.first)
+    rig.second.sh("grep 'file system in /tmp/export has failed' /var/log/pods/qbd-nfs*/nfs/0.log")
+    rig.wait_for_writes("after the fence")
+    rig.require_locks()
+    rig.require_all_writes()
+
+    rig.second.sh("kill -CONT $(pidof kubelet)")
+    rig.wait("the old mount is gone", lambda: not rig.second.holds("grep ^/dev/nbd /proc/mounts"))
 
 
 def other_pods_cannot_read(rig):
@@ -252,19 +275,11 @@ def server_starts_on_the_other_node(rig):
     rig.require_all_writes()
 
 
-def declare_dead(rig, node):
-    """csi/failover and csi/two_nodes show that such a pod also moves without the taint."""
-    rig.kubectl(replace(blocks("When a node dies")[1], "node-2", node.name))
-
-
 def node_of_the_server_is_lost(rig):
-    """The test marks the node as Kubernetes does, because a guest is too slow for heartbeats."""
-    rig.kubectl("kubectl uncordon node1")
+    rig.kubectl("kubectl uncordon node1; kubectl cordon node2")
     rig.nodes.remove(rig.second)
     rig.second.end()
-    unknown = {"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}
-    rig.k.expect("PATCH", "/api/v1/nodes/node2/status", {"status": {"conditions": [unknown]}})
-    declare_dead(rig, rig.second)
+    rig.mark_unreachable(rig.second)
 
     rig.wait_for_server(rig.first)
     rig.wait_for_writes("after the loss of a node")
@@ -277,6 +292,8 @@ def node_of_the_server_is_lost(rig):
 
 
 def claim_is_deleted(rig):
+    """Only the taint lets Kubernetes release the share from the lost node at once."""
+    rig.kubectl("kubectl taint node node2 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute")
     rig.k.expect("DELETE", f"{PODS}/writer-node1")
     rig.wait("no volume is attached", lambda: not rig.k.get(ATTACHMENTS)["items"])
     rig.wait("the server is gone", lambda: not shares.server_objects(rig.k, rig.share))
@@ -290,6 +307,7 @@ def claim_is_deleted(rig):
 STEPS = [
     nodes_start,
     pods_share_a_claim,
+    server_is_fenced_while_it_serves,
     other_pods_cannot_read,
     claim_grows,
     plugin_works_without_the_server,

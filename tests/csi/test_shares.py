@@ -250,6 +250,22 @@ def server_follows_the_size_and_the_chart(rig):
     rig.wait_for_server("the server has the new size and image", is_new)
 
 
+def server_that_keeps_failing_gets_a_new_pod(rig):
+    path = f"{shares.SERVER_PODS}/qbd-{rig.share}-0"
+    old_uid = rig.k.get(path)["metadata"]["uid"]
+    container = {"name": "nfs", "image": "a", "imageID": "", "ready": False, "restartCount": 1}
+    container["state"] = {"waiting": {"reason": "CrashLoopBackOff"}}
+    container["lastState"] = {"terminated": {"exitCode": 1, "message": "its last words"}}
+    rig.k.expect("PATCH", f"{path}/status", {"status": {"containerStatuses": [container]}})
+
+    def is_replaced():
+        status, pod = rig.k.call("GET", path)
+        return status == 200 and pod["metadata"]["uid"] != old_uid
+
+    wait_until("the pod is replaced", is_replaced, 60, 0.2)
+    wait_until("the controller logs the cause", lambda: "its last words" in rig.csi.log())
+
+
 def controller_can_run_nothing_else(rig):
     token, objects = shares.controller_token(rig.k), rig.objects()
 
@@ -366,6 +382,7 @@ STEPS = [
     server_outlives_the_unpublishing_of_its_node,
     deleted_objects_come_back,
     server_follows_the_size_and_the_chart,
+    server_that_keeps_failing_gets_a_new_pod,
     controller_can_run_nothing_else,
     node_cannot_pose_as_a_server,
     node_plugin_checks_its_calls,

@@ -8,6 +8,7 @@ so no container or mount outlives it.
 import os
 import shutil
 import struct
+import subprocess
 import sys
 from pathlib import Path
 
@@ -65,8 +66,7 @@ NFS_CALL = struct.pack(">11I", 1 << 31 | 40, 1, 0, 2, 100003, 4, 0, 0, 0, 0, 0)
 NFS_REPLY = struct.pack(">7I", 1 << 31 | 24, 1, 1, 0, 0, 0, 0)
 NFS_SERVER = """
 HOSTNAME=server bash nfs-server.sh >nfs.log 2>&1 &
-address=TCP:127.0.0.1:7449,lowport,shut-none
-until socat -t 1 - $address <call >reply && [ -s reply ]; do
+until (exec 3<>/dev/tcp/127.0.0.1/7449 && cat call >&3 && head -c 28 <&3) >reply && [ -s reply ]; do
     kill -0 $! || { cat nfs.log >&2; exit 1; }
     sleep 0.1
 done
@@ -145,16 +145,27 @@ def check_system_files(containerd):
     containerd.sh("dpkg-query --show qbd libssl3 qemu-utils")
 
 
+def low_port_network(t):
+    """Returns a network namespace in which each client gets a low port, as the server demands."""
+    script = """ip link set lo up
+        echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start
+        echo 600 1023 >/proc/sys/net/ipv4/ip_local_port_range
+        echo ready; exec sleep infinity"""
+    holder = t.popen(["unshare", "--net", "sh", "-ec", script], stdout=subprocess.PIPE)
+    require(holder.stdout.readline(), "cannot create a network namespace")
+    return f"/proc/{holder.pid}/ns/net"
+
+
 def check_nfs_server(t, containerd):
     """csi/shared_files tests the server with clients, but not in this image."""
     shutil.copy(f"{PACKAGING}/helm/qbd-csi/files/nfs-server.sh", containerd.data)
     (containerd.data / "call").write_bytes(NFS_CALL)
-    options = ["--cap-add", "CAP_DAC_READ_SEARCH"]
+    options = ["--cap-add", "CAP_DAC_READ_SEARCH", "--with-ns", f"network:{low_port_network(t)}"]
     options += [
         "--mount",
         f"type=bind,src={t.mount('export', 16 * MIB)},dst=/tmp/export,options=rbind:rw",
     ]
-    containerd.run("sh", "-ec", NFS_SERVER, more_options=options)
+    containerd.run("bash", "-ec", NFS_SERVER, more_options=options)
 
     require((containerd.data / "reply").read_bytes() == NFS_REPLY, "the NFS server has refused")
     log = (containerd.data / "nfs.log").read_text()

@@ -39,5 +39,5 @@ if(NOT XFS_HEADER)
 endif()
 library(qbd_csi_node node USES qbd_grpc PkgConfig::UTIL_LINUX)
 
-add_executable(qbd-csi main.c)
+add_executable(qbd-csi main.c nfs_relay.c)
 target_link_libraries(qbd-csi PRIVATE qbd_csi_controller qbd_csi_node)

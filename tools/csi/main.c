@@ -10,6 +10,7 @@
 
 #include "base/log/log.h"
 #include "base/util/version.h"
+#include "tools/csi/nfs_relay.h"
 #include "tools/csi/registration.h"
 #include "tools/csi/service.h"
 
@@ -132,6 +133,11 @@ int main(int argc, char **argv)
     for (size_t i = 0; i < ARRAY_LEN(modes); i++)
         if (strcmp(word, modes[i].name) == 0)
             return run(&modes[i], argc - 1, argv + 1);
+
+    /* Only the chart runs this command, so the usage leaves it out. */
+    if (strcmp(word, "relay") == 0)
+        return nfs_relay_main(argc - 1, argv + 1);
+
     if (strcmp(word, "--version") == 0) {
         puts(version_text());
     } else if (strcmp(word, "--help") == 0) {

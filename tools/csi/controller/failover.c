@@ -4,7 +4,7 @@
 #include "base/util/thread.h"
 #include "tools/csi/controller/failover_internal.h"
 
-#define RESUME_BEATS 3u       /* The interval of the search for unfinished moves. */
+#define SCAN_BEATS 3u         /* The interval at which all VolumeAttachments are read. */
 #define REVISIT_MAX_BEATS 30u /* The longest interval between two visits of a dead node. */
 
 static struct {
@@ -14,26 +14,30 @@ static struct {
     json_t *due_ms; /* The time of the next visit of each suspect. */
 } loop;
 
-/* The moves may be those of an earlier process, and their nodes may have returned. */
-static void resume_moves(void)
+/* An unfinished move may be that of an earlier process, and its node may have returned. */
+static void scan_attachments(void)
 {
     struct why why;
-    json_auto_t *list =
-        kube_call(&loop.kube, "GET", NULL, &why, ATTACHMENTS_PATH "?labelSelector=" FAILOVER_LABEL);
-    if (!list)
+    json_auto_t *attachments = attachments_list(&loop.kube, &why);
+    if (!attachments) {
         log_warning("cannot look for unfinished moves of pods: %s", why.text);
-
-    json_auto_t *visited = json_object();
-    json_t *labeled = json_object_get(list, "items"), *attachment;
-    size_t i;
-    json_array_foreach(labeled, i, attachment) {
-        const char *node = kube_text(attachment, "spec.nodeName");
-        if (kube_is_terminating(attachment) || json_flag(visited, node))
-            continue;
-
-        json_put_flag(visited, node, true);
-        move_pods(loop.managers, &loop.kube, node, labeled);
+        return;
     }
+
+    json_auto_t *moving_nodes = json_object();
+    json_t *nodes = json_object(), *item;
+    size_t i;
+    json_array_foreach(attachments, i, item) {
+        const char *node = kube_text(item, "spec.nodeName");
+        json_put_flag(nodes, node, true);
+        if (attachment_is_moving(item))
+            json_put_flag(moving_nodes, node, true);
+    }
+    heartbeats_expect(nodes);
+
+    const char *node;
+    json_object_foreach(moving_nodes, node, item)
+        move_pods(loop.managers, &loop.kube, node, true);
 }
 
 /* A list of pods is expensive for the API server, so an old failure gets fewer visits. */
@@ -45,7 +49,7 @@ static void visit_suspects(void)
     json_object_foreach(suspects, node, age_ms) {
         uint64_t at_ms = json_count(loop.due_ms, node);
         if (at_ms <= clock_now_ms()) {
-            move_pods(loop.managers, &loop.kube, node, NULL);
+            move_pods(loop.managers, &loop.kube, node, false);
             at_ms = clock_now_ms() + min_u64((uint64_t)json_integer_value(age_ms) / 8,
                                              (uint64_t)REVISIT_MAX_BEATS * loop.heartbeat_ms);
         }
@@ -58,10 +62,10 @@ static void visit_suspects(void)
 
 static void *run(void *unused)
 {
-    for (uint64_t resume_at_ms = 0;; clock_sleep_ms(loop.heartbeat_ms / 4)) {
-        if (resume_at_ms <= clock_now_ms()) {
-            resume_moves();
-            resume_at_ms = clock_now_ms() + (uint64_t)RESUME_BEATS * loop.heartbeat_ms;
+    for (uint64_t scan_at_ms = 0;; clock_sleep_ms(loop.heartbeat_ms / 4)) {
+        if (scan_at_ms <= clock_now_ms()) {
+            scan_attachments();
+            scan_at_ms = clock_now_ms() + (uint64_t)SCAN_BEATS * loop.heartbeat_ms;
         }
         visit_suspects();
     }

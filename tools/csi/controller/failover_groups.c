@@ -1,10 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reads the pods of one node, finds out which of them may be deleted, and groups them by their
  * volumes. A fence stops all pods of a node that use the volume, so a group moves as a whole. */
-#include <openssl/sha.h>
-
 #include "tools/csi/controller/failover_internal.h"
-#include "tools/lib/transfer/digest.h"
 
 #define UNREACHABLE_TAINT "node.kubernetes.io/unreachable"
 
@@ -77,13 +74,13 @@ static struct group_volume *find_volume(const struct groups *g, const char *atta
     return v;
 }
 
-/* Adds it to `group`. */
-static int read_attachment(struct groups *g, const char *name, const char *id, size_t group)
+static struct group_volume *new_volume(struct groups *g, const char *attachment_name, size_t group)
 {
     struct group_volume *v = grpc_alloc(g->call, sizeof *v);
-    *v = (struct group_volume){g->volumes, group, id, name, NULL};
+    *v = (struct group_volume){
+        .next = g->volumes, .group = group, .attachment_name = attachment_name};
     g->volumes = v;
-    return get(g, ATTACHMENTS_PATH, name, &v->attachment);
+    return v;
 }
 
 static void merge_groups(struct groups *g, size_t from, size_t to)
@@ -96,19 +93,20 @@ static void merge_groups(struct groups *g, size_t from, size_t to)
             v->group = to;
 }
 
-static int add_volume(struct groups *g, struct group_pod *pod, const char *id)
+static void add_volume(struct groups *g, struct group_pod *pod, const char *id)
 {
-    /* kubelet finds its VolumeAttachment by the same name. No list can select those of one node. */
-    const char *key = grpc_text(g->call, "%s" CSI_DRIVER_NAME "%s", id, g->node);
-    unsigned char digest[SHA256_DIGEST_LENGTH];
-    SHA256((const unsigned char *)key, strlen(key), digest);
-    const char *name = grpc_text(g->call, "csi-%s", HEX(digest).s);
-
+    const char *name = grpc_text(g->call, "%s", attachment_name(id, g->node).s);
     struct group_volume *known = find_volume(g, name);
-    if (!known)
-        return read_attachment(g, name, id, pod->group);
-    merge_groups(g, known->group, pod->group);
-    return 0;
+    if (known)
+        merge_groups(g, known->group, pod->group);
+    else
+        new_volume(g, name, pod->group)->id = id;
+}
+
+static bool is_shared(json_t *persistent_volume)
+{
+    json_t *modes = kube_member(persistent_volume, "spec.accessModes");
+    return json_has_text(modes, "ReadWriteMany") || json_has_text(modes, "ReadOnlyMany");
 }
 
 /* Sets *ret to the PersistentVolume that is bound to the claim, or to NULL. */
@@ -136,15 +134,13 @@ static int read_claim(struct groups *g, struct group_pod *pod, const char *name)
     if (read_bound_volume(g, pod->json, name, &volume) < 0)
         return -1;
 
-    json_t *modes = kube_member(volume, "spec.accessModes");
-    bool is_shared = json_has_text(modes, "ReadWriteMany") || json_has_text(modes, "ReadOnlyMany");
     bool is_qbd = strcmp(kube_text(volume, "spec.csi.driver"), CSI_DRIVER_NAME) == 0;
     pod->uses_qbd |= is_qbd;
-    if (is_qbd && !is_shared)
-        return add_volume(g, pod, kube_text(volume, "spec.csi.volumeHandle"));
-
-    pod->obstacle = grpc_text(g->call, "has the claim %s, which is %s", name,
-                              is_qbd ? "shared between nodes" : "not bound to a qbd volume");
+    if (is_qbd && !is_shared(volume))
+        add_volume(g, pod, kube_text(volume, "spec.csi.volumeHandle"));
+    else
+        pod->obstacle = grpc_text(g->call, "has the claim %s, which is %s", name,
+                                  is_qbd ? "shared between nodes" : "not bound to a qbd volume");
     return 0;
 }
 
@@ -171,7 +167,66 @@ static int read_pod(struct groups *g, json_t *json)
     return 0;
 }
 
-int groups_read(struct groups *g, json_t *labeled)
+/* ---- the node's attachments ---- */
+
+/* Kubernetes names the claim of an ephemeral volume after the pod and the volume. */
+static bool names_claim(const struct groups *g, json_t *pod, const char *claim_name)
+{
+    json_t *volumes = kube_member(pod, "spec.volumes"), *volume;
+    size_t i;
+    json_array_foreach(volumes, i, volume) {
+        const char *name = kube_text(volume, "persistentVolumeClaim.claimName");
+        if (json_object_get(volume, "ephemeral"))
+            name = grpc_text(g->call, "%s-%s", kube_text(pod, "metadata.name"),
+                             json_text(volume, "name"));
+
+        if (strcmp(name, claim_name) == 0)
+            return true;
+    }
+    return false;
+}
+
+static bool is_used(const struct groups *g, json_t *persistent_volume)
+{
+    json_t *claim = kube_member(persistent_volume, "spec.claimRef");
+    for (const struct group_pod *p = g->pods; p < g->pods + g->n_pods; p++) {
+        const char *namespace = kube_text(p->json, "metadata.namespace");
+        if (json_text_is(claim, "namespace", namespace) &&
+            names_claim(g, p->json, json_text(claim, "name")))
+            return true;
+    }
+    return false;
+}
+
+/* The pods of a volume may be gone, after a forced deletion or a shutdown of the node. Kubernetes
+ * would then keep the volume there for six minutes, so it gets a group without pods. */
+static int read_attachment(struct groups *g, json_t *attachment)
+{
+    const char *name = kube_text(attachment, "metadata.name");
+    struct group_volume *v = find_volume(g, name);
+    if (v) {
+        v->attachment = attachment;
+        return 0;
+    }
+
+    json_t *volume = NULL;
+    const char *volume_name = kube_text(attachment, "spec.source.persistentVolumeName");
+    if (kube_is_name(volume_name) && get(g, "/api/v1/persistentvolumes", volume_name, &volume) < 0)
+        return -1;
+
+    bool is_left_behind = volume && !is_shared(volume) && !is_used(g, volume);
+    if (!is_left_behind || kube_is_terminating(attachment))
+        return 0;
+
+    v = new_volume(g, name, g->n_groups++);
+    v->id = kube_text(volume, "spec.csi.volumeHandle");
+    v->attachment = attachment;
+    return 0;
+}
+
+/* The pods are read first. Otherwise, a slow controller could join the labeled attachment of a
+ * finished move with the pod's successor, and delete that. */
+int groups_read(struct groups *g)
 {
     json_t *list, *item;
     size_t i;
@@ -185,11 +240,14 @@ int groups_read(struct groups *g, json_t *labeled)
         if (!has_left(item) && read_pod(g, item) < 0)
             return -1;
 
-    json_array_foreach(labeled, i, item) {
-        const char *name = kube_text(item, "metadata.name");
-        bool is_here = strcmp(kube_text(item, "spec.nodeName"), g->node) == 0;
-        if (is_here && !find_volume(g, name) && read_attachment(g, name, NULL, g->n_groups++) < 0)
+    /* No request can select the attachments of one node. */
+    struct why why;
+    json_t *attachments = controller_keep(g->call, attachments_list(g->kube, &why));
+    if (!attachments)
+        return grpc_fail(g->call, GRPC_UNAVAILABLE, "%s", why.text);
+
+    json_array_foreach(attachments, i, item)
+        if (strcmp(kube_text(item, "spec.nodeName"), g->node) == 0 && read_attachment(g, item) < 0)
             return -1;
-    }
     return 0;
 }

@@ -15,21 +15,20 @@
 #define MISSING_BEATS 2u
 #define SUSPECT_BEATS 3u
 #define INTERRUPTION_BEATS 2u /* The longest time between two replies. */
-#define API_OUTAGE_BEATS                                                                        \
-    6u                     /* After a longer interruption, the nodes may have been cut off too. \
-                            */
-#define RECOVERY_BEATS 12u /* Nodes return from an outage one by one. */
-#define FORGET_BEATS 18u   /* By then, Kubernetes has deleted the pods of a deleted node. */
+#define RECOVERY_BEATS 12u    /* Nodes return from an outage one by one. */
+/* After a longer interruption than this, the nodes may have been cut off too. */
+#define API_OUTAGE_BEATS 6u
 
 static struct {
     struct kube kube;
     uint64_t heartbeat_ms;
     json_t *nodes;   /* For each node, the last "renewTime", and when it was first "seen_ms". */
-    json_t *deleted; /* The same for the nodes whose Leases are gone. */
+    json_t *deleted; /* The same for the expected nodes that have no Lease. */
     uint64_t recovered_at_ms;
     bool are_most_missing;
 
-    pthread_mutex_t lock; /* The thread holds it to change the fields below. */
+    pthread_mutex_t lock; /* A thread holds it to change the fields below. */
+    json_t *expected;
     uint64_t replied_ms;
     json_t *suspects;
 } watch = {.lock = PTHREAD_MUTEX_INITIALIZER};
@@ -39,16 +38,26 @@ static uint64_t beats_ms(unsigned beats)
     return beats * watch.heartbeat_ms;
 }
 
-/* A cloud deletes the Node of a dead machine within seconds, and its Lease with it. */
-static void remember_deleted_nodes(json_t *present, uint64_t now_ms)
+/* A cloud deletes the Node of a dead machine within seconds, and its Lease with it. This process
+ * may never have seen that Lease, because the previous controller ran on that machine. */
+static void record_deleted_nodes(json_t *present, uint64_t now_ms)
 {
-    json_t *deleted = json_object(), *node;
+    pthread_mutex_lock(&watch.lock);
+    json_auto_t *expected = json_deep_copy(watch.expected);
+    pthread_mutex_unlock(&watch.lock);
+
+    json_t *deleted = json_object(), *unused;
     const char *name;
-    json_object_update(watch.nodes, watch.deleted);
-    json_object_foreach(watch.nodes, name, node) {
-        bool is_recent = now_ms < json_count(node, "seen_ms") + beats_ms(FORGET_BEATS);
-        if (is_recent && !json_object_get(present, name))
-            json_object_set(deleted, name, node);
+    json_object_foreach(expected, name, unused) {
+        if (json_object_get(present, name))
+            continue;
+
+        json_t *known = json_object_get(watch.nodes, name);
+        if (!known)
+            known = json_object_get(watch.deleted, name);
+
+        uint64_t seen_ms = known ? json_count(known, "seen_ms") : now_ms;
+        json_object_set_new(deleted, name, json_pack("{sI}", "seen_ms", (json_int_t)seen_ms));
     }
 
     json_decref(watch.deleted);
@@ -72,7 +81,7 @@ static void record_leases(json_t *leases, uint64_t now_ms)
                 json_pack("{ss sI}", "renewTime", renewed, "seen_ms", (json_int_t)now_ms));
     }
 
-    remember_deleted_nodes(nodes, now_ms);
+    record_deleted_nodes(nodes, now_ms);
     json_decref(watch.nodes);
     watch.nodes = nodes;
 }
@@ -186,6 +195,14 @@ int heartbeats_start(unsigned heartbeat_ms, struct why *why)
 
     int err = thread_start(run, NULL);
     return err ? why_set(why, "cannot start a thread: %s", strerror(-err)) : 0;
+}
+
+void heartbeats_expect(json_t *nodes)
+{
+    pthread_mutex_lock(&watch.lock);
+    json_decref(watch.expected);
+    watch.expected = nodes;
+    pthread_mutex_unlock(&watch.lock);
 }
 
 json_t *heartbeats_suspects(void)

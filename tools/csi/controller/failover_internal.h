@@ -6,16 +6,18 @@
 #ifndef QBD_TOOLS_CSI_CONTROLLER_FAILOVER_INTERNAL_H
 #define QBD_TOOLS_CSI_CONTROLLER_FAILOVER_INTERNAL_H
 
+#include "tools/csi/controller/attachments.h"
 #include "tools/csi/controller/failover.h"
-#include "tools/lib/kubernetes/kube.h"
 
-#define ATTACHMENTS_PATH "/apis/storage.k8s.io/v1/volumeattachments"
 /* The label of a VolumeAttachment whose pods must be deleted, even if its node returns. */
 #define FAILOVER_LABEL CSI_DRIVER_NAME "/failover"
 
 /* ---- failover_heartbeats.c: which nodes are silent ---- */
 
 MUST_USE int heartbeats_start(unsigned heartbeat_ms, struct why *why);
+/* Takes the reference to an object whose keys are the nodes that have a volume. Such a node counts
+ * as silent if it has no Lease. */
+void heartbeats_expect(json_t *nodes);
 /* Returns an object that the caller owns. Its keys are the nodes that may be dead, and its values
  * say for how many milliseconds that has been so. It is empty during an outage. */
 json_t *heartbeats_suspects(void);
@@ -34,7 +36,7 @@ struct group_pod {
 struct group_volume {
     struct group_volume *next;
     size_t group;
-    const char *id;              /* NULL if no pod uses it any more. */
+    const char *id;              /* Its volume_id. */
     const char *attachment_name; /* That of its VolumeAttachment for this node. */
     json_t *attachment;          /* NULL if there is none. */
 };
@@ -50,15 +52,18 @@ struct groups {
     size_t n_groups; /* Each group has a lower number. Some numbers are unused. */
 };
 
-/* Needs the first three fields, and fills in the others. `labeled` is an array of VolumeAttachments
- * of any nodes, or NULL. Those of this node get a group even if no pod uses them. */
-MUST_USE int groups_read(struct groups *g, json_t *labeled);
+/* Needs the first three fields, and fills in the others. A volume that is attached to the node, and
+ * that none of its pods uses, gets a group without pods. */
+MUST_USE int groups_read(struct groups *g);
 
 /* ---- failover_move.c ---- */
 
+/* Returns true if a move has labeled this VolumeAttachment, and has not yet deleted it. */
+bool attachment_is_moving(json_t *attachment);
+
 /* Finishes the moves that have begun on a node, and begins others if it is dead. It logs its
- * failures. `labeled` is as above. */
-void move_pods(struct managers *managers, struct kube *k, const char *node, json_t *labeled);
+ * failures. With `has_moves` false, it reads nothing more about a node that is alive. */
+void move_pods(struct managers *managers, struct kube *k, const char *node, bool has_moves);
 
 /* ---- failover_event.c ---- */
 

@@ -21,7 +21,6 @@
 struct pass {
     struct kube *kube;
     const char *node;
-    json_t *labeled;
     bool may_begin, may_delete;
     bool has_fenced; /* The result. */
 };
@@ -71,10 +70,15 @@ static bool has_label(json_t *attachment)
     return json_object_get(kube_member(attachment, "metadata.labels"), FAILOVER_LABEL);
 }
 
+bool attachment_is_moving(json_t *attachment)
+{
+    return has_label(attachment) && !kube_is_terminating(attachment);
+}
+
 static bool has_begun(const struct groups *g, size_t group)
 {
     for_each_volume(v, g, group)
-        if (has_label(v->attachment) && !kube_is_terminating(v->attachment))
+        if (attachment_is_moving(v->attachment))
             return true;
     return false;
 }
@@ -134,7 +138,7 @@ static int fence_group(struct groups *g, size_t group)
     /* Without a token, the node has never been able to write. */
     for_each_volume(v, g, group) {
         const char *token = kube_text(v->attachment, "status.attachmentMetadata.token");
-        if (v->id && *token && controller_end_token(g->call, v->id, token) < 0)
+        if (*token && controller_end_token(g->call, v->id, token) < 0)
             return -1;
     }
     return 0;
@@ -224,7 +228,10 @@ static bool uses_qbd(const struct groups *g, size_t group)
     for_each_pod(p, g, group)
         if (p->uses_qbd)
             return true;
-    return has_begun(g, group);
+
+    for_each_volume(v, g, group)
+        return true;
+    return false;
 }
 
 static void report_failure(const struct groups *g, size_t group)
@@ -245,7 +252,7 @@ static void run_pass(struct grpc_call *call, void *user)
 {
     struct pass *pass = user;
     struct groups g = {.call = call, .kube = pass->kube, .node = pass->node};
-    if (groups_read(&g, pass->labeled) < 0) {
+    if (groups_read(&g) < 0) {
         log_warning("cannot read the pods of node %s: %s", g.node, grpc_message(call));
         return;
     }
@@ -255,10 +262,10 @@ static void run_pass(struct grpc_call *call, void *user)
             report_failure(&g, group);
 }
 
-void move_pods(struct managers *managers, struct kube *k, const char *node, json_t *labeled)
+void move_pods(struct managers *managers, struct kube *k, const char *node, bool has_moves)
 {
-    struct pass pass = {k, node, labeled, .may_begin = is_dead(k, node)};
-    if (pass.may_begin || labeled)
+    struct pass pass = {k, node, .may_begin = is_dead(k, node)};
+    if (pass.may_begin || has_moves)
         grpc_call_locally(managers, run_pass, &pass);
 
     /* If the node has returned, a further pod may have begun to use a volume before its fence. So

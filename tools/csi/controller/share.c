@@ -7,11 +7,11 @@
  * VolumeAttachment. */
 #include "tools/csi/controller/share.h"
 
-#include <openssl/sha.h>
 #include <stdio.h>
 #include <time.h>
 
 #include "base/log/log.h"
+#include "tools/csi/controller/attachments.h"
 #include "tools/csi/controller/controller.h"
 #include "tools/csi/controller/share_server.h"
 
@@ -28,43 +28,34 @@ static struct {
 
 /* ---- attachments ---- */
 
-/* Returns an array with this driver's VolumeAttachments that are still wanted, or NULL. */
-static json_t *list_attachments(struct why *why)
-{
-    json_auto_t *list = kube_call(&shares.servers.kube, "GET", NULL, why,
-                                  "/apis/storage.k8s.io/v1/volumeattachments");
-    json_t *all = json_object_get(list, "items"), *wanted = list ? json_array() : NULL, *item;
-    size_t i;
-    json_array_foreach(all, i, item)
-        if (strcmp(kube_text(item, "spec.attacher"), CSI_DRIVER_NAME) == 0 &&
-            !kube_is_terminating(item))
-            json_array_append(wanted, item);
-    return wanted;
-}
-
-/* Kubernetes names an attachment by this hash, and kubelet finds it that way too. The alternative
- * would be to read every PersistentVolume. */
-static bool is_attachment_of(json_t *attachment, const char *id)
-{
-    char text[2 * KUBE_NAME_BYTES], name[sizeof "csi-" + 2 * (size_t)SHA256_DIGEST_LENGTH] = "csi-";
-    unsigned char digest[SHA256_DIGEST_LENGTH];
-    snprintf(text, sizeof text, "%s" CSI_DRIVER_NAME "%s", id,
-             kube_text(attachment, "spec.nodeName"));
-    SHA256((const unsigned char *)text, strlen(text), digest);
-
-    for (size_t i = 0; i < sizeof digest; i++)
-        snprintf(name + strlen("csi-") + 2 * i, 3, "%02x", digest[i]);
-    return strcmp(name, kube_text(attachment, "metadata.name")) == 0;
-}
-
+/* Returns an array with the share's attachments whose deletion has not begun. It finds them by
+ * their names, because the alternative would be to read every PersistentVolume. */
 static json_t *users_of(json_t *attachments, const char *id)
 {
     json_t *users = json_array(), *attachment;
     size_t i;
-    json_array_foreach(attachments, i, attachment)
-        if (is_attachment_of(attachment, id))
+    json_array_foreach(attachments, i, attachment) {
+        struct attachment_name name = attachment_name(id, kube_text(attachment, "spec.nodeName"));
+        bool is_of_share = strcmp(name.s, kube_text(attachment, "metadata.name")) == 0;
+        if (is_of_share && !kube_is_terminating(attachment))
             json_array_append(users, attachment);
+    }
     return users;
+}
+
+/* Returns true if each node has got the server's address. The attacher repeats its calls for those
+ * nodes every minute, and the thread already maintains their server. */
+static bool find_published_address(json_t *users, struct share_address *ret)
+{
+    json_t *user;
+    size_t i;
+    json_array_foreach(users, i, user) {
+        const char *address = kube_text(user, "status.attachmentMetadata." CSI_SHARE_SERVER);
+        if (!*address)
+            return false;
+        snprintf(ret->s, sizeof ret->s, "%s", address);
+    }
+    return true;
 }
 
 /* ---- calls ---- */
@@ -97,7 +88,8 @@ static json_t *lock_users(struct grpc_call *call, const char *id)
     grpc_defer(call, unlock, &shares.lock);
 
     struct why why = {"the call was canceled; repeat it"};
-    json_auto_t *attachments = grpc_is_cancelled(call) ? NULL : list_attachments(&why);
+    json_auto_t *attachments =
+        grpc_is_cancelled(call) ? NULL : attachments_list(&shares.servers.kube, &why);
     if (!attachments) {
         grpc_fail(call, GRPC_UNAVAILABLE, "volume %s: %s", id, why.text);
         return NULL;
@@ -128,7 +120,8 @@ int share_publish(struct grpc_call *call, const Csi__V1__ControllerPublishVolume
 
     struct share_address address;
     struct why why;
-    if (share_server_apply(&shares.servers, id, users, &address, &why) < 0)
+    bool is_repetition = find_published_address(users, &address);
+    if (!is_repetition && share_server_apply(&shares.servers, id, users, &address, &why) < 0)
         return grpc_fail(call, GRPC_UNAVAILABLE, "volume %s has no NFS server yet: %s", v.name,
                          why.text);
 
@@ -160,12 +153,23 @@ int share_unpublish(struct grpc_call *call, const char *id)
 
 /* ---- the thread ---- */
 
+static int maintain_server(const char *id, json_t *users, struct why *why)
+{
+    if (json_array_size(users) == 0)
+        return remove_server(id, why);
+
+    struct share_address address;
+    if (share_server_apply(&shares.servers, id, users, &address, why) < 0)
+        return -1;
+    return share_server_replace_failed(&shares.servers, id, why);
+}
+
 /* Brings back deleted objects, and passes on new templates, sizes and addresses of nodes. */
 static void maintain_all(void)
 {
     struct why why;
     json_auto_t *ids = json_object();
-    json_auto_t *attachments = list_attachments(&why);
+    json_auto_t *attachments = attachments_list(&shares.servers.kube, &why);
     if (!attachments || share_server_list(&shares.servers, ids, &why) < 0) {
         log_warning("cannot check the NFS servers: %s", why.text);
         return;
@@ -175,18 +179,14 @@ static void maintain_all(void)
     size_t i;
     json_array_foreach(attachments, i, item) {
         const char *id = kube_text(item, "status.attachmentMetadata." ID_KEY);
-        if (csi_is_share(id))
+        if (csi_is_share(id) && !kube_is_terminating(item))
             json_object_set_new(ids, id, json_true());
     }
 
     const char *id;
     json_object_foreach(ids, id, item) {
         json_auto_t *users = users_of(attachments, id);
-        struct share_address address;
-        int rc = json_array_size(users)
-                     ? share_server_apply(&shares.servers, id, users, &address, &why)
-                     : remove_server(id, &why);
-        if (rc < 0)
+        if (maintain_server(id, users, &why) < 0)
             log_warning("cannot update the NFS server of volume %s: %s", id, why.text);
 
         /* Each further request would keep the calls waiting until its time limit. */

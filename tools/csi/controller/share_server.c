@@ -7,12 +7,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/log/log.h"
 #include "base/util/must.h"
 #include "tools/csi/service.h"
 
 #define NAME_PREFIX "qbd-"
 #define NAMESPACE_SUFFIX "-nfs"
 #define VOLUMES "/api/v1/persistentvolumes"
+#define POD_PATH "/api/v1/namespaces/%s" NAMESPACE_SUFFIX "/pods/" NAME_PREFIX "%s-0"
 #define SHARE_LABEL "csi.qbd/share"
 #define NODE_ADDRESSES_MAX 16u /* A kubelet must not be able to make the policy too large. */
 
@@ -239,6 +241,33 @@ int share_server_apply(struct share_servers *s, const char *id, json_t *users,
         return -1;
 
     snprintf(ret->s, sizeof ret->s, "%s", kube_text(service, "spec.clusterIP"));
+    return 0;
+}
+
+/* Returns true if the container has also ended after its first restart. */
+static bool keeps_failing(json_t *container)
+{
+    return json_count(container, "restartCount") > 0 && !kube_member(container, "state.running");
+}
+
+int share_server_replace_failed(struct share_servers *s, const char *id, struct why *why)
+{
+    json_auto_t *pod = kube_call(&s->kube, "GET", NULL, why, POD_PATH, s->kube.namespace, id);
+    if (!pod)
+        return s->kube.status == KUBE_NOT_FOUND ? 0 : -1;
+
+    json_t *container = json_array_get(kube_member(pod, "status.containerStatuses"), 0);
+    if (kube_is_terminating(pod) || !keeps_failing(container))
+        return 0;
+
+    json_t *options = json_pack("{s{ss}}", "preconditions", "uid", kube_text(pod, "metadata.uid"));
+    json_auto_t *reply =
+        kube_call(&s->kube, "DELETE", options, why, POD_PATH, s->kube.namespace, id);
+    if (!reply)
+        return -1;
+
+    log_warning("the NFS server of volume %s keeps failing, so its pod is replaced; it said: %s",
+                id, kube_text(container, "lastState.terminated.message"));
     return 0;
 }
 

@@ -28,6 +28,9 @@ MUST_USE int share_server_apply(struct share_servers *s, const char *id, json_t 
 /* Updates only the NetworkPolicy, so that it admits the nodes of `users`. */
 MUST_USE int share_server_admit(struct share_servers *s, const char *id, json_t *users,
                                 struct why *why);
+/* Deletes the server's pod if its container keeps failing. A restarted container has the same
+ * mount, and only a new pod mounts a failed file system again. */
+MUST_USE int share_server_replace_failed(struct share_servers *s, const char *id, struct why *why);
 /* Starts the deletion of all objects. The volume stays. */
 MUST_USE int share_server_remove(struct share_servers *s, const char *id, struct why *why);
 /* Adds the id of each share that has a server as a key to the object `ids`. */

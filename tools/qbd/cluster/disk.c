@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The commands qbd disk and qbd rebuild (docs/guide/replace-a-disk.md). The manager does the work.
  * These commands only request it and watch it, so they can be interrupted and repeated. */
+#include "base/daemon/node_dir.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/reduction.h"
@@ -193,7 +194,7 @@ static int rebuild(struct invocation *in)
                        "this command is safe to repeat: qbd disk remove %s%s",
                        disk, cause.text, id, in->cluster.option);
     printf("all replicas of %s are rebuilt, and the lost disk is removed\n", disk);
-    if (!in->cluster.local)
+    if (!in->cluster.local && !node_runs_in_pod())
         printf("to release its drive, run qbd cluster start on %s\n",
                json_text_or(shown, "host", "its host"));
     return 0;

@@ -50,13 +50,9 @@ EXPORT {
 END
 ganesha.nfsd -F -f "$PWD/ganesha.conf" -p "$PWD/ganesha.pid" -L STDOUT &
 
-# nfs-ganesha records each client with its address. Address translation gives a node another one
-# when the server moves, and the node would lose its locks. Through this relay, it is always
-# 127.0.0.1. With lowport, only root can connect from a node.
-listen=TCP4-LISTEN:7449
-[ ! -e /proc/net/if_inet6 ] || listen=TCP6-LISTEN:7449,ipv6only=0
-socat -b 262144 "$listen,fork,reuseaddr,backlog=128,nodelay,keepalive,lowport" \
-    TCP4:127.0.0.1:2050,nodelay &
+# The clients connect to this relay. It ends if the file system fails, and the controller then
+# replaces the pod.
+qbd-csi relay /tmp/export &
 
 # The end of this process kills the others. The clients recover from that as from any crash.
 trap 'exit 0' TERM

@@ -97,6 +97,15 @@ cluster, nor give the client nodes the rights of storage nodes, nor make the nod
 {{- end }}
 {{- end }}
 
+{{/* The argument is a list of tolerations for a pod that must leave a dead node. */}}
+{{- define "qbd-csi.requireKeys" -}}
+{{- range . }}
+{{- if not .key }}
+{{- fail "A toleration without a key would keep its pod on a dead node. Name the key of a taint." }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "qbd-csi.image" -}}
 {{ required "Set image to the name and the tag of the image of qbd." .Values.image | quote }}
 {{- end }}

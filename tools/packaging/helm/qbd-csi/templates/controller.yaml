@@ -49,6 +49,7 @@ spec:
           tolerationSeconds: 5
         {{- end }}
         {{- with .Values.controller.tolerations }}
+        {{- if $.Values.podFailover.enabled }}{{ include "qbd-csi.requireKeys" . }}{{ end }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       {{- include "qbd-csi.imagePullSecrets" . | nindent 6 }}

@@ -17,7 +17,7 @@ rules:
   # These have the fencing tokens. A label on them records that a move has begun.
   - apiGroups: [storage.k8s.io]
     resources: [volumeattachments]
-    verbs: [get, list, patch, delete]
+    verbs: [list, patch, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [create]

@@ -19,6 +19,10 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [create, patch, delete]
+  # It replaces the pod of a server whose file system has failed.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -12,7 +12,7 @@ metadata:
     # The standard "baseline" does not allow the capability DAC_READ_SEARCH.
     pod-security.kubernetes.io/enforce: privileged
   annotations:
-    # Pods keep their files while the chart is installed again.
+    # The servers and their policies stay while the chart is installed again.
     helm.sh/resource-policy: keep
 ---
 # A server whose own policy is missing admits nobody.
@@ -22,6 +22,7 @@ metadata:
   name: qbd-deny
   namespace: {{ $namespace }}
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   podSelector: {}
   policyTypes: [Ingress, Egress]
@@ -34,6 +35,7 @@ metadata:
   name: qbd-nodes
   namespace: {{ $namespace }}
   labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   endpointSelector: {}
   ingress:
@@ -118,6 +120,7 @@ data:
             {{- merge $selector .Values.shares.nodeSelector .Values.node.nodeSelector
               | toYaml | nindent 12 }}
           affinity: {{- toYaml .Values.node.affinity | nindent 12 }}
+          {{- include "qbd-csi.requireKeys" .Values.shares.tolerations }}
           tolerations: {{- toYaml .Values.shares.tolerations | nindent 12 }}
           {{- include "qbd-csi.imagePullSecrets" . | nindent 10 }}
           containers:
