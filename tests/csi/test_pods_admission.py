@@ -241,6 +241,19 @@ def removed_name_is_not_used_again(rig):
     verify(rig.socket_uri(client), rig.test.path("model"))
 
 
+def new_machine_has_the_name_of_a_deleted_one(rig):
+    """An autoscaler replaces client nodes like this, and no administrator is there."""
+    client = rig.nodes[3]
+    client.power_off()
+    rig.sh(f"kubectl delete node {client.name}")
+    rig.k.expect(
+        "DELETE", f"{PODS}?fieldSelector=spec.nodeName%3Dnode-4", {"gracePeriodSeconds": 0}
+    )
+    shutil.rmtree(client.dir)
+    client.boot()
+    rig.wait_for_log(client, "node-4_3 is ready", "client")
+
+
 STEPS = [
     nothing_is_founded_beside_other_data,
     client_node_joins,
@@ -250,6 +263,7 @@ STEPS = [
     wiped_client_node,
     foreign_data_is_refused,
     removed_name_is_not_used_again,
+    new_machine_has_the_name_of_a_deleted_one,
 ]
 
 

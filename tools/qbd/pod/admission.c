@@ -5,7 +5,9 @@
  * Invariant: a directory that is not empty is never formatted, moved or erased here. */
 #include <errno.h>
 #include <inttypes.h>
+#include <stdlib.h>
 #include <sys/statvfs.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/api/join_token.h"
@@ -173,22 +175,54 @@ void pod_explain_empty_directory(struct pod *p, struct new_disks *disks)
 
 /* ---- joining ---- */
 
-static bool is_listed(const char *list, const char *name)
+/* The list has names or NAME=VALUE, with commas between them. Returns the end of the name there, or
+ * NULL. */
+static const char *find_listed(const char *list, const char *name)
 {
     size_t len = strlen(name);
     for (const char *p = list; (p = strstr(p, name)); p++)
-        if ((p == list || p[-1] == ',') && (p[len] == ',' || !p[len]))
-            return true;
-    return false;
+        if ((p == list || p[-1] == ',') && strchr(",=", p[len]))
+            return p + len;
+    return NULL;
 }
 
-/* The name of a removed host can never join again. No node has an underscore in its name. */
-static void choose_name(struct admission *a, const char *removed)
+static int read_creation_time(struct pod *p, uint64_t *ret_s, struct why *why)
 {
+    json_auto_t *node = kube_call(&p->kube, "GET", NULL, why, "/api/v1/nodes/%s", p->node);
+    if (!node)
+        return -1;
+
+    struct tm tm = {0};
+    *ret_s = strptime(kube_text(node, "metadata.creationTimestamp"), "%FT%TZ", &tm)
+                 ? (uint64_t)timegm(&tm)
+                 : 0;
+    return 0;
+}
+
+/* An autoscaler gives a new machine the name of a deleted one. That is no wiped node: the host with
+ * its name has got its last certificate before the Node was created. */
+static bool is_name_of_former_host(json_t *secret, const char *name, uint64_t node_created_s)
+{
+    if (find_listed(json_text(secret, "removed-hosts"), name))
+        return true;
+
+    const char *certified = find_listed(json_text(secret, "clients-certified-s"), name);
+    return certified && *certified == '=' && strtoull(certified + 1, NULL, 10) < node_created_s;
+}
+
+/* The name of a former host can never join again. No node has an underscore in its name. */
+static int choose_name(struct admission *a, json_t *secret, struct why *why)
+{
+    uint64_t created_s = 0;
+    if (!a->pod->is_storage && read_creation_time(a->pod, &created_s, why) < 0)
+        return -1;
+
+    struct host *h = a->host;
     struct node_label base = pod_short_node_name(a->pod);
-    TEXT_SET(a->host->name, base.s);
-    for (unsigned n = 2; n <= SUFFIX_MAX && is_listed(removed, a->host->name); n++)
-        snprintf(a->host->name, sizeof a->host->name, "%s_%u", base.s, n);
+    TEXT_SET(h->name, base.s);
+    for (unsigned n = 2; n <= SUFFIX_MAX && is_name_of_former_host(secret, h->name, created_s); n++)
+        snprintf(h->name, sizeof h->name, "%s_%u", base.s, n);
+    return 0;
 }
 
 static bool is_own_disk(const struct admission *a)
@@ -226,8 +260,8 @@ static int join(struct admission *a, struct why *why)
         return why_set(why, "no leading manager has published a token yet; if that lasts, read the "
                             "logs of the other storage pods");
 
-    if (!a->has_joined)
-        choose_name(a, json_text(secret, "removed-hosts"));
+    if (!a->has_joined && choose_name(a, secret, why) < 0)
+        return -1;
     if (!a->has_joined && a->has_data && !is_own_disk(a))
         return why_set(why,
                        "the data directory holds the disk %s, which is not of this node; move it "
@@ -237,7 +271,7 @@ static int join(struct admission *a, struct why *why)
     /* After an interrupted join, the cluster knows the name and this node still has the key. */
     char token[JOIN_TOKEN_TEXT_MAX];
     bool has_key = access(host_path(a->host, "tls/client-key.pem").s, F_OK) == 0;
-    bool is_wiped = !has_key && is_listed(json_text(secret, "hosts"), a->host->name);
+    bool is_wiped = !has_key && find_listed(json_text(secret, "hosts"), a->host->name);
     if (!file_read_text(token, sizeof token, ADMINISTRATOR_TOKEN) || !token[0]) {
         if (is_wiped)
             return ask_for_administrator(a, why);
@@ -258,7 +292,7 @@ static int join(struct admission *a, struct why *why)
 static int found(struct admission *a, struct why *why)
 {
     if (!a->has_joined)
-        choose_name(a, "");
+        TEXT_SET(a->host->name, pod_short_node_name(a->pod).s);
     if (!a->has_data && choose_capacity(a, why) < 0)
         return -1;
     return setup_init(a->host, a->disks, PKI_HOST_DAYS * PKI_DAY_S, why);

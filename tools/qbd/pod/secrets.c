@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Publishes the Secrets with which new nodes join and the driver logs in. The leader derives them
  * from the cluster again whenever they are lost (docs/internals/pods.md#secrets). */
+#include <inttypes.h>
 #include <stdlib.h>
 
 #include "base/rpc/principal.h"
@@ -115,6 +116,14 @@ static void add_hosts(json_t *entries, const struct book *book)
             continue;
         append(entries, book_host_is_removed(book, n.host) ? "removed-hosts" : "hosts", ",",
                n.host);
+
+        const struct principal *host = &n.principal;
+        if (host->role != PRINCIPAL_CLIENT || host->expires_s <= host->life_s)
+            continue;
+
+        char entry[2 * NAME_MAX_BYTES];
+        snprintf(entry, sizeof entry, "%s=%" PRIu64, n.host, host->expires_s - host->life_s);
+        append(entries, "clients-certified-s", ",", entry);
     }
 }
 

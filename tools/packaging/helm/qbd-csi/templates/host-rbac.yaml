@@ -75,11 +75,22 @@ rules:
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: qbd-client
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+rules:
+  # The age of its Node tells a pod whether a known name belongs to an earlier machine.
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+{{- range list "qbd-storage" "qbd-client" }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: qbd-storage
-  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: qbd-storage}
+  name: {{ . }}
+  labels: {{- include "qbd-csi.labels" $ | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ . }}}
 subjects:
-  - {kind: ServiceAccount, name: qbd-storage, namespace: {{ .Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ . }}, namespace: {{ $.Release.Namespace | quote }}}
+{{- end }}
 {{- end }}
