@@ -8,6 +8,7 @@ import ctypes
 import fcntl
 import itertools
 import os
+import select
 import socket
 import struct
 import subprocess
@@ -25,6 +26,10 @@ LOW_PORTS = itertools.count(600)
 
 def fragment(data, is_last=True):
     return struct.pack(">I", is_last << 31 | len(data)) + data
+
+
+def call(arguments=b""):
+    return fragment(struct.pack(">2I", 1, 0) + arguments)
 
 
 def reply(status):
@@ -52,7 +57,9 @@ def require_passed(source, target, data):
 class Relay:
     def __init__(self, t, listener, export):
         self.listener, self.export = listener, export
-        self.process = t.popen([QBD_CSI, "relay", export], stderr=subprocess.PIPE, text=True)
+        self.process = t.popen(
+            [QBD_CSI, "relay", f"{export}/own"], stderr=subprocess.PIPE, text=True
+        )
 
     def connect(self):
         """Returns the client's and the server's end of a new connection."""
@@ -81,7 +88,7 @@ class Relay:
 
 def healthy_server_is_relayed(relay):
     client, server = relay.connect()
-    require_passed(client, server, os.urandom(3 * MIB))
+    require_passed(client, server, call(os.urandom(3 * MIB)))
 
     # A damaged file is a reason for an error that the client must get.
     require_passed(server, client, fragment(reply(NFS4ERR_IO)))
@@ -93,6 +100,34 @@ def healthy_server_is_relayed(relay):
 
     stranger = socket.create_connection(RELAY, 30 * SCALE)
     require(receive(stranger, 1) == b"", "a client with a high port is served")
+
+
+def stalled_server_loses_its_clients(relay):
+    client, _ = relay.connect()
+    client.settimeout(90 * SCALE)
+    run(["fsfreeze", "--freeze", relay.export])
+    try:
+        require(receive(client, 1) == b"", "the client has got data")
+    finally:
+        run(["fsfreeze", "--unfreeze", relay.export])
+
+
+def stopping_relay_passes_replies_but_no_calls(relay):
+    client, server = relay.connect()
+    require_passed(client, server, call())
+    relay.process.terminate()
+
+    def holds_back_a_call():
+        client.sendall(call())
+        if not select.select([server], [], [], 1)[0]:
+            return True
+        receive(server, len(call()))
+        require_passed(server, client, fragment(reply(NFS4_OK)))
+        return False
+
+    wait_until("the relay holds a call back", holds_back_a_call)
+    require_passed(server, client, fragment(reply(NFS4_OK)))
+    require(relay.process.wait(30 * SCALE) == 0, "the relay has failed")
 
 
 def scenario(t):
@@ -127,8 +162,15 @@ def scenario(t):
     run(["dd", "if=/dev/zero", f"of={exports[2]}/filler", "bs=1k", "oflag=direct"], check=False)
     relay = Relay(t, listener, exports[2])
     healthy_server_is_relayed(relay)
-    relay.process.kill()
-    relay.process.wait()
+
+    say("the probe gets its data when there is room")
+    os.remove(f"{exports[2]}/filler")
+    probe = f"{exports[2]}/own/probe"
+    wait_until("it has data", lambda: os.path.exists(probe) and os.path.getsize(probe))
+
+    for step in stalled_server_loses_its_clients, stopping_relay_passes_replies_but_no_calls:
+        say(step.__name__.replace("_", " "))
+        step(relay)
 
 
 main(scenario)

@@ -188,7 +188,7 @@ def server_is_fenced_while_it_serves(rig):
     rig.mark_unreachable(rig.second)
 
     rig.wait_for_server(rig.first)
-    rig.second.sh("grep 'file system in /tmp/export has failed' /var/log/pods/qbd-nfs*/nfs/0.log")
+    rig.second.sh("grep 'file system of .* has failed' /var/log/pods/qbd-nfs*/nfs/0.log")
     rig.wait_for_writes("after the fence")
     rig.require_locks()
     rig.require_all_writes()

@@ -253,8 +253,8 @@ def server_follows_the_size_and_the_chart(rig):
 def server_that_keeps_failing_gets_a_new_pod(rig):
     path = f"{shares.SERVER_PODS}/qbd-{rig.share}-0"
     old_uid = rig.k.get(path)["metadata"]["uid"]
-    container = {"name": "nfs", "image": "a", "imageID": "", "ready": False, "restartCount": 1}
-    container["state"] = {"waiting": {"reason": "CrashLoopBackOff"}}
+    container = {"name": "nfs", "image": "a", "imageID": "", "ready": False, "restartCount": 0}
+    container["state"] = {"waiting": {"reason": "CreateContainerError"}}
     container["lastState"] = {"terminated": {"exitCode": 1, "message": "its last words"}}
     rig.k.expect("PATCH", f"{path}/status", {"status": {"containerStatuses": [container]}})
 

@@ -168,7 +168,7 @@ set(rows
   "csi/two_nodes                release  -        -     1300"
   "csi/shared_files             release  -        -     1400"
   "csi/shares                   nightly  -        -     120"
-  "csi/nfs_relay                full     full     -     5"
+  "csi/nfs_relay                nightly  nightly  -     45"
   "csi/controller               nightly  -        -     400"
   "csi/failover                 nightly  -        -     180"
   "csi/node                     nightly  -        -     500"

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_CSI_NFS_RELAY_H
 #define QBD_TOOLS_CSI_NFS_RELAY_H
 
-/* Runs until the process is killed, or until the exported file system fails. Returns the exit
+/* Runs until SIGTERM, or until the exported file system fails. Returns the exit
  * status. */
 int nfs_relay_main(int argc, char **argv);
 

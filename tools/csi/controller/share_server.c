@@ -244,10 +244,11 @@ int share_server_apply(struct share_servers *s, const char *id, json_t *users,
     return 0;
 }
 
-/* Returns true if the container has also ended after its first restart. */
+/* The number of restarts does not tell, because no container can be created on a failed XFS. */
 static bool keeps_failing(json_t *container)
 {
-    return json_count(container, "restartCount") > 0 && !kube_member(container, "state.running");
+    return kube_member(container, "lastState.terminated") &&
+           !kube_member(container, "state.running");
 }
 
 int share_server_replace_failed(struct share_servers *s, const char *id, struct why *why)

@@ -16,7 +16,10 @@ echo "<device UUID=\"$uuid\" TYPE=\"share\">/dev/volume</device>" >"$BLKID_FILE"
 
 # The clients that may reclaim their locks are recorded on the volume. A client tries to connect at
 # least twice in a lease, and the grace period ends early when all clients are back.
-mkdir -p /tmp/export/.qbd-nfs
+records=/tmp/export/.qbd-nfs
+
+# A full file system must still be served, because its users have to delete files.
+mkdir -p $records || records=$PWD
 cat >ganesha.conf <<END
 NFS_CORE_PARAM {
     Protocols = 4;
@@ -31,7 +34,7 @@ NFS_KRB5 { Active_krb5 = false; }
 NFSv4 {
     Server_Scope = "$HOSTNAME";
     Server_Owner = "$HOSTNAME";
-    RecoveryRoot = /tmp/export/.qbd-nfs;
+    RecoveryRoot = $records;
     Lease_Lifetime = 30;
     Grace_Period = 60;
     Only_Numeric_Owners = true;
@@ -52,9 +55,10 @@ ganesha.nfsd -F -f "$PWD/ganesha.conf" -p "$PWD/ganesha.pid" -L STDOUT &
 
 # The clients connect to this relay. It ends if the file system fails, and the controller then
 # replaces the pod.
-qbd-csi relay /tmp/export &
+qbd-csi relay /tmp/export/.qbd-nfs &
 
-# The end of this process kills the others. The clients recover from that as from any crash.
-trap 'exit 0' TERM
+# The end of this process kills the others. The clients recover from that as from any crash. The
+# relay first waits for the replies to the calls that the server has got.
+trap 'kill $!; wait $!; exit 0' TERM
 wait -n
 exit 1
