@@ -219,7 +219,7 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .table_version = d->table_version,
                                        .flags = d->flags,
                                        .wal_ns = wal_ns,
-                                       .wal_quiet_ns = stats.wal.write_ns_min,
+                                       .wal_quiet_ns = stats.wal.flush_ns,
                                        .birth = d->filter.birth,
                                        .crc = r->crc,
                                        .zero = r->zero,

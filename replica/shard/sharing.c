@@ -25,11 +25,11 @@ bool sharing_is_shared(const struct replica *r, const struct fair_queue *q)
     return io_iteration_now(r->reactor) < r->sharing.shared_until_ns || fair_count_flows(q) > 1;
 }
 
-/* A disk with a long latency needs more work in flight to stay busy. The shortest write is the
- * measure, because load cannot raise it. Many busy volumes need larger batches too. */
+/* A disk with a long latency needs more work in flight to stay busy. The time of a flush is the
+ * measure, because it leaves out the load. Many busy volumes need larger batches too. */
 uint64_t sharing_limit_bytes(const struct replica *r, const struct fair_queue *q)
 {
-    uint64_t for_disk = store_shortest_write_ns(r->store) / LIMIT_NS_PER_BYTE;
+    uint64_t for_disk = store_flush_ns(r->store) / LIMIT_NS_PER_BYTE;
     uint64_t for_volumes = (uint64_t)fair_count_flows(q) * FAIR_SMALL_BYTES;
     return min_u64(max_u64(max_u64(for_disk, for_volumes), LIMIT_MIN_BYTES), LIMIT_MAX_BYTES);
 }

@@ -209,6 +209,7 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
                      &(struct wal_callbacks){.on_durable = store_on_wal_durable,
                                              .on_placed = store_on_wal_placed,
                                              .on_error = store_on_wal_error,
+                                             .count_competitors = store_count_wal_competitors,
                                              .user = s});
     if (s->env.options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->env.options.wal_small_in_flight);

@@ -448,8 +448,8 @@ uint64_t store_unapplied_bytes(const struct store *s, uint64_t group);
  * durable. store_charged_bytes() returns the sum of the current charges. */
 void store_charge(struct store *s, uint32_t bytes);
 uint64_t store_charged_bytes(const struct store *s);
-/* Returns the shortest time that a durable write to the WAL has taken since the start. */
-uint64_t store_shortest_write_ns(const struct store *s);
+/* Returns the estimated time of a small durable write while the drive has no other work. */
+uint64_t store_flush_ns(const struct store *s);
 /* Returns the applied slot of a group, or 0 for an unknown group. */
 uint64_t store_applied(const struct store *s, uint64_t group);
 /* The newest runs of the log that this replica has applied. The group must exist. The pointer is

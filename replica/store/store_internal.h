@@ -94,6 +94,7 @@ static inline struct group *store_existing_group(const struct store *s, uint64_t
 void store_on_wal_durable(void *user, uint64_t token);
 void store_on_wal_placed(void *user, const struct entry *e, struct wal_place place);
 void store_on_wal_error(void *user, int err);
+unsigned store_count_wal_competitors(void *user);
 void store_on_large_rewritten(void *user, const struct entry *e);
 /* Applies the entries up to slot `through`, which must be committed, durable and in memory. */
 void store_apply(struct store *s, struct group *g, uint64_t through);

@@ -63,11 +63,11 @@ uint64_t store_charged_bytes(const struct store *s)
     return s->awaited.charged_bytes;
 }
 
-uint64_t store_shortest_write_ns(const struct store *s)
+uint64_t store_flush_ns(const struct store *s)
 {
     struct wal_stats stats;
     wal_get_stats(s->wal, &stats);
-    return stats.write_ns_min;
+    return stats.flush_ns;
 }
 
 static void call_once(struct callback *c)
@@ -134,6 +134,14 @@ void store_on_wal_error(void *user, int err)
 {
     struct store *s = user;
     env_fail(&s->env, err, "cannot write the WAL");
+}
+
+unsigned store_count_wal_competitors(void *user)
+{
+    const struct store *s = user;
+    bool has_checkpoint = s->checkpoint.state != CHECKPOINT_IDLE;
+    return s->env.n_reads[0] + s->env.n_reads[1] +
+           (has_checkpoint ? s->env.options.write_back_depth : 0);
 }
 
 void store_on_large_rewritten(void *user, const struct entry *e)

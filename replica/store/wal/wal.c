@@ -266,6 +266,19 @@ static void close_open(struct wal *w)
 static void write_done(struct io_op *op);
 static void count_durable(struct wal *w);
 
+/* Returns the work that the store has in the drive, including the batches that are being written.
+ */
+static uint64_t measure_load(const struct wal *w)
+{
+    unsigned n_others = w->cb.count_competitors ? w->cb.count_competitors(w->cb.user) : 0;
+    uint64_t bytes = n_others * WAL_REQUEST_LOAD_BYTES;
+    list_for_each(n, &w->writing) {
+        const struct wal_write *b = container_of(n, struct wal_write, link);
+        bytes += WAL_REQUEST_LOAD_BYTES + b->bytes + b->barrier_bytes;
+    }
+    return bytes;
+}
+
 static void submit(struct wal *w)
 {
     while (w->in_flight < WAL_IN_FLIGHT_MAX && !list_empty(&w->queue)) {
@@ -280,6 +293,7 @@ static void submit(struct wal *w)
         list_push_back(&w->writing, &b->link);
         w->in_flight++;
         b->submitted_ns = io_now(w->reactor);
+        b->load_bytes = measure_load(w);
         b->op.fn = write_done;
         dev_write(w->dev, b->iov, b->n_iov, b->lsn % w->wal_bytes, IO_DURABLE, &b->op);
     }
@@ -287,7 +301,7 @@ static void submit(struct wal *w)
 
 uint64_t wal_flush_bytes(const struct wal *w)
 {
-    return min_u64(w->stats.write_ns_min * w->drive_bytes_per_us / 1000, WAL_FLUSH_MAX_BYTES);
+    return min_u64(w->stats.flush_ns * w->drive_bytes_per_us / 1000, WAL_FLUSH_MAX_BYTES);
 }
 
 /* Each durable write flushes the disk, and flushes wait for each other, so it is better to collect
@@ -362,10 +376,23 @@ static void wal_die(struct wal *w, int err)
         w->cb.on_error(w->cb.user, err);
 }
 
+/* No write is faster than a flush, so a quick write lowers the estimate at once. A slow write may
+ * only have waited for other work. It raises the estimate slowly, and not above its own part of the
+ * latency. Load would otherwise raise the limits that depend on the estimate, and so itself. */
+static uint64_t estimate_flush(uint64_t flush_ns, uint64_t write_ns, uint64_t load_bytes)
+{
+    if (flush_ns == 0 || write_ns < flush_ns)
+        return write_ns;
+
+    uint64_t own_ns = write_ns * WAL_REQUEST_LOAD_BYTES / load_bytes;
+    uint64_t raised_ns = flush_ns + flush_ns / WAL_FLUSH_RISE_DIVISOR + 1;
+    return max_u64(flush_ns, min_u64(own_ns, raised_ns));
+}
+
 static void note_latency(struct wal *w, const struct wal_write *b)
 {
     uint64_t ns = io_now(w->reactor) - b->submitted_ns;
-    w->stats.write_ns_min = w->stats.write_ns_min ? min_u64(w->stats.write_ns_min, ns) : ns;
+    w->stats.flush_ns = estimate_flush(w->stats.flush_ns, ns, b->load_bytes);
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 

@@ -37,6 +37,9 @@ struct wal_callbacks {
     /* A write has failed. The WAL is dead and the daemon must exit
      * (docs/internals/store.md#errors). */
     void (*on_error)(void *user, int err);
+    /* Returns the number of the owner's requests that compete with the WAL for the drive, without
+     * those behind a barrier. May be NULL. */
+    unsigned (*count_competitors)(void *user);
     void *user;
 };
 
@@ -84,8 +87,8 @@ struct wal_stats {
     uint64_t recovered_seq;
     uint64_t batches, bytes;
     uint64_t torn_batches, rotten_batches, lost_slots; /* Found by the last recovery. */
-    uint64_t write_ns_min;
-    uint64_t write_ns_ewma;        /* The average latency of a batch write. */
+    uint64_t flush_ns;      /* The estimated latency of a small batch write on an idle drive. */
+    uint64_t write_ns_ewma; /* The average latency of a batch write. */
     uint64_t durable_submitted_ns; /* When the write of the newest durable batch began. */
     unsigned in_flight;
 };
@@ -102,9 +105,8 @@ MUST_USE struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t s
 void wal_set_small_in_flight(struct wal *w, unsigned n);
 /* Sets the rate for wal_flush_bytes(). The default is 0. */
 void wal_set_drive_rate(struct wal *w, unsigned bytes_per_us);
-/* Returns the cost of a flush: the bytes that the drive could transfer during the shortest durable
- * write so far, and at most 8 MiB. The shortest write is the measure, because load cannot raise
- * it. */
+/* Returns the cost of a flush: the bytes that the drive could transfer in wal_stats.flush_ns, and
+ * at most 8 MiB. */
 uint64_t wal_flush_bytes(const struct wal *w);
 /* Says that another large write is likely to follow. An open batch of large writes that is cheaper
  * than a flush then waits for the next record, but in total no longer than a few flushes take. */

@@ -20,6 +20,10 @@
 #define WAL_FLUSH_MAX_BYTES (8u << 20)
 /* How long a batch waits for expected writes, in times of a flush. */
 #define WAL_EXPECT_FLUSHES 3u
+/* In the load of a drive, each request counts as this many bytes in addition to its data. */
+#define WAL_REQUEST_LOAD_BYTES (UINT64_C(1) << 20)
+/* One write raises the estimate of a flush by at most this fraction. */
+#define WAL_FLUSH_RISE_DIVISOR 16u
 #define WAL_BATCH_ENTRIES_MAX 1000u
 /* One iovec for the descriptors and one for each entry. */
 #define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX)
@@ -173,6 +177,7 @@ struct wal_write {
     uint64_t barrier_bytes;
     uint64_t wait_until_ns; /* The limit for wal_expect_write(), or 0 before the first call. */
     uint64_t submitted_ns;
+    uint64_t load_bytes; /* The work in the drive at that time. See measure_load(). */
     uint32_t n_entries, n_iov;
     struct wal_placed placed[WAL_BATCH_ENTRIES_MAX];
     struct iovec iov[WAL_BATCH_IOV_MAX];

@@ -146,6 +146,72 @@ TEST(a_stream_is_written_once_and_shares_slow_flushes)
     t_free(t);
 }
 
+static void set_flush_time(uint64_t flush_ns)
+{
+    sim_dir_drive(t->dir)->flush_ns = flush_ns;
+}
+
+TEST(single_writes_follow_a_drive_that_becomes_slow_and_fast_again)
+{
+    begin_on_drive(0);
+    write_one_by_one(SLAB_BLOCKS, 3);
+
+    set_flush_time(SLOW_FLUSH_NS);
+    flushes = 0;
+    write_one_by_one(SLAB_BLOCKS, 4);
+    assert_int_equal(flushes, 2 * 4); /* A few slow writes may be a stall. */
+    write_one_by_one(SLAB_BLOCKS, 128);
+    flushes = 0;
+    write_one_by_one(SLAB_BLOCKS, 8);
+    assert_int_equal(flushes, 8);
+    assert_in_range(store_flush_ns(t->store), SLOW_FLUSH_NS * 9 / 10, SLOW_FLUSH_NS * 11 / 10);
+
+    set_flush_time(0);
+    write_one_by_one(1, 1);
+    write_one_by_one(SLAB_BLOCKS, 1);
+    assert_non_null(large_slabs(t, t->group[0].last));
+    t_free(t);
+}
+
+/* The drive is never idle, so no write shows the time of a flush alone. */
+TEST(a_stream_follows_a_drive_that_becomes_slow)
+{
+    begin_on_drive(0);
+    set_flush_time(SLOW_FLUSH_NS);
+    stream(32);
+    assert_in_range(flushes, 30, 64);
+
+    stream(128);
+    flushes = 0;
+    stream(32);
+    assert_in_range(flushes, 1, 24);
+    t_free(t);
+}
+
+/* The drive needs 5 ms for each MiB, so the writes wait for up to 40 ms. */
+TEST(a_stream_does_not_pass_for_slow_flushes)
+{
+    begin_on_drive(NS_PER_MS);
+    stream(192);
+    assert_in_range(store_flush_ns(t->store), NS_PER_MS, 5 * NS_PER_MS);
+    t_free(t);
+}
+
+TEST(reads_do_not_pass_for_slow_flushes)
+{
+    begin_on_drive(NS_PER_MS);
+    write_one_by_one(MIB_BLOCKS, 2);
+    t_checkpoint(t);
+    for (unsigned i = 0; i < 64; i++) {
+        while (t->reads < 16)
+            t_read(t, 0, MIB_BLOCKS, 64);
+        write_one_by_one(1, 1);
+    }
+    assert_in_range(store_flush_ns(t->store), NS_PER_MS, 2 * NS_PER_MS);
+    t_read_settle(t);
+    t_free(t);
+}
+
 /* Appends an entry whose first slab is not adjacent to the previous slab. */
 static void append_apart(struct store_test *s, uint64_t block, uint32_t nblocks)
 {
