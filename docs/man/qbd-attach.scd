@@ -22,6 +22,9 @@ unavailable. With *--fail-after* they fail instead, and if the front end itself 
 long, you must detach and attach the device again. The attachment keeps the value of that option.
 When the volume grows, the device gets the new size within about a second.
 
+A new device reads ahead by 8 MiB, or by less if the volume has a low limit. qbd keeps a value that
+you or a rule of udev write to _queue/read\_ahead\_kb_ afterwards.
+
 Always mount with the option *\_netdev*. Without it, a shutdown stops the network before it unmounts
 the file system. With *--shared*, nothing prevents a mount on a second host, which destroys a file
 system such as ext4 or XFS.

@@ -14,6 +14,7 @@ PUT = "dd if=/dev/zero of=/dev/nbd0 bs=4k count=1 oflag=direct"
 # A virtual machine opens a device without claiming it.
 KEEP_OPEN = "sleep 100000 <>/dev/nbd0 >/dev/null 2>&1 & echo $! >/run/opener"
 CLOSE = "kill $(cat /run/opener)"
+READ_AHEAD = "/sys/block/nbd0/queue/read_ahead_kb"
 
 
 def expect_state(vm, state):
@@ -45,6 +46,41 @@ def device_settings(vm, hosts):
     expect_state(vm, "connected")
 
 
+def reads_ahead(vm, hosts):
+    """The replica is stopped, so that all requests of the reader stay in flight."""
+    vm.sh(f"grep -qx 8192 {READ_AHEAD}")
+    # The kernel widens its window while the first 64 MiB are read.
+    first, rest = (f"dd of=/dev/null bs=128k count={count}" for count in (512, 256))
+    pause = "touch /run/paused; until test -e /run/resume; do usleep 100000; done"
+    vm.spawn("reader", f"({first}; {pause}; {rest}) </dev/nbd0")
+    vm.expect("test -e /run/paused && grep -q '^ *0 ' /sys/block/nbd0/inflight")
+    signal_replica(hosts[0], signal.SIGSTOP)
+    vm.sh("touch /run/resume")
+    vm.expect("test $(awk '{ print $1 }' /sys/block/nbd0/inflight) -ge 8")
+    signal_replica(hosts[0], signal.SIGCONT)
+    vm.finish("reader")
+
+
+def read_ahead_follows_limits_and_administrators(vm, hosts):
+    def set_limit(limit, request_kib):
+        hosts[0].qbd("volume", "set", "db", "bandwidth-limit", limit)
+        vm.expect(f"grep -qx {request_kib} /sys/block/nbd0/queue/max_sectors_kb")
+
+    set_limit("1M", 256)
+    vm.expect(f"grep -qx 768 {READ_AHEAD}")
+
+    # The next step shows that this value also outlives the service, and a resize.
+    vm.sh(f"echo 64 >{READ_AHEAD}")
+    set_limit("none", 1024)
+    vm.expect(f"grep -qx 64 {READ_AHEAD}")
+
+    say("a container with a read-only /sys")
+    attach = "mount -o remount,bind,ro /sys && qbd attach old /dev/nbd601"
+    require("Read-only" in vm.sh(f"unshare -m sh -c '{attach}'").stdout, "/sys is writable")
+    vm.expect("grep -qx 8192 /sys/block/nbd601/queue/read_ahead_kb")
+    vm.expect("qbd detach old")
+
+
 def service_survives_kills(vm, hosts):
     """The oldest process is killed each time, which hits the main process and its successors."""
     for size_mib in 260, 264, 268:
@@ -52,6 +88,7 @@ def service_survives_kills(vm, hosts):
         vm.sh(f"kill -9 $({SERVICE} | sort -n | head -1)")
         hosts[0].qbd("volume", "resize", "db", f"{size_mib}M")
         vm.expect(f"test $(cat /sys/block/nbd0/size) = {size_mib * 2048} && {PUT}")
+    vm.expect(f"grep -qx 64 {READ_AHEAD}")
 
 
 def without_service_and_managers(vm, hosts):
@@ -141,6 +178,8 @@ def scenario(t):
     vm.boot()
     for step in (
         device_settings,
+        reads_ahead,
+        read_ahead_follows_limits_and_administrators,
         service_survives_kills,
         without_service_and_managers,
         detaching_waits_for_a_connection,

@@ -20,6 +20,7 @@
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"
+#include "tools/device/driver/read_ahead.h"
 #include "tools/device/driver/resize.h"
 
 #include <errno.h>
@@ -207,7 +208,9 @@ static int connect_device(struct worker *w, struct why *why)
     close(fd);
     log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", w->attachment->volume,
              w->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
-    queue_fit(&w->queue, queue_shape_for(x.limit));
+
+    /* The announcement comes last, so that the rules of udev can replace these settings. */
+    queue_fit_new_device(&w->queue, queue_shape_for(x.limit));
     for (until_ms = clock_now_ms() + ROUND_MS;
          !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
@@ -276,10 +279,13 @@ static void resize(struct worker *w, uint64_t size_bytes)
         clock_sleep_ms(1);
     int rc = attachment_drop_clients(w->frontend, w->attachment);
     int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &x) : -1;
+    unsigned read_ahead_kib = read_ahead_get(w->setup.index);
     if (fd >= 0)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
     else if (rc == -ENOTSUP)
         resize_without_relay(w);
+    read_ahead_restore(w->setup.index, read_ahead_kib);
+
     w->fast_until_ms = clock_now_ms() + ROUND_MS;
     if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
         log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,

@@ -11,6 +11,7 @@ TEST(a_high_limit_keeps_the_whole_queue)
         struct queue_shape q = queue_shape_for(limits[i]);
         assert_int_equal(q.depth, 128);
         assert_int_equal(q.request_kib, 1024);
+        assert_int_equal(queue_read_ahead_kib(q), 8192);
     }
 }
 
@@ -25,6 +26,7 @@ TEST(every_limit_passes_a_full_queue_before_the_timeout)
             assert_in_range(q.request_kib, 64, 1024);
             assert_true(q.depth < iops * timeout_s);
             assert_true(q.depth * q.request_kib < kib * timeout_s);
+            assert_in_range(queue_read_ahead_kib(q), 128, q.depth * q.request_kib / 2);
         }
     }
 }

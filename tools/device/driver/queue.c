@@ -12,12 +12,14 @@
 #include "base/process/child.h"
 #include "base/util/file.h"
 #include "base/log/log.h"
+#include "tools/device/driver/read_ahead.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
 #define DEPTH_MAX 128u /* The driver's own depth. */
 /* The kernel accepts no less than a page, which may have this size. */
 #define REQUEST_MIN_KIB 64u
 #define SOCKET_KIB 128u /* With the kernel's overhead, this fits the default send buffer. */
+#define READ_AHEAD_REQUESTS 8u
 
 struct queue_shape queue_shape_for(struct rate_limit limit)
 {
@@ -39,6 +41,12 @@ struct queue_shape queue_shape_for_socket(void)
     return (struct queue_shape){DEPTH_MIN, (unsigned)max_u64(SOCKET_KIB / DEPTH_MIN, page_kib)};
 }
 
+/* The kernel has up to twice the read-ahead in flight. */
+unsigned queue_read_ahead_kib(struct queue_shape shape)
+{
+    return (unsigned)min_u64(shape.depth / 2, READ_AHEAD_REQUESTS) * shape.request_kib;
+}
+
 /* A write to sysfs. */
 struct setting {
     char path[64], value[16];
@@ -52,13 +60,18 @@ static struct setting setting_of(uint32_t index, const char *name, unsigned valu
     return s;
 }
 
-static void write_or_exit(const struct setting *s)
+/* Returns true if the value has changed. */
+static bool write_or_exit(const struct setting *s)
 {
     char present[sizeof s->value] = "";
     int fd = open(s->path, O_RDWR | O_CLOEXEC);
-    if (fd < 0 || read(fd, present, sizeof present - 1) < 0 ||
-        (strcmp(present, s->value) != 0 && pwrite(fd, s->value, strlen(s->value), 0) < 0))
+    if (fd < 0 || read(fd, present, sizeof present - 1) < 0)
         _exit(errno);
+
+    bool differs = strcmp(present, s->value) != 0;
+    if (differs && pwrite(fd, s->value, strlen(s->value), 0) < 0)
+        _exit(errno);
+    return differs;
 }
 
 static void warn(const struct device_queue *q, int error)
@@ -84,30 +97,60 @@ bool queue_is_stable(struct device_queue *q)
  * The kernel waits for all requests in flight before it changes the queue. These may need a new
  * connection from the worker, so another process does the waiting.
  */
-void queue_fit(struct device_queue *q, struct queue_shape shape)
+static void start_writer(struct device_queue *q, bool lacks_read_ahead)
 {
-    bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
-    if (!queue_is_stable(q) || (!is_new && !q->is_altered))
-        return;
     struct setting timer = setting_of(q->index, "io_timeout", QUEUE_TIMER_MS),
-                   depth = setting_of(q->index, "nr_requests", shape.depth),
-                   size = setting_of(q->index, "max_sectors_kb", shape.request_kib);
-    q->shape = shape;
+                   depth = setting_of(q->index, "nr_requests", q->shape.depth),
+                   size = setting_of(q->index, "max_sectors_kb", q->shape.request_kib);
     q->is_altered = false;
-    if (is_new)
-        log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
-                 shape.request_kib);
+
     pid_t pid = child_fork((struct child_setup){0});
     if (pid == 0) {
+        if (lacks_read_ahead)
+            read_ahead_set_without_sysfs(q->index, queue_read_ahead_kib(q->shape));
         write_or_exit(&timer);
         write_or_exit(&depth);
-        write_or_exit(&size);
+
+        unsigned read_ahead_kib = read_ahead_get(q->index);
+        if (write_or_exit(&size))
+            read_ahead_restore(q->index, read_ahead_kib);
         _exit(0);
     }
     if (pid < 0)
         warn(q, errno);
     else
         q->writer = pid;
+}
+
+static void take_shape(struct device_queue *q, struct queue_shape shape)
+{
+    q->shape = shape;
+    log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
+             shape.request_kib);
+}
+
+void queue_fit(struct device_queue *q, struct queue_shape shape)
+{
+    bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
+    if (!queue_is_stable(q) || (!is_new && !q->is_altered))
+        return;
+
+    if (is_new) {
+        /* A worker that has just started does not know who has set the present value. */
+        bool owns_read_ahead =
+            q->shape.depth > 0 && read_ahead_get(q->index) == queue_read_ahead_kib(q->shape);
+        if (owns_read_ahead)
+            read_ahead_set(q->index, queue_read_ahead_kib(shape));
+        take_shape(q, shape);
+    }
+    start_writer(q, false);
+}
+
+void queue_fit_new_device(struct device_queue *q, struct queue_shape shape)
+{
+    bool has_read_ahead = read_ahead_set(q->index, queue_read_ahead_kib(shape));
+    take_shape(q, shape);
+    start_writer(q, !has_read_ahead);
 }
 
 /* Every kernel freezes the queue for a new depth. */

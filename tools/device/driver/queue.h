@@ -29,6 +29,8 @@ struct queue_shape {
 struct queue_shape queue_shape_for(struct rate_limit limit);
 /* Returns a shape whose requests all fit into a socket, so that the driver never waits to send. */
 struct queue_shape queue_shape_for_socket(void);
+/* Returns the read-ahead in KiB that keeps such a queue busy for one sequential reader. */
+unsigned queue_read_ahead_kib(struct queue_shape shape);
 
 struct device_queue {
     uint32_t index; /* The device's number. The caller sets it, and zeroes the other fields. */
@@ -41,6 +43,9 @@ struct device_queue {
 bool queue_is_stable(struct device_queue *q);
 /* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
 void queue_fit(struct device_queue *q, struct queue_shape shape);
+/* Does the same for a device that has just been connected, and also sets its read-ahead. Later
+ * shapes change the read-ahead only while nobody else has changed it. */
+void queue_fit_new_device(struct device_queue *q, struct queue_shape shape);
 /* Starts a change that freezes a stable queue: new requests wait until the present ones have
  * ended. It never waits. The next queue_fit() undoes the change. */
 void queue_freeze(struct device_queue *q);
