@@ -12,7 +12,7 @@ endfunction()
 
 bench_test(peers --systems qbd qemu-nbd --chart ${CMAKE_CURRENT_BINARY_DIR}/compare.svg)
 bench_test(drives --drives ssd --systems qbd bare)
-foreach(row witness wide forwarding io-threads slow-replica snapshots backups sustained huge
-    many-volumes mirror erasure erasure-space)
+foreach(row witness wide front-end forwarding io-threads slow-replica snapshots backups sustained
+    huge many-volumes mirror erasure erasure-space)
   bench_test(${row} --rows ${row})
 endforeach()

@@ -14,6 +14,7 @@ from systems import call
 
 RATES, SHARES, CPU = "Rate", "Share of the rate that remains", "CPU time with the client, µs"
 VARIANTS, COSTS, FIGURES = "Rate in other setups", "Feature or fault", "Figure"
+FRONT_END = "CPU time of the volume's thread, µs"
 
 Job = collections.namedtuple("Job", "rw bs depth volume", defaults=["main"])
 WRITER = Job("randwrite", "4k", 1)

@@ -11,7 +11,7 @@ import threading
 import time
 from pathlib import Path
 
-from loads import COSTS, FIGURES, STREAM, WRITER, Job, Line, fio, seconds, take_turns
+from loads import COSTS, FIGURES, FRONT_END, STREAM, WRITER, Job, Line, fio, seconds, take_turns
 from systems import call, cpu_seconds
 
 REQUESTS = [
@@ -19,6 +19,11 @@ REQUESTS = [
     for rw in ("randwrite", "randread")
     for bs, depth in (("4k", 1), ("4k", 32), ("1M", 8))
 ]
+FRONT_END_REQUESTS = {
+    "for a 4 KiB write, QD32": Job("randwrite", "4k", 32),
+    "for a 4 KiB write, QD128": Job("randwrite", "4k", 128),
+    "for a 1 MiB write, QD8": Job("write", "1M", 8),
+}
 
 
 def cost(run, title, measure, *variants):
@@ -72,6 +77,42 @@ def wide(run, stack):
     yield from rates(run, qbd, "32 parts", "wide", "narrow")
 
 
+def threads_cpu_s(pid, with_io_threads):
+    """Returns the CPU time of a daemon's own threads, without the kernel's workers."""
+    names = {t: (t / "comm").read_text().strip() for t in Path(f"/proc/{pid}/task").iterdir()}
+    return sum(
+        cpu_seconds(thread)
+        for thread, name in names.items()
+        if name.startswith("qbd-") and (with_io_threads or name != "qbd-io")
+    )
+
+
+def thread_us_per_request(run, qbd, host, job, with_io_threads=False):
+    pid = qbd.pid(f"{host}-frontend")
+    before = threads_cpu_s(pid, with_io_threads)
+    (result,) = run.load(qbd, [job])
+    return (threads_cpu_s(pid, with_io_threads) - before) * 1e6 / result["total_ios"]
+
+
+def front_end(run, stack):
+    """Large hosts have 4 shards on each disk. A volume with several parts then uses 8 connections
+    to other hosts instead of 2, and each carries fewer requests at a time."""
+    qbd = run.new_cluster(stack, "--shards", "4", "--capacity", "16G")
+    volumes = {"6 parts": "wide", "1 part": "narrow"}
+    for name, size_mib, n_parts in ("wide", 2560, 6), ("narrow", 256, 1):
+        run.fill(qbd, **{name: dict(qbd.create(name, size_mib), size=f"{run.main_mib // 4}M")})
+        qbd.wait_for_holder(name, "host1")
+        assert qbd.show(name)["part_count"] == n_parts
+
+    for title, job in FRONT_END_REQUESTS.items():
+
+        def measure(volume):
+            return thread_us_per_request(run, qbd, "host1", job._replace(volume=volume))
+
+        rounds = take_turns(list(volumes.values()), run.args.rounds, measure)
+        yield Line(FRONT_END, title, dict(zip(volumes, rounds)))
+
+
 def forwarding(run, stack):
     qbd = run.new_cluster(stack)
     qbd.add_host("client", "join", qbd.qbd("cluster", "token", "--role", "client"))
@@ -89,15 +130,11 @@ def io_threads(run, stack):
     }
     run.fill(qbd, **{host: qbd.create(host, 64, host=host) for host in pids})
     call("taskset", "-acp", ",".join(map(str, cores)), pids["host2"])
-    for title, left_out in ("the volume's thread", "qbd-io\n"), ("the front end", None):
+    for title, with_io_threads in ("the volume's thread", False), ("the front end", True):
 
         def measure(host):
-            threads = Path(f"/proc/{pids[host]}/task").iterdir()
-            threads = [t for t in threads if (t / "comm").read_text() != left_out]
-            threads = [t for t in threads if (t / "comm").read_text().startswith("qbd-")]
-            before = sum(map(cpu_seconds, threads))
-            (result,) = run.load(qbd, [STREAM._replace(volume=host)])
-            return (sum(map(cpu_seconds, threads)) - before) * 1e6 / result["total_ios"]
+            job = STREAM._replace(volume=host)
+            return thread_us_per_request(run, qbd, host, job, with_io_threads)
 
         yield cost(run, f"I/O threads: CPU time of {title}, µs per MiB", measure, *pids)
 
@@ -206,4 +243,4 @@ def sustained(run, stack):
     yield Line(FIGURES, f"{title}: longest, ms", {"qbd": [result["clat_ns"]["max"] / 1e6]})
 
 
-ROWS = witness, wide, forwarding, io_threads, slow_replica, snapshots, backups, sustained
+ROWS = witness, wide, front_end, forwarding, io_threads, slow_replica, snapshots, backups, sustained

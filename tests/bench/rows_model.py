@@ -38,6 +38,14 @@ P99 = "the light client's p99 {} it, ms"
 BUSY_RATE = "the saturating client's writes per second {} it"
 
 
+def mount_with_delays(drive):
+    """A replica adapts to the flushes that it has seen, so it must never see a drive without its
+    delays. Its format then takes longer."""
+    directory = drive.mount()
+    drive.start_delays()
+    return directory
+
+
 class Subject:
     """One system on its drives."""
 
@@ -50,7 +58,7 @@ class Subject:
             hosts = [(hardware.Machine(stack), drive.device) for drive in self.drives]
             self.system = Ceph(stack, None, hosts, hardware.SWITCH_ADDRESS, args.drives)
         else:
-            hosts = [(hardware.Machine(stack), drive.mount()) for drive in self.drives]
+            hosts = [(hardware.Machine(stack), mount_with_delays(drive)) for drive in self.drives]
             programs = args.bin if name == "qbd" else args.baseline
             self.system = Qbd(stack, None, programs, args.disk_options, hosts)
             self.system.qbd("cluster", "set", "rebalance", "off")
@@ -60,8 +68,9 @@ class Subject:
             if isinstance(self.system, Qbd):
                 self.system.wait_for_holder(volume, "host1")
         self.settle()
-        for drive in self.drives:
-            drive.start_delays()
+        if not isinstance(self.system, Qbd):
+            for drive in self.drives:
+                drive.start_delays()
 
     def new_drive(self):
         return hardware.Drive(self.stack, DRIVE_GIB, self.args.drives)
@@ -134,10 +143,9 @@ class Rebuild:
         qbd.kill(self.lost)
         s.drives[-1].destroy()
         s.drives[-1] = s.new_drive()
-        self.new = qbd.replace_disk("host3", s.drives[-1].mount())
+        self.new = qbd.replace_disk("host3", mount_with_delays(s.drives[-1]))
         self.samples = []  # It has the time and the copied MiB, whenever those have grown.
         s.settle()
-        s.drives[-1].start_delays()
 
     def start(self):
         """Returns when the first data has arrived."""
