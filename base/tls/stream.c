@@ -135,6 +135,13 @@ void tls_stream_free(struct tls_stream *t)
     free(t);
 }
 
+/* SSL_get_error() needs an empty error queue. To clear an empty one costs far more than to look. */
+static void forget_errors(void)
+{
+    if (ERR_peek_error())
+        ERR_clear_error();
+}
+
 /* Records why the last OpenSSL call failed. */
 static void fail(struct tls_stream *t)
 {
@@ -212,7 +219,7 @@ size_t tls_stream_read(struct tls_stream *t, void *to, size_t len)
         return 0;
     size_t n;
     t->bio_reads = 0;
-    ERR_clear_error();
+    forget_errors();
     if (SSL_read_ex(t->ssl, to, len, &n)) {
         t->received_data = true;
         return n;
@@ -244,7 +251,7 @@ static bool needs_key_updates(const SSL *ssl)
 static void write_record(struct tls_stream *t, const uint8_t *data, size_t len)
 {
     bool ok = true;
-    ERR_clear_error();
+    forget_errors();
     if (t->records_left == 0) {
         t->records_left = TLS_RECORDS_MAX;
         ok = !needs_key_updates(t->ssl) || SSL_key_update(t->ssl, SSL_KEY_UPDATE_NOT_REQUESTED);
