@@ -97,7 +97,7 @@ def thread_us_per_request(run, qbd, host, job, with_io_threads=False):
 def front_end(run, stack):
     """Large hosts have 4 shards on each disk. A volume with several parts then uses 8 connections
     to other hosts instead of 2, and each carries fewer requests at a time."""
-    qbd = run.new_cluster(stack, "--shards", "4", "--capacity", "16G")
+    qbd = run.new_cluster(stack, "--shards", "4", "--capacity", "16G", "--wal-size", "64M")
     volumes = {"6 parts": "wide", "1 part": "narrow"}
     for name, size_mib, n_parts in ("wide", 2560, 6), ("narrow", 256, 1):
         run.fill(qbd, **{name: dict(qbd.create(name, size_mib), size=f"{run.main_mib // 4}M")})
