@@ -13,6 +13,9 @@ already has needs no manager.
 all other hosts. If this host has a valid exclusive attachment, its users continue. While two hosts
 have an exclusive volume, attaching it again needs one of these options.
 
+*--tag* is for a program that may later fence its own attachment, such as *ocf\_qbd\_volume*(7). No
+other user can then continue that attachment. *--list --json* shows its _tag_ and _attachment_id_.
+
 With *--guest*, udev does not examine the device, and the partitions that the kernel finds are
 removed. The attachment keeps this option. *qbd doctor* checks that LVM commands ignore the device.
 The device's writes also wait while the cluster is full, instead of failing.

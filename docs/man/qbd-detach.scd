@@ -9,6 +9,9 @@ You can give the name or the path that *qbd attach --list* shows, or the present
 volume. If another volume has taken the listed name, *--force* needs the path. A path never ends the
 attachment of another host.
 
+With *--attachment*, the command fails if the host has attached the volume again since you read the
+_attachment_id_ from *qbd volume show --json*. It only ends the token, even on that host itself.
+
 If no manager answers, the command detaches the device and then fails, because the volume is still
 exclusive to this host. Run it again later.
 

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/attachment_id.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "manager/space/admission.h"
@@ -183,6 +184,15 @@ static bool find_named(const struct attachment *a, const struct label *l, const 
     return false;
 }
 
+/* Returns true if the request has an id, and the host has an attachment with another one. */
+static bool has_other_id(const struct attachment *a, const struct label *l)
+{
+    const json_t *id = json_object_get(a->op.rq->query, "attachment_id");
+    struct host_token t;
+    return id && label_find_attachment(l, a->host, &t) &&
+           strcmp(json_string_value(id), attachment_id_of_token(t.token).text) != 0;
+}
+
 static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
@@ -190,6 +200,11 @@ static int detach(struct change *c, struct membership *m)
     const char *token = json_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
+    if (has_other_id(a, &before))
+        return change_refuse(c, -EPERM,
+                             "the attachment of %s has another id; see `qbd volume show %s --json`",
+                             a->host, before.name);
+
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), ELEMENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
@@ -340,6 +355,11 @@ void route_detach(struct api_request *rq)
 {
     bool is_only = json_object_get(rq->query, "only");
     const char *host = json_text(rq->query, is_only ? "only" : "host");
+    if (!is_only && json_object_get(rq->query, "attachment_id")) {
+        api_fail(rq, 400, "invalid", "attachment_id needs the parameter only");
+        return;
+    }
+
     struct attachment *a = start(rq, "detach", host, request_has_flag(rq, "force"));
     if (!a || (is_only && !request_check_name(rq, "host", host)))
         return;

@@ -11,6 +11,10 @@ foreach(name devices drives image lintian nbd_client needrestart piuparts portab
 endforeach()
 set_property(TEST package/devices APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
 
+python_test(package/services 7200 test_services.py)
+set_tests_properties(package/services PROPERTIES LABELS package RUN_SERIAL ON
+  ENVIRONMENT "${environment}")
+
 file(STRINGS ../compat/baseline commits)
 foreach(commit ${commits})
   string(SUBSTRING ${commit} 0 8 short)

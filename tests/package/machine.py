@@ -165,20 +165,23 @@ class Machine(VM):
     def require_running(self):
         self.sh("systemctl is-system-running --wait || { systemctl --failed; false; }")
 
-    def _send(self, script):
-        say(f"{self.name}$ " + script.strip().replace("\n", "\n          $ "))
+    def _send(self, script, quiet=False):
+        if not quiet:
+            say(f"{self.name}$ " + script.strip().replace("\n", "\n          $ "))
         self.answer(base64.b64encode(script.encode()).decode())
 
-    def _result(self):
+    def _result(self, quiet=False):
         status, _, output = self.request(self.script_limit_s * SCALE).partition(" ")
         output = base64.b64decode(output).decode(errors="replace")
-        print(output, end="", flush=True)
+        if status or not quiet:
+            print(output, end="", flush=True)
         return int(status), output
 
-    def sh(self, script, status=0):
-        """Runs a script as root, which stops at its first failure. Returns its output."""
-        self._send(script)
-        actual, output = self._result()
+    def sh(self, script, status=0, quiet=False):
+        """Runs a script as root, which stops at its first failure. Returns its output. With
+        `quiet`, only a failure is logged."""
+        self._send(script, quiet)
+        actual, output = self._result(quiet)
         if actual != status:
             self._send(self.show_logs)
             self._result()

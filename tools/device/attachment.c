@@ -89,6 +89,7 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
         return false;
     TEXT_SET(a.volume, name);
     TEXT_SET(a.socket, json_text_or(json, "socket", ""));
+    TEXT_SET(a.tag, json_text_or(json, "tag", ""));
     snprintf(a.staged_at, sizeof a.staged_at, "%s", json_text_or(json, "staged_at", ""));
     a.is_raw = json_is_true(json_object_get(json, "raw"));
     a.is_encrypted = json_is_true(json_object_get(json, "encrypted"));
@@ -135,6 +136,8 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
         json_object_set_new(json, "device", json_string(attachment_device(a).s));
     if (!uuid_is_zero(&a->snapshot))
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
+    if (a->tag[0])
+        json_object_set_new(json, "tag", json_string(a->tag));
     if (a->is_encrypted)
         json_object_set_new(json, "encrypted", json_true());
     if (a->is_guest)

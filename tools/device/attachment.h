@@ -24,6 +24,8 @@ struct attachment {
     char socket[ADDRESS_MAX_BYTES];
     uid_t owner;           /* This user may connect to the socket too. */
     uint32_t fail_after_s; /* With 0, requests wait indefinitely. */
+    /* The program that has attached it with --tag, or "". Only that program may continue it. */
+    char tag[NAME_MAX_BYTES];
     bool shared;
     bool is_guest;     /* This host does not look inside the device, and writes wait for space. */
     bool is_encrypted; /* It is used through a mapping (mapping.h). */

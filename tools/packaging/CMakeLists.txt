@@ -32,6 +32,8 @@ install(FILES systemd/drives.rules DESTINATION lib/udev/rules.d RENAME 91-qbd-dr
 # libvirt and needrestart search only /etc, so the packages have copies there.
 install(FILES needrestart.conf DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd)
 install(PROGRAMS libvirt-hook DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd)
+# Pacemaker searches only /usr/lib/ocf, so another prefix needs a link there.
+install(PROGRAMS pacemaker/volume DESTINATION lib/ocf/resource.d/qbd)
 
 # The manual pages. To read one before it is installed, run `man -M build/release/man qbd`.
 find_program(SCDOC scdoc)
@@ -49,8 +51,14 @@ add_custom_command(OUTPUT manual.stamp
   COMMAND ${CMAKE_COMMAND} -E touch manual.stamp
   DEPENDS manual.py ${texts} qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi
   COMMENT "Writing the manual pages")
-add_custom_target(manual ALL DEPENDS manual.stamp)
-install(DIRECTORY ${pages} TYPE MAN)
+set(agent_text ${CMAKE_CURRENT_SOURCE_DIR}/pacemaker/ocf_qbd_volume.scd)
+set(agent_page ${CMAKE_BINARY_DIR}/man/man7/ocf_qbd_volume.7)
+add_custom_command(OUTPUT ${agent_page}
+  COMMAND ${CMAKE_COMMAND} -E make_directory ${CMAKE_BINARY_DIR}/man/man7
+  COMMAND ${SCDOC} < ${agent_text} > ${agent_page}
+  DEPENDS ${agent_text})
+add_custom_target(manual ALL DEPENDS manual.stamp ${agent_page})
+install(DIRECTORY ${pages} ${CMAKE_BINARY_DIR}/man/man7 TYPE MAN)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs/ TYPE DOC PATTERN man EXCLUDE)
 install(FILES completion.bash
   DESTINATION ${CMAKE_INSTALL_DATADIR}/bash-completion/completions RENAME qbd)

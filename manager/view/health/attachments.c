@@ -7,6 +7,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/attachment_id.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
 
@@ -148,6 +149,9 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
             json_put_text(value, "state", "host_down");
         if (is_unguarded_socket(in, writers, host))
             json_object_set_new(value, "can_be_fenced", json_false());
+        struct host_token own;
+        if (label_find_attachment(label, host, &own))
+            json_put_text(value, "attachment_id", attachment_id_of_token(own.token).text);
         json_array_append(all, value);
     }
     return all;

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/attachment_id.h"
 #include "base/util/json.h"
 #include "tools/device/device.h"
 #include "tools/device/disk_user.h"
@@ -99,6 +100,10 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
                 attachment_check_token(f, &all[i], (unsigned)(until_ms - at_ms)) == TOKEN_ENDED;
         socket.was_refused |= is_fenced;
         json_t *row = describe(c, f, &all[i], &socket, is_fenced);
+        if (all[i].token)
+            json_put_text(row, "attachment_id", attachment_id_of_token(all[i].token).text);
+        if (all[i].tag[0])
+            json_put_text(row, "tag", all[i].tag);
         if (has_failed)
             json_object_set_new(row, "error", json_lossy_string(problem.text));
         json_array_append_new(rows, row);

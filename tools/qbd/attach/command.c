@@ -38,6 +38,7 @@ struct attach_arguments {
     struct cluster_option cluster;
     bool shared, guest, force, foreground, socket, list, json, format, has_owner, has_fail_after;
     const char *volume, *key_file, *beside;
+    const char *tag; /* "" without the option. */
     uid_t owner;
     uint32_t index, fail_after_s;
 };
@@ -61,7 +62,7 @@ static void check_arguments(struct attach_arguments *a)
     if (a->key_file && a->socket)
         options_fail("--key-file needs a device; with --socket, give the key to qemu");
     if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force || a->guest ||
-                    a->beside || a->foreground || a->has_fail_after))
+                    a->beside || a->foreground || a->has_fail_after || a->tag[0]))
         options_fail("--list takes no volume, and none of the options for attaching");
     if (a->list)
         return;
@@ -119,6 +120,10 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
          "number means seconds (default: 0, which waits indefinitely)",
          .duration_ns = &fail_after_ns, .bare_unit = "s", .multiple = NS_PER_S, .max = INT64_MAX,
          .flag = &a->has_fail_after},
+        {"tag", "NAME",
+         "Mark the attachment as that of the program NAME. Until it is detached, this command "
+         "refuses the volume without the same tag",
+         .valid_name = &a->tag},
         {"list", NULL, "List the attachments of this host", .flag = &a->list},
         {"json", NULL, "Print that list as JSON", .flag = &a->json},
         {TERMINAL_WIDE_OPTION},
@@ -390,6 +395,17 @@ static int free_name(struct attach_command *c, struct why *why)
     return 0;
 }
 
+/* A program may fence its own attachment from another host, so no other user may get its token. */
+static int check_tag(struct attach_command *c, struct why *why)
+{
+    const struct attachment *a = &c->attachment;
+    if (strcmp(a->tag, c->arguments.tag) == 0 || check_record(c)->token == TOKEN_ENDED)
+        return 0;
+    return why_set(why, "%s has attached %s on this host; stop that use, and run qbd detach %s%s",
+                   a->tag[0] ? a->tag : "a command without --tag", a->volume, a->volume,
+                   c->cluster.option);
+}
+
 /*
  * Finds the record of the volume that has the name now. Returns 1, or 0 if the volume needs a new
  * attachment, or -1. The unit runs unattended, so it never takes a volume back after a fence, and
@@ -426,6 +442,8 @@ static int find_record(struct attach_command *c, struct why *why)
         return found;
     if (a->index != ATTACHMENT_NO_DEVICE && !attachment_has_device(&c->cluster, a))
         TEXT_SET(a->volume, name); /* A new device gets the present name. */
+    if (check_tag(c, why) < 0)
+        return -1;
     return is_unit ? 1 : check_token(c, why);
 }
 
@@ -474,13 +492,14 @@ static int obtain(struct attach_command *c, struct why *why)
     int found = find_record(c, why);
     c->had_device = found > 0 && attachment_has_device(&c->cluster, a);
     c->had_mapping = c->had_device && mapping_find(a->index, NULL);
-    if (found < 0 || (found && check_existing(c, why) < 0))
+    if (found < 0 || (found && (check_tag(c, why) < 0 || check_existing(c, why) < 0)))
         return -1;
     /* The unit of a device that is in use must start, even if the key file is gone. */
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
     if (check_alone(c, why) < 0 || (found && fence_others(c, why) < 0))
         return -1;
+    TEXT_SET(a->tag, args->tag);
     a->is_guest |= args->guest;
     a->is_encrypted |= args->key_file != NULL;
     if (c->had_device) {
@@ -697,7 +716,7 @@ static bool has_lost_claim(const struct attach_command *c)
 int command_attach(int argc, char **argv)
 {
     static struct attach_command c;
-    c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE};
+    c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE, .tag = ""};
     struct why why, second;
     parse_command_line(&c.arguments, argc, argv);
     int err = attach(&c, &why);

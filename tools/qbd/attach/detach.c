@@ -28,8 +28,9 @@
 
 struct detach_arguments {
     struct cluster_option cluster;
-    const char *volume; /* NULL if a device was given. */
-    const char *host;   /* NULL for this host. */
+    const char *volume;        /* NULL if a device was given. */
+    const char *host;          /* NULL for this host. */
+    const char *attachment_id; /* NULL for any attachment of that host. */
     uint32_t index;
     bool force;
     bool is_path; /* The volume was given by a path of this host. */
@@ -51,6 +52,9 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
          .flag = &a->force},
         {"host", "HOST", "End only the attachment of HOST. For another host, this needs --force",
          .valid_name = &a->host},
+        {"attachment", "ID",
+         "With --host and --force, end the attachment only if it has this attachment_id",
+         .valid_name = &a->attachment_id},
         {0},
     };
     struct command_line line = {
@@ -77,6 +81,8 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         options_fail("%s", why.text);
     if (a->host && (a->is_path || !a->volume || !parse_is_valid_name(a->volume)))
         options_fail("--host needs the name of a volume");
+    if (a->attachment_id && !(a->host && a->force))
+        options_fail("--attachment needs --host and --force");
 }
 
 /* Fails if a process keeps the device open for more than BRIEF_OPEN_MS. The wait allows for
@@ -314,9 +320,10 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
                        a->host, a->volume);
     if (attachment_of_volume(c, a->volume, &t, why) < 0)
         return -1;
-    json_auto_t *reply =
-        cluster_call(c, "DELETE", NULL, why,
-                     "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true", t.id, a->host);
+    json_auto_t *reply = cluster_call(c, "DELETE", NULL, why,
+                                      "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true%s%s",
+                                      t.id, a->host, a->attachment_id ? "&attachment_id=" : "",
+                                      a->attachment_id ? a->attachment_id : "");
     if (reply)
         printf("ended the attachment of %s to %s\n", a->volume, a->host);
     return reply ? 0 : -1;
@@ -432,7 +439,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     if (cluster_open(c, &a->cluster, why) < 0)
         return a->force && !a->volume ? disconnect(c, a->index, true, false, why) : -1;
     c->api.command = "qbd detach";
-    if (a->host && strcmp(a->host, c->host) != 0)
+    if (a->attachment_id || (a->host && strcmp(a->host, c->host) != 0))
         return detach_other_host(c, a, why);
     int found =
         a->volume ? find_by_name(c, a, &t, why) : attachment_of_device(c, a->index, &t, why);

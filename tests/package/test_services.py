@@ -1,0 +1,206 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The recipes of the guide for Pacemaker lose nothing when their host is cut off.
+
+    test_services.py [GROUP...]    GROUP is db, files, lun or fast (default: all)
+
+host-1 and host-2 are emulated, and have the package and the real nbd driver. host-3 only votes.
+The services start on host-1, and their clients run on host-2. host-1 is cut off and returns, the
+services move back to it, and it reboots. Each client must then find all that was acknowledged.
+"""
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import deb
+from hosts import SMALL, Host, ip, make_host
+from machine import SMALL_EXT4, Machine
+from pacemaker import Node, Status, need, replace, steps
+from qbdtest import main, require, say, wait_until
+from service_clients import CLIENTS
+
+PACKAGES = """pacemaker corosync crmsh resource-agents jq psmisc postgresql nfs-kernel-server
+    targetcli-fb open-iscsi nvme-cli""".split()
+STORAGE = ["192.0.2.31", "192.0.2.32", "192.0.2.33"]
+TOKEN_MS = 20000  # A busy emulated host can be silent for longer than the guide allows.
+KEY = os.urandom(128).hex()
+AGENT = "/usr/lib/ocf/resource.d/qbd/volume"
+LOGS = """crm_mon -1rf || true; qbd attach --list || true; dmesg | tail -n 30
+    journalctl -b -n 150 --no-pager | cut -c 8-250"""
+
+
+def on_both(guests, step):
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(step, guests))
+
+
+class Guest(Machine):
+    show_logs = LOGS
+
+    def follow(self, script):
+        """The guest has no mirror, so `apt install` only checks that it has the packages."""
+        apt = 'apt() { dpkg --status "${@:2}" >/dev/null; }\n'
+        return self.sh(apt + script)
+
+    def status(self):
+        return Status(self.sh("crm_mon --output-as xml --inactive || true", quiet=True))
+
+
+class Rig:
+    def __init__(self, t, groups):
+        package = deb.build()
+        packages = [*deb.SYSTEM, *deb.dependencies(package), *PACKAGES]
+        system = deb.bootstrap(
+            f"{deb.BUILD}/tests/package/services-root", deb.SUITE, "apt", packages
+        )
+        self.first = Guest(t, package, "host-1", "192.0.2.11", STORAGE, system=system)
+        self.second = Guest(t, package, "host-2", "192.0.2.12", [], system=system)
+        self.test, self.guests = t, [self.first, self.second]
+        self.clients = [CLIENTS[group](self.second) for group in groups]
+        t.on_failure.append(lambda: [guest.sh(LOGS) for guest in self.guests])
+
+    def wait_for_services(self, guest, online=("host-1", "host-2")):
+        def have_settled():
+            is_idle = "S_IDLE" in self.second.sh(
+                "crmadmin --status $(crmadmin -qD) 2>&1 || true", quiet=True
+            )
+            status = self.second.status()
+            hosts = {status.host_of(client.group) for client in self.clients}
+            return is_idle and status.online == set(online) and hosts == {guest.name}
+
+        wait_until(f"the services run on {guest.name}", have_settled, 300, pause=5)
+
+    def wait_for_clients(self):
+        for client in self.clients:
+            client.wait_for_writes()
+
+
+def hosts_join(rig):
+    """Three native hosts have the managers and the data, because emulated ones are slow."""
+    storage = [Host(rig.test, f"storage-{n}", address) for n, address in enumerate(STORAGE)]
+    storage[0].init("--fixed-address", clients="")
+    for host in storage[1:]:
+        host.join(storage[0].token(), host.disk(), "--fixed-address")
+    wait_until("three managers", lambda: len(storage[0].json("status")["managers"]) == 3)
+
+    def join(guest):
+        guest.boot(is_running=False)
+        guest.sh("systemctl stop pacemaker corosync")
+        guest.sh(f"dpkg -i qbd_*.deb; {SMALL_EXT4}; test -x {AGENT}")
+        options = " ".join(SMALL)
+        guest.sh(f"qbd cluster join {storage[0].token()} {options} --witness /var/lib/disk")
+
+    on_both(rig.guests, join)
+
+
+def pacemaker_starts(rig):
+    describe, start, settings = steps("Set up Pacemaker")
+    Node(rig.test, "host-3", make_host(rig.test, 3).prefix, KEY, TOKEN_MS).boot()
+
+    def set_up(guest):
+        guest.follow(replace(describe, "token: 5000", f"token: {TOKEN_MS}"))
+        for client in rig.clients:
+            guest.follow(steps(client.heading)[0])
+        guest.sh(f"echo {KEY} >/etc/corosync/authkey\n{start}")
+
+    on_both(rig.guests, set_up)
+    rig.second.until("[ $(crm_node --list | grep -c 'host-[12] member') = 2 ] && crmadmin -qD")
+    rig.first.sh(settings)
+
+
+def agent_passes_ocf_tester(rig):
+    rig.first.sh(f"qbd volume create trial 64M; ocf-tester -n trial -o volume=trial {AGENT}")
+
+
+def services_start(rig):
+    rig.second.sh("crm node standby host-2")
+    for client in rig.clients:
+        script = replace(steps(client.heading)[1], " 10G", " 512M")
+        rig.first.follow(script.replace("192.0.2.21", "192.0.2.12"))
+    rig.wait_for_services(rig.first)
+    rig.second.sh("crm node online host-2")
+    rig.wait_for_services(rig.first)
+    require(not rig.second.status().failures, "an action has failed")
+
+
+def only_named_clients_are_admitted(rig):
+    for client in rig.clients:
+        client.require_refusal(rig.first)
+        client.start()
+    rig.wait_for_clients()
+
+
+def host_is_cut_off(rig):
+    ip(f"link set {rig.first.tap} down")
+    cut_at = time.monotonic()
+    rig.wait_for_services(rig.second, online=["host-2"])
+    rig.wait_for_clients()
+    say(f"all clients write {time.monotonic() - cut_at:.0f} s after the cut")
+    require("192.0.2.10" not in rig.first.sh("ip -brief address"), "host-1 keeps an address")
+
+
+def host_returns(rig):
+    ip(f"link set {rig.first.tap} up")
+    rig.wait_for_services(rig.second)
+    rig.first.until("! grep -s . /sys/block/nbd*/pid")
+    rig.wait_for_clients()
+
+
+def services_move_back(rig):
+    for client in rig.clients:
+        rig.second.sh(replace(steps("Move a service")[0], " db", f" {client.group}"))
+    rig.wait_for_services(rig.first)
+    rig.wait_for_clients()
+
+
+def volumes_grow(rig):
+    for client in rig.clients:
+        client.grow(rig.first, replace(steps("Grow a volume")[0], "20G", "1G"))
+
+
+def host_reboots_without_a_move(rig):
+    console = rig.first.shut_down()
+    require("I/O error" not in console, f"a service has outlived its device: {console}")
+    rig.wait_for_services(rig.second, online=["host-2"])
+    rig.wait_for_clients()
+
+
+def clients_find_their_data(rig):
+    for client in rig.clients:
+        client.verify()
+
+
+def database_is_removed(rig):
+    if any(client.group == "db" for client in rig.clients):
+        rig.second.sh(steps("Remove a service")[0])
+        rig.second.sh("cibadmin -Q -o configuration >cib; ! grep -E '\"(qbd-)?db[-\"]' cib")
+        rig.second.sh("qbd volume delete db --yes")
+
+
+STEPS = [
+    hosts_join,
+    pacemaker_starts,
+    agent_passes_ocf_tester,
+    services_start,
+    only_named_clients_are_admitted,
+    host_is_cut_off,
+    host_returns,
+    services_move_back,
+    volumes_grow,
+    host_reboots_without_a_move,
+    clients_find_their_data,
+    database_is_removed,
+]
+
+
+def scenario(t):
+    rig = Rig(t, sys.argv[1:] or CLIENTS)
+    for step in STEPS:
+        say(step.__name__.replace("_", " "))
+        step(rig)
+
+
+if __name__ == "__main__":
+    need("corosync")
+    main(scenario)
