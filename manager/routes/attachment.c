@@ -3,7 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/proto/attachment_id.h"
+#include "base/api/attachment_id.h"
 #include "base/proto/client_list.h"
 #include "base/rpc/principal.h"
 #include "manager/space/admission.h"

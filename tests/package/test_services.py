@@ -16,12 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 import deb
 from hosts import SMALL, Host, ip, make_host
 from machine import SMALL_EXT4, Machine
-from pacemaker import Node, Status, need, replace, steps
+from pacemaker import IGNORE_LOAD, IS_IDLE, Node, Status, need, replace, steps
 from qbdtest import main, require, say, wait_until
 from service_clients import CLIENTS
 
 PACKAGES = """pacemaker corosync crmsh resource-agents jq psmisc postgresql nfs-kernel-server
-    targetcli-fb open-iscsi nvme-cli""".split()
+    targetcli-fb open-iscsi nvme-cli libxml2-utils""".split()
 STORAGE = ["192.0.2.31", "192.0.2.32", "192.0.2.33"]
 TOKEN_MS = 20000  # A busy emulated host can be silent for longer than the guide allows.
 KEY = os.urandom(128).hex()
@@ -37,6 +37,10 @@ def on_both(guests, step):
 
 class Guest(Machine):
     show_logs = LOGS
+    # Each of these takes a long time to start in the emulator, and no recipe needs it.
+    append = Machine.append + tuple(
+        f"systemd.mask={unit}.service" for unit in ("networking", "systemd-logind", "logd")
+    )
 
     def follow(self, script):
         """The guest has no mirror, so `apt install` only checks that it has the packages."""
@@ -62,9 +66,7 @@ class Rig:
 
     def wait_for_services(self, guest, online=("host-1", "host-2")):
         def have_settled():
-            is_idle = "S_IDLE" in self.second.sh(
-                "crmadmin --status $(crmadmin -qD) 2>&1 || true", quiet=True
-            )
+            is_idle = self.second.sh(f"{IS_IDLE} || true", quiet=True)
             status = self.second.status()
             hosts = {status.host_of(client.group) for client in self.clients}
             return is_idle and status.online == set(online) and hosts == {guest.name}
@@ -82,7 +84,7 @@ def hosts_join(rig):
     storage[0].init("--fixed-address", clients="")
     for host in storage[1:]:
         host.join(storage[0].token(), host.disk(), "--fixed-address")
-    wait_until("three managers", lambda: len(storage[0].json("status")["managers"]) == 3)
+    wait_until("three managers", lambda: storage[0].json("status")["managers"]["up"] == 3)
 
     def join(guest):
         guest.boot(is_running=False)
@@ -105,8 +107,8 @@ def pacemaker_starts(rig):
         guest.sh(f"echo {KEY} >/etc/corosync/authkey\n{start}")
 
     on_both(rig.guests, set_up)
-    rig.second.until("[ $(crm_node --list | grep -c 'host-[12] member') = 2 ] && crmadmin -qD")
-    rig.first.sh(settings)
+    wait_until("both hosts are online", lambda: len(rig.second.status().online) == 2, 100, 5)
+    rig.first.sh(settings + IGNORE_LOAD)
 
 
 def agent_passes_ocf_tester(rig):

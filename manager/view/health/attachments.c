@@ -7,7 +7,7 @@
 
 #include <stdlib.h>
 
-#include "base/proto/attachment_id.h"
+#include "base/api/attachment_id.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
 

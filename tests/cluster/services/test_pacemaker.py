@@ -9,7 +9,7 @@ from pathlib import Path
 
 import nbd
 
-from pacemaker import replace, steps
+from pacemaker import IS_IDLE, replace, steps
 from pacemaker_hosts import make_hosts, run_test, wait_until_healthy
 from qbdtest import require, say, wait_until
 
@@ -42,9 +42,9 @@ class Rig:
         """Waits until Pacemaker is idle on exactly these hosts, and one writes. Returns it."""
 
         def find():
-            state = hosts[0].run("crmadmin --status $(crmadmin -qD) 2>&1", check=False).stdout
+            is_idle = hosts[0].run(IS_IDLE, check=False).stdout
             status = hosts[0].status()
-            if "S_IDLE" in state and status.online == {host.name for host in hosts}:
+            if is_idle and status.online == {host.name for host in hosts}:
                 return next((host for host in hosts if host.name == status.host_of("db")), None)
 
         server = wait_until("the service runs", find, 60, 1)

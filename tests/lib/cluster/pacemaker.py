@@ -14,6 +14,10 @@ PRIVATE = "/run /var/log /etc/corosync /var/lib/corosync /var/lib/pacemaker /usr
 # Corosync must change nothing outside its namespaces.
 CONFINED = "system {\nsched_rr: no\nmove_to_root_cgroup: no\n}\n"
 CONFINED += "resources {\nwatchdog_device: off\n}\n"
+# crmadmin never returns if the node that it asks has just failed.
+IS_IDLE = "timeout 20 sh -c 'crmadmin --status $(crmadmin -qD)' 2>&1 | grep S_IDLE"
+# Otherwise Pacemaker runs one action at a time while the test's machine is busy.
+IGNORE_LOAD = "crm_attribute --name load-threshold --update 0%"
 
 
 def need(*programs):

@@ -25,19 +25,20 @@ cluster. The page _guide/services.md_ in _/usr/share/doc/qbd_ has the set-up and
 # ACTIONS
 
 *start*
-	Fences the recorded attachment if it still exists, and attaches the volume. It fails at once if
-	the volume has any other attachment, or if the unit *qbd-attach@*_VOLUME_ is enabled. While no
-	manager answers, it tries again for half of its timeout. Allow at least 120 seconds.
+	Fences the recorded attachment if it still exists, and attaches the volume. It fails at
+	once if the volume has any other attachment, or if the unit *qbd-attach@*_VOLUME_ is
+	enabled. While no manager answers, it tries again for half of its timeout. Allow at least
+	120 seconds.
 
 *stop*
-	Flushes and detaches the agent's device. It uses force if the device is in use, or if the flush
-	takes more than 30 seconds. It needs no manager, fences no other host, and leaves a manual
-	attachment alone. Allow at least 300 seconds.
+	Flushes and detaches the agent's device. It uses force if the device is in use, or if the
+	flush takes more than 30 seconds. It needs no manager, fences no other host, and leaves a
+	manual attachment alone. Allow at least 300 seconds.
 
 *monitor*
-	Fails if this host was fenced. A device that waits for the volume or for a restart of qbd is no
-	failure. A manual attachment counts as stopped. The action restores a lost cluster property.
-	Allow at least 60 seconds.
+	Fails if this host was fenced. A device that waits for the volume or for a restart of qbd
+	is no failure. A manual attachment counts as stopped. The action restores a lost cluster
+	property. Allow at least 60 seconds.
 
 *validate-all*, *meta-data*
 	Check the parameter and the host, and describe the agent.
@@ -50,7 +51,8 @@ wrong, and 7 if the resource is stopped. *crm status* shows the reason.
 # FILES
 
 _/usr/lib/ocf/resource.d/qbd/volume_
-	The agent. The portable archive installs it under _/usr/local_, where Pacemaker needs a link.
+	The agent. The portable archive installs it under _/usr/local_, where Pacemaker needs a
+	link.
 
 # EXAMPLES
 

@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/proto/attachment_id.h"
+#include "base/api/attachment_id.h"
 #include "base/util/json.h"
 #include "tools/device/device.h"
 #include "tools/device/disk_user.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The public name of one attachment. It is a hash of the attachment's token, so it never returns
  * either (docs/internals/fencing.md). Unlike the token, it gives no access to the volume. */
-#ifndef QBD_BASE_PROTO_ATTACHMENT_ID_H
-#define QBD_BASE_PROTO_ATTACHMENT_ID_H
+#ifndef QBD_BASE_API_ATTACHMENT_ID_H
+#define QBD_BASE_API_ATTACHMENT_ID_H
 
 #include <stdint.h>
 

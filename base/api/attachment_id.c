@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See attachment_id.h. */
-#include "base/proto/attachment_id.h"
+#include "base/api/attachment_id.h"
 
 #include <inttypes.h>
 #include <openssl/sha.h>
