@@ -90,6 +90,9 @@ def hosts_join(rig):
         guest.boot(is_running=False)
         guest.sh("systemctl stop pacemaker corosync")
         guest.sh(f"dpkg -i qbd_*.deb; {SMALL_EXT4}; test -x {AGENT}")
+        # A daemon that polls would take the guest's only processor.
+        files = f"/etc/qbd/{guest.name}-{{frontend,disk1}}.env"
+        guest.sh(f"mkdir -p /etc/qbd; echo OPTIONS=--no-polling | tee {files}")
         options = " ".join(SMALL)
         guest.sh(f"qbd cluster join {storage[0].token()} {options} --witness /var/lib/disk")
 
