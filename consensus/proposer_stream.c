@@ -176,8 +176,12 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
     struct proposer_replica *r = &p->replica[i];
-    if (r->stream != STREAM_OPENING || m->u.opened.m != r->opened.slot)
+    /* The MISMATCH of an earlier OPEN may have been taken for the answer. The replica has a stream
+     * all the same, so it would never catch up from its peers. */
+    bool awaits_stream = r->stream == STREAM_OPENING || r->stream == STREAM_BEHIND;
+    if (!awaits_stream || m->u.opened.m != r->opened.slot)
         return;
+    MARK_IF(r->stream == STREAM_BEHIND, "proposer: a stream opens after an outdated mismatch");
     r->credits = m->u.opened.credits;
     r->has_credits = true;
     proposer_note_incomplete(r, m->u.opened.needs_resync);
