@@ -360,6 +360,9 @@ bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot
 MUST_USE int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
                              struct proposer_sink *sink);
 
+/* Returns the accounted bytes of the ring's entries from `slot` on, for 0 < slot <= next. */
+uint64_t proposer_bytes_from(const struct proposer *p, uint64_t slot);
+
 /* Changes params.retain_bytes, and forgets the chosen entries that exceed it. */
 void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
                             struct proposer_sink *sink);

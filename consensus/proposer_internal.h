@@ -135,8 +135,6 @@ void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_progress(struct step *x, uint32_t i);
 void proposer_send_accept(struct step *x, uint32_t i, struct entry *entry);
-/* Returns the accounted bytes of the entries from `slot` on. The slot must be in the ring. */
-uint64_t proposer_bytes_from(const struct proposer *p, uint64_t slot);
 /* Adds the slot's entry to the running totals. */
 void proposer_account(struct proposer *p, uint64_t slot);
 /* Copies the log description of a PROMISE or MISMATCH. Returns false if it is not a valid log. */

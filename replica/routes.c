@@ -18,6 +18,7 @@
 #include "replica/admin/drop.h"
 #include "replica/admin/inventory.h"
 #include "replica/scrub/verify.h"
+#include "replica/server/chain_source.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 #include "replica/server/source.h"
@@ -38,7 +39,8 @@ static bool needs_storage(const struct msg *m)
 {
     return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_RECOVER_PAIR ||
            m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT ||
-           m->type == MSG_BEAT || m->type == MSG_FORCE || m->type == MSG_MEMBER_COMMAND;
+           m->type == MSG_CHAINED || m->type == MSG_BEAT || m->type == MSG_FORCE ||
+           m->type == MSG_MEMBER_COMMAND;
 }
 
 static void on_probe(struct caller *c, const struct msg *m)
@@ -195,6 +197,7 @@ static const struct server_route routes[] = {
     [MSG_FETCH] = {FROM_HOLDER, vote_serve_fetch},
     [MSG_OPEN] = {FROM_HOLDER, vote_serve},
     [MSG_ACCEPT] = {FROM_HOLDER, vote_serve},
+    [MSG_CHAINED] = {FROM_HOLDER, vote_serve_chained},
     [MSG_BEAT] = {FROM_HOLDER, vote_serve},
     [MSG_RELEASE] = {FROM_HOLDER, vote_serve},
     [MSG_FORCE] = {FROM_HOLDER, vote_serve},
@@ -213,6 +216,7 @@ static const struct server_route routes[] = {
     [MSG_DIGESTS] = {FROM_REPLICA, source_serve_digests},
     [MSG_CRCS] = {FROM_REPLICA, source_serve_crcs},
     [MSG_HISTORY] = {FROM_REPLICA, on_history},
+    [MSG_PULL] = {FROM_REPLICA, chain_source_serve},
     [MSG_CREATE] = {FROM_MANAGER | FROM_TOOL, replica_create_group},
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
     [MSG_VERIFY] = {FROM_MANAGER, on_verify},

@@ -123,6 +123,8 @@ struct conn {
 struct conn_delivery {
     uint64_t acknowledged_bytes; /* by the peer's host, since the connection began */
     uint64_t pending_bytes;      /* taken by this host's kernel, and not acknowledged yet */
+    /* The network's recent rate, if bytes wait for it although the peer has room. Otherwise 0. */
+    uint64_t limited_bytes_per_s;
 };
 
 struct listener {
@@ -448,12 +450,18 @@ static inline size_t conn_unsent(const struct conn *c)
     return c->reactor->io->conn_unsent(c);
 }
 
+/* Each call costs system calls. */
+static inline struct conn_delivery conn_delivery(const struct conn *c)
+{
+    return c->reactor->io->conn_delivery(c);
+}
+
 /* Returns true if the first `end` of the queued_bytes are still on their way, and some have arrived
  * since the last call. Later bytes do not count, because the host of a hung peer acknowledges them
  * too. The caller keeps *mark between the calls. Each call costs system calls. */
 static inline bool conn_is_delivering(const struct conn *c, uint64_t end, uint64_t *mark)
 {
-    struct conn_delivery d = c->reactor->io->conn_delivery(c);
+    struct conn_delivery d = conn_delivery(c);
     bool has_moved = d.acknowledged_bytes > *mark;
     *mark = d.acknowledged_bytes;
     return has_moved && c->queued_bytes < end + conn_unsent(c) + d.pending_bytes;

@@ -90,6 +90,18 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
     return e->kind == ENTRY_WRITE ? e->nblocks * BLOCK_SIZE : 0;
 }
 
+/* A slot and a ballot identify a value. */
+static inline bool entry_is_at(const struct entry *e, const struct log_pos *at)
+{
+    return e->slot == at->slot && ballot_equal(&e->e, &at->e);
+}
+
+/* Returns true for the entry of a CHAINED, until its payload has arrived. */
+static inline bool entry_lacks_payload(const struct entry *e)
+{
+    return e->kind == ENTRY_WRITE && !e->payload;
+}
+
 /* The cost of a write in credits (P10) is the number of blocks that it takes in the worst case: its
  * own blocks, and four pages of the map for each chunk that it touches. They are the chunk's leaf
  * and history, and the region's pages of heads and of histories. */

@@ -203,6 +203,12 @@ static inline const uint64_t *table_reply_space(const struct table_reply *r)
 
 #define REGIONS_PER_MESSAGE 2048u
 
+/* The messages that a build knows beyond those of its format levels. A HELLO has these flags in
+ * place of its ballot's round. Versions 0.2 and 0.3 ignore that field, and send 0. */
+enum hello_feature {
+    HELLO_CHAINS = 1, /* CHAINED, PULL and PULLED */
+};
+
 struct wire_hello {
     uint32_t version;
     uint32_t role; /* enum node_role */
@@ -308,6 +314,16 @@ struct wire_accept {
     uint64_t commit;
 };
 static_assert(sizeof(struct wire_accept) == 8, "wire_accept has no padding");
+
+#define CHAIN_TRANSFER_MAX_NS (200 * NS_PER_MS)
+
+/* Followed by the entry. The frame has no payload. Send it only to a peer with HELLO_CHAINS. */
+struct wire_chained {
+    uint64_t commit;
+    struct uuid passing;
+    uint64_t transfer_ns;
+};
+static_assert(sizeof(struct wire_chained) == 32, "wire_chained has no padding");
 
 struct wire_accepted {
     uint64_t through;
@@ -417,7 +433,7 @@ struct wire_catchup {
 };
 static_assert(sizeof(struct wire_catchup) == 40, "wire_catchup has no padding");
 
-/* CATCHUP_ENTRY has no struct, because its body is just an encoded entry. */
+/* CATCHUP_ENTRY and PULLED have no struct, because their body is just an encoded entry. */
 
 struct wire_catchup_end {
     uint32_t status; /* enum catchup_status */

@@ -34,6 +34,7 @@ enum msg_type {
     MSG_BEAT_ACK,
     MSG_RELEASE,
     MSG_FORCE,
+    MSG_CHAINED, /* an ACCEPT without its blocks (docs/internals/chained-writes.md) */
     /* disks that go back in time (docs/internals/stamps.md) */
     MSG_CHECK = 40, /* a disk that fails the check answers nothing more */
     MSG_CHECKED,
@@ -67,6 +68,8 @@ enum msg_type {
     MSG_CRCS,
     MSG_CRCS_REPLY,
     MSG_HISTORY, /* both the request and the reply; each carries the sender's committed history */
+    MSG_PULL,    /* asks for the entry of a CHAINED; the reply waits until the entry has arrived */
+    MSG_PULLED,
     /* operator; these types and all later ones travel only under TLS (base/rpc/plain.h) */
     MSG_CREATE = 80,
     MSG_CREATED,
@@ -164,7 +167,7 @@ struct msg {
             const uint64_t *lost;
             const struct membership *memberships;
         } promise;
-        struct wire_fetch fetch;
+        struct wire_fetch fetch; /* FETCH and PULL */
         struct {
             struct log_pos at;
             uint32_t found;
@@ -185,6 +188,14 @@ struct msg {
             uint64_t commit;
             struct entry *entry;
         } accept;
+        struct {
+            uint64_t commit;
+            struct uuid passing; /* the voter that gets the blocks, and passes them on */
+            /* The time in which the holder's link would have delivered the blocks, after those of
+             * the previous CHAINED. At most CHAIN_TRANSFER_MAX_NS. */
+            uint64_t transfer_ns;
+            struct entry *entry; /* a WRITE; it arrives with its CRCs, and without its payload */
+        } chained;
         struct wire_accepted accepted;
         struct wire_beat beat;
         struct wire_beat_ack beat_ack;
@@ -222,7 +233,7 @@ struct msg {
         struct wire_catchup catchup;
         struct {
             struct entry *entry;
-        } catchup_entry;
+        } catchup_entry; /* CATCHUP_ENTRY and PULLED */
         struct wire_catchup_end catchup_end;
         struct wire_regions regions;
         /* Lists all of the source's regions in one iteration. The listing may take several replies,

@@ -87,6 +87,7 @@ static void on_hello(struct dialer *d, const struct msg *m)
     } else {
         timer_cancel(d->self->reactor, &d->timer);
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
+        d->features = m->ballot.round;
         if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)
             conn_end_tls(d->wire.conn);
         pass_gate(&d->timer);

@@ -40,6 +40,7 @@ void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cook
     struct msg m = hello_make(self->book, self->role, &self->identity, self->name);
     m.cookie = cookie;
     m.group = offer;
+    m.ballot.round = HELLO_CHAINS;
     m.u.hello.n_shards = self->n_shards;
     wire_peer_send(to, &m);
 }

@@ -119,10 +119,16 @@ static bool take_sample(const struct uconn *c, struct send_sample *ret)
         getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &len) < 0 ||
         info.tcpi_state == TCP_STATE_CLOSED || ioctl(c->fd, SIOCOUTQ, &pending) < 0)
         return false;
-    *ret = (struct send_sample){.delivery = {info.tcpi_bytes_acked, (uint64_t)pending},
-                                .segment_bytes = info.tcpi_snd_mss,
-                                .round_trip_ns = info.tcpi_rtt * UINT64_C(1000),
-                                .shortest_round_trip_ns = info.tcpi_min_rtt * UINT64_C(1000)};
+    bool bytes_wait = info.tcpi_notsent_bytes > 0 || c->out.window.room_bytes == 0;
+    bool peer_has_room =
+        minus_u64((uint64_t)pending, info.tcpi_notsent_bytes) + info.tcpi_snd_mss <=
+        info.tcpi_snd_wnd;
+    *ret = (struct send_sample){
+        .delivery = {info.tcpi_bytes_acked, (uint64_t)pending,
+                     bytes_wait && peer_has_room ? info.tcpi_delivery_rate : 0},
+        .segment_bytes = info.tcpi_snd_mss,
+        .round_trip_ns = info.tcpi_rtt * UINT64_C(1000),
+        .shortest_round_trip_ns = info.tcpi_min_rtt * UINT64_C(1000)};
     return true;
 }
 

@@ -72,6 +72,8 @@ static const struct codec codecs[] = {
     [MSG_BEAT_ACK] = {"BEAT_ACK", FIXED(wire_beat_ack), .decode = wire_decode_beat_ack},
     [MSG_RELEASE] = {.name = "RELEASE"},
     [MSG_FORCE] = {"FORCE", FIXED(wire_force)},
+    [MSG_CHAINED] = {"CHAINED", WITH_POINTERS(chained, chained.entry), .tail_max = WIRE_ENTRY_MAX,
+                     .tail_min = WIRE_ENTRY_MIN},
     [MSG_CHECK] = {"CHECK", FIXED(wire_check)},
     [MSG_CHECKED] = {"CHECKED", FIXED(wire_checked)},
     [MSG_STAMPS] = {"STAMPS", POINTER(peer_stamps)},
@@ -113,6 +115,9 @@ static const struct codec codecs[] = {
     [MSG_CRCS_REPLY] = {"CRCS_REPLY", WITH_POINTERS(crcs_reply, crcs_reply.crc),
                         .tail_max = CRCS_BYTES},
     [MSG_HISTORY] = {"HISTORY", WITH_POINTERS(history, history.log)},
+    [MSG_PULL] = {"PULL", FIXED(wire_fetch)},
+    [MSG_PULLED] = {"PULLED", CODEC(catchup_entry), .tail_max = WIRE_ENTRY_MAX, .has_payload = true,
+                    .tail_min = WIRE_ENTRY_MIN},
     [MSG_CREATE] = {"CREATE", WITH_POINTERS(create, create.membership)},
     [MSG_CREATED] = {"CREATED", FIXED(wire_created), .decode = wire_decode_created},
     [MSG_STATUS] = {.name = "STATUS"},
@@ -186,11 +191,20 @@ struct entry *wire_msg_entry(const struct msg *m)
         return m->u.value.entry;
     case MSG_ACCEPT:
         return m->u.accept.entry;
+    case MSG_CHAINED:
+        return m->u.chained.entry;
     case MSG_CATCHUP_ENTRY:
+    case MSG_PULLED:
         return m->u.catchup_entry.entry;
     default:
         return NULL;
     }
+}
+
+const struct entry *wire_payload_entry(const struct msg *m)
+{
+    bool has_none = m->type == MSG_CHAINED || (m->type == MSG_VALUE && !m->u.value.found);
+    return has_none ? NULL : wire_msg_entry(m);
 }
 
 uint32_t wire_header_crc(const struct wire_header *h)
@@ -215,7 +229,7 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
 {
     assert(wire_type_name(m->type));
     const struct codec *c = &codecs[m->type];
-    const struct entry *e = m->type == MSG_VALUE && !m->u.value.found ? NULL : wire_msg_entry(m);
+    const struct entry *e = wire_payload_entry(m);
     assert(payload_len == (m->type == MSG_DATA           ? m->u.data.payload_len
                            : m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.payload_len
                            : e                           ? entry_payload_bytes(e)

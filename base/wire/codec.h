@@ -38,6 +38,8 @@ size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint
  * the frame's group, and its payload length must equal the frame's. On success, the caller owns one
  * reference to *ret. */
 MUST_USE const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret);
+/* The same for a frame that leaves the payload out. */
+MUST_USE const char *wire_decode_bare_entry(const struct body *b, size_t off, struct entry **ret);
 size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e);
 
 /* ---- messages ----
@@ -51,9 +53,10 @@ typedef const char *wire_decoder(const struct body *b, struct msg *m);
 
 /* codec_consensus.c */
 wire_encoder wire_encode_holder, wire_encode_promise, wire_encode_value, wire_encode_mismatch,
-    wire_encode_accept;
+    wire_encode_accept, wire_encode_chained;
 wire_decoder wire_decode_holder, wire_decode_promise, wire_decode_value, wire_decode_opened,
-    wire_decode_mismatch, wire_decode_accept, wire_decode_accepted, wire_decode_beat_ack;
+    wire_decode_mismatch, wire_decode_accept, wire_decode_chained, wire_decode_accepted,
+    wire_decode_beat_ack;
 
 /* codec_read.c */
 wire_encoder wire_encode_data, wire_encode_block_status_reply, wire_encode_table_reply,

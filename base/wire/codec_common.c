@@ -56,7 +56,7 @@ bool wire_range_valid(uint64_t block, uint64_t nblocks)
     return block <= GROUP_BLOCKS_MAX - nblocks;
 }
 
-const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret)
+const char *wire_decode_bare_entry(const struct body *b, size_t off, struct entry **ret)
 {
     struct entry *e;
     size_t used;
@@ -70,13 +70,25 @@ const char *wire_decode_entry(const struct body *b, size_t off, struct entry **r
         why = "extra bytes after an entry";
     else if (e->group != b->group)
         why = "an entry whose group differs from the frame's group";
-    else if (entry_payload_bytes(e) != b->payload_len)
-        why = "a payload whose length does not match its entry";
     if (why)
         entry_unref(e);
     else
         *ret = e;
     return why;
+}
+
+const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret)
+{
+    struct entry *e;
+    const char *why = wire_decode_bare_entry(b, off, &e);
+    if (why)
+        return why;
+    if (entry_payload_bytes(e) != b->payload_len) {
+        entry_unref(e);
+        return "a payload whose length does not match its entry";
+    }
+    *ret = e;
+    return NULL;
 }
 
 size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e)

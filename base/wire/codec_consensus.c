@@ -67,11 +67,6 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
                                  w->n_lost);
 }
 
-static bool entry_is_at(const struct entry *e, const struct log_pos *at)
-{
-    return e->slot == at->slot && ballot_equal(&e->e, &at->e);
-}
-
 size_t wire_encode_value(const struct msg *m, uint8_t *to)
 {
     struct wire_value *w = (void *)to;
@@ -136,6 +131,24 @@ size_t wire_encode_accept(const struct msg *m, uint8_t *to)
 const char *wire_decode_accept(const struct body *b, struct msg *m)
 {
     return wire_decode_entry(b, sizeof(struct wire_accept), &m->u.accept.entry);
+}
+
+size_t wire_encode_chained(const struct msg *m, uint8_t *to)
+{
+    size_t len = sizeof(struct wire_chained);
+    return len + wire_encode_entry(to + len, m, m->u.chained.entry);
+}
+
+const char *wire_decode_chained(const struct body *b, struct msg *m)
+{
+    const struct wire_chained *w = (const void *)b->p;
+    if (w->transfer_ns > CHAIN_TRANSFER_MAX_NS)
+        return "a CHAINED with a time out of bounds";
+    const char *why = wire_decode_bare_entry(b, sizeof *w, &m->u.chained.entry);
+    if (why || m->u.chained.entry->kind == ENTRY_WRITE)
+        return why;
+    entry_unref(m->u.chained.entry);
+    return "a CHAINED whose entry is no write";
 }
 
 const char *wire_decode_accepted(const struct body *b, struct msg *m)

@@ -98,7 +98,7 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
 {
     struct segment entry_payload;
     uint32_t payload_len = 0;
-    const struct entry *e = m->type == MSG_VALUE && !m->u.value.found ? NULL : wire_msg_entry(m);
+    const struct entry *e = wire_payload_entry(m);
     assert(carries_blocks(m->type) || e || n_data_payload == 0);
     if (e && entry_payload_bytes(e)) {
         payload_len = entry_payload_bytes(e);

@@ -158,8 +158,10 @@ const char *wire_unpack(struct wire_header *h, const uint8_t *body, uint8_t *to)
  * its limit. It has no payload yet, and the caller owns its only reference. */
 const char *wire_decode(struct arena *a, const struct wire_header *h, const uint8_t *body,
                         struct msg *ret);
-/* Returns the entry that a VALUE, an ACCEPT or a CATCHUP_ENTRY carries, or NULL. */
+/* Returns the entry that a VALUE, ACCEPT, CHAINED, CATCHUP_ENTRY or PULLED carries, or NULL. */
 struct entry *wire_msg_entry(const struct msg *m);
+/* The same, but only if the message also carries the entry's payload. */
+const struct entry *wire_payload_entry(const struct msg *m);
 /* Returns a received message as if it named this group or key. The result is m or `copy`. It also
  * changes the message's entry, which must have no other user yet. */
 const struct msg *wire_msg_with_group(const struct msg *m, uint64_t group, struct msg *copy);

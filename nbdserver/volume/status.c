@@ -222,6 +222,8 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "requests_failed", v->requests_failed);
     json_put_count(j, "sessions", g->sessions);
     json_put_count(j, "entries", v->env.n_entries);
+    json_put_count(j, "chained_bytes", v->env.chained_bytes);
+    json_put_count(j, "chain_breaks", v->env.n_chain_breaks);
     json_put_count(j, "reads", v->env.n_reads);
     json_put_count(j, "read_hedges", v->env.n_hedges);
     json_put_count(j, "read_retries", v->env.n_retries);

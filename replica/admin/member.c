@@ -32,6 +32,7 @@ static void free_member(struct replica_group *g)
 {
     read_list_free(g->waiting_reads);
     behind_free(g);
+    free(g->waiting_pulls);
     free(g->failed_reads);
     free(g->verification);
     group_free(g);

@@ -55,9 +55,10 @@ struct replica_group {
     /* The state of the modules above, which they define and allocate. */
     struct behind *behind;
     struct read_list *waiting_reads;
-    struct failed_reads *failed_reads; /* NULL if there are none. */
-    struct verification *verification; /* NULL if there is none. */
-    uint32_t n_repairs;                /* This group's share of replica.repairs. */
+    struct waiting_pulls *waiting_pulls; /* NULL if there are none. */
+    struct failed_reads *failed_reads;   /* NULL if there are none. */
+    struct verification *verification;   /* NULL if there is none. */
+    uint32_t n_repairs;                  /* This group's share of replica.repairs. */
 };
 
 /* Returns the group's flow in the shard's fair queues. */

@@ -6,6 +6,8 @@
  * Invariants:
  * - A link's ACCEPTs are processed in order of arrival. The volumes take turns by cost, and a link
  *   whose entry has no space is skipped.
+ * - A chained entry counts with its full size at once. Its link has no turn until the entry's
+ *   blocks have arrived, so the acceptor never sees an entry without them.
  * - A new OPEN drops the link's backlog, because the proposer resends every entry above the match.
  * - The commit in a queued ACCEPT takes effect at once, because the log may be full of the very
  *   entries that it commits.
@@ -72,6 +74,11 @@ static struct backlog_entry *oldest(const struct connection *s)
 {
     assert(!list_empty(&s->backlog.entries));
     return container_of(s->backlog.entries.next, struct backlog_entry, link);
+}
+
+static bool first_is_complete(const struct connection *s)
+{
+    return !list_empty(&s->backlog.entries) && !entry_lacks_payload(oldest(s)->msg.u.accept.entry);
 }
 
 static struct replica_group *group_of(const struct connection *s)
@@ -157,6 +164,7 @@ static void process(struct connection *s, struct replica_group *g, const struct 
                     bool is_charged)
 {
     const struct entry *e = m->u.accept.entry;
+    assert(!entry_lacks_payload(e));
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m});
     if (is_charged)
         store_charge(s->replica->store, (uint32_t)max_u64(entry_payload_bytes(e), BLOCK_SIZE));
@@ -166,15 +174,14 @@ static void process(struct connection *s, struct replica_group *g, const struct 
 
 static void line_up(struct connection *s)
 {
-    if (list_empty(&s->backlog.entries) || s->backlog.item.flow)
+    if (!first_is_complete(s) || s->backlog.item.flow)
         return;
     const struct msg *m = &oldest(s)->msg;
     fair_push(&s->replica->backlogs->queue, &s->backlog.item, flow_of(group_of(s), m),
               fair_cost(entry_payload_bytes(m->u.accept.entry)));
 }
 
-/* The proposer learns of it from the NACK to its next ACCEPT or BEAT. */
-static void end_stream(struct connection *s, struct replica_group *g)
+void backlog_end_stream(struct connection *s, struct replica_group *g)
 {
     backlog_drop(s, g);
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->caller.id});
@@ -190,7 +197,7 @@ static void drop_longest(struct connection *longest)
     }
     struct replica_group *g = group_of(longest);
     g->window_opens_ns = io_now(g->replica->reactor) + WINDOW_CLOSED_NS;
-    end_stream(longest, g);
+    backlog_end_stream(longest, g);
 }
 
 static void keep(struct connection *s, struct replica_group *g, const struct msg *m)
@@ -228,7 +235,8 @@ void backlog_accept(struct connection *s, struct replica_group *g, const struct 
         needs_no_space(s, g, m) || flow_of(g, m) == FAIR_URGENT ||
         (g->acceptor.n_pending == 0 && entry_payload_bytes(m->u.accept.entry) <= FAIR_SMALL_BYTES);
     bool has_turn = is_exempt || (fair_is_empty(&r->backlogs->queue) && !store_is_busy(r));
-    if (list_empty(&s->backlog.entries) && has_turn && goes_on(s, g, m)) {
+    bool is_next = list_empty(&s->backlog.entries) && !entry_lacks_payload(m->u.accept.entry);
+    if (is_next && has_turn && goes_on(s, g, m)) {
         process(s, g, m, !is_exempt);
     } else {
         keep(s, g, m);
@@ -236,8 +244,28 @@ void backlog_accept(struct connection *s, struct replica_group *g, const struct 
     }
 }
 
+void backlog_on_payload(struct connection *s)
+{
+    line_up(s);
+    backlog_continue(s->replica);
+}
+
+struct entry *backlog_find(const struct replica_group *g, const struct log_pos *at)
+{
+    const struct connection *s = replica_find_connection(g->replica, g->acceptor.stream);
+    if (!s)
+        return NULL;
+    list_for_each(l, &s->backlog.entries) {
+        struct entry *e = container_of(l, struct backlog_entry, link)->msg.u.accept.entry;
+        if (e->group == g->id && entry_is_at(e, at) && !entry_lacks_payload(e))
+            return e;
+    }
+    return NULL;
+}
+
 void backlog_drop(struct connection *s, const struct replica_group *g)
 {
+    chain_pull_cancel(s, g);
     list_for_each_safe(l, &s->backlog.entries) {
         struct backlog_entry *h = container_of(l, struct backlog_entry, link);
         if (!g || h->msg.group == g->id)
@@ -284,7 +312,7 @@ void backlog_release(struct replica *r)
 {
     list_for_each_safe(l, &r->backlogs->connections) {
         struct connection *s = container_of(l, struct connection, backlog.link);
-        while (s->backlog.bytes > 0 && needs_no_space(s, group_of(s), &oldest(s)->msg)) {
+        while (first_is_complete(s) && needs_no_space(s, group_of(s), &oldest(s)->msg)) {
             fair_remove(&r->backlogs->queue, &s->backlog.item);
             process(s, group_of(s), &oldest(s)->msg, false);
             forget(s, oldest(s));
@@ -302,11 +330,11 @@ static void end_stream_if_disk_is_full(struct connection *s, uint64_t now_ns)
     struct replica_group *g = replica_find_group(s->replica, h->msg.group);
     struct log_pos pos = {.slot = e->slot, .e = e->e};
     uint64_t since_ns = h->since_ns;
-    if (now_ns - since_ns < FULL_WAIT_NS || pos.slot > g->chosen ||
+    if (now_ns - since_ns < FULL_WAIT_NS || entry_lacks_payload(e) || pos.slot > g->chosen ||
         store_can_take(s->replica->store, &e, 1) == 1)
         return;
     MARK("replica: a stream ends because the disk is full");
-    end_stream(s, g);
+    backlog_end_stream(s, g);
     behind_step(
         g, &(struct behind_event){.type = BEHIND_STREAM_FULL, .at = pos, .since_ns = since_ns});
 }

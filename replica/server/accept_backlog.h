@@ -29,6 +29,14 @@ void backlog_stop(struct replica *r);
 void backlog_init(struct replica *r, uint64_t limit_bytes);
 /* Gives the ACCEPT to the acceptor, now or later. */
 void backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m);
+/* Call it when a chained entry in the link's backlog has got its payload. */
+void backlog_on_payload(struct connection *s);
+/* Returns the entry if it waits, with its payload, in the backlog of the group's stream. Otherwise
+ * returns NULL. The backlog keeps its reference. */
+struct entry *backlog_find(const struct replica_group *g, const struct log_pos *at);
+/* Drops the link's backlog, and ends its stream. The proposer learns of it from the NACK to its
+ * next ACCEPT or BEAT. */
+void backlog_end_stream(struct connection *s, struct replica_group *g);
 /* Drops the backlog entries of group g, or of all groups if g is NULL. */
 void backlog_drop(struct connection *s, const struct replica_group *g);
 /* Drops the group's entries from the backlogs of all connections. */

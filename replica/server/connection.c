@@ -20,6 +20,7 @@ void connection_enter(struct caller *c)
     s->transfers.sending = false;
     list_init(&s->backlog.entries);
     list_init(&s->backlog.link);
+    list_init(&s->pulls.waiting);
     list_init(&s->parked_reads);
     list_init(&s->waiting_blocks);
     list_init(&s->transfers.waiting);

@@ -5,6 +5,7 @@
 
 #include "replica/server/accept_backlog.h"
 #include "replica/server/catchup_source.h"
+#include "replica/server/chain_pull.h"
 
 #define REPLICA_CONNECTIONS_MAX 8192u
 
@@ -18,6 +19,7 @@ struct connection {
     /* The ids of the groups that must be told when it ends. The values mean nothing. */
     struct hash groups;
     struct backlog backlog;
+    struct chain_pulls pulls;
     struct list parked_reads;   /* They wait while the caller is congested (read.c). */
     struct list waiting_blocks; /* Its BLOCKS that wait for their turn (source.c). */
     struct transfer_queue transfers;

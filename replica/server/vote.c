@@ -7,6 +7,7 @@
 #include "base/util/mark.h"
 #include "base/util/must.h"
 #include "replica/resync/behind.h"
+#include "replica/server/chain_source.h"
 #include "replica/server/connection.h"
 #include "replica/server/level.h"
 #include "replica/server/stamps.h"
@@ -83,23 +84,23 @@ static bool refuse_full(struct connection *s, struct replica_group *g, const str
     return true;
 }
 
-void vote_serve(struct caller *c, const struct msg *m)
+/* Returns the member that the request is for, or NULL if it has refused the request. */
+static struct replica_group *admit(struct connection *s, const struct msg *m)
 {
-    struct connection *s = connection_of_caller(c);
     struct replica_group *g = connection_admit(s, m);
     if (!g)
-        return;
+        return NULL;
     assert(!s->replica->storage_lost || m->type == MSG_QUERY || m->type == MSG_RELEASE);
     if (!level_admits(g, m)) {
         caller_refuse(&s->caller,
                       "the volume needs a higher format level; upgrade qbd on this disk's host");
-        return;
+        return NULL;
     }
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
         if (e->group != g->id) {
             caller_refuse(&s->caller, "it proposed an entry that belongs to another volume");
-            return;
+            return NULL;
         }
         s->replica->stats.accepts++;
         if (e->kind == ENTRY_WRITE)
@@ -107,7 +108,14 @@ void vote_serve(struct caller *c, const struct msg *m)
         if (e->nblocks > 0)
             store_note_client(s->replica->store);
     }
-    if (refuse_full(s, g, m))
+    return refuse_full(s, g, m) ? NULL : g;
+}
+
+void vote_serve(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of_caller(c);
+    struct replica_group *g = admit(s, m);
+    if (!g)
         return;
     if (m->type == MSG_PREPARE)
         stamps_send(s, g);
@@ -118,6 +126,7 @@ void vote_serve(struct caller *c, const struct msg *m)
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);
     if (m->type == MSG_ACCEPT) {
+        chain_source_offer(g, m->u.accept.entry);
         backlog_accept(s, g, m);
         return;
     }
@@ -125,4 +134,17 @@ void vote_serve(struct caller *c, const struct msg *m)
         g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
+}
+
+void vote_serve_chained(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of_caller(c);
+    struct msg accept = *m;
+    accept.type = MSG_ACCEPT;
+    accept.u.accept.commit = m->u.chained.commit;
+    accept.u.accept.entry = m->u.chained.entry;
+
+    struct replica_group *g = admit(s, &accept);
+    if (g && chain_pull_begin(s, g, m))
+        backlog_accept(s, g, &accept);
 }

@@ -12,15 +12,17 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
   foreach(commit ${commits})
     string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/upgrade_${short} 3600 test_upgrade_baseline.py ${commit})
-    list(APPEND tests compat/upgrade_${short})
+    python_test(compat/chain_${short} 3600 test_chain_baseline.py ${commit})
+    # These tests build the commit in one directory.
+    set_tests_properties(compat/upgrade_${short} compat/chain_${short}
+      PROPERTIES RESOURCE_LOCK baseline_${short})
+    list(APPEND tests compat/upgrade_${short} compat/chain_${short})
   endforeach()
   list(SUBLIST commits 1 -1 commits_with_mirrors) # Version 0.2 has none.
   foreach(commit ${commits_with_mirrors})
     string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/mirror_${short} 3600 test_mirror_baseline.py ${commit})
-    # Both tests build the commit in one directory.
-    set_tests_properties(compat/mirror_${short} compat/upgrade_${short}
-      PROPERTIES RESOURCE_LOCK baseline_${short})
+    set_tests_properties(compat/mirror_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
     list(APPEND tests compat/mirror_${short})
   endforeach()
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin

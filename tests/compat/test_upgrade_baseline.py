@@ -9,57 +9,23 @@ are upgraded again. The format level then rises. A client host keeps the old bui
 """
 import json
 import os
-import shutil
 import sys
 
 import nbd
-from hosts import Host, refused
+from hosts import refused
 from qbdtest import BIN, BLOCK, MIB, Failure, main, require, run, say, wait_until
 from samples import Model, require_contents
 from upgrades import (
-    PROGRAMS,
+    InstalledHost,
     build_baseline,
     finish_load,
     highest_level,
-    require_runs_from,
     start_load,
     wait_healthy,
 )
 
 VOLUMES = {"small": ["64M"], "wide": ["3G"], "pair": ["64M", "--replicas", 2]}
 UNLOADED = 32 * MIB  # The loads stay below this offset.
-
-
-class InstalledHost(Host):
-    """A host with its own copy of the programs."""
-
-    def __init__(self, t, name, build):
-        super().__init__(t, name)
-        self.bin = t.path(f"{name}-bin")
-        os.mkdir(self.bin)
-        self.install(build)
-
-    def argv(self, *args):
-        return [f"{self.bin}/qbd", *super().argv(*args)[1:]]
-
-    def install(self, build):
-        """Replaces the files under the running daemons, as a package manager does."""
-        for name in PROGRAMS:
-            os.replace(shutil.copy(f"{build}/{name}", f"{self.bin}/new"), f"{self.bin}/{name}")
-
-    def count_daemons(self):
-        """Requires that each of them runs the installed program."""
-        pids = list(self.pids())
-        for pid in pids:
-            require_runs_from(pid, self.bin)
-        return len(pids)
-
-    def change_to(self, build):
-        say(f"{self.name} changes to {build}")
-        before = self.count_daemons()
-        self.install(build)
-        self.qbd("host", "restart", timeout=600)
-        require(self.count_daemons() == before > 0, f"{self.name} has lost a daemon")
 
 
 class Work:
@@ -165,11 +131,11 @@ def check_fence(host, client, volume, *options):
 
 def scenario(t):
     old = build_baseline(t, sys.argv[1]) / "build/release/bin"
-    hosts = a, b, c = [InstalledHost(t, name, old) for name in "abc"]
+    hosts = a, b, c = [InstalledHost(t, name).install(old) for name in "abc"]
     a.init()
     for host in b, c:
         host.join(a.token(), host.disk())
-    client = InstalledHost(t, "client", old).shorten_sockets()
+    client = InstalledHost(t, "client").install(old).shorten_sockets()
     client.join(a.token("--role", "client"))
     work = Work(t, hosts, client)
     work.advance("before")

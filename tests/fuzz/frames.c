@@ -24,6 +24,7 @@ static size_t crcs_at(const struct wire_header *h)
     case MSG_VALUE:
         return sizeof(struct wire_value) + sizeof(struct entry_format);
     case MSG_CATCHUP_ENTRY:
+    case MSG_PULLED:
         return sizeof(struct entry_format);
     case MSG_DATA:
         return sizeof(struct wire_data);
@@ -145,6 +146,7 @@ static const uint16_t asked_by[] = {
     [MSG_BLOCKS_REPLY] = MSG_BLOCKS,
     [MSG_DIGESTS_REPLY] = MSG_DIGESTS,
     [MSG_CRCS_REPLY] = MSG_CRCS,
+    [MSG_PULLED] = MSG_PULL,
 };
 
 void talker_answer(const struct talker *t, struct frame *f)

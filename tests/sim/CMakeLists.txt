@@ -14,9 +14,9 @@ add_executable(qbd-sim main.c
   checks/deletions.c checks/fragments.c checks/witness.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
-  faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
+  faults/chain.c faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
-  load/coded.c load/local.c load/rebuild.c load/slow_link.c
+  load/chain.c load/coded.c load/local.c load/rebuild.c load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
@@ -79,6 +79,8 @@ campaign(erasure_members ${few} --erasure --scenario members --threads)
 campaign(erasure_snapshots ${few} --erasure --scenario snapshots)
 campaign(erasure_full ${few} --erasure --scenario full)
 campaign(erasure_beyond ${some} --erasure --beyond)
+campaign(chained ${few} --chained)
+campaign(chained_members ${few} --chained --scenario members)
 campaign(managers ${some} --managers)
 campaign(managers_beyond ${few} --managers --beyond)
 campaign(load 12..23 --load)
@@ -91,6 +93,8 @@ campaign(load_rebuild 1..20 --load=rebuild)
 campaign(load_coded_rebuild 1..4 --load=coded-rebuild)
 campaign(load_move 1..2 --load=move)
 campaign(load_scrub 1..4 --load=scrub)
+campaign(load_chain 1..8 --load=chain)
+campaign(load_chain_faults 1..192 --load=chain-faults)
 campaign(load_storm 1..3 --load=storm)
 campaign(load_peer_storm 1..2 --load=peer-storm)
 campaign(load_slow_link 1..2 --load=slow-link)

@@ -40,6 +40,7 @@ enum {
     KEY_WIDE,
     KEY_WITNESS,
     KEY_ERASURE,
+    KEY_CHAINED,
     KEY_COMMIT,
     KEY_FRESH,
     KEY_HASH,
@@ -87,8 +88,9 @@ static const struct argp_option options[] = {
     {"load", KEY_LOAD, "SCENE", OPTION_ARG_OPTIONAL,
      "Simulate many volumes on limited networks, disks and CPUs. The scenes are saturated, shares, "
      "read-shares, neighbor, connections, no-majority, no-space, lagging, damaged, reopen, "
-     "restored, pause, storm, peer-storm, slow-link, local, local-hang, coded-slow and coded-hang "
-     "(default: by the seed, except for the last seven)",
+     "restored, pause, storm, peer-storm, slow-link, local, local-hang, coded-slow, coded-hang, "
+     "rebuild, coded-rebuild, move, scrub, chain and chain-faults (default: by the seed, from the "
+     "first ten)",
      3},
     {"threads", KEY_THREADS, NULL, 0,
      "Front ends have two threads, and clients' connections go from one to the other", 3},
@@ -100,6 +102,8 @@ static const struct argp_option options[] = {
      "Every run has two copies and a witness, instead of a quarter of the runs", 3},
     {"erasure", KEY_ERASURE, NULL, 0,
      "Every run has coded volumes, instead of an eighth of the runs", 3},
+    {"chained", KEY_CHAINED, NULL, 0,
+     "Every run has three copies, and large writes that fill the holder's link", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
      "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots, "
@@ -197,6 +201,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         {KEY_WIDE, &run->wide},
         {KEY_WITNESS, &run->witness},
         {KEY_ERASURE, &run->erasure},
+        {KEY_CHAINED, &run->chained},
         {KEY_SNAPSHOTS, &run->snapshots},
         {KEY_THREADS, &run->threads},
     };

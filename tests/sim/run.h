@@ -21,6 +21,7 @@ struct run_options {
     bool wide;        /* every run has several groups (tests/sim/faults/wide.h) */
     bool witness;     /* every run has two copies and a witness (tests/sim/faults/witness.h) */
     bool erasure;     /* every run has coded volumes (tests/sim/faults/witness.h) */
+    bool chained;     /* every run has chained writes (tests/sim/faults/chain.h) */
     bool managers;    /* a managed cluster (tests/sim/managed/managed.h) */
     const char *load; /* a scene of tests/sim/load/load.h, "" for one by the seed, or NULL */
     bool figures;     /* that scene prints its measurements */

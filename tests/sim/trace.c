@@ -318,7 +318,15 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
     case MSG_CATCHUP:
         snprintf(to, cap, "from %s", pos_text(t, &m->u.catchup.from));
         break;
+    case MSG_CHAINED:
+        snprintf(to, cap, "%s, within %llu us", entry_text(t, m->u.chained.entry),
+                 LLU(m->u.chained.transfer_ns / 1000));
+        break;
+    case MSG_PULL:
+        snprintf(to, cap, "%s", pos_text(t, &m->u.fetch.at));
+        break;
     case MSG_CATCHUP_ENTRY:
+    case MSG_PULLED:
         snprintf(to, cap, "%s", entry_text(t, m->u.catchup_entry.entry));
         break;
     case MSG_CATCHUP_END:

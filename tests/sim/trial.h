@@ -20,6 +20,7 @@ struct scale {
     uint32_t crowded;           /* If not 0, nearly all requests go to this many blocks. */
     uint32_t request_max_bytes; /* The longest WRITE, which must fit into the WAL. */
     uint32_t requests;          /* The approximate total of all clients. */
+    uint64_t link_bytes_per_s;  /* If not 0, large writes fill this link of each front end. */
     uint64_t fault_ns;          /* faults and requests last this long */
 };
 

@@ -17,6 +17,12 @@
 #define LATE_PROBE_NS NS_PER_S
 /* For a peer that has accepted a connection and not finished the handshake. It is overloaded. */
 #define BACKOFF_OVERLOADED_NS (8 * NS_PER_S)
+/* The network becomes the limit when entries wait for it for this share of the time. Chained writes
+ * then halve the load, so the share at which it ends is much lower. */
+#define LIMIT_BEGINS_PERCENT 20u
+#define LIMIT_ENDS_PERCENT 5u
+/* The kernel may overstate a connection's rate by this factor, because of bursts. */
+#define RATE_ERROR_MAX 4u
 
 static struct shard_connection *shard_connection_of(struct dialer *d)
 {
@@ -134,6 +140,42 @@ static void on_probe_ack(struct shard_connection *c)
     }
 }
 
+/* ---- the network's load ---- */
+
+/*
+ * A socket is also full while this thread or the peer is busy, so the kernel is asked for the
+ * cause. A busy peer may delay its acknowledgements, which looks like a slow network. A wait
+ * therefore counts only as far as the network's rate explains it.
+ */
+static void count_network_wait(struct shard_connection *c)
+{
+    struct connection_pool *pool = c->pool;
+    if (fair_is_empty(&c->queue))
+        return;
+
+    struct conn_delivery d = conn_delivery(c->dialer.wire.conn);
+    uint64_t now = now_of(c), bytes = minus_u64(d.acknowledged_bytes, c->acknowledged_bytes);
+    if (d.limited_bytes_per_s > 0) {
+        /* A time in which several connections wait counts once. */
+        uint64_t waited_ns = now - max_u64(c->full_since_ns, pool->network_waited_until_ns);
+        uint64_t transfer_ns = min_u64(bytes, ENTRY_MAX_BYTES) * NS_PER_S / d.limited_bytes_per_s;
+        pool->network_wait_ns += min_u64(waited_ns, RATE_ERROR_MAX * transfer_ns);
+        pool->network_waited_until_ns = now;
+    }
+    c->full_since_ns = now;
+    c->acknowledged_bytes = d.acknowledged_bytes;
+}
+
+static void judge_network(struct connection_pool *pool, uint64_t elapsed_ns)
+{
+    uint64_t percent = min_u64(100 * pool->network_wait_ns / max_u64(elapsed_ns, 1), 100);
+    pool->network_wait_ns = 0;
+    pool->network_wait_percent = (pool->network_wait_percent + percent) / 2;
+
+    uint64_t least = pool->network_is_limit ? LIMIT_ENDS_PERCENT : LIMIT_BEGINS_PERCENT;
+    pool->network_is_limit = pool->network_wait_percent >= least;
+}
+
 /* ---- the dialer's events ---- */
 
 static void end_handshake(struct connection_pool *pool, const struct shard_connection *c)
@@ -183,6 +225,7 @@ static struct buf *payload_buf(struct dialer *d, const struct msg *m, uint32_t l
 
 static void on_room(struct dialer *d)
 {
+    count_network_wait(shard_connection_of(d));
     links_on_room(shard_connection_of(d));
 }
 
@@ -334,6 +377,7 @@ static void on_tick(struct timer *t)
     uint64_t now = io_now(pool->self.reactor);
     uint64_t lease_ns = book_settings(pool->self.book).lease_ms * NS_PER_MS;
     bool has_slept = now - pool->ticked_ns > TICK_NS + lease_ns;
+    judge_network(pool, now - pool->ticked_ns);
     pool->ticked_ns = now;
     if (book_digest(pool->self.book) != pool->book_digest)
         follow_book(pool);

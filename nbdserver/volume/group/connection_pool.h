@@ -31,6 +31,10 @@ struct connection_pool {
     uint64_t ticked_ns, book_digest;
     char own_address[ADDRESS_MAX_BYTES];
     uint32_t n_starting; /* The sessions of this thread that are starting (session.c). */
+    /* The time since the last tick in which entries have waited for the network, and its end. */
+    uint64_t network_wait_ns, network_waited_until_ns;
+    uint64_t network_wait_percent; /* The moving average of its share, as of the last tick. */
+    bool network_is_limit;         /* That share is large. */
 };
 
 /* Probes are large messages. They find a broken path before a write depends on it. */
@@ -61,6 +65,8 @@ struct shard_connection {
     uint64_t saturated_ns;             /* When bytes last moved while the probes were late, or 0. */
     struct beat_connection *beats;     /* NULL until this TCP connection has carried a probe. */
     struct probes probes;
+    uint64_t full_since_ns;      /* Since when the first link in `queue` waits for room. */
+    uint64_t acknowledged_bytes; /* By the peer's host, when the last such wait ended. */
     /* The remaining fields belong to replica_link.c. */
     struct list links;
     struct hash links_by_number;

@@ -218,6 +218,8 @@ bool replica_link_may_send(struct replica_link *l, uint64_t flow, uint32_t paylo
     if (fair_is_empty(&c->queue) && wire_peer_has_room(&c->dialer.wire))
         return true;
     MARK("link: an entry waits for the socket");
+    if (fair_is_empty(&c->queue))
+        c->full_since_ns = io_now(reactor_of(l));
     if (!l->item.flow)
         fair_push(&c->queue, &l->item, flow, fair_cost(payload_bytes));
     return false;

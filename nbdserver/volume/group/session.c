@@ -40,6 +40,10 @@ static void send_message(struct group_session *g, const struct proposer_effect *
     observer_before_send(g, e->link, &e->msg);
     if (e->msg.type == MSG_BEAT || e->msg.type == MSG_ACCEPT)
         write_announced(g);
+    if (e->msg.type == MSG_OPEN)
+        chain_on_open(g, e->link);
+    if (e->msg.type == MSG_ACCEPT && chain_send(g, e->link, &e->msg))
+        return;
     if (e->msg.type != MSG_BEAT || session_may(g, SESSION_LEASE)) {
         replica_link_send(l, &e->msg);
         return;
@@ -146,7 +150,10 @@ void session_step(struct group_session *g, struct proposer_event ev)
 
 int session_propose(struct group_session *g, struct entry *e)
 {
-    return proposer_submit(g->proposer, io_iteration_now(g->reactor), e, &g->sink);
+    int err = proposer_submit(g->proposer, io_iteration_now(g->reactor), e, &g->sink);
+    if (err == 0)
+        chain_on_proposed(g, e);
+    return err;
 }
 
 static void give_session_entry(struct group_session *g)
@@ -350,6 +357,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     case MSG_ACCEPTED:
         trace_acked(g, l->index, m->u.accepted.through);
         session_step(g, received);
+        chain_on_accepted(g, l->index);
         release_if_drained(g);
         break;
     case MSG_QUERY_ACK:
@@ -453,6 +461,7 @@ static void start_proposer(struct group_session *g)
         if (voters >> i & 1)
             p.identity[i] = g->link[i].member;
     g->chosen = 0;
+    g->chain = (struct session_chain){0};
     g->disconnect = 0;
     g->want_session = false;
     space_reset(g);

@@ -14,6 +14,7 @@
 #include "base/proto/layout.h"
 #include "base/log/log.h"
 #include "nbdserver/volume/group/observer.h"
+#include "nbdserver/volume/group/chain.h"
 #include "nbdserver/volume/group/command.h"
 #include "nbdserver/volume/group/replica_link.h"
 #include "nbdserver/volume/group/write.h"
@@ -58,6 +59,7 @@ struct session_env {
     struct write_totals writes;
     struct volume_space space;
     uint64_t n_entries, n_reads, n_hedges, n_retries; /* For the status. */
+    uint64_t chained_bytes, n_chain_breaks;           /* Likewise. */
     struct spread spread;
 };
 
@@ -162,6 +164,7 @@ struct group_session {
     struct member_change change;
     struct snapshot_table_cache snapshot_table;
     struct session_health health;
+    struct session_chain chain;
 };
 
 static inline struct group_session *session_at(struct list *of_env)

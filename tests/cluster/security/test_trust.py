@@ -92,9 +92,9 @@ ANY = " ".join(ROLES)
 # A row has the daemons, the roles from which they accept the messages, and the messages.
 MESSAGES = [
     ("disk1", "frontend manager", "QUERY PREPARE FETCH OPEN ACCEPT BEAT RELEASE FORCE"),
-    ("disk1", "frontend manager", "CHECK STAMPS READ CACHE BLOCK_STATUS REPORT"),
+    ("disk1", "frontend manager", "CHAINED CHECK STAMPS READ CACHE BLOCK_STATUS REPORT"),
     ("disk1", "frontend manager tool", "PROBE TABLE"),
-    ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY"),
+    ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY PULL"),
     ("disk1", "manager", "MEMBER_COMMAND VERIFY"),
     ("disk1", "tool", "RECOVER RECOVER_PAIR"),
     ("disk1", "manager tool", "CREATE SCRUB INVENTORY"),
@@ -105,7 +105,7 @@ MESSAGES = [
     ("", "", "HELLO REFUSED QUERY_ACK PROMISE NACK VALUE OPENED MISMATCH ACCEPTED BEAT_ACK"),
     ("", "", "CHECKED DATA BLOCK_STATUS_REPLY TABLE_REPLY PROBE_ACK CATCHUP_ENTRY CATCHUP_END"),
     ("", "", "REGIONS_REPLY CHUNKS_REPLY BLOCKS_REPLY DIGESTS_REPLY CRCS_REPLY CREATED DONE"),
-    ("", "", "STATUS_REPLY BOOK_REPLY INVENTORY_REPLY FOUND COMMAND_REPLY VERIFY_REPLY"),
+    ("", "", "STATUS_REPLY BOOK_REPLY INVENTORY_REPLY FOUND COMMAND_REPLY VERIFY_REPLY PULLED"),
     ("", "", "RESET"),  # It needs a link, which only a CHECK opens.
 ]
 

@@ -681,6 +681,19 @@ static void make_erasure_samples(void)
     sample(MSG_RECOVER_PAIR)->u.recover_pair = &pair;
 }
 
+static void make_chain_samples(void)
+{
+    struct msg *m = sample(MSG_CHAINED);
+    m->u.chained.commit = next_random();
+    m->u.chained.passing = some_uuid();
+    m->u.chained.transfer_ns = CHAIN_TRANSFER_MAX_NS;
+    m->u.chained.entry = some_entry(m, ENTRY_WRITE, 3);
+    samples[n_samples - 1].payload_len = 0;
+    sample(MSG_PULL)->u.fetch.at = some_pos();
+    m = sample(MSG_PULLED);
+    m->u.catchup_entry.entry = some_entry(m, ENTRY_WRITE, 3);
+}
+
 /* As inputs of the fuzzers. */
 static void record_samples(void)
 {
@@ -711,6 +724,7 @@ int samples_setup(void **state)
     /* Add new samples here. tests/compat stores those above, and they share one random sequence. */
     make_verify_samples();
     make_erasure_samples();
+    make_chain_samples();
     record_samples();
     return 0;
 }

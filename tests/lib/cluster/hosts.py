@@ -130,12 +130,12 @@ class Host:
 
 def enter_network():
     """Runs the test again in a network namespace of its own, unless it is there already."""
-    if sys.argv[1:] != ["--in-namespace"]:
+    if sys.argv[-1] != "--in-namespace":
         probe = "unshare --net sh -c 'ip link add type veth && ip link add type bridge'"
         if run(["sh", "-c", probe], check=False).returncode:
             print("SKIP: network namespaces need root, ip(8), and the veth and bridge drivers")
             sys.exit(SKIPPED)
-        os.execvp("unshare", ["unshare", "--net", sys.executable, sys.argv[0], "--in-namespace"])
+        os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv, "--in-namespace"])
 
 
 def ip(command, prefix=()):

@@ -6,7 +6,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from qbdtest import BIN, SKIPPED, require, run, say, verify, wait_until
+from hosts import Host
+from qbdtest import BIN, QBD, SKIPPED, require, run, say, verify, wait_until
 
 PROGRAMS = ("qbd", "qbd-manager", "qbd-nbdserver", "qbd-replica")
 SOURCE = Path(__file__).resolve().parents[3]
@@ -48,6 +49,38 @@ def require_runs_from(pid, folder):
         any(os.path.samefile(exe, os.path.join(folder, name)) for name in PROGRAMS),
         f"process {pid} runs {os.readlink(exe)}, and not a program that is in {folder}",
     )
+
+
+class InstalledHost(Host):
+    """A host with its own copy of the programs, which install() gives it."""
+
+    def __init__(self, t, name, *args):
+        super().__init__(t, name, *args)
+        self.bin = t.path(f"{name}-bin")
+        os.mkdir(self.bin)
+
+    def argv(self, *args):
+        return [f"{self.bin}/qbd" if word == QBD else word for word in super().argv(*args)]
+
+    def install(self, build):
+        """Replaces the files under the running daemons, as a package manager does."""
+        for name in PROGRAMS:
+            os.replace(shutil.copy(f"{build}/{name}", f"{self.bin}/new"), f"{self.bin}/{name}")
+        return self
+
+    def count_daemons(self):
+        """Requires that each of them runs the installed program."""
+        pids = list(self.pids())
+        for pid in pids:
+            require_runs_from(pid, self.bin)
+        return len(pids)
+
+    def change_to(self, build):
+        say(f"{self.name} changes to {build}")
+        before = self.count_daemons()
+        self.install(build)
+        self.qbd("host", "restart", timeout=600)
+        require(self.count_daemons() == before > 0, f"{self.name} has lost a daemon")
 
 
 def wait_healthy(host):

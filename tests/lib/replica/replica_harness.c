@@ -658,6 +658,7 @@ static void source_serve(struct rr_probe *p, const struct msg *m)
     }
     assert_int_equal(m->u.hello.role, ROLE_REPLICA);
     struct msg hello = {.type = MSG_HELLO,
+                        .ballot.round = rr->source_features,
                         .u.hello = {.version = WIRE_VERSION,
                                     .role = ROLE_REPLICA,
                                     .cluster = rr->cluster,

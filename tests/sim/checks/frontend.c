@@ -104,14 +104,20 @@ static void on_open(struct ck_group *grp, const char *host, uint32_t conn,
         ck_ballot(grp, &b)->next_at_open = p->next;
 }
 
+/* Both bodies begin with the commit. */
+bool ck_parse_proposal(const struct wire_header *h, const uint8_t *body, struct ck_entry *ret)
+{
+    size_t at = h->type == MSG_CHAINED ? sizeof(struct wire_chained) : sizeof(struct wire_accept);
+    return (h->type == MSG_ACCEPT || h->type == MSG_CHAINED) && h->body_len >= at &&
+           ck_entry_parse(body + at, h->body_len - at, ret);
+}
+
 static void on_accept(struct ck_group *grp, const char *host, const struct wire_header *h,
                       const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
     struct ck_entry e;
-    if (h->body_len < sizeof(struct wire_accept) ||
-        !ck_entry_parse(body + sizeof(struct wire_accept), h->body_len - sizeof(struct wire_accept),
-                        &e))
+    if (!ck_parse_proposal(h, body, &e))
         return;
     struct uuid target;
     memcpy(target.b, h->target, sizeof target.b);
@@ -161,6 +167,7 @@ void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host
     ck_wide_sent(grp, frontend_at(grp, host), h, body);
     switch (h->type) {
     case MSG_ACCEPT:
+    case MSG_CHAINED:
         on_accept(grp, host, h, body);
         break;
     case MSG_BEAT:

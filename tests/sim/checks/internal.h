@@ -428,6 +428,8 @@ void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header 
 
 /* ---- frontend.c ---- */
 /* `to` is the receiving member, or NULL. */
+/* Returns false unless the frame is an ACCEPT or a CHAINED with a valid entry. */
+bool ck_parse_proposal(const struct wire_header *h, const uint8_t *body, struct ck_entry *ret);
 void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host, uint32_t conn,
                       const struct wire_header *h, const uint8_t *body);
 

@@ -376,6 +376,7 @@ static void from_member(struct ck_view *v, uint32_t conn, const struct wire_head
         on_beat_ack(v, h, body);
         break;
     case MSG_VALUE:
+    case MSG_PULLED:
         on_handed_out(v, h, body, false);
         break;
     case MSG_CATCHUP_ENTRY:
@@ -444,8 +445,7 @@ static void to_replica(struct checks *ck, const char *host, const struct ck_stre
     struct ck_entry e;
     if (h->type == MSG_CREATE)
         ck_note_volume(ck, h->group, &create->membership, create->size_blocks);
-    if (h->type == MSG_ACCEPT && ck_entry_parse(body + sizeof(struct wire_accept),
-                                                h->body_len - sizeof(struct wire_accept), &e))
+    if (ck_parse_proposal(h, body, &e))
         ck_note_crcs(ck, &e);
     const struct ck_disk *disk =
         ck->disk[s->node->index][machine_shard_of(s->node, h->group)->index];

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "tests/sim/faults/chain.h"
 #include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/wide.h"
 #include "tests/sim/faults/witness.h"
@@ -580,6 +581,7 @@ void faults_draw(struct trial *r)
     resizes_draw(f);
     faults_storage_draw(f);
     snapshot_work_draw(f);
+    chain_draw(f);
     r->scale.sizes.has_local_copies = f->seed % 13 >= 9;
     /* The scripts of three scenarios cut a running replica off from all front ends. */
     sim_config(r->world)->faults_spare_local = f->scenario_kind != SCENARIO_STATUS &&
@@ -602,6 +604,7 @@ void faults_start(struct trial *r)
     faults_lost_start(r->faults);
     witness_start(r->faults);
     wide_start(r->faults);
+    chain_start(r->faults);
 }
 
 void faults_end_outages(struct trial *r)

@@ -33,7 +33,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
         (enum scenario_kind)fault_draw(g, SCENARIO_NONE + 1, SCENARIO_SCRUB - 1);
     if (r->options->scenario_kind != SCENARIO_DRAWN)
         return r->options->scenario_kind;
-    bool plain = r->options->storms || r->options->beyond || r->scale.large || r->scale.scattered;
+    bool plain = r->options->storms || r->options->chained || r->options->beyond ||
+                 r->scale.large || r->scale.scattered;
     struct fault_rng own = fault_stream(r->faults, UINT64_MAX - 40);
     if (!plain && !any && fault_chance(&own, 16))
         return SCENARIO_STATUS;

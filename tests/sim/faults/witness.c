@@ -17,8 +17,8 @@ void witness_draw(struct faults *f)
     struct cluster_sizes *z = &f->run->scale.sizes;
     z->has_witness = fault_chance(&g, 4) || o->witness || o->scenario_kind == SCENARIO_WITNESS;
     z->witness = (unsigned)fault_draw(&g, 0, SIM_REPLICAS - 1);
-    z->has_witness &= !o->erasure;
-    z->codes_others = (fault_chance(&g, 6) && !z->has_witness) || o->erasure;
+    z->has_witness &= !o->erasure && !o->chained;
+    z->codes_others = (fault_chance(&g, 6) && !z->has_witness && !o->chained) || o->erasure;
     /* These scenarios have many clones, which should also have a base with copies. */
     bool has_clones = o->scenario_kind == SCENARIO_SNAPSHOTS || o->scenario_kind == SCENARIO_WIDE;
     z->is_coded = z->codes_others && !(has_clones && fault_chance(&g, 4));

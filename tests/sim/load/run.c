@@ -8,7 +8,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 11u /* The last scenes run only on request. */
+#define NAMED_SCENES 13u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -37,6 +37,8 @@ static const struct scene_entry {
     {"coded-rebuild", load_play_coded_rebuild},
     {"move", load_play_move},
     {"scrub", load_play_scrub},
+    {"chain", load_play_chain},
+    {"chain-faults", load_play_chain_faults},
 };
 
 static const struct scene_entry *find_scene(const char *name)

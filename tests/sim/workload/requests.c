@@ -39,6 +39,7 @@ void requests_draw(struct workload *w)
     draw_bytes_area(r, bytes);
     blocks -= bytes->n_blocks;
     bool is_wide = sizes_are_wide(&r->scale.sizes), uses_all = r->scale.fills || is_wide;
+    uses_all |= r->scale.link_bytes_per_s > 0;
     bool tiny = draw(r, 0, 5) == 0 && !uses_all;
     large->bytes = large->stride = tiny ? 8 : 512;
     if (tiny)
@@ -53,6 +54,8 @@ void requests_draw(struct workload *w)
     bytes->block = large->block + large->n_blocks;
     cells_init(&w->cells);
     w->large_one_in = draw(r, 0, 3) ? (uint32_t)draw(r, 2, 20) : 0;
+    if (r->scale.link_bytes_per_s > 0)
+        w->large_one_in = 1;
     w->hot = (uint32_t)draw(r, 1, large->n < 4096 ? large->n : 4096);
     if (is_wide)
         w->hot = 1 + w->hot % 32;

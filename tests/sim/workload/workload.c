@@ -365,6 +365,8 @@ static void draw_lane(struct workload *w, struct lane *l)
     uint64_t depth = draw(r, 0, 9);
     l->workload = w;
     l->depth = (uint32_t)(depth < 3 ? 1 : depth < 8 ? draw(r, 2, 8) : draw(r, 8, DEPTH_MAX));
+    if (r->scale.link_bytes_per_s > 0) /* Entries must wait for the link. */
+        l->depth = (uint32_t)max_u64(l->depth, 8);
     l->drop_one_in = one_in(r, 5, 5, 100);
     l->disc_one_in = one_in(r, 5, 5, 100);
     l->pause_one_in = one_in(r, 7, 20, 200);

@@ -269,7 +269,9 @@ struct conn_delivery sim_net_delivery(const struct conn *c)
     if (!s->wire || s->wire->is_unix)
         return (struct conn_delivery){0};
     const struct sim_pipe *p = &s->wire->pipe[s->side];
-    return (struct conn_delivery){p->arrived_bytes, p->held - p->rx_n};
+    uint64_t bytes_per_s = s->reactor->host->port[SIM_OUT].bytes_per_s;
+    return (struct conn_delivery){p->arrived_bytes, p->held - p->rx_n,
+                                  p->unsent_bytes > 0 ? bytes_per_s : 0};
 }
 
 bool sim_net_has_ended(const struct conn *c)

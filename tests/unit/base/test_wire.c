@@ -162,7 +162,12 @@ static void assert_same(const struct msg *a, const struct msg *b)
         assert_same_entry(a->u.accept.entry, b->u.accept.entry);
         x.u.accept.entry = y.u.accept.entry = NULL;
         break;
+    case MSG_CHAINED:
+        assert_same_entry(a->u.chained.entry, b->u.chained.entry);
+        x.u.chained.entry = y.u.chained.entry = NULL;
+        break;
     case MSG_CATCHUP_ENTRY:
+    case MSG_PULLED:
         assert_same_entry(a->u.catchup_entry.entry, b->u.catchup_entry.entry);
         x.u.catchup_entry.entry = y.u.catchup_entry.entry = NULL;
         break;
@@ -189,7 +194,7 @@ TEST(every_type_has_a_sample)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 65);
+    assert_int_equal(types, 68);
 }
 
 TEST(every_message_survives_a_round_trip)
@@ -261,7 +266,7 @@ TEST(headers_out_of_bounds_are_refused)
     struct wire_header h;
     wire_encode(&samples[0].m, 0, frame);
     memcpy(&h, frame, sizeof h);
-    uint16_t types[] = {0, 3, 15, 32, 79, 84, 255, 256, UINT16_MAX};
+    uint16_t types[] = {0, 3, 15, 33, 63, 84, 255, 256, UINT16_MAX};
     for (unsigned k = 0; k < ARRAY_LEN(types); k++) {
         h.type = types[k];
         seal(&h, frame + sizeof h);

@@ -126,6 +126,7 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_COMMAND, 0, group_command, table_change.name[0], '\n'),
     BAD_BYTE(MSG_CATCHUP_ENTRY, 5, sizeof(struct entry_format) + sizeof(struct membership),
              TABLE_KEEP), /* with an id */
+    BAD(MSG_CHAINED, 0, wire_chained, transfer_ns, CHAIN_TRANSFER_MAX_NS + 1),
     BAD(MSG_REPORT, 0, report, role, 0),
     BAD(MSG_REPORT, 0, report, role, REPORT_STOPPED + 1),
     BAD(MSG_REPORT, 0, report, n_stalls, 0),

@@ -98,7 +98,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     k->n_msgs++;
     assert_same_bytes(s, m);
     struct entry *e = wire_msg_entry(m);
-    if (e && e->kind == ENTRY_WRITE) {
+    if (wire_payload_entry(m) && e->kind == ENTRY_WRITE) {
         assert_int_equal(entry_verify(e), -1);
         assert_int_equal((uintptr_t)entry_block_data(e, 0) % BLOCK_SIZE, 0);
     }

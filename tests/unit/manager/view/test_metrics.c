@@ -63,7 +63,7 @@ static const char full_frontend[] =
     "\"volumes\":["
     "{\"name\":\"vol "
     "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,"
-    "\"entries\":50,\"reads\":"
+    "\"entries\":50,\"chained_bytes\":65536,\"chain_breaks\":1,\"reads\":"
     "60,\"read_hedges\":7,\"read_retries\":8,\"throttled_us\":1500000,"
     "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"checksum_us\":4,\"quorum_us\":1800,"
     "\"reply_us\":5,\"samples\":[]},"
