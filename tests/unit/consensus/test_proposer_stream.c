@@ -459,4 +459,20 @@ TEST(test_opened_too_late)
                 r->p.floor); /* ends what the replica believes to be a stream */
 }
 
+/* Two OPENs are under way. The replica refuses the first one, and accepts the second. */
+TEST(test_opened_after_the_mismatch_of_an_earlier_open)
+{
+    struct rig *r = *state;
+    serving(r);
+    down(r, 2);
+    write_one(r);
+    up(r, 2);
+    mismatch(r, 2, &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 1}}});
+    assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
+
+    opened(r, 2, 1);
+    assert_int_equal(r->p.replica[2].stream, STREAM_OPEN);
+    assert_non_null(sent(r, 2, MSG_ACCEPT));
+}
+
 EACH_TEST(WITH(setup, teardown));
