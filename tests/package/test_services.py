@@ -153,6 +153,8 @@ def host_returns(rig):
 
 
 def services_move_back(rig):
+    """An administrator's shell is in a mount point, and ignores SIGTERM."""
+    rig.second.sh("""cd /srv/db && systemd-run --same-dir sh -c 'trap "" TERM; sleep 1d' || true""")
     for client in rig.clients:
         rig.second.sh(replace(steps("Move a service")[0], " db", f" {client.group}"))
     rig.wait_for_services(rig.first)

@@ -127,6 +127,28 @@ def crash_during_a_start_blocks_nothing(a, b, c):
     wait_until_healthy(b)
 
 
+def abandoned_start_fences_nothing(a, b, c):
+    """The host b is cut off during its start, and returns after a has started the volume."""
+    start = f"{CALL} OCF_RESKEY_CRM_meta_timeout=1200000 {AGENT} start"
+    b.run(f"touch /run/refuse-show; ({start} 2>/run/reason; touch /run/ended) &>/dev/null &")
+    b.run("until [ -e /run/refused ]; do sleep 0.1; done")
+    agent(a, "start")
+    before = attachments(a)
+
+    b.run("rm /run/refuse-show; until [ -e /run/ended ]; do sleep 0.1; done")
+    require(attachments(a) == before, "the abandoned start has fenced the healthy host")
+    b.run(f"grep 'meanwhile started db on {a.name}' /run/reason")
+    agent(a, "stop")
+
+
+def damaged_file_on_an_idle_host_blocks_nothing(a, b, c):
+    path = f"{c.dir}/attach/777.json"
+    c.run(f"mkdir -p {c.dir}/attach; touch {path}; ! qbd attach --list --json")
+    agent(c, "monitor", NOT_RUNNING)
+    agent(c, "stop")
+    c.run(f"rm {path}")
+
+
 def stop_needs_no_manager(a, b, c):
     agent(a, "start")
     for host in a, b, c:
@@ -153,6 +175,8 @@ STEPS = [
     old_id_fences_nothing,
     monitor_restores_the_record,
     crash_during_a_start_blocks_nothing,
+    abandoned_start_fences_nothing,
+    damaged_file_on_an_idle_host_blocks_nothing,
     stop_needs_no_manager,
 ]
 

@@ -12,6 +12,8 @@ ocf_qbd_volume - attach a qbd volume to the host that Pacemaker chooses
 
 This resource agent attaches a volume as _/dev/qbd/VOLUME_. Put it first in the group of the service
 that uses the device. It needs *jq*(1), and runs only on storage hosts. It cannot be in a clone.
+It attaches with *--guest*, so the host ignores partitions, LVM and RAID inside the volume, and
+writes wait while the cluster is full.
 
 The agent stores the id of its attachment in the cluster property *qbd-*_VOLUME_. It fences only
 that attachment, so it never takes a volume that was attached by hand or by another Pacemaker
