@@ -299,8 +299,10 @@ static int run_one(const struct arguments *a)
 
 int main(int argc, char **argv)
 {
-    /* OpenSSL allocates its state at the first call. The end of a run would free it. */
+    /* OpenSSL allocates its state at the first call of each kind. A run would free it. */
     (void)!pki_digest_parse("", &(struct pki_digest){0});
+    (void)pki_digest("", 0);
+
     static struct arguments a = {.campaign = {.jobs = 1, .n = 2000}};
     static char buffer[1 << 16]; /* A buffer that stdio allocates would be freed with the run. */
     setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
