@@ -130,7 +130,7 @@ def crash_during_a_start_blocks_nothing(a, b, c):
 def abandoned_start_fences_nothing(a, b, c):
     """The host b is cut off during its start, and returns after a has started the volume."""
     start = f"{CALL} OCF_RESKEY_CRM_meta_timeout=1200000 {AGENT} start"
-    b.run(f"touch /run/refuse-show; ({start} 2>/run/reason; touch /run/ended) &>/dev/null &")
+    b.run(f"touch /run/refuse-show; ({start} 2>/run/reason || touch /run/ended) &>/dev/null &")
     b.run("until [ -e /run/refused ]; do sleep 0.1; done")
     agent(a, "start")
     before = attachments(a)
