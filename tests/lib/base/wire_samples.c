@@ -692,6 +692,10 @@ static void make_chain_samples(void)
     sample(MSG_PULL)->u.fetch.at = some_pos();
     m = sample(MSG_PULLED);
     m->u.catchup_entry.entry = some_entry(m, ENTRY_WRITE, 3);
+
+    /* test_trust.py needs a frame of each type without a payload. */
+    m = sample(MSG_PULLED);
+    m->u.catchup_entry.entry = some_entry(m, ENTRY_TRIM, 3);
 }
 
 /* As inputs of the fuzzers. */
