@@ -44,7 +44,7 @@ bool queue_is_stable(struct device_queue *q);
 /* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
 void queue_fit(struct device_queue *q, struct queue_shape shape);
 /* Does the same for a device that has just been connected, and also sets its read-ahead. Later
- * shapes change the read-ahead only while nobody else has changed it. */
+ * shapes change the read-ahead only while it still has the value that qbd has set. */
 void queue_fit_new_device(struct device_queue *q, struct queue_shape shape);
 /* Starts a change that freezes a stable queue: new requests wait until the present ones have
  * ended. It never waits. The next queue_fit() undoes the change. */

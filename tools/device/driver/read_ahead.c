@@ -36,7 +36,7 @@ void read_ahead_set_without_sysfs(uint32_t index, unsigned kib)
     snprintf(path, sizeof path, "/dev/nbd%u", (unsigned)index);
     FILE_FD fd = open(path, O_RDONLY | O_CLOEXEC);
 
-    /* Without sysfs, nobody asks udev to apply its rules again, so their value must stay. */
+    /* Without sysfs, qbd cannot make udev apply its rules again, so their value must stay. */
     if (fd >= 0 && read_ahead_get(index) <= KERNEL_DEFAULT_MAX_KIB)
         (void)ioctl(fd, BLKRASET, kib * SECTORS_PER_KIB);
 }
