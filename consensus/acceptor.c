@@ -31,6 +31,8 @@ struct acceptor_effect *acceptor_persist(struct acceptor *a, struct acceptor_eff
     return e;
 }
 
+/* Appends a reply to the event's message, and returns it so that the caller can fill in the body.
+ * The reply is sent once all records through the seq `after` are durable. */
 static struct msg *answer(struct acceptor *a, struct acceptor_effects *fx,
                           const struct acceptor_event *ev, enum msg_type type, uint64_t after)
 {
@@ -66,6 +68,7 @@ static struct lease current_lease(const struct acceptor *a, uint64_t now_ns)
     if (now_ns < a->restart_until_ns)
         return (struct lease){
             .holder = &a->promised.proposer, .until_ns = a->restart_until_ns, .name = ""};
+
     return (struct lease){0};
 }
 
@@ -78,13 +81,17 @@ static bool leased_to_another(const struct acceptor *a, uint64_t now_ns,
     return h.holder && !uuid_equal(h.holder, proposer);
 }
 
-static void fill_holder(const struct acceptor *a, uint64_t now_ns, struct msg *m)
+/* Fills in the body of a QUERY_ACK or a NACK, which tells a proposer the ballot to exceed and the
+ * lease to wait for. */
+static void describe_lease(const struct acceptor *a, uint64_t now_ns, struct msg *m)
 {
     struct lease h = current_lease(a, now_ns);
     m->u.holder.promised = a->promised;
     m->u.holder.retired = a->retired;
+
     if (!h.holder)
         return;
+
     m->u.holder.holder = *h.holder;
     m->u.holder.remaining_ns = h.until_ns - now_ns;
     memcpy(m->u.holder.holder_name, h.name, h.name[0] ? NAME_MAX_BYTES : 1);
@@ -93,7 +100,7 @@ static void fill_holder(const struct acceptor *a, uint64_t now_ns, struct msg *m
 
 static void nack(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
 {
-    fill_holder(a, ev->now_ns, answer(a, fx, ev, MSG_NACK, 0));
+    describe_lease(a, ev->now_ns, answer(a, fx, ev, MSG_NACK, 0));
 }
 
 /* A stream may have many queued ACCEPTs. One NACK refuses them all. */
@@ -102,8 +109,10 @@ static void refuse_accept(struct acceptor *a, struct acceptor_effects *fx,
 {
     if (a->stream == ev->link && ballot_equal(&ev->msg->ballot, &a->promised))
         acceptor_drop_stream(a);
+
     if (a->refused_link == ev->link)
         return;
+
     MARK("acceptor: accept refused");
     a->refused_link = ev->link;
     nack(a, fx, ev);
@@ -131,17 +140,19 @@ static void note_holder(struct acceptor *a, const char *name)
 
 /* Grants the proposer of the promised ballot a lease from now on, and returns its length.
  * `recorded` means that the caller writes a PROMISE record with max_lease_ns anyway. */
-static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t now_ns,
-                      uint64_t lease_ns, const char *name, bool recorded)
+static uint64_t grant_lease(struct acceptor *a, struct acceptor_effects *fx, uint64_t now_ns,
+                            uint64_t lease_ns, const char *name, bool recorded)
 {
     if (lease_ns == 0 || a->released)
         return 0;
     if (lease_ns > PAXOS_LEASE_MAX_NS)
         lease_ns = PAXOS_LEASE_MAX_NS;
+
     note_holder(a, name);
     if (now_ns + lease_ns > a->lease_until_ns)
         a->lease_until_ns = now_ns + lease_ns;
     a->in_use_until_ns = a->lease_until_ns;
+
     if (lease_ns > a->max_lease_ns) {
         /* A restart must wait this long, so the value must be durable before the lease is
          * reported. */
@@ -149,6 +160,7 @@ static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t 
         if (!recorded)
             persist_promise(a, fx);
     }
+
     return lease_ns;
 }
 
@@ -162,6 +174,8 @@ void acceptor_drop_stream(struct acceptor *a)
     a->stream = ACCEPTOR_NO_LINK;
 }
 
+/* Promises the higher ballot b in memory. The caller must also persist the promise. The stream
+ * ends, because its entries were matched under the old ballot. */
 static void raise_promised(struct acceptor *a, const struct ballot *b)
 {
     assert(ballot_compare(b, &a->promised) > 0);
@@ -172,8 +186,12 @@ static void raise_promised(struct acceptor *a, const struct ballot *b)
         a->holder_name[0] = 0;
         a->lease_until_ns = a->in_use_until_ns = 0;
     }
+
+    /* The wait after a restart protects only the proposer of the ballot that was promised then
+     * (A8). */
     if (!uuid_equal(&a->promised.proposer, &b->proposer))
         a->restart_until_ns = 0;
+
     a->promised = *b;
     a->released = false;
     a->refused_link = ACCEPTOR_NO_LINK;
@@ -186,7 +204,7 @@ static void on_query(struct acceptor *a, struct acceptor_effects *fx,
                      const struct acceptor_event *ev)
 {
     struct msg *m = answer(a, fx, ev, MSG_QUERY_ACK, 0);
-    fill_holder(a, ev->now_ns, m);
+    describe_lease(a, ev->now_ns, m);
     m->u.holder.membership = &a->committed; /* tells the proposer which replicas to ask */
 }
 
@@ -201,18 +219,23 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
         nack(a, fx, ev); /* A1: the ballot is too low, or another proposer has the lease. */
         return;
     }
+
+    /* A1: the promise binds at once, so that no entry of a lower ballot is accepted while its
+     * record is being written. A repeated PREPARE only renews the lease. */
     uint64_t lease_ns;
     if (c > 0) {
         raise_promised(a, &m->ballot);
-        lease_ns = grant(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, true);
+        lease_ns = grant_lease(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, true);
         persist_promise(a, fx);
     } else {
-        lease_ns = grant(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, false);
+        lease_ns = grant_lease(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, false);
         MARK("acceptor: prepare repeated under the promised ballot");
     }
+
     /* A1: the reply lists the log as of this record's position in the WAL. It is sent when all
      * records so far are durable. */
     struct msg *p = answer(a, fx, ev, MSG_PROMISE, a->seq);
+
     p->u.promise.t_ns = m->u.prepare.t_ns;
     p->u.promise.lease_ns = lease_ns;
     p->u.promise.base = a->log.base;
@@ -236,10 +259,14 @@ static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool ag
 {
     if (a->stream == ACCEPTOR_NO_LINK)
         return;
+
     uint64_t through = a->match < a->durable ? a->match : a->durable;
-    if (through == 0 || (through <= a->acked && a->recorded == a->reported && !again))
+    bool has_news = through > a->acked || a->recorded != a->reported;
+    if (through == 0 || (!has_news && !again))
         return;
+
     a->acked = through;
+
     struct acceptor_effect *e = acceptor_effect(fx, ACCEPTOR_SEND);
     e->link = a->stream;
     e->after = a->promise_seq;
@@ -263,27 +290,33 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
         MARK("acceptor: open below promised");
         return;
     }
+
     if (c > 0) {
         MARK("acceptor: open above promised");
         raise_promised(a, &m->ballot);
         persist_promise(a, fx);
     }
+
     /* An acceptor that restarted after the PREPARE has forgotten the name. */
     note_holder(a, m->u.open.name);
-    const struct log_pos *at = &m->u.open.at;
+
     /* A3: OPEN succeeds if and only if the local entry at its slot m has the same ballot, no slot
      * <= m is LOST, and m >= commit. It truncates nothing. */
-    bool fine = paxos_log_holds(&a->log, at) && at->slot >= a->commit &&
-                !(a->n_lost > 0 && a->lost[0] <= at->slot);
-    if (!fine) {
+    const struct log_pos *at = &m->u.open.at;
+    bool is_above_lost = a->n_lost > 0 && a->lost[0] <= at->slot;
+    bool matches = paxos_log_holds(&a->log, at) && at->slot >= a->commit && !is_above_lost;
+    if (!matches) {
         MARK("acceptor: mismatch");
         MARK_IF(at->slot < a->commit, "acceptor: open below commit");
-        MARK_IF(a->n_lost > 0 && a->lost[0] <= at->slot, "acceptor: open at or above a LOST slot");
+        MARK_IF(is_above_lost, "acceptor: open at or above a LOST slot");
         MARK_IF(a->stream != ACCEPTOR_NO_LINK && a->stream != ev->link,
                 "acceptor: mismatch ends the stream of another link");
+
         /* Drop the stream even if it is on another link. The proposer has abandoned that link,
          * and this process may not notice for a long time. */
         acceptor_drop_stream(a);
+
+        /* The reply describes the log, so that the proposer can find a slot that matches. */
         struct msg *r = answer(a, fx, ev, MSG_MISMATCH, a->promise_seq);
         r->u.mismatch.base = a->log.base;
         r->u.mismatch.commit = acceptor_commit_pos(a);
@@ -293,20 +326,24 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
         r->u.mismatch.lost = a->lost;
         return;
     }
+
     a->match_valid = true;
     a->match = at->slot;
     a->acked = 0;
     a->stream = ev->link;
     a->refused_link = ACCEPTOR_NO_LINK;
+
     struct msg *r = answer(a, fx, ev, MSG_OPENED, a->promise_seq);
     r->u.opened.m = at->slot;
     r->u.opened.credits = a->credits;
     r->u.opened.needs_resync = a->needs_resync;
+
+    /* The matched entries count as votes under this ballot too, as far as they are durable. */
     acknowledge(a, fx, false);
 }
 
 /* A6: an announced commit never covers an entry that was not matched under its ballot. */
-static void announced(struct acceptor *a, uint64_t slot)
+static void commit_matched(struct acceptor *a, uint64_t slot)
 {
     if (a->match_valid)
         acceptor_commit_to(a, slot < a->match ? slot : a->match);
@@ -323,27 +360,36 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
         raise_promised(a, &m->ballot); /* A2: a higher ballot binds, even without a stream. */
         persist_promise(a, fx);
     }
-    if (c != 0 || a->stream != ev->link || !e || e->slot > a->match + 1) {
+
+    /* Only the open stream of the promised ballot may add an entry (A2), and only directly after
+     * the matched entries (A4). */
+    bool is_on_stream = c == 0 && a->stream == ev->link;
+    if (!is_on_stream || !e || e->slot > a->match + 1) {
         MARK_IF(c < 0, "acceptor: accept below promised");
         MARK_IF(c == 0 && a->stream != ev->link, "acceptor: accept on a link without the stream");
         refuse_accept(a, fx, ev);
         return;
     }
-    announced(a,
-              /* Commit first, so that a committed membership makes room for the next membership. */
-              m->u.accept.commit);
+
+    /* Commit first, so that a committed membership makes room for the next membership. */
+    commit_matched(a, m->u.accept.commit);
+
+    /* A4: a duplicate is only acknowledged again. */
     if (e->slot <= a->match) {
         MARK("acceptor: accept of what is matched");
         acknowledge(a, fx, true);
         return;
     }
+
     if (!acceptor_take(a, fx, e)) {
         MARK("acceptor: accept of what can't be taken");
         refuse_accept(a, fx, ev);
         return;
     }
+
+    /* `match` has grown, so the same commit number may now cover the new entry too. */
     acceptor_find_durable(a);
-    announced(a, m->u.accept.commit);
+    commit_matched(a, m->u.accept.commit);
     acknowledge(a, fx, false);
 }
 
@@ -352,13 +398,14 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
 static void on_backlogged(struct acceptor *a, const struct acceptor_event *ev)
 {
     if (a->stream == ev->link && ballot_equal(&ev->msg->ballot, &a->promised))
-        announced(a, ev->msg->u.accept.commit);
+        commit_matched(a, ev->msg->u.accept.commit);
 }
 
 static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
                     const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
+
     /* A BEAT gets no lease if its ballot is above `promised` (A2) or was released (A8). */
     if (!ballot_equal(&m->ballot, &a->promised) || a->released) {
         MARK_IF(a->released, "acceptor: beat of a released ballot");
@@ -366,17 +413,22 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
         nack(a, fx, ev);
         return;
     }
-    uint64_t lease_ns = grant(a, fx, ev->now_ns, m->u.beat.lease_ns, NULL, false);
+
+    /* A holder without a quorum asks for no lease (P8). Its beats must still prevent a recovery. */
+    uint64_t lease_ns = grant_lease(a, fx, ev->now_ns, m->u.beat.lease_ns, NULL, false);
     if (lease_ns == 0)
         a->in_use_until_ns = ev->now_ns + a->max_lease_ns;
+
     const struct log_pos *target = &m->u.beat.commit;
-    announced(a, target->slot);
+    commit_matched(a, target->slot);
+
     /* An open stream will deliver the missing entries. Without a stream, the peers must supply
      * them. */
     if (a->commit < target->slot && a->stream == ACCEPTOR_NO_LINK) {
         MARK("acceptor: behind, asks its peers");
         acceptor_effect(fx, ACCEPTOR_BEHIND)->target = *target;
     }
+
     struct msg *r = answer(a, fx, ev, MSG_BEAT_ACK, a->promise_seq);
     r->u.beat_ack.t_ns = m->u.beat.t_ns;
     r->u.beat_ack.lease_ns = lease_ns;
@@ -386,6 +438,7 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
     r->u.beat_ack.credits = a->credits;
     r->u.beat_ack.needs_resync = a->needs_resync;
     r->u.beat_ack.retired = a->retired;
+
     /* A late OPEN on an older connection may have taken the stream, which then ended with that
      * connection. Without this NACK, an idle proposer would never notice. A beat with a cookie is
      * a copy, which never arrives on the link of the stream. */
@@ -397,11 +450,13 @@ static void on_release(struct acceptor *a, const struct msg *m)
 {
     if (!ballot_equal(&m->ballot, &a->promised))
         return;
+
     /* A8: only the proposer of the promised ballot could have a lease from before a restart, so
      * the restart wait ends too. */
     MARK("acceptor: released");
     a->released = true;
     a->restart_until_ns = 0;
+
     if (uuid_equal(&a->holder, &m->ballot.proposer)) {
         memset(&a->holder, 0, sizeof a->holder);
         a->lease_until_ns = a->in_use_until_ns = 0;
@@ -409,6 +464,7 @@ static void on_release(struct acceptor *a, const struct msg *m)
     }
 }
 
+/* A8: FORCE overrides any lease. Until it expires, only its proposer gets a promise. */
 static void on_force(struct acceptor *a, struct acceptor_effects *fx,
                      const struct acceptor_event *ev)
 {
@@ -416,6 +472,7 @@ static void on_force(struct acceptor *a, struct acceptor_effects *fx,
         nack(a, fx, ev);
         return;
     }
+
     MARK("acceptor: force");
     uint64_t ns = ev->msg->u.force.expiry_ns;
     a->force_proposer = ev->msg->ballot.proposer;
@@ -426,11 +483,13 @@ static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct
 {
     const struct msg *m = ev->msg;
     if (m->group != a->group || !uuid_equal(&m->target, &a->identity) ||
-        m->ballot.round > BALLOT_ROUND_MAX) {
+        m->ballot.counter > BALLOT_COUNTER_MAX) {
         MARK("acceptor: message for another group or disk");
-        answer(a, fx, ev, MSG_NACK, 0)->u.holder.unknown = 1; /* never answered as an empty log */
+        /* An ordinary reply would look like the vote of a member with an empty log. */
+        answer(a, fx, ev, MSG_NACK, 0)->u.holder.unknown = 1;
         return;
     }
+
     switch (m->type) {
     case MSG_QUERY:
         on_query(a, fx, ev);
@@ -462,9 +521,9 @@ static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct
 
 /* Catch-up stores entries without a promise, so the log may have a higher ballot than `promised`.
  */
-static uint64_t highest_round(const struct acceptor *a)
+static uint64_t highest_counter(const struct acceptor *a)
 {
-    return max_u64(a->promised.round, paxos_log_last(&a->log).e.round);
+    return max_u64(a->promised.counter, paxos_log_last(&a->log).e.counter);
 }
 
 /* A restart forgets the commit slot, but the entry of a recovery is committed as soon as it exists.
@@ -474,6 +533,7 @@ static void resume_recovery(struct acceptor *a)
     if (!a->has_uncommitted || a->uncommitted.label.recoveries == a->committed.label.recoveries ||
         !membership_has_voter(&a->uncommitted, &a->identity))
         return;
+
     MARK("acceptor: a restart finishes a recovery");
     a->commit = max_u64(a->commit, min_u64(a->uncommitted.slot, a->durable));
     acceptor_set_committed(a, &a->uncommitted);
@@ -486,6 +546,7 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
                    struct acceptor_effects *effects)
 {
     effects->n = 0;
+
     switch (ev->type) {
     case ACCEPTOR_MSG:
         on_msg(a, effects, ev);
@@ -513,8 +574,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         acceptor_on_resync_start(a, effects, ev);
         break;
     case ACCEPTOR_RECOVER:
-        raise_promised(a,
-                       &(struct ballot){.round = highest_round(a) + 1, .proposer = ev->proposer});
+        raise_promised(
+            a, &(struct ballot){.counter = highest_counter(a) + 1, .proposer = ev->proposer});
         persist_promise(a, effects);
         acceptor_on_recover(a, effects, ev);
         break;
@@ -528,8 +589,11 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         acknowledge(a, effects, true);
         break;
     }
+
+    /* These events may add durable entries, or make this replica's votes count again. */
     if (ev->type == ACCEPTOR_DURABLE || ev->type == ACCEPTOR_CAUGHT_UP || a->tell_complete)
         acknowledge(a, effects, a->tell_complete);
+
     a->tell_complete = false;
     acceptor_tell_commit(a, effects);
     if (a->membership_changed) {
@@ -545,27 +609,36 @@ enum acceptor_read_decision acceptor_read(struct acceptor *a, uint64_t now_ns, u
 {
     effects->n = 0;
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .now_ns = now_ns, .link = link, .msg = read};
+
     if (read->group != a->group || !uuid_equal(&read->target, &a->identity)) {
         answer(a, effects, &ev, MSG_NACK, 0)->u.holder.unknown = 1;
         return ACCEPTOR_READ_NACK;
     }
+
     int c = ballot_compare(&read->ballot, &a->promised);
     if (c < 0 || a->needs_resync) {
         MARK_IF(c < 0, "acceptor: read below promised");
         nack(a, effects, &ev); /* A8: reads with a ballot < promised are refused */
         return ACCEPTOR_READ_NACK;
     }
+
+    /* A6: the watermark commits entries only under the promised ballot, under which they were
+     * matched. With a higher ballot, the read needs a commit that is known already. */
     uint64_t watermark = read->u.read.watermark;
     if (c > 0)
         return watermark <= a->commit ? ACCEPTOR_READ_OK : ACCEPTOR_READ_BEHIND;
-    announced(a, watermark);
+
+    commit_matched(a, watermark);
+
     acceptor_tell_commit(a, effects);
     if (a->membership_changed) {
         a->membership_changed = false;
         acceptor_effect(effects, ACCEPTOR_MEMBERSHIP);
     }
+
     if (QBD_CHECKS)
         acceptor_check(a);
+
     return watermark <= a->commit ? ACCEPTOR_READ_OK : ACCEPTOR_READ_BEHIND;
 }
 
@@ -607,14 +680,17 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
         return "it needs a resync, and has no data yet";
     if (a->retired)
         return "it was voted out of the group";
-    if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted &&
-        !a->needs_resync)
+    bool is_only_voter = acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted;
+    if (is_only_voter && !a->needs_resync)
         return "it is the group's only voter already";
+
     if (acceptor_describe_use(a, now_ns))
         return acceptor_describe_use(a, now_ns);
+
+    /* The entry of the recovery needs a new run, a pending record and a higher ballot. */
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
-    return highest_round(a) < BALLOT_ROUND_MAX ? NULL : "it has used up all ballots";
+    return highest_counter(a) < BALLOT_COUNTER_MAX ? NULL : "it has used up all ballots";
 }
 
 bool acceptor_has_room(const struct acceptor *a)
@@ -631,14 +707,17 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_
     a->size_blocks = s->size_blocks;
     a->promised = s->promised;
     a->max_lease_ns = s->max_lease_ns;
+
     a->resize = resize;
     acceptor_resize_log(a, s->log->n);
     paxos_log_copy(&a->log, s->log);
+
     assert(s->n_lost <= LOST_MAX);
     a->n_lost = s->n_lost;
     a->lost = resize(NULL, s->n_lost * sizeof a->lost[0]); /* No slot becomes LOST later. */
     if (s->n_lost > 0)
         memcpy(a->lost, s->lost, s->n_lost * sizeof a->lost[0]);
+
     a->committed = s->committed;
     a->retired = s->retired && !acceptor_is_voter(a);
     /* A learner's log has memberships that are older than the one that it was created with. */
@@ -646,8 +725,10 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_
         a->uncommitted = *s->uncommitted;
         a->has_uncommitted = true;
     }
+
     a->needs_resync = s->needs_resync;
     acceptor_find_durable(a);
+
     /* The commit slot is volatile and may be lowered. Keep it below the first LOST slot, so that
      * catch-up starts there and refills that slot. */
     a->commit = s->commit < a->durable ? s->commit : a->durable;
@@ -656,16 +737,19 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_
     MARK_IF(s->commit > a->commit, "acceptor: commit forgotten, it was above a LOST slot");
     MARK_IF(s->n_lost > 0, "acceptor: restart with LOST slots");
     MARK_IF(paxos_log_last(&a->log).slot > a->commit, "acceptor: restart with a tail above commit");
+
     a->told = a->commit;
     if (a->has_uncommitted && a->uncommitted.slot <= a->commit) {
         acceptor_set_committed(a, &a->uncommitted);
         a->has_uncommitted = false;
     }
     resume_recovery(a);
+
     a->stream = a->refused_link = ACCEPTOR_NO_LINK;
     /* A8: a proposer that had a lease when this process died may still rely on it. */
-    if (s->restarted && a->promised.round > 0)
+    if (s->restarted && a->promised.counter > 0)
         a->restart_until_ns = now_ns + a->max_lease_ns;
+
     acceptor_check(a);
 }
 
@@ -673,6 +757,7 @@ void acceptor_free(struct acceptor *a)
 {
     if (!a->resize)
         return;
+
     acceptor_resize_log(a, 0);
     a->lost = a->resize(a->lost, 0);
     a->pending = a->resize(a->pending, 0);
@@ -687,12 +772,14 @@ void acceptor_check(const struct acceptor *a)
     assert(a->told <= a->commit && a->told <= a->durable && a->log.base.slot <= a->told);
     assert(paxos_lost_valid(a->n_lost, a->lost, a->log.base.slot, last.slot));
     assert(a->n_lost == 0 || (a->lost[0] > a->commit && a->lost[0] > a->durable));
+
     assert(!a->has_uncommitted ||
            (a->uncommitted.slot > a->commit && a->uncommitted.slot <= last.slot));
     assert(a->stream == ACCEPTOR_NO_LINK || a->match_valid);
     assert(!a->retired || !acceptor_is_voter(a));
     assert(!a->match_valid || a->match <= last.slot);
     assert(a->stream == ACCEPTOR_NO_LINK || a->acked <= a->match);
+
     assert(a->durable_seq <= a->seq && a->promise_seq <= a->seq);
     assert(a->n_pending <= a->cap_pending && a->cap_pending <= ACCEPTOR_PENDING_MAX);
     for (uint32_t i = 0; i < a->n_pending; i++) {

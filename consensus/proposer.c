@@ -61,6 +61,7 @@ void proposer_beat(struct step *x)
     struct proposer *p = x->p;
     proposer_send_deferred(x); /* a beat announces the chosen slots, so send them first */
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
+
     /* P5: until the session start is chosen, another log could still replace the recovered tail.
      * Only the commit that phase 1 has found is announced until then. */
     struct log_pos commit = p->recovered_commit;
@@ -70,12 +71,17 @@ void proposer_beat(struct step *x)
         assert(known);
         (void)known;
     }
+
     /* P8: the leases of a minority are useless, and may keep another proposer from its quorum. */
     uint64_t lease_ns = reaches_quorum(p) ? p->params.lease_ns : 0;
+
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         struct proposer_replica *r = &p->replica[i];
+
+        /* In phase 1, only a replica that has promised this ballot can grant a lease. */
         if (!proposer_linked(p, i) || (p->state == PROPOSER_RECOVERING && !r->has_promised))
             continue;
+
         struct proposer_effect e = proposer_message(p, i, MSG_BEAT);
         e.msg.u.beat.t_ns = x->now_ns;
         e.msg.u.beat.lease_ns = lease_ns;
@@ -93,6 +99,7 @@ void proposer_count_lease(struct step *x, struct proposer_replica *r, uint64_t t
         lease_ns = x->p->params.lease_ns;
     if (lease_ns == 0 || t_ns > x->now_ns)
         return;
+
     /* P8: the replica counts by its own clock, which may run faster than this one by less than
      * 1/64. */
     uint64_t until = t_ns + lease_ns - lease_ns / 64;
@@ -104,18 +111,20 @@ void proposer_note_incomplete(struct proposer_replica *r, uint32_t needs_resync)
 {
     if (!needs_resync)
         return;
+
     MARK_IF(!r->needs_resync && r->acked > 0,
             "proposer: replica that had acknowledged needs a resync");
     r->needs_resync = true;
     r->acked = 0;
 }
 
-/* A retired replica gets no more entries, only the news that the group continues. Its earlier
- * replies under this ballot stay valid. */
+/* A retired replica gets no more entries. It still gets beats, which tell it that the group
+ * continues. Its earlier replies under this ballot stay valid. */
 static void note_retired(struct step *x, uint32_t i, uint32_t retired)
 {
     struct proposer_replica *r = &x->p->replica[i];
     r->retired = retired != 0;
+
     if (proposer_wants_stream(x->p, i) || r->stream == STREAM_DOWN)
         return;
     MARK_IF(r->stream != STREAM_IDLE, "proposer: stream to a retired replica ended");
@@ -127,26 +136,36 @@ static void on_beat_ack(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &x->p->replica[i];
     proposer_note_incomplete(r, m->u.beat_ack.needs_resync);
     note_retired(x, i, m->u.beat_ack.retired);
+
     proposer_count_lease(x, r, m->u.beat_ack.t_ns, m->u.beat_ack.lease_ns);
     r->answered_beat_ns = m->u.beat_ack.t_ns;
     r->credits = m->u.beat_ack.credits;
     r->has_credits = true;
+
+    /* The replica computed these credits before it applied the commit that the beat announced. */
     r->credits_applied = r->applied;
     r->applied = m->u.beat_ack.applied;
+
     if (m->u.beat_ack.commit > r->commit)
         r->commit = m->u.beat_ack.commit;
     if (m->u.beat_ack.commit > r->beat_commit)
         r->beat_commit = m->u.beat_ack.commit;
+
     proposer_on_progress(x, i);
 }
 
+/* Counts only the lease of a BEAT_ACK that came over another connection. The reply may have passed
+ * other replies, so its other fields are not used (F16). */
 static void on_lease(struct step *x, uint32_t i, const struct msg *ack)
 {
     struct proposer *p = x->p;
-    bool is_current = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_SERVING &&
-                      ack->group == p->params.group && ballot_equal(&ack->ballot, &p->ballot);
-    if (is_current && i < p->params.n_replicas && proposer_linked(p, i) &&
-        !ack->u.beat_ack.needs_resync)
+    bool has_ballot = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_SERVING;
+    bool is_current =
+        has_ballot && ack->group == p->params.group && ballot_equal(&ack->ballot, &p->ballot);
+    if (!is_current || i >= p->params.n_replicas || !proposer_linked(p, i))
+        return;
+
+    if (!ack->u.beat_ack.needs_resync)
         proposer_count_lease(x, &p->replica[i], ack->u.beat_ack.t_ns, ack->u.beat_ack.lease_ns);
 }
 
@@ -157,9 +176,12 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
     struct proposer *p = x->p;
     struct proposer_replica *r = &p->replica[i];
     int c = ballot_compare(&m->u.holder.promised, &p->ballot);
+
     if (!m->u.holder.unknown)
         note_retired(x, i, m->u.holder.retired);
+
     if (m->u.holder.unknown || m->u.holder.full) {
+        /* The replica lacks the member or has no space. Both may change, so try again later. */
         if (r->stream == STREAM_OPENING) {
             r->stream = STREAM_IDLE;
             r->reopen_at_ns = x->now_ns + PROPOSER_REOPEN_NS;
@@ -171,6 +193,7 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
         proposer_note_holder(x, m);
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
     } else if (p->state == PROPOSER_PREPARING || p->state == PROPOSER_RECOVERING) {
+        /* The ballot is high enough, so the replica has granted its lease to another proposer. */
         proposer_on_refused(x, i, m);
     } else if (r->stream == STREAM_OPEN) {
         MARK("proposer: open stream refused");
@@ -182,15 +205,16 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
 
 /* ---- events ---- */
 
-/* Records the highest round seen. A round that no ballot could exceed indicates corruption. */
-static bool hear_round(struct step *x, uint32_t i, const struct ballot *b)
+/* Records the highest counter seen. A counter that no ballot could exceed indicates corruption. */
+static bool note_counter(struct step *x, uint32_t i, const struct ballot *b)
 {
-    if (b->round > BALLOT_ROUND_MAX) {
+    if (b->counter > BALLOT_COUNTER_MAX) {
         proposer_disconnect(x, i, "protocol violation: it reported an impossible ballot");
         return false;
     }
-    if (b->round > x->p->max_round)
-        x->p->max_round = b->round;
+
+    if (b->counter > x->p->max_counter)
+        x->p->max_counter = b->counter;
     return true;
 }
 
@@ -200,18 +224,24 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
     if (i >= p->params.n_replicas || !proposer_linked(p, i) || m->group != p->params.group)
         return;
     if ((m->type == MSG_QUERY_ACK || m->type == MSG_NACK) &&
-        !hear_round(x, i, &m->u.holder.promised))
+        !note_counter(x, i, &m->u.holder.promised))
         return;
-    if (m->type == MSG_QUERY_ACK ||
-        (m->type == MSG_NACK && m->u.holder.unknown && m->ballot.round == 0)) {
+
+    /* A QUERY has the counter 0. A replica without this member answers it with a NACK. */
+    bool refuses_query = m->type == MSG_NACK && m->u.holder.unknown && m->ballot.counter == 0;
+    if (m->type == MSG_QUERY_ACK || refuses_query) {
         if (p->state == PROPOSER_QUERYING && uuid_equal(&m->ballot.proposer, &p->params.id))
             proposer_on_query_ack(x, i, m);
         return;
     }
+
     /* P5: answers to another ballot never count. */
     if (p->state < PROPOSER_PREPARING || p->state > PROPOSER_SERVING ||
         !ballot_equal(&m->ballot, &p->ballot))
         return;
+
+    /* Once the streams have started, the selection of the log is fixed, and late replies of phase 1
+     * are ignored. */
     bool streaming = p->state >= PROPOSER_STARTING;
     switch (m->type) {
     case MSG_NACK:
@@ -243,6 +273,8 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
     default:
         break;
     }
+
+    /* The reply may have acknowledged entries or brought a larger window. */
     if (p->replica[i].waits_for_window)
         proposer_resume(p, i, x->sink);
 }
@@ -252,10 +284,13 @@ static void on_link_up(struct step *x, uint32_t i)
     struct proposer *p = x->p;
     if (i >= p->params.n_replicas || proposer_linked(p, i))
         return;
+
     struct proposer_replica *r = &p->replica[i];
     r->stream = STREAM_IDLE;
     r->answered_query = r->said_free = r->said_unknown = r->refused = false;
     r->reopen_at_ns = 0;
+
+    /* The replica has missed the messages of the current phase, so send them now. */
     switch (p->state) {
     case PROPOSER_QUERYING:
         proposer_query_replica(x, i);
@@ -286,10 +321,13 @@ static void on_link_down(struct step *x, uint32_t i)
     proposer_forget_asked(x, i, false);
 }
 
+/* Enforces the time limit of the current state. From STARTING on, it also does the periodic work of
+ * a session. `delay_ns` extends the time limit of the current attempt. */
 static void on_tick(struct step *x, uint64_t delay_ns)
 {
     struct proposer *p = x->p;
     bool late = x->now_ns >= p->attempt_deadline_ns + delay_ns;
+
     switch (p->state) {
     case PROPOSER_QUERYING:
         if (late || p->waits_to_prepare)
@@ -307,6 +345,7 @@ static void on_tick(struct step *x, uint64_t delay_ns)
             return;
         }
         if (p->state == PROPOSER_RECOVERING) {
+            /* Fetching the values may take longer than the leases of the promises last. */
             if (x->now_ns >= p->next_beat_ns)
                 proposer_beat(x);
             proposer_recover(x);
@@ -334,11 +373,14 @@ static void on_tick(struct step *x, uint64_t delay_ns)
     default:
         return;
     }
+
     if (p->waiting_slot != 0 && x->now_ns >= proposer_due_ns(p))
         proposer_send_deferred(x);
+
     /* A driver with evenly spaced ticks would otherwise miss the time by its jitter. */
     if (x->now_ns + p->params.beat_ns / 8 >= p->next_beat_ns)
         proposer_beat(x);
+
     proposer_retry_streams(x);
 }
 
@@ -357,13 +399,17 @@ static void on_session_entry(struct step *x, struct entry *e)
     struct proposer *p = x->p;
     if (!e)
         return;
-    if (p->session_entry || e->kind != ENTRY_SESSION || p->state == PROPOSER_FENCED ||
-        !p->want_attach) {
+
+    bool is_attaching = p->want_attach && p->state != PROPOSER_FENCED;
+    if (p->session_entry || e->kind != ENTRY_SESSION || !is_attaching) {
         proposer_emit_entry(x, PROPOSER_FORGET, 0, e);
         return;
     }
+
     p->session_entry = e;
     p->want_session_entry = false;
+
+    /* The session start may have waited only for this entry. */
     if (p->state == PROPOSER_RECOVERING)
         proposer_recover(x);
 }
@@ -389,15 +435,19 @@ static void on_add_link(struct step *x, const struct proposer_event *ev)
     struct proposer *p = x->p;
     uint32_t i = ev->link;
     assert(i < PROPOSER_REPLICAS_MAX && !uuid_is_zero(&ev->identity));
+
+    /* No replica may have two links, which would give it two votes. */
     for (uint32_t k = 0; k < p->params.n_replicas; k++)
-        /* No replica may have two links, which would give it two votes. */
         assert(k == i || !uuid_equal(&p->params.identity[k], &ev->identity));
+
     if (i < p->params.n_replicas && uuid_equal(&p->params.identity[i], &ev->identity)) {
         p->replica[i].learner = ev->learner;
         return;
     }
+
     if (i >= p->params.n_replicas)
         p->params.n_replicas = i + 1; /* the numbers in between stay unused */
+
     assert(uuid_is_zero(&p->params.identity[i]));
     replica_clear(&p->replica[i]);
     p->params.identity[i] = ev->identity;
@@ -432,6 +482,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
                      .random = ev->random,
                      .is_tick = ev->type == PROPOSER_TICK,
                      .start_must_wait = ev->start_must_wait};
+
     switch (ev->type) {
     case PROPOSER_ATTACH:
         p->want_attach = true;
@@ -482,7 +533,10 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         on_remove_link(&x, ev->link);
         break;
     }
+
     proposer_serve_witness(&x);
+
+    /* The step has found a voter without a link, so ask the driver for one. */
     if (p->want_links) {
         p->want_links = false;
         if (p->has_membership)
@@ -490,6 +544,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         if (p->has_uncommitted)
             proposer_want_links(&x, &p->uncommitted);
     }
+
     if (QBD_CHECKS)
         proposer_check(p);
 }
@@ -499,18 +554,24 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
 void proposer_init(struct proposer *p, const struct proposer_params *params)
 {
     memset(p, 0, offsetof(struct proposer, replica));
-    for (uint32_t i = 0; i < (params->memory_is_zero ? params->n_replicas : PROPOSER_REPLICAS_MAX);
-         i++)
+
+    /* Memory that is zero already stays untouched, so that its unused pages are never allocated. */
+    uint32_t n_cleared = params->memory_is_zero ? params->n_replicas : PROPOSER_REPLICAS_MAX;
+    for (uint32_t i = 0; i < n_cleared; i++)
         replica_clear(&p->replica[i]);
+
     p->log = (struct paxos_log){.cap = RUNS_MAX, .run = p->runs};
     p->params = *params;
     if (p->params.inflight_bytes == 0)
         p->params.inflight_bytes = PROPOSER_INFLIGHT_BYTES;
+
     assert(params->n_replicas > 0 && params->n_replicas <= PROPOSER_REPLICAS_MAX);
     assert(params->ring_slots >= 16 && (params->ring_slots & (params->ring_slots - 1)) == 0);
     assert(!uuid_is_zero(&params->id));
+
     if (!params->memory_is_zero)
         memset(params->ring, 0, params->ring_slots * sizeof params->ring[0]);
+
     p->next = 1;
     for (uint32_t i = 0; i < params->n_replicas; i++) {
         p->replica[i].initial = !uuid_is_zero(&params->identity[i]);
@@ -522,12 +583,14 @@ bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_
 {
     if (p->state != PROPOSER_SERVING || p->params.lease_ns == 0)
         return false;
+
     uint32_t mask = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         mask |= (uint32_t)(now_ns < p->replica[i].lease_until_ns && !p->replica[i].needs_resync)
                 << i;
     if (!proposer_is_quorum(p, mask))
         return false;
+
     *ret_watermark = p->chosen; /* P8: the highest chosen slot, >= the session start */
     return true;
 }
@@ -561,15 +624,17 @@ void proposer_check(const struct proposer *p)
     assert(p->floor < p->next && p->chosen < p->next);
     assert(p->next - p->floor <= p->params.ring_slots);
     assert(p->own_first <= p->own_end);
-    assert(p->ballot.round <= p->max_round);
+    assert(p->ballot.counter <= p->max_counter);
     assert(!p->has_uncommitted || p->has_membership);
+
     for (unsigned which = 0; which < (unsigned)p->has_membership + p->has_uncommitted; which++)
         for (uint32_t v = 0; v < MEMBERS_MAX; v++) {
             uint8_t i = p->voter_link[which][v];
             const struct membership *m = which ? &p->uncommitted : &p->committed;
-            assert(i == PROPOSER_NOBODY ||
+            assert(i == PROPOSER_NO_LINK ||
                    (v < m->n_voters && uuid_equal(&p->params.identity[i], &m->voter[v])));
         }
+
     if (p->state == PROPOSER_STARTING || p->state == PROPOSER_SERVING) {
         assert(p->log.base.slot == p->floor && paxos_log_last(&p->log).slot == p->next - 1);
         assert(p->session_slot > 0 && p->session_slot < p->next);
@@ -582,6 +647,7 @@ void proposer_check(const struct proposer *p)
             assert(r->stream != STREAM_OPEN || r->next > p->floor);
         }
     }
+
     if (p->state == PROPOSER_SERVING) {
         assert(p->floor <= p->chosen && p->chosen >= p->session_slot);
         assert(p->own_first == p->own_end);

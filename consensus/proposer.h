@@ -9,7 +9,7 @@
  *
  * Invariants (see proposer_check()):
  * - The proposer selects one log for each ballot. It sends nothing that depends on the selection
- *   before STARTING, and the selection is fixed from then on. It never uses a round twice.
+ *   before STARTING, and the selection is fixed from then on. It never uses a counter twice.
  * - chosen < next. From STARTING on, the ring has the entry and the ballot e of every slot in
  *   (floor, next). In SERVING, floor <= chosen.
  * - A replica that needs a resync counts towards no quorum, lease, credit or majority.
@@ -125,9 +125,9 @@ struct proposer_slot {
     bool own_found;
     uint64_t bytes_end, charge_end; /* running totals through this slot */
     uint32_t tried;                 /* a mask of the replicas that could not supply the value */
-    uint8_t asked; /* the replica that is asked for the value, or PROPOSER_NOBODY */
+    uint8_t asked; /* the replica that is asked for the value, or PROPOSER_NO_LINK */
 };
-#define PROPOSER_NOBODY 0xffu
+#define PROPOSER_NO_LINK 0xffu
 
 struct proposer_params {
     uint64_t group;
@@ -169,11 +169,11 @@ struct proposer {
     struct proposer_params params;
     enum proposer_state state;
     struct ballot ballot;
-    uint64_t max_round; /* the highest round seen in any ballot */
-    uint32_t n_initial; /* the number of initial links, including those removed since */
+    uint64_t max_counter; /* the highest counter seen in any ballot */
+    uint32_t n_initial;   /* the number of initial links, including those removed since */
     struct membership committed, uncommitted;
     bool has_membership, has_uncommitted;
-    /* The link number of each voter of `committed` and `uncommitted`, or PROPOSER_NOBODY. */
+    /* The link number of each voter of `committed` and `uncommitted`, or PROPOSER_NO_LINK. */
     uint8_t voter_link[2][MEMBERS_MAX];
     /* The runs of the selected log above `floor`, including this proposer's own entries. Its
      * base is the position of `floor`. */

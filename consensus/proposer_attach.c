@@ -3,7 +3,7 @@
  * file also settles the proposer's own writes after a lost ballot (P7).
  *
  * Invariants:
- * - A new round is above every round seen, and is never used twice.
+ * - A new counter is above every counter seen, and is never used twice.
  * - The writes of a lost ballot stay in proposer_slot.own until the next session start of this
  *   proposer is chosen. Only then can a write that is missing from the log never be chosen at
  *   its old slot. */
@@ -31,8 +31,10 @@ void proposer_query(struct step *x)
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
     p->has_uncommitted = false; /* the promises will report it again */
     proposer_links_changed(p);  /* requests the missing links again */
+
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         p->replica[i].answered_query = p->replica[i].said_free = p->replica[i].said_unknown = false;
+
     proposer_set_state(x, PROPOSER_QUERYING);
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         if (proposer_linked(p, i))
@@ -45,17 +47,22 @@ void proposer_note_holder(struct step *x, const struct msg *m)
     const struct uuid *holder = &m->u.holder.holder;
     if (uuid_is_zero(holder) || uuid_equal(holder, &p->params.id))
         return;
-    uint64_t ns = m->u.holder.remaining_ns < PAXOS_FORCE_MAX_NS ? m->u.holder.remaining_ns
-                                                                : PAXOS_FORCE_MAX_NS;
-    bool same = uuid_equal(holder, &p->holder), named = m->u.holder.holder_name[0] != 0;
-    if (!same && p->holder_until_ns > x->now_ns + ns)
+
+    uint64_t remaining_ns = min_u64(m->u.holder.remaining_ns, PAXOS_FORCE_MAX_NS);
+    bool is_same = uuid_equal(holder, &p->holder), has_name = m->u.holder.holder_name[0] != 0;
+
+    /* If the replicas name different holders, remember the one whose lease lasts longest. */
+    if (!is_same && p->holder_until_ns > x->now_ns + remaining_ns)
         return;
-    if (!same || named) {
+
+    /* A replica that has restarted no longer knows the name, and must not erase it here. */
+    if (!is_same || has_name) {
         memcpy(p->holder_name, m->u.holder.holder_name, NAME_MAX_BYTES);
         p->holder_name[NAME_MAX_BYTES - 1] = 0;
     }
+
     p->holder = *holder;
-    p->holder_until_ns = x->now_ns + ns;
+    p->holder_until_ns = x->now_ns + remaining_ns;
 }
 
 uint64_t proposer_backoff(struct step *x)
@@ -76,13 +83,17 @@ static uint64_t lease_wait(struct step *x)
     return ns + x->random % LEASED_JITTER_NS;
 }
 
+/* Begins phase 1 under a new ballot. */
 static void prepare(struct step *x)
 {
     struct proposer *p = x->p;
-    p->max_round++; /* above every round seen, so this id has never used it */
-    p->ballot = (struct ballot){.round = p->max_round, .proposer = p->params.id};
+    p->max_counter++; /* above every counter seen, so this id has never used it */
+    p->ballot = (struct ballot){.counter = p->max_counter, .proposer = p->params.id};
+
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
+
+    /* Promises, acknowledgements and leases of an earlier ballot never count (P5). */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         struct proposer_replica *r = &p->replica[i];
         r->has_promised = r->refused = r->has_log = false;
@@ -90,6 +101,7 @@ static void prepare(struct step *x)
             r->reopen_at_ns = 0;
         r->n_memberships = 0;
     }
+
     proposer_set_state(x, PROPOSER_PREPARING);
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         if (proposer_linked(p, i))
@@ -124,6 +136,7 @@ void proposer_check_query(struct step *x, bool late)
         answered |= (uint32_t)r->answered_query << i;
         linked |= (uint32_t)(proposer_linked(p, i) && !r->said_unknown) << i;
     }
+
     bool is_free = is_enough(p, free_mask);
     p->waits_to_prepare = is_free && x->start_must_wait;
     MARK_IF(p->waits_to_prepare, "proposer: a session start waits for its turn");
@@ -131,8 +144,12 @@ void proposer_check_query(struct step *x, bool late)
         prepare(x);
     if (is_free)
         return;
+
+    /* Wait for the connected replicas that have not answered yet. */
     if (!late && (linked & ~answered))
         return;
+
+    /* Wait for the end of another proposer's lease. Without one, repeat a query that timed out. */
     bool leased = (answered & ~free_mask) != 0;
     if (leased && (late || is_enough(p, answered))) {
         MARK("proposer: another proposer has the lease");
@@ -151,17 +168,18 @@ void proposer_check_query(struct step *x, bool late)
 static void note_voters(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
-    const struct membership *who = m->u.holder.membership;
-    if (!who || who->n_voters > MEMBERS_MAX)
+    const struct membership *reported = m->u.holder.membership;
+    if (!reported || reported->n_voters > MEMBERS_MAX)
         return;
-    if (m->u.holder.retired || membership_has_voter(who, &p->params.identity[i])) {
-        if (p->has_membership && who->slot <= p->committed.slot)
+
+    if (m->u.holder.retired || membership_has_voter(reported, &p->params.identity[i])) {
+        if (p->has_membership && reported->slot <= p->committed.slot)
             return;
         MARK_IF(p->has_membership, "proposer: a newer membership by a query");
-        proposer_set_membership(p, false, who);
+        proposer_set_membership(p, false, reported);
     } else if (!p->has_membership) {
         MARK("proposer: a learner names the voters");
-        proposer_want_links(x, who);
+        proposer_want_links(x, reported);
     }
 }
 
@@ -173,6 +191,7 @@ void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
         proposer_check_query(x, false);
         return;
     }
+
     note_voters(x, i, m);
     const struct uuid *holder = &m->u.holder.holder;
     r->answered_query = true;
@@ -188,8 +207,11 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
     struct proposer *p = x->p;
     if (p->replica[i].has_promised)
         return;
+
     p->replica[i].refused = true;
     proposer_note_holder(x, m);
+
+    /* Give up as soon as the replicas that have not refused are no quorum. */
     uint32_t possible = 0;
     for (uint32_t k = 0; k < p->params.n_replicas; k++)
         possible |= (uint32_t)!p->replica[k].refused << k;
@@ -208,6 +230,7 @@ void proposer_release(struct step *x)
     struct proposer *p = x->p;
     if (p->state < PROPOSER_PREPARING || p->state > PROPOSER_SERVING)
         return;
+
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         struct proposer_replica *r = &p->replica[i];
         r->lease_until_ns = 0;
@@ -238,14 +261,18 @@ void proposer_forget_entry(struct step *x, uint64_t slot)
     s->entry = NULL;
 }
 
-/* The ballot was lost while serving. Set aside the writes that are not known to be chosen. */
+/* The ballot was lost while serving. Sets aside the writes that are not known to be chosen, so that
+ * the next session can complete them or propose them again (P7). */
 static void stash_own(struct step *x)
 {
     struct proposer *p = x->p;
+
+    /* The chosen entries need no decision, and leave the ring. */
     for (uint64_t slot = p->floor + 1; slot <= p->chosen; slot++)
         proposer_forget_entry(x, slot);
     p->floor = p->chosen;
     paxos_log_trim(&p->log, p->floor);
+
     assert(p->own_first == p->own_end);
     p->own_first = p->chosen + 1;
     p->own_end = p->next;
@@ -266,17 +293,20 @@ void proposer_abandon(struct step *x, uint64_t retry_at_ns)
     struct proposer *p = x->p;
     proposer_release(x);
     MARK_IF(p->state == PROPOSER_STARTING, "proposer: ballot abandoned while starting");
+
     if (p->state == PROPOSER_SERVING) {
         MARK("proposer: ballot lost while serving");
         remember_chosen(p);
         stash_own(x);
     } else {
+        /* The own writes are set aside already. Take them out of the selected log again. */
         for (uint64_t slot = p->own_first; slot < p->own_end; slot++) {
             struct proposer_slot *s = proposer_slot_of(p, slot);
             if (s->entry == s->own)
                 s->entry = NULL;
         }
     }
+
     p->session_slot = 0;
     p->want_session_entry = false;
     p->retry_at_ns = retry_at_ns;
@@ -287,6 +317,7 @@ void proposer_drop_all(struct step *x)
 {
     struct proposer *p = x->p;
     remember_chosen(p);
+
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
         proposer_forget_entry(x, slot);
     for (uint64_t slot = p->own_first; slot < p->own_end; slot++) {
@@ -295,10 +326,12 @@ void proposer_drop_all(struct step *x)
         proposer_emit_entry(x, PROPOSER_FORGET, slot, s->own);
         s->own = NULL;
     }
+
     if (p->session_entry)
         proposer_emit_entry(x, PROPOSER_FORGET, 0, p->session_entry);
     p->session_entry = NULL;
     p->want_session_entry = false;
+
     p->own_first = p->own_end = 0;
     p->floor = p->chosen;
     p->next = p->chosen + 1;
@@ -317,6 +350,8 @@ void proposer_settle_own(struct step *x)
         struct entry *own = s->own;
         assert(own);
         s->own = NULL;
+
+        /* A write that the new log lacks returns to the driver, which may submit it again. */
         MARK_IF(!s->own_found, "proposer: own write unplaced");
         if (!s->own_found)
             proposer_emit_entry(x, PROPOSER_UNPLACED, slot, own);

@@ -62,12 +62,14 @@ static bool memberships_conflict(const struct proposer *p)
     return false;
 }
 
-/* If the log contains two memberships, the first is committed, because the second could only be
+/* Records a membership of the selected log. It is committed if its slot is at most W. If the log
+ * contains two memberships above W, the first is committed too, because the second could only be
  * proposed after that (P9). */
 static void note_membership(struct proposer *p, const struct membership *m, uint64_t w)
 {
     if (m->slot <= p->committed.slot || (p->has_uncommitted && m->slot == p->uncommitted.slot))
         return;
+
     if (m->slot <= w) {
         proposer_set_membership(p, false, m);
     } else if (!p->has_uncommitted) {
@@ -83,9 +85,12 @@ static void note_membership(struct proposer *p, const struct membership *m, uint
     }
 }
 
+/* Finds the uncommitted membership of the selected log `best`, if it has one. */
 static void adopt_uncommitted(struct proposer *p, const struct paxos_log *best, uint64_t w)
 {
     p->has_uncommitted = false;
+
+    /* A reported membership counts only if the selected log has the same entry at its slot. */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         if (!r->has_promised || r->n_memberships < 2)
@@ -94,6 +99,7 @@ static void adopt_uncommitted(struct proposer *p, const struct paxos_log *best, 
         if (paxos_log_at(&r->log, at.slot, &at.e) && paxos_log_holds(best, &at))
             note_membership(p, &r->memberships[1], w);
     }
+
     /* A membership entry that was LOST in the promises may have been fetched since. */
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         const struct proposer_slot *s = proposer_slot_of(p, slot);
@@ -105,6 +111,7 @@ static void adopt_uncommitted(struct proposer *p, const struct paxos_log *best, 
     }
 }
 
+/* Returns the mask of the replicas whose promises count towards a quorum. */
 static uint32_t voting_mask(const struct proposer *p)
 {
     uint32_t mask = 0;
@@ -113,6 +120,8 @@ static uint32_t voting_mask(const struct proposer *p)
     return mask & ~p->unchecked;
 }
 
+/* Returns the highest log among the replicas in `mask`, by the order of logs. With a quorum, it
+ * contains every chosen entry (P2). Also takes the group's size at creation from that replica. */
 static const struct paxos_log *best_log(struct proposer *p, uint32_t mask)
 {
     const struct paxos_log *best = NULL;
@@ -135,6 +144,7 @@ static bool has_foreign_session(const struct proposer *p, const struct paxos_log
 {
     if (p->last_session_slot == 0)
         return false;
+
     if (l->base.slot > p->last_session_slot && !uuid_equal(&l->base.e.proposer, &p->params.id))
         return true;
     for (uint32_t i = 0; i < l->n; i++)
@@ -161,17 +171,18 @@ static uint64_t quorum_match(const struct proposer *p, const struct paxos_log *b
 /* Catch-up normally supplies the entries at or below W. That fails if no quorum has them all and
  * no possible source knows that they are committed, because only this process or an incomplete
  * replica knows. Those entries then pass through the ring like the entries above W. */
-static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, uint64_t w,
-                        uint32_t mask)
+static uint64_t lowest_floor(const struct proposer *p, const struct paxos_log *best, uint64_t w,
+                             uint32_t mask)
 {
-    uint64_t sources = 0;
+    uint64_t source_commit = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        if ((mask >> i & 1) && p->replica[i].promise_commit.slot > sources)
-            sources = p->replica[i].promise_commit.slot;
-    if (sources >= w || sources < best->base.slot || quorum_match(p, best, mask) >= w)
+        if ((mask >> i & 1) && p->replica[i].promise_commit.slot > source_commit)
+            source_commit = p->replica[i].promise_commit.slot;
+
+    if (source_commit >= w || source_commit < best->base.slot || quorum_match(p, best, mask) >= w)
         return w;
     MARK("proposer: ring begins below W, no replica can be the source");
-    return sources;
+    return source_commit;
 }
 
 /* Chooses where the ring starts, normally at W. If the tail above W does not fit, the ring
@@ -181,19 +192,24 @@ static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, 
 static bool choose_floor(const struct proposer *p, const struct paxos_log *best, uint64_t w,
                          uint32_t mask, uint64_t *ret)
 {
-    uint64_t last = paxos_log_last(best).slot, floor = below_w(p, best, w, mask);
+    uint64_t last = paxos_log_last(best).slot, floor = lowest_floor(p, best, w, mask);
+
+    /* Try the lowest floor first, then W, and then the slot that a quorum has. */
     for (int try = 0; try < 3; try++) {
+        /* The ring needs room for the tail, the session start and the writes that were set aside.
+         */
         uint64_t low = floor, high = last + 2;
         if (p->own_first < p->own_end) {
             low = p->own_first - 1 < low ? p->own_first - 1 : low;
             high = p->own_end > high ? p->own_end : high;
         }
+
         if (high - low <= p->params.ring_slots) {
             *ret = floor;
             return true;
         }
         uint64_t match = quorum_match(p, best, mask);
-        floor = floor < w ? w : match > w ? match : w;
+        floor = floor < w ? w : max_u64(match, w);
     }
     return false;
 }
@@ -205,7 +221,7 @@ static void count_missing(struct proposer *p)
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         const struct proposer_slot *s = proposer_slot_of(p, slot);
         p->n_missing += s->entry == NULL;
-        p->n_fetching += s->asked != PROPOSER_NOBODY;
+        p->n_fetching += s->asked != PROPOSER_NO_LINK;
     }
     p->fetch_scan = p->floor + 1;
 }
@@ -215,12 +231,16 @@ static void rebase(struct step *x, const struct paxos_log *best, uint64_t floor)
 {
     struct proposer *p = x->p;
     uint64_t last = paxos_log_last(best).slot;
+
+    /* Drop the values of an earlier selection that the new one does not contain. */
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         struct proposer_slot *s = proposer_slot_of(p, slot);
         struct log_pos at = {.slot = slot, .e = s->e};
         if (slot <= floor || slot > last || !paxos_log_holds(best, &at))
             proposer_forget_entry(x, slot);
     }
+
+    /* P7: an own write that the selected log contains is not proposed again, and needs no fetch. */
     for (uint64_t slot = p->own_first; slot < p->own_end; slot++) {
         struct proposer_slot *s = proposer_slot_of(p, slot);
         assert(s->own);
@@ -231,6 +251,7 @@ static void rebase(struct step *x, const struct paxos_log *best, uint64_t floor)
             s->entry = s->own;
         }
     }
+
     paxos_log_copy(&p->log, best);
     paxos_log_trim(&p->log, floor);
     p->floor = floor;
@@ -239,9 +260,10 @@ static void rebase(struct step *x, const struct paxos_log *best, uint64_t floor)
         for (uint64_t slot = p->log.run[i].first; slot <= p->log.run[i].last; slot++) {
             struct proposer_slot *s = proposer_slot_of(p, slot);
             s->e = p->log.run[i].e;
-            s->asked = PROPOSER_NOBODY;
+            s->asked = PROPOSER_NO_LINK;
             s->tried = 0;
         }
+
     count_missing(p);
 }
 
@@ -252,6 +274,8 @@ static void fence(struct step *x)
     proposer_set_state(x, PROPOSER_FENCED);
 }
 
+/* P2: selects the best log among the promises so far. Goes on to RECOVERING if they are a quorum,
+ * and otherwise waits in PREPARING for more of them. */
 static void select_log(struct step *x)
 {
     struct proposer *p = x->p;
@@ -261,14 +285,16 @@ static void select_log(struct step *x)
         proposer_set_state(x, PROPOSER_PREPARING);
         return; /* only learners have answered */
     }
+
     if (memberships_conflict(p)) {
         MARK("proposer: two disks name different voters");
+        /* Before the first session, the first membership that was reported may be the wrong one. */
         if (p->last_session_slot == 0)
-            /* the first membership that was reported may be the wrong one */
             p->has_membership = false;
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
+
     uint32_t mask = voting_mask(p);
     if (!proposer_is_quorum(p, mask)) {
         /* There may have been a quorum before a replica reported that it needs a resync. The log
@@ -276,6 +302,7 @@ static void select_log(struct step *x)
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
     }
+
     const struct paxos_log *best = best_log(p, mask);
     struct log_pos w = highest_commit(p);
     uint64_t floor;
@@ -286,28 +313,35 @@ static void select_log(struct step *x)
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
+
+    /* P7: a repeated write could overwrite the newer data of the other session. */
     if (has_foreign_session(p, best)) {
         MARK("proposer: fenced, a foreign session in the log");
         fence(x);
         return;
     }
+
     if (!choose_floor(p, best, w.slot, mask, &floor)) {
         MARK("proposer: the tail does not fit the ring");
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
+
     p->recovered_commit = w;
     MARK_IF(floor > w.slot, "proposer: ring begins above W");
     MARK_IF(paxos_log_last(best).slot > w.slot, "proposer: a tail above W to recover");
     p->chosen = w.slot;
+
     rebase(x, best, floor);
     adopt_uncommitted(p, best, w.slot);
+
     /* P2: an uncommitted membership needs promises from a majority of the old and of the new
      * voters. Without them, wait for more promises and select again. */
     if (!proposer_is_quorum(p, mask)) {
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
     }
+
     proposer_set_state(x, PROPOSER_RECOVERING);
     proposer_recover(x);
 }
@@ -318,6 +352,8 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &p->replica[i];
     if (r->has_promised)
         return;
+
+    /* Later steps rely on the memberships and the log, so check them first. */
     uint32_t n = m->u.promise.n_memberships;
     bool ok = n >= 1 && n <= 2;
     for (uint32_t k = 0; ok && k < n; k++)
@@ -330,6 +366,7 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
         proposer_disconnect(x, i, "protocol violation: its promise describes an invalid log");
         return;
     }
+
     r->has_promised = true;
     r->refused = false;
     r->promise_commit = m->u.promise.commit;
@@ -341,6 +378,7 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     r->retired = m->u.promise.retired != 0;
     r->n_memberships = n;
     memcpy(r->memberships, m->u.promise.memberships, n * sizeof r->memberships[0]);
+
     proposer_count_lease(x, r, m->u.promise.t_ns, m->u.promise.lease_ns);
     select_log(x);
 }
@@ -358,7 +396,7 @@ void proposer_set_unchecked(struct step *x, uint32_t links)
 /* ---- fetching the values of the tail (P3), and the session start ---- */
 
 /* Returns the mask of the replicas whose promise lists (slot, e), even if its value is LOST. */
-static uint32_t holders(const struct proposer *p, uint64_t slot, const struct ballot *e)
+static uint32_t replicas_with_entry(const struct proposer *p, uint64_t slot, const struct ballot *e)
 {
     struct log_pos at = {.slot = slot, .e = *e};
     uint32_t mask = 0;
@@ -368,13 +406,16 @@ static uint32_t holders(const struct proposer *p, uint64_t slot, const struct ba
     return mask;
 }
 
-static uint32_t pick_holder(const struct proposer *p, uint64_t slot, uint32_t mask, uint32_t tried)
+/* Returns a connected replica in `mask` that has the slot's value intact and is not in `tried`, or
+ * PROPOSER_NO_LINK. */
+static uint32_t pick_source(const struct proposer *p, uint64_t slot, uint32_t mask, uint32_t tried)
 {
     for (uint32_t k = 0; k < p->params.n_replicas; k++) {
         uint32_t i = (uint32_t)((slot + k) % p->params.n_replicas); /* spread the load */
         const struct proposer_replica *r = &p->replica[i];
         if (!(mask >> i & 1) || (tried >> i & 1) || !proposer_linked(p, i))
             continue;
+
         uint32_t n = paxos_lower_bound(r->lost, r->n_lost, slot);
         if (n < r->n_lost && r->lost[n] == slot) {
             MARK("proposer: a holder has the entry as LOST");
@@ -382,7 +423,7 @@ static uint32_t pick_holder(const struct proposer *p, uint64_t slot, uint32_t ma
         }
         return i;
     }
-    return PROPOSER_NOBODY;
+    return PROPOSER_NO_LINK;
 }
 
 /* P3: the entry at `slot` was never chosen, so no entry above it was chosen either. */
@@ -390,10 +431,12 @@ static void cut_log(struct step *x, uint64_t slot)
 {
     struct proposer *p = x->p;
     MARK("proposer: LOST entry, never chosen: cut");
+
     for (uint64_t s = slot; s < p->next; s++)
         proposer_forget_entry(x, s);
     for (uint64_t s = p->own_first > slot ? p->own_first : slot; s < p->own_end; s++)
         proposer_slot_of(p, s)->own_found = false;
+
     paxos_log_cut(&p->log, slot);
     p->next = slot;
     if (p->has_uncommitted && p->uncommitted.slot >= slot)
@@ -401,6 +444,8 @@ static void cut_log(struct step *x, uint64_t slot)
     count_missing(p);
 }
 
+/* P4: appends the session start to the selected log, and opens the streams. Once that entry is
+ * chosen, no abandoned tail of a predecessor can win a later selection. */
 static void start(struct step *x)
 {
     struct proposer *p = x->p;
@@ -410,6 +455,7 @@ static void start(struct step *x)
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
+
     e->group = p->params.group;
     e->slot = p->next;
     e->e = p->ballot;
@@ -418,12 +464,16 @@ static void start(struct step *x)
     s->e = p->ballot;
     p->session_entry = NULL;
     p->session_slot = p->next++;
+
     /* Delay the session start until a quorum has the tail. Otherwise each failed attempt would
      * add a run to some logs, until no log could list them all. */
     p->start_waits = p->session_slot - 1 > p->chosen;
+
+    /* Rebuild the running totals, now that every slot has its value. */
     p->bytes_total = p->charge_total = p->floor_bytes = p->floor_charge = 0;
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
         proposer_account(p, slot);
+
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
     proposer_set_state(x, PROPOSER_STARTING);
     proposer_start_streams(x);
@@ -434,16 +484,18 @@ void proposer_recover(struct step *x)
     struct proposer *p = x->p;
     assert(p->state == PROPOSER_RECOVERING);
     uint32_t heard = voting_mask(p);
+
     while (p->fetch_scan < p->next && p->n_fetching < PROPOSER_FETCH_MAX) {
         uint64_t slot = p->fetch_scan;
         struct proposer_slot *s = proposer_slot_of(p, slot);
-        if (s->entry || s->asked != PROPOSER_NOBODY) {
+        if (s->entry || s->asked != PROPOSER_NO_LINK) {
             p->fetch_scan++;
             continue;
         }
-        uint32_t mask = holders(p, slot, &s->e);
-        uint32_t i = pick_holder(p, slot, mask, s->tried);
-        if (i == PROPOSER_NOBODY) {
+
+        uint32_t mask = replicas_with_entry(p, slot, &s->e);
+        uint32_t i = pick_source(p, slot, mask, s->tried);
+        if (i == PROPOSER_NO_LINK) {
             /* P3: no replica with (slot, e) can supply the value. The entry was never chosen if
              * the voters that have it, have it as LOST or have not answered are no majority.
              * Otherwise wait for more replies. */
@@ -455,6 +507,7 @@ void proposer_recover(struct step *x)
             p->fetch_scan++;
             continue;
         }
+
         s->asked = (uint8_t)i;
         p->n_fetching++;
         p->fetch_scan++;
@@ -463,12 +516,15 @@ void proposer_recover(struct step *x)
         e.msg.u.fetch.at = (struct log_pos){.slot = slot, .e = s->e};
         proposer_send(x, &e);
     }
+
+    /* The session starts when the ring has all values, and the driver has supplied its entry. */
     if (p->n_missing > 0)
         return;
     if (p->session_entry) {
         start(x);
         return;
     }
+
     p->want_session_entry = true;
     struct proposer_effect e = {.type = PROPOSER_WANT_SESSION_ENTRY};
     x->sink->fn(x->sink, &e);
@@ -480,17 +536,24 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
     const struct log_pos *at = &m->u.value.at;
     if (p->state != PROPOSER_RECOVERING || at->slot <= p->floor || at->slot >= p->next)
         return;
+
+    /* The request may have been for a log that is no longer the selected one. */
     struct proposer_slot *s = proposer_slot_of(p, at->slot);
     if (!ballot_equal(&s->e, &at->e))
         return;
+
     if (s->asked == i) {
-        s->asked = PROPOSER_NOBODY;
+        s->asked = PROPOSER_NO_LINK;
         p->n_fetching--;
     }
     if (s->entry)
         return;
+
+    /* If this replica cannot supply the entry, scan the slot again to ask another one. */
     struct entry *e = m->u.value.found ? m->u.value.entry : NULL;
-    if (!e || e->slot != at->slot || !ballot_equal(&e->e, &at->e) || e->group != p->params.group) {
+    bool is_requested_entry =
+        e && e->slot == at->slot && ballot_equal(&e->e, &at->e) && e->group == p->params.group;
+    if (!is_requested_entry) {
         MARK("proposer: value not found, asks another");
         s->tried |= 1u << i;
         if (at->slot < p->fetch_scan)
@@ -498,19 +561,22 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
         proposer_recover(x);
         return;
     }
-    MARK_IF(s->asked != PROPOSER_NOBODY, "proposer: late value taken");
+
+    MARK_IF(s->asked != PROPOSER_NO_LINK, "proposer: late value taken");
     /* Another replica was asked meanwhile, but this late reply is as good. */
-    if (s->asked != PROPOSER_NOBODY) {
-        s->asked = PROPOSER_NOBODY;
+    if (s->asked != PROPOSER_NO_LINK) {
+        s->asked = PROPOSER_NO_LINK;
         p->n_fetching--;
     }
+
     proposer_emit_entry(x, PROPOSER_RETAIN, at->slot, e);
     s->entry = e;
     p->n_missing--;
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+
     /* P2: select again if the value is a membership that no promise could list. */
-    if (e->kind == ENTRY_MEMBER && e->slot > p->committed.slot &&
-        (!p->has_uncommitted || p->uncommitted.slot != e->slot))
+    bool is_known = p->has_uncommitted && p->uncommitted.slot == e->slot;
+    if (e->kind == ENTRY_MEMBER && e->slot > p->committed.slot && !is_known)
         select_log(x);
     else
         proposer_recover(x);
@@ -521,15 +587,17 @@ void proposer_forget_asked(struct step *x, uint32_t i, bool link_up)
     struct proposer *p = x->p;
     if (p->state != PROPOSER_RECOVERING)
         return;
+
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         struct proposer_slot *s = proposer_slot_of(p, slot);
         if (s->asked == i) {
-            s->asked = PROPOSER_NOBODY;
+            s->asked = PROPOSER_NO_LINK;
             p->n_fetching--;
         }
         if (link_up)
             s->tried &= ~(1u << i);
     }
+
     p->fetch_scan = p->floor + 1;
     proposer_recover(x);
 }

@@ -18,11 +18,12 @@
 #define DEFER_NS (2 * NS_PER_MS)
 #define DEFER_BYTES (UINT64_C(256) << 10) /* a larger batch is sent at once */
 
-static bool counts(const struct proposer *p, uint32_t i)
+static bool counts_for_quorum(const struct proposer *p, uint32_t i)
 {
     return !p->replica[i].needs_resync && proposer_is_voter(p, i);
 }
 
+/* Returns the first slot that replica i may not be sent yet. */
 static uint64_t send_end(const struct proposer *p, uint32_t i)
 {
     if (p->state == PROPOSER_SERVING && proposer_is_witness(p, i))
@@ -37,16 +38,24 @@ void proposer_send_rest(struct step *x, uint32_t i)
     for (uint64_t end = send_end(p, i); r->next < end; r->next++) {
         struct entry *e = proposer_slot_of(p, r->next)->entry;
         struct entry empty = {.kind = ENTRY_EMPTY, .group = e->group, .slot = e->slot, .e = e->e};
+
         /* T2: a witness gets an entry with its contents unless the slot is stable. */
         if (e->slot <= p->stable && e->nblocks > 0 && proposer_is_witness(p, i))
             e = &empty;
+
+        /* F12: the bytes in flight to a replica must stay below the window that its credits state.
+         */
         uint64_t unacked = proposer_bytes_from(p, max_u64(r->received, r->empty_through) + 1) -
                            proposer_bytes_from(p, r->next);
         r->waits_for_window = unacked >= credits_window_bytes(&r->credits);
         MARK_IF(r->waits_for_window, "proposer: an entry waits for the window");
         if (r->waits_for_window || (x->sink->may_send && !x->sink->may_send(x->sink, i, e)))
             return;
+
         MARK_IF(e == &empty, "witness: an entry is sent without its contents");
+
+        /* Empty entries must not count against the window, although the ring has their full size.
+         */
         if (e != &empty)
             r->last_full = e->slot;
         else if (r->received >= r->last_full)
@@ -66,6 +75,7 @@ void proposer_send_deferred(struct step *x)
     struct proposer *p = x->p;
     if (p->waiting_slot == 0 || p->state != PROPOSER_SERVING)
         return;
+
     p->waiting_slot = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         if (p->replica[i].stream == STREAM_OPEN)
@@ -74,7 +84,7 @@ void proposer_send_deferred(struct step *x)
 
 /* Returns true if the batch must be sent now. With a larger batch, the retention limits would
  * mistake a waiting replica for a replica that is far behind. */
-static bool much_waits(const struct proposer *p)
+static bool batch_is_full(const struct proposer *p)
 {
     uint64_t most =
         p->params.retain_bytes / 4 < DEFER_BYTES ? p->params.retain_bytes / 4 : DEFER_BYTES;
@@ -85,17 +95,20 @@ static bool much_waits(const struct proposer *p)
 void proposer_send_newest(struct step *x)
 {
     struct proposer *p = x->p;
+
+    /* A witness has its own schedule (proposer_witness.c). */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         if (p->replica[i].stream != STREAM_OPEN || proposer_is_witness(p, i))
             continue;
-        if (counts(p, i)) {
+        if (counts_for_quorum(p, i)) {
             proposer_send_rest(x, i);
         } else if (p->waiting_slot == 0) {
             p->waiting_slot = p->next - 1;
             p->waiting_ns = x->now_ns;
         }
     }
-    if (p->waiting_slot != 0 && much_waits(p))
+
+    if (p->waiting_slot != 0 && batch_is_full(p))
         proposer_send_deferred(x);
 }
 

@@ -155,7 +155,8 @@ void proposer_send_deferred(struct step *x);
 
 /* ---- proposer_witness.c ---- */
 
-/* Raises the stable slot, and sends the witnesses what is due. Call it after each change. */
+/* Raises the stable slot, and sends the witnesses the entries that are due. Call it after each
+ * change. */
 void proposer_serve_witness(struct step *x);
 /* Returns true for a complete data voter beside a witness, if it answers and has a stream. */
 bool proposer_is_current_copy(const struct proposer *p, uint32_t i, uint64_t now_ns);

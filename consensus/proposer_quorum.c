@@ -4,19 +4,22 @@
  * needs a majority of both. Learners never count. */
 #include "consensus/proposer_internal.h"
 
+/* Fills in voter_link[which], and notes if a voter has no link. In this file, `which` is 0 for the
+ * committed membership and 1 for the uncommitted one. */
 static void find_voters(struct proposer *p, unsigned which)
 {
     const struct membership *m = which ? &p->uncommitted : &p->committed;
     uint8_t *link = p->voter_link[which];
     for (uint32_t v = 0; v < MEMBERS_MAX; v++) {
-        link[v] = PROPOSER_NOBODY;
+        link[v] = PROPOSER_NO_LINK;
         if (v >= m->n_voters)
             continue;
+
         for (uint32_t i = 0; i < p->params.n_replicas; i++)
             if (uuid_equal(&m->voter[v], &p->params.identity[i]))
                 link[v] = (uint8_t)i;
         p->want_links |=
-            link[v] == PROPOSER_NOBODY && (which ? p->has_uncommitted : p->has_membership);
+            link[v] == PROPOSER_NO_LINK && (which ? p->has_uncommitted : p->has_membership);
     }
 }
 
@@ -79,8 +82,9 @@ static bool is_majority(const struct proposer *p, unsigned which, uint32_t mask)
     unsigned n = 0;
     for (uint32_t v = 0; v < m->n_voters; v++) {
         uint8_t i = p->voter_link[which][v];
-        n += i != PROPOSER_NOBODY && (mask >> i & 1);
+        n += i != PROPOSER_NO_LINK && (mask >> i & 1);
     }
+
     return n >= membership_quorum_size(m->n_voters);
 }
 
@@ -91,19 +95,23 @@ bool proposer_is_quorum(const struct proposer *p, uint32_t mask)
     return is_majority(p, 0, mask) && (!p->has_uncommitted || is_majority(p, 1, mask));
 }
 
+/* Returns the highest v such that a majority of one membership has value[link] >= v. */
 static uint64_t majority_value(const struct proposer *p, unsigned which, const uint64_t *value)
 {
     const struct membership *m = membership_of(p, which);
     uint64_t sorted[MEMBERS_MAX] = {0}; /* descending */
     uint32_t n = 0;
+
+    /* Sort the voters' values by insertion. A voter without a link counts as 0. */
     for (uint32_t v = 0; v < m->n_voters; v++) {
         uint8_t i = p->voter_link[which][v];
-        uint64_t x = i == PROPOSER_NOBODY ? 0 : value[i];
+        uint64_t x = i == PROPOSER_NO_LINK ? 0 : value[i];
         uint32_t k = n++;
         for (; k > 0 && sorted[k - 1] < x; k--)
             sorted[k] = sorted[k - 1];
         sorted[k] = x;
     }
+
     return n == 0 ? 0 : sorted[membership_quorum_size(m->n_voters) - 1];
 }
 
@@ -125,8 +133,9 @@ bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t h
         unsigned n = 0;
         for (uint32_t v = 0; v < m->n_voters; v++) {
             uint8_t i = p->voter_link[which][v];
-            n += i == PROPOSER_NOBODY || (holds >> i & 1) || !(heard >> i & 1);
+            n += i == PROPOSER_NO_LINK || (holds >> i & 1) || !(heard >> i & 1);
         }
+
         if (n >= membership_quorum_size(m->n_voters))
             return true;
     }

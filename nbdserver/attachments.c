@@ -61,6 +61,7 @@ struct open_socket {
     struct attachment_socket *socket;
 };
 
+/* A request of the control thread to the event loop. */
 struct request {
     struct record record;
     bool is_readable, lacks_socket_file, drops_clients, borrows;
@@ -103,41 +104,50 @@ static bool is_record(const char *file)
     return fnmatch("*.json", file, FNM_PATHNAME) == 0;
 }
 
-/* A command that cannot write a record leaves its change in the record's copy. */
+/* A command that cannot write a record leaves its change in the record's copy, which it marks as
+ * "unsaved". Such a copy takes precedence. */
 static int load_record(const struct attachments *a, const char *file, json_t **ret, struct why *why)
 {
     char copies[PATH_MAX + sizeof NODE_RECORD_COPIES];
     json_t *copy = NULL;
     snprintf(copies, sizeof copies, "%s/" NODE_RECORD_COPIES, a->socket_dir);
+
     if (node_json_load(copies, file, &copy, why) == 0 && json_object_get(copy, "unsaved")) {
         *ret = copy;
         return 0;
     }
+
     json_decref(copy);
     return node_json_load(a->record_dir, file, ret, why);
 }
 
-static void read_record(const struct attachments *a, const char *file, struct request *rq)
+/* Fills *req from a record's file. A missing file reads as an attachment without a socket. */
+static void read_record(const struct attachments *a, const char *file, struct request *req)
 {
-    struct record *r = &rq->record;
+    struct record *r = &req->record;
     struct why why;
     json_t *json = NULL;
-    *rq = (struct request){0};
+
+    *req = (struct request){0};
     TEXT_SET(r->file, file);
+
     int err = load_record(a, file, &json, &why);
     const char *name = json_text_or(json, "socket", "");
     TEXT_SET(r->export, json_text_or(json, "export", ""));
     r->owner = (uid_t)json_number_or(json, "owner", 0);
     r->is_shared = json_is_true(json_object_get(json, "shared"));
     r->is_guest = json_is_true(json_object_get(json, "guest"));
+
+    /* The socket's name must not lead out of the directory. */
     if (err && err != -ENOENT)
-        why_set(&rq->why, "%s", why.text);
+        why_set(&req->why, "%s", why.text);
     else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
-        why_set(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
+        why_set(&req->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
     else
-        rq->is_readable = true;
-    rq->lacks_socket_file =
-        rq->is_readable && name[0] && access(path_of(r->address), F_OK) < 0 && errno == ENOENT;
+        req->is_readable = true;
+
+    req->lacks_socket_file =
+        req->is_readable && name[0] && access(path_of(r->address), F_OK) < 0 && errno == ENOENT;
     json_decref(json);
 }
 
@@ -156,6 +166,7 @@ static int admit_user(const char *path, uid_t user)
               {htole16(ACL_GROUP_OBJ), 0, 0},
               {htole16(ACL_MASK), read_write, 0},
               {htole16(ACL_OTHER), 0, 0}}};
+
     if (user == 0 || user == geteuid())
         return 0;
     return lsetxattr(path, "system.posix_acl_access", &acl, sizeof acl, 0) < 0 ? -errno : 0;
@@ -169,12 +180,15 @@ static int listen_privately(struct attachments *a, const struct record *r,
     if (export_name_parse((const uint8_t *)r->export, strlen(r->export), &name) || !name.group)
         return why_set(why, "%s/%s is damaged; detach the volume, and attach it again",
                        a->record_dir, r->file);
+
+    /* The socket must be private from its creation on, so a later chmod() would not do. */
     mode_t mask = umask(PRIVATE_UMASK);
     int err = *socket ? attachment_socket_listen(*socket, r->address)
                       : attachment_socket_open(a->service, r->address, &name, socket);
     umask(mask);
     if (err)
         return why_set(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
+
     err = admit_user(path_of(r->address), r->owner);
     if (err)
         return why_set(why,
@@ -193,78 +207,90 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
             attachment_socket_close(socket);
         return NULL;
     }
+
     attachment_socket_guard(socket, processes_users(a->processes), !r->is_shared);
     attachment_socket_observe_device(socket, lender_observer(a->lender));
     if (r->is_guest)
         attachment_socket_wait_for_space(socket);
-    struct open_socket *k = must_calloc(1, sizeof *k);
-    *k = (struct open_socket){.record = *r, .socket = socket};
-    list_push_back(&a->sockets, &k->link);
-    return k;
+
+    struct open_socket *entry = must_calloc(1, sizeof *entry);
+    *entry = (struct open_socket){.record = *r, .socket = socket};
+    list_push_back(&a->sockets, &entry->link);
+    return entry;
+}
+
+static bool has_same_settings(const struct record *a, const struct record *b)
+{
+    return a->owner == b->owner && a->is_shared == b->is_shared && a->is_guest == b->is_guest &&
+           strcmp(a->export, b->export) == 0;
 }
 
 /* Closes the sockets that the record replaces: its earlier one, and another one at its address. */
 static void close_outdated(struct attachments *a, const struct record *r)
 {
     list_for_each_safe(n, &a->sockets) {
-        struct open_socket *k = container_of(n, struct open_socket, link);
-        bool same_file = strcmp(k->record.file, r->file) == 0,
-             same_address = strcmp(k->record.address, r->address) == 0;
+        struct open_socket *entry = container_of(n, struct open_socket, link);
+        bool same_file = strcmp(entry->record.file, r->file) == 0,
+             same_address = strcmp(entry->record.address, r->address) == 0;
         if (!same_file && !same_address)
             continue;
-        if (same_file && same_address && k->record.owner == r->owner &&
-            k->record.is_shared == r->is_shared && k->record.is_guest == r->is_guest &&
-            strcmp(k->record.export, r->export) == 0)
+        if (same_file && same_address && has_same_settings(&entry->record, r))
             continue;
+
+        /* A record without a socket means a detach, which fences the socket's processes (C20). */
         if (!r->address[0])
-            attachment_socket_fence(k->socket);
-        attachment_socket_close(k->socket);
-        list_remove(&k->link);
-        free(k);
+            attachment_socket_fence(entry->socket);
+        attachment_socket_close(entry->socket);
+        list_remove(&entry->link);
+        free(entry);
     }
 }
 
 static struct open_socket *find_socket(struct attachments *a, const char *file)
 {
     list_for_each(n, &a->sockets) {
-        struct open_socket *k = container_of(n, struct open_socket, link);
-        if (strcmp(k->record.file, file) == 0)
-            return k;
+        struct open_socket *entry = container_of(n, struct open_socket, link);
+        if (strcmp(entry->record.file, file) == 0)
+            return entry;
     }
     return NULL;
 }
 
-/* Replaces a socket with an equal one that has no clients. Returns NULL with the reason in `why`.
- */
-static struct open_socket *reopen_socket(struct attachments *a, struct open_socket *k,
+/* Replaces a socket with an equal one that has no clients. Returns NULL with the reason in
+ * `why`. */
+static struct open_socket *reopen_socket(struct attachments *a, struct open_socket *entry,
                                          struct why *why)
 {
-    struct record record = k->record;
-    attachment_socket_close(k->socket);
-    list_remove(&k->link);
-    free(k);
+    struct record record = entry->record;
+    attachment_socket_close(entry->socket);
+    list_remove(&entry->link);
+    free(entry);
     return open_socket(a, &record, why);
 }
 
-static void apply(struct attachments *a, struct request *rq)
+/* Makes the attachment's socket match the request, and reports its state. Runs in the loop. */
+static void apply_request(struct attachments *a, struct request *req)
 {
-    if (rq->is_readable)
-        close_outdated(a, &rq->record);
-    struct open_socket *k = find_socket(a, rq->record.file);
-    if (!k && rq->is_readable && rq->record.address[0])
-        k = open_socket(a, &rq->record, &rq->why);
-    else if (k && rq->drops_clients)
-        k = reopen_socket(a, k, &rq->why);
-    else if (k && rq->lacks_socket_file)
-        listen_privately(a, &k->record, &k->socket, &rq->why);
-    rq->is_open = k != NULL;
-    if (k)
-        rq->status = attachment_socket_status(k->socket);
+    if (req->is_readable)
+        close_outdated(a, &req->record);
+
+    struct open_socket *entry = find_socket(a, req->record.file);
+    if (!entry && req->is_readable && req->record.address[0])
+        entry = open_socket(a, &req->record, &req->why);
+    else if (entry && req->drops_clients)
+        entry = reopen_socket(a, entry, &req->why);
+    else if (entry && req->lacks_socket_file)
+        listen_privately(a, &entry->record, &entry->socket, &req->why);
+
+    req->is_open = entry != NULL;
+    if (entry)
+        req->status = attachment_socket_status(entry->socket);
 }
 
+/* Opens the sockets of all recorded attachments, when the front end starts. */
 static void open_recorded(struct attachments *a)
 {
-    struct request rq;
+    struct request req;
     DIR *dir = opendir(a->record_dir);
     if (!dir) {
         if (errno != ENOENT)
@@ -272,13 +298,14 @@ static void open_recorded(struct attachments *a)
                       a->record_dir, error_text(-errno));
         return;
     }
+
     for (const struct dirent *e; (e = readdir(dir));) {
         if (!is_record(e->d_name))
             continue;
-        read_record(a, e->d_name, &rq);
-        apply(a, &rq);
-        if (rq.why.text[0])
-            log_error("an attached volume has no socket: %s; see qbd attach --list", rq.why.text);
+        read_record(a, e->d_name, &req);
+        apply_request(a, &req);
+        if (req.why.text[0])
+            log_error("an attached volume has no socket: %s; see qbd attach --list", req.why.text);
     }
     closedir(dir);
 }
@@ -288,59 +315,69 @@ static void open_recorded(struct attachments *a)
 static void on_request(void *arg)
 {
     struct attachments *a = arg;
-    struct request *rq = a->request;
+    struct request *req = a->request;
     if (a->is_stopping)
-        why_set(&rq->why, "it is stopping");
+        why_set(&req->why, "it is stopping");
     else
-        apply(a, rq);
+        apply_request(a, req);
     sem_post(&a->answered);
 }
 
-static void pass_to_loop(struct attachments *a, struct request *rq)
+static void pass_to_loop(struct attachments *a, struct request *req)
 {
-    a->request = rq;
+    a->request = req;
     (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
     while (sem_wait(&a->answered) < 0)
         ;
     a->request = NULL;
 }
 
-static bool parse_request(const struct attachments *a, char *text, struct request *rq)
+/* A request is a record's file name, with an optional prefix or suffix (base/daemon/node_dir.h). */
+static bool parse_request(const struct attachments *a, char *text, struct request *req)
 {
     bool drops = strncmp(text, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
     bool borrows = strstr(text, NODE_CONTROL_LEND) != NULL;
     const char *file = strsep(&text, NODE_CONTROL_PEEK);
+
     if (!is_record(file))
         return false;
-    if (text) { /* Without a readable record, the socket stays as it is. */
-        *rq = (struct request){.borrows = borrows};
-        TEXT_SET(rq->record.file, file);
+
+    /* `text` is left only after the suffix of a peek. A peek reads no record, so the socket
+     * stays. */
+    if (text) {
+        *req = (struct request){.borrows = borrows};
+        TEXT_SET(req->record.file, file);
     } else {
-        read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, rq);
-        rq->drops_clients = drops;
+        read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, req);
+        req->drops_clients = drops;
     }
     return true;
 }
 
+/* Serves one connection to the control socket. */
 static void answer(struct attachments *a, int fd)
 {
     struct timeval timeout = {.tv_sec = REQUEST_TIMEOUT_S};
     char file[sizeof NODE_CONTROL_DROP + NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
-    struct request rq;
+    struct request req;
+
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
-    if (recv(fd, file, sizeof file - 1, 0) <= 0 || !parse_request(a, file, &rq))
+    if (recv(fd, file, sizeof file - 1, 0) <= 0 || !parse_request(a, file, &req))
         return;
-    pass_to_loop(a, &rq);
-    if (rq.borrows) {
-        lender_lend(a->lender, rq.status.binding, fd);
+
+    pass_to_loop(a, &req);
+    if (req.borrows) {
+        lender_lend(a->lender, req.status.binding, fd);
         return;
     }
+
     json_t *reply =
-        json_pack("{sb sb sb sb si si si so}", "open", rq.is_open, "unlent",
-                  lender_has_unlent(a->lender, rq.status.binding), "waits", rq.status.waits,
-                  "refused", rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
-                  (int)rq.status.n_clients, "absent_pid", (int)rq.status.absent_pid, "error",
-                  json_lossy_string(rq.why.text));
+        json_pack("{sb sb sb sb si si si so}", "open", req.is_open, "unlent",
+                  lender_has_unlent(a->lender, req.status.binding), "waits", req.status.waits,
+                  "refused", req.status.was_refused, "refusal", (int)req.status.refusal, "clients",
+                  (int)req.status.n_clients, "absent_pid", (int)req.status.absent_pid, "error",
+                  json_lossy_string(req.why.text));
+
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);
     send(fd, text, min_u64(len, sizeof text), MSG_NOSIGNAL | MSG_DONTWAIT);
@@ -379,33 +416,41 @@ static int open_control_files(struct attachments *a)
     if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
         !format_address(a, NODE_RESIZE_LOCK, lock))
         return -ENAMETOOLONG;
+
     if (a->resize_lock < 0 || is_missing(path_of(lock))) {
         int fd = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
         int err = fd < 0 ? -errno : replace_descriptor(&a->resize_lock, fd);
         if (err)
             return err;
     }
+
     if (a->control >= 0 && !is_missing(path_of(control)))
         return 0;
+
     mode_t mask = umask(PRIVATE_UMASK);
     int fd = uring_listen_socket(control);
     umask(mask);
     return fd < 0 ? fd : replace_descriptor(&a->control, fd);
 }
 
-/* Only a command closes a socket. Its record may have been lost together with the directory. */
+/* Creates a socket's file again if it was deleted. */
 static void restore_socket(struct attachments *a, const struct record *r)
 {
-    struct request rq;
+    struct request req;
     if (!is_missing(path_of(r->address)))
         return;
-    read_record(a, r->file, &rq);
-    if (!rq.lacks_socket_file || strcmp(rq.record.address, r->address) != 0)
+
+    read_record(a, r->file, &req);
+    if (!req.lacks_socket_file || strcmp(req.record.address, r->address) != 0)
         return;
-    rq.is_readable = false;
-    pass_to_loop(a, &rq);
-    if (rq.why.text[0])
-        log_error("an attached volume has no socket: %s; see qbd attach --list", rq.why.text);
+
+    /* This keeps the loop from closing the socket. Only a command does that, because the record may
+     * have been lost together with the directory. */
+    req.is_readable = false;
+    pass_to_loop(a, &req);
+
+    if (req.why.text[0])
+        log_error("an attached volume has no socket: %s; see qbd attach --list", req.why.text);
     else
         log_warning("created the socket %s%s again, because it was deleted", a->socket_dir,
                     strrchr(r->address, '/'));
@@ -419,12 +464,14 @@ static int restore_directory(struct attachments *a)
         int fd = file_open(a->socket_dir, O_PATH | O_DIRECTORY);
         err = fd < 0 ? -errno : replace_descriptor(&a->short_fd, fd);
     }
+
     if (!err)
         err = processes_restore(a->processes, a->socket_dir);
     if (!err)
         err = open_control_files(a);
     if (err)
         return err;
+
     list_for_each(n, &a->sockets)
         restore_socket(a, &container_of(n, struct open_socket, link)->record);
     return 0;
@@ -441,7 +488,10 @@ struct directory_watch {
     int err;
 };
 
-/* It waits until the directory has stopped changing, so that a running `rm -r` does not fail. */
+/*
+ * Restores the directory of the sockets after each change, in case files were deleted. It waits
+ * until the directory has stopped changing, so that a running `rm -r` does not fail.
+ */
 static void watch_directory(struct attachments *a, struct directory_watch *w)
 {
     struct timespec now;
@@ -449,36 +499,44 @@ static void watch_directory(struct attachments *a, struct directory_watch *w)
     clock_gettime(CLOCK_MONOTONIC, &now);
     if (a->is_stopping || nanoseconds_of(now) < w->due_ns)
         return;
+
     w->due_ns = nanoseconds_of(now) + WATCH_MS * NS_PER_MS;
     uint64_t changed_ns = stat(a->socket_dir, &st) == 0 ? nanoseconds_of(st.st_ctim) : 0;
     bool is_steady = changed_ns == w->seen_ns;
+    bool is_checked = changed_ns && changed_ns == w->checked_ns && !w->err;
     w->seen_ns = changed_ns;
-    if (!is_steady || (changed_ns && changed_ns == w->checked_ns && !w->err))
+    if (!is_steady || is_checked)
         return;
+
     int err = restore_directory(a);
     if (err && err != w->err)
         log_error("cannot create the deleted sockets in %s again: %s; this host cannot attach "
                   "volumes until you correct that, and its front end may need a restart",
                   a->socket_dir, error_text_listen(err));
+
     w->err = err;
     w->checked_ns = changed_ns;
 }
 
 /* ---- starting and stopping ---- */
 
+/* The main function of the control thread. */
 static void *serve_control(void *arg)
 {
     struct attachments *a = arg;
     struct directory_watch watch = {0};
     for (;;) {
         watch_directory(a, &watch);
+
         if (poll(&(struct pollfd){.fd = a->control, .events = POLLIN}, 1, WATCH_MS) == 0)
             continue;
+
         int fd = accept4(a->control, NULL, NULL, SOCK_CLOEXEC);
         if (fd < 0) {
             usleep(ACCEPT_RETRY_US);
             continue;
         }
+
         answer(a, fd);
         close(fd);
     }
@@ -492,10 +550,12 @@ static int open_control(struct attachments *a)
         err = processes_open(a->service->reactor, a->socket_dir, &a->processes);
     if (err)
         return err;
+
     a->short_fd = node_short_path(a->socket_dir, a->short_dir);
     err = open_control_files(a);
     if (err)
         return err;
+
     a->wakeup = uring_wakeup_new(a->service->reactor, on_request, a);
     return a->wakeup < 0 ? a->wakeup : 0;
 }
@@ -508,6 +568,7 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
     snprintf(a->record_dir, sizeof a->record_dir, "%s/../../attach", node->dir);
     list_init(&a->sockets);
     sem_init(&a->answered, 0, 0);
+
     /* The control socket comes first, so that a command can report a record that changes now. */
     int err = open_control(a);
     if (err) {
@@ -521,14 +582,17 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
         free(a);
         return err;
     }
+
     a->lender = lender_new();
     open_recorded(a);
+
     err = thread_start(serve_control, a);
     if (err) {
         log_error("cannot serve the control socket in %s: %s; restart this front end",
                   a->socket_dir, error_text(err));
         return err;
     }
+
     *ret = a;
     return 0;
 }

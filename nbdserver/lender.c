@@ -31,6 +31,7 @@ struct lender {
     struct list conns;
 };
 
+/* Returns true if a borrower has the connection. It forgets a borrower that has hung up. */
 static bool is_lent(struct device_conn *d)
 {
     if (d->borrower >= 0 && poll(&(struct pollfd){.fd = d->borrower}, 1, 0) > 0) {
@@ -50,8 +51,10 @@ static void on_begin(struct nbd_observer *o, const struct nbd_binding *binding, 
                     strerror(-fd));
         return;
     }
+
     struct device_conn *d = must_calloc(1, sizeof *d);
     *d = (struct device_conn){.binding = binding, .conn = conn, .fd = fd, .borrower = -1};
+
     pthread_mutex_lock(&l->mutex);
     list_push_back(&l->conns, &d->link);
     pthread_mutex_unlock(&l->mutex);
@@ -65,6 +68,9 @@ static void on_end(struct nbd_observer *o, const struct conn *conn)
         struct device_conn *d = container_of(n, struct device_conn, link);
         if (d->conn != conn)
             continue;
+
+        /* Closing the borrower's socket tells it to end the connection. Without a borrower, it ends
+         * here. */
         if (is_lent(d))
             close(d->borrower);
         else
@@ -73,6 +79,7 @@ static void on_end(struct nbd_observer *o, const struct conn *conn)
         list_remove(&d->link);
         free(d);
     }
+
     pthread_mutex_unlock(&l->mutex);
 }
 
@@ -115,17 +122,20 @@ static bool send_descriptor(int socket, int fd)
                        .msg_iovlen = 1,
                        .msg_control = control,
                        .msg_controllen = sizeof control};
+
     struct cmsghdr *h = CMSG_FIRSTHDR(&m);
     h->cmsg_level = SOL_SOCKET;
     h->cmsg_type = SCM_RIGHTS;
     h->cmsg_len = CMSG_LEN(sizeof fd);
     memcpy(CMSG_DATA(h), &fd, sizeof fd);
+
     return sendmsg(socket, &m, MSG_NOSIGNAL | MSG_DONTWAIT) == 1;
 }
 
 void lender_lend(struct lender *l, const struct nbd_binding *binding, int borrower)
 {
     pthread_mutex_lock(&l->mutex);
+
     struct device_conn *d = find_unlent(l, binding);
     int kept = d ? fcntl(borrower, F_DUPFD_CLOEXEC, 0) : -1;
     if (kept >= 0 && send_descriptor(kept, d->fd))

@@ -90,10 +90,12 @@ static void parse_command_line(struct frontend_arguments *a, int argc, char **ar
         {"inject", "FAULT", NULL, .choices = "saturation", .flag = &a->acts_saturated},
         {0},
     };
+
     struct command_line line = {.options = options,
                                 .help = "Run a qbd front end, which serves volumes to NBD clients, "
                                         "orders their writes and sends them to the replicas."};
     daemon_parse_options(line, argc, argv, &a->common);
+
     a->tls = strcmp(tls, "off") != 0;
     a->tls_required = strcmp(tls, "required") == 0;
     if (!a->tls && (a->certificates || a->psk || a->any_client))
@@ -109,12 +111,15 @@ static int open_client_tls(struct frontend *f)
     struct why why;
     struct tls_options o = {
         .certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
+
     if (!a->tls)
         return 0;
+
     f->client_tls_is_cluster = !o.certificates;
     if (f->client_tls_is_cluster)
         o.certificates = f->node.config.tls;
     f->client_tls.what = "the NBD listener's";
+
     int err = tls_new(&o, &f->client_tls.tls, &why);
     if (err)
         log_error("%s", why.text);
@@ -127,6 +132,7 @@ static void choose_size(struct frontend *f)
     unsigned threads = f->arguments->threads;
     if (!threads)
         threads = f->only_forwards ? 1 : f->node.config.threads;
+
     f->size = sizing_frontend(&host, threads, f->arguments->payload_limit);
     sizing_log(&host);
     log_info("each thread may keep %s of client data, and %s for replicas that lag",
@@ -146,14 +152,18 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
     int err = daemon_node_open(&f->node, a->common.state, ROLE_FRONTEND);
     if (err)
         return err;
+
     log_open(c->node.name, a->common.log_level);
     f->node.on_renewed = on_renewed;
     f->only_forwards = node_only_forwards(&c->node);
-    if (f->only_forwards && (a->n_listen || a->tls || a->threads > 1)) {
+
+    bool has_server_options = a->n_listen || a->tls || a->threads > 1;
+    if (f->only_forwards && has_server_options) {
         log_error("the front end of a client host serves only the sockets of qbd attach, in one "
                   "thread; remove --listen, --tls and --threads");
         return -EINVAL;
     }
+
     if (!a->tls_said && !f->only_forwards)
         a->tls = true;
     return open_client_tls(f);
@@ -167,6 +177,7 @@ static void stop_now(void *user)
     uring_pool_reactor(f->threads, 0)->stopping = true; /* the other reactors stop with it */
 }
 
+/* Returns each thread's limit for NBD connections, from the process's limit of open files. */
 static uint32_t connections_max(unsigned n_threads)
 {
     struct rlimit files = {0};
@@ -217,19 +228,24 @@ static int open_listeners(struct frontend *f)
 static int frontend_start(struct frontend *f)
 {
     struct service *services[REACTORS_MAX];
+
     if (uring_pool_each(f->threads, open_service, f) < 0)
         return -1;
+
     for (unsigned i = 0; i < f->size.threads; i++)
         services[i] = &f->service[i];
     thread_pool_init(&f->pool, services, f->size.threads);
+
     int err = f->only_forwards ? 0 : open_listeners(f);
     if (err < 0)
         return -1;
+
     if (f->node.config.sockets[0])
         err = attachments_start(&f->service[0], &f->node, &f->attachments);
     /* The front end of a storage host can still serve the other hosts. */
     if (err < 0 && f->only_forwards)
         return -1;
+
     daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));
     daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));
     return 0;
@@ -239,11 +255,13 @@ static int frontend_start(struct frontend *f)
 static bool try_stop(struct frontend *f)
 {
     struct reactor *r = f->service[0].reactor;
+    /* The kernel needs a device's connection until it has finished a resize. */
     if (f->attachments && !attachments_try_stop(f->attachments)) {
         daemon_delay_stop();
         timer_set(r, &f->stop_timer, io_now(r) + RESIZE_POLL_NS);
         return false;
     }
+
     daemon_node_stop(&f->node);
     thread_pool_stop(&f->pool);
     return true;
@@ -277,10 +295,12 @@ static int run(struct frontend_arguments *a)
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     static struct frontend frontend; /* Helper threads may use it until the process exits. */
     const char *why;
+
     daemon_prepare();
     if (daemon_become(a->common.user, a->common.state) < 0 || frontend_load(&frontend, a) < 0 ||
         log_start_writer() < 0)
         return 1;
+
     choose_size(&frontend);
     struct uring_options o = {.arena_limit_bytes = frontend.size.memory_bytes,
                               .polling = !a->no_polling,
@@ -290,22 +310,28 @@ static int run(struct frontend_arguments *a)
         log_error("%s", why);
         return 1;
     }
+
     int rc = uring_on_signals(uring_pool_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals),
                               on_signal, &frontend);
     if (rc < 0) {
         log_error("cannot set up signal handling: %s", error_text(rc));
         return 1;
     }
+
     if (frontend_start(&frontend) < 0)
         return 1;
+
     daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.size.threads);
     signal(SIGPIPE, SIG_IGN); /* the log's reader may exit before this daemon */
     daemon_tell_ready();
+
     rc = uring_pool_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));
         return 1;
     }
+
+    /* The next start begins with the newest address book. */
     struct why problem;
     if (node_book_save(a->common.state, frontend.node.book, &problem) < 0)
         log_warning("%s", problem.text);

@@ -47,8 +47,9 @@ static uint64_t serial_of(int pidfd)
 {
     struct statfs fs;
     struct stat st;
-    return fstatfs(pidfd, &fs) == 0 && fs.f_type == PIDFS_TYPE && fstat(pidfd, &st) == 0 ? st.st_ino
-                                                                                         : 0;
+
+    bool is_pidfs = fstatfs(pidfd, &fs) == 0 && fs.f_type == PIDFS_TYPE;
+    return is_pidfs && fstat(pidfd, &st) == 0 ? st.st_ino : 0;
 }
 
 static struct process_id identify(struct socket_users_io *io, const struct conn *c)
@@ -56,8 +57,10 @@ static struct process_id identify(struct socket_users_io *io, const struct conn 
     struct process_id process = {0};
     struct ucred peer;
     int fd = uring_conn_fd(c), pidfd;
+
     if (getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}) == 0)
         process.pid = peer.pid;
+
     if (getsockopt(fd, SOL_SOCKET, SO_PEERPIDFD, &pidfd, &(socklen_t){sizeof pidfd}) == 0) {
         process.serial = serial_of(pidfd);
         close(pidfd);
@@ -69,9 +72,13 @@ static bool has_exited(struct socket_users_io *io, struct process_id process)
 {
     if (process.pid <= 0)
         return false;
+
     int pidfd = (int)syscall(SYS_pidfd_open, (pid_t)process.pid, 0);
     if (pidfd < 0)
         return kill((pid_t)process.pid, 0) < 0 && errno == ESRCH;
+
+    /* A pidfd is readable when its process has exited. Another serial means that the pid was
+     * reused. */
     uint64_t serial = serial_of(pidfd);
     bool is_zombie = poll(&(struct pollfd){.fd = pidfd, .events = POLLIN}, 1, 0) == 1;
     close(pidfd);
@@ -88,15 +95,23 @@ static int store(struct socket_users_io *io, uint32_t index, const struct socket
     return err;
 }
 
-/* The sandbox hides the boot id too. The directory is then in /run, which a reboot empties. */
+/*
+ * Empties the table if it is from an earlier boot, and stores the present boot id. If the sandbox
+ * hides the boot id, the directory is in /run, which a reboot empties.
+ */
 static int forget_earlier_boot(int fd)
 {
     char present[ROW_BYTES] = "", stored[ROW_BYTES] = "";
     if (!file_read_text(present, sizeof present, BOOT_ID_PATH))
         return 0;
-    if (pread(fd, stored, sizeof stored - 1, 0) < 0 ||
-        (stored[0] && strcmp(stored, present) != 0 && ftruncate(fd, ROW_BYTES) < 0))
+
+    if (pread(fd, stored, sizeof stored - 1, 0) < 0)
         return -errno;
+
+    bool is_from_earlier_boot = stored[0] && strcmp(stored, present) != 0;
+    if (is_from_earlier_boot && ftruncate(fd, ROW_BYTES) < 0)
+        return -errno;
+
     /* A full file system must not keep the devices from their sockets. */
     return pwrite(fd, present, sizeof present, 0) < 0 && errno != ENOSPC ? -errno : 0;
 }
@@ -126,12 +141,14 @@ int processes_open(struct reactor *r, const char *socket_dir, struct processes *
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
+
     struct processes *p = must_calloc(1, sizeof *p);
     *p = (struct processes){.io = {identify, has_exited, store},
                             .reactor = r,
                             .timer.fn = prune,
                             .mutex = PTHREAD_MUTEX_INITIALIZER,
                             .fd = fd};
+
     int err = forget_earlier_boot(fd);
     if (!err)
         err = load(p);
@@ -140,6 +157,7 @@ int processes_open(struct reactor *r, const char *socket_dir, struct processes *
         free(p);
         return err;
     }
+
     (void)!fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, RESERVED_ROWS * ROW_BYTES);
     prune(&p->timer);
     *ret = p;
@@ -168,11 +186,14 @@ int processes_restore(struct processes *p, const char *socket_dir)
     if (fd < 0)
         return errno == EEXIST ? 0 : -errno;
     (void)!fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, RESERVED_ROWS * ROW_BYTES);
+
+    /* The deleted file is still open. Copy it, and let its descriptor refer to the new file. */
     pthread_mutex_lock(&p->mutex);
     int err = copy_table(p->fd, fd);
     if (!err && dup3(fd, p->fd, O_CLOEXEC) < 0)
         err = -errno;
     pthread_mutex_unlock(&p->mutex);
+
     close(fd);
     if (err)
         unlink(path);

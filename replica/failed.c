@@ -37,6 +37,7 @@ static void on_status(struct caller *c, const struct msg *m)
         "replica", "identity", uuid_format(&f->server.self.identity, identity), "cluster",
         uuid_format(book_cluster(f->book), cluster), "version", QBD_VERSION, "pid", f->pid, "state",
         "failed", "reason", f->why, "state_lost", f->has_lost_state, "groups");
+
     char *text = json_dumps(status, JSON_COMPACT);
     if (text)
         caller_reply(c, m,
@@ -88,6 +89,7 @@ int replica_open_failed(struct reactor *r, const struct replica_options *o, bool
                                                   .callers_max = REPLICA_CONNECTIONS_MAX,
                                                   .admits = admits,
                                                   .refuse = refuse};
+
     /* The buffer lives as long as the reactor. */
     struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed));
     struct failed *f = (void *)b->data;
@@ -99,6 +101,7 @@ int replica_open_failed(struct reactor *r, const struct replica_options *o, bool
                          .pid = o->pid,
                          .drive = o->drive};
     io_random(r, &f->listing_id, sizeof f->listing_id);
+
     server_init(&f->server, &self, &handler);
     int err = server_listen(&f->server, o->listen_address);
     if (err)

@@ -49,26 +49,32 @@ struct arguments {
 
 static struct arguments given = {.geometry.wal_bytes = 1ull << 30, .scrub_bytes_per_s = 8ull << 20};
 
+/* Parses --inject, which is wal-slow=FACTOR or wal-delay=TIME. */
 static void parse_fault(const char *arg)
 {
     static const struct {
         const char *unit;
         uint64_t ns;
     } units[] = {{"us", 1000}, {"ms", NS_PER_MS}, {"s", NS_PER_S}};
+
     const char *value = strchr(arg, '=');
     char *unit = NULL;
     errno = 0;
     unsigned long n =
         value && value[1] >= '0' && value[1] <= '9' ? strtoul(value + 1, &unit, 10) : 0;
-    if (n > 0 && n <= 1000000 && !errno && strncmp(arg, "wal-slow=", 9) == 0 && !*unit) {
+    bool has_number = n > 0 && n <= 1000000 && !errno;
+
+    if (has_number && strncmp(arg, "wal-slow=", 9) == 0 && !*unit) {
         given.wal_slowness = (struct dev_slowness){.on = true, .factor = (unsigned)n};
         return;
     }
-    for (size_t i = 0; n > 0 && n <= 1000000 && !errno && i < ARRAY_LEN(units); i++)
+
+    for (size_t i = 0; has_number && i < ARRAY_LEN(units); i++)
         if (strncmp(arg, "wal-delay=", 10) == 0 && strcmp(unit, units[i].unit) == 0) {
             given.wal_slowness = (struct dev_slowness){.on = true, .delay_ns = n * units[i].ns};
             return;
         }
+
     options_fail("--inject: '%s' is not valid; expected wal-delay=TIME (such as 50ms or 200us) or "
                  "wal-slow=N",
                  arg);
@@ -139,20 +145,26 @@ static struct arguments parse_command_line(int argc, char **argv)
                 "qbd disk adopt and qbd disk grow: `inspect` describes the directory, `grow` "
                 "raises its capacity, and `quarantine` gives it a new identity."};
     char **words = daemon_parse_options(line, argc, argv, &given.common);
+
     const char *verb = words[0];
     for (enum verb v = VERB_FORMAT; verb && v < VERBS; v++)
         if (strcmp(verb, verb_names[v]) == 0)
             given.verb = v;
     if (verb && given.verb == VERB_RUN)
         options_fail("unexpected argument '%s'", verb);
+
     given.words = words + 1;
+
+    /* Only the verb export has further arguments. */
     if (given.verb == VERB_EXPORT) {
         if (!words[1] || !words[2] || !words[3] || given.dir)
             options_fail("export needs the arguments VOLUME[@SNAPSHOT] IMAGE DIR..., and no --dir");
         return given;
     }
+
     if (verb && words[1])
         options_fail("unexpected argument '%s'", words[1]);
+
     if ((given.have_cluster && uuid_is_zero(&given.cluster)) ||
         (given.have_identity && uuid_is_zero(&given.identity)))
         options_fail("the UUID of --cluster or --identity cannot be all zeroes");
@@ -199,10 +211,12 @@ static void record_failure(const struct arguments *a, const char *what, int err)
     struct failure_record *record = calloc(1, sizeof *record);
     if (!record)
         return;
+
     failures_path(a, record->path);
     snprintf(record->what, sizeof record->what, "%s: %s", what, strerror(-err));
     if (thread_start(append_failure, record) < 0)
         return;
+
     for (unsigned ms = 0; !record->done && ms < FAILURE_RECORD_WAIT_MS; ms++)
         usleep(1000);
 }
@@ -216,6 +230,7 @@ static char *failed_too_often(const struct arguments *a)
     FILE *f = fopen(path, "re");
     if (!f)
         return NULL;
+
     unsigned n = 0;
     while (fgets(line, sizeof line, f)) {
         char *text;
@@ -228,6 +243,7 @@ static char *failed_too_often(const struct arguments *a)
         last = strdup(text + (*text == ' '));
     }
     fclose(f);
+
     if (n >= FAILURES_MAX)
         return last;
     free(last);
@@ -242,16 +258,20 @@ static struct {
     pthread_mutex_t file_lock;
 } new_class = {.file_lock = PTHREAD_MUTEX_INITIALIZER};
 
+/* Runs in a thread of its own, because an event loop must not wait for a file. */
 static void *write_class(void *unused)
 {
     json_t *node = NULL;
     struct why why = {"node.json is not valid"};
+
     pthread_mutex_lock(&new_class.file_lock);
     char *name = atomic_exchange(&new_class.name, NULL);
+    /* Another thread may already have saved the newest name. */
     if (name && (node_json_load(new_class.state_dir, "node.json", &node, &why) < 0 ||
                  json_object_set_new(node, "class", json_string(name)) < 0 ||
                  node_json_save(new_class.state_dir, "node.json", node, &why) < 0))
         log_warning("only the catalog has the class %s of this disk: %s", name, why.text);
+
     pthread_mutex_unlock(&new_class.file_lock);
     json_decref(node);
     free(name);
@@ -290,6 +310,7 @@ static void stop_now(void *user)
     d->reactor[0]->stopping = true;
 }
 
+/* Tells the other daemons and the service manager that this daemon has started. */
 static void announce(struct daemon *d)
 {
     d->node.config.node.identity = d->data.superblock.identity;
@@ -307,13 +328,15 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                                 .tls = d->node.tls.tls,
                                 .drive = d->drive,
                                 .pid = getpid()};
+
     int err = replica_open_failed(d->reactor[0], &o, d->lost[0] != '\0', reason);
     if (err) {
         log_error("cannot listen on %s to report the failure: %s", d->node.listen,
                   error_text_listen(err));
         return err;
     }
-    announce(d); /* startup is over, although the replica cannot serve */
+
+    announce(d); /* The startup is over, although the replica cannot serve. */
     return 0;
 }
 
@@ -328,9 +351,12 @@ static void note_lost_state(struct daemon *d, const char *evidence)
     log_error("%s", d->lost);
 }
 
+/* Called when the recovery of all shards has ended, or that of one shard has failed. */
 static void on_ready(void *user, int err, const char *why)
 {
     struct daemon *d = user;
+
+    /* The data is damaged, so a restart would not help. The daemon stays up to report that. */
     if (err == -EBADMSG) {
         note_lost_state(d, why);
         if (stay_up_failed(d, d->lost) < 0) {
@@ -339,12 +365,14 @@ static void on_ready(void *user, int err, const char *why)
         }
         return;
     }
+
     if (err) {
         log_error("cannot start: %s", why ? why : error_text(err));
         d->exit_status = 1;
         stop_now(d);
         return;
     }
+
     log_info("ready, listening on %s", replica_bound_address(d->shards.replica[0]));
     if (!d->stopping)
         announce(d);
@@ -359,7 +387,7 @@ static void on_fatal(void *user, int err, const char *what)
         what, error_text(err));
     record_failure(d->arguments, what, err);
     log_flush();
-    _exit(1); /* nothing more may be written or answered */
+    _exit(1); /* Nothing more may be written or answered. */
 }
 
 static void begin_stop(struct daemon *d)
@@ -384,6 +412,7 @@ static void on_signal(int signo, void *user)
         daemon_tls_reload(&d->node.tls, d->reactor[0]);
         return;
     }
+
     /* Exit directly if the shards are not open. Nothing has been written or answered, and the code
      * that opens the data directory runs its own event loop. */
     if (!d->open) {
@@ -391,15 +420,19 @@ static void on_signal(int signo, void *user)
         log_flush();
         _exit(0);
     }
+
     d->restarting = false;
+    /* A second signal does not wait for the checkpoints. */
     if (d->stopping) {
         stop_now(d);
         return;
     }
+
     log_info("stopping (%s)", strsignal(signo));
     begin_stop(d);
 }
 
+/* SIGUSR1 switches the fault of --inject off and on. */
 static void on_switch(int signo, void *user)
 {
     struct dev_slowness *s = user;
@@ -414,6 +447,7 @@ static int make_slow(struct daemon *d)
     struct dev_slowness *s = &d->arguments->wal_slowness;
     if (!s->on)
         return 0;
+
     log_warning("--inject: WAL writes are slow on purpose");
     for (unsigned i = 0; i < d->data.superblock.shard_count; i++)
         uring_dev_slow(d->data.shard[i].wal, s);
@@ -443,6 +477,7 @@ static int open_shards(void *user, unsigned thread)
                   .drive_bytes_per_us = STORE_DRIVE_BYTES_PER_US,
                   .keep_space = a->keep_space},
     };
+
     for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {
         o.devices = d->data.shard[i];
         int err = shards_open_one(&d->shards, d->reactor[thread], &o);
@@ -458,14 +493,19 @@ static int open_data(struct daemon *d)
     struct why why;
     int err = datadir_open(d->reactor, d->size.threads, a->dir, &d->node.config.cluster, a->name,
                            &d->data, &why);
+
+    /* A directory with a superblock, but with missing or damaged files, has lost its state. serve()
+     * then only reports that. */
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
         note_lost_state(d, why.text);
         return 0;
     }
+
     if (err < 0) {
         log_error("%s", why.text);
         return err;
     }
+
     const char *warning = check_volatile_dir(a->dir);
     if (warning)
         log_warning("%s %s", a->dir, warning);
@@ -473,12 +513,14 @@ static int open_data(struct daemon *d)
         log_warning("--threads %u: using only %u, because a shard is served by one thread (see "
                     "--shards of qbd disk add)",
                     a->size.threads, d->size.threads);
+
     err = make_slow(d);
     if (err)
         log_error("cannot set up signal handling: %s", error_text(err));
     return err;
 }
 
+/* Opens the shards, unless the disk has lost its state or keeps failing. */
 static int serve(struct daemon *d)
 {
     struct arguments *a = d->arguments;
@@ -487,8 +529,10 @@ static int serve(struct daemon *d)
                                    .on_went_back = on_went_back,
                                    .is_other_machine = host_address_is_foreign,
                                    .user = d};
+
     if (d->lost[0])
         return stay_up_failed(d, d->lost);
+
     char *failed = failed_too_often(a);
     if (failed) {
         log_error("failed %d times within %d minutes (%s), so this replica only answers status "
@@ -496,6 +540,7 @@ static int serve(struct daemon *d)
                   FAILURES_MAX, FAILURES_WINDOW_S / 60, failed, a->dir);
         return stay_up_failed(d, failed);
     }
+
     shards_init(&d->shards, d->data.superblock.shard_count, &cb);
     int err = uring_pool_each(d->pool, open_shards, d);
     d->open = !err;
@@ -522,13 +567,16 @@ static int make_threads(struct daemon *d)
     const char *why;
     struct uring_options uo = {.arena_limit_bytes = d->size.memory_bytes / d->size.threads,
                                .polling = !a->no_polling};
+
     int err = uring_pool_new(d->size.threads, &uo, &d->pool, &why);
     if (err < 0) {
         log_error("%s", why);
         return err;
     }
+
     for (unsigned i = 0; i < d->size.threads; i++)
         d->reactor[i] = uring_pool_reactor(d->pool, i);
+
     err = uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_signal, d);
     if (err < 0)
         log_error("cannot set up signal handling: %s", error_text(err));
@@ -556,28 +604,33 @@ static int restart(char **argv)
 
 static int run_daemon(struct arguments *a, char **argv)
 {
-    static struct daemon d; /* too large for the stack */
+    static struct daemon d; /* It is too large for the stack. */
     d.arguments = a;
     if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
+
     a->dir = d.node.config.data;
     new_class.state_dir = a->common.state;
     d.drive = check_drive(a->dir, d.node.config.disk_class);
     a->name = d.node.config.node.name;
     if (a->size.threads == 0)
         a->size.threads = d.node.config.threads;
+
     log_open(a->name, a->common.log_level);
     if (log_start_writer() < 0)
         return 1;
+
     choose_size(&d);
     if (make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
+
     daemon_finish_setup(d.reactor[0], d.size.threads);
     int err = uring_pool_run(d.pool);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));
         return 1;
     }
+
     save_book(&d);
     if (d.restarting)
         return restart(argv);
@@ -596,13 +649,16 @@ static int run_format(struct arguments *a, struct reactor *r)
         a->identity.b[6] = (uint8_t)((a->identity.b[6] & 0x0f) | 0x40); /* RFC 4122, version 4 */
         a->identity.b[8] = (uint8_t)((a->identity.b[8] & 0x3f) | 0x80);
     }
+
     if (datadir_format(r, a->dir, &a->cluster, &a->identity, a->name, &a->geometry, &why) < 0) {
         fprintf(stderr, "qbd-replica: %s\n", why.text);
         return 1;
     }
+
     const char *warning = check_volatile_dir(a->dir);
     if (warning)
         fprintf(stderr, "qbd-replica: warning: %s %s\n", a->dir, warning);
+
     if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {
         fprintf(stderr,
                 "qbd-replica: cannot write to standard output: %s; %s is formatted, and its "
@@ -624,6 +680,7 @@ static int print_superblock(const struct superblock *sb)
     return json_dumpf(json, stdout, 0) < 0 || puts("") < 0 || fflush(stdout) != 0;
 }
 
+/* Runs format, inspect, grow or quarantine. Returns the exit status. */
 static int run_verb(struct arguments *a)
 {
     struct datadir d;
@@ -632,24 +689,28 @@ static int run_verb(struct arguments *a)
     const char *uring_why;
     struct reactor *r;
     struct uring_options uo = {.arena_limit_bytes = SIZING_REPLICA_MIN_BYTES};
+
     if (a->verb != VERB_FORMAT && !datadir_peek(a->dir, &sb)) {
         fprintf(stderr, "qbd-replica: %s has no usable superblock; check the mount\n", a->dir);
         return 1;
     }
     if (a->verb == VERB_INSPECT)
         return print_superblock(&sb);
+
     if (uring_reactor_new(&uo, &r, &uring_why) < 0) {
         fprintf(stderr, "qbd-replica: %s\n", uring_why);
         return 1;
     }
     if (a->verb == VERB_FORMAT)
         return run_format(a, r);
+
     int err = datadir_open(&r, 1, a->dir, &sb.cluster, sb.name, &d, &why);
     if (!err) {
         err = a->verb == VERB_GROW ? datadir_grow(&d, a->dir, a->geometry.capacity_bytes, &why)
                                    : datadir_quarantine(&d, a->dir, &why);
         datadir_close(&d);
     }
+
     if (err)
         fprintf(stderr, "qbd-replica: %s\n", why.text);
     return err != 0;
@@ -662,10 +723,12 @@ int main(int argc, char **argv)
     daemon_prepare();
     if (a.verb != VERB_INSPECT && daemon_become(a.common.user, a.dir ? a.dir : a.common.state) < 0)
         return 1;
+
     if (a.verb == VERB_EXPORT)
         return export_command_run(a.words[0], a.words[1], a.words + 2);
     if (a.verb != VERB_RUN)
         return run_verb(&a);
+
     signal(SIGPIPE, SIG_IGN);
     return run_daemon(&a, argv);
 }

@@ -22,6 +22,7 @@
 
 /* ---- store callbacks ---- */
 
+/* The store reports each member that it has recovered from the disk. */
 static void on_store_group(void *user, const struct store_group_state *st)
 {
     struct replica *r = user;
@@ -42,13 +43,16 @@ static void on_store_group(void *user, const struct store_group_state *st)
         .retired = st->retired,
     };
     struct replica_group *g = replica_add_group(r, &s);
+
     /* A disk that takes a new identity thereby quarantines the members of all its shards. */
     if (st->quarantined || !uuid_same_disk(&st->identity, &r->superblock.identity))
         group_set_quarantine(g, true);
+
     /* Thousands of lines about idle groups would bury all others. */
     if (r->groups->live_by_id.n + r->groups->quarantined_by_id.n > STATUS_GROUPS_MAX &&
         !st->n_lost && !st->needs_resync)
         return;
+
     struct log_pos last = paxos_log_last(st->log);
     log_info("%s: loaded from disk: committed and applied through slot %llu, log %llu..%llu%s%s",
              g->label, (unsigned long long)st->commit, (unsigned long long)st->log->base.slot + 1,
@@ -76,14 +80,17 @@ static void on_store_ready(void *user, int err, const char *why)
 {
     struct replica *r = user;
     struct why failure; /* Must stay valid while on_ready runs. */
+    /* With several shards, the listener opens only when all of them have recovered. */
     if (r->shards) {
         shards_recovered(r, err, why);
         return;
     }
+
     if (!err) {
         err = replica_listen(r, &failure);
         why = err ? failure.text : NULL;
     }
+
     r->cb.on_ready(r->cb.user, err, why);
     if (!err)
         replica_begin(r);
@@ -97,6 +104,7 @@ void replica_begin(struct replica *r)
     stamps_start(r);
     scrub_start(r);
     storage_watch_start(r);
+
     list_for_each(p, &r->groups->live) {
         struct replica_group *g = container_of(p, struct replica_group, link);
         divergence_start(g);
@@ -105,12 +113,14 @@ void replica_begin(struct replica *r)
     }
 }
 
+/* The member's records through `seq` are durable, so the replies that depend on them may leave. */
 static void on_store_durable(void *user, uint64_t group, uint64_t seq)
 {
     struct replica *r = user;
     struct replica_group *g = replica_find_member(r, group);
     if (!g)
         return;
+
     uint64_t heard_ns = trace_waits(&g->trace) ? io_now(r->reactor) : 0;
     bool had_room = acceptor_has_room(&g->acceptor);
     g->acceptor.recorded = store_recorded(r->store, group);
@@ -119,8 +129,11 @@ static void on_store_durable(void *user, uint64_t group, uint64_t seq)
         replica_step(g, &ev);
     }
     replica_send_deferred(g, g->acceptor.durable_seq);
+
     if (heard_ns)
         trace_durable(g, heard_ns);
+
+    /* An acceptor that had no room has made entries wait, which can now be tried again. */
     if (!had_room)
         backlog_release(r);
     else
@@ -160,16 +173,19 @@ static void on_store_room(void *user)
     backlog_release(r);
 }
 
+/* The store has found damaged blocks in a view, which is a snapshot's slot or 0 for the volume. */
 static void on_store_bad_view(void *user, uint64_t group, uint64_t view, uint64_t block,
                               uint32_t nblocks)
 {
     struct replica_group *g = replica_find_group(user, group);
     if (!g)
         return;
+
     struct replica *r = g->replica;
     why_set(&r->stats.last_error, "%s: blocks %llu..%llu are damaged", g->label,
             (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->stats.last_error_ns = io_now(r->reactor);
+
     changes_watch(g);
     verify_note_damage(g, block);
     repair_wanted(g, view, block, nblocks);
@@ -200,6 +216,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     struct replica *r = calloc(1, sizeof *r);
     if (!r)
         return -ENOMEM;
+
     r->reactor = reactor;
     r->book = o->book;
     r->superblock = *o->superblock;
@@ -211,6 +228,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->save_class = o->save_class;
     r->started_ns = io_now(reactor);
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
+
     routes_init(r, o->tls);
     catchup_source_init(r);
     credits_init(r);
@@ -226,6 +244,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     level_init(r);
     reads_init(r);
     replica_take_settings(r, book_settings(r->book));
+
     struct store_callbacks scb = {
         .on_group = on_store_group,
         .on_ready = on_store_ready,
@@ -240,6 +259,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         .on_fatal = on_store_fatal,
         .user = r,
     };
+
     *ret = r; /* Callbacks may run before store_open() returns. */
     int err = store_open(reactor, &o->devices, o->superblock, &o->store, &scb, &r->store);
     if (err) {
@@ -262,6 +282,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->closing = true;
     r->closed = done;
     r->closed_user = user;
+
     activity_stop(r);
     repair_stop(r);
     backlog_stop(r);
@@ -271,10 +292,12 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     verify_close(r);
     storage_watch_stop(r);
     stamps_stop(r);
+
     list_for_each(p, &r->groups->live)
         replica_stop_group(container_of(p, struct replica_group, link));
     peers_close(&r->peers);
     server_close(&r->server);
+
     replica_begin_operation(r);
     store_close(r->store, on_store_closed, r);
 }
@@ -285,8 +308,10 @@ void replica_free(struct replica *r)
     changes_free(r);
     group_lists_free(r);
     reads_free(r);
+
     if (r->store)
         store_free(r->store);
+
     repair_forget_all(r);
     storage_watch_free(r);
     free(r->scrub);

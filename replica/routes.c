@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Handles incoming connections: which role may send which message, and who answers it.
+ * Handles incoming connections: which role may send which message, and which function answers it.
  *
  * Invariants:
  * - A message for another disk ends the connection (docs/internals/protocol.md#messages).
@@ -34,7 +34,7 @@ static void refuse_without_storage(struct connection *s)
                      s->replica->superblock.name);
 }
 
-/* Whether the sender relies on this replica to remember the message after a restart. */
+/* Returns true if the sender relies on this replica to remember the message after a restart. */
 static bool needs_storage(const struct msg *m)
 {
     return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_RECOVER_PAIR ||
@@ -48,7 +48,10 @@ static void on_probe(struct caller *c, const struct msg *m)
     struct connection *s = connection_of_caller(c);
     struct msg ack = {.type = MSG_PROBE_ACK};
     caller_reply(&s->caller, m, ack);
+
+    /* The probe also tests the disk, so that a hung disk is found while the volumes are idle. */
     store_probe_disk(s->replica->store);
+
     /* A front end sends a probe only after the answer to its previous one has arrived. */
     s->not_before_ns = s->probed_ns;
     s->probed_ns = io_now(s->replica->reactor);
@@ -63,6 +66,7 @@ static void on_report(struct caller *c, const struct msg *m)
                                  .connection = s->caller.id,
                                  .not_before_ns =
                                      connection_of_caller(c->connection)->not_before_ns};
+
     if (g) {
         hash_put(&s->groups, g->id, s);
         changes_watch(g);
@@ -138,6 +142,7 @@ static bool is_for_catalog(struct connection *s, const struct msg *m)
     return g && (g->acceptor.committed.label.flags & LABEL_CATALOG);
 }
 
+/* Is asked before each message. Returns false after it has refused the caller. */
 static bool admits(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of_caller(c);
@@ -173,18 +178,22 @@ static void on_moved(struct wire_peer *p)
 static bool on_header(struct caller *c, const struct wire_header *h)
 {
     struct connection *s = connection_of_caller(c);
-    struct replica *r = s->replica,
-                   *home =
-                       r->shards
-                           ? r->shards->replica[shard_of_message(h->type, h->group, r->shards->n)]
-                           : r;
+    struct replica *r = s->replica, *home = r;
+    if (r->shards)
+        home = r->shards->replica[shard_of_message(h->type, h->group, r->shards->n)];
+
     if (home == r)
         return true;
+
     if (!caller_leave(c))
         return false;
     MARK("connection: goes to another shard");
+
+    /* Within one thread, the message can be handled at once. */
     if (home->reactor == r->reactor)
         return caller_enter(c, &home->server);
+
+    /* Otherwise the other thread reads the header again, after on_moved(). */
     s->replica = home;
     atomic_fetch_add(&r->shards->moving, 1);
     wire_peer_move(&c->peer, home->reactor, on_moved);
@@ -242,13 +251,13 @@ void routes_init(struct replica *r, struct tls *tls)
                                                   .admits = admits,
                                                   .key_of = key_of,
                                                   .on_header = on_header};
-    struct endpoint self = {r->reactor,
-                            r->book,
-                            tls,
-                            ROLE_REPLICA,
-                            r->superblock.identity,
-                            "",
-                            r->shards ? r->shards->n : 1};
+
+    struct endpoint self = {.reactor = r->reactor,
+                            .book = r->book,
+                            .tls = tls,
+                            .role = ROLE_REPLICA,
+                            .identity = r->superblock.identity,
+                            .n_shards = r->shards ? r->shards->n : 1};
     TEXT_SET(self.name, r->superblock.name);
     server_init(&r->server, &self, &handler);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Says which role may send which message to a replica, and who answers it. */
+/* Says which role may send which message to a replica, and which function answers it. */
 #ifndef QBD_REPLICA_ROUTES_H
 #define QBD_REPLICA_ROUTES_H
 

@@ -30,17 +30,21 @@ static void on_all_started(struct shards *sh)
         shard_call(sh, &sh->start[i].call, i, on_begin, on_begun);
 }
 
+/* Runs in the first shard's loop when the recovery of a shard has ended. */
 static void on_started(struct reactor_call *c)
 {
     struct shards *sh = c->caller;
     struct shard_start *st = container_of(c, struct shard_start, call);
     sh->n_started++;
+
+    /* Only the first failure is reported. */
     if (st->err && !sh->refused) {
         struct why why;
         why_set(&why, "shard %u: %s", (unsigned)(st - sh->start), st->why.text);
         sh->refused = true;
         sh->cb.on_ready(sh->cb.user, st->err, why.text);
     }
+
     if (sh->n_started == sh->n && !sh->refused && !sh->replica[0]->closing)
         on_all_started(sh);
 }
@@ -50,7 +54,9 @@ void shards_recovered(struct replica *r, int err, const char *why)
     struct shard_start *st = &r->shards->start[r->shard];
     st->err = err;
     why_set(&st->why, "%s", why ? why : "");
-    /* No request would reach such a group, and a CREATE would make a second one. */
+
+    /* A group in the wrong shard is damage. No request would reach it, and a CREATE would make a
+     * second one. */
     list_for_each(p, &r->groups->live) {
         const struct replica_group *g = container_of(p, struct replica_group, link);
         unsigned home = shard_of_group(g->id, r->shards->n);
@@ -59,6 +65,7 @@ void shards_recovered(struct replica *r, int err, const char *why)
         st->err = -EBADMSG;
         why_set(&st->why, "it has %s, which belongs to shard %u", g->label, home);
     }
+
     reactor_return(&st->call);
 }
 
@@ -75,9 +82,12 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
 {
     unsigned shard = o->devices.shard;
     struct replica_options own = *o;
+
     own.scrub_bytes_per_s = (o->scrub_bytes_per_s + sh->n - 1) / sh->n;
     own.store.overlay_bytes /= sh->n;
     own.store.map_cache_bytes /= sh->n;
+
+    /* The recovery counts as a call from the first shard, which shards_recovered() returns. */
     if (sh->n > 1) {
         own.shards = sh;
         sh->start[shard].call =
@@ -88,6 +98,7 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
                                   .back = on_started};
         sh->n_calls++;
     }
+
     if (shard > 0)
         own.devices.superblock_writer = store_superblock_writer(sh->replica[0]->store);
     return replica_open(r, &own, &sh->cb, &sh->replica[shard]);
@@ -118,6 +129,7 @@ void shards_close(struct shards *sh, void (*done)(void *user), void *user)
         replica_close(sh->replica[0], done, user);
         return;
     }
+
     sh->stopped = done;
     sh->stopped_user = user;
     for (unsigned i = 0; i < sh->n; i++)
@@ -128,6 +140,7 @@ bool shards_free(struct shards *sh)
 {
     if (sh->n_calls > 0 || atomic_load(&sh->moving) > 0)
         return false;
+    /* The first shard goes last, because the others use its writer of the superblock. */
     for (unsigned i = sh->n; i-- > 0;)
         replica_free(sh->replica[i]);
     return true;

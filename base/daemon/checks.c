@@ -23,6 +23,7 @@ static bool is_on_ram_disk(const char *path)
     char link[64], target[256] = "";
     if (stat(path, &st) < 0)
         return false;
+
     snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
     return readlink(link, target, sizeof target - 1) > 0 &&
            (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
@@ -33,6 +34,7 @@ const char *check_volatile_dir(const char *path)
     struct statfs fs;
     if (statfs(path, &fs) < 0)
         return NULL;
+
     uint32_t type = (uint32_t)fs.f_type;
     if (type == TMPFS_MAGIC || type == RAMFS_MAGIC || is_on_ram_disk(path))
         return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a "
@@ -65,23 +67,30 @@ static bool find_device(const char *path, char ret[PATH_MAX])
     size_t longest = 0;
     if (stat(path, &st) < 0)
         return false;
+
     snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
+
+    /* btrfs has the major number 0. Take the longest mount point above the path. */
     FILE *mounts = major(st.st_dev) == 0 ? setmntent("/proc/self/mounts", "re") : NULL;
     for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
         size_t len = strlen(m->mnt_dir);
-        if (len < longest || strncmp(path, m->mnt_dir, len) != 0 ||
-            (len > 1 && path[len] && path[len] != '/'))
+        bool is_above_path =
+            strncmp(path, m->mnt_dir, len) == 0 && (len <= 1 || !path[len] || path[len] == '/');
+        if (len < longest || !is_above_path)
             continue;
+
         longest = len;
         snprintf(link, sizeof link, "/sys/class/block/%.64s",
                  basename(realpath(m->mnt_fsname, ret) ? ret : m->mnt_fsname));
     }
+
     if (mounts)
         endmntent(mounts);
+
     return realpath(link, ret);
 }
 
-/* A partition has the attributes of the drive above it. */
+/* Reads an attribute of a device in sysfs. A partition has the attributes of the drive above it. */
 static bool read_attribute(const char *device, const char *name, char text[256])
 {
     bool found = false;
@@ -91,6 +100,7 @@ static bool read_attribute(const char *device, const char *name, char text[256])
         FILE *f = fopen(path, "re");
         if (!f)
             continue;
+
         /* A drive pads its model and its serial number with spaces. */
         char word[64], *end = text;
         for (; end < text + 128 && fscanf(f, "%63s", word) == 1; found = true)
@@ -104,17 +114,21 @@ struct drive check_drive(const char *path, const char *disk_class)
 {
     struct drive d = {.disk_class = "hdd"}; /* An unknown drive must not pass for a fast one. */
     char real[PATH_MAX], device[PATH_MAX], text[256];
+
     path = realpath(path, real) ? real : path;
     TEXT_SET(d.directory, path);
+
     if (find_device(path, device)) {
         snprintf(text, sizeof text, "/dev/%.64s", basename(device));
         TEXT_SET(d.device, text);
+
         if (read_attribute(device, "device/serial", text) ||
             read_attribute(device, "serial", text) || read_attribute(device, "device/wwid", text))
             TEXT_SET(d.serial, text);
         if (read_attribute(device, "queue/rotational", text) && text[0] == '0')
             TEXT_SET(d.disk_class, "ssd");
     }
+
     if (*disk_class)
         TEXT_SET(d.disk_class, disk_class);
     return d;

@@ -43,17 +43,20 @@ char **daemon_parse_options(struct command_line line, int argc, char **argv,
          .text = &ret->user},
         {0},
     };
+
     line.shared[0] = options;
     argp_program_version = version_text();
     char **words = options_parse(&line, argc, argv);
     if (!words[0] && !ret->state)
         options_fail("--state is required");
+
     ret->log_level = levels[level];
     return words;
 }
 
 #define DAY_NS (86400 * NS_PER_S)
 
+/* Logs which credentials have expired or expire soon, and repeats that a day later. */
 static void on_day(struct timer *t)
 {
     struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
@@ -67,6 +70,7 @@ static void on_day(struct timer *t)
             log_warning("%s %s expires in %lld days; %s, then send SIGHUP", d->what, e.name,
                         (long long)e.days, e.remedy);
     }
+
     timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
 }
 
@@ -88,6 +92,7 @@ static void on_credentials_read(void *arg)
 {
     struct daemon_tls *d = arg;
     d->reloading = false;
+
     if (d->reload_err) {
         log_error("cannot reload %s TLS credentials: %s; the old credentials stay in use; correct "
                   "the files and send SIGHUP again",
@@ -96,6 +101,7 @@ static void on_credentials_read(void *arg)
         log_info("reloaded %s TLS credentials; new connections use them", d->what);
         on_day(&d->timer);
     }
+
     if (d->reload_again)
         daemon_tls_reload(d, d->reactor);
 }
@@ -104,15 +110,18 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
 {
     if (!d->tls)
         return;
+
     d->reactor = r; /* the signal may come before daemon_tls_watch() */
     d->timer.fn = on_day;
     d->reload_again = d->reloading;
+
     if (d->reloading) {
         log_info("%s TLS credentials are still being read after an earlier SIGHUP; they will be "
                  "read once more afterwards",
                  d->what);
         return;
     }
+
     int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
     d->reloading = err == 0;
     if (err)
@@ -136,7 +145,8 @@ void daemon_prepare(void)
 
 int daemon_become(const char *user, const char *dir)
 {
-    if (!user && dir && geteuid() == 0 && file_is_foreign(dir)) {
+    bool would_stay_root = !user && geteuid() == 0;
+    if (would_stay_root && dir && file_is_foreign(dir)) {
         log_error(
             "root does not work in %s, which belongs to another user; name that user with --user",
             dir);
@@ -144,6 +154,7 @@ int daemon_become(const char *user, const char *dir)
     }
     if (!user)
         return 0;
+
     errno = 0;
     const struct passwd *who = getpwnam(user);
     if (!who) {
@@ -153,18 +164,22 @@ int daemon_become(const char *user, const char *dir)
                   err == -ENOENT ? "" : error_text(err));
         return err;
     }
+
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
     if (uid != 0 && getuid() == uid && geteuid() == uid) /* The daemon has restarted itself. */
         return 0;
+
     /* Raise the limit now, because daemon_lock_memory() will lack the privilege. */
     (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY});
+
     if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 &&
         setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
         /* Allow core dumps after a failed assertion, as if this user had started the process. */
         (void)prctl(PR_SET_DUMPABLE, 1, 0, 0, 0);
         return 0;
     }
+
     int err = -errno;
     log_error("--user %s: %s; start it as root, or as that user without --user", user,
               strerror(-err));
@@ -206,11 +221,13 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads)
     char reactor[200], locking[80], flusher[80];
     uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
     int lock_error = daemon_lock_memory();
+
     uring_describe(r, reactor, sizeof reactor);
     log_info("running with %u thread%s, %s, memory locking %s, I/O flusher mode %s", n_threads,
              n_threads == 1 ? "" : "s", reactor,
              protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
              protection_text(-io_flusher_error, "needs CAP_SYS_RESOURCE", flusher));
+
     warn_of_memory_limit(RLIMIT_AS, "ulimit -v, LimitAS= in the unit", buffer_bytes);
     warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
 }
@@ -227,16 +244,20 @@ static int notify(const char *text, int flags)
     size_t len = path ? strlen(path) : 0;
     if (len == 0 || len >= sizeof to.sun_path)
         return 0;
+
     memcpy(to.sun_path, path, len);
     if (to.sun_path[0] == '@')
         to.sun_path[0] = '\0';
+
     int fd = watchdog_fd >= 0 ? watchdog_fd : socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return -errno;
+
     socklen_t to_len = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len);
     ssize_t n =
         sendto(fd, text, strlen(text), MSG_NOSIGNAL | flags, (struct sockaddr *)&to, to_len);
     int err = n < 0 ? -errno : 0;
+
     if (fd != watchdog_fd)
         close(fd);
     return err;
@@ -287,6 +308,8 @@ static void on_tick(struct timer *t)
     struct watched_loop *w = container_of(t, struct watched_loop, timer);
     timer_set(w->reactor, t, io_now(w->reactor) + w->interval_ns);
     w->has_ticked = true;
+
+    /* The watchdog is fed only after all loops have ticked, so a single hung loop triggers it. */
     for (unsigned i = 0; i < n_watched; i++)
         if (!watched[i].has_ticked)
             return;
@@ -301,8 +324,10 @@ void daemon_watch_loop(struct reactor *r)
     uint64_t interval_ns = limit_us ? strtoull(limit_us, NULL, 10) * 1000 / WATCHDOG_TICKS : 0;
     if (interval_ns == 0)
         return;
+
     if (watchdog_fd < 0)
         watchdog_fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+
     assert(n_watched < ARRAY_LEN(watched));
     struct watched_loop *w = &watched[n_watched++];
     *w = (struct watched_loop){.reactor = r, .timer.fn = on_tick, .interval_ns = interval_ns};

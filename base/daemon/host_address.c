@@ -26,6 +26,7 @@ static bool parse_ip(const char *address, union ip *ret)
     struct host_port parts;
     if (parse_host_port(address, &parts) < 0)
         return false;
+
     *ret = (union ip){.v6.sin6_family = parts.is_v6 ? AF_INET6 : AF_INET};
     return parts.is_v6 ? inet_pton(AF_INET6, parts.host, &ret->v6.sin6_addr)
                        : inet_pton(AF_INET, parts.host, &ret->v4.sin_addr);
@@ -36,6 +37,7 @@ static void set_ip(char address[ADDRESS_MAX_BYTES], const union ip *ip)
     struct host_port parts;
     if (parse_host_port(address, &parts) < 0)
         return;
+
     inet_ntop(ip->any.sa_family, is_v4(ip) ? (const void *)&ip->v4.sin_addr : &ip->v6.sin6_addr,
               parts.host, sizeof parts.host);
     parse_join_host_port(address, parts.host, parts.port);
@@ -58,8 +60,11 @@ static bool interface_ip(const struct ifaddrs *i, int family, union ip *ret)
 static bool host_has(const struct ifaddrs *interfaces, const union ip *ip)
 {
     union ip own;
+
+    /* A host has all of 127.0.0.0/8, although its interface lists only one of these addresses. */
     if (is_v4(ip) && ntohl(ip->v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET)
         return true;
+
     for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next)
         if (interface_ip(i, ip->any.sa_family, &own) &&
             (is_v4(ip) ? own.v4.sin_addr.s_addr == ip->v4.sin_addr.s_addr
@@ -74,6 +79,7 @@ bool host_address_is_foreign(const char *address)
     union ip ip;
     if (!parse_ip(address, &ip) || getifaddrs(&interfaces) < 0)
         return false;
+
     bool is_own = host_has(interfaces, &ip);
     freeifaddrs(interfaces);
     return !is_own;
@@ -86,29 +92,36 @@ static bool source_of_route(const union ip *to, union ip *ret)
     int fd = socket(to->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return false;
+
     bool found = connect(fd, &to->any, sizeof *to) == 0 && getsockname(fd, &ret->any, &len) == 0;
     close(fd);
     return found;
 }
 
+/* Finds this host's source address on the route to a replica of another host. */
 static bool find_by_route(const struct book *book, const char *host, int family, union ip *ret)
 {
     struct node n;
     union ip peer;
-    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);)
-        if (strcmp(n.host, host) != 0 && parse_ip(n.address, &peer) &&
-            peer.any.sa_family == family && source_of_route(&peer, ret))
+
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
+        if (strcmp(n.host, host) == 0 || !parse_ip(n.address, &peer))
+            continue;
+        if (peer.any.sa_family == family && source_of_route(&peer, ret))
             return true;
+    }
     return false;
 }
 
 static bool find_any(const struct ifaddrs *interfaces, int family, union ip *ret)
 {
-    for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next)
-        if ((i->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING &&
-            interface_ip(i, family, ret) &&
-            (is_v4(ret) || !IN6_IS_ADDR_LINKLOCAL(&ret->v6.sin6_addr)))
+    for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next) {
+        bool is_usable = (i->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING;
+        if (!is_usable || !interface_ip(i, family, ret))
+            continue;
+        if (is_v4(ret) || !IN6_IS_ADDR_LINKLOCAL(&ret->v6.sin6_addr))
             return true;
+    }
     return false;
 }
 
@@ -118,13 +131,21 @@ void host_address_follow(const struct book *book, const struct node *configured,
     union ip ip;
     if (!parse_ip(configured->address, &ip) || getifaddrs(&interfaces) < 0)
         return;
+
     int family = ip.any.sa_family;
-    if (host_has(interfaces, &ip) || find_by_route(book, self->host, family, &ip) ||
-        (parse_ip(self->address, &ip) && host_has(interfaces, &ip)) ||
-        find_any(interfaces, family, &ip)) {
+
+    /* Each step leaves its candidate in `ip`. The header gives the order. */
+    bool is_found = host_has(interfaces, &ip) || find_by_route(book, self->host, family, &ip);
+    if (!is_found)
+        is_found = parse_ip(self->address, &ip) && host_has(interfaces, &ip);
+    if (!is_found)
+        is_found = find_any(interfaces, family, &ip);
+
+    if (is_found) {
         set_ip(self->address, &ip);
         set_ip(self->client_address, &ip);
     }
+
     freeifaddrs(interfaces);
 }
 
@@ -141,12 +162,16 @@ void host_address_move_others(struct book *book, const struct node *self)
 {
     struct host_port from, to, other;
     struct node n;
-    if (!book_find(book, &self->identity, &n) || parse_host_port(n.address, &from) < 0 ||
-        parse_host_port(self->address, &to) < 0 || strcmp(from.host, to.host) == 0)
+
+    if (!book_find(book, &self->identity, &n) || parse_host_port(n.address, &from) < 0)
         return;
+    if (parse_host_port(self->address, &to) < 0 || strcmp(from.host, to.host) == 0)
+        return;
+
     for (uint32_t i = 0; book_get(book, i, &n); i++) {
-        if (!(n.flags & NODE_REMOVED) && strcmp(n.host, self->host) == 0 &&
-            parse_host_port(n.address, &other) == 0 && strcmp(other.host, from.host) == 0) {
+        bool is_on_this_host = !(n.flags & NODE_REMOVED) && strcmp(n.host, self->host) == 0;
+        if (is_on_this_host && parse_host_port(n.address, &other) == 0 &&
+            strcmp(other.host, from.host) == 0) {
             host_address_set(&n, to.host);
             book_publish(book, &n);
         }

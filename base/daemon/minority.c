@@ -29,6 +29,8 @@ int64_t minority_in_force(const char *host_dir)
     int64_t id = load_id(host_dir);
     if (!id)
         return 0;
+
+    /* The order has ended if any daemon of the host has a copy of its id. */
     FILE_WALK w = file_walk("%s/nodes", host_dir);
     while (file_walk_next(&w))
         if (w.name[0] != '.' && load_id(w.path) == id)

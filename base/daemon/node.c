@@ -62,18 +62,27 @@ static bool credentials_have_changed(struct node_watch *w)
     return directory_has_changed(w->node->config.tls, &w->credentials_changed);
 }
 
+/* Gives the book gate each address of the hints file that differs from the saved address. */
 static void load_hints(struct book *book, const char *host_dir)
 {
     struct book *hints = book_new(book_cluster(book));
     struct why ignored;
     struct node n, saved;
     json_auto_t *json = NULL;
+
     if (node_json_load(host_dir, NODE_HINTS_FILE, &json, &ignored) == 0 &&
-        !book_merge_json(hints, json))
-        for (uint32_t i = 0; book_get(hints, i, &n); i++)
-            if (n.address[0] &&
-                !(book_find(book, &n.identity, &saved) && strcmp(n.address, saved.address) == 0))
+        !book_merge_json(hints, json)) {
+        for (uint32_t i = 0; book_get(hints, i, &n); i++) {
+            if (!n.address[0])
+                continue;
+
+            bool is_saved =
+                book_find(book, &n.identity, &saved) && strcmp(n.address, saved.address) == 0;
+            if (!is_saved)
                 book_gate_add_hint(book_gate(book), &n);
+        }
+    }
+
     book_free(hints);
 }
 
@@ -84,17 +93,22 @@ static int load_host_files(struct node_watch *w, const char *dir)
     struct book *own = w->node->book, *book = book_new(book_cluster(own));
     struct why ignored;
     bool discovers = !node_only_forwards(&w->configured);
+
     int err = node_book_load(dir, book, &ignored);
     book_take_all(own, book, BOOK_VERIFIED | (discovers ? BOOK_HEARSAY : 0));
     book_free(book);
+
     if (discovers) {
         load_hints(own, dir);
         w->minority_ordered = minority_in_force(dir);
     }
+
     w->has_news |= !err;
     return err;
 }
 
+/* Loads each of host_books whose directory has changed. After a failure, the next call tries
+ * again. */
 static void merge_host_books(struct node_watch *w)
 {
     char dir[PATH_MAX];
@@ -105,6 +119,7 @@ static void merge_host_books(struct node_watch *w)
     }
 }
 
+/* Shows in the status whether the state directory can be written. */
 static void note_write(struct node_watch *w, int err, const struct why *why)
 {
     w->write_failed = err != 0;
@@ -118,6 +133,7 @@ static void save_book(struct node_watch *w)
     uint64_t digest = book_digest(w->node->book);
     if (digest == w->saved_digest)
         return;
+
     /* R6: the daemon reports a removal only after it has saved it. */
     uint32_t removals = book_removals(w->node->book);
     int err = node_book_save(w->node->dir, w->node->book, &why);
@@ -125,6 +141,7 @@ static void save_book(struct node_watch *w)
         book_note_saved(w->node->book, removals);
         w->has_news = true;
     }
+
     if (!err)
         w->saved_digest = digest;
     else if (!w->save_failed)
@@ -134,8 +151,9 @@ static void save_book(struct node_watch *w)
     note_write(w, err, &why);
 }
 
-/* A book that could not be saved is the better test, because it may be larger. */
-static void rehearse_write(struct node_watch *w)
+/* Tries a write from time to time, so that the status shows a full or failed disk before the book
+ * must be saved. A book that could not be saved is the better test, because it may be larger. */
+static void check_state_dir_is_writable(struct node_watch *w)
 {
     struct why why;
     bool is_due = ++w->n_inspections % INSPECTIONS_PER_WRITE == 0 || w->write_failed;
@@ -149,21 +167,28 @@ static void save_findings(struct node_watch *w)
     if (json_equal(findings, w->saved_findings) ||
         node_json_save(w->node->dir, FINDINGS_FILE, findings, &(struct why){0}) < 0)
         return;
+
     json_decref(w->saved_findings);
     w->saved_findings = json_incref(findings);
 }
 
+/* The periodic work that may block. It runs in a helper thread, and on_inspected() follows. */
 static void inspect_host(void *arg)
 {
     struct node_watch *w = arg;
     if (w->node->config.follow_address)
         host_address_follow(w->node->book, &w->configured, &w->found);
+
     merge_host_books(w);
     w->renewed = credentials_have_changed(w);
+
     if (w->minority_ended && minority_save(w->node->dir, w->minority_ended, &(struct why){0}) == 0)
         w->minority_ended = 0;
+
     save_book(w);
-    rehearse_write(w);
+    check_state_dir_is_writable(w);
+
+    /* A client host listens on no port, so other processes read its findings from a file. */
     if (node_only_forwards(&w->configured))
         save_findings(w);
 }
@@ -174,12 +199,14 @@ static bool take_addresses(struct node_watch *w)
     struct node *self = &w->node->config.node;
     if (strcmp(self->address, w->found.address) == 0)
         return false;
+
     log_info("the host's address has changed from %s to %s", self->address, w->found.address);
     TEXT_SET(self->address, w->found.address);
     TEXT_SET(self->client_address, w->found.client_address);
     return true;
 }
 
+/* Passes root's order --minority and other news on to discovery, and notices the order's end. */
 static void inform_discovery(struct node_watch *w)
 {
     if (!w->discovery)
@@ -189,9 +216,11 @@ static void inform_discovery(struct node_watch *w)
         w->minority_applied = w->minority_ordered;
         discovery_waive_half(w->discovery);
     } else if (w->minority_ordered && !discovery_waives_half(w->discovery)) {
+        /* Half of the hosts answer again. The next inspection saves that the order has ended. */
         w->minority_ended = w->minority_ordered;
         w->minority_ordered = 0;
     }
+
     if (w->has_news)
         discovery_wake(w->discovery);
     w->has_news = false;
@@ -210,29 +239,37 @@ static void schedule(struct node_watch *w)
     timer_set(w->reactor, &w->timer, io_now(w->reactor) + WATCH_INTERVAL_NS);
 }
 
+/* Acts in the event loop on the results of inspect_host(). */
 static void on_inspected(void *arg)
 {
     struct node_watch *w = arg;
     struct daemon_node *n = w->node;
+
     w->write_failed |= w->is_overdue; /* The next write then ends the finding. */
     w->is_inspecting = w->is_overdue = false;
+
     if (!w->is_started)
         return;
+
     if (take_addresses(w)) {
         w->moved_until_ns = io_now(w->reactor) + FINDING_MOVED_S * NS_PER_S;
         host_address_move_others(n->book, &n->config.node);
         discovery_update(w->discovery, &n->config.node);
     }
+
     inform_discovery(w);
     publish_address(w);
+
     if (w->renewed) {
         daemon_tls_reload(&n->tls, w->reactor);
         if (n->on_renewed)
             n->on_renewed(n);
     }
+
     schedule(w);
 }
 
+/* Starts an inspection. If the last one is still running at its time limit, the disk hangs. */
 static void on_timer(struct timer *t)
 {
     struct node_watch *w = container_of(t, struct node_watch, timer);
@@ -258,11 +295,13 @@ static int load_config(struct daemon_node *n, enum node_role role)
                   why.text);
         return err;
     }
+
     if (n->config.node.role != role) {
         log_error("%s is the state directory of a %s, not of a %s; correct --state", n->dir,
                   node_role_name(n->config.node.role), node_role_name(role));
         return -EINVAL;
     }
+
     n->config.node.level_min = LEVEL_MIN;
     n->config.node.level_max = LEVEL_MAX;
     return 0;
@@ -275,7 +314,8 @@ static int load_credentials(struct daemon_node *n)
                                   .cluster = true,
                                   .connects_alone = node_only_forwards(&n->config.node)};
     n->tls.what = "the cluster's";
-    credentials_have_changed(n->watch);
+    credentials_have_changed(n->watch); /* This records the time, so only later changes count. */
+
     int err = tls_new(&options, &n->tls.tls, &why);
     if (err == -EACCES)
         log_error("%s; make %s readable for the user that runs %s", why.text, n->config.tls,
@@ -290,9 +330,11 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
 {
     struct why why;
     n->dir = dir;
+
     int err = load_config(n, role);
     if (err)
         return err;
+
     n->book = book_new(&n->config.cluster);
     /* The book has settings such as require-tls, so a daemon must not run without it. */
     err = node_book_load(dir, n->book, &why);
@@ -301,6 +343,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         daemon_node_close(n);
         return err;
     }
+
     unsigned level = book_settings(n->book).level;
     if (!node_only_forwards(&n->config.node) && (level < LEVEL_MIN || level > LEVEL_MAX)) {
         log_error("the cluster is at format level %u, but this build supports only levels %d to "
@@ -309,15 +352,20 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         daemon_node_close(n);
         return -EPROTONOSUPPORT;
     }
+
+    /* The book came from the disk, so its removals are saved (R6). A daemon starts closed, because
+     * it may have missed a removal while it was off (R1). */
     book_note_saved(n->book, book_removals(n->book));
     if (!node_only_forwards(&n->config.node))
         book_gate_close(book_gate(n->book));
+
     struct node_watch *w = n->watch = must_calloc(1, sizeof *w);
     *w = (struct node_watch){.node = n,
                              .timer.fn = on_timer,
                              .configured = n->config.node,
                              .found = n->config.node,
                              .saved_digest = book_digest(n->book)};
+
     TEXT_SET(n->listen, n->config.node.address);
     TEXT_SET(n->client_listen, n->config.node.client_address);
     if (n->config.follow_address) {
@@ -326,6 +374,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         host_address_follow(n->book, &w->configured, &w->found);
         take_addresses(w);
     }
+
     err = load_credentials(n);
     if (err)
         daemon_node_close(n);
@@ -336,13 +385,17 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
 {
     n->watch->reactor = r;
     n->watch->is_started = true;
+
     merge_host_books(n->watch);
     host_address_move_others(n->book, &n->config.node);
+
     if (!node_only_forwards(&n->config.node))
         n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
     inform_discovery(n->watch);
+
     if (n->config.node.role == ROLE_FRONTEND)
         n->watch->ports = port_check_start(r, n->book, &n->config.node);
+
     daemon_tls_watch(&n->tls, r);
     schedule(n->watch);
 }
@@ -352,6 +405,7 @@ void daemon_node_stop(struct daemon_node *n)
     struct node_watch *w = n->watch;
     if (!w || !w->is_started)
         return;
+
     timer_cancel(w->reactor, &w->timer);
     discovery_free(w->discovery);
     w->discovery = NULL;
@@ -366,6 +420,7 @@ void daemon_node_close(struct daemon_node *n)
         save_book(n->watch);
         json_decref(n->watch->saved_findings);
     }
+
     tls_free(n->tls.tls);
     book_free(n->book);
     free(n->watch);

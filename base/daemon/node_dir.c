@@ -41,9 +41,11 @@ static int load(const char *dir, const char *name, json_t **ret, struct stat *re
     FILE *f = join_path(path, dir, name) ? file_open_stream(path) : NULL;
     if (!f)
         return fail(why, -errno, "read", dir, name, NULL);
+
     json_t *json = json_loadf(f, 0, &error);
     int err = ferror(f) || fstat(fileno(f), ret_st) < 0 ? -errno : 0;
     fclose(f);
+
     if (err) {
         json_decref(json);
         return fail(why, err, "read", dir, name, NULL);
@@ -74,25 +76,34 @@ static bool resolve_path(char ret[PATH_MAX], const char *dir, const char *path)
     return snprintf(ret, PATH_MAX, "%s", path) < PATH_MAX;
 }
 
+/* Fills *c from the contents of node.json. Returns NULL, or a description of the fault. */
 static const char *config_from_json(json_t *json, const char *dir, struct node_config *c)
 {
     const char *cluster, *tls, *data = "", *sockets = "", *disk_class = "";
     json_t *node;
     json_int_t threads = 0;
     int follow = 0, page = 0, local = 0;
+
+    const char *invalid = "a field is missing or invalid";
     if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s, s?s}", "cluster", &cluster,
                     "node", &node, "follow_address", &follow, "loopback_page", &page,
                     "admits_local", &local, "threads", &threads, "tls", &tls, "data", &data,
-                    "sockets", &sockets, "class", &disk_class) < 0 ||
-        !class_is_valid(disk_class) || uuid_parse(cluster, &c->cluster) < 0 || threads < 0 ||
-        threads > REACTORS_MAX || !resolve_path(c->tls, dir, tls) ||
-        !resolve_path(c->data, dir, data) || !resolve_path(c->sockets, dir, sockets))
-        return "a field is missing or invalid";
+                    "sockets", &sockets, "class", &disk_class) < 0)
+        return invalid;
+    if (!class_is_valid(disk_class) || uuid_parse(cluster, &c->cluster) < 0)
+        return invalid;
+    if (threads < 0 || threads > REACTORS_MAX)
+        return invalid;
+    if (!resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
+        !resolve_path(c->sockets, dir, sockets))
+        return invalid;
+
     /* The path of a socket must be short, so it should not contain "..". */
     char real[PATH_MAX];
     FILE_PIN pin = file_pin(sockets[0] == '.' ? c->sockets : "");
     if (realpath(pin.path, real))
         memcpy(c->sockets, real, strlen(real) + 1);
+
     TEXT_SET(c->disk_class, disk_class);
     c->follow_address = follow;
     c->loopback_page = page;
@@ -101,13 +112,18 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     return book_node_from_json(node, &c->node);
 }
 
-/* A daemon could replace its node.json, and root acts on the role and the paths in that file. */
+/*
+ * Returns true if the file's owner is root, this process's user, or the owner of the parent
+ * directory. A daemon could replace its node.json, and root acts on the role and the paths in it.
+ */
 static bool is_from_setup(const char *dir, uid_t writer)
 {
     char path[PATH_MAX];
     struct stat nodes;
-    return writer == 0 || writer == geteuid() ||
-           (join_path(path, dir, "..") && stat(path, &nodes) == 0 && writer == nodes.st_uid);
+    if (writer == 0 || writer == geteuid())
+        return true;
+
+    return join_path(path, dir, "..") && stat(path, &nodes) == 0 && writer == nodes.st_uid;
 }
 
 int node_config_load(const char *dir, struct node_config *ret, struct why *why)
@@ -118,12 +134,14 @@ int node_config_load(const char *dir, struct node_config *ret, struct why *why)
     int err = load(dir, "node.json", &json, &st, why);
     if (err)
         return err;
+
     const char *wrong =
         is_from_setup(dir, st.st_uid)
             ? config_from_json(json, dir, &c)
             : "the daemon's user may have replaced it; check its contents, and give it to root";
     if (wrong)
         return fail(why, -EBADMSG, "use", dir, "node.json", wrong);
+
     *ret = c;
     return 0;
 }

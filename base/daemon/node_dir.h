@@ -16,8 +16,8 @@
 
 struct node_config {
     struct uuid cluster;
-    /* The addresses are those at the time of joining. A replica takes its identity from its disk.
-     */
+    /* The addresses are those at the time of joining. A replica takes its identity from its
+     * disk. */
     struct node node;
     /* If set, the daemon listens on all addresses of the host, and publishes another address when
      * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
@@ -39,8 +39,8 @@ struct node_config {
 #define NODE_RECORD_COPIES ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"
-/* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer it.
- */
+/* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer
+ * it. */
 #define NODE_CONTROL_PEEK "?"
 /* With this suffix, the reply is a descriptor of the device's connection (nbdserver/lender.h). */
 #define NODE_CONTROL_LEND NODE_CONTROL_PEEK "lend"

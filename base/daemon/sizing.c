@@ -39,7 +39,7 @@
 
 /* ---- the host ---- */
 
-static void lower(struct resources *r, struct resources limit)
+static void lower_to_limit(struct resources *r, struct resources limit)
 {
     r->cores = min_u64(r->cores, limit.cores);
     r->memory_bytes = min_u64(r->memory_bytes, limit.memory_bytes);
@@ -64,6 +64,7 @@ static struct resources read_cgroup(const char *dir)
         min_u64(read_limit(dir, "cpu.max", true), read_limit(dir, "cpu.cfs_period_us", false));
     uint64_t bytes =
         min_u64(read_limit(dir, "memory.max", false), read_limit(dir, "memory.high", false));
+
     return (struct resources){
         .cores = quota_us == UINT64_MAX ? UINT64_MAX : max_u64(quota_us / period_us, 1),
         .memory_bytes = min_u64(bytes, read_limit(dir, "memory.limit_in_bytes", false))};
@@ -79,7 +80,8 @@ static void apply_hierarchy(struct sizing_host *h, const char *prefix, const cha
         bool is_unit = name && strncmp(name, "/qbd-", 5) == 0 && strchr(name, '@');
         if (snprintf(dir, sizeof dir, "%s/sys/fs/cgroup/%s%s", prefix, controllers, path) <
             PATH_MAX)
-            lower(is_unit ? &h->own : &h->shared, read_cgroup(dir));
+            lower_to_limit(is_unit ? &h->own : &h->shared, read_cgroup(dir));
+
         if (!name)
             return;
         *name = '\0';
@@ -90,13 +92,15 @@ void sizing_apply_cgroups(struct sizing_host *h, const char *prefix)
 {
     char text[4 * PATH_MAX], *rest = text;
     file_read_text(text, sizeof text, "%s/proc/self/cgroup", prefix);
+
     for (char *line; (line = strsep(&rest, "\n"));) { /* A line is NUMBER:CONTROLLERS:PATH. */
         strsep(&line, ":");
         const char *controllers = strsep(&line, ":");
         if (line)
             apply_hierarchy(h, prefix, controllers, line);
     }
-    lower(&h->own, h->shared);
+
+    lower_to_limit(&h->own, h->shared);
 }
 
 static unsigned count_disks(const char *state_dir)
@@ -105,9 +109,11 @@ static unsigned count_disks(const char *state_dir)
     struct node_config c;
     struct why why;
     unsigned n = 0;
+
     snprintf(path, sizeof path, "%s/..", state_dir);
     if (!realpath(path, nodes))
         return 0;
+
     FILE_WALK w = file_walk("%s", nodes);
     while (file_walk_next(&w))
         n += node_config_load(w.path, &c, &why) == 0 && c.node.role == ROLE_REPLICA;
@@ -119,14 +125,17 @@ struct sizing_host sizing_examine(const char *state_dir)
     cpu_set_t cpus;
     long cores = sched_getaffinity(0, sizeof cpus, &cpus) == 0 ? CPU_COUNT(&cpus)
                                                                : sysconf(_SC_NPROCESSORS_ONLN);
+
     struct rlimit space = {.rlim_cur = RLIM_INFINITY}, data = space;
     getrlimit(RLIMIT_AS, &space);
     getrlimit(RLIMIT_DATA, &data);
+
     struct sizing_host h = {
         .shared.cores = (uint64_t)cores,
         .shared.memory_bytes = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE),
         .own = {.cores = UINT64_MAX, .memory_bytes = min_u64(space.rlim_cur, data.rlim_cur)},
         .n_disks = state_dir ? count_disks(state_dir) : 0};
+
     sizing_apply_cgroups(&h, "");
     return h;
 }
@@ -148,7 +157,7 @@ static uint64_t clamp(uint64_t value, uint64_t least, uint64_t most)
     return max_u64(min_u64(value, most), least);
 }
 
-/* The front end and each replica get an equal share. */
+/* The front end and each replica get an equal share of half the memory. */
 static uint64_t memory_share(const struct sizing_host *h)
 {
     return min_u64(h->shared.memory_bytes / (h->n_disks + 1), h->own.memory_bytes) / 2 / MIB * MIB;
@@ -164,17 +173,23 @@ struct replica_size sizing_replica(const struct sizing_host *h, unsigned n_shard
 {
     struct replica_size s = chosen;
     uint64_t bytes = chosen.memory_bytes;
+
     if (!bytes)
         bytes = clamp(memory_share(h), SIZING_REPLICA_MIN_BYTES, REPLICA_MAX_BYTES);
+
+    /* Each thread needs a core, its minimum of memory, and a shard. */
     uint64_t threads = min_u64(replica_cores(h), bytes / SIZING_REPLICA_MIN_BYTES);
     s.threads = (unsigned)clamp(chosen.threads ? chosen.threads : threads, 1, n_shards);
+
     if (!s.overlay_bytes)
         s.overlay_bytes = min_u64(bytes / 8, n_shards * SHARD_OVERLAY_MAX_BYTES);
     if (!s.map_cache_bytes)
         s.map_cache_bytes = bytes / 4;
+
     if (!chosen.memory_bytes) /* Chosen caches must leave room for the requests. */
         bytes = max_u64(bytes, 2 * (s.overlay_bytes + s.map_cache_bytes));
     s.memory_bytes = max_u64(bytes, s.threads * SIZING_REPLICA_MIN_BYTES);
+
     return s;
 }
 
@@ -183,17 +198,24 @@ struct frontend_size sizing_frontend(const struct sizing_host *h, unsigned threa
 {
     uint64_t cores = min_u64(h->shared.cores / 4, h->own.cores);
     uint64_t all_bytes = memory_share(h) / THREAD_PARTS;
+
+    /* By default, there are only as many threads as can get the largest payload limit. */
     if (!threads) {
         uint64_t fitting = (payload_bytes ? payload_bytes : all_bytes) / PAYLOAD_MAX_BYTES;
         threads = (unsigned)clamp(min_u64(cores, fitting), 1, FRONTEND_THREADS_MAX);
     }
+
     uint64_t part = clamp(all_bytes / threads, SIZING_PAYLOAD_MIN_BYTES, PAYLOAD_MAX_BYTES);
     struct frontend_size s = {
         .threads = threads, .payload_bytes = part, .retain_bytes = RETAIN_PARTS * part};
+
+    /* I/O threads help only if each reactor has at least two cores. */
     uint64_t cores_per_thread = min_u64(h->shared.cores, h->own.cores) / threads;
     s.io_threads = cores_per_thread > 1 ? (unsigned)min_u64(cores_per_thread, IO_THREADS_MAX) : 0;
+
     if (payload_bytes)
         s.payload_bytes = max_u64(payload_bytes / threads, SIZING_PAYLOAD_MIN_BYTES);
+
     s.memory_bytes = REQUEST_PARTS * s.payload_bytes + s.retain_bytes;
     return s;
 }

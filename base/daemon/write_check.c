@@ -37,6 +37,7 @@ static int write_unnamed(int dir_fd)
     int fd = openat(dir_fd, ".", O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
     if (fd < 0)
         return errno == EOPNOTSUPP ? check_free_space(dir_fd) : -errno;
+
     errno = ENOSPC; /* A short write sets no error. */
     int err = write(fd, block, sizeof block) == sizeof block && fdatasync(fd) == 0 ? 0 : -errno;
     close(fd);
@@ -52,6 +53,7 @@ static int write_to(const char *dir)
 static void *run_attempt(void *unused)
 {
     int err = write_to(attempt.dir);
+
     pthread_mutex_lock(&attempt.mutex);
     attempt.err = err;
     attempt.is_running = false;
@@ -60,6 +62,8 @@ static void *run_attempt(void *unused)
     return NULL;
 }
 
+/* Starts a write in another thread, or joins the one that is running, and waits until its
+ * deadline. */
 static int write_in_time(const char *dir)
 {
     pthread_mutex_lock(&attempt.mutex);
@@ -70,9 +74,11 @@ static int write_in_time(const char *dir)
         attempt.err = thread_start(run_attempt, NULL);
         attempt.is_running = attempt.err == 0;
     }
+
     while (attempt.is_running && pthread_cond_clockwait(&attempt.ended, &attempt.mutex,
                                                         CLOCK_MONOTONIC, &attempt.deadline) == 0)
         ;
+
     int err = attempt.is_running ? -ETIMEDOUT : attempt.err;
     pthread_mutex_unlock(&attempt.mutex);
     return err;

@@ -5,7 +5,7 @@
  * - An answer counts for the host of the key that has sent it, whichever daemon was called.
  * - While the gate is not open, a peer's records reach the book only through round_decide(), or
  * from a daemon of the own host that already serves.
- * - A round asks every host anew, and ends early only if each has answered or failed. */
+ * - A poll asks every host anew, and ends early only if each has answered or failed. */
 #include "base/discovery/discovery.h"
 
 #include <stdlib.h>
@@ -15,25 +15,27 @@
 #include "base/log/log.h"
 #include "base/util/must.h"
 
-#define QUICK_POLLS 4u
-#define CALLS_PER_POLL 64u        /* Limits the connections of a daemon in a large cluster. */
-#define POLLS_PER_RANDOM_PEER 15u /* While a manager answers. Otherwise every poll has one. */
-#define RETRY_NS (5 * NS_PER_S)   /* After a new connection has failed. */
+#define QUICK_CYCLES                                                            \
+    4u /* These first cycles follow each other faster while no manager answers. \
+        */
+#define CALLS_PER_CYCLE 64u        /* Limits the connections of a daemon in a large cluster. */
+#define CYCLES_PER_RANDOM_PEER 15u /* While a manager answers. Otherwise every cycle has one. */
+#define RETRY_NS (5 * NS_PER_S)    /* After a new connection has failed. */
 #define NEXT_DAEMON_NS (500 * NS_PER_MS) /* A hung daemon must not make its host look silent. */
-#define ROUND_LIMIT_NS (ROUND_LIMIT_MS * NS_PER_MS)
-#define PAUSE_STEP_NS (50 * NS_PER_MS) /* The pause between two rounds grows by this time. */
+#define POLL_LIMIT_NS (ROUND_LIMIT_MS * NS_PER_MS)
+#define PAUSE_STEP_NS (50 * NS_PER_MS) /* The pause between two polls grows by this time. */
 #define PAUSE_STEPS 20u                /* Or one step for each host, if that is more. */
-/* An overloaded host may answer after the end of its round. The next rounds use that answer. */
+/* An overloaded host may answer after the end of its poll. The next polls use that answer. */
 #define ANSWER_LIFE_NS (20 * NS_PER_S)
 
-/* What discovery knows about the daemon with the same index in the book. */
-struct acquaintance {
+/* The state that discovery keeps for the daemon with the same index in the book. */
+struct known_daemon {
     struct round_host *host; /* Or NULL. */
     /* The digests of both books after the last exchange. They differ while an address is a hint. */
     uint64_t own_digest, its_digest;
 };
 
-/* The requests to the host with the same index in the round. */
+/* The requests to the host with the same index in the poll. */
 struct inquiry {
     uint64_t heard_ns, asked_ns, due_ns;
     uint32_t n_daemons, n_untried;
@@ -66,22 +68,22 @@ struct discovery {
     struct list contacts;
 
     uint64_t book_digest; /* The next four fields belong to the book with this digest. */
-    struct round round;
+    struct round poll;
     struct inquiry *inquiries;
-    struct acquaintance *daemons;
+    struct known_daemon *daemons;
     uint32_t n_daemons;
 
-    uint64_t round_ends_ns; /* 0 between rounds. */
-    uint64_t next_round_ns, open_until_ns, waived_ns;
-    uint32_t n_failed_rounds;
+    uint64_t poll_ends_ns; /* 0 between polls. */
+    uint64_t next_poll_ns, open_until_ns, waived_ns;
+    uint32_t n_failed_polls;
     bool waives_half, has_warned;
     struct error_filter log_filter;
 
-    uint64_t n_polls, next_poll_ns, announced_version;
+    uint64_t n_cycles, next_cycle_ns, announced_version;
     /* The nodes at these indices of the book have not been told this daemon's address yet. */
     uint32_t announce_next, announce_end;
     uint32_t next_hint;
-    bool manager_answered; /* Since the last poll. */
+    bool manager_answered; /* Since the last cycle. */
 };
 
 static void on_exchanged(struct exchange *x);
@@ -114,7 +116,7 @@ static bool is_peer(const struct discovery *d, const struct node *n)
 
 static struct inquiry *inquiry_of(const struct discovery *d, const struct round_host *h)
 {
-    return &d->inquiries[h - d->round.host];
+    return &d->inquiries[h - d->poll.host];
 }
 
 static void forget_answer(struct round_host *h)
@@ -123,41 +125,48 @@ static void forget_answer(struct round_host *h)
     h->answer = NULL;
 }
 
+/* Rebuilds the list of hosts after the book has changed. A host keeps its answer and its times,
+ * unless its key was removed. */
 static void list_hosts_again(struct discovery *d)
 {
-    struct round round = round_begin(d->book, d->self.host, false);
-    struct inquiry *inquiries = must_calloc(round.n_hosts + 1, sizeof *inquiries);
+    struct round poll = round_begin(d->book, d->self.host, false);
+    struct inquiry *inquiries = must_calloc(poll.n_hosts + 1, sizeof *inquiries);
     struct node key;
-    for (uint32_t i = 0; i < round.n_hosts; i++) {
-        struct round_host *old = round_find(&d->round, round.host[i].name);
+
+    for (uint32_t i = 0; i < poll.n_hosts; i++) {
+        struct round_host *old = round_find(&d->poll, poll.host[i].name);
         if (old && book_find(d->book, &old->key, &key) && !(key.flags & NODE_REMOVED)) {
-            round.host[i] = *old;
+            poll.host[i] = *old;
             old->answer = NULL;
             inquiries[i] = *inquiry_of(d, old);
             inquiries[i].n_daemons = 0;
         } else {
             inquiries[i].cursor = (uint32_t)draw_below(d, book_size(d->book));
-            d->round_ends_ns = 0; /* The round begins again, so that it asks this host too. */
+            d->poll_ends_ns = 0; /* The poll begins again, so that it asks this host too. */
         }
     }
-    round_end(&d->round);
+
+    round_end(&d->poll);
     free(d->inquiries);
-    d->round = round;
+    d->poll = poll;
     d->inquiries = inquiries;
 }
 
+/* Brings the hosts and the daemons up to date, if the book has changed since the last call. */
 static void follow_own_book(struct discovery *d)
 {
     struct node n;
     if (d->book_digest == book_digest(d->book))
         return;
+
     d->book_digest = book_digest(d->book);
     list_hosts_again(d);
+
     uint32_t size = book_size(d->book);
     d->daemons = must_realloc(d->daemons, size * sizeof *d->daemons);
     for (d->n_daemons = 0; d->n_daemons < size && book_get(d->book, d->n_daemons, &n);) {
-        struct round_host *h = is_peer(d, &n) ? round_find(&d->round, n.host) : NULL;
-        d->daemons[d->n_daemons++] = (struct acquaintance){.host = h};
+        struct round_host *h = is_peer(d, &n) ? round_find(&d->poll, n.host) : NULL;
+        d->daemons[d->n_daemons++] = (struct known_daemon){.host = h};
         if (h)
             inquiry_of(d, h)->n_daemons++;
     }
@@ -176,6 +185,7 @@ static void end_contact(struct contact *c)
     exchange_close(&c->exchange);
 }
 
+/* Returns the contact with this daemon, address and purpose. Creates it if there is none. */
 static struct contact *contact_for(struct discovery *d, const struct node *n, enum purpose purpose)
 {
     list_for_each(l, &d->contacts) {
@@ -184,6 +194,7 @@ static struct contact *contact_for(struct discovery *d, const struct node *n, en
             strcmp(c->exchange.peer.address, n->address) == 0)
             return c;
     }
+
     struct contact *c = must_calloc(1, sizeof *c);
     c->exchange.self = endpoint_of(d->reactor, d->book, &d->self, d->tls);
     c->exchange.peer = *n;
@@ -202,9 +213,13 @@ static bool call_node(struct discovery *d, const struct node *n, uint32_t index,
     struct contact *c = is_peer(d, n) ? contact_for(d, n, purpose) : NULL;
     if (!c || c->exchange.is_busy)
         return false;
+
+    /* The peer lists nothing if it has this digest. While the own book is unchanged since the last
+     * exchange, the peer's book of that time has no news either. */
     uint64_t digest = book_digest(d->book);
     if (is_open(d) && index < d->n_daemons && d->daemons[index].own_digest == digest)
         digest = d->daemons[index].its_digest;
+
     c->index = index;
     c->began_ns = io_now(d->reactor);
     exchange_start(&c->exchange, digest);
@@ -217,8 +232,9 @@ static bool probe_daemon(struct discovery *d, uint32_t index)
     return book_get(d->book, index, &n) && call_node(d, &n, index, CALL_PROBE);
 }
 
-/* Version 0.2 and the commands let the highest version of an entry win. */
-static void outbid(struct discovery *d, const struct node *wrong)
+/* Gives this daemon's entry a higher version than a wrong entry that others have of it. Version 0.2
+ * and the commands let the highest version of an entry win. */
+static void override_own_entry(struct discovery *d, const struct node *wrong)
 {
     struct node self = d->self;
     self.version = min_u64(wrong->version + 1, NODE_VERSION_MAX);
@@ -230,16 +246,20 @@ static void outbid(struct discovery *d, const struct node *wrong)
 static void try_hints(struct discovery *d)
 {
     struct node hint, saved;
-    for (uint32_t n_calls = 0; n_calls < CALLS_PER_POLL;) {
+    for (uint32_t n_calls = 0; n_calls < CALLS_PER_CYCLE;) {
         if (!book_gate_get_hint(d->gate, d->next_hint, &hint)) {
             d->next_hint = 0;
             return;
         }
+
         bool is_known = book_find(d->book, &hint.identity, &saved);
         bool is_useless = is_known && !is_peer(d, &saved);
+
         if (uuid_equal(&hint.identity, &d->self.identity))
-            outbid(d, &hint);
+            override_own_entry(d, &hint);
         n_calls += !is_useless && call_node(d, &hint, UINT32_MAX, CALL_HINT);
+
+        /* Dropping a hint moves another one to its index. */
         if (is_useless || (is_open(d) && (!is_known || hint.version < saved.version)))
             book_gate_drop_hints(d->gate, &hint.identity, hint.address);
         else
@@ -265,12 +285,15 @@ static bool is_calling(const struct discovery *d, const char *host)
     return false;
 }
 
-/* Calls the host's daemons in turn until one answers. The next inquiry begins with the next one. */
+/* Calls the host's daemons in turn until one answers. The next inquiry begins with the next daemon,
+ * so that all of them are probed over time. */
 static void continue_inquiry(struct discovery *d, const struct round_host *h)
 {
     struct inquiry *q = inquiry_of(d, h);
     uint64_t now = io_now(d->reactor);
     q->n_untried = (uint32_t)min_u64(q->n_untried, q->n_daemons);
+
+    /* Call the next daemon when the previous calls have failed, or are slow. */
     if (q->n_untried > 0 && (now >= q->asked_ns + NEXT_DAEMON_NS || !is_calling(d, h->name))) {
         do
             q->cursor = (q->cursor + 1) % d->n_daemons;
@@ -279,6 +302,7 @@ static void continue_inquiry(struct discovery *d, const struct round_host *h)
         q->asked_ns = now;
         probe_daemon(d, q->cursor);
     }
+
     if (q->n_untried > 0)
         wake_at(d, q->asked_ns + NEXT_DAEMON_NS);
     else
@@ -289,10 +313,10 @@ static void continue_inquiry(struct discovery *d, const struct round_host *h)
 static bool continue_inquiries(struct discovery *d)
 {
     bool waits = false;
-    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++) {
         if (d->inquiries[i].is_waiting)
-            continue_inquiry(d, &d->round.host[i]);
-        waits |= d->inquiries[i].is_waiting && !d->round.host[i].is_own;
+            continue_inquiry(d, &d->poll.host[i]);
+        waits |= d->inquiries[i].is_waiting && !d->poll.host[i].is_own;
     }
     return waits;
 }
@@ -302,50 +326,59 @@ static bool continue_inquiries(struct discovery *d)
 static uint32_t count_heard_since(const struct discovery *d, uint64_t since_ns)
 {
     uint32_t n = 0;
-    for (uint32_t i = 0; i < d->round.n_hosts; i++)
-        n += d->round.host[i].is_own || d->inquiries[i].heard_ns >= since_ns;
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++)
+        n += d->poll.host[i].is_own || d->inquiries[i].heard_ns >= since_ns;
     return n;
 }
 
-/* R3: the daemon takes records for a minute after half of the hosts have answered. */
+/* Opens the gate, and sets the time at which it becomes isolated. R3: the daemon takes records for
+ * a minute after half of the hosts have answered. */
 static void stay_open(struct discovery *d)
 {
     uint32_t n_returned = count_heard_since(d, d->waived_ns + 1);
-    if (d->waives_half && n_returned > 1 && round_is_half(&d->round, n_returned)) {
+    if (d->waives_half && n_returned > 1 && round_is_half(&d->poll, n_returned)) {
         log_info("half of the hosts answer again, so --minority has ended");
         d->waives_half = false;
     }
-    bool needs_others = !d->waives_half && !round_is_half(&d->round, 1);
+
+    bool needs_others = !d->waives_half && !round_is_half(&d->poll, 1);
     if (!needs_others)
         d->open_until_ns = io_now(d->reactor) + DISCOVERY_ISOLATION_NS;
-    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
+
+    /* Find the latest time since which half of the hosts have been heard. */
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++) {
         uint64_t heard_ns = d->inquiries[i].heard_ns;
         if (heard_ns && heard_ns + DISCOVERY_ISOLATION_NS > d->open_until_ns &&
-            round_is_half(&d->round, count_heard_since(d, heard_ns)))
+            round_is_half(&d->poll, count_heard_since(d, heard_ns)))
             d->open_until_ns = heard_ns + DISCOVERY_ISOLATION_NS;
     }
+
     book_gate_open_until(d->gate, needs_others ? d->open_until_ns : UINT64_MAX);
 }
 
+/* Tells this daemon's entry to all other daemons after it has changed, a few in each cycle. */
 static void announce_address(struct discovery *d)
 {
     struct node self = {0};
+
     /* A peer may have returned an outdated entry of this daemon with a higher version. */
     book_publish(d->book, &d->self);
     book_find(d->book, &d->self.identity, &self);
+
     if (self.version != d->announced_version) {
         d->announced_version = self.version;
         d->announce_next = 0;
         d->announce_end = book_size(d->book);
     }
-    for (uint32_t sent = 0; sent < CALLS_PER_POLL && d->announce_next < d->announce_end;)
+
+    for (uint32_t sent = 0; sent < CALLS_PER_CYCLE && d->announce_next < d->announce_end;)
         sent += probe_daemon(d, d->announce_next++);
 }
 
 static void repeat_failed_probes(struct discovery *d)
 {
     struct book_gate_probe p;
-    for (uint32_t i = 0, sent = 0; i < d->n_daemons && sent < CALLS_PER_POLL; i++)
+    for (uint32_t i = 0, sent = 0; i < d->n_daemons && sent < CALLS_PER_CYCLE; i++)
         if (book_gate_get_probe(d->gate, i, &p) && p.error &&
             io_now(d->reactor) >= p.at_ns + RETRY_NS)
             sent += probe_daemon(d, i);
@@ -364,60 +397,71 @@ static void call_managers(struct discovery *d)
     struct node n;
     for (uint32_t cursor = 0; book_next(d->book, ROLE_MANAGER, &cursor, &n);)
         call_node(d, &n, cursor - 1, CALL_MANAGER);
+
     /* The connections that are still idle lead to managers that have moved or left. */
     list_for_each_safe(l, &d->contacts)
         if (!container_of(l, struct contact, link)->exchange.is_busy)
             end_contact(container_of(l, struct contact, link));
 }
 
-static void poll_peers(struct discovery *d)
+/* The regular work of an open daemon. */
+static void run_cycle(struct discovery *d)
 {
     uint64_t now = io_now(d->reactor);
+
     stay_open(d);
     try_hints(d);
     announce_address(d);
-    for (struct inquiry *q = d->inquiries; q < d->inquiries + d->round.n_hosts; q++) {
+
+    for (struct inquiry *q = d->inquiries; q < d->inquiries + d->poll.n_hosts; q++) {
         if (now >= q->due_ns) {
             begin_inquiry(q);
             q->due_ns = now + DISCOVERY_HOST_INTERVAL_NS;
         }
     }
+
     call_managers(d);
     repeat_failed_probes(d);
-    if (++d->n_polls % POLLS_PER_RANDOM_PEER == 0 || !d->manager_answered)
+
+    /* Without a manager, news must spread directly between the daemons. */
+    if (++d->n_cycles % CYCLES_PER_RANDOM_PEER == 0 || !d->manager_answered)
         probe_random_daemon(d);
+
     d->manager_answered = d->self.role == ROLE_MANAGER;
-    d->next_poll_ns = now + DISCOVERY_INTERVAL_NS;
+    d->next_cycle_ns = now + DISCOVERY_INTERVAL_NS;
 }
 
-/* ---- rounds ---- */
+/* ---- book polls, while the gate is not open ---- */
 
 static void open_gate(struct discovery *d)
 {
     if (d->has_warned)
         log_info("enough hosts have confirmed the address book, so this daemon works normally");
     /* The random times spread the connections of a site that boots at once. */
-    for (uint32_t i = 0; i < d->round.n_hosts; i++) {
-        forget_answer(&d->round.host[i]);
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++) {
+        forget_answer(&d->poll.host[i]);
         d->inquiries[i].due_ns = io_now(d->reactor) + draw_below(d, DISCOVERY_HOST_INTERVAL_NS);
     }
+
     d->has_warned = false;
-    d->n_failed_rounds = 0;
-    d->next_poll_ns = 0;
+    d->n_failed_polls = 0;
+    d->next_cycle_ns = 0;
     d->announced_version = UINT64_MAX;
     stay_open(d);
 }
 
-static void pause_after_round(struct discovery *d, const struct why *why)
+/* Schedules the next poll after one has failed, and publishes the reason. */
+static void pause_after_poll(struct discovery *d, const struct why *why)
 {
     uint64_t now = io_now(d->reactor);
-    uint64_t n_steps = min_u64(++d->n_failed_rounds, max_u64(PAUSE_STEPS, d->round.n_hosts));
-    d->next_round_ns = now + n_steps * PAUSE_STEP_NS;
+    uint64_t n_steps = min_u64(++d->n_failed_polls, max_u64(PAUSE_STEPS, d->poll.n_hosts));
+    d->next_poll_ns = now + n_steps * PAUSE_STEP_NS;
     book_gate_set_reason(d->gate, why);
-    /* The first rounds usually fail when a whole site boots. */
-    if (d->n_failed_rounds < PAUSE_STEPS / 2 ||
-        !error_filter_admits(&d->log_filter, now, why->text))
+
+    /* The first polls usually fail when a whole site boots. */
+    if (d->n_failed_polls < PAUSE_STEPS / 2 || !error_filter_admits(&d->log_filter, now, why->text))
         return;
+
     d->has_warned = true;
     log_warning("this daemon %s, because %s; see qbd status",
                 book_gate_is_closed(d->gate)
@@ -426,17 +470,19 @@ static void pause_after_round(struct discovery *d, const struct why *why)
                 why->text);
 }
 
-static void finish_round(struct discovery *d)
+static void finish_poll(struct discovery *d)
 {
     struct why why;
-    d->round_ends_ns = 0;
-    for (uint32_t i = 0; i < d->round.n_hosts; i++)
+    d->poll_ends_ns = 0;
+
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++)
         if (io_now(d->reactor) > d->inquiries[i].heard_ns + ANSWER_LIFE_NS)
-            forget_answer(&d->round.host[i]);
-    if (round_decide(&d->round, d->book, BOOK_HEARSAY, d->waives_half, &why))
+            forget_answer(&d->poll.host[i]);
+
+    if (round_decide(&d->poll, d->book, BOOK_HEARSAY, d->waives_half, &why))
         open_gate(d);
     else
-        pause_after_round(d, &why);
+        pause_after_poll(d, &why);
 }
 
 static bool is_stale(const struct contact *c)
@@ -444,57 +490,71 @@ static bool is_stale(const struct contact *c)
     return io_now(c->discovery->reactor) > c->began_ns + ANSWER_LIFE_NS;
 }
 
-static void start_round(struct discovery *d)
+static void start_poll(struct discovery *d)
 {
     list_for_each_safe(l, &d->contacts)
         if (is_stale(container_of(l, struct contact, link)))
             end_contact(container_of(l, struct contact, link));
-    d->round_ends_ns = io_now(d->reactor) + ROUND_LIMIT_NS;
-    for (uint32_t i = 0; i < d->round.n_hosts; i++)
+
+    d->poll_ends_ns = io_now(d->reactor) + POLL_LIMIT_NS;
+    for (uint32_t i = 0; i < d->poll.n_hosts; i++)
         begin_inquiry(&d->inquiries[i]);
     try_hints(d);
 }
 
-static void continue_round(struct discovery *d)
+/* Begins a poll if one is due. Finishes it when all hosts have answered or failed, or when its time
+ * is over (R2). */
+static void continue_poll(struct discovery *d)
 {
     uint64_t now = io_now(d->reactor);
+
     /* A process that was suspended has not given the hosts their time. */
-    bool was_suspended = d->round_ends_ns && now > d->round_ends_ns + ROUND_LIMIT_NS;
-    if (was_suspended || (!d->round_ends_ns && now >= d->next_round_ns))
-        start_round(d);
+    bool was_suspended = d->poll_ends_ns && now > d->poll_ends_ns + POLL_LIMIT_NS;
+    if (was_suspended || (!d->poll_ends_ns && now >= d->next_poll_ns))
+        start_poll(d);
+
     bool waits = continue_inquiries(d);
-    if (d->round_ends_ns && (!waits || now >= d->round_ends_ns))
-        finish_round(d);
-    wake_at(d, d->round_ends_ns ? d->round_ends_ns : max_u64(now, d->next_round_ns));
+    if (d->poll_ends_ns && (!waits || now >= d->poll_ends_ns))
+        finish_poll(d);
+
+    wake_at(d, d->poll_ends_ns ? d->poll_ends_ns : max_u64(now, d->next_poll_ns));
 }
 
 static void on_discovery_timer(struct timer *t)
 {
     struct discovery *d = container_of(t, struct discovery, timer);
+
+    /* The process may have been suspended for longer than the gate stays open. */
     book_gate_check_time(d->gate, io_now(d->reactor));
     follow_own_book(d);
+
     if (!is_open(d)) {
-        continue_round(d);
+        continue_poll(d);
         return;
     }
-    if (io_now(d->reactor) >= d->next_poll_ns)
-        poll_peers(d);
+
+    if (io_now(d->reactor) >= d->next_cycle_ns)
+        run_cycle(d);
     continue_inquiries(d);
-    wake_at(d, d->next_poll_ns);
+    wake_at(d, d->next_cycle_ns);
 }
 
 /* ---- answers ---- */
 
-/* Unless the gate is open, the book takes only hints from this. */
+/* Merges the peer's news into the book. Unless the gate is open, the book takes only hints. */
 static void merge_answer(struct discovery *d, const struct contact *c)
 {
     const struct exchange *x = &c->exchange;
     struct node n;
     book_take_all(d->book, x->news, BOOK_HEARSAY);
-    /* An entry that is missing from the news is equal to the saved one. */
-    if ((book_find(x->news, &x->peer.identity, &n) || book_find(d->book, &x->peer.identity, &n)) &&
-        (!x->host[0] || strcmp(n.host, x->host) == 0))
+
+    /* R5: the peer's own entry may change its saved address, if the peer's key belongs to the host
+     * of that entry. An entry that is missing from the news is equal to the saved one. */
+    bool has_entry =
+        book_find(x->news, &x->peer.identity, &n) || book_find(d->book, &x->peer.identity, &n);
+    if (has_entry && (!x->host[0] || strcmp(n.host, x->host) == 0))
         book_take(d->book, &n, BOOK_OWN_WORD);
+
     follow_own_book(d);
     if (is_open(d) && c->index < d->n_daemons) {
         d->daemons[c->index].own_digest = d->book_digest;
@@ -502,23 +562,33 @@ static void merge_answer(struct discovery *d, const struct contact *c)
     }
 }
 
+/* Notes that the host has answered. While the gate is not open, it also keeps the answer for the
+ * decision of the poll. */
 static void count_answer(struct discovery *d, const struct contact *c, struct round_host *h)
 {
     const struct exchange *x = &c->exchange;
     struct inquiry *q = inquiry_of(d, h);
+
     /* The answer may have waited in a socket, so only the time of the request is certain. */
     q->heard_ns = max_u64(q->heard_ns, c->began_ns);
+
+    /* An answer over the lasting connection to a manager does not replace a new connection (R3). */
     if (is_open(d)) {
         q->is_waiting &= c->purpose == CALL_MANAGER;
         return;
     }
+
+    /* On the own host, go on asking until a daemon answers that serves already (R1). */
     q->is_waiting &= h->is_own && !x->peer_serves;
+
+    /* Answers under different keys must not be mixed, because one of the keys may be removed. */
     if (!uuid_equal(&h->key, &x->key))
         forget_answer(h);
     if (!h->answer)
         h->answer = book_new(book_cluster(d->book));
     book_take_all(h->answer, x->news, 0);
     h->key = x->key;
+
     /* R1: a daemon that restarts on a serving host admits only the parties that the host admits. */
     if (h->is_own && x->peer_serves && book_gate_is_closed(d->gate)) {
         book_take_all(d->book, x->news, BOOK_HEARSAY | BOOK_VERIFIED);
@@ -532,19 +602,23 @@ static void on_exchanged(struct exchange *x)
     struct discovery *d = c->discovery;
     uint64_t now = io_now(d->reactor);
     book_gate_check_time(d->gate, now);
+
     if (c->purpose == CALL_PROBE)
         book_gate_note_probe(d->gate, c->index, now, x->error, x->why);
+
     if (!x->error) {
         merge_answer(d, c);
-        struct round_host *h = round_find(&d->round, x->host);
+        struct round_host *h = round_find(&d->poll, x->host);
         if (h && (is_open(d) || !is_stale(c)))
             count_answer(d, c, h);
         d->manager_answered |= c->purpose == CALL_MANAGER;
-    } else if (c->purpose == CALL_MANAGER && d->n_polls <= QUICK_POLLS && !d->manager_answered) {
+    } else if (c->purpose == CALL_MANAGER && d->n_cycles <= QUICK_CYCLES && !d->manager_answered) {
         /* The daemons of a host start together, so a manager may be only a moment late. */
-        d->next_poll_ns = min_u64(d->next_poll_ns,
-                                  now + (DISCOVERY_INTERVAL_NS >> (QUICK_POLLS + 1 - d->n_polls)));
+        d->next_cycle_ns = min_u64(
+            d->next_cycle_ns, now + (DISCOVERY_INTERVAL_NS >> (QUICK_CYCLES + 1 - d->n_cycles)));
     }
+
+    /* Only a working connection to a manager stays open. */
     if (x->error || c->purpose != CALL_MANAGER)
         end_contact(c);
     wake_at(d, now);
@@ -554,7 +628,7 @@ static void on_exchanged(struct exchange *x)
 
 void discovery_wake(struct discovery *d)
 {
-    d->next_poll_ns = d->next_round_ns = 0;
+    d->next_cycle_ns = d->next_poll_ns = 0;
     wake_at(d, io_now(d->reactor));
 }
 
@@ -581,7 +655,7 @@ void discovery_update(struct discovery *d, const struct node *self)
     /* Connections from the old address no longer work. */
     end_contacts(d);
     d->self = *self;
-    d->round_ends_ns = 0;
+    d->poll_ends_ns = 0;
     d->announced_version = UINT64_MAX;
     book_publish(d->book, self);
     discovery_wake(d);
@@ -597,10 +671,13 @@ struct discovery *discovery_start(struct reactor *r, struct book *book, const st
                             .tls = tls,
                             .timer.fn = on_discovery_timer};
     list_init(&d->contacts);
+
     book_gate_close(d->gate);
     discovery_update(d, self);
     follow_own_book(d);
-    if (d->round.n_hosts == (round_find(&d->round, self->host) ? 1 : 0))
+
+    /* Without another host, no poll is needed. */
+    if (d->poll.n_hosts == (round_find(&d->poll, self->host) ? 1 : 0))
         open_gate(d);
     return d;
 }
@@ -609,9 +686,10 @@ void discovery_free(struct discovery *d)
 {
     if (!d)
         return;
+
     timer_cancel(d->reactor, &d->timer);
     end_contacts(d);
-    round_end(&d->round);
+    round_end(&d->poll);
     free(d->inquiries);
     free(d->daemons);
     free(d);

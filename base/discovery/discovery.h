@@ -2,9 +2,10 @@
 /* Keeps a daemon's address book up to date, tells the other daemons where it is, and decides when
  * the daemon may serve (docs/internals/trust.md).
  *
- * Until its gate is open, a daemon repeats rounds with all storage hosts. It then tells its address
- * to every daemon, asks the managers often, and asks each storage host regularly over a new
- * connection. Daemons find each other without a manager, as long as one keeps its address. */
+ * Until its gate is open, a daemon repeats book polls, which ask all storage hosts for their books.
+ * It then works in regular cycles: it tells its address to every daemon, asks the managers often,
+ * and asks each storage host regularly over a new connection. Daemons find each other without a
+ * manager, as long as one of them keeps its address. */
 #ifndef QBD_BASE_DISCOVERY_DISCOVERY_H
 #define QBD_BASE_DISCOVERY_DISCOVERY_H
 

@@ -24,9 +24,12 @@ static bool identify_peer(const struct book *b, const struct conn *conn, const s
 {
     struct node n;
     *ret = (struct node){0};
+
     if (conn->identity)
         return !principal_check(b, conn->identity) &&
                principal_find(b, &conn->identity->key, ret) && !principal_is_operator(ret);
+
+    /* Without TLS: prefer a key of the peer's host that is not removed. */
     for (uint32_t i = 0; peer->host[0] && !node_is_principal(peer) && book_get(b, i, &n); i++) {
         if (!node_is_principal(&n) || strcmp(n.host, peer->host) != 0)
             continue;
@@ -59,9 +62,12 @@ static void ask_for_page(struct dialer *d)
                                  .group = report_of(x->self.book),
                                  .target = x->peer.identity,
                                  .u.book = &request});
+
     timer_set(x->self.reactor, &x->timer, io_now(x->self.reactor) + SILENCE_NS);
 }
 
+/* Adds a page to the digest of the peer's book, and collects the entries that differ from the own
+ * book. */
 static void take_page(struct exchange *x, const struct book_reply *reply)
 {
     struct node known;
@@ -71,6 +77,7 @@ static void take_page(struct exchange *x, const struct book_reply *reply)
         if (!book_find(x->self.book, &n->identity, &known) || memcmp(n, &known, sizeof *n) != 0)
             book_merge(x->news, n);
     }
+
     x->n_received += reply->n;
 }
 
@@ -82,6 +89,7 @@ static void on_page(struct dialer *d, const struct msg *m, struct buf *payload)
         fail_exchange(x, -EPROTO, "it sent an unexpected message");
         return;
     }
+
     const struct book_reply *reply = m->u.book_reply;
     take_page(x, reply);
     if (reply->more && x->n_received < BOOK_NODES_MAX) {
@@ -89,17 +97,20 @@ static void on_page(struct dialer *d, const struct msg *m, struct buf *payload)
     } else if (!identify_peer(x->self.book, d->wire.conn, &x->peer, &key)) {
         fail_exchange(x, -EACCES, "its host was removed from the cluster");
     } else {
+        /* The peer sends no entries if its book has the known digest. */
         x->digest = x->n_received ? x->digest + book_hash(&reply->settings, sizeof reply->settings)
                                   : x->known_digest;
         x->peer_serves = m->group & EXCHANGE_SERVES;
         x->key = key.identity;
         TEXT_SET(x->host, key.host);
+
         x->is_busy = false;
         timer_cancel(x->self.reactor, &x->timer);
         x->done(x);
     }
 }
 
+/* Delivers an error, or ends an exchange whose peer has been silent for too long. */
 static void on_exchange_timer(struct timer *t)
 {
     struct exchange *x = container_of(t, struct exchange, timer);
@@ -131,6 +142,7 @@ void exchange_start(struct exchange *x, uint64_t known_digest)
                                                   .on_problem = on_exchange_problem,
                                                   .on_closed = on_exchange_closed,
                                                   .ignores_gate = true};
+
     assert(!x->is_busy);
     book_free(x->news);
     x->news = book_new(book_cluster(x->self.book));
@@ -138,6 +150,7 @@ void exchange_start(struct exchange *x, uint64_t known_digest)
     x->digest = x->n_received = 0;
     x->is_busy = true;
     x->timer.fn = on_exchange_timer;
+
     if (dialer_is_up(&x->dialer))
         ask_for_page(&x->dialer);
     else if (!x->error)
@@ -157,16 +170,19 @@ void exchange_close(struct exchange *x)
 
 /* ---- answering ---- */
 
+/* Sends the requested page of the book. It is empty if the requester has this book already. */
 static void send_page(const struct book *book, struct wire_peer *peer, const struct msg *request)
 {
     const struct book_request *q = request->u.book;
     uint32_t size = book_size(book);
     uint32_t first = q->digest == book_digest(book) ? size : (uint32_t)min_u64(q->first, size);
     uint32_t n = (uint32_t)min_u64(size - first, BOOK_REPLY_NODES);
+
     struct book_reply *reply = must_calloc(1, sizeof *reply + n * sizeof reply->node[0]);
     *reply = (struct book_reply){.settings = book_settings(book), .n = n, .more = first + n < size};
     for (uint32_t i = 0; i < n; i++)
         book_get(book, first + i, &reply->node[i]);
+
     wire_peer_send(peer, &(struct msg){.type = MSG_BOOK_REPLY,
                                        .cookie = request->cookie,
                                        .group = report_of(book),
@@ -179,14 +195,20 @@ bool exchange_answer(struct book *book, struct wire_peer *peer, const struct msg
     const struct book_request *q = request->u.book;
     struct node key;
     book_gate_check_time(book_gate(book), io_now(peer->conn->reactor));
+
     /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
     bool is_admitted = identify_peer(book, peer->conn, &q->sender, &key);
     bool is_own_word = !key.host[0] || strcmp(key.host, q->sender.host) == 0;
     if (is_admitted && !uuid_is_zero(&q->sender.identity))
         book_take(book, &q->sender, is_own_word ? BOOK_OWN_WORD : BOOK_HEARSAY);
+
     send_page(book, peer, request);
-    /* Version 0.2 does not report what it has saved, but saves its book every second. */
-    return is_admitted &&
-           (request->group & EXCHANGE_REPORTS ? (uint32_t)request->group == book_removals(book)
-                                              : q->digest == book_digest(book));
+
+    if (!is_admitted)
+        return false;
+    if (request->group & EXCHANGE_REPORTS)
+        return (uint32_t)request->group == book_removals(book);
+
+    /* Version 0.2 does not report its saved removals, but saves its book every second. */
+    return q->digest == book_digest(book);
 }

@@ -35,7 +35,7 @@ struct port_check {
     struct node self;
     struct timer timer;
     struct checked_port **ports; /* In the order of the book. */
-    uint32_t n_ports, cursor[2];
+    uint32_t n_ports, cursor[2]; /* For the working ports, and for the ports that have failed. */
     uint64_t book_digest;
 };
 
@@ -51,12 +51,15 @@ static void abandon_attempt(struct checked_port *p)
 static void end_attempt(struct checked_port *p, uint64_t now_ns, int error)
 {
     abandon_attempt(p);
+
     if (p->n_failures == 0)
         p->failing_since_ns = p->began_ns;
     p->n_failures = error ? p->n_failures + 1 : 0;
+
     /* A single attempt also times out if this process was suspended. */
     bool lasts = p->n_failures > 1 && now_ns - p->failing_since_ns >= PORT_PATIENCE_NS;
     p->lasting_error = lasts ? error : 0;
+
     p->due_ns = error ? now_ns : now_ns + PORT_INTERVAL_NS;
 }
 
@@ -78,6 +81,7 @@ static void begin_attempt(struct reactor *r, struct checked_port *p)
 {
     static const struct conn_handler handler = {.on_open = on_port_open,
                                                 .on_closed = on_port_closed};
+
     p->began_ns = io_now(r);
     p->due_ns = p->began_ns + PORT_TIMEOUT_NS;
     int err = io_connect(r, p->address, &handler, p, &p->conn);
@@ -85,15 +89,18 @@ static void begin_attempt(struct reactor *r, struct checked_port *p)
         end_attempt(p, io_now(r), err);
 }
 
+/* Sets the address of a port. Its earlier results are forgotten if the address changes. */
 static void set_port(struct port_check *c, uint32_t index, const char *address)
 {
     if (index == c->n_ports) {
         c->ports = must_realloc(c->ports, ++c->n_ports * sizeof(struct checked_port *));
         c->ports[index] = must_calloc(1, sizeof(struct checked_port));
     }
+
     struct checked_port *p = c->ports[index];
     if (strcmp(p->address, address) == 0)
         return;
+
     abandon_attempt(p);
     *p = (struct checked_port){0};
     TEXT_SET(p->address, address);
@@ -106,19 +113,24 @@ static void list_needed_ports(struct port_check *c)
     for (uint32_t i = 0; book_get(c->book, i, &n); i++) {
         bool is_peer = !node_is_principal(&n) && !(n.flags & NODE_REMOVED) &&
                        strcmp(n.host, c->self.host) != 0;
+
+        /* A client host has no address of its own, and needs only the NBD and API ports. */
         set_port(c, PORTS_PER_NODE * i, is_peer && c->self.address[0] ? n.address : "");
         set_port(c, PORTS_PER_NODE * i + 1, is_peer ? n.client_address : "");
     }
 }
 
-/* Discovery also tries TLS and HELLO. Its timeouts are too short to count on a busy link. */
+/* Adds the failures of TLS and HELLO that discovery has seen at ports which accept connections. */
 static void take_handshakes(struct port_check *c)
 {
     for (uint32_t i = 0; i < c->n_ports; i += PORTS_PER_NODE) {
         struct book_gate_probe *h = &c->ports[i]->handshake;
-        if (!c->ports[i]->address[0] || c->ports[i]->n_failures > 0 ||
-            !book_gate_get_probe(book_gate(c->book), i / PORTS_PER_NODE, h) ||
-            h->n_failures < HANDSHAKE_FAILURES_MIN || h->error == -ETIMEDOUT)
+        bool accepts_tcp = c->ports[i]->address[0] && c->ports[i]->n_failures == 0;
+        bool has_probe =
+            accepts_tcp && book_gate_get_probe(book_gate(c->book), i / PORTS_PER_NODE, h);
+
+        /* The timeouts of discovery are too short to count on a busy link. */
+        if (!has_probe || h->n_failures < HANDSHAKE_FAILURES_MIN || h->error == -ETIMEDOUT)
             h->error = 0;
     }
 }
@@ -141,11 +153,13 @@ static void publish_failures(const struct port_check *c)
         if (c->ports[i]->lasting_error || c->ports[i]->handshake.error)
             failed[n++] = c->ports[i];
     qsort(failed, n, sizeof(struct checked_port *), compare_failures);
+
     json_t *causes = n > 0 ? json_object() : NULL;
     for (uint32_t i = 0; i < n && i < FINDING_PORTS_MAX; i++)
         json_put_text(causes, failed[i]->address,
                       failed[i]->lasting_error ? error_text(failed[i]->lasting_error)
                                                : failed[i]->handshake.why);
+
     findings_set(book_findings(c->book), FINDING_PORTS, causes);
     free(failed);
 }
@@ -157,8 +171,8 @@ static void begin_attempts(struct port_check *c, bool has_failed)
     for (uint32_t i = 0, n_begun = 0; i < c->n_ports && n_begun < ATTEMPTS_PER_TICK; i++) {
         *cursor = (*cursor + 1) % c->n_ports;
         struct checked_port *p = c->ports[*cursor];
-        if (p->address[0] && !p->conn && (p->n_failures > 0) == has_failed &&
-            io_now(c->reactor) >= p->due_ns) {
+        bool is_idle = p->address[0] && !p->conn;
+        if (is_idle && (p->n_failures > 0) == has_failed && io_now(c->reactor) >= p->due_ns) {
             begin_attempt(c->reactor, p);
             n_begun++;
         }
@@ -169,13 +183,16 @@ static void on_port_tick(struct timer *t)
 {
     struct port_check *c = container_of(t, struct port_check, timer);
     uint64_t now = io_now(c->reactor);
+
     if (c->book_digest != book_digest(c->book))
         list_needed_ports(c);
+
     for (uint32_t i = 0; i < c->n_ports; i++)
         if (c->ports[i]->conn && now >= c->ports[i]->due_ns)
             end_attempt(c->ports[i], now, -ETIMEDOUT);
     begin_attempts(c, true);
     begin_attempts(c, false);
+
     take_handshakes(c);
     publish_failures(c);
     timer_set(c->reactor, t, now + PORT_TICK_NS);
@@ -194,6 +211,7 @@ void port_check_free(struct port_check *c)
 {
     if (!c)
         return;
+
     timer_cancel(c->reactor, &c->timer);
     for (uint32_t i = 0; i < c->n_ports; i++) {
         abandon_attempt(c->ports[i]);

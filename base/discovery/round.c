@@ -31,16 +31,20 @@ struct round round_begin(const struct book *b, const char *own_host, bool only_m
 {
     struct round admitted = {0}, r = {0};
     struct node n;
+
     for (uint32_t cursor = 0; principal_next(b, &cursor, &n);) {
         struct round_host h = {.is_own = strcmp(n.host, own_host) == 0, .key = n.identity};
         TEXT_SET(h.name, n.host);
         if (n.host[0] && n.principal.role >= PRINCIPAL_STORAGE)
             add_once(&admitted, &h);
     }
+
+    /* Of the hosts with a key, keep those that have a daemon of the wanted kind. */
     for (uint32_t i = 0; book_get(b, i, &n); i++)
         if (!(n.flags & NODE_REMOVED) &&
             (only_managers ? n.role == ROLE_MANAGER : !node_is_principal(&n)))
             add_once(&r, round_find(&admitted, n.host));
+
     round_end(&admitted);
     return r;
 }
@@ -73,6 +77,7 @@ static bool is_accused(const struct round *r, const struct round_host *h)
     return false;
 }
 
+/* Returns true if the answer lists a key as removed that the own book does not. */
 static bool has_further_removal(const struct book *answer, const struct book *own)
 {
     struct node n;
@@ -83,6 +88,7 @@ static bool has_further_removal(const struct book *answer, const struct book *ow
     return false;
 }
 
+/* Appends a name to a list for a message. A list that gets too long ends with "...". */
 static void add_name(char names[NAMES_BYTES], const char *name)
 {
     size_t len = strlen(names);
@@ -101,6 +107,7 @@ static void explain_failure(const struct round *r, uint32_t n_counted, struct wh
         else if (!h->answer && !h->is_own)
             add_name(silent, h->name);
     }
+
     if (accused[0])
         why_set(why, "some hosts say that others were removed (%s)", accused);
     else
@@ -112,20 +119,26 @@ bool round_decide(struct round *r, struct book *b, unsigned flags, bool waives_h
                   struct why *why)
 {
     uint32_t n_counted = 0;
+
     /* A removed host can accuse the others too, so an accusation alone removes no host. */
     for (uint32_t i = 0; i < r->n_hosts; i++) {
         struct round_host *h = &r->host[i];
         h->is_accused = is_accused(r, h);
         n_counted += h->is_own || (h->answer && !h->is_accused);
     }
+
+    /* R2: the other answers are merged only if they come from half of the hosts. */
     bool has_half = waives_half || round_is_half(r, n_counted), is_disputed = false;
     for (uint32_t i = 0; has_half && i < r->n_hosts; i++)
         if (r->host[i].answer && !r->host[i].is_accused)
             book_take_all(b, r->host[i].answer, flags | BOOK_VERIFIED);
+
+    /* If any answer has a removal that the book still lacks, the book may be out of date. */
     for (uint32_t i = 0; i < r->n_hosts; i++)
         is_disputed |= has_further_removal(r->host[i].answer, b);
     if (has_half && !is_disputed)
         return true;
+
     explain_failure(r, n_counted, why);
     return false;
 }

@@ -140,11 +140,14 @@ bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *te
     uint32_t hash = crc32c(text, strlen(text));
     unsigned slot = 0;
     bool known = false;
+
+    /* Find the entry of this text, or else the entry that expires first. */
     for (unsigned i = 0; i < ERROR_FILTER_CAUSES && !known; i++) {
         known = f->cause[i].hash == hash && now_ns < f->cause[i].until_ns;
         if (known || f->cause[i].until_ns < f->cause[slot].until_ns)
             slot = i;
     }
+
     f->cause[slot].hash = hash;
     f->cause[slot].until_ns = now_ns + ERROR_FILTER_FORGET_NS;
     return !known;

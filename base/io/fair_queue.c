@@ -25,12 +25,14 @@ void fair_push(struct fair_queue *q, struct fair_item *item, uint64_t flow, uint
 {
     assert(!item->flow);
     struct fair_flow *f = hash_get(&q->flows, flow);
+
     if (!f) {
         f = must_realloc(NULL, sizeof *f);
         *f = (struct fair_flow){.items = LIST_INIT(f->items), .key = flow, .deficit = QUANTUM};
         list_push_back(&q->fresh, &f->link);
         hash_put(&q->flows, flow, f);
     }
+
     item->flow = f;
     item->cost = cost;
     list_push_back(&f->items, &item->link);
@@ -50,19 +52,25 @@ struct fair_item *fair_first(struct fair_queue *q)
         forget_flows(q);
         return NULL;
     }
+
     struct fair_flow *f = hash_get(&q->flows, FAIR_URGENT);
     if (f && !list_empty(&f->items))
         return container_of(f->items.next, struct fair_item, link);
+
+    /* A flow's deficit is the cost that it may still spend in its turn. */
     for (;;) {
         bool is_fresh = !list_empty(&q->fresh);
         f = container_of(is_fresh ? q->fresh.next : q->old.next, struct fair_flow, link);
         if (f->deficit > 0 && !list_empty(&f->items))
             return container_of(f->items.next, struct fair_item, link);
+
+        /* The flow's turn is over. An old flow without items and without debt is forgotten. */
         list_remove(&f->link);
         if (f->deficit > 0 && !is_fresh) {
             free(hash_remove(&q->flows, f->key));
             continue;
         }
+
         f->deficit += f->deficit <= 0 ? QUANTUM : 0;
         list_push_back(&q->old, &f->link);
     }

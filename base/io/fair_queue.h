@@ -49,7 +49,7 @@ static inline bool fair_is_empty(const struct fair_queue *q)
     return q->n_items == 0;
 }
 
-/* Returns the number of flows that have items, or had some in the present round. */
+/* Returns the number of flows that have items, or had some in the present pass over the flows. */
 static inline uint32_t fair_count_flows(const struct fair_queue *q)
 {
     return q->flows.n;

@@ -119,7 +119,7 @@ struct conn {
     const char *why;
 };
 
-/* The kernel's view of the sent bytes, including those of TLS. A unix socket reports zeroes. */
+/* The kernel's counters of the sent bytes, including those of TLS. A unix socket reports zeroes. */
 struct conn_delivery {
     uint64_t acknowledged_bytes; /* by the peer's host, since the connection began */
     uint64_t pending_bytes;      /* taken by this host's kernel, and not acknowledged yet */
@@ -464,6 +464,7 @@ static inline bool conn_is_delivering(const struct conn *c, uint64_t end, uint64
     struct conn_delivery d = conn_delivery(c);
     bool has_moved = d.acknowledged_bytes > *mark;
     *mark = d.acknowledged_bytes;
+
     return has_moved && c->queued_bytes < end + conn_unsent(c) + d.pending_bytes;
 }
 

@@ -29,14 +29,17 @@ uint64_t send_window_room(struct send_window *w, uint64_t now_ns)
 static void estimate_distance(struct send_window *w, uint64_t now_ns, const struct send_sample *s)
 {
     uint64_t pending_bytes = s->delivery.pending_bytes;
+
     w->peak_bytes = max_u64(w->peak_bytes, pending_bytes);
     if (pending_bytes > max_u64(w->peak_bytes / 2, LIGHT_SEGMENTS * s->segment_bytes))
         w->loaded_ns = now_ns;
+
     bool has_drained = now_ns - w->loaded_ns >= 2 * s->round_trip_ns;
     if (has_drained)
         w->peak_bytes = pending_bytes;
     if (has_drained || s->round_trip_ns < w->distance_ns)
         w->distance_ns = s->round_trip_ns;
+
     w->distance_ns = min_u64(max_u64(w->distance_ns, s->shortest_round_trip_ns), DISTANCE_MAX_NS);
 }
 
@@ -44,9 +47,12 @@ uint64_t send_window_update(struct send_window *w, uint64_t now_ns, const struct
 {
     now_ns = max_u64(now_ns, w->sampled_ns); /* The last sample may be from another thread. */
     estimate_distance(w, now_ns, s);
-    /* The second round trip only lets the window grow, so it goes as a queue appears. */
+
+    /* The window covers span_ns. Its second round trip only lets the window grow, so that part
+     * shrinks as a queue appears. */
     uint64_t queue_ns = minus_u64(s->round_trip_ns, w->distance_ns);
     uint64_t span_ns = QUEUE_NS + w->distance_ns + minus_u64(w->distance_ns, 4 * queue_ns);
+
     uint64_t elapsed_ns = now_ns - w->sampled_ns;
     uint64_t bytes = w->recent_bytes + s->delivery.acknowledged_bytes - w->acknowledged_bytes;
     /* At a steady rate, this converges to the bytes of span_ns. */
@@ -55,15 +61,19 @@ uint64_t send_window_update(struct send_window *w, uint64_t now_ns, const struct
     w->sampled_ns = now_ns;
 
     uint64_t limit_bytes = w->recent_bytes + BASE_SEGMENTS * s->segment_bytes;
-    /* A burst of acknowledgements overstates the rate, so a long queue shrinks the window further.
-     */
+
+    /* A burst of acknowledgements overstates the rate, so a long queue shrinks the window
+     * further. */
     if (s->round_trip_ns > span_ns)
         limit_bytes =
             w->recent_bytes * span_ns / s->round_trip_ns + QUEUED_SEGMENTS * s->segment_bytes;
+
     bool is_open = s->delivery.pending_bytes + STEP_SEGMENTS * s->segment_bytes <= limit_bytes;
     w->room_bytes = is_open ? limit_bytes - s->delivery.pending_bytes : 0;
     if (is_open)
         w->opened_ns = now_ns;
+
+    /* The longer the window has been closed, the less often the sender takes a sample. */
     uint64_t pause_ns = max_u64(s->round_trip_ns / 8, (now_ns - w->opened_ns) / 4);
     w->pause_ns = min_u64(max_u64(pause_ns, PAUSE_MIN_NS), PAUSE_MAX_NS);
     return w->room_bytes;

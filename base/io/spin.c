@@ -30,6 +30,9 @@ void spin_waited(struct spin *s, uint64_t waited_ns, unsigned depth)
     uint64_t activity_ns = MIN(s->activity_ns + EVENT_NS, ACTIVITY_MAX_NS);
     s->activity_ns = activity_ns - MIN(waited_ns, activity_ns);
     s->depth_sum = s->depth_sum - s->depth_sum / DEPTH_WAITS + depth;
+
+    /* After a wait that polling could not have covered, halve the window. Otherwise make it cover
+     * twice such a wait. */
     if (waited_ns > SPIN_MAX_NS)
         s->window_ns = s->window_ns / 2 < WINDOW_MIN_NS ? 0 : s->window_ns / 2;
     else
@@ -40,6 +43,7 @@ void spin_yielded(struct spin *s, uint64_t now, uint64_t away_ns)
 {
     if (away_ns < SPIN_MAX_NS)
         return;
+
     /* If this loss is more than a quarter of the time since the last pause, the processor is still
      * contended. Every attempt to poll delays a request, so the attempts must become rare. */
     bool again = now < s->pause_ends_ns + 4 * away_ns;

@@ -20,7 +20,7 @@ void timer_heap_free(struct timer_heap *h)
     timer_heap_init(h);
 }
 
-static bool before(const struct timer_slot *a, const struct timer_slot *b)
+static bool fires_before(const struct timer_slot *a, const struct timer_slot *b)
 {
     if (a->timer->at_ns != b->timer->at_ns)
         return a->timer->at_ns < b->timer->at_ns;
@@ -36,16 +36,18 @@ static void put(struct timer_heap *h, uint32_t i, struct timer_slot s)
 /* Moves s to its position in the heap, starting from the vacant index i. */
 static void sift(struct timer_heap *h, uint32_t i, struct timer_slot s)
 {
-    for (; i > 1 && before(&s, &h->slots[i / 2]); i /= 2)
+    for (; i > 1 && fires_before(&s, &h->slots[i / 2]); i /= 2)
         put(h, i, h->slots[i / 2]);
+
     for (uint32_t child = 2 * i; child <= h->n; child = 2 * i) {
-        if (child < h->n && before(&h->slots[child + 1], &h->slots[child]))
+        if (child < h->n && fires_before(&h->slots[child + 1], &h->slots[child]))
             child++;
-        if (!before(&h->slots[child], &s))
+        if (!fires_before(&h->slots[child], &s))
             break;
         put(h, i, h->slots[child]);
         i = child;
     }
+
     put(h, i, s);
 }
 
@@ -57,6 +59,7 @@ static void grow(struct timer_heap *h)
         fprintf(stderr, "out of memory for %u timers; exiting\n", cap);
         abort();
     }
+
     h->slots = slots;
     h->cap = cap;
 }
@@ -65,6 +68,7 @@ void timer_heap_set(struct timer_heap *h, struct timer *t, uint64_t at_ns)
 {
     uint32_t i = t->heap_index;
     assert(t->fn);
+
     if (i == 0) {
         if (h->n + 1 >= h->cap)
             grow(h);
@@ -72,6 +76,7 @@ void timer_heap_set(struct timer_heap *h, struct timer *t, uint64_t at_ns)
     } else {
         assert(i <= h->n && h->slots[i].timer == t);
     }
+
     t->at_ns = at_ns < h->floor_ns ? h->floor_ns : at_ns;
     sift(h, i, (struct timer_slot){t, h->seq++});
 }
@@ -81,8 +86,11 @@ void timer_heap_cancel(struct timer_heap *h, struct timer *t)
     uint32_t i = t->heap_index;
     if (i == 0)
         return;
+
     assert(i <= h->n && h->slots[i].timer == t);
     t->heap_index = 0;
+
+    /* The last timer fills the vacant index. */
     struct timer_slot last = h->slots[h->n--];
     if (last.timer != t)
         sift(h, i, last);
@@ -96,6 +104,8 @@ uint64_t timer_heap_next(const struct timer_heap *h)
 void timer_heap_run(struct timer_heap *h, uint64_t now_ns)
 {
     assert(now_ns < UINT64_MAX);
+
+    /* A callback that sets a timer for now or earlier must not keep this loop running. */
     h->floor_ns = now_ns + 1;
     while (h->n && h->slots[1].timer->at_ns <= now_ns) {
         struct timer *t = h->slots[1].timer;

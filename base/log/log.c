@@ -55,6 +55,7 @@ static size_t format_prefix(char *to, size_t cap, enum log_level level)
 {
     if (the_log.journal)
         return (size_t)snprintf(to, cap, "<%d>%s: ", (int)level, the_log.name);
+
     struct timespec ts;
     struct tm tm;
     clock_gettime(CLOCK_REALTIME, &ts);
@@ -68,16 +69,20 @@ void log_write(enum log_level level, const char *fmt, ...)
 {
     if (level > the_log.max)
         return;
+
     int saved_errno = errno;
     char line[LOG_LINE_MAX_BYTES];
     size_t prefix = the_log.sink ? 0 : format_prefix(line, sizeof line, level);
+
     va_list ap;
     va_start(ap, fmt);
     int n = vsnprintf(line + prefix, sizeof line - prefix - 1, fmt, ap);
     va_end(ap);
     if (n < 0)
         line[prefix] = '\0';
+
     utf8_blank_controls(line + prefix, 0); /* A peer's text must not forge a line. */
+
     if (the_log.sink) {
         the_log.sink(the_log.user, level, line);
     } else {
@@ -85,6 +90,7 @@ void log_write(enum log_level level, const char *fmt, ...)
         line[len++] = '\n';
         log_queue_put(line, len);
     }
+
     errno = saved_errno;
 }
 
@@ -125,6 +131,7 @@ int log_start_writer(void)
 {
     static const int crashes[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL};
     tzset(); /* otherwise the first line's gmtime_r() reads /etc/localtime */
+
     FILE *queued = fopencookie(NULL, "w", (cookie_io_functions_t){.write = write_stdio});
     int err = queued ? log_queue_start(format_drop_notice) : -ENOMEM;
     if (err) {
@@ -135,8 +142,11 @@ int log_start_writer(void)
             fclose(queued);
         return err;
     }
+
+    /* From now on, stdio's stderr writes into the queue too. */
     setvbuf(queued, NULL, _IONBF, 0);
     stderr = queued;
+
     atexit(log_flush);
     for (unsigned i = 0; i < ARRAY_LEN(crashes); i++)
         flush_on_crash(crashes[i]);

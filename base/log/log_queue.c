@@ -40,6 +40,7 @@ static bool write_all(const char *p, size_t n)
             continue;
         if (done <= 0)
             return false;
+
         p += done;
         n -= (size_t)done;
     }
@@ -75,6 +76,7 @@ static void *writer_thread(void *arg)
      * descriptor table of its own it does not keep the daemon's sockets and file locks open
      * meanwhile. */
     (void)close_range(STDERR_FILENO + 1, ~0u, CLOSE_RANGE_UNSHARE);
+
     for (;;) {
         pthread_mutex_lock(&queue.lock);
         while (queue.head == queue.tail)
@@ -82,9 +84,12 @@ static void *writer_thread(void *arg)
         size_t len = remove_oldest(line);
         uint64_t dropped = queue.dropped;
         pthread_mutex_unlock(&queue.lock);
+
+        /* Report the dropped lines at the place where they are missing. */
         if (dropped > reported &&
             write_all(notice, queue.format_notice(notice, dropped - reported)))
             reported = dropped;
+
         if (!write_all(line, len))
             queue.dropped++;
         queue.pending--;
@@ -105,17 +110,22 @@ void log_queue_put(const char *line, size_t len)
 {
     char discarded[LOG_LINE_MAX_BYTES];
     uint16_t header = (uint16_t)len;
+
     if (!queue.started) {
         (void)write_all(line, len);
         return;
     }
+
     pthread_mutex_lock(&queue.lock);
     queue.pending++;
+
+    /* Make room by dropping the oldest lines. */
     while (queue.head - queue.tail + sizeof header + len > LOG_QUEUE_BYTES) {
         remove_oldest(discarded);
         queue.dropped++;
         queue.pending--;
     }
+
     ring_append(&header, sizeof header);
     ring_append(line, len);
     pthread_mutex_unlock(&queue.lock);

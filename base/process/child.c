@@ -31,9 +31,14 @@ static int move_above(int last, int fd)
     return moved;
 }
 
+/* In the child: gives it the descriptors of the setup under their new numbers, and closes the
+ * rest. */
 static void take_descriptors(struct child_setup *s)
 {
     int end = s->n_fds > STDERR_FILENO ? s->n_fds : STDERR_FILENO + 1;
+
+    /* First move all sources above the targets, because a source may have the number of a
+     * target. */
     if (report_fd >= 0)
         report_fd = move_above(end, report_fd);
     for (int i = 0; i < s->n_fds; i++) {
@@ -41,14 +46,19 @@ static void take_descriptors(struct child_setup *s)
             child_fail("open", "/dev/null");
         s->fd[i] = move_above(end, s->fd[i]);
     }
+
     for (int i = 0; i < s->n_fds; i++)
         if (dup2(s->fd[i], i) < 0)
             child_fail("copy", "a descriptor");
+
     if (s->keeps_others_until_exec) {
         if (close_range((unsigned)end, ~0u, CLOSE_RANGE_CLOEXEC) < 0)
             child_fail("close", "inherited descriptors");
         return;
     }
+
+    /* Keep the report's descriptor directly above the targets, so that one call closes all
+     * others. */
     if (report_fd >= 0)
         report_fd = dup3(report_fd, end++, O_CLOEXEC);
     closefrom(end);
@@ -63,6 +73,7 @@ static void take_signals(int death_signal, pid_t parent)
         if (prctl(PR_SET_PDEATHSIG, death_signal) < 0 || getppid() != parent)
             child_fail("set", "the parent-death signal");
     }
+
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
 }
@@ -71,9 +82,11 @@ pid_t child_fork(struct child_setup setup)
 {
     int report[2] = {-1, -1};
     assert((size_t)setup.n_fds <= ARRAY_LEN(setup.fd));
+
     signal(SIGCHLD, SIG_DFL); /* If it were ignored, the exit status would be lost. */
     if (setup.ret_report && pipe2(report, O_CLOEXEC) < 0)
         return -1;
+
     pid_t parent = getpid(), pid = fork();
     if (pid == 0) {
         report_fd = report[1];
@@ -108,10 +121,12 @@ bool child_wait(pid_t child, uint32_t timeout_ms, int *ret_status)
     int status = W_EXITCODE(CHILD_NOT_STARTED, 0),
         flags = timeout_ms == CHILD_NO_TIMEOUT ? 0 : WNOHANG;
     uint64_t until_ms = monotonic_ms() + timeout_ms;
+
     assert(child > 0); /* waitpid() would take any other value for a group of processes. */
     for (; TEMP_FAILURE_RETRY(waitpid(child, &status, flags)) == 0; usleep(POLL_US))
         if (monotonic_ms() >= until_ms)
             return false;
+
     if (ret_status)
         *ret_status = status;
     return true;

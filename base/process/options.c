@@ -25,6 +25,7 @@ void options_fail(const char *fmt, ...)
     va_start(ap, fmt);
     vsnprintf(text, sizeof text, fmt, ap);
     va_end(ap);
+
     TEXT_SET(text, text); /* An argument may contain a newline. */
     fprintf(stderr, "%s: %s\n", command_name, text);
     exit(options_exit_status);
@@ -56,38 +57,43 @@ struct limit_text {
 };
 
 /* Writes a limit as a user would type it. */
-static struct limit_text limit_text(const struct quantity *q, uint64_t n)
+static struct limit_text limit_text(const struct quantity *quantity, uint64_t n)
 {
     struct limit_text text;
     size_t i = 0;
-    while (q->suffixes[i] && n % q->factor[i])
+    while (quantity->suffixes[i] && n % quantity->factor[i])
         i++;
-    snprintf(text.s, sizeof text.s, "%" PRIu64 "%.1s", q->suffixes[i] ? n / q->factor[i] : n,
-             &q->suffixes[i]);
+    snprintf(text.s, sizeof text.s, "%" PRIu64 "%.1s",
+             quantity->suffixes[i] ? n / quantity->factor[i] : n, &quantity->suffixes[i]);
     return text;
 }
 
-static uint64_t take_quantity(const struct option_row *o, const struct quantity *q,
+/* Parses and checks an option's number, size or duration. A wrong value ends the process. */
+static uint64_t take_quantity(const struct option_row *row, const struct quantity *quantity,
                               const char *text)
 {
-    uint64_t n, max = o->max ? o->max : o->u32 ? UINT32_MAX : UINT64_MAX;
+    uint64_t n, max = row->max ? row->max : row->u32 ? UINT32_MAX : UINT64_MAX;
     struct why rule;
     char with_unit[32];
-    bool is_bare = o->bare_unit && parse_count(text, &n) == 0;
+
+    bool is_bare = row->bare_unit && parse_count(text, &n) == 0;
     if (is_bare)
-        snprintf(with_unit, sizeof with_unit, "%" PRIu64 "%s", n, o->bare_unit);
-    bool is_parsed = q->parse(is_bare ? with_unit : text, &n) == 0;
-    if (max < INT64_MAX && (!is_parsed || n < o->min || n > max))
-        why_set(&rule, "%s from %s to %s", q->noun, limit_text(q, o->min).s, limit_text(q, max).s);
+        snprintf(with_unit, sizeof with_unit, "%" PRIu64 "%s", n, row->bare_unit);
+    bool is_parsed = quantity->parse(is_bare ? with_unit : text, &n) == 0;
+
+    /* The message states the whole range only if the upper limit is a real one. */
+    if (max < INT64_MAX && (!is_parsed || n < row->min || n > max))
+        why_set(&rule, "%s from %s to %s", quantity->noun, limit_text(quantity, row->min).s,
+                limit_text(quantity, max).s);
     else if (!is_parsed || n > max)
-        why_set(&rule, "%s such as %s", q->noun, q->example);
-    else if (n < o->min)
-        why_set(&rule, "%s of at least %s", q->noun, limit_text(q, o->min).s);
-    else if (o->multiple && n % o->multiple)
-        why_set(&rule, "multiple of %s", limit_text(q, o->multiple).s);
+        why_set(&rule, "%s such as %s", quantity->noun, quantity->example);
+    else if (n < row->min)
+        why_set(&rule, "%s of at least %s", quantity->noun, limit_text(quantity, row->min).s);
+    else if (row->multiple && n % row->multiple)
+        why_set(&rule, "multiple of %s", limit_text(quantity, row->multiple).s);
     else
         return n;
-    options_fail("--%s must be a %s, not '%s'", o->name, rule.text, text);
+    options_fail("--%s must be a %s, not '%s'", row->name, rule.text, text);
 }
 
 uint64_t options_number(const char *name, const char *text, uint64_t min, uint64_t max)
@@ -95,61 +101,69 @@ uint64_t options_number(const char *name, const char *text, uint64_t min, uint64
     return take_quantity(&(struct option_row){name, .min = min, .max = max}, &number, text);
 }
 
-static double take_real(const struct option_row *o, const char *text)
+static double take_real(const struct option_row *row, const char *text)
 {
     char *end;
     errno = 0;
     double n = strtod(text, &end);
-    if (errno || *end || !(n > 0) || n > (double)o->max)
-        options_fail("--%s must be a number above 0 and up to %" PRIu64 ", not '%s'", o->name,
-                     o->max, text);
+    if (errno || *end || !(n > 0) || n > (double)row->max)
+        options_fail("--%s must be a number above 0 and up to %" PRIu64 ", not '%s'", row->name,
+                     row->max, text);
     return n;
 }
 
-static unsigned take_choice(const struct option_row *o, const char *text)
+/* Returns the position of the word. On the way, it builds the list "a, b or c" for the message. */
+static unsigned take_choice(const struct option_row *row, const char *text)
 {
     char words[128], list[4 * sizeof words], *rest = words, *end = list;
-    TEXT_SET(words, o->choices);
+
+    TEXT_SET(words, row->choices);
     for (unsigned i = 0; rest; i++) {
         const char *word = strsep(&rest, "|");
         if (strcmp(word, text) == 0)
             return i;
         end = stpcpy(stpcpy(end, i == 0 ? "" : rest ? ", " : " or "), word);
     }
-    options_fail("--%s must be %s, not '%s'", o->name, list, text);
+    options_fail("--%s must be %s, not '%s'", row->name, list, text);
 }
 
-static void take_option(const struct option_row *o, const char *text)
+/* Checks an option's value, and stores it in each destination that the row has. */
+static void take_option(const struct option_row *row, const char *text)
 {
-    unsigned at = o->count_max ? *o->count : 0, choice = o->choices ? take_choice(o, text) : 0;
-    if (o->count_max && at == o->count_max)
-        options_fail("--%s can be given at most %u times", o->name, o->count_max);
-    if (o->valid_name && !parse_is_valid_name(text))
-        options_fail("--%s: '%.80s' is not a valid name; " NAME_RULE, o->name, text);
-    if (o->uuid && uuid_parse(text, &o->uuid[at]) < 0)
-        options_fail("--%s must be a UUID, not '%s'", o->name, text);
-    if (o->flag)
-        *o->flag = true;
-    if (o->text)
-        o->text[at] = text;
-    if (o->valid_name)
-        *o->valid_name = text;
-    if (o->choice)
-        *o->choice = choice;
-    if (o->u32)
-        *o->u32 = (uint32_t)take_quantity(o, &number, text);
-    if (o->u64)
-        *o->u64 = take_quantity(o, &number, text);
-    if (o->size_bytes)
-        *o->size_bytes = take_quantity(o, &size, text);
-    if (o->duration_ns)
-        *o->duration_ns = take_quantity(o, &duration, text);
-    if (o->real)
-        *o->real = take_real(o, text);
-    if (o->take)
-        o->take(text);
-    if (o->count)
-        ++*o->count;
+    unsigned at = row->count_max ? *row->count : 0,
+             choice = row->choices ? take_choice(row, text) : 0;
+
+    if (row->count_max && at == row->count_max)
+        options_fail("--%s can be given at most %u times", row->name, row->count_max);
+    if (row->valid_name && !parse_is_valid_name(text))
+        options_fail("--%s: '%.80s' is not a valid name; " NAME_RULE, row->name, text);
+    if (row->uuid && uuid_parse(text, &row->uuid[at]) < 0)
+        options_fail("--%s must be a UUID, not '%s'", row->name, text);
+
+    if (row->flag)
+        *row->flag = true;
+    if (row->text)
+        row->text[at] = text;
+    if (row->valid_name)
+        *row->valid_name = text;
+    if (row->choice)
+        *row->choice = choice;
+
+    if (row->u32)
+        *row->u32 = (uint32_t)take_quantity(row, &number, text);
+    if (row->u64)
+        *row->u64 = take_quantity(row, &number, text);
+    if (row->size_bytes)
+        *row->size_bytes = take_quantity(row, &size, text);
+    if (row->duration_ns)
+        *row->duration_ns = take_quantity(row, &duration, text);
+    if (row->real)
+        *row->real = take_real(row, text);
+
+    if (row->take)
+        row->take(text);
+    if (row->count)
+        ++*row->count;
 }
 
 /* ---- argp ---- */
@@ -162,12 +176,12 @@ struct parser {
 
 static void add_rows(struct parser *p, const struct option_row *table)
 {
-    for (const struct option_row *o = table; o && o->name; o++) {
-        int key = o->letter ? o->letter : FIRST_KEY + (int)p->n;
-        assert(p->n < ROWS_MAX && (o->count || !o->count_max) && (o->max || !o->real));
-        p->row[p->n] = o;
+    for (const struct option_row *row = table; row && row->name; row++) {
+        int key = row->letter ? row->letter : FIRST_KEY + (int)p->n;
+        assert(p->n < ROWS_MAX && (row->count || !row->count_max) && (row->max || !row->real));
+        p->row[p->n] = row;
         p->option[p->n++] = (struct argp_option){
-            o->name, key, o->value, o->help ? 0 : OPTION_HIDDEN, o->help, o->group};
+            row->name, key, row->value, row->help ? 0 : OPTION_HIDDEN, row->help, row->group};
     }
 }
 
@@ -175,9 +189,11 @@ static void add_rows(struct parser *p, const struct option_row *table)
 static error_t on_key(int key, char *text, struct argp_state *state)
 {
     struct parser *p = state->input;
+
     /* getopt prints its own error line, and argp would add a second one to this stream. Without
      * the stream, argp also does not exit. */
     state->err_stream = NULL;
+
     for (unsigned i = 0; i < p->n; i++) {
         if (p->option[i].key == key) {
             take_option(p->row[i], text ? text : "");
@@ -194,14 +210,18 @@ char **options_parse(const struct command_line *line, int argc, char **argv)
     struct argp argp = {
         .options = p.option, .parser = on_key, .args_doc = line->arguments, .doc = line->help};
     int first = argc;
+
     for (size_t i = 0; i < ARRAY_LEN(line->shared); i++)
         add_rows(&p, line->shared[i]);
     add_rows(&p, line->options);
+
     TEXT_SET(command_name, basename(argv[0]));
     if (argp_parse(&argp, argc, argv, 0, &first, &p))
         exit(options_exit_status);
+
     if ((uint32_t)(argc - first) > line->arguments_max)
         options_fail("unexpected argument '%s'", argv[first + line->arguments_max]);
+
     if (line->given)
         *line->given = p.given;
     return argv + first;

@@ -29,13 +29,16 @@ static bool begins_with(const char *text, const char *prefix)
 
 /* ---- addresses ---- */
 
+/* Parses the first `len` characters as an IP address. IPv4 is mapped into IPv6. */
 static bool parse_ip(const char *text, size_t len, struct in6_addr *ret)
 {
     char copy[INET6_ADDRSTRLEN];
-    return snprintf(copy, sizeof copy, "%s%.*s", memchr(text, ':', len) ? "" : "::ffff:", (int)len,
-                    text) < (int)sizeof copy &&
-           inet_pton(AF_INET6, copy, ret) == 1 &&
-           (memchr(text, ':', len) || IN6_IS_ADDR_V4MAPPED(ret));
+    bool is_ipv6 = memchr(text, ':', len) != NULL;
+    int n = snprintf(copy, sizeof copy, "%s%.*s", is_ipv6 ? "" : "::ffff:", (int)len, text);
+    if (n >= (int)sizeof copy || inet_pton(AF_INET6, copy, ret) != 1)
+        return false;
+
+    return is_ipv6 || IN6_IS_ADDR_V4MAPPED(ret);
 }
 
 bool client_address_parse(const char *peer, struct in6_addr *ret)
@@ -46,16 +49,19 @@ bool client_address_parse(const char *peer, struct in6_addr *ret)
                         : parse_ip(peer, strcspn(peer, ":"), ret);
 }
 
+/* Parses "plain:NETWORK/BITS". The bits of an IPv4 network also count the prefix of its mapping. */
 static bool parse_network(const char *element, struct network *ret)
 {
     const char *text = element + strlen(CLIENT_PLAIN);
     size_t len = strcspn(text, "/,");
     if (text[len] != '/' || !parse_ip(text, len, &ret->address))
         return false;
+
     const char *bits = text + len + 1;
     size_t n = strspn(bits, "0123456789");
     ret->bits = (unsigned)strtoul(bits, NULL, 10) + (memchr(text, ':', len) ? 0 : IPV4_PREFIX_BITS);
-    return n >= 1 && n <= 3 && n == strcspn(bits, ",") && ret->bits <= 128;
+    bool is_number = n >= 1 && n <= 3 && n == strcspn(bits, ",");
+    return is_number && ret->bits <= 128;
 }
 
 static bool network_has(const struct network *n, const struct in6_addr *address)
@@ -63,6 +69,8 @@ static bool network_has(const struct network *n, const struct in6_addr *address)
     for (unsigned i = 0; i < n->bits; i++)
         if ((n->address.s6_addr[i / 8] ^ address->s6_addr[i / 8]) & (0x80 >> i % 8))
             return false;
+
+    /* An IPv6 network, even ::/0, contains no IPv4 client. */
     return IN6_IS_ADDR_V4MAPPED(&n->address) == IN6_IS_ADDR_V4MAPPED(address);
 }
 
@@ -128,9 +136,14 @@ bool label_admits_name(const struct label *l, const char *name)
     struct host_token t;
     if (!*name)
         return false;
+
+    if (find(list, CLIENT_ALL))
+        return true;
+
     /* With a colon, a name from another CA could equal an element of another kind. */
-    return find(list, CLIENT_ALL) || (!strchr(name, ':') && find(list, name)) ||
-           (label_find_attachment(l, name, &t) && t.admits);
+    if (!strchr(name, ':') && find(list, name))
+        return true;
+    return label_find_attachment(l, name, &t) && t.admits;
 }
 
 /* ---- changes ---- */
@@ -162,14 +175,18 @@ static bool is_valid(const char *element)
     size_t n = 0;
     while (element[n] >= ' ' && element[n] <= '~' && element[n] != ',')
         n++;
-    return n > 0 && !element[n] && element[0] != ' ' &&
-           (!begins_with(element, CLIENT_PLAIN) || parse_network(element, &ignored));
+
+    /* An element that began with a space would be taken for the grant of a token. */
+    if (n == 0 || element[n] || element[0] == ' ')
+        return false;
+    return !begins_with(element, CLIENT_PLAIN) || parse_network(element, &ignored);
 }
 
 int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why *why)
 {
     if (!json_is_array(elements))
         return why_set(why, "the clients must be an array of strings");
+
     for (size_t i = 0; i < json_array_size(elements); i++) {
         const char *element = json_string_value(json_array_get(elements, i));
         size_t len = strlen(list);
@@ -178,6 +195,7 @@ int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why
                            "element %zu of the clients is not valid; use an ASCII name, all, "
                            "psk:NAME or plain:NETWORK/BITS, such as plain:192.0.2.0/24",
                            i + 1);
+
         if (find(list, element))
             continue;
         if (len + (len > 0) + strlen(element) > CLIENT_LIST_MAX)
@@ -195,6 +213,8 @@ void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements)
         const char *at = find(list, json_string_value(json_array_get(elements, i)));
         if (!at)
             continue;
+
+        /* Close the gap. The last element takes the comma before it along. */
         const char *rest = next_element(at);
         size_t n = strlen(rest), kept = (size_t)(at - list) - (n == 0 && at > list);
         memmove(list + kept, rest, n);
@@ -219,15 +239,18 @@ const char *label_clients(const struct label *l)
     return at;
 }
 
-/* Accepts any text. A malformed grant gives a token to a host that does not exist. */
+/* Reads the grant at t->cursor, which is 1 more than its offset, or 0 at the start. Accepts any
+ * text: a malformed grant gives a token to a host that does not exist. */
 static bool next_grant(const struct label *l, struct host_token *t)
 {
     const char *grant = l->clients + (t->cursor ? t->cursor - 1 : 0), *list = label_clients(l);
     if (grant >= list)
         return false;
+
     const char *sign = grant + strcspn(grant, "=+,"), *host = sign + strspn(sign, "=+");
     if (*host == '#')
         host = list + min_u64(strtoull(host + 1, NULL, 16), strlen(list));
+
     *t = (struct host_token){.token = l->token ^ strtoull(grant, NULL, 16),
                              .admits = *sign == '+',
                              .cursor = (uint32_t)(next_element(grant) - l->clients) + 1};
@@ -245,16 +268,19 @@ static bool has_grant(const struct label *l, const char *host)
 
 bool label_next_attachment(const struct label *l, struct host_token *t)
 {
+    /* The host in `attached_to` comes first if it has no grant. It has the label's own token. */
     if (t->cursor == 0 && l->attached_to[0] && !has_grant(l, l->attached_to)) {
         *t = (struct host_token){.token = l->token, .cursor = 1};
         TEXT_SET(t->host, l->attached_to);
     } else if (!next_grant(l, t)) {
         return false;
     }
+
     t->admits |= (l->flags & LABEL_ADMITS_ATTACHED) && strcmp(t->host, l->attached_to) == 0;
     return true;
 }
 
+/* Finds an attachment by its host, or by its token if `host` is NULL. */
 static bool find_attachment(const struct label *l, const char *host, uint64_t token,
                             struct host_token *ret)
 {
@@ -291,13 +317,15 @@ bool label_may_exclude(const struct label *from, const struct label *to)
     return strcmp(label_clients(from), label_clients(to)) != 0;
 }
 
-/* Returns the length that the text would have with enough room. */
+/* Appends a grant at text[used], and names its host by the offset in `list` if that is shorter.
+ * Returns the length that the text would have with enough room. */
 static size_t append_grant(char text[LABEL_CLIENTS_BYTES], size_t used, const struct label *l,
                            const char *list, const struct host_token *t)
 {
     char offset[24];
     const char *element = find(list, t->host);
     snprintf(offset, sizeof offset, "#%tx", element ? element - list : 0);
+
     if (used >= LABEL_CLIENTS_BYTES)
         return used;
     return used + (size_t)snprintf(text + used, LABEL_CLIENTS_BYTES - used, " %" PRIx64 "%c%s,",
@@ -305,19 +333,24 @@ static size_t append_grant(char text[LABEL_CLIENTS_BYTES], size_t used, const st
                                    element && strlen(offset) < strlen(t->host) ? offset : t->host);
 }
 
-/* Writes the field anew. `removed` and `added` may be NULL. */
+/* Writes the field anew, with `list` and without the grant of the host `removed`. `removed` and
+ * `added` may be NULL. Returns false, and changes nothing, if the result does not fit. */
 static bool rewrite_field(struct label *l, const char *list, const char *removed,
                           const struct host_token *added)
 {
     char text[LABEL_CLIENTS_BYTES];
     size_t used = 0;
+
     for (struct host_token t = {0}; next_grant(l, &t);)
         if (!removed || strcmp(t.host, removed) != 0)
             used = append_grant(text, used, l, list, &t);
     if (added)
         used = append_grant(text, used, l, list, added);
+
+    /* A longer field of version 0.2 stays valid, but must not grow. */
     if (used + strlen(list) > max_u64(CLIENT_LIST_MAX, strlen(l->clients)))
         return false;
+
     memcpy(text + used, list, strlen(list) + 1);
     TEXT_SET(l->clients, text);
     return true;
@@ -352,6 +385,7 @@ bool membership_add_attachment(struct membership *m, const char *host, bool admi
     struct host_token t = {.token = next_token(m), .admits = admits};
     assert(*host && !strpbrk(host, "#,=+") && !label_find_attachment(l, host, NULL));
     TEXT_SET(t.host, host);
+
     if (!rewrite_field(l, label_clients(l), NULL, &t))
         return false;
     l->level = (uint8_t)max_u64(l->level, HOST_TOKEN_LEVEL);
@@ -360,23 +394,31 @@ bool membership_add_attachment(struct membership *m, const char *host, bool admi
 
 void label_remove_attachment(struct label *l, const char *host, uint64_t new_token)
 {
-    struct host_token heir = {0};
+    struct host_token successor = {0};
     bool is_first = *host && strcmp(l->attached_to, host) == 0;
-    if (!rewrite_field(l, label_clients(l), host, NULL) || (is_first && !next_grant(l, &heir))) {
+
+    /* The next host with a grant becomes `attached_to`. Without one, the volume becomes shared. */
+    if (!rewrite_field(l, label_clients(l), host, NULL) ||
+        (is_first && !next_grant(l, &successor))) {
         label_reset_attachments(l, "", new_token);
     } else if (is_first) {
-        TEXT_SET(l->attached_to, heir.host);
+        TEXT_SET(l->attached_to, successor.host);
         l->flags &= ~LABEL_ADMITS_ATTACHED;
     }
 }
 
 bool membership_revives_token(const struct membership *from, const struct label *to)
 {
+    /* A new token of the label ends all earlier tokens. */
     if (to->token != from->label.token)
         return false;
+
+    /* Each token must stay with its host, or be the one new token that this change may issue. */
     for (struct host_token t = {0}, old; label_next_attachment(to, &t);)
         if (label_find_token(&from->label, t.token, &old) ? strcmp(old.host, t.host) != 0
                                                           : t.token != next_token(from))
             return true;
-    return !from->label.attached_to[0] != !to->attached_to[0];
+
+    bool was_shared = !from->label.attached_to[0], is_shared = !to->attached_to[0];
+    return was_shared != is_shared;
 }

@@ -67,9 +67,8 @@ MUST_USE bool client_address_parse(const char *peer, struct in6_addr *ret);
 
 /* ---- the list and the tokens in a label ---- */
 
-#define HOST_TOKEN_LEVEL                                                    \
-    2u /* Below this format level, a volume has only the label's own token. \
-        */
+/* Below this format level, a volume has only the label's own token. */
+#define HOST_TOKEN_LEVEL 2u
 
 /* A host that has attached the volume. */
 struct host_token {

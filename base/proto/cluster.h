@@ -282,9 +282,8 @@ enum command_verb {
      * TABLE_KEEP, it only ends the pause, and answers ECANCELED. */
     COMMAND_RESUME = 5,
 };
-#define COMMAND_PAUSE_NS                                                    \
-    NS_PER_S /* A pause expires unless COMMAND_RESUME arrives in this time. \
-              */
+/* A pause expires unless COMMAND_RESUME arrives in this time. */
+#define COMMAND_PAUSE_NS NS_PER_S
 
 enum command_flag {
     COMMAND_FORCE = 1, /* Change the token although writers are connected. */
@@ -312,8 +311,9 @@ struct command_reply {
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;
     /* The progress of the label's rewrite at this holder. A new holder begins at 0, and quickly
-     * passes what is done. job_error is 0, or the errno of a failure after which the rewrite tries
-     * again. EDQUOT means that a rollback with ROLLBACK_RECHECKING needs more than its room. */
+     * passes the finished part. job_error is 0, or the errno of a failure after which the rewrite
+     * tries again. EDQUOT means that a rollback with ROLLBACK_RECHECKING needs more than its room.
+     */
     int32_t job_error;
     uint64_t job_done_bytes, job_total_bytes;
     char text[DONE_TEXT_BYTES];

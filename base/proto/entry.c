@@ -52,6 +52,7 @@ static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
     default:
         return false;
     }
+
     return nblocks >= 1 && nblocks <= max && block <= GROUP_BLOCKS_MAX - nblocks;
 }
 
@@ -60,8 +61,10 @@ static bool base_is_valid(const struct label *l)
     const struct clone_base *b = &l->base;
     if (b->group == 0)
         return bytes_are_zero(b, sizeof *b) && l->rewrite != LABEL_REWRITE_FLATTEN;
-    return (l->flags & LABEL_CLONE) && !uuid_is_zero(&b->snapshot.id) && b->snapshot.at.slot > 0 &&
-           b->size_blocks > 0 && b->size_blocks <= GROUP_BLOCKS_MAX;
+
+    bool has_snapshot = !uuid_is_zero(&b->snapshot.id) && b->snapshot.at.slot > 0;
+    bool size_is_valid = b->size_blocks > 0 && b->size_blocks <= GROUP_BLOCKS_MAX;
+    return (l->flags & LABEL_CLONE) && has_snapshot && size_is_valid;
 }
 
 static bool rewrite_is_valid(const struct label *l)
@@ -71,20 +74,30 @@ static bool rewrite_is_valid(const struct label *l)
                                                  : l->rewrite <= LABEL_REWRITE_FLATTEN);
 }
 
-/* A label of a higher level may use further flags and fields. It is valid, so that it can be
- * reported, and the daemons refuse to use its group. */
 static bool label_is_valid(const struct label *l)
 {
     if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
-        !TEXT_IS_ASCII(l->trash.name) || !TEXT_IS_ASCII(l->disk_class) ||
-        (l->trash.keep_s && !(l->flags & LABEL_HIDDEN)) || l->state > LABEL_DELETED ||
-        l->n_replicas > MEMBERS_MAX)
+        !TEXT_IS_ASCII(l->trash.name) || !TEXT_IS_ASCII(l->disk_class))
         return false;
+    if (l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
+        return false;
+
+    /* Only a hidden volume can be in the trash. */
+    if (l->trash.keep_s && !(l->flags & LABEL_HIDDEN))
+        return false;
+
+    /* A label of a higher level may use further flags and fields. It is valid, so that it can be
+     * reported, and the daemons refuse to use its group. */
+    if (l->level > LEVEL_MAX)
+        return true;
+
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
-    return l->level > LEVEL_MAX ||
-           ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
-            l->mirror_role <= (l->level >= MIRROR_LEVEL ? MIRROR_COMPLETE : MIRROR_PRIMARY));
+    if (l->flags & ~known_flags)
+        return false;
+
+    unsigned highest_role = l->level >= MIRROR_LEVEL ? MIRROR_COMPLETE : MIRROR_PRIMARY;
+    return base_is_valid(l) && rewrite_is_valid(l) && l->mirror_role <= highest_role;
 }
 
 static bool has_fragment_position(const struct uuid *member)
@@ -99,23 +112,31 @@ static bool code_is_valid(const struct membership *m)
     const struct label *l = &m->label;
     if (!label_is_coded(l) || l->level > LEVEL_MAX)
         return true;
+
     for (const struct uuid *v = m->voter; v < m->voter + m->n_voters; v++)
         if (!has_fragment_position(v) || membership_voter_at(m, member_position(v)) != v)
             return false;
     for (unsigned i = 0; i < m->n_learners; i++)
         if (!has_fragment_position(&m->learner[i]))
             return false;
-    return l->n_data_fragments == STRIPE_BLOCKS && l->n_replicas == ERASURE_MEMBERS &&
-           l->level >= ERASURE_LEVEL && !(l->flags & LABEL_CATALOG) &&
-           m->n_voters >= STRIPE_BLOCKS && m->size_blocks % STRIPE_BLOCKS == 0;
+
+    bool is_known_code = l->n_data_fragments == STRIPE_BLOCKS && l->n_replicas == ERASURE_MEMBERS;
+    bool may_be_coded = l->level >= ERASURE_LEVEL && !(l->flags & LABEL_CATALOG);
+    bool has_whole_stripes = m->size_blocks % STRIPE_BLOCKS == 0;
+    return is_known_code && may_be_coded && has_whole_stripes && m->n_voters >= STRIPE_BLOCKS;
 }
 
 bool membership_is_valid(const struct membership *m)
 {
-    if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX ||
-        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label) || !layout_is_valid(m) ||
-        !code_is_valid(m))
+    if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX)
         return false;
+    if (m->size_blocks > GROUP_BLOCKS_MAX)
+        return false;
+    if (!label_is_valid(&m->label) || !layout_is_valid(m) || !code_is_valid(m))
+        return false;
+
+    /* Go through the voters and then the learners. Exactly the used elements are not zero, and no
+     * identity appears twice. */
     const struct uuid *seen[2 * MEMBERS_MAX];
     unsigned n = 0;
     for (unsigned i = 0; i < 2 * MEMBERS_MAX; i++) {
@@ -124,12 +145,14 @@ bool membership_is_valid(const struct membership *m)
         bool used = voter ? i < m->n_voters : i - MEMBERS_MAX < m->n_learners;
         if (uuid_is_zero(id) == used)
             return false;
+
         for (unsigned k = 0; used && k < n; k++)
             if (uuid_equal(seen[k], id))
                 return false;
         if (used)
             seen[n++] = id;
     }
+
     return true;
 }
 
@@ -139,8 +162,8 @@ static size_t meta_bytes(enum entry_kind kind, uint32_t nblocks)
 }
 
 /* Takes over the references to meta and payload. */
-static struct entry *make(struct buf *meta, enum entry_kind kind, uint64_t block, uint32_t nblocks,
-                          struct buf *payload, uint32_t payload_off)
+static struct entry *init_entry(struct buf *meta, enum entry_kind kind, uint64_t block,
+                                uint32_t nblocks, struct buf *payload, uint32_t payload_off)
 {
     struct entry *e = (struct entry *)meta->data;
     memset(e, 0, meta_bytes(kind, nblocks));
@@ -162,10 +185,13 @@ struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block, u
         assert(payload_off % BLOCK_SIZE == 0);
         assert(payload_off <= payload->cap && nblocks * BLOCK_SIZE <= payload->cap - payload_off);
     }
+
+    /* An entry without blocks must never fail, because only a session start can free an arena
+     * that recovered entries have filled. */
     size_t bytes = meta_bytes(kind, nblocks);
-    bool must = nblocks == 0;
-    struct buf *meta = must ? buf_alloc_must(a, bytes) : buf_alloc(a, bytes);
-    return meta ? make(meta, kind, block, nblocks, payload, payload_off) : NULL;
+    bool ignores_limit = nblocks == 0;
+    struct buf *meta = ignores_limit ? buf_alloc_must(a, bytes) : buf_alloc(a, bytes);
+    return meta ? init_entry(meta, kind, block, nblocks, payload, payload_off) : NULL;
 }
 
 void entry_unref(struct entry *e)
@@ -201,12 +227,13 @@ void entry_encode(const struct entry *e, uint8_t *to)
     struct entry_format f = {
         .group = e->group,
         .slot = e->slot,
-        .e_round = e->e.round,
+        .e_round = e->e.counter,
         .block = e->block,
         .nblocks = e->nblocks,
         .kind = e->kind,
         .flags = e->flags,
     };
+
     memcpy(f.e_proposer, e->e.proposer.b, sizeof f.e_proposer);
     memcpy(to, &f, sizeof f);
     memcpy(to + sizeof f, e->u, tail_bytes(e->kind, e->nblocks));
@@ -214,16 +241,22 @@ void entry_encode(const struct entry *e, uint8_t *to)
 
 static bool format_is_valid(const struct entry_format *f)
 {
+    /* A coded range covers whole stripes, and a coded WRITE lies within one chunk. */
+    bool has_whole_stripes =
+        f->nblocks > 0 && f->block % STRIPE_BLOCKS == 0 && f->nblocks % STRIPE_BLOCKS == 0;
+    bool is_in_one_chunk = f->block % CHUNK_BLOCKS + f->nblocks <= CHUNK_BLOCKS;
+    unsigned known_flags = f->kind == ENTRY_WRITE ? ENTRY_FROM_RESERVE : 0;
+    if (has_whole_stripes && (f->kind != ENTRY_WRITE || is_in_one_chunk))
+        known_flags |= ENTRY_CODED;
+    if ((f->flags & ~known_flags) || f->reserved != 0)
+        return false;
+
+    /* Slots and counters start at 1, and no proposer has the zero ID. */
     struct uuid proposer;
     memcpy(proposer.b, f->e_proposer, sizeof proposer.b);
-    unsigned known_flags = f->kind == ENTRY_WRITE ? ENTRY_FROM_RESERVE : 0;
-    if (f->nblocks > 0 && f->block % STRIPE_BLOCKS == 0 && f->nblocks % STRIPE_BLOCKS == 0 &&
-        (f->kind != ENTRY_WRITE || f->block % CHUNK_BLOCKS + f->nblocks <= CHUNK_BLOCKS))
-        known_flags |= ENTRY_CODED;
-    /* Slots and rounds start at 1, and no proposer has the zero ID. */
-    return !(f->flags & ~known_flags) && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
-           f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&
-           range_is_valid(f->kind, f->block, f->nblocks);
+    bool ballot_is_valid =
+        f->e_round >= 1 && f->e_round <= BALLOT_COUNTER_MAX && !uuid_is_zero(&proposer);
+    return f->slot >= 1 && ballot_is_valid && range_is_valid(f->kind, f->block, f->nblocks);
 }
 
 static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
@@ -232,32 +265,41 @@ static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
     struct entry_format f;
     if (len < sizeof f)
         return -EBADMSG;
+
     memcpy(&f, from, sizeof f);
     if (!format_is_valid(&f))
         return -EBADMSG;
+
     size_t tail = tail_bytes(f.kind, f.nblocks);
     if (len - sizeof f < tail)
         return -EBADMSG;
+
     if (f.kind == ENTRY_MEMBER) {
+        /* `from` may be unaligned, so check copies. */
         struct membership m;
         struct table_change c;
         memcpy(&m, from + sizeof f, sizeof m);
         memcpy(&c, from + sizeof f + sizeof m, sizeof c);
-        if (!membership_is_valid(&m) || m.slot != f.slot || !table_change_is_valid(&c) ||
-            (c.verb == TABLE_SNAPSHOT && m.size_blocks == 0))
+        if (!membership_is_valid(&m) || m.slot != f.slot || !table_change_is_valid(&c))
+            return -EBADMSG;
+
+        /* The row of a snapshot takes its size from this membership. */
+        if (c.verb == TABLE_SNAPSHOT && m.size_blocks == 0)
             return -EBADMSG;
     }
 
     struct buf *meta = alloc(a, meta_bytes(f.kind, f.nblocks));
     if (!meta)
         return -ENOMEM;
-    struct entry *e = make(meta, f.kind, f.block, f.nblocks, NULL, 0);
+
+    struct entry *e = init_entry(meta, f.kind, f.block, f.nblocks, NULL, 0);
     e->flags = f.flags;
     e->group = f.group;
     e->slot = f.slot;
-    e->e.round = f.e_round;
+    e->e.counter = f.e_round;
     memcpy(e->e.proposer.b, f.e_proposer, sizeof f.e_proposer);
     memcpy(e->u, from + sizeof f, tail);
+
     *ret = e;
     *ret_used = sizeof f + tail;
     return 0;

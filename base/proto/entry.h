@@ -113,7 +113,8 @@ static inline uint32_t entry_write_charge(uint64_t block, uint32_t nblocks)
     return nblocks + CHARGE_MAP_PAGES * (uint32_t)chunks;
 }
 
-/* The most that a TRIM or ZERO takes for good in a clone or a volume with snapshots. */
+/* The most blocks that a TRIM or ZERO takes for good in a clone or a volume with snapshots. These
+ * are two pages of the map for each chunk and each region that it touches. */
 static inline uint32_t entry_zeroing_charge(uint64_t block, uint32_t nblocks)
 {
     uint64_t last = block + nblocks - 1;

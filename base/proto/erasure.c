@@ -18,11 +18,13 @@ uint32_t erasure_make(unsigned position, struct stripe_fragment a, struct stripe
 {
     assert(a.position != b.position && position >= POSITION_FIRST_BLOCK &&
            position <= POSITION_PARITY);
+
     if (position == a.position || position == b.position) {
         const struct stripe_fragment *same = position == a.position ? &a : &b;
         memcpy(to, same->data, BLOCK_SIZE);
         return same->crc;
     }
+
     xor_blocks(to, a.data, b.data);
     return erasure_third_crc(a.crc, b.crc);
 }
@@ -49,17 +51,22 @@ static struct stripe_fragment fragment_of(struct entry *e, const struct entry_fo
     return (struct stripe_fragment){form->position[k], entry_block_data(e, i), entry_crcs(e)[i]};
 }
 
+/* Returns a copy of a coded WRITE that has other fragments of the same stripes, or another order.
+ */
 static struct entry *convert_entry(struct arena *arena, struct entry *e, struct entry_form from,
                                    struct entry_form to)
 {
     if (e->kind != ENTRY_WRITE || !(e->flags & ENTRY_CODED))
         return entry_ref(e);
+
     struct buf *meta =
         buf_alloc_must(arena, offsetof(struct entry, u) + e->nblocks * sizeof(uint32_t));
     struct entry *result = memcpy(meta->data, e, offsetof(struct entry, u));
     result->meta = meta;
     result->payload = buf_alloc_must(arena, entry_payload_bytes(e));
     result->payload_off = 0;
+
+    /* Any two fragments of a stripe give each of its three fragments. */
     for (uint32_t s = 0; s < e->nblocks / STRIPE_BLOCKS; s++) {
         for (unsigned k = 0; k < ARRAY_LEN(to.position); k++) {
             size_t i = s * to.step + k * to.distance;
@@ -68,6 +75,7 @@ static struct entry *convert_entry(struct arena *arena, struct entry *e, struct 
                              fragment_of(e, &from, s, 1), result->payload->data + i * BLOCK_SIZE);
         }
     }
+
     return result;
 }
 

@@ -75,10 +75,12 @@ static inline bool log_history_is_valid(const struct log_history *h)
 {
     if (h->n > HISTORY_RUNS)
         return false;
+
     for (uint64_t i = 0; i < h->n; i++) {
         const struct run *r = &h->run[i];
-        if (r->first == 0 || r->last < r->first ||
-            (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
+        bool follows_previous =
+            i == 0 || (r->first > r[-1].last && ballot_compare(&r->e, &r[-1].e) > 0);
+        if (r->first == 0 || r->last < r->first || !follows_previous)
             return false;
     }
     return true;
@@ -204,7 +206,7 @@ static inline const uint64_t *table_reply_space(const struct table_reply *r)
 #define REGIONS_PER_MESSAGE 2048u
 
 /* The messages that a build knows beyond those of its format levels. A HELLO has these flags in
- * place of its ballot's round. Versions 0.2 and 0.3 ignore that field, and send 0. */
+ * place of its ballot's counter. Versions 0.2 and 0.3 ignore that field, and send 0. */
 enum hello_feature {
     HELLO_CHAINS = 1, /* CHAINED, PULL and PULLED */
 };
@@ -341,7 +343,7 @@ struct wire_beat {
     /* The highest chosen slot and its ballot. A replica that is behind must catch up to
      * this position. */
     struct log_pos commit;
-    uint64_t stable; /* The receiver need not keep the writes through this slot for others. */
+    uint64_t stable; /* The receiver need not keep the writes through this slot for its peers. */
 };
 static_assert(sizeof(struct wire_beat) == 56, "wire_beat has no padding");
 

@@ -18,18 +18,25 @@ bool layout_is_valid(const struct membership *m)
 {
     const struct label *l = &m->label;
     uint32_t n = count_spans(l);
+
     for (const struct span *s = l->span; s < l->span + n; s++) {
-        if (s->group_chunks == 0 || s->n_rows == 0 || s->width == 0 ||
-            s->width > LAYOUT_WIDTH_MAX || s->first_group > INT64_MAX)
+        bool is_empty = s->group_chunks == 0 || s->n_rows == 0 || s->width == 0;
+        if (is_empty || s->width > LAYOUT_WIDTH_MAX || s->first_group > INT64_MAX)
             return false;
-        for (const struct span *o = l->span; o < s; o++)
-            if (o->first_group < s->first_group + span_n_groups(s) &&
-                s->first_group < o->first_group + span_n_groups(o))
+
+        /* No group may belong to two spans. */
+        for (const struct span *earlier = l->span; earlier < s; earlier++)
+            if (earlier->first_group < s->first_group + span_n_groups(s) &&
+                s->first_group < earlier->first_group + span_n_groups(earlier))
                 return false;
     }
+
     if (!bytes_are_zero(l->span + n, (SPANS_MAX - n) * sizeof *l->span) ||
         layout_count_groups(l) > LAYOUT_GROUPS_MAX)
         return false;
+
+    /* A further group must name the first group as its lead. A lead group has the size of the
+     * volume, which must fit into the groups. */
     return label_is_further(l) ? l->lead_group == l->span[0].first_group
                                : m->size_blocks <= layout_of(0, l).n_blocks;
 }
@@ -45,8 +52,11 @@ uint32_t layout_count_groups(const struct label *label)
 struct layout layout_of(uint64_t group, const struct label *label)
 {
     struct layout l = {.n_spans = count_spans(label)};
+
+    /* A label without spans describes a volume of this one group. */
     if (l.n_spans == 0)
         return (struct layout){1, 1, GROUP_BLOCKS_MAX, {{group, 0, GROUP_BLOCKS_MAX, 0, 1, 1}}};
+
     for (uint32_t i = 0; i < l.n_spans; i++) {
         const struct span *s = &label->span[i];
         l.span[i] = (struct layout_span){.first_group = s->first_group,
@@ -98,9 +108,12 @@ struct membership layout_found_further(const struct label *lead, uint32_t index)
                                      .n_replicas = lead->n_replicas,
                                      .n_data_fragments = lead->n_data_fragments,
                                      .level = lead->level}};
+
     assert(index > 0);
     m.label.base = lead->base;
     TEXT_SET(m.label.name, lead->name);
+
+    /* A further group gets the spans only up to its own. */
     memcpy(m.label.span, lead->span, (size_t)(s - l.span + 1) * sizeof *lead->span);
     return m;
 }
@@ -142,12 +155,13 @@ struct stripe_set layout_stripe_set_of(const struct layout *l, uint32_t index)
 
 uint64_t stripe_set_blocks_before(const struct stripe_set *r, uint32_t index, uint64_t volume_block)
 {
-    uint64_t first = stripe_set_volume_block(r, index, 0),
-             stripe = (uint64_t)r->width * CHUNK_BLOCKS;
+    uint64_t first = stripe_set_volume_block(r, index, 0);
     if (volume_block <= first)
         return 0;
-    uint64_t n = volume_block - first;
-    return min_u64(n / stripe * CHUNK_BLOCKS + min_u64(n % stripe, CHUNK_BLOCKS), r->group_blocks);
+
+    /* From its first block on, the group has the first chunk of every `width` chunks. */
+    uint64_t n = volume_block - first, period = (uint64_t)r->width * CHUNK_BLOCKS;
+    return min_u64(n / period * CHUNK_BLOCKS + min_u64(n % period, CHUNK_BLOCKS), r->group_blocks);
 }
 
 uint64_t stripe_set_volume_block(const struct stripe_set *r, uint32_t index, uint64_t group_block)

@@ -8,20 +8,20 @@
 
 #include "base/util/types.h"
 
-/* Ballots order proposers, first by round and then by proposer ID. No proposer uses round 0. See
- * docs/internals/protocol.md#state. */
+/* Ballots order proposers, first by counter and then by proposer ID. No proposer uses the counter
+ * 0. See docs/internals/protocol.md#state. */
 struct ballot {
-    uint64_t round;
+    uint64_t counter;
     struct uuid proposer;
 };
 
-/* Higher rounds are rejected as corrupt, because no proposer could ever outbid them. */
-#define BALLOT_ROUND_MAX (UINT64_C(1) << 62)
+/* Higher counters are rejected as corrupt, because no proposer could ever outbid them. */
+#define BALLOT_COUNTER_MAX (UINT64_C(1) << 62)
 
 static inline int ballot_compare(const struct ballot *a, const struct ballot *b)
 {
-    if (a->round != b->round)
-        return a->round < b->round ? -1 : 1;
+    if (a->counter != b->counter)
+        return a->counter < b->counter ? -1 : 1;
     return memcmp(a->proposer.b, b->proposer.b, sizeof a->proposer.b);
 }
 

@@ -7,7 +7,7 @@
 
 #include "base/proto/membership.h"
 
-/* What a member's status offers to a survivor. */
+/* The facts from a member's status that a survivor needs to take it as its partner. */
 struct recovery_partner {
     struct uuid identity; /* After the recovery. It is derived from `commit`. */
     struct log_pos commit;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See permit.h. A row lists what it allows, so a new action is refused until each row names it.
+/* See permit.h. A row lists the actions that it allows, so a new action is refused until each row
+ * names it.
  * tests/failures/conditions.c has the expected result of each command in each condition. */
 #include "base/proto/permit.h"
 
@@ -14,7 +15,7 @@
 /* After a recovery, the manager restores a volume's size and pins, and makes its name unique. */
 #define REPAIR (ACTION_GROW | ACTION_RENAME | ACTION_CLONE)
 #define SETTINGS (ACTION_SET | ACTION_PLACE)
-/* These actions change neither the present contents nor who uses them. */
+/* These actions change neither the present contents nor their users. */
 #define HISTORY \
     (ACTION_READ_SNAPSHOT | ACTION_DELETE_SNAPSHOT | ACTION_CLONE | ACTION_SCHEDULE | ACTION_MIRROR)
 #define USE (ACTION_CONNECT | ACTION_ATTACH | ACTION_SET_READ_ONLY | ACTION_GROW)
@@ -104,10 +105,12 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
 
 uint32_t label_conditions(const struct label *l)
 {
+    /* Each of the first four conditions excludes all others. */
     if (l->state != LABEL_LIVE)
         return CONDITION(l->state == LABEL_CREATING ? IS_CREATING : IS_DELETED);
     if (l->flags & LABEL_HIDDEN)
         return CONDITION(label_is_in_trash(l) ? IS_IN_TRASH : IS_HIDDEN);
+
     struct host_token first = {0};
     const bool holds[N_VOLUME_CONDITIONS] = {
         [IS_RESTORING] = draft_has_name(l->name),
@@ -120,6 +123,7 @@ uint32_t label_conditions(const struct label *l)
         [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
         [IS_READ_ONLY] = l->flags & LABEL_READ_ONLY,
     };
+
     uint32_t all = 0;
     for (unsigned c = 0; c < N_VOLUME_CONDITIONS; c++)
         all |= holds[c] ? CONDITION(c) : 0;
@@ -128,8 +132,9 @@ uint32_t label_conditions(const struct label *l)
 
 /* ---- actions ----
  *
- * Each function names the differences in some fields, and copies those fields from `b` to `rest`.
- * A difference that remains at the end has no name. */
+ * Each function returns the actions that some fields need to change from `a` to `b`. It also copies
+ * those fields from `b` to `rest`, which begins as a copy of `a`. A difference between `rest` and
+ * `b` that remains at the end belongs to no known action. */
 
 #define TAKE(field) memcpy(&rest->field, &b->field, sizeof rest->field)
 #define DIFFERS(field) (memcmp(&a->field, &b->field, sizeof a->field) != 0)
@@ -139,7 +144,7 @@ static void take_flags(struct label *rest, const struct label *b, uint8_t flags)
     rest->flags = (uint8_t)((rest->flags & ~flags) | (b->flags & flags));
 }
 
-/* The name changes with the way into and out of the trash, which is no rename. */
+/* A move into or out of the trash changes the name too, which does not count as a rename. */
 static uint32_t lifetime_actions(const struct label *a, const struct label *b, struct label *rest)
 {
     bool was_hidden = a->flags & LABEL_HIDDEN, is_hidden = b->flags & LABEL_HIDDEN;
@@ -148,10 +153,12 @@ static uint32_t lifetime_actions(const struct label *a, const struct label *b, s
         actions |= b->state == LABEL_DELETED ? ACTION_DESTROY
                    : b->state == LABEL_LIVE  ? ACTION_FINISH_CREATION
                                              : ACTION_UNKNOWN;
+
     if (was_hidden && !is_hidden)
         actions |= ACTION_UNDELETE;
     else if (was_hidden != is_hidden || DIFFERS(trash))
         actions |= label_is_in_trash(b) ? ACTION_TRASH : ACTION_DESTROY;
+
     TAKE(name);
     TAKE(state);
     TAKE(trash);
@@ -162,10 +169,13 @@ static uint32_t lifetime_actions(const struct label *a, const struct label *b, s
 static uint32_t client_actions(const struct label *a, const struct label *b, struct label *rest)
 {
     uint32_t actions = strcmp(label_clients(a), label_clients(b)) != 0 ? ACTION_SET : 0;
+
+    /* Only a new attachment is an action. No condition may prevent a detach. */
     if (b->attached_to[0] && !a->attached_to[0])
         actions |= ACTION_ATTACH;
     for (struct host_token t = {0}; label_next_attachment(b, &t);)
         actions |= label_find_attachment(a, t.host, NULL) ? 0 : ACTION_ATTACH;
+
     TAKE(clients);
     TAKE(attached_to);
     TAKE(token);
@@ -184,6 +194,7 @@ static uint32_t property_actions(const struct label *a, const struct label *b, s
         actions |= ACTION_SET_SECTOR_SIZE;
     if (DIFFERS(mirror_role))
         actions |= a->mirror_role == MIRROR_PRIMARY ? ACTION_DEMOTE : ACTION_FOLLOW;
+
     TAKE(n_replicas);
     TAKE(limit);
     TAKE(disk_class);
@@ -199,6 +210,7 @@ static uint32_t rewrite_actions(const struct label *a, const struct label *b, st
         actions = ACTION_ROLL_BACK;
     else if (DIFFERS(rewrite))
         actions = b->rewrite == LABEL_REWRITE_FLATTEN ? ACTION_FLATTEN : ACTION_CANCEL;
+
     TAKE(rewrite);
     TAKE(rollback_to);
     TAKE(rollback_room_bytes);
@@ -249,27 +261,33 @@ uint32_t permit_actions(const struct membership *from, const struct membership *
     actions |= rewrite_actions(a, b, &rest);
     actions |= table_actions(table_change);
     take_bookkeeping(b, &rest);
+
     if (to->size_blocks < from->size_blocks)
         actions |= ACTION_SHRINK;
     /* A rollback includes the growth to the size of its snapshot. */
     if (to->size_blocks > from->size_blocks && !(actions & ACTION_ROLL_BACK))
         actions |= ACTION_GROW;
+
+    /* A field that no function has copied must not change. */
     return memcmp(&rest, b, sizeof rest) == 0 ? actions : actions | ACTION_UNKNOWN;
 }
 
 /* ---- the decision ---- */
 
+/* Copies a row's refusal to `why`, with the names in place of VOLUME and HOST. */
 static void explain(const char *refusal, const struct label *l, struct why *why)
 {
     struct host_token first = {0};
     size_t used = 0;
     label_next_attachment(l, &first);
+
     for (const char *at = refusal; *at && used < sizeof why->text;) {
         const char *value = NULL;
         if (strncmp(at, "VOLUME", strlen("VOLUME")) == 0)
             value = label_is_in_trash(l) ? l->trash.name : l->name;
         else if (strncmp(at, "HOST", strlen("HOST")) == 0)
             value = first.host;
+
         used += (size_t)snprintf(why->text + used, sizeof why->text - used, "%.*s",
                                  value ? NAME_MAX_BYTES : 1, value ? value : at);
         at += value ? strspn(at, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") : 1;
@@ -284,6 +302,9 @@ int permit_check(const struct label *label, uint32_t conditions, uint32_t owned,
                      "make a new volume instead");
         return -EINVAL;
     }
+
+    /* Each condition that holds must allow all actions. The first that does not gives the reason.
+     */
     for (unsigned c = 0; c < N_VOLUME_CONDITIONS; c++) {
         const struct permit_row *row = &permit_rows[c];
         uint32_t allowed = row->allows | (owned & CONDITION(c) ? row->owner_may : 0);

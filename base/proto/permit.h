@@ -29,8 +29,9 @@ enum volume_condition {
     IS_ATTACHED, /* Exclusively. */
     IS_SHARED,   /* Hosts have attached it with --shared, and have tokens of their own. */
     IS_READ_ONLY,
-    IS_DELETED_CLAIM, /* Its snapshots keep it (base/api/claim.h). Only the manager checks this.
-                       */
+    /* Its claim was deleted, and its snapshots keep it (base/api/claim.h). Only the manager checks
+     * this. */
+    IS_DELETED_CLAIM,
     N_VOLUME_CONDITIONS,
 };
 
@@ -41,8 +42,8 @@ enum volume_condition {
     (CONDITION(IS_MIRRORED) | CONDITION(IS_DEMOTED) | CONDITION(IS_RECEIVING) | \
      CONDITION(IS_COMPLETE))
 
-/* Healing, moves, detaching, fencing and the release of a pin are upkeep. They are no actions,
- * because no condition may prevent them. */
+/* Healing, moves, detaching, fencing and the release of a pin are maintenance. They are not listed
+ * as actions, because no condition may prevent them. */
 enum volume_action {
     ACTION_CONNECT = 1 << 0, /* An NBD client uses the present contents. */
     ACTION_ATTACH = 1 << 1,

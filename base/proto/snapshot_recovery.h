@@ -25,9 +25,9 @@ static inline bool snapshot_recovery_has_adopted(const struct snapshot_row *row)
     return row && row->owner == SNAPSHOT_RECOVERY_OWNER;
 }
 
-/* The rounds of a new log exceed those of the lost one. Its members can therefore tell a reader
+/* The counters of a new log exceed those of the lost one. Its members can therefore tell a reader
  * that a position is gone, and do not wait for it. */
-static inline uint64_t snapshot_recovery_first_round(const struct label *founding)
+static inline uint64_t snapshot_recovery_first_counter(const struct label *founding)
 {
     return (uint64_t)founding->recoveries << 20;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a shard observes of its own disk. These are further bits of shard_summary.flags.
+/* The symptoms that a shard observes of its own disk. They are further bits of shard_summary.flags.
  *
  * A symptom is not yet a problem. manager/view/health/judgment.h compares it with those of the
  * other disks and with the disk's past. */

@@ -34,8 +34,10 @@ bool snapshot_id_parse(const char *text, struct uuid *ret)
     size_t n = strspn(text, hex_digits);
     if (n != 2 * sizeof id.b || text[n])
         return false;
+
     for (size_t i = 0; i < n; i++)
         id.b[i / 2] = (uint8_t)(id.b[i / 2] << 4 | (strchr(hex_digits, text[i]) - hex_digits));
+
     if (uuid_is_zero(&id))
         return false;
     *ret = id;
@@ -108,9 +110,13 @@ static bool name_field_is_valid(const char name[NAME_MAX_BYTES], bool has_name)
 
 static bool row_is_valid(const struct snapshot_row *row)
 {
-    return !uuid_is_zero(&row->ref.id) && row->ref.at.slot > 0 && row->size_blocks > 0 &&
-           row->size_blocks <= GROUP_BLOCKS_MAX && row->created_at <= INT64_MAX &&
-           row->state >= SNAPSHOT_LIVE && row->state <= SNAPSHOT_BOOKMARK &&
+    bool has_position = !uuid_is_zero(&row->ref.id) && row->ref.at.slot > 0;
+    bool size_is_valid = row->size_blocks > 0 && row->size_blocks <= GROUP_BLOCKS_MAX;
+    bool state_is_valid = row->state >= SNAPSHOT_LIVE && row->state <= SNAPSHOT_BOOKMARK;
+    if (!has_position || !size_is_valid || !state_is_valid)
+        return false;
+
+    return row->created_at <= INT64_MAX &&
            name_field_is_valid(row->name, row->state == SNAPSHOT_LIVE);
 }
 
@@ -120,16 +126,20 @@ bool table_is_valid(const void *bytes, size_t len)
     if (len < sizeof *t || t->n_rows > TABLE_ROWS_MAX || t->n_pins > PINS_MAX ||
         len != table_bytes(t))
         return false;
+
     for (unsigned i = 0; i < t->n_rows; i++)
         if (!row_is_valid(&t->row[i]) ||
             (i > 0 && t->row[i].ref.at.slot <= t->row[i - 1].ref.at.slot))
             return false;
+
+    /* Each pin keeps a snapshot that has data, and the pins ascend by their clones. */
     const struct pin_row *pin = table_pins(t);
     for (unsigned i = 0; i < t->n_pins; i++) {
         const struct snapshot_row *row = table_find_slot(t, pin[i].slot);
         if (!row || !snapshot_has_data(row) || pin[i].clone <= (i > 0 ? pin[i - 1].clone : 0))
             return false;
     }
+
     unsigned n_snapshots = table_count_snapshots(t);
     return n_snapshots <= SNAPSHOTS_MAX && t->n_rows - n_snapshots <= BOOKMARKS_MAX;
 }
@@ -139,9 +149,16 @@ bool table_change_is_valid(const struct table_change *c)
     bool has_id = c->verb != TABLE_KEEP && c->verb != TABLE_UNPIN;
     bool has_clone = c->verb == TABLE_PIN || c->verb == TABLE_UNPIN;
     bool has_name = c->verb == TABLE_SNAPSHOT;
-    return c->verb <= TABLE_UNPIN && (has_name || c->owner == 0) &&
-           uuid_is_zero(&c->id) != has_id && (c->clone != 0) == has_clone &&
-           c->created_at <= (has_name ? INT64_MAX : 0) && name_field_is_valid(c->name, has_name);
+    if (c->verb > TABLE_UNPIN)
+        return false;
+
+    /* The fields that the verb does not use must be zero. */
+    if (uuid_is_zero(&c->id) == has_id || (c->clone != 0) != has_clone)
+        return false;
+    if (!has_name && (c->owner != 0 || c->created_at != 0))
+        return false;
+
+    return c->created_at <= INT64_MAX && name_field_is_valid(c->name, has_name);
 }
 
 /* ---- changes ---- */
@@ -154,8 +171,10 @@ static int refuse(int err, const char *why, const char **ret_why)
 
 int table_check(const struct group_table *t, const struct table_change *c, const char **ret_why)
 {
+    /* UNPIN is allowed even without a pin, so that it can make a delayed PIN fail. */
     if (c->verb == TABLE_KEEP || c->verb == TABLE_UNPIN)
         return 0;
+
     const struct snapshot_row *row = table_find_id(t, &c->id);
     if (c->verb == TABLE_SNAPSHOT) {
         if (row || table_find_name(t, c->name))
@@ -164,10 +183,13 @@ int table_check(const struct group_table *t, const struct table_change *c, const
             return refuse(-EDQUOT, "the volume has 256 snapshots; delete one first", ret_why);
         return 0;
     }
+
+    /* The remaining verbs need a live snapshot, except that a bookmark can be deleted. */
     if (row && row->state == SNAPSHOT_BOOKMARK && c->verb == TABLE_DELETE)
         return 0;
     if (!row || row->state != SNAPSHOT_LIVE)
         return refuse(-ENOENT, "the volume has no such snapshot", ret_why);
+
     if (c->verb == TABLE_PIN) {
         const struct pin_row *pin = table_find_pin(t, c->clone);
         if (pin && pin->slot != row->ref.at.slot)
@@ -177,6 +199,7 @@ int table_check(const struct group_table *t, const struct table_change *c, const
                           ret_why);
         return 0;
     }
+
     if (c->verb != TABLE_HIDE && table_count_pins(t, row->ref.at.slot) > 0)
         return refuse(-EMLINK, "clones need the snapshot; flatten or delete them first", ret_why);
     return 0;
@@ -187,10 +210,13 @@ static uint32_t next_state(const struct group_table *t, const struct table_chang
                            const struct snapshot_row *row)
 {
     uint64_t slot = row->ref.at.slot;
+
+    /* A hidden snapshot ends with its last pin. */
     if (c->verb == TABLE_UNPIN && row->state == SNAPSHOT_HIDDEN) {
         const struct pin_row *pin = table_find_pin(t, c->clone);
         return pin && pin->slot == slot && table_count_pins(t, slot) == 1 ? 0 : SNAPSHOT_HIDDEN;
     }
+
     if (c->verb == TABLE_PIN || !uuid_equal(&row->ref.id, &c->id))
         return row->state;
     if (c->verb == TABLE_BOOKMARK)
@@ -198,7 +224,8 @@ static uint32_t next_state(const struct group_table *t, const struct table_chang
     return table_count_pins(t, slot) > 0 ? SNAPSHOT_HIDDEN : 0;
 }
 
-/* One owner cannot displace the few bookmarks of another. */
+/* Returns the oldest bookmark of the owner with the most bookmarks, so that one owner cannot
+ * displace the few bookmarks of another. */
 static const struct snapshot_row *bookmark_to_evict(const struct group_table *t)
 {
     const struct snapshot_row *victim = NULL, *end = t->row + t->n_rows;
@@ -215,16 +242,19 @@ static const struct snapshot_row *bookmark_to_evict(const struct group_table *t)
     return victim;
 }
 
+/* Copies the existing rows as the change leaves them. */
 static void copy_rows(struct group_table *to, const struct group_table *t,
                       const struct table_change *c)
 {
-    bool evict =
+    bool must_evict =
         c->verb == TABLE_BOOKMARK && table_n_rows(t) - table_count_snapshots(t) == BOOKMARKS_MAX;
-    const struct snapshot_row *victim = evict ? bookmark_to_evict(t) : NULL;
+    const struct snapshot_row *victim = must_evict ? bookmark_to_evict(t) : NULL;
+
     for (unsigned i = 0; i < table_n_rows(t); i++) {
         struct snapshot_row row = t->row[i];
         if (&t->row[i] == victim)
             continue;
+
         row.state = next_state(t, c, &t->row[i]);
         if (row.state != SNAPSHOT_LIVE)
             TEXT_SET(row.name, "");
@@ -233,7 +263,8 @@ static void copy_rows(struct group_table *to, const struct group_table *t,
     }
 }
 
-/* The rows of `to` must be complete, because the pins follow them. */
+/* Copies the pins without that of the change's clone, and inserts the new pin of a TABLE_PIN in
+ * order. The rows of `to` must be complete, because the pins follow them. */
 static void copy_pins(struct group_table *to, const struct group_table *t,
                       const struct table_change *c)
 {
@@ -241,6 +272,7 @@ static void copy_pins(struct group_table *to, const struct group_table *t,
     for (unsigned i = 0; i < table_n_pins(t); i++)
         if (table_pins(t)[i].clone != c->clone)
             pin[to->n_pins++] = table_pins(t)[i];
+
     if (c->verb != TABLE_PIN)
         return;
     unsigned i = to->n_pins++;
@@ -254,11 +286,15 @@ struct group_table *table_apply(const struct group_table *t, const struct table_
 {
     static const struct table_change keep;
     const char *why;
+
+    /* A committed entry cannot be refused, so every member ignores an impossible change alike. */
     if (table_check(t, c, &why) < 0)
         c = &keep;
+
     struct group_table *to = must_calloc(1, sizeof *to + table_bytes(t) + sizeof to->row[0]);
     to->version = m->label.table_version;
     copy_rows(to, t, c);
+
     if (c->verb == TABLE_SNAPSHOT) {
         struct snapshot_row *row = &to->row[to->n_rows++];
         *row = (struct snapshot_row){.ref = {c->id, *at},
@@ -268,6 +304,7 @@ struct group_table *table_apply(const struct group_table *t, const struct table_
                                      .owner = c->owner};
         TEXT_SET(row->name, c->name);
     }
+
     copy_pins(to, t, c);
     return to;
 }

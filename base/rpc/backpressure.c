@@ -76,6 +76,7 @@ void backpressure_monitor(struct caller *c)
 {
     if (!list_empty(&c->progress.link))
         return;
+
     list_push_back(&c->server->monitored, &c->progress.link);
     c->progress.sent_bytes = sent_bytes(c);
     c->progress.sent_ns = c->progress.received_ns = io_now(c->server->self.reactor);
@@ -90,6 +91,7 @@ void backpressure_check(struct caller *c)
         check_soon(s);
     if (backlog_bytes(c) <= high_watermark_bytes(s))
         return;
+
     backpressure_monitor(c);
     pause_if_slow(c, share_bytes(s));
 }
@@ -99,31 +101,37 @@ bool backpressure_delays_move(struct caller *c)
     c->progress.is_moving = backlog_bytes(c) > LOW_WATERMARK_BYTES;
     if (!c->progress.is_moving)
         return false;
+
     MARK("backpressure: a caller reads its replies before it moves");
     backpressure_monitor(c);
     pause_if_slow(c, LOW_WATERMARK_BYTES);
     return true;
 }
 
-/* Returns the reason to close the connection, or NULL. The time for preparing a reply does not
- * count against the caller. A payload counts because its buffer is allocated in advance. */
-static const char *check_progress(struct caller *c, bool is_short)
+/* Returns the reason to close the connection of a caller that has stalled, or NULL. */
+static const char *check_progress(struct caller *c, bool is_memory_short)
 {
     struct caller_progress *p = &c->progress;
     uint64_t now = io_now(c->server->self.reactor);
+
+    /* The time for preparing a reply does not count against the caller. */
     if (sent_bytes(c) > p->sent_bytes || conn_unsent(c->peer.conn) == 0) {
         p->sent_bytes = sent_bytes(c);
         p->sent_ns = now;
     }
+
     /* The kernel takes bytes in large steps, which are far apart on a slow link. */
     if (conn_is_delivering(c->peer.conn, c->peer.conn->queued_bytes, &p->delivery_mark))
         p->sent_ns = now;
+
+    /* A partly sent payload counts too, because its buffer is allocated in advance. */
     p->received_ns = max_u64(p->received_ns, c->peer.conn->received_ns);
     if (!wire_peer_awaits_payload(&c->peer))
         p->received_ns = now;
+
     if (now - p->sent_ns >= STALL_TIMEOUT_NS)
         return "has not read any reply";
-    if (is_short && now - p->received_ns >= STALL_TIMEOUT_NS)
+    if (is_memory_short && now - p->received_ns >= STALL_TIMEOUT_NS)
         return "has not continued a partly sent entry";
     return NULL;
 }
@@ -137,16 +145,18 @@ static void monitor_small_backlogs(struct server *s)
     }
 }
 
+/* Closes the monitored callers that have stalled, and pauses or resumes the others. */
 static void on_timer(struct timer *t)
 {
     struct server *s = container_of(t, struct server, monitor_timer);
-    bool is_short = memory_is_short(s);
-    if (is_short)
+    bool is_memory_short = memory_is_short(s);
+    if (is_memory_short)
         monitor_small_backlogs(s);
+
     uint64_t share = share_bytes(s);
     list_for_each_safe(l, &s->monitored) {
         struct caller *c = container_of(l, struct caller, progress.link);
-        const char *why = check_progress(c, is_short);
+        const char *why = check_progress(c, is_memory_short);
         if (why) {
             log_warning("closed the connection from %s: it %s for %llu s (%llu KiB of replies are "
                         "waiting); check that daemon and the network",
@@ -156,12 +166,16 @@ static void on_timer(struct timer *t)
             wire_peer_close(&c->peer);
             continue;
         }
+
         pause_if_slow(c, share);
-        if (!is_short && !c->progress.is_slow && c->replies.all_bytes == 0 &&
-            backlog_bytes(c) <= high_watermark_bytes(s) / 2)
+
+        /* Stop monitoring a caller whose backlog has become small. */
+        bool keeps_up = !c->progress.is_slow && c->replies.all_bytes == 0;
+        if (!is_memory_short && keeps_up && backlog_bytes(c) <= high_watermark_bytes(s) / 2)
             list_remove(l);
     }
-    if (is_short || !list_empty(&s->monitored))
+
+    if (is_memory_short || !list_empty(&s->monitored))
         check_soon(s);
 }
 

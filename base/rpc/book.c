@@ -62,6 +62,7 @@ void book_free(struct book *b)
 {
     if (!b)
         return;
+
     for (uint32_t i = 0; i < b->n_nodes; i++)
         free(b->nodes[i]);
     free(b->nodes);
@@ -108,7 +109,8 @@ void book_note_saved(struct book *b, uint32_t removals)
     b->saved_removals = removals;
 }
 
-/* Returns the key under which the identity is stored, or would be stored. */
+/* Returns the key under which the identity is stored, or would be stored. A collision moves on to
+ * the next key. Only the disk's part is hashed, so that a member's identity finds its disk. */
 static uint64_t key_of(const struct book *b, const struct uuid *identity)
 {
     uint64_t key = crc32c(identity->b, MEMBER_DISK_BYTES);
@@ -128,22 +130,29 @@ static bool is_removed(const struct node *n)
     return n->flags & NODE_REMOVED;
 }
 
+/* Returns true if `n` replaces the old entry of the same node. A removal wins over any entry. */
 static bool supersedes(const struct node *n, const struct node *old)
 {
     if (is_removed(n) != is_removed(old))
         return is_removed(n);
+
     /* Any manager may note a renewal. That must not undo a promotion that it does not know yet. */
     if (n->principal.role != old->principal.role)
         return n->principal.role > old->principal.role;
+
     if (n->version != old->version)
         return n->version > old->version;
-    /* No daemon can outbid the highest version, so the later entry must win. */
+
+    /* No daemon can exceed the highest version, so the later entry must win. */
     if (n->version == NODE_VERSION_MAX && !node_is_principal(n) && !is_removed(n))
         return memcmp(n, old, sizeof *n) != 0;
+
     /* Any fixed order will do. If the wrong entry wins, its daemon publishes a higher version. */
     return memcmp(n, old, sizeof *n) > 0;
 }
 
+/* Stores the entry unless the book has a better one, and returns true if it has. The caller holds
+ * the lock. */
 static bool merge(struct book *b, struct node n)
 {
     node_make_canonical(&n);
@@ -152,10 +161,12 @@ static bool merge(struct book *b, struct node n)
         return false;
     if (entry ? !supersedes(&n, entry) : b->n_nodes == BOOK_NODES_MAX)
         return false;
+
     if (node_is_principal(&n) && is_removed(&n) && !(entry && is_removed(entry)))
         b->removals += crc32c(&n.identity, sizeof n.identity);
     /* A thread that sees the new digest also sees the removal. */
     b->digest += book_hash(&n, sizeof n) - (entry ? book_hash(entry, sizeof *entry) : 0);
+
     if (!entry) {
         entry = must_calloc(1, sizeof *entry);
         b->nodes = must_realloc(b->nodes, (b->n_nodes + 1) * sizeof(struct node *));
@@ -193,14 +204,19 @@ static bool take_daemon(struct book *b, struct node n, unsigned flags)
 {
     const struct node *old = find(b, &n.identity);
     bool may_store = passes_gate(b, flags), is_hearsay = old && (flags & BOOK_HEARSAY);
+
     if (old && is_removed(old))
         return false;
+
+    /* An address that may not be stored is still worth trying, so it becomes a hint. */
     if ((!old || has_moved(&n, old)) && (!may_store || is_hearsay)) {
         book_gate_add_hint(b->gate, &n);
         return false;
     }
     if (!may_store || (is_hearsay && n.version <= old->version))
         return false;
+
+    /* The daemon's own word wins whatever its version, and makes the hints needless. */
     if (old && (flags & BOOK_OWN_WORD)) {
         n.version = winning_version(&n, *old);
         book_gate_drop_hints(b->gate, &n.identity, NULL);
@@ -213,6 +229,7 @@ bool book_take(struct book *b, const struct node *n, unsigned flags)
     struct node entry = *n;
     node_make_canonical(&entry);
     bool is_record = node_is_principal(n) || is_removed(n);
+
     lock(b);
     bool changed =
         is_record ? passes_gate(b, flags) && merge(b, entry) : take_daemon(b, entry, flags);
@@ -230,8 +247,8 @@ static const struct node *find_name(const struct book *b, const char *name)
     const struct node *best = NULL;
     for (uint32_t i = 0; i < b->n_nodes; i++) {
         const struct node *n = b->nodes[i];
-        if (!is_removed(n) && !node_is_principal(n) && strcmp(n->name, name) == 0 &&
-            (!best || supersedes(n, best)))
+        bool has_name = !is_removed(n) && !node_is_principal(n) && strcmp(n->name, name) == 0;
+        if (has_name && (!best || supersedes(n, best)))
             best = n;
     }
     return best;
@@ -242,9 +259,12 @@ bool book_publish(struct book *b, const struct node *self)
     struct node n = *self;
     bool changed = false;
     node_make_canonical(&n);
+
     lock(b);
     const struct node *old = find(b, &n.identity);
     n.version = old ? old->version : 0;
+
+    /* The version rises only if the entry changes. */
     if (!old || memcmp(&n, old, sizeof n) != 0) {
         /* A disk that replaces another under the same name must win in book_find_name(). */
         const struct node *namesake = find_name(b, n.name);
@@ -252,6 +272,7 @@ bool book_publish(struct book *b, const struct node *self)
         n.version = min_u64(n.version + 1, NODE_VERSION_MAX);
         changed = merge(b, n);
     }
+
     unlock(b);
     return changed;
 }
@@ -314,6 +335,7 @@ uint32_t book_size(const struct book *b)
 bool book_host_is_removed(const struct book *b, const char *host)
 {
     uint32_t n_nodes = 0, n_removed = 0;
+
     lock(b);
     for (uint32_t i = 0; i < b->n_nodes; i++) {
         if (strcmp(b->nodes[i]->host, host) == 0) {
@@ -343,6 +365,7 @@ static void take_settings(struct book *b, const struct cluster_settings *s, unsi
 {
     if (!passes_gate(b, flags))
         return;
+
     lock(b);
     struct cluster_settings merged = settings_are_newer(s, &b->settings) ? *s : b->settings;
     merged.level = (uint16_t)max_u64(s->level, b->settings.level);

@@ -38,7 +38,7 @@ void book_note_saved(struct book *b, uint32_t removals);
 enum book_flag {
     BOOK_HEARSAY = 1,  /* Another address of a known daemon becomes only a hint (R5). */
     BOOK_OWN_WORD = 2, /* The daemon itself has sent the entry, so its version does not matter. */
-    BOOK_VERIFIED = 4, /* It comes from a round or from this host, and passes any gate. */
+    BOOK_VERIFIED = 4, /* It comes from a book poll or from this host, and passes any gate. */
 };
 
 /* Adds or replaces an entry. A removal replaces any entry and is final. Returns true if the book

@@ -118,6 +118,7 @@ void book_gate_add_hint(struct book_gate *g, const struct node *n)
     lock(g);
     while (i < g->n_hints && !hint_matches(&g->hints[i], &n->identity, n->address))
         i++;
+
     if (i < g->n_hints) {
         g->hints[i].version = max_u64(g->hints[i].version, n->version);
     } else {
@@ -159,6 +160,7 @@ void book_gate_note_probe(struct book_gate *g, uint32_t index, uint64_t now_ns, 
         g->probes = must_realloc(g->probes, (index + 1) * sizeof *g->probes);
     while (index >= g->n_probes)
         g->probes[g->n_probes++] = (struct book_gate_probe){0};
+
     struct book_gate_probe *p = &g->probes[index];
     p->at_ns = now_ns;
     p->error = error;

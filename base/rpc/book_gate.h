@@ -12,7 +12,7 @@
 enum book_gate_state {
     BOOK_GATE_OPEN, /* The daemon serves and takes records. The book of a command is always open. */
     BOOK_GATE_ISOLATED, /* It serves the parties that it knows, and takes no records (R3). */
-    BOOK_GATE_CLOSED,   /* It has started, and serves nothing until a round succeeds (R1). */
+    BOOK_GATE_CLOSED,   /* It has started, and serves nothing until a book poll succeeds (R1). */
 };
 
 /* Each refusal of a closed daemon begins with these words. */

@@ -53,6 +53,7 @@ static bool principal_from_json(json_t *json, struct principal *p)
     if (json_unpack(json, PRINCIPAL_FORMAT, "role", &role, "key_sha256", &key, "life_s", &life_s,
                     "expires_s", &expires_s, "rack", &rack) < 0)
         return false;
+
     *p = (struct principal){.role = principal_role_of(role),
                             .life_s = (uint64_t)life_s,
                             .expires_s = (uint64_t)expires_s};
@@ -69,6 +70,7 @@ const char *book_node_from_json(json_t *json, struct node *ret)
                     "level_min", &level_min, "level_max", &level_max, "address", &address,
                     "client_address", &client_address) < 0)
         return "a field of a node is missing or has the wrong type";
+
     struct node n = {.version = (uint64_t)version,
                      .flags = removed ? NODE_REMOVED : 0,
                      .level_min = (uint16_t)level_min,
@@ -76,14 +78,21 @@ const char *book_node_from_json(json_t *json, struct node *ret)
     for (enum node_role r = ROLE_FRONTEND; r <= ROLE_MANAGER; r++)
         if (strcmp(role, node_role_name(r)) == 0)
             n.role = r;
+
     if (node_is_principal(&n) &&
         !principal_from_json(json_object_get(json, "principal"), &n.principal))
         return "the record of a host or client is not valid";
-    if (uuid_parse(id, &n.identity) < 0 || n.level_min != level_min || n.level_max != level_max ||
-        !take_text(n.name, name, sizeof n.name) || !take_text(n.host, host, sizeof n.host) ||
-        !take_text(n.address, address, sizeof n.address) ||
-        !take_text(n.client_address, client_address, sizeof n.client_address) || !node_is_valid(&n))
+
+    /* A value that its field has changed, by an overflow or a cut, is invalid too. */
+    bool numbers_fit =
+        uuid_parse(id, &n.identity) >= 0 && n.level_min == level_min && n.level_max == level_max;
+    bool texts_fit = take_text(n.name, name, sizeof n.name) &&
+                     take_text(n.host, host, sizeof n.host) &&
+                     take_text(n.address, address, sizeof n.address) &&
+                     take_text(n.client_address, client_address, sizeof n.client_address);
+    if (!numbers_fit || !texts_fit || !node_is_valid(&n))
         return "a node has an invalid id, role, name, level or address";
+
     *ret = n;
     return NULL;
 }
@@ -110,6 +119,7 @@ static bool settings_from_json(json_t *json, struct cluster_settings *s)
                     "resync_floor_bytes", &lowest, "resync_ceiling_bytes", &highest, "lease_ms",
                     &lease_ms, "level", &level, "require_tls", &require_tls) < 0)
         return false;
+
     *s = (struct cluster_settings){.generation = (uint64_t)generation,
                                    .version = (uint64_t)version,
                                    .resync_floor_bytes_per_s = (uint64_t)lowest,
@@ -117,6 +127,7 @@ static bool settings_from_json(json_t *json, struct cluster_settings *s)
                                    .lease_ms = (uint32_t)lease_ms,
                                    .level = (uint16_t)level,
                                    .require_tls = require_tls ? TLS_SCOPE_ALL : TLS_SCOPE_HOSTS};
+
     if (!require_tls && json_is_false(json_object_get(json, "encrypt_data")))
         s->require_tls = TLS_SCOPE_CONTROL;
     return s->lease_ms == lease_ms && s->level == level && cluster_settings_are_valid(s);
@@ -141,18 +152,22 @@ const char *book_merge_json(struct book *b, json_t *json)
     struct uuid cluster;
     struct node n;
     size_t i;
+
     if (!id || uuid_parse(id, &cluster) < 0 || !json_is_array(nodes) ||
         !settings_from_json(json_object_get(json, "settings"), &settings))
         return "it is not a valid address book";
     if (!uuid_equal(&cluster, book_cluster(b)))
         return "the address book belongs to another cluster";
-    /* A higher level may have new kinds of nodes. A client host must still find the others, because
-     * the level rises without regard to its build. */
+
+    /* Check all nodes first, so that an error changes nothing. A level above this build's may have
+     * new kinds of nodes, which are skipped. A client host must still find the others, because the
+     * level rises without regard to its build. */
     json_array_foreach(nodes, i, item) {
         const char *why = book_node_from_json(item, &n);
         if (why && settings.level <= LEVEL_MAX)
             return why;
     }
+
     book_merge_settings(b, &settings);
     json_array_foreach(nodes, i, item)
         if (!book_node_from_json(item, &n))

@@ -52,16 +52,19 @@ static void fail_for_identity(struct dialer *d, const struct msg *hello)
                  "another disk answers at its address (identity %s); if the disk was replaced, run "
                  "qbd rebuild %s",
                  uuid_format(&hello->u.hello.identity, found), expected.name);
+
     bool is_unknown_disk = hello->u.hello.role == ROLE_REPLICA &&
                            !book_find(d->self->book, &hello->u.hello.identity, &(struct node){0});
     fail(d, is_unknown_disk ? -EREMCHG : -EPROTO, "", why);
 }
 
-/* R1: a closed daemon sends nothing to a peer, because the peer may have been removed. */
+/* Brings the connection up after HELLO, as soon as the own gate is not closed. R1: a closed daemon
+ * sends nothing to a peer, because the peer may have been removed. */
 static void pass_gate(struct timer *t)
 {
     struct dialer *d = container_of(t, struct dialer, timer);
     if (!d->handler->ignores_gate && book_gate_is_closed(book_gate(d->self->book))) {
+        /* The gate sends no notice, so look again later, and less often as the wait grows. */
         uint64_t now = io_now(d->self->reactor);
         t->fn = pass_gate;
         timer_set(d->self->reactor, t,
@@ -87,20 +90,26 @@ static void on_hello(struct dialer *d, const struct msg *m)
     } else {
         timer_cancel(d->self->reactor, &d->timer);
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
-        d->features = m->ballot.round;
+        d->features = m->ballot.counter;
+
+        /* The peer agrees to leave TLS by repeating the offer (plain.h). */
         if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)
             conn_end_tls(d->wire.conn);
         pass_gate(&d->timer);
     }
 }
 
-/* A member answers with its key. The link or the cookie already tells the owner who answers. */
+/* Checks that the connection may still carry the message, and passes it to the owner.
+ *
+ * A member answers with its member_key() in place of the group. The owner gets the plain group,
+ * because the link or the cookie already tells it which member answers. */
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct msg copy;
     struct dialer *d = p->user;
     d->heard_ns = io_iteration_now(d->self->reactor);
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
+
     if (m->type == MSG_REFUSED && m->link == 0)
         fail(d, strstr(m->u.refused.reason, BOOK_GATE_REFUSAL) ? -EBUSY : -EACCES,
              "refused: ", m->u.refused.reason);
@@ -131,6 +140,7 @@ static void on_room(struct wire_peer *p)
         d->handler->on_room(d);
 }
 
+/* Reports why a connection has ended that the owner has not closed. */
 static void explain_closing(struct dialer *d, int err, const char *reason)
 {
     const char *how = err ? error_text(err) : "it closed the connection";
@@ -169,6 +179,8 @@ static void on_timer(struct timer *t)
     struct dialer *d = container_of(t, struct dialer, timer);
     uint64_t deadline_ns = d->opened_ns + (d->wire.conn->identity ? 2 : 1) * HELLO_TIMEOUT_NS;
     MARK("dialer: no answer in time");
+
+    /* A slow handshake is only reported, because a new one would add to the peer's load. */
     if (d->state == DIALER_GREETING && io_now(d->self->reactor) < deadline_ns) {
         timer_set(d->self->reactor, t, deadline_ns);
         report(d, -ETIMEDOUT, CANNOT_CONNECT, dialer_describe_wait(d));
@@ -184,7 +196,8 @@ static bool is_on_own_host(const struct endpoint *self, const struct node *to)
            strcmp(own.host, to->host) == 0;
 }
 
-/* A replica has no local socket for this process if it is older, or runs as another user. */
+/* Prefers the local socket of a replica on this host, and falls back to its address. A replica has
+ * no local socket for this process if it is older, or runs as another user. */
 static int connect_to(struct dialer *d, const struct node *to, const struct wire_handler *h)
 {
     if (d->use == DIALER_DATA && is_on_own_host(d->self, to)) {
@@ -204,6 +217,7 @@ bool dialer_open(struct dialer *d, const struct endpoint *self, const struct nod
                                                      .payload_buf = payload_buf,
                                                      .on_room = on_room,
                                                      .on_closed = on_closed};
+
     assert(d->state == DIALER_CLOSED);
     *d = (struct dialer){.handler = handler,
                          .self = self,
@@ -212,13 +226,16 @@ bool dialer_open(struct dialer *d, const struct endpoint *self, const struct nod
                          .use = use,
                          .opened_ns = io_now(self->reactor),
                          .timer.fn = on_timer};
+
     int err = connect_to(d, to, &wire_handler);
     if (err < 0) {
         fail(d, err, CANNOT_CONNECT, error_text_connect(err));
         return false;
     }
+
     if (self->tls)
         conn_start_tls(d->wire.conn, self->tls);
+
     d->state = DIALER_CONNECTING;
     d->wire.verify_payload = d->wire.pending_conn = true;
     timer_set(self->reactor, &d->timer, d->opened_ns + DIALER_CONNECT_TIMEOUT_NS);

@@ -39,8 +39,10 @@ void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cook
 {
     struct msg m = hello_make(self->book, self->role, &self->identity, self->name);
     m.cookie = cookie;
+
+    /* HELLO has no group and no ballot. These fields carry the offer and the features instead. */
     m.group = offer;
-    m.ballot.round = HELLO_CHAINS;
+    m.ballot.counter = HELLO_CHAINS;
     m.u.hello.n_shards = self->n_shards;
     wire_peer_send(to, &m);
 }
@@ -68,11 +70,13 @@ const char *hello_check(const struct book *book, const struct tls_identity *who,
         return "the first message must be HELLO";
     if (m->u.hello.version != WIRE_VERSION)
         return describe_versions(m);
+
     const char *wrong = wire_check_identity(who, m);
     if (!wrong)
         wrong = principal_check(book, who);
     if (wrong)
         return wrong;
+
     if (m->u.hello.role != ROLE_TOOL && !uuid_equal(&m->u.hello.cluster, book_cluster(book)))
         return "it belongs to another cluster";
     if (!has_common_level(book, m))

@@ -11,7 +11,7 @@
 #define LOOKUP_TIMEOUT_NS (2 * NS_PER_S)
 /* How long to wait for the managers, and for further disks after a disk has found the volume. */
 #define LOOKUP_STAGE_TIMEOUT_NS (200 * NS_PER_MS)
-#define LOOKUP_CLAIMS_MAX 1024u
+#define LOOKUP_CANDIDATES_MAX 1024u
 
 /* Returns true if clients may use the volume and its snapshots. */
 static inline bool label_is_exported(const struct label *label)
@@ -20,7 +20,8 @@ static inline bool label_is_exported(const struct label *label)
            !(label->flags & (LABEL_CATALOG | LABEL_HIDDEN));
 }
 
-struct claim {
+/* A group that some answer has named. */
+struct lookup_candidate {
     struct found_group found; /* The latest membership that any answer had. */
     uint32_t n_disks;         /* The number of disks that have named this group. */
 };
@@ -37,8 +38,8 @@ struct lookup {
     void (*done)(struct lookup *l); /* Never called from inside lookup_start(). */
     /* The result. A lookup without a group finds only live volumes that may be exported. */
     bool is_done;
-    struct claim *claim;
-    uint32_t n_claims;
+    struct lookup_candidate *candidate;
+    uint32_t n_candidates;
     uint32_t n_disks, n_disks_answered;
     bool manager_answered;
     char failure[384]; /* The first disk that has not answered, and the reason. */

@@ -18,9 +18,11 @@ static bool has_catalog_label(const struct membership *all, uint32_t n)
 
 bool plain_may_carry(const struct msg *m)
 {
+    /* No message may bring the label of a catalog, in an entry or in a membership. */
     const struct entry *e = wire_msg_entry(m);
     if (e)
         return e->kind != ENTRY_MEMBER || !has_catalog_label(&e->u->membership, 1);
+
     switch (m->type) {
     case MSG_QUERY_ACK:
     case MSG_NACK:
@@ -32,6 +34,7 @@ bool plain_may_carry(const struct msg *m)
     case MSG_REGIONS_REPLY:
         return !has_catalog_label(m->u.regions_reply.membership, 1);
     default:
+        /* The types from CREATE on are for operators and managers, and need TLS. */
         return m->type > MSG_HELLO && m->type < MSG_CREATE;
     }
 }

@@ -63,6 +63,7 @@ bool principal_find(const struct book *b, const struct pki_digest *key, struct n
     if (!book_find(b, &identity, ret) || !node_is_principal(ret) ||
         memcmp(ret->principal.key, key->bytes, sizeof key->bytes) != 0)
         return false;
+
     if (has_lost_host(b, ret))
         ret->flags |= NODE_REMOVED;
     return true;
@@ -118,6 +119,8 @@ bool principal_may_operate(const struct book *b, const struct pki_digest *key)
 {
     struct node own, n;
     bool may = principal_find(b, key, &own) && own.principal.role >= PRINCIPAL_STORAGE;
+
+    /* An operator key gets its expiry when the host installs it. */
     for (uint32_t cursor = 0; may && principal_next_operator(b, &own, &cursor, &n);)
         may = n.principal.expires_s == 0;
     return may;
@@ -126,17 +129,20 @@ bool principal_may_operate(const struct book *b, const struct pki_digest *key)
 bool principal_runs_manager(const struct book *b, const struct node *host)
 {
     struct node n;
-    bool had_one = false;
+    bool had_manager = false;
     if (host->principal.role != PRINCIPAL_MANAGER)
         return false;
+
     for (uint32_t i = 0; book_get(b, i, &n); i++) {
         if (n.role != ROLE_MANAGER || strcmp(n.host, host->name) != 0)
             continue;
         if (!(n.flags & NODE_REMOVED))
             return true;
-        had_one = true;
+        had_manager = true;
     }
-    return !had_one;
+
+    /* A host that never had a manager is about to start its first. Any other was demoted. */
+    return !had_manager;
 }
 
 bool principal_owns_daemon(const struct node *host, const struct node *n)
@@ -146,9 +152,10 @@ bool principal_owns_daemon(const struct node *host, const struct node *n)
 }
 
 /* The daemons of a host that has become a manager's host still use their old certificate. */
-static bool role_matches(enum principal_role claimed, uint64_t recorded)
+static bool role_matches(enum principal_role presented, uint64_t recorded)
 {
-    return claimed == recorded || (claimed == PRINCIPAL_STORAGE && recorded == PRINCIPAL_MANAGER);
+    return presented == recorded ||
+           (presented == PRINCIPAL_STORAGE && recorded == PRINCIPAL_MANAGER);
 }
 
 const char *principal_check(const struct book *b, const struct tls_identity *who)
@@ -156,10 +163,12 @@ const char *principal_check(const struct book *b, const struct tls_identity *who
     struct node n;
     if (!who)
         return NULL;
+
     if (!principal_find(b, &who->key, &n) || strcmp(n.name, who->name) != 0 ||
         !role_matches(principal_role_of(who->unit), n.principal.role))
         return "the cluster has no record of its certificate, which must come from qbd cluster "
                "join or qbd client add";
+
     if (!(n.flags & NODE_REMOVED))
         return NULL;
     return n.host[0] ? "its host was removed from the cluster, or has a new key"
@@ -180,6 +189,8 @@ bool principal_list_limits_storage(const struct book *b, const char *list)
 {
     struct node n;
     bool limits = client_list_count(list, ELEMENT_CSI | ELEMENT_STORAGE_LIMIT) > 0;
+
+    /* A list that names any storage host limits the other ones too. */
     for (uint32_t cursor = 0; *list && !limits && book_next(b, ROLE_FRONTEND, &cursor, &n);)
         limits = client_list_has(list, n.host);
     return limits;

@@ -100,6 +100,7 @@ static void channel_close(struct channel *ch, int error, const char *why)
 {
     list_for_each_safe(l, &ch->calls)
         call_fail(container_of(l, struct call, channel_link), error, why);
+
     timer_cancel(ch->remote->rpc->self.reactor, &ch->idle);
     ch->remote->channel[ch->index] = NULL;
     ch->remote = NULL;
@@ -125,6 +126,7 @@ static void on_idle(struct timer *t)
         channel_note_use(ch);
 }
 
+/* Returns true if a request has timed out, and the peer has answered neither it nor a later one. */
 static bool is_behind(const struct channel *ch)
 {
     return ch->answered_cookie < ch->late_cookie;
@@ -140,6 +142,8 @@ static void send_call(struct channel *ch, struct call *c)
         ch->silent_since_ns = ch->sent_ns;
 }
 
+/* Sends the calls that were held back. A peer that is behind gets only one for each
+ * PROBE_INTERVAL_NS, so that the requests do not add to its load. */
 static void send_waiting(struct channel *ch)
 {
     uint64_t now = io_now(ch->remote->rpc->self.reactor);
@@ -175,10 +179,15 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
     bool was_behind = is_behind(ch);
     ch->answered_cookie = max_u64(ch->answered_cookie, m->cookie);
     ch->silent_since_ns = 0;
+
+    /* A slow reply shows that the peer works through its queue, so it counts as progress for the
+     * calls that it has overtaken (progress_ns()). */
     if (m->cookie <= ch->late_cookie)
         ch->slow_reply_ns = d->heard_ns;
     if (was_behind)
         send_waiting(ch);
+
+    /* A reply to a call that has timed out or was canceled is dropped. */
     list_for_each(l, &ch->calls) {
         struct call *c = container_of(l, struct call, channel_link);
         if (c->frame->cookie == m->cookie) {
@@ -195,6 +204,7 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
+    /* A slow handshake is reported too, but goes on. */
     if (d->state != DIALER_GREETING)
         channel_close(container_of(d, struct channel, dialer), problem->error, problem->cause);
 }
@@ -213,7 +223,7 @@ static struct channel *channel_new(struct remote *remote, unsigned index, const 
     return ch;
 }
 
-/* A front end reads snapshots with these requests. */
+/* Only the requests with which a front end reads snapshots may use a data connection. */
 static enum dialer_use use_of(const struct call *c)
 {
     bool reads = c->frame->type >= MSG_READ && c->frame->type <= MSG_TABLE;
@@ -230,6 +240,7 @@ static void route(struct remote *remote, struct call *c)
         call_fail(c, -ENOENT, "its address is unknown");
         return;
     }
+
     unsigned index = use_of(c) * REACTORS_MAX +
                      shard_of_message(c->frame->type, c->frame->group, remote->n_shards);
     struct channel *ch = remote->channel[index];
@@ -237,9 +248,11 @@ static void route(struct remote *remote, struct call *c)
         channel_close(ch, -ECONNRESET, "its address has changed");
     if (!remote->channel[index])
         remote->channel[index] = channel_new(remote, index, node.address);
+
     c->channel = ch = remote->channel[index];
     list_push_back(&ch->calls, &c->channel_link);
     channel_note_use(ch);
+
     if (dialer_is_up(&ch->dialer) && !ch->dialer.wire.closing) {
         if (is_behind(ch))
             send_waiting(ch);
@@ -247,6 +260,7 @@ static void route(struct remote *remote, struct call *c)
             send_call(ch, c);
     } else if (ch->dialer.state == DIALER_CLOSED &&
                !dialer_open(&ch->dialer, &remote->rpc->self, &node, use_of(c), &handler)) {
+        /* on_problem has failed the calls already, and no on_closed will free the channel. */
         free(ch);
     }
 }
@@ -260,27 +274,36 @@ static uint64_t progress_ns(const struct channel *ch, const struct call *c)
     return is_overtaken ? ch->slow_reply_ns : ch->dialer.wire.conn->received_ns;
 }
 
+/* Returns true if the peer has owed a reply, and has sent no byte, for RPC_SILENT_NS. */
+static bool is_silent(const struct channel *ch, uint64_t now)
+{
+    return ch->silent_since_ns != 0 &&
+           now >= max_u64(ch->silent_since_ns, ch->dialer.wire.conn->received_ns) + RPC_SILENT_NS;
+}
+
+/* Ends a call that has failed, or that has made no progress for its timeout. */
 static void on_call_timer(struct timer *t)
 {
     struct call *c = container_of(t, struct call, timer);
     struct channel *ch = c->channel;
     uint64_t now = io_now(c->rpc->self.reactor);
+
     if (ch && now < progress_ns(ch, c) + c->timeout_ns) {
         timer_set(c->rpc->self.reactor, t, progress_ns(ch, c) + c->timeout_ns);
         return;
     }
+
     if (ch) {
         call_fail(c, -ETIMEDOUT, dialer_describe_wait(&ch->dialer));
         if (c->result.sent)
             ch->late_cookie = max_u64(ch->late_cookie, c->frame->cookie);
+
         /* The connection may be half-open after a power failure or a change of address. A handshake
          * has its own timeout. */
-        if (ch->dialer.state == DIALER_CONNECTING ||
-            (ch->silent_since_ns != 0 &&
-             now >=
-                 max_u64(ch->silent_since_ns, ch->dialer.wire.conn->received_ns) + RPC_SILENT_NS))
+        if (ch->dialer.state == DIALER_CONNECTING || is_silent(ch, now))
             channel_close(ch, -ETIMEDOUT, c->why);
     }
+
     call_finish(c);
 }
 
@@ -293,6 +316,7 @@ static struct remote *remote_of(struct rpc *rpc, const struct uuid *identity)
     for (; (remote = hash_get(&rpc->remotes_by_identity, key)); key++)
         if (uuid_same_disk(&remote->identity, identity))
             return remote;
+
     remote = must_calloc(1, sizeof *remote);
     *remote = (struct remote){.rpc = rpc, .identity = *identity, .n_shards = 1};
     list_push_back(&rpc->remotes, &remote->link);
@@ -341,9 +365,11 @@ void rpc_postpone(struct rpc *rpc, uint64_t by_ns)
 {
     list_for_each(l, &rpc->calls) {
         struct call *c = container_of(l, struct call, link);
+
         if (!c->channel)
             continue;
         timer_set(rpc->self.reactor, &c->timer, c->timer.at_ns + by_ns);
+
         struct dialer *d = &c->channel->dialer;
         if (d->state == DIALER_CONNECTING)
             timer_set(rpc->self.reactor, &d->timer, max_u64(d->timer.at_ns, c->timer.at_ns));
@@ -364,11 +390,13 @@ void rpc_free(struct rpc *rpc)
 {
     if (!rpc)
         return;
+
     list_for_each_safe(l, &rpc->calls) {
         struct call *c = container_of(l, struct call, link);
         call_unlink(c);
         free(c);
     }
+
     list_for_each_safe(l, &rpc->remotes) {
         struct remote *remote = container_of(l, struct remote, link);
         for (unsigned i = 0; i < ARRAY_LEN(remote->channel); i++)
@@ -376,6 +404,7 @@ void rpc_free(struct rpc *rpc)
                 channel_close(remote->channel[i], 0, "");
         free(remote);
     }
+
     hash_free(&rpc->remotes_by_identity);
     free(rpc);
 }

@@ -27,6 +27,7 @@ void caller_send(struct caller *c, const struct msg *m)
     wire_peer_send(&c->connection->peer, &on_link);
 }
 
+/* Queues a reply with its encoded header and body, and with references to its blocks. */
 static void enqueue(struct caller *c, const struct msg *m, const struct segment *blocks, unsigned n)
 {
     MARK("server: a reply waits for the socket");
@@ -38,13 +39,16 @@ static void enqueue(struct caller *c, const struct msg *m, const struct segment 
         buf_ref(blocks[i].buf);
         q->payload_bytes += blocks[i].len;
     }
+
     uint8_t *head = (uint8_t *)(q->segment + n + 1);
     q->segment[0] = (struct segment){NULL, head, (uint32_t)wire_encode(m, q->payload_bytes, head)};
+
     list_push_back(&c->replies.waiting, &q->link);
     c->replies.own_bytes += q->payload_bytes;
     c->connection->replies.all_bytes += q->payload_bytes;
     backpressure_monitor(c->connection);
-    /* A takeover waits for each VALUE. */
+
+    /* A VALUE passes the other replies, because a takeover waits for it. */
     fair_push(&c->connection->replies.queue, &q->item,
               m->type == MSG_VALUE ? FAIR_URGENT : m->group, fair_cost(q->payload_bytes));
 }
@@ -55,8 +59,11 @@ void caller_send_blocks(struct caller *c, const struct msg *m, const struct segm
     struct wire_peer *peer = &c->connection->peer;
     struct msg on_link = *m;
     on_link.link = c->number;
+
     if (!peer->conn || peer->closing)
         return;
+
+    /* A reply without blocks never waits, and one with blocks must not pass the queue. */
     if (n == 0 || (fair_is_empty(&c->connection->replies.queue) && wire_peer_has_room(peer)))
         wire_send(peer->conn, &on_link, blocks, n);
     else
@@ -90,6 +97,7 @@ void send_queue_run(struct wire_peer *peer)
         fair_take(queue, item);
         conn_send(peer->conn, q->segment, q->n_segments);
         forget(q);
+
         if (!caller_is_congested(c) && c->server->handler->on_uncongested)
             c->server->handler->on_uncongested(c);
     }

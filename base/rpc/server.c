@@ -28,22 +28,29 @@ static bool take_token(uint64_t *full_ns, uint64_t now, uint64_t interval_ns)
     return true;
 }
 
+/* Returns true if the caller, or an earlier one from its address, has passed HELLO. */
 static bool is_from_member(const struct caller *c)
 {
     return c->greeted || c->server->sources[c->source % SERVER_SOURCES].member == c->source;
 }
 
-/* The address is no part of the cause, because each attempt comes from another port. A peer can
- * vary the cause, so the filter alone would not limit the rate. */
+/* Logs a failure at a limited rate. Strangers have a limit of their own, so that they cannot hide
+ * the failures of the cluster's daemons. */
 static void log_failure(struct caller *c, const char *what, const char *why)
 {
     struct server_log *log = is_from_member(c) ? &c->server->member_log : &c->server->stranger_log;
     uint64_t now = io_now(c->server->self.reactor), lines_ns = log->lines_ns;
+
+    /* The address is no part of the cause, because each attempt comes from another port. */
     char cause[NAME_MAX_BYTES + 256];
     snprintf(cause, sizeof cause, "%s: %s", c->name, why);
+
+    /* A peer can vary the cause, so the filter alone would not limit the rate. A line that the
+     * filter suppresses takes no token. */
     if (!take_token(&lines_ns, now, LOG_INTERVAL_NS) ||
         !error_filter_admits(&log->filter, now, cause))
         return;
+
     log->lines_ns = lines_ns;
     log_warning("%s %s (%s): %s", what, c->name[0] ? c->name : "a peer", c->address, why);
 }
@@ -88,14 +95,17 @@ static unsigned eviction_rank(const struct caller *c, unsigned position)
     unsigned share = 0;
     list_for_each(l, &c->server->pending)
         share += container_of(l, struct caller, pending_link)->source == c->source;
+
     if (!c->handshake_ns || c->peer.closing)
         state = IDLE;
     else if (position >= PATIENT_HANDSHAKES &&
              io_now(c->server->self.reactor) - c->handshake_ns >= STALLED_NS)
         state = STALLED;
+
     return (2 * share + !is_from_member(c)) * N_STATES + state;
 }
 
+/* Closes one pending connection to make room. Returns false if there is none. */
 static bool evict_pending(struct server *s)
 {
     struct caller *victim = NULL;
@@ -109,6 +119,7 @@ static bool evict_pending(struct server *s)
             victim = c;
         }
     }
+
     if (victim)
         drop_pending(victim);
     return victim != NULL;
@@ -123,28 +134,33 @@ static void on_pending_timer(struct timer *t)
         timer_set(s->self.reactor, t, oldest_pending(s)->pending_until_ns);
 }
 
+/* Gives the connection HELLO_TIMEOUT_NS to greet or to read its refusal, and then closes it. */
 static void begin_pending(struct caller *c)
 {
     struct server *s = c->server;
     if (!list_empty(&c->pending_link))
         return;
+
     c->peer.pending_conn = true;
     c->pending_until_ns = io_now(s->self.reactor) + HELLO_TIMEOUT_NS;
     list_push_back(&s->pending, &c->pending_link);
     if (s->n_pending++ == 0)
         timer_set(s->self.reactor, &s->pending_timer, c->pending_until_ns);
+
     if (s->n_pending > SERVER_PENDING_MAX)
         evict_pending(s);
 }
 
 /* ---- callers and their links ---- */
 
+/* Registers a connection or a link under a new id. */
 static void add_caller(struct server *s, struct caller *c)
 {
     c->server = s;
     do
         c->id = ++s->last_id;
     while (c->id == 0 || c->id == UINT32_MAX || server_find(s, c->id));
+
     /* Replies that another server is still preparing will not find this caller. */
     c->reserved_bytes = 0;
     list_init(&c->replies.waiting);
@@ -175,6 +191,7 @@ static struct caller *begin_link(struct caller *c, const struct msg *m)
         .connection = c, .number = m->link, .group = m->group, .greeted = true, .role = c->role};
     TEXT_SET(link->name, c->name);
     TEXT_SET(link->address, c->address);
+
     hash_put(&c->links_by_number, link->number, link);
     c->server->n_links++;
     add_caller(c->server, link);
@@ -210,10 +227,13 @@ struct caller *server_reply(struct server *s, struct reply_to to, struct msg rep
 void caller_refuse(struct caller *c, const char *why)
 {
     log_failure(c, "refused", why);
+
     if (c == c->connection) {
         wire_peer_refuse(&c->peer, "%s: %s", c->server->self.name, why);
         return;
     }
+
+    /* Only the link ends, so that one group does not interrupt the others on its connection. */
     struct msg m = {.type = MSG_REFUSED, .group = c->group};
     snprintf(m.u.refused.reason, sizeof m.u.refused.reason, "refused: %.200s", why);
     caller_send(c, &m);
@@ -232,6 +252,7 @@ static bool accepts_offer(const struct caller *c)
            c->offer == plain_offer(c->server->self.book, c->peer.conn);
 }
 
+/* Answers an accepted HELLO. A data connection leaves TLS if both ends make the same offer. */
 static void answer_hello(struct caller *c, const struct msg *m)
 {
     if (c->server->handler->serves_blocks && (c->role == ROLE_FRONTEND || c->role == ROLE_REPLICA))
@@ -246,15 +267,19 @@ static void on_hello(struct caller *c, const struct msg *m)
 {
     const struct endpoint *self = &c->server->self;
     const char *wrong = hello_check(self->book, c->peer.conn->identity, m);
+
+    /* Even a refused peer's name is kept, for the log. */
     if (m->type == MSG_HELLO) {
         TEXT_SET(c->name, m->u.hello.name);
         c->role = (enum node_role)m->u.hello.role;
         c->identity = m->u.hello.identity;
         c->foreign = !uuid_equal(&m->u.hello.cluster, book_cluster(self->book));
     }
+
     if (wrong) {
         caller_refuse(c, wrong);
     } else if (c->accept_error && c->role != ROLE_TOOL && c->role != ROLE_MANAGER) {
+        /* The connection has the last descriptor, which is kept for tools and managers. */
         caller_refuse(c, error_text(c->accept_error));
     } else if (daemon_admits(c, m)) {
         c->greeted = true;
@@ -276,6 +301,7 @@ static void expire_removed_hosts(struct server *s)
     uint64_t digest = book_digest(s->self.book);
     if (digest == s->book_digest)
         return;
+
     s->book_digest = digest;
     list_for_each(l, &s->callers) {
         struct caller *c = container_of(l, struct caller, link);
@@ -290,6 +316,7 @@ static void refuse_type(struct caller *c, const struct msg *m)
                                         [ROLE_REPLICA] = "a replica",
                                         [ROLE_TOOL] = "the qbd command",
                                         [ROLE_MANAGER] = "a manager"};
+
     char why[128];
     snprintf(why, sizeof why, "%s does not accept %s from %s", party[c->server->self.role],
              wire_type_name(m->type), party[c->role]);
@@ -306,6 +333,7 @@ static void dispatch(struct caller *c, const struct msg *m)
 /* `link` is NULL if the connection has no link with the message's number. */
 static void on_link_request(struct caller *c, struct caller *link, const struct msg *m)
 {
+    /* Each link begins with CHECK, which compares the stamps of its group (F2). */
     if (!link && m->type == MSG_CHECK && c->links_by_number.n < WIRE_LINKS_MAX)
         link = begin_link(c, m);
     if (!link || m->group != link->group)
@@ -329,10 +357,13 @@ static bool gate_refuses(const struct caller *c, const struct msg *m)
            (m->type != MSG_STATUS || c->role != ROLE_TOOL);
 }
 
+/* Handles a message after HELLO. The checks of the connection are repeated for each message,
+ * because removals and settings may change while it is open. */
 static void on_request(struct caller *c, const struct msg *m)
 {
     const struct server_handler *h = c->server->handler;
     struct caller *link = hash_get(&c->links_by_number, m->link);
+
     /* A removed host may still ask for the book, from which it learns of its removal. */
     if (m->type != MSG_BOOK && host_was_removed(c))
         caller_refuse(c, "its host was removed from the cluster");
@@ -366,10 +397,12 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         on_request(c, m);
     else
         on_hello(c, m);
+
     if (p->refusing) {
         c->server->n_refused++;
         begin_pending(c); /* The caller may never read the refusal. */
     }
+
     expire_removed_hosts(c->server);
     backpressure_check(c);
 }
@@ -390,6 +423,7 @@ bool caller_enter(struct caller *c, struct server *s)
     list_init(&c->progress.link);
     list_init(&c->pending_link);
     add_caller(s, c);
+
     if (s->closed)
         wire_peer_close(&c->peer);
     else if (!has_room)
@@ -400,12 +434,14 @@ bool caller_enter(struct caller *c, struct server *s)
 static void leave(struct caller *c)
 {
     struct server *s = c->server;
+
     list_for_each_safe(l, &c->links)
         end_link(container_of(l, struct caller, link));
     hash_free(&c->links_by_number);
     remove_caller(c);
     end_pending(c);
     list_remove(&c->progress.link);
+
     if (server_count_callers(s) == 0) {
         hash_free(&s->callers_by_id);
         timer_cancel(s->self.reactor, &s->monitor_timer);
@@ -415,10 +451,12 @@ static void leave(struct caller *c)
 bool caller_leave(struct caller *c)
 {
     assert(c->n_pauses == 0);
+
     if (!list_empty(&c->links)) {
         drop(c, "it sent a message for another shard on a connection with links");
         return false;
     }
+
     if (backpressure_delays_move(c))
         return false;
     leave(c);
@@ -432,6 +470,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
         log_failure(c, "lost the connection from", reason);
     log_debug("the connection from %s has ended (%s)", c->address,
               err ? error_text(err) : "end of stream");
+
     leave(c);
     free(c);
 }
@@ -447,6 +486,8 @@ static size_t on_first_bytes(struct conn *conn, const uint8_t *data, size_t len)
     c->handshake_ns = io_now(conn->reactor);
     wire_peer_accept(&c->peer, conn, &wire_handler, c);
     c->peer.pending_conn = true;
+
+    /* Handshakes are expensive, so an address that has never passed HELLO gets a limited rate. */
     if (conn_has_ended(conn))
         wire_peer_close(&c->peer);
     else if (is_from_member(c) || take_token(&s->sources[c->source % SERVER_SOURCES].handshakes_ns,
@@ -473,12 +514,16 @@ static void on_accept(struct listener *l, struct conn *conn)
     c->connection = c;
     list_init(&c->links);
     fair_init(&c->replies.queue);
+
     TEXT_SET(c->address, conn->peer);
     const char *port = strrchr(c->address, ':');
     c->source = crc32c(c->address, port ? (size_t)(port - c->address) : 0);
+
     c->accept_error = l->error;
     c->peer.verify_payload = true;
     wire_peer_accept(&c->peer, conn, &wire_handler, c);
+
+    /* TLS starts with the first bytes, and the connection is pending until its HELLO. */
     if (s->self.tls)
         conn->handler = &before_tls;
     if (caller_enter(c, s))
@@ -507,9 +552,11 @@ int server_listen(struct server *s, const char *address)
 {
     char local[ADDRESS_MAX_BYTES];
     int local_err = 0;
+
     plain_local_address(&s->self.identity, address, local);
     if (s->handler->serves_blocks)
         local_err = io_listen(s->self.reactor, local, on_accept, s, &s->local_listener);
+
     int err = io_listen(s->self.reactor, address, on_accept, s, &s->listener);
     if (err < 0)
         stop_listening(s);

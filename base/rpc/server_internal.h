@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What backpressure.c and send_queue.c offer to server.c. */
+/* The functions of backpressure.c and send_queue.c that server.c uses. */
 #ifndef QBD_BASE_RPC_SERVER_INTERNAL_H
 #define QBD_BASE_RPC_SERVER_INTERNAL_H
 

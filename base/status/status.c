@@ -37,7 +37,7 @@ const struct field status_report_fields[] = {
     {FIELD("role", relayed_report, role), .names = roles},
     {FIELD("connected", relayed_report, connected)},
     {FIELD("age_ms", relayed_report, age_ms)},
-    {FIELD("round", relayed_report, round)},
+    {FIELD("round", relayed_report, counter)},
     {FIELD("clients", relayed_report, n_clients)},
     {FIELD("waiting_ms", relayed_report, waiting_ms)},
     {FIELD("error", relayed_report, error)},

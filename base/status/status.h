@@ -27,7 +27,7 @@ struct relayed_report {
     enum report_role role;
     bool connected;
     int error, accept_error;
-    int64_t process, round, age_ms, waiting_ms, n_clients;
+    int64_t process, counter, age_ms, waiting_ms, n_clients;
     struct reported_stall *stalls;
     size_t n_stalls;
 };

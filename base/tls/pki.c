@@ -22,7 +22,7 @@ const struct pki_kind *pki_find_kind(const char *unit)
     return NULL;
 }
 
-static int openssl_because(struct why *why, const char *what)
+static int set_openssl_error(struct why *why, const char *what)
 {
     unsigned long error = ERR_peek_error();
     const char *reason =
@@ -80,7 +80,7 @@ static char *take_text(BIO *bio, bool written, const char *failure, struct why *
     char *text = len > 0 ? strndup(data, (size_t)len) : NULL;
     BIO_free(bio);
     if (!text)
-        openssl_because(why, failure);
+        set_openssl_error(why, failure);
     return text;
 }
 
@@ -122,8 +122,10 @@ char *pki_new_csr(const char *key, struct why *why)
     EVP_PKEY *k = parse_key(key);
     X509_REQ *csr = X509_REQ_new();
     BIO *bio = BIO_new(BIO_s_mem());
+
     bool good = k && csr && bio && X509_REQ_set_pubkey(csr, k) &&
                 X509_REQ_sign(csr, k, EVP_sha256()) && PEM_write_bio_X509_REQ(bio, csr);
+
     X509_REQ_free(csr);
     EVP_PKEY_free(k);
     return take_text(bio, good, "cannot create a certificate signing request", why);
@@ -136,14 +138,17 @@ static EVP_PKEY *key_of_csr(const char *text, struct why *why)
     BIO *bio = BIO_new_mem_buf(text, -1);
     X509_REQ *csr = bio ? PEM_read_bio_X509_REQ(bio, NULL, no_password, NULL) : NULL;
     EVP_PKEY *key = csr ? X509_REQ_get_pubkey(csr) : NULL;
-    if (!key || !EVP_PKEY_get_group_name(key, curve, sizeof curve, NULL) ||
-        strcmp(curve, SN_X9_62_prime256v1) != 0 || X509_REQ_verify(csr, key) != 1) {
+
+    bool is_p256 = key && EVP_PKEY_get_group_name(key, curve, sizeof curve, NULL) &&
+                   strcmp(curve, SN_X9_62_prime256v1) == 0;
+    if (!is_p256 || X509_REQ_verify(csr, key) != 1) {
         why_set(why, "the certificate signing request is not valid; it must be in PEM format and "
                      "signed with its own P-256 key");
         ERR_clear_error();
         EVP_PKEY_free(key);
         key = NULL;
     }
+
     X509_REQ_free(csr);
     BIO_free(bio);
     return key;
@@ -155,12 +160,14 @@ int pki_check_csr(const char *csr, struct pki_digest *ret, struct why *why)
     EVP_PKEY *key = key_of_csr(csr, why);
     if (!key)
         return -1;
+
     int len = i2d_PUBKEY(key, &der);
     if (len > 0)
         *ret = pki_digest(der, (size_t)len);
+
     OPENSSL_free(der);
     EVP_PKEY_free(key);
-    return len > 0 ? 0 : openssl_because(why, "cannot encode a public key");
+    return len > 0 ? 0 : set_openssl_error(why, "cannot encode a public key");
 }
 
 /* ---- certificates ---- */
@@ -213,23 +220,28 @@ int pki_authority_new(int days, struct pki_authority *ret, struct why *why)
     struct pki_authority a = {.key = pki_new_key(why)};
     if (!a.key)
         return -1;
+
     EVP_PKEY *key = parse_key(a.key);
     X509 *x =
         key ? new_certificate(key, "authority", "qbd cluster", NULL, time(NULL) + days * PKI_DAY_S)
             : NULL;
+
     BIO *bio = BIO_new(BIO_s_mem());
     bool good = x && bio &&
                 add_extension(x, x, NID_basic_constraints, "critical,CA:TRUE,pathlen:0") &&
                 add_extension(x, x, NID_key_usage, "critical,keyCertSign,cRLSign") &&
                 add_extension(x, x, NID_subject_key_identifier, "hash") &&
                 X509_sign(x, key, EVP_sha256()) && PEM_write_bio_X509(bio, x);
+
     X509_free(x);
     EVP_PKEY_free(key);
+
     a.certificate = take_text(bio, good, "cannot create the certificate authority", why);
     if (!a.certificate) {
         pki_authority_free(&a);
         return -1;
     }
+
     *ret = a;
     return 0;
 }
@@ -257,13 +269,19 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
     size_t n = 0;
     if (is_reserved(r->name))
         return why_set(why, "the name %s is reserved; choose another name", r->name);
+
     if (strcmp(r->kind->unit, "manager") == 0)
         n = (size_t)snprintf(text, cap, "DNS:%s", PKI_MANAGER_NAME);
+
     for (unsigned i = 0; r->kind->server && i < r->n_hosts; i++) {
         const char *h = r->host[i];
-        if (!*h || is_reserved(h) ||
-            h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:_-")])
+
+        /* Other characters, such as a comma, could add entries to the list. */
+        bool has_other_characters =
+            h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:_-")] != 0;
+        if (!*h || is_reserved(h) || has_other_characters)
             return why_set(why, "'%s' is not a valid host name or IP address", h);
+
         bool is_address = strchr(h, ':') || !h[strspn(h, "0123456789.")];
         n += (size_t)snprintf(text + n, cap - n, "%s%s:%s", n ? "," : "", is_address ? "IP" : "DNS",
                               h);
@@ -274,28 +292,32 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
 }
 
 /* Limits the certificate's validity to that of its CA, because it is not trusted after that. */
-static bool end_with(X509 *x, const X509 *ca)
+static bool limit_to_authority(X509 *x, const X509 *ca)
 {
     const ASN1_TIME *end = X509_get0_notAfter(ca);
     return ASN1_TIME_compare(X509_get0_notAfter(x), end) <= 0 || X509_set1_notAfter(x, end);
 }
 
+/* Returns the PEM text of a certificate for `key` that the CA has signed, or NULL. */
 static char *sign(X509 *ca, EVP_PKEY *ca_key, EVP_PKEY *key, const struct pki_request *r,
                   struct why *why)
 {
     char hosts[4096] = "";
     if (host_names(r, hosts, sizeof hosts, why) < 0)
         return NULL;
+
     if (X509_cmp_current_time(X509_get0_notAfter(ca)) < 0) {
         why_set(why, "the certificate authority has expired, so its certificates are not accepted; "
                      "create a new authority (see docs/reference/tls.md)");
         return NULL;
     }
+
     int64_t expires_s = time(NULL) + r->days * PKI_DAY_S + r->seconds;
     X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca),
                               expires_s > r->earliest_expiry_s ? expires_s : r->earliest_expiry_s);
+
     BIO *bio = BIO_new(BIO_s_mem());
-    bool good = x && bio && end_with(x, ca) &&
+    bool good = x && bio && limit_to_authority(x, ca) &&
                 add_extension(x, ca, NID_basic_constraints, "critical,CA:FALSE") &&
                 add_extension(x, ca, NID_key_usage, "critical,digitalSignature") &&
                 add_extension(x, ca, NID_ext_key_usage,
@@ -303,6 +325,7 @@ static char *sign(X509 *ca, EVP_PKEY *ca_key, EVP_PKEY *key, const struct pki_re
                 add_extension(x, ca, NID_authority_key_identifier, "keyid") &&
                 (!hosts[0] || add_extension(x, ca, NID_subject_alt_name, hosts)) &&
                 X509_sign(x, ca_key, EVP_sha256()) && PEM_write_bio_X509(bio, x);
+
     X509_free(x);
     return take_text(bio, good, "cannot create a certificate", why);
 }
@@ -313,10 +336,12 @@ char *pki_sign(const struct pki_authority *a, const char *csr, const struct pki_
     char *text = NULL;
     EVP_PKEY *key = key_of_csr(csr, why), *ca_key = parse_key(a->key);
     X509 *ca = parse_certificate(a->certificate);
+
     if (!ca || !ca_key)
-        openssl_because(why, "cannot parse the files of the certificate authority");
+        set_openssl_error(why, "cannot parse the files of the certificate authority");
     else if (key)
         text = sign(ca, ca_key, key, r, why);
+
     X509_free(ca);
     EVP_PKEY_free(ca_key);
     EVP_PKEY_free(key);
@@ -329,6 +354,7 @@ int pki_describe(const char *certificate, struct pki_certificate *ret, struct wh
     struct tm end;
     X509 *x = parse_certificate(certificate);
     bool good = x && ASN1_TIME_to_tm(X509_get0_notAfter(x), &end);
+
     if (good) {
         X509_NAME *subject = X509_get_subject_name(x);
         X509_NAME_get_text_by_NID(subject, NID_commonName, c.name, sizeof c.name);
@@ -337,8 +363,9 @@ int pki_describe(const char *certificate, struct pki_certificate *ret, struct wh
         c.expires_s = timegm(&end);
         *ret = c;
     }
+
     X509_free(x);
-    return good ? 0 : openssl_because(why, "cannot parse the certificate");
+    return good ? 0 : set_openssl_error(why, "cannot parse the certificate");
 }
 
 int pki_verify(const char *certificate, const char *trusted, struct why *why)
@@ -348,13 +375,16 @@ int pki_verify(const char *certificate, const char *trusted, struct why *why)
     X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     BIO *bio = BIO_new_mem_buf(trusted, -1);
     int err = 0;
+
     for (X509 *ca; store && bio && (ca = PEM_read_bio_X509(bio, NULL, no_password, NULL));
          X509_free(ca))
         X509_STORE_add_cert(store, ca);
+
     if (!x || !store || !ctx || !X509_STORE_CTX_init(ctx, store, x, NULL))
-        err = openssl_because(why, "cannot parse the certificate");
+        err = set_openssl_error(why, "cannot parse the certificate");
     else if (X509_verify_cert(ctx) != 1)
         err = why_set(why, "%s", X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+
     BIO_free(bio);
     X509_STORE_CTX_free(ctx);
     X509_STORE_free(store);

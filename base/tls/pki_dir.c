@@ -39,8 +39,8 @@ mode_t pki_key_copy_mode(const char *dir, const char *name)
     return mode == PKI_KEY_COPY_MODE || mode == PKI_KEY_COPY_MODE_0_2 ? mode : 0;
 }
 
-/* The daemons' user can replace the files, so only the opened one counts. The order follows a copy
- * that is renamed meanwhile. */
+/* The daemons' user can replace the files, so only the opened file counts. The next key's copy
+ * comes first, so that a copy is not missed if it is renamed meanwhile. */
 int pki_key_copy_make_private(const char *dir)
 {
     static const char *const names[] = {PKI_NEXT_KEY_COPY, PKI_KEY_COPY};
@@ -50,8 +50,10 @@ int pki_key_copy_make_private(const char *dir)
         int fd = open(pki_path(dir, names[i]).s, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
         if (fd < 0)
             continue;
-        if (fstat(fd, &st) == 0 && st.st_uid == 0 &&
-            st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE_0_2) && fchmod(fd, PKI_KEY_COPY_MODE) < 0)
+
+        bool has_old_mode = fstat(fd, &st) == 0 && st.st_uid == 0 &&
+                            st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE_0_2);
+        if (has_old_mode && fchmod(fd, PKI_KEY_COPY_MODE) < 0)
             err = -errno;
         close(fd);
     }
@@ -63,12 +65,14 @@ char *pki_read(const char *dir, const char *name, struct why *why)
     struct pki_path path = pki_path(dir, name);
     char *text = NULL;
     size_t cap = 0;
+
     FILE *f = file_open_stream(path.s);
     if (!f || getdelim(&text, &cap, 0, f) < 0) {
         why_set(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : error_text(-errno));
         free(text);
         text = NULL;
     }
+
     if (f)
         fclose(f);
     return text;
@@ -78,9 +82,11 @@ int pki_write(const char *dir, const char *name, const char *text, struct why *w
 {
     struct pki_path path = pki_path(dir, name);
     struct stat st;
+
     int err = file_make_dir(dir, 0700);
     if (err && err != -EEXIST)
         return why_set(why, "cannot create %s: %s", dir, error_text(err));
+
     bool is_shared = stat(dir, &st) == 0 && (st.st_mode & ALLPERMS) == FILE_SHARED_DIR_MODE;
     mode_t key_mode = is_shared ? 0640 : 0600;
     err = file_replace(dir, basename(path.s), strstr(name, "-key") ? key_mode : 0644, "%s", text);
@@ -115,11 +121,12 @@ int pki_credentials_save(const char *dir, const char *ca_certificate, const char
     if (pki_describe(certificate, &c, why) < 0 ||
         pki_write(dir, "ca-cert", ca_certificate, why) < 0)
         return -1;
+
     const struct pki_kind *kind = pki_find_kind(c.unit);
     bool server = kind && kind->server;
-    if ((server && (pki_write(dir, "server-key", key, why) < 0 ||
-                    pki_write(dir, "server-cert", certificate, why) < 0)) ||
-        pki_write(dir, "client-key", key, why) < 0 ||
+    bool has_failed = server && (pki_write(dir, "server-key", key, why) < 0 ||
+                                 pki_write(dir, "server-cert", certificate, why) < 0);
+    if (has_failed || pki_write(dir, "client-key", key, why) < 0 ||
         pki_write(dir, "client-cert", certificate, why) < 0)
         return why_append(why,
                           "the keys and certificates in %s may not match now. Run the same command "
@@ -139,6 +146,7 @@ int pki_init(const char *dir, int days, struct why *why)
     if (errno != ENOENT)
         return why_set(why, "cannot determine whether %s contains a certificate authority: %s", dir,
                        strerror(errno));
+
     if (pki_authority_new(days, &a, why) < 0)
         return -1;
     int err = pki_authority_save(dir, &a, why);
@@ -151,10 +159,12 @@ int pki_issue_to(const char *dir, const char *to, const struct pki_request *r, s
     struct pki_authority a = {0};
     if (pki_authority_load(dir, &a, why) < 0)
         return -1;
+
     char *key = pki_new_key(why);
     char *csr = key ? pki_new_csr(key, why) : NULL;
     char *certificate = csr ? pki_sign(&a, csr, r, why) : NULL;
     int err = certificate ? pki_credentials_save(to, a.certificate, key, certificate, why) : -1;
+
     pki_text_free(certificate);
     pki_text_free(csr);
     pki_text_free(key);

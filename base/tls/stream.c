@@ -33,13 +33,17 @@ static int source_read(BIO *b, char *to, int len)
 {
     struct tls_stream *t = BIO_get_data(b);
     size_t n = t->in_end - t->in_at;
+
     BIO_clear_retry_flags(b);
     if (n == 0) {
         BIO_set_retry_read(b);
         return -1;
     }
+
+    /* This ends a flood of records without data. See IDLE_RECORDS_MAX. */
     if (t->ready && ++t->bio_reads > BIO_READS_MAX)
         return -1;
+
     if (n > (size_t)len)
         n = (size_t)len;
     memcpy(to, t->in + t->in_at, n);
@@ -56,10 +60,12 @@ static int sink_write(BIO *b, const char *from, int len)
 {
     struct tls_stream *t = BIO_get_data(b);
     BIO_clear_retry_flags(b);
+
     if (t->out_at == t->out_end)
         t->out_at = t->out_end = 0;
     if ((size_t)len > sizeof t->out - t->out_end)
         return -1; /* data always fits (WRITE_ROOM), and no valid handshake is this long */
+
     memcpy(t->out + t->out_end, from, (size_t)len);
     t->out_end += (uint32_t)len;
     return len;
@@ -83,9 +89,11 @@ static void make_methods(void)
     sink = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "qbd TLS output");
     if (!source || !sink)
         must_fail();
+
     BIO_meth_set_create(source, bio_created);
     BIO_meth_set_read(source, source_read);
     BIO_meth_set_ctrl(source, source_control);
+
     BIO_meth_set_create(sink, bio_created);
     BIO_meth_set_write(sink, sink_write);
     BIO_meth_set_ctrl(sink, sink_control);
@@ -96,13 +104,16 @@ static void make_methods(void)
 struct tls_stream *tls_stream_new(struct tls *tls, bool server)
 {
     pthread_once(&methods_once, make_methods);
-    struct tls_stream *t = aligned_alloc(_Alignof(struct tls_stream),
-                                         sizeof *t); /* the buffers need no initialization */
+
+    /* Only the fields are zeroed, because the buffers need no initialization. */
+    struct tls_stream *t = aligned_alloc(_Alignof(struct tls_stream), sizeof *t);
     if (!t)
         return NULL;
+
     memset(t, 0, offsetof(struct tls_stream, in));
     t->records_left = TLS_RECORDS_MAX;
     t->server = server;
+
     t->ssl = tls_session(tls, server);
     if (!t->ssl) {
         tls_stream_free(t);
@@ -119,6 +130,7 @@ int tls_stream_open(struct tls_stream *t)
         BIO_free(out);
         return -ENOMEM;
     }
+
     BIO_set_data(in, t);
     BIO_set_data(out, t);
     SSL_set0_rbio(t->ssl, in);
@@ -135,7 +147,8 @@ void tls_stream_free(struct tls_stream *t)
     free(t);
 }
 
-/* SSL_get_error() needs an empty error queue. To clear an empty one costs far more than to look. */
+/* SSL_get_error() needs an empty error queue. Clearing the queue costs far more than checking
+ * it. */
 static void forget_errors(void)
 {
     if (ERR_peek_error())
@@ -148,6 +161,7 @@ static void fail(struct tls_stream *t)
     unsigned long e = ERR_peek_error();
     int alert = ERR_GET_LIB(e) == ERR_LIB_SSL ? ERR_GET_REASON(e) - SSL_AD_REASON_OFFSET : -1;
     const char *reason = ERR_reason_error_string(e);
+
     t->failed = true;
     if (!t->ready) {
         tls_session_why(t->ssl, t->why, sizeof t->why);
@@ -169,6 +183,7 @@ static void fail(struct tls_stream *t)
         snprintf(t->why, sizeof t->why, "TLS failed: %s",
                  reason ? reason : "the output buffer is full");
     }
+
     ERR_clear_error();
 }
 
@@ -215,8 +230,10 @@ size_t tls_stream_read(struct tls_stream *t, void *to, size_t len)
 {
     if (!t->ready && !t->failed)
         continue_handshake(t);
+
     if (!t->ready || t->failed || t->ended || len == 0)
         return 0;
+
     size_t n;
     t->bio_reads = 0;
     forget_errors();
@@ -224,6 +241,7 @@ size_t tls_stream_read(struct tls_stream *t, void *to, size_t len)
         t->received_data = true;
         return n;
     }
+
     int error = SSL_get_error(t->ssl, 0);
     if (error == SSL_ERROR_ZERO_RETURN)
         t->ended = true;
@@ -248,14 +266,18 @@ static bool needs_key_updates(const SSL *ssl)
            SSL_CIPHER_get_cipher_nid(SSL_get_current_cipher(ssl)) != NID_chacha20_poly1305;
 }
 
+/* Encrypts one record. It first replaces the key if that has been used for TLS_RECORDS_MAX
+ * records. */
 static void write_record(struct tls_stream *t, const uint8_t *data, size_t len)
 {
     bool ok = true;
     forget_errors();
+
     if (t->records_left == 0) {
         t->records_left = TLS_RECORDS_MAX;
         ok = !needs_key_updates(t->ssl) || SSL_key_update(t->ssl, SSL_KEY_UPDATE_NOT_REQUESTED);
     }
+
     t->records_left--;
     if (!ok || SSL_write(t->ssl, data, (int)len) != (int)len)
         fail(t);
@@ -279,10 +301,13 @@ size_t tls_stream_write(struct tls_stream *t, const struct iovec *iov, unsigned 
 {
     uint8_t scratch[TLS_CONTENT_MAX];
     size_t total = 0, done = 0, skip = 0;
+
     for (unsigned i = 0; i < n; i++)
         total += iov[i].iov_len;
+
     while (done < total && t->ready && !t->failed && has_room(t)) {
         size_t len = total - done < TLS_CONTENT_MAX ? total - done : TLS_CONTENT_MAX;
+        /* `skip` is the offset of the next byte from the start of *iov. */
         for (; skip >= iov->iov_len; iov++)
             skip -= iov->iov_len;
         write_record(t, contiguous(iov, skip, len, scratch), len);

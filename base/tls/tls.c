@@ -72,7 +72,7 @@ static void free_name(void *parent, void *ptr, CRYPTO_EX_DATA *ad, int index, lo
     free(ptr);
 }
 
-static void begin_once(void)
+static void init_openssl(void)
 {
     /* Do not let OpenSSL clean up at exit. Other threads may still be using it or be
      * terminating. */
@@ -87,9 +87,11 @@ static bool parse_psk(const char *line, struct psk *ret)
 {
     const char *colon = strrchr(line, ':'), *hex = colon ? colon + 1 : "";
     size_t digits = strcspn(hex, "\r\n"), name_len = colon ? (size_t)(colon - line) : 0;
-    if (name_len == 0 || name_len >= sizeof ret->name || digits == 0 || digits % 2 ||
-        digits / 2 > sizeof ret->key)
+    if (name_len == 0 || name_len >= sizeof ret->name)
         return false;
+    if (digits == 0 || digits % 2 || digits / 2 > sizeof ret->key)
+        return false;
+
     memset(ret, 0, sizeof *ret);
     memcpy(ret->name, line, name_len);
     for (; ret->key_len < digits / 2; ret->key_len++) {
@@ -121,6 +123,7 @@ static bool has_psk(const struct psk_list *l, const char *name)
     return false;
 }
 
+/* Reads a file of pre-shared keys, with one NAME:HEX in each line. */
 static int read_keys(const char *path, struct psk_list **ret, struct why *why)
 {
     char line[TLS_PSK_NAME_MAX + 2 * PSK_KEY_MAX + 4];
@@ -128,18 +131,21 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
     struct psk p;
     unsigned number = 0;
     int err = 0;
+
     FILE *f = fopen(path, "re");
     if (!f) {
         err = -errno;
         why_set(why, "%s: %s", path, strerror(-err));
         return err;
     }
+
     while (!err && fgets(line, sizeof line, f)) {
         number++;
         while (line[0] == '#' && !strchr(line, '\n') && fgets(line + 1, sizeof line - 1, f))
             ; /* a comment line may be longer than the buffer */
         if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
             continue;
+
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
             why_set(why,
                     "%s:%u: invalid key; expected NAME:HEX with at most %d key bytes, as psktool "
@@ -154,9 +160,13 @@ static int read_keys(const char *path, struct psk_list **ret, struct why *why)
             continue;
         err = -EINVAL;
     }
+
     fclose(f);
+
+    /* Erase the copies of keys on the stack. */
     OPENSSL_cleanse(line, sizeof line);
     OPENSSL_cleanse(&p, sizeof p);
+
     if (!err && !l) {
         why_set(why, "%s: the file contains no key", path);
         err = -EINVAL;
@@ -177,10 +187,14 @@ static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned
         const struct psk *p = &l->psk[i];
         if (strcmp(p->name, name) != 0 || p->key_len > cap)
             continue;
+
+        /* Remember the name, because it becomes the client's identity if the handshake uses the
+         * key. */
         char *asked = strdup(name);
         free(SSL_get_ex_data(ssl, name_index));
         if (!SSL_set_ex_data(ssl, name_index, asked) || !asked)
             return 0;
+
         memcpy(to, p->key, p->key_len);
         return p->key_len;
     }
@@ -189,6 +203,8 @@ static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned
 
 /* ---- certificates ---- */
 
+/* Explains why OpenSSL could not load a file. Returns the system's error if the file cannot be
+ * read, and otherwise -EINVAL. */
 static int file_problem(const char *path, struct why *why)
 {
     unsigned long e = ERR_peek_error();
@@ -207,12 +223,13 @@ static void file_path(const struct tls *t, const char *end, const char *suffix,
 }
 
 /* Loads this process's certificate and private key. */
-static int take_own(const struct tls *t, SSL_CTX *ctx, bool server, struct why *why)
+static int load_own_certificate(const struct tls *t, SSL_CTX *ctx, bool server, struct why *why)
 {
     struct pki_path cert = pki_path(t->certificates, server ? "server-cert" : "client-cert");
     struct pki_path key = pki_path(t->certificates, server ? "server-key" : "client-key");
     FILE_PIN cert_pin = file_pin(cert.s);
     FILE_PIN key_pin = file_pin(key.s);
+
     if (SSL_CTX_use_certificate_chain_file(ctx, cert_pin.path) != 1)
         return file_problem(cert.s, why);
     if (SSL_CTX_use_PrivateKey_file(ctx, key_pin.path, SSL_FILETYPE_PEM) != 1)
@@ -245,24 +262,29 @@ static void parse_extensions(SSL_CTX *ctx)
 }
 
 /* Loads the trusted CA and, if present, its revocation list. */
-static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
+static int load_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
     file_path(t, "ca", "-cert.pem", ca);
     file_path(t, "ca", "-crl.pem", crl);
     FILE_PIN ca_pin = file_pin(ca);
     FILE_PIN crl_pin = file_pin(crl);
+
     if (SSL_CTX_load_verify_file(ctx, ca_pin.path) != 1)
         return file_problem(ca, why);
+
     parse_extensions(ctx);
+
     /* Name the CA, so that a client with several certificates presents the right one. */
     SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca_pin.path));
+
     if (access(crl, F_OK) < 0)
         return 0;
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     X509_LOOKUP *lookup = X509_STORE_add_lookup(store, X509_LOOKUP_file());
     if (!lookup || X509_load_crl_file(lookup, crl_pin.path, X509_FILETYPE_PEM) < 1)
         return file_problem(crl, why);
+
     X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK);
     X509_STORE_set_verify_cb(store, ignore_list_dates);
     return 0;
@@ -275,9 +297,11 @@ static SSL_CTX *new_context(const struct tls *t)
     SSL_CTX *ctx = SSL_CTX_new(TLS_method());
     if (!ctx)
         return NULL;
+
     SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION |
                                  SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
     SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
+
     if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 ||
         SSL_CTX_set_num_tickets(ctx, 0) != 1 || SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 ||
         SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
@@ -287,20 +311,27 @@ static SSL_CTX *new_context(const struct tls *t)
     return ctx;
 }
 
+/* Loads the credentials with which this process accepts connections. */
 static int fill_server(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     struct psk_list *keys = NULL;
     char ca[PATH_BYTES + 32];
     int err = 0;
+
     file_path(t, "ca", "-cert.pem", ca);
+
+    /* With any_client, the CA is optional. If it exists, a presented certificate is still
+     * verified. */
     bool verify = t->certificates[0] && (!t->any_client || access(ca, F_OK) == 0);
+
     if (t->certificates[0])
-        err = take_own(t, ctx, true, why);
+        err = load_own_certificate(t, ctx, true, why);
     if (!err && verify)
-        err = take_authority(t, ctx, why);
+        err = load_authority(t, ctx, why);
     if (!err && verify)
         SSL_CTX_set_verify(
             ctx, SSL_VERIFY_PEER | (t->any_client ? 0 : SSL_VERIFY_FAIL_IF_NO_PEER_CERT), NULL);
+
     if (!err && t->psk_file[0])
         err = read_keys(t->psk_file, &keys, why);
     if (!err && keys) {
@@ -316,8 +347,8 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, struct why *why)
 static int fill_client(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER, NULL);
-    int err = take_own(t, ctx, false, why);
-    return err ? err : take_authority(t, ctx, why);
+    int err = load_own_certificate(t, ctx, false, why);
+    return err ? err : load_authority(t, ctx, why);
 }
 
 static void drop_contexts(struct contexts *c)
@@ -326,16 +357,20 @@ static void drop_contexts(struct contexts *c)
     SSL_CTX_free(c->client);
 }
 
-static int read_all(const struct tls *t, struct contexts *ret, struct why *why)
+/* Reads all files, and builds the contexts that this process needs. */
+static int build_contexts(const struct tls *t, struct contexts *ret, struct why *why)
 {
     struct contexts c = {t->connects_alone ? NULL : new_context(t),
                          t->cluster ? new_context(t) : NULL};
     int err = -ENOMEM;
     why_set(why, "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
-    if ((c.server || t->connects_alone) && (c.client || !t->cluster))
+    bool has_contexts = (c.server || t->connects_alone) && (c.client || !t->cluster);
+    if (has_contexts)
         err = c.server ? fill_server(t, c.server, why) : 0;
+
     if (!err && c.client)
         err = fill_client(t, c.client, why);
+
     if (err)
         drop_contexts(&c);
     else
@@ -345,16 +380,19 @@ static int read_all(const struct tls *t, struct contexts *ret, struct why *why)
 
 int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
 {
-    pthread_once(&once, begin_once);
+    pthread_once(&once, init_openssl);
+
     struct tls *t = calloc(1, sizeof *t);
     if (!t) {
         why_set(why, "out of memory");
         return -ENOMEM;
     }
+
     pthread_mutex_init(&t->lock, NULL);
     t->cluster = o->cluster;
     t->any_client = o->any_client;
     t->connects_alone = o->connects_alone;
+
     int err = 0;
     if (snprintf(t->certificates, sizeof t->certificates, "%s",
                  o->certificates ? o->certificates : "") >= PATH_BYTES ||
@@ -363,12 +401,14 @@ int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
         why_set(why, "the path of the TLS credentials is too long");
         err = -ENAMETOOLONG;
     }
+
     if (!err)
-        err = read_all(t, &t->now, why);
+        err = build_contexts(t, &t->now, why);
     if (err) {
         free(t);
         return err;
     }
+
     *ret = t;
     return 0;
 }
@@ -376,13 +416,15 @@ int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
 int tls_reload(struct tls *t, struct why *why)
 {
     struct contexts fresh;
-    int err = read_all(t, &fresh, why);
+    int err = build_contexts(t, &fresh, why);
     if (err)
         return err;
+
     pthread_mutex_lock(&t->lock);
     struct contexts old = t->now;
     t->now = fresh;
     pthread_mutex_unlock(&t->lock);
+
     drop_contexts(&old);
     return 0;
 }
@@ -404,15 +446,18 @@ static int64_t days_until(const ASN1_TIME *end)
     return seconds < 0 && days == 0 ? -1 : days;
 }
 
+/* Returns the days until the context's own certificate expires, or the first of its CAs. */
 static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
 {
     int64_t first = INT64_MAX;
     if (!ctx)
         return first;
+
     if (part == TLS_CERTIFICATE) {
         const X509 *own = SSL_CTX_get0_certificate(ctx);
         return days_until(own ? X509_get0_notAfter(own) : NULL);
     }
+
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     X509_STORE_lock(store); /* concurrent handshakes sort the store */
     const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(store);
@@ -441,6 +486,7 @@ SSL *tls_session(struct tls *t, bool server)
     SSL_CTX *ctx = server ? t->now.server : t->now.client;
     SSL *ssl = ctx ? SSL_new(ctx) : NULL;
     pthread_mutex_unlock(&t->lock);
+
     if (ssl && server)
         SSL_set_accept_state(ssl);
     else if (ssl)
@@ -451,13 +497,14 @@ SSL *tls_session(struct tls *t, bool server)
 /* Copies the subject's only value of that kind. The result is empty if there is no value,
  * several values, or a value that does not fit. A peer must never be identified by only a part
  * of its name. */
-static void take_part(const X509_NAME *subject, int nid, char to[NAME_MAX_BYTES])
+static void copy_subject_field(const X509_NAME *subject, int nid, char to[NAME_MAX_BYTES])
 {
     int at = X509_NAME_get_index_by_NID(subject, nid, -1);
     unsigned char *text = NULL;
     to[0] = 0;
     if (at < 0 || X509_NAME_get_index_by_NID(subject, nid, at) >= 0)
         return;
+
     int n = ASN1_STRING_to_UTF8(&text, X509_NAME_ENTRY_get_data(X509_NAME_get_entry(subject, at)));
     if (n > 0 && n < NAME_MAX_BYTES && !memchr(text, 0, (size_t)n))
         *(char *)mempcpy(to, text, (size_t)n) = 0;
@@ -469,6 +516,7 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     const X509_NAME *subject = X509_get_subject_name(x);
     BIO *text = BIO_new(BIO_s_mem());
     char *p;
+
     if (text && X509_NAME_print_ex(text, subject, 0,
                                    XN_FLAG_RFC2253 & ~(unsigned long)ASN1_STRFLGS_ESC_MSB) >= 0) {
         long n = BIO_get_mem_data(text, &p);
@@ -476,8 +524,9 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
             *(char *)mempcpy(ret->subject, p, (size_t)n) = 0;
     }
     BIO_free(text);
-    take_part(subject, NID_commonName, ret->name);
-    take_part(subject, NID_organizationalUnitName, ret->unit);
+
+    copy_subject_field(subject, NID_commonName, ret->name);
+    copy_subject_field(subject, NID_organizationalUnitName, ret->unit);
     ret->key = pki_key_digest(x);
 }
 
@@ -496,10 +545,12 @@ void tls_session_identity(SSL *ssl, struct tls_identity *ret)
     memset(ret, 0, sizeof *ret);
     const X509 *x = SSL_get0_peer_certificate(ssl);
     const char *key = SSL_get_ex_data(ssl, name_index);
+
     if (used_key(ssl))
         snprintf(ret->psk, sizeof ret->psk, "%s", key ? key : "");
     else if (x && SSL_get_verify_result(ssl) == X509_V_OK)
         take_certificate(x, ret);
+
     snprintf(ret->how, 96, "%s, %s", SSL_get_version(ssl), SSL_get_cipher_name(ssl));
 }
 
@@ -520,16 +571,18 @@ void tls_session_why(SSL *ssl, char *why, size_t cap)
     bool expired =
         verify == X509_V_ERR_CERT_HAS_EXPIRED || reason == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED;
     const char *hint = expired ? " (check the clocks)" : "";
-    if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_CERTIFICATE_VERIFY_FAILED)
+    bool is_ssl_error = ERR_GET_LIB(e) == ERR_LIB_SSL;
+
+    /* A reason from SSL_AD_REASON_OFFSET on is an alert that the peer has sent. */
+    if (is_ssl_error && reason == SSL_R_CERTIFICATE_VERIFY_FAILED)
         snprintf(why, cap, "its certificate is not accepted: %s%s",
                  X509_verify_cert_error_string(verify), hint);
-    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
+    else if (is_ssl_error && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
         snprintf(why, cap, "it presented neither a certificate nor a known key");
-    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason >= SSL_AD_REASON_OFFSET)
+    else if (is_ssl_error && reason >= SSL_AD_REASON_OFFSET)
         snprintf(why, cap, "it refused the TLS handshake: %s%s", text ? text : "no reason given",
                  hint);
-    else if (ERR_GET_LIB(e) == ERR_LIB_SSL &&
-             (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
+    else if (is_ssl_error && (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
         snprintf(why, cap, "it does not use TLS");
     else
         snprintf(why, cap, "TLS failed: %s", text ? text : "the connection was lost");

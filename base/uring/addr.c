@@ -20,6 +20,7 @@ static int parse_unix(const char *path, struct addresses *ret)
         return -EINVAL;
     if (n >= sizeof ret->a[0].un.sun_path)
         return -ENAMETOOLONG;
+
     memset(&ret->a[0].un, 0, sizeof ret->a[0].un);
     ret->a[0].un.sun_family = AF_UNIX;
     memcpy(ret->a[0].un.sun_path, path, n + 1);
@@ -44,13 +45,15 @@ static int lookup_error(int gai_error, int system_error)
 {
     /* glibc reports an unknown name when it had no descriptor to read /etc/hosts or to ask a name
      * server. */
-    if (system_error == EMFILE || system_error == ENFILE ||
-        (gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN))
+    bool lacks_descriptor = system_error == EMFILE || system_error == ENFILE;
+    bool has_system_error = gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN;
+    if (lacks_descriptor || has_system_error)
         return -system_error;
     if (gai_error == EAI_MEMORY)
         return -ENOMEM;
-    return gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM ? -EREMOTEIO
-                                                                                      : -ENXIO;
+
+    bool has_no_answer = gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM;
+    return has_no_answer ? -EREMOTEIO : -ENXIO;
 }
 
 bool address_is_unusable(int err)
@@ -64,13 +67,17 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     const char *path = parse_unix_path(s);
     struct host_port parts;
     char port[8];
+
     if (path)
         return parse_unix(path, ret);
     if (io_is_local_address(s))
         return parse_local(s, ret);
+
     if (parse_host_port(s, &parts) < 0 || (parts.port == 0 && use != ADDRESS_LISTEN))
         return -EINVAL;
+
     snprintf(port, sizeof port, "%u", parts.port);
+
     /* Try a numeric address first. A name lookup waits for a name server, which should happen
      * only if the operator wrote a name. */
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
@@ -81,6 +88,7 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     if (r == EAI_NONAME && !parts.is_v6) {
         if (use == ADDRESS_AT_ONCE)
             return -EAGAIN;
+
         hints.ai_flags &= ~AI_NUMERICHOST;
         errno = 0;
         r = getaddrinfo(parts.host, port, &hints, &found);
@@ -89,6 +97,7 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     }
     if (r != 0)
         return r == EAI_MEMORY ? -ENOMEM : -EINVAL;
+
     ret->n = 0;
     for (struct addrinfo *a = found; a && ret->n < ADDRESSES_MAX; a = a->ai_next) {
         if (a->ai_addrlen > sizeof ret->a[0] ||
@@ -97,6 +106,7 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
         memcpy(&ret->a[ret->n], a->ai_addr, a->ai_addrlen);
         ret->len[ret->n++] = a->ai_addrlen;
     }
+
     freeaddrinfo(found);
     return ret->n ? 0 : -EINVAL;
 }

@@ -19,10 +19,12 @@
 
 /* ---- closing ---- */
 
+/* Releases the buffers and the socket of a dead connection once the kernel no longer uses them. */
 void uconn_gone_if_idle(struct uconn *c)
 {
     if (c->state != CONN_DEAD || c->ops)
         return;
+
     uconn_drop_queue(c);
     buf_unref(c->out.tx);
     c->out.tx = NULL;
@@ -30,6 +32,7 @@ void uconn_gone_if_idle(struct uconn *c)
         close(c->fd);
         c->fd = -1;
     }
+
     uconn_schedule(c);
 }
 
@@ -44,13 +47,16 @@ void uconn_die(struct uconn *c, int err)
 {
     if (c->state == CONN_DEAD)
         return;
+
     bool connecting = c->state == CONN_CONNECTING;
     c->state = CONN_DEAD;
     c->err = err;
     c->out.unsent = 0;
+
     uring_timer_cancel(c->conn.reactor, &c->linger);
     list_remove(&c->dirty);
     list_remove(&c->ready); /* on_closed must not run in this iteration */
+
     if (c->ops) {
         /* Wake the operations that wait in the kernel, then cancel them. */
         if (c->fd >= 0 && !c->is_shared)
@@ -62,6 +68,7 @@ void uconn_die(struct uconn *c, int err)
         if (c->out.send_armed)
             uconn_cancel(c, &c->out.send);
     }
+
     uconn_gone_if_idle(c);
 }
 
@@ -70,9 +77,11 @@ void uconn_free(struct uconn *c)
     assert(c->ops == 0);
     if (c->fd >= 0)
         close(c->fd);
+
     list_remove(&c->link);
     list_remove(&c->ready);
     list_remove(&c->dirty);
+
     tls_stream_free(c->tls);
     free(c->identity);
     free(c->addresses);
@@ -89,19 +98,23 @@ void uring_conn_close(struct conn *conn)
 {
     struct uconn *c = uconn_of(conn);
     assert(c->state != CONN_MOVING);
+
     struct linger reset = {.l_onoff = 1};
+
+    /* A linger time of 0 makes close() reset the connection and drop the undelivered bytes. */
     if (conn->abrupt && c->fd >= 0)
         (void)setsockopt(c->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
+
     uconn_say_end(c);
     uconn_die(c, -ECANCELED);
-    c->err = -ECANCELED;
+    c->err = -ECANCELED; /* This also applies if it has already died with another error. */
 }
 
 static void on_linger(struct timer *t)
 {
     struct uconn *c = container_of(t, struct uconn, linger);
     if (c->state == CONN_CONNECTING)
-        uconn_cancel(c, &c->connect); /* on_connected goes on with the next address */
+        uconn_cancel(c, &c->connect); /* on_connected() continues with the next address. */
     else
         uconn_die(c, c->err);
 }
@@ -113,6 +126,7 @@ static struct uconn *conn_new(struct uring *u, int fd)
     struct uconn *c = calloc(1, sizeof *c);
     if (!c)
         return NULL;
+
     c->conn.reactor = &u->reactor;
     c->fd = fd;
     c->in.recv.fn = uconn_on_recv;
@@ -135,10 +149,11 @@ static void keep_alive(int fd)
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof one);
 }
 
-static void tune(struct uconn *c, int family)
+static void set_socket_options(struct uconn *c, int family)
 {
     int fd = c->fd, one = 1, bytes = URING_UNIX_BUFFER_BYTES;
     c->is_unix = family == AF_UNIX;
+
     if (!c->is_unix) {
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
         /* Bytes in the kernel cannot be overtaken. This does not limit the bytes in flight. */
@@ -147,6 +162,7 @@ static void tune(struct uconn *c, int family)
         keep_alive(fd);
         return;
     }
+
     /* Use the largest buffer allowed. A smaller buffer only costs more iterations for large
      * payloads. */
     if (setsockopt(fd, SOL_SOCKET, SO_SNDBUFFORCE, &bytes, sizeof bytes) < 0)
@@ -160,19 +176,22 @@ struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_addr
         close(fd);
         return NULL;
     }
+
     struct addresses peer;
     socklen_t len = sizeof peer.a[0];
     struct ucred cred;
     socklen_t cred_len = sizeof cred;
     if (getpeername(fd, &peer.a[0].sa, &len) < 0)
         peer.a[0].sa.sa_family = AF_UNSPEC; /* the peer has already disconnected */
-    tune(c, peer.a[0].sa.sa_family);
+    set_socket_options(c, peer.a[0].sa.sa_family);
+
     if (!c->is_unix)
         address_format(&peer.a[0].sa, c->conn.peer);
     else if (getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &cred, &cred_len) == 0)
         snprintf(c->conn.peer, sizeof c->conn.peer, "%.80s (pid %d)", local_address, (int)cred.pid);
     else
         snprintf(c->conn.peer, sizeof c->conn.peer, "%.80s", local_address);
+
     c->state = CONN_OPEN;
     return &c->conn;
 }
@@ -208,15 +227,18 @@ static int connect_next(struct uconn *c)
         unsigned i = c->next_address++;
         const struct sockaddr *sa = &c->addresses->a[i].sa;
         address_format(sa, c->conn.peer);
+
         int fd = address_socket(sa);
         if (fd < 0) {
             note_connect_error(c, fd);
             continue;
         }
+
         if (c->fd >= 0)
             close(c->fd);
         c->fd = fd;
-        tune(c, sa->sa_family);
+        set_socket_options(c, sa->sa_family);
+
         struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
         io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
         /* Resolving the path may sleep on its file system, so a kernel worker does it. */
@@ -224,6 +246,8 @@ static int connect_next(struct uconn *c)
             sqe->flags |= IOSQE_ASYNC;
         uring_sqe_set(sqe, &c->connect);
         c->ops++;
+
+        /* Only an attempt that has a successor gets a time limit here. */
         if (c->next_address < c->addresses->n)
             uring_timer_set(c->conn.reactor, &c->linger,
                             uring_now(c->conn.reactor) + NEXT_ADDRESS_NS);
@@ -237,11 +261,13 @@ static int connect_local(struct uconn *c)
     int fd = local_socket_connect(c->conn.reactor, c->addresses, &c->conn.local_id);
     if (fd < 0)
         return fd;
+
     c->fd = fd;
     c->next_address = 1;
     c->conn.is_local = true;
     strcpy(c->conn.peer, LOCAL_SOCKET_TEXT);
-    tune(c, AF_UNIX);
+    set_socket_options(c, AF_UNIX);
+
     /* on_open must come from the loop. */
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
     io_uring_prep_nop(sqe);
@@ -267,20 +293,24 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
         uconn_gone_if_idle(c);
         return;
     }
+
     uring_timer_cancel(c->conn.reactor, &c->linger);
     if (res == -EINVAL && address_is_routable(&c->addresses->a[c->next_address - 1].sa))
         res = -EHOSTUNREACH; /* The route is a blackhole route. */
+    /* An attempt is canceled only by its time limit. */
     if (res < 0) {
         note_connect_error(c, res == -ECANCELED ? -ETIMEDOUT : res);
         if (connect_next(c) < 0)
             uconn_die(c, c->connect_err);
         return;
     }
+
     c->state = CONN_OPEN;
     if (!c->finishing && c->conn.handler->on_open)
         c->conn.handler->on_open(&c->conn);
     if (c->state != CONN_OPEN)
         return;
+
     if (c->tls)
         uconn_begin_tls(c);
     uconn_arm_recv(c);
@@ -296,9 +326,11 @@ static void on_looked_up(struct ureq *q, int res, unsigned flags)
         uconn_gone_if_idle(c);
         return;
     }
+
     int err = res < 0 ? res : lookup_result(c->lookup, c->addresses);
     c->conn.why = NULL;
     c->connect.fn = on_connected;
+
     if (err == 0)
         err = connect_next(c);
     if (err < 0)
@@ -313,12 +345,15 @@ int uring_connect(struct reactor *r, const char *address, const struct conn_hand
     bool is_name = err == -EAGAIN;
     if (err < 0 && !is_name)
         return err;
+
     struct uconn *c = conn_new(uring_of(r), -1);
     if (!c)
         return -ENOMEM;
+
     c->conn.handler = h;
     c->conn.user = user;
     c->connect.fn = is_name ? on_looked_up : on_connected;
+
     c->addresses = malloc(sizeof *c->addresses);
     err = -ENOMEM;
     if (c->addresses && is_name) {
@@ -329,17 +364,21 @@ int uring_connect(struct reactor *r, const char *address, const struct conn_hand
         *c->addresses = as;
         err = io_is_local_address(address) ? connect_local(c) : connect_next(c);
     }
+
     if (err < 0) {
         uconn_free(c);
         return err;
     }
+
     *ret = &c->conn;
     return 0;
 }
 
 /* ---- events ---- */
 
-static void tell(struct uconn *c)
+/* Calls the handler for the events of one connection. A move or a close waits for its
+ * operations. */
+static void deliver_events(struct uconn *c)
 {
     if (c->state == CONN_DEAD) {
         if (c->ops)
@@ -348,11 +387,13 @@ static void tell(struct uconn *c)
         uconn_free(c);
         return;
     }
+
     if (c->state == CONN_MOVING) {
         if (c->ops == 0)
             uconn_leave(c);
         return;
     }
+
     if (c->out.drained_pending) {
         c->out.drained_pending = false;
         if (c->conn.handler->on_drained && !c->finishing)
@@ -366,12 +407,14 @@ void uring_conns_ready(struct uring *u)
 {
     struct list *l;
     assert(list_empty(&u->ready_now));
+
     /* Events that become ready from now on are delivered in the next iteration, as io.h
      * requires. */
     while ((l = list_pop_front(&u->ready)))
         list_push_back(&u->ready_now, l);
+
     while ((l = list_pop_front(&u->ready_now)))
-        tell(container_of(l, struct uconn, ready));
+        deliver_events(container_of(l, struct uconn, ready));
 }
 
 void uring_conns_drain(struct uring *u)

@@ -41,27 +41,36 @@ struct outgoing {
     struct iovec iov[IOVS_MAX];
 };
 
+/* Received bytes go into the *window*, a buffer that on_data sees, or into a *fill*, which is the
+ * caller's buffer of conn_recv_into(). */
 struct conn_input {
     struct ureq recv;
-    bool recv_armed, recv_is_fill, recv_is_sealed, paused, eof, present_pending;
+    bool recv_armed;        /* A receive is in flight. */
+    bool recv_is_fill;      /* Its bytes are for the fill, and not for the window. */
+    bool recv_is_encrypted; /* It goes into the TLS input buffer. */
+    bool paused, eof;
+    bool present_pending; /* uconn_present() must run in the next iteration. */
     bool socket_empty;  /* The last receive emptied the socket, so poll before the next receive. */
     bool awaits_socket; /* A transfer has emptied the socket, so the ring must receive next. */
     bool short_window;  /* WINDOW_AFTER_FILL applies */
     uint8_t *window;
-    uint32_t w_off, w_len;
+    uint32_t w_off, w_len;   /* The unconsumed bytes of the window are those from w_off to w_len. */
     uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
-    uint8_t *into;
+    uint8_t *into;           /* The next byte of the fill, or NULL. */
     size_t into_left, into_len;
-    size_t asked;
+    size_t asked; /* The length of the last receive that the ring was given. */
 };
 
 struct conn_output {
     struct ureq send;
-    bool send_armed, send_failed, above_mark, drained_pending;
+    bool send_armed; /* An operation of the ring is in flight. */
+    bool send_failed;
+    bool above_mark;      /* The unsent bytes have reached low_water. */
+    bool drained_pending; /* on_drained must be called in the next iteration. */
     struct queued *queue; /* a ring of queue_cap, a power of two */
     uint32_t q_head, q_tail, queue_cap;
     size_t unsent, low_water;
-    struct buf *tx;
+    struct buf *tx; /* The buffer for bytes that must be copied, which is used up to tx_off. */
     uint32_t tx_off;
     struct outgoing *armed; /* the message that the ring is sending */
     struct send_window window;
@@ -105,10 +114,13 @@ struct uconn {
     int fd;
     enum conn_state state;
     int err;
-    int connect_err; /* the most telling failure among the addresses tried so far */
+    int connect_err; /* the most informative failure among the addresses tried so far */
     unsigned ops;    /* the number of operations in flight */
-    bool is_unix, finishing, lingering, presenting;
-    bool is_shared; /* See uring_conn_share(). */
+    bool is_unix;
+    bool finishing;  /* The queued bytes are sent, and then the connection closes. */
+    bool lingering;  /* All bytes are sent, and input is discarded until the peer closes. */
+    bool presenting; /* uconn_present() is running. */
+    bool is_shared;  /* See uring_conn_share(). */
 
     struct conn_input in;
     struct conn_output out;
@@ -182,6 +194,7 @@ static inline bool uconn_shakes_hands(const struct uconn *c)
 }
 
 /* base/uring/conn.c */
+/* Ends the connection with `err`. on_closed follows when its operations have completed. */
 void uconn_die(struct uconn *c, int err);
 /* Call this after each completion on a dead connection. */
 void uconn_gone_if_idle(struct uconn *c);

@@ -10,7 +10,7 @@
  * - An operation completes with all requested bytes or with an error.
  * - While it is in flight, its io_op stores the state needed to continue after a short transfer.
  *   `result` is the offset, `link` is the iovec and scratch[0] is the device. scratch[1] has the
- *   iovec count in its low 16 bits and the enum op_what above them. */
+ *   iovec count in its low 16 bits and the enum op_kind above them. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -36,7 +36,7 @@
 /* Allocations leave 1 % of a file system free, and at most this much. */
 #define MARGIN_MAX_BYTES (UINT64_C(64) << 20)
 
-enum op_what {
+enum op_kind {
     OP_READ,
     OP_READ_CACHED,
     OP_WRITE,
@@ -55,11 +55,11 @@ static struct uring_dev *udev_of(struct dev *d)
 /* ---- operations ---- */
 
 /* The remainder of a short read or write. */
-struct rest {
+struct remainder_io {
     struct ureq req;
     struct io_op *op;
     struct uring_dev *d;
-    enum op_what what;
+    enum op_kind kind;
     int64_t done, total;
     uint64_t off;
     unsigned n, retries;
@@ -100,12 +100,14 @@ static void complete(struct io_op *op, int64_t result)
     op->fn(op);
 }
 
-static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_what what,
+/* Prepares a read or a write. It keeps the entry's user_data, which liburing's functions reset. */
+static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_kind kind,
                     const struct iovec *iov, unsigned n, uint64_t off)
 {
     uint64_t user_data = sqe->user_data;
-    bool read = what == OP_READ || what == OP_READ_CACHED;
-    int fd = what == OP_READ_CACHED && d->cached_fd >= 0 ? d->cached_fd : d->fd;
+    bool read = kind == OP_READ || kind == OP_READ_CACHED;
+    int fd = kind == OP_READ_CACHED && d->cached_fd >= 0 ? d->cached_fd : d->fd;
+
     if (n == 1 && read)
         io_uring_prep_read(sqe, fd, iov->iov_base, (unsigned)iov->iov_len, off);
     else if (n == 1)
@@ -114,22 +116,25 @@ static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_what 
         io_uring_prep_readv(sqe, fd, iov, n, off);
     else
         io_uring_prep_writev(sqe, d->fd, iov, n, off);
-    if (what == OP_WRITE_DURABLE)
+
+    if (kind == OP_WRITE_DURABLE)
         sqe->rw_flags = RWF_DSYNC;
     sqe->user_data = user_data;
 }
 
-static void begin_rw(struct dev *dev, enum op_what what, const struct iovec *iov, unsigned n,
+static void begin_rw(struct dev *dev, enum op_kind kind, const struct iovec *iov, unsigned n,
                      uint64_t off, struct io_op *op)
 {
     struct uring_dev *d = udev_of(dev);
     struct uring *u = uring_of(dev->reactor);
     assert(n >= 1 && n <= IO_IOV_MAX && off % BLOCK_SIZE == 0 && off <= INT64_MAX);
+
     op->result = (int64_t)off;
     op->link = (struct io_op *)(uintptr_t)iov;
     op->scratch[0] = (uintptr_t)d;
-    op->scratch[1] = n | (uint64_t)what << 16;
-    prep_rw(uring_sqe_op(u, op), d, what, iov, n, off);
+    op->scratch[1] = n | (uint64_t)kind << 16;
+
+    prep_rw(uring_sqe_op(u, op), d, kind, iov, n, off);
 }
 
 void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -177,17 +182,20 @@ static int64_t count_unallocated(int fd, uint64_t off, uint64_t len)
         uint8_t room[sizeof(struct fiemap) + EXTENTS * sizeof(struct fiemap_extent)];
     } u;
     uint64_t end = off + len;
+
     while (off < end) {
         u.map =
             (struct fiemap){.fm_start = off, .fm_length = end - off, .fm_extent_count = EXTENTS};
         if (ioctl(fd, FS_IOC_FIEMAP, &u.map) < 0)
             return -1;
+
         for (uint32_t i = 0; i < u.map.fm_mapped_extents; i++) {
             const struct fiemap_extent *e = &u.map.fm_extents[i];
             uint64_t from = max_u64(off, e->fe_logical);
             off = min_u64(end, e->fe_logical + e->fe_length);
             len -= off - from;
         }
+
         if (u.map.fm_mapped_extents < EXTENTS)
             break;
     }
@@ -201,26 +209,30 @@ static bool would_take_margin(const struct uring_dev *d, uint64_t off, uint64_t 
     struct statvfs fs;
     if (d->is_block_device || fstatvfs(d->fd, &fs) < 0 || fs.f_blocks == 0)
         return false;
+
     uint64_t margin = min_u64((uint64_t)fs.f_blocks * fs.f_frsize / 100, MARGIN_MAX_BYTES);
     uint64_t available = (uint64_t)fs.f_bavail * fs.f_frsize;
     if (available >= margin + len)
         return false;
+
     int64_t needed = count_unallocated(d->fd, off, len);
     return needed > 0 && available < margin + (uint64_t)needed;
 }
 
-static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint64_t len,
+static void begin_fallocate(struct dev *d, enum op_kind kind, uint64_t off, uint64_t len,
                             struct io_op *op)
 {
     assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && len > 0 && off <= d->size_bytes &&
            len <= d->size_bytes - off);
+
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
     op->scratch[0] = (uintptr_t)d;
-    op->scratch[1] = (uint64_t)what << 16;
-    if (what == OP_ALLOCATE_REFUSED || (what == OP_ALLOCATE && udev_of(d)->is_block_device))
+    op->scratch[1] = (uint64_t)kind << 16;
+    if (kind == OP_ALLOCATE_REFUSED || (kind == OP_ALLOCATE && udev_of(d)->is_block_device))
         return; /* the entry is still a no-op, and completes as such */
+
     uint64_t user_data = sqe->user_data;
-    int mode = what == OP_DISCARD ? FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE : 0;
+    int mode = kind == OP_DISCARD ? FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE : 0;
     io_uring_prep_fallocate(sqe, udev_of(d)->fd, mode, (off_t)off, (off_t)len);
     sqe->user_data = user_data;
 }
@@ -246,15 +258,19 @@ static int64_t total_bytes(const struct iovec *iov, unsigned n)
 
 /* Advances by `res` bytes, or counts a retry. It rounds down to whole blocks, because direct I/O
  * can only continue at a block boundary. */
-static int rest_advance(struct rest *r, int res)
+static int remainder_advance(struct remainder_io *r, int res)
 {
     if (res <= 0 && res != -EINTR && res != -EAGAIN)
         return res < 0 ? res : -EIO; /* 0: beyond the end of the device */
+
     size_t took = res > 0 ? (size_t)res / BLOCK_SIZE * BLOCK_SIZE : 0;
     if (took == 0 && ++r->retries > RETRIES_MAX)
         return res < 0 ? res : -EIO;
+
     r->done += (int64_t)took;
     r->off += took;
+
+    /* Remove the transferred bytes from the front of the vector. */
     unsigned i = 0;
     for (; i < r->n && took >= r->iov[i].iov_len; i++)
         took -= r->iov[i].iov_len;
@@ -267,9 +283,10 @@ static int rest_advance(struct rest *r, int res)
     return 0;
 }
 
-static void rest_step(struct rest *r, int res)
+/* Completes the operation if it has ended with this result, and otherwise submits the remainder. */
+static void remainder_step(struct remainder_io *r, int res)
 {
-    int err = rest_advance(r, res);
+    int err = remainder_advance(r, res);
     if (err < 0 || r->done == r->total) {
         struct io_op *op = r->op;
         int64_t result = err < 0 ? err : r->total;
@@ -277,59 +294,70 @@ static void rest_step(struct rest *r, int res)
         complete(op, result);
         return;
     }
+
     struct io_uring_sqe *sqe = uring_sqe(uring_of(r->d->dev.reactor), &r->req);
-    prep_rw(sqe, r->d, r->what, r->iov, r->n, r->off);
+    prep_rw(sqe, r->d, r->kind, r->iov, r->n, r->off);
 }
 
-static void rest_done(struct ureq *q, int res, unsigned flags)
+static void remainder_done(struct ureq *q, int res, unsigned flags)
 {
-    struct rest *r = container_of(q, struct rest, req);
+    struct remainder_io *r = container_of(q, struct remainder_io, req);
     if (uring_of(r->d->dev.reactor)->draining) {
         free(r);
         return;
     }
-    rest_step(r, res);
+    remainder_step(r, res);
 }
 
-/* The completion of an operation. */
+/* Translates the kernel's result into that of io.h, and continues a short read or write. */
 void uring_dev_done(struct io_op *op, int res)
 {
-    enum op_what what = (enum op_what)(op->scratch[1] >> 16);
-    if (what == OP_FLUSH || what == OP_DISCARD) {
+    enum op_kind kind = (enum op_kind)(op->scratch[1] >> 16);
+    if (kind == OP_FLUSH || kind == OP_DISCARD) {
         complete(op, res < 0 ? res : 0);
         return;
     }
-    if (what == OP_ALLOCATE_REFUSED) {
+
+    if (kind == OP_ALLOCATE_REFUSED) {
         complete(op, -ENOSPC);
         return;
     }
-    if (what == OP_ALLOCATE) {
+
+    /* A file system that cannot reserve space counts as a success, and a quota as a full disk. */
+    if (kind == OP_ALLOCATE) {
         complete(op, res == -EOPNOTSUPP ? 0 : res == -EDQUOT ? -ENOSPC : res);
         return;
     }
+
     const struct iovec *iov = (const void *)op->link;
     unsigned n = op->scratch[1] & 0xffff;
     int64_t total = total_bytes(iov, n);
-    if (res == total || (res < 0 && res != -EINTR && res != -EAGAIN)) {
+
+    bool has_failed = res < 0 && res != -EINTR && res != -EAGAIN;
+    if (res == total || has_failed) {
         complete(op, res);
         return;
     }
-    struct rest *r = malloc(sizeof *r + n * sizeof r->iov[0]);
+
+    /* The transfer was short or was interrupted. The caller's vector must not change, so copy
+     * it. */
+    struct remainder_io *r = malloc(sizeof *r + n * sizeof r->iov[0]);
     if (!r) {
         complete(op, -ENOMEM);
         return;
     }
-    *r = (struct rest){
-        .req.fn = rest_done,
+    *r = (struct remainder_io){
+        .req.fn = remainder_done,
         .op = op,
         .d = (struct uring_dev *)(uintptr_t)op->scratch[0],
-        .what = what,
+        .kind = kind,
         .total = total,
         .off = (uint64_t)op->result,
         .n = n,
     };
+
     memcpy(r->iov, iov, n * sizeof *iov);
-    rest_step(r, res);
+    remainder_step(r, res);
 }
 
 /* ---- directories and devices ---- */
@@ -339,16 +367,19 @@ int uring_dir_open(struct reactor *r, const char *path, struct dir **ret)
     struct uring_dir *d = calloc(1, sizeof *d);
     if (!d)
         return -ENOMEM;
+
     if (strlen(path) >= sizeof d->dir.path) {
         free(d);
         return -ENAMETOOLONG;
     }
+
     d->fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (d->fd < 0) {
         int err = -errno;
         free(d);
         return err;
     }
+
     d->dir.reactor = r;
     strcpy(d->dir.path, path);
     uring_dir_set_check_path(d);
@@ -385,6 +416,7 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
     struct uring_dev *d = calloc(1, sizeof *d);
     if (!d)
         return NULL;
+
     d->dev.reactor = r;
     d->dev.size_bytes = size_bytes;
     snprintf(d->dev.name, sizeof d->dev.name, "%s", name);
@@ -396,15 +428,17 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
 
 /* A killed daemon's lock is released only when its last I/O has completed. Waiting for the lock
  * prevents reading too early (docs/internals/store.md, "On disk"). */
-static int lock(int fd, int kind, unsigned wait_ms)
+static int lock_device(int fd, int kind, unsigned wait_ms)
 {
     for (unsigned waited_ms = 0;;) {
         if (flock(fd, kind | LOCK_NB) == 0)
             return 0;
+
         if (errno != EWOULDBLOCK && errno != EINTR)
             return -errno;
         if (waited_ms >= wait_ms)
             return -EWOULDBLOCK;
+
         struct timespec ts = {.tv_nsec = LOCK_POLL_MS * 1000000};
         nanosleep(&ts, NULL);
         waited_ms += LOCK_POLL_MS;
@@ -416,6 +450,7 @@ static int device_size(int fd, uint64_t *ret, bool *ret_block_device)
     struct stat st;
     if (fstat(fd, &st) < 0)
         return -errno;
+
     *ret_block_device = S_ISBLK(st.st_mode);
     if (S_ISBLK(st.st_mode))
         return ioctl(fd, BLKGETSIZE64, ret) < 0 ? -errno : 0;
@@ -430,35 +465,42 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     struct uring_dir *d = (struct uring_dir *)dir;
     if (!uring_name_is_valid(name))
         return -EINVAL;
+
     /* Without O_NONBLOCK, opening a pipe for reading would wait for a writer. */
     int flags = (d->is_read_only ? O_RDONLY | O_NONBLOCK : O_RDWR | O_DIRECT) | O_CLOEXEC;
     int fd = openat(d->fd, name, flags);
+
+    /* A read-only device uses direct I/O if its file system has that. Both calls clear
+     * O_NONBLOCK. */
     if (fd >= 0 && d->is_read_only && fcntl(fd, F_SETFL, O_DIRECT) < 0)
         (void)fcntl(fd, F_SETFL, 0);
     if (fd < 0) {
         struct stat st;
         int err = -errno;
-        /* EINVAL is to mean that the file system has no direct I/O, but a pipe or a character
+        /* EINVAL should mean that the file system has no direct I/O, but a pipe or a character
          * device refuses O_DIRECT as well. */
         bool special = err == -EINVAL && fstatat(d->fd, name, &st, 0) == 0 &&
                        !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode);
         return special ? -ENOTBLK : err;
     }
+
     uint64_t size = 0;
     bool is_block_device = false;
-    int err = lock(fd, d->is_read_only ? LOCK_SH : LOCK_EX, lock_wait_ms);
+    int err = lock_device(fd, d->is_read_only ? LOCK_SH : LOCK_EX, lock_wait_ms);
     if (err == 0)
         err = device_size(fd, &size, &is_block_device);
     if (err < 0) {
         close(fd);
         return err;
     }
+
     size = size / BLOCK_SIZE * BLOCK_SIZE;
     struct uring_dev *dev = uring_dev_new(dir->reactor, fd, name, size, is_block_device);
     if (!dev) {
         close(fd);
         return -ENOMEM;
     }
+
     *ret = &dev->dev;
     return 0;
 }
@@ -471,9 +513,14 @@ int uring_open_cached(int dir_fd, const char *name, int fd)
     int got = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (got < 0)
         return -1;
-    if (getrlimit(RLIMIT_NOFILE, &limit) < 0 || (rlim_t)got >= limit.rlim_cur / 2 ||
-        fstat(fd, &direct) < 0 || fstat(got, &cached) < 0 || direct.st_dev != cached.st_dev ||
-        direct.st_ino != cached.st_ino) {
+
+    bool has_spare_descriptor =
+        getrlimit(RLIMIT_NOFILE, &limit) == 0 && (rlim_t)got < limit.rlim_cur / 2;
+
+    /* The name may lead to another file by now. */
+    bool is_usable = has_spare_descriptor && fstat(fd, &direct) == 0 && fstat(got, &cached) == 0 &&
+                     direct.st_dev == cached.st_dev && direct.st_ino == cached.st_ino;
+    if (!is_usable) {
         close(got);
         return -1;
     }
@@ -492,8 +539,10 @@ void uring_dev_close(struct dev *dev)
 {
     if (!dev)
         return;
+
     if (udev_of(dev)->cached_fd >= 0)
         close(udev_of(dev)->cached_fd);
+
     /* close() alone may not release the lock, because an io_uring worker thread can keep its
      * reference to the file long after the operation has completed. */
     flock(udev_of(dev)->fd, LOCK_UN);

@@ -19,8 +19,8 @@ static void set_finding(struct dir_check_op *op, enum dir_fault fault, const cha
     snprintf(op->finding.name, sizeof op->finding.name, "%s", name);
 }
 
-/* Errors such as ENOMEM or EACCES say nothing about the storage: they leave the check incomplete.
- */
+/* Errors such as ENOMEM or EACCES say nothing about the storage: they leave the check
+ * incomplete. */
 static void note_error(struct dir_check_op *op, const char *name, int err)
 {
     if (err == ENOENT || err == ENOTDIR)
@@ -45,6 +45,7 @@ static void check_directory(struct dir_check_op *op, const struct uring_dir *d)
 {
     struct stat opened, named;
     struct statvfs fs;
+
     if (fstat(d->fd, &opened) < 0 || stat(d->check_path, &named) < 0 ||
         statvfs(d->check_path, &fs) < 0)
         note_error(op, "", errno);
@@ -56,8 +57,8 @@ static void check_directory(struct dir_check_op *op, const struct uring_dir *d)
         op->free_bytes = (uint64_t)fs.f_bavail * fs.f_frsize;
 }
 
-/* *probed is the file system that was probed last. Files may be symbolic links to other file
- * systems. */
+/* Checks that a device's name still leads to its open file, and that the file is intact. *probed is
+ * the file system that was probed last. Files may be symbolic links to other file systems. */
 static void check_device(struct dir_check_op *op, const struct uring_dir *d,
                          const struct uring_dev *dev, dev_t *probed)
 {
@@ -67,16 +68,19 @@ static void check_device(struct dir_check_op *op, const struct uring_dir *d,
         note_error(op, name, errno);
         return;
     }
+
     if (fstatat(d->fd, name, &named, 0) < 0)
         note_error(op, name, errno);
     else if (!is_same_file(&opened, &named))
         set_finding(op, DIR_REPLACED, name, 0);
+
     if (dev->is_block_device)
         return;
     if (opened.st_nlink == 0)
         set_finding(op, DIR_DELETED, name, 0);
     if ((uint64_t)opened.st_size < dev->dev.size_bytes)
         set_finding(op, DIR_TRUNCATED, name, 0);
+
     /* After a shutdown or an error, ext4 still answers stat() and may keep its mount flags, but it
      * fails even a write of no bytes. */
     if (opened.st_dev != *probed && pwrite(dev->fd, "", 0, 0) < 0)
@@ -114,11 +118,13 @@ void uring_dir_set_check_path(struct uring_dir *d)
 {
     char cwd[PATH_MAX - sizeof d->dir.path];
     struct stat st;
+
     if (d->dir.path[0] != '/' && getcwd(cwd, sizeof cwd)) {
         snprintf(d->check_path, sizeof d->check_path, "%s/%s", cwd, d->dir.path);
         /* The daemon's user may lack the right to search a parent directory. */
         if (stat(d->check_path, &st) == 0)
             return;
     }
+
     strcpy(d->check_path, d->dir.path);
 }

@@ -15,7 +15,7 @@ struct slow_write {
     const struct dev_slowness *slowness;
 };
 
-static void answer(struct timer *t)
+static void complete_user_op(struct timer *t)
 {
     struct slow_write *w = container_of(t, struct slow_write, timer);
     struct io_op *user = w->user;
@@ -25,7 +25,7 @@ static void answer(struct timer *t)
     user->fn(user);
 }
 
-static void written(struct io_op *op)
+static void on_written(struct io_op *op)
 {
     struct slow_write *w = container_of(op, struct slow_write, op);
     uint64_t took = io_now(w->reactor) - w->begun_ns;
@@ -33,6 +33,7 @@ static void written(struct io_op *op)
         took *= w->slowness->factor;
     if (took < w->slowness->delay_ns)
         took = w->slowness->delay_ns;
+
     timer_set(w->reactor, &w->timer, w->begun_ns + took);
 }
 
@@ -48,9 +49,10 @@ struct io_op *uring_slow_write(struct dev *d, struct io_op *user)
         fprintf(stderr, "out of memory for a write that --inject delays; exiting\n");
         abort();
     }
+
     *w = (struct slow_write){
-        .op.fn = written,
-        .timer.fn = answer,
+        .op.fn = on_written,
+        .timer.fn = complete_user_op,
         .user = user,
         .reactor = d->reactor,
         .begun_ns = io_now(d->reactor),

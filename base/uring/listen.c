@@ -48,7 +48,7 @@ static void arm(struct ulistener *ul)
     ul->armed = true;
 }
 
-static void listener_gone(struct ulistener *ul)
+static void listener_free(struct ulistener *ul)
 {
     close(ul->fd);
     if (ul->reserve_fd >= 0)
@@ -70,6 +70,7 @@ static int take_reserve(struct ulistener *ul)
     return ul->reserve_fd < 0 ? -errno : 0;
 }
 
+/* Records why the listener cannot accept, or 0, and logs the beginning and the end of an error. */
 static void set_error(struct ulistener *ul, int err)
 {
     ul->l.error = err;
@@ -77,6 +78,7 @@ static void set_error(struct ulistener *ul, int err)
         uring_timer_set(ul->l.reactor, &ul->recheck, uring_now(ul->l.reactor) + RECHECK_NS);
     else
         uring_timer_cancel(ul->l.reactor, &ul->recheck);
+
     if (err && error_filter_admits(&ul->log_filter, uring_now(ul->l.reactor), error_text(err))) {
         log_error("cannot accept connections on %s: %s", ul->l.address, error_text(err));
         ul->error_logged = true;
@@ -91,6 +93,8 @@ static void set_error(struct ulistener *ul, int err)
 static void on_recheck(struct timer *t)
 {
     struct ulistener *ul = container_of(t, struct ulistener, recheck);
+
+    /* The shortage is over if there is a descriptor for a client, and another for the reserve. */
     int for_client = eventfd(0, EFD_CLOEXEC);
     set_error(ul, for_client < 0 ? -errno : take_reserve(ul));
     if (for_client >= 0)
@@ -99,14 +103,18 @@ static void on_recheck(struct timer *t)
 
 static void accept_failed(struct ulistener *ul, int err)
 {
+    /* These errors concern only one attempt or one client. */
     bool at_once = err == -EINTR || err == -EAGAIN || err == -ECONNABORTED || err == -EPROTO;
     if (!at_once)
         set_error(ul, err);
+
+    /* Give up the spare descriptor, so that one client can be accepted and told about the error. */
     if ((err == -EMFILE || err == -ENFILE) && ul->reserve_fd >= 0) {
         close(ul->reserve_fd);
         ul->reserve_fd = -1;
         at_once = true;
     }
+
     if (at_once)
         arm(ul);
     else
@@ -118,28 +126,35 @@ static void on_accepted(struct ureq *q, int res, unsigned flags)
     struct ulistener *ul = container_of(q, struct ulistener, accept);
     struct uring *u = uring_of(ul->l.reactor);
     ul->armed = false;
+
     if (ul->closing) {
         if (res >= 0)
             close(res);
-        listener_gone(ul);
+        listener_free(ul);
         return;
     }
+
     if (res < 0) {
         accept_failed(ul, res);
         return;
     }
+
+    /* If the spare descriptor cannot be replaced, on_accept finds that error in the listener. */
     set_error(ul, take_reserve(ul));
     arm(ul);
+
     uint64_t local_id = 0;
     if (ul->is_local && !local_socket_admits(res, &local_id)) {
         close(res);
         return;
     }
+
     struct conn *c = uring_conn_accepted(u, res, ul->l.address);
     if (!c) {
         set_error(ul, -ENOMEM);
         return;
     }
+
     c->is_local = ul->is_local;
     c->local_id = local_id;
     ul->l.on_accept(&ul->l, c);
@@ -155,13 +170,15 @@ static int remove_stale(const struct sockaddr_un *un)
         return errno == ENOENT ? 0 : -errno;
     if (!S_ISSOCK(st.st_mode))
         return -ENOTSOCK;
-    /* A blocking connect() would wait without limit for a stopped listener whose backlog is full.
-     */
+
+    /* A blocking connect() would wait without limit for a stopped listener whose backlog is
+     * full. */
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
         return -errno;
     int r = connect(fd, (const struct sockaddr *)un, sizeof *un) < 0 ? -errno : 0;
     close(fd);
+
     if (r != -ECONNREFUSED)
         return r == -EACCES ? r : -EADDRINUSE; /* another user's socket may be live or stale */
     return unlink(un->sun_path) < 0 && errno != ENOENT ? -errno : 0;
@@ -171,12 +188,15 @@ static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t l
 {
     bool is_unix = sa->sa_family == AF_UNIX;
     bool is_file = is_unix && !ul->is_local;
+
     int r = is_file ? remove_stale((const void *)sa) : 0;
     if (r < 0)
         return r;
+
     int fd = address_socket(sa);
     if (fd < 0)
         return fd;
+
     int one = 1;
     if (!is_unix && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one) < 0)
         goto fail;
@@ -190,9 +210,12 @@ static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t l
     socklen_t bound_len = sizeof bound.a[0];
     if (getsockname(fd, &bound.a[0].sa, &bound_len) < 0)
         goto fail;
+
     address_format(is_unix ? sa : &bound.a[0].sa, ul->l.address);
     if (ul->is_local)
         strcpy(ul->l.address, LOCAL_SOCKET_TEXT);
+
+    /* Remember the file's identity, so that closing the listener unlinks no other socket. */
     if (is_file) {
         struct stat st;
         memcpy(ul->path, ((const struct sockaddr_un *)(const void *)sa)->sun_path, sizeof ul->path);
@@ -201,6 +224,7 @@ static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t l
         ul->path_dev = st.st_dev;
         ul->path_ino = st.st_ino;
     }
+
     ul->fd = fd;
     return 0;
 fail:
@@ -209,6 +233,7 @@ fail:
     return r;
 }
 
+/* Binds the first address that works. Otherwise it returns the most informative error. */
 static int bind_any(struct ulistener *ul, const struct addresses *as)
 {
     int err = -EADDRNOTAVAIL;
@@ -226,8 +251,11 @@ static int bind_address(struct ulistener *ul, const char *address)
     int err = address_parse(address, ADDRESS_LISTEN, &as);
     if (err < 0)
         return err;
+
     ul->is_local = io_is_local_address(address);
     err = bind_any(ul, &as);
+
+    /* See IN_USE_WAIT_MS. */
     for (unsigned ms = 0; err == -EADDRINUSE && ms < IN_USE_WAIT_MS; ms += IN_USE_LOOK_MS) {
         nanosleep(&(struct timespec){.tv_nsec = IN_USE_LOOK_MS * NS_PER_MS}, NULL);
         err = bind_any(ul, &as);
@@ -249,19 +277,23 @@ int uring_listen(struct reactor *r, const char *address,
     struct ulistener *ul = calloc(1, sizeof *ul);
     if (!ul)
         return -ENOMEM;
+
     int err = bind_address(ul, address);
     if (err < 0) {
         free(ul);
         return err;
     }
+
     ul->reserve_fd = -1;
     (void)take_reserve(ul); /* without it the first accept fails, and reports why */
+
     ul->l.reactor = r;
     ul->l.on_accept = on_accept;
     ul->l.user = user;
     ul->accept.fn = on_accepted;
     ul->retry.fn = on_retry;
     ul->recheck.fn = on_recheck;
+
     list_push_back(&uring_of(r)->listeners, &ul->link);
     arm(ul);
     *ret = &ul->l;
@@ -273,21 +305,27 @@ void uring_listener_close(struct listener *l)
     struct ulistener *ul = (struct ulistener *)l;
     struct uring *u = uring_of(l->reactor);
     struct stat st;
+
     if (ul->closing)
         return;
     ul->closing = true;
+
     /* Free the address at once, although the accept is not canceled yet. Unlink only this
      * listener's socket, because another daemon may have replaced the file. */
     shutdown(ul->fd, SHUT_RDWR);
-    if (ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev &&
-        st.st_ino == ul->path_ino)
+    bool is_own_file = ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev &&
+                       st.st_ino == ul->path_ino;
+    if (is_own_file)
         unlink(ul->path);
+
     uring_timer_cancel(l->reactor, &ul->retry);
     uring_timer_cancel(l->reactor, &ul->recheck);
     if (!ul->armed) {
-        listener_gone(ul);
+        listener_free(ul);
         return;
     }
+
+    /* on_accepted() frees the listener when the accept has ended. */
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
     io_uring_prep_cancel64(sqe, (uintptr_t)&ul->accept, 0);
     uring_sqe_set(sqe, NULL);

@@ -24,6 +24,7 @@ static int connect_as(int fd, uint64_t id, const struct addresses *to)
 {
     struct sockaddr_un own = {.sun_family = AF_UNIX};
     memcpy(own.sun_path + 1, &id, sizeof id);
+
     /* The ring needs a blocking socket afterward. */
     if (bind(fd, (struct sockaddr *)&own, ID_ADDRESS_BYTES) < 0 ||
         connect(fd, &to->a[0].sa, to->len[0]) < 0 || fcntl(fd, F_SETFL, 0) < 0)
@@ -36,14 +37,17 @@ int local_socket_connect(struct reactor *r, const struct addresses *to, uint64_t
     uint64_t id;
     io_random(r, &id, sizeof id);
     id |= ID_BIT;
+
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
         return -errno;
+
     int err = connect_as(fd, id, to);
     if (err < 0) {
         close(fd);
         return err;
     }
+
     *ret_id = id;
     return fd;
 }
@@ -52,10 +56,15 @@ bool local_socket_admits(int fd, uint64_t *ret_id)
 {
     struct sockaddr_un peer = {0};
     socklen_t len = sizeof peer;
-    /* The name of a file proves nothing, because two directories can have the same name in them. */
-    if (!has_same_user(fd) || getpeername(fd, (struct sockaddr *)&peer, &len) < 0 ||
-        len != ID_ADDRESS_BYTES || peer.sun_path[0] != 0)
+
+    if (!has_same_user(fd) || getpeername(fd, (struct sockaddr *)&peer, &len) < 0)
         return false;
+
+    /* The name must be abstract. The name of a file proves nothing, because two directories can
+     * have the same name in them. */
+    if (len != ID_ADDRESS_BYTES || peer.sun_path[0] != 0)
+        return false;
+
     memcpy(ret_id, peer.sun_path + 1, sizeof *ret_id);
     return *ret_id & ID_BIT;
 }

@@ -48,6 +48,8 @@ static void finish_task(struct offload *o, struct offload_task *task, uint64_t c
     if (--o->n_unfinished == 0)
         pthread_cond_signal(&o->has_settled);
     pthread_mutex_unlock(&o->lock);
+
+    /* The reactor takes all finished tasks at once, so only the first has to wake it. */
     if (is_first)
         (void)eventfd_write(o->event, 1);
 }
@@ -57,10 +59,12 @@ static void *io_thread(void *arg)
     struct offload *o = arg;
     uint64_t cpu_ns = 0;
     pthread_setname_np(pthread_self(), "qbd-io");
+
     for (struct offload_task *task; (task = wait_for_task(o));) {
         task->run(task);
         finish_task(o, task, take_cpu_ns(&cpu_ns));
     }
+
     OPENSSL_thread_stop(); /* At the end of the thread, this could race with the process's exit. */
     pthread_mutex_lock(&o->lock);
     o->n_threads--;
@@ -75,10 +79,13 @@ static void complete_tasks(void *arg)
 {
     struct offload *o = arg;
     struct list finished = LIST_INIT(finished), *l;
+
     pthread_mutex_lock(&o->lock);
     while ((l = list_pop_front(&o->finished)))
         list_push_back(&finished, l);
     pthread_mutex_unlock(&o->lock);
+
+    /* The callbacks run without the lock, because they may submit new tasks. */
     while ((l = list_pop_front(&finished))) {
         struct offload_task *task = container_of(l, struct offload_task, link);
         task->done(task);
@@ -101,6 +108,7 @@ static bool start_threads(struct offload *o)
 {
     if (o->event < 0)
         o->event = o->wakeup_new(o->reactor, complete_tasks, o);
+
     pthread_mutex_lock(&o->lock);
     while (o->event >= 0 && o->n_threads < o->threads_max && thread_start(io_thread, o) == 0)
         o->n_threads++;
@@ -111,6 +119,7 @@ static bool start_threads(struct offload *o)
 
 void offload_adapt(struct offload *o, uint64_t load_percent)
 {
+    /* Between the two thresholds nothing changes, so the mode does not flap. */
     if (load_percent < STOP_PERCENT)
         o->min_bytes = SIZE_MAX;
     else if (load_percent >= START_PERCENT && start_threads(o))
@@ -121,13 +130,16 @@ void offload_tick(struct offload *o, uint64_t now_ns)
 {
     if (now_ns < o->next_measure_ns || o->threads_max == 0)
         return;
+
     uint64_t busy_ns = take_cpu_ns(&o->cpu_ns);
     busy_ns -= min_u64(busy_ns, o->polling_ns);
     pthread_mutex_lock(&o->lock);
     busy_ns += o->threads_cpu_ns;
     o->threads_cpu_ns = 0;
     pthread_mutex_unlock(&o->lock);
+
     offload_adapt(o, o->acts_saturated ? 100 : 100 * busy_ns / (now_ns - o->measured_ns));
+
     o->polling_ns = 0;
     o->measured_ns = now_ns;
     o->next_measure_ns = now_ns + MEASURE_NS;
@@ -150,6 +162,7 @@ void offload_init(struct offload *o, struct reactor *r, offload_wakeup_fn *wakeu
                           .acts_saturated = opt->acts_saturated,
                           .event = -1,
                           .min_bytes = SIZE_MAX};
+
     list_init(&o->queued);
     list_init(&o->finished);
     pthread_mutex_init(&o->lock, NULL);
@@ -160,12 +173,15 @@ void offload_init(struct offload *o, struct reactor *r, offload_wakeup_fn *wakeu
 void offload_end(struct offload *o)
 {
     o->min_bytes = SIZE_MAX;
+
     pthread_mutex_lock(&o->lock);
     o->ends = true;
     pthread_cond_broadcast(&o->has_work);
     pthread_mutex_unlock(&o->lock);
+
     offload_settle(o);
     complete_tasks(o);
+
     pthread_mutex_destroy(&o->lock);
     pthread_cond_destroy(&o->has_work);
     pthread_cond_destroy(&o->has_settled);

@@ -24,7 +24,9 @@ static void shrink_window_if_quiet(struct uconn *c)
     if (c->in.window_busy_ns == 0 ||
         io_iteration_now(c->conn.reactor) < c->in.window_busy_ns + WINDOW_QUIET_NS)
         return;
+
     c->in.window_busy_ns = 0;
+
     /* The kernel would round the end up, and a large page there also holds other allocations. */
     uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE), window = (uintptr_t)c->in.window;
     uintptr_t from = (window + WINDOW_QUIET_BYTES + page - 1) / page * page;
@@ -42,8 +44,12 @@ static uint8_t *destination(struct uconn *c, size_t *ret_len)
         *ret_len = c->in.into_left;
         return c->in.into;
     }
+
     if (!c->in.window)
         c->in.window = uconn_must(aligned_alloc(BLOCK_SIZE, CONN_WINDOW));
+
+    /* Reuse an empty window from its start. Move the unconsumed bytes there when room gets
+     * short. */
     if (c->in.w_off == c->in.w_len || c->lingering) {
         c->in.w_off = c->in.w_len = 0;
         shrink_window_if_quiet(c);
@@ -52,6 +58,7 @@ static uint8_t *destination(struct uconn *c, size_t *ret_len)
         c->in.w_len -= c->in.w_off;
         c->in.w_off = 0;
     }
+
     size_t len = CONN_WINDOW - c->in.w_len;
     assert(len > 0);
     *ret_len = c->in.short_window && len > WINDOW_AFTER_FILL ? WINDOW_AFTER_FILL : len;
@@ -62,18 +69,26 @@ void uconn_arm_recv(struct uconn *c)
 {
     if (c->in.recv_armed || c->in.eof || c->state != CONN_OPEN)
         return;
-    if ((c->in.paused || c->finishing) && !c->lingering && !uconn_shakes_hands(c))
+
+    /* A handshake needs input even if the handler wants none, and lingering waits for the end. */
+    bool handler_wants_none = c->in.paused || c->finishing;
+    if (handler_wants_none && !c->lingering && !uconn_shakes_hands(c))
         return;
+
     size_t len;
-    c->in.recv_is_sealed = c->tls && !c->lingering;
-    uint8_t *to = c->in.recv_is_sealed ? tls_stream_space(c->tls, &len) : destination(c, &len);
-    c->in.recv_is_fill = c->in.recv_is_fill && !c->in.recv_is_sealed;
+    c->in.recv_is_encrypted = c->tls && !c->lingering;
+    uint8_t *to = c->in.recv_is_encrypted ? tls_stream_space(c->tls, &len) : destination(c, &len);
+    c->in.recv_is_fill = c->in.recv_is_fill && !c->in.recv_is_encrypted;
+
     /* The ring receives in this thread, so it leaves most of a large fill to a transfer. */
-    if (c->in.awaits_socket || (c->in.short_window && uconn_ring(c)->offload.min_bytes != SIZE_MAX))
+    bool is_offloading = uconn_ring(c)->offload.min_bytes != SIZE_MAX;
+    if (c->in.awaits_socket || (c->in.short_window && is_offloading))
         len = min_u64(len, TRANSFER_WAIT_BYTES);
+
     c->in.asked = len;
     c->in.recv_armed = true;
     c->ops++;
+
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->in.recv);
     io_uring_prep_recv(sqe, c->fd, to, len, c->in.recv_is_fill ? MSG_WAITALL : 0);
     uring_sqe_set(sqe, &c->in.recv);
@@ -82,7 +97,7 @@ void uconn_arm_recv(struct uconn *c)
 }
 
 /* Accounts for n bytes that have arrived at their destination. */
-static void received(struct uconn *c, size_t n, size_t asked)
+static void advance_destination(struct uconn *c, size_t n, size_t asked)
 {
     if (c->in.recv_is_fill) {
         assert(n <= c->in.into_left);
@@ -90,10 +105,12 @@ static void received(struct uconn *c, size_t n, size_t asked)
         c->in.into_left -= n;
         return;
     }
+
     c->in.w_len += (uint32_t)n;
     assert(c->in.w_len <= CONN_WINDOW);
     if (c->in.w_len > WINDOW_QUIET_BYTES)
         c->in.window_busy_ns = io_iteration_now(c->conn.reactor);
+
     if (c->in.short_window && n == asked)
         c->in.short_window = false; /* no fill followed, so the messages are small */
 }
@@ -112,8 +129,8 @@ void uconn_tls_failed(struct uconn *c)
         uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
 }
 
-/* The stream ended in the handshake. */
-static int no_tls(struct uconn *c)
+/* Describes a stream that has ended during the handshake, and returns the error for it. */
+static int fail_handshake(struct uconn *c)
 {
     c->conn.why = "it closed the connection during the TLS handshake";
     return -EPROTO;
@@ -133,8 +150,10 @@ void uconn_begin_tls(struct uconn *c)
 {
     if (tls_stream_open(c->tls) < 0)
         uconn_must(NULL);
+
     if (c->in.w_off != c->in.w_len)
         window_to_tls(c);
+
     if (c->tls->server)
         return;
     (void)tls_stream_read(c->tls, NULL, 0); /* the client speaks first */
@@ -142,27 +161,30 @@ void uconn_begin_tls(struct uconn *c)
 }
 
 /* Decrypts records into the destination. Returns false if no bytes could be delivered. */
-static bool open_records(struct uconn *c)
+static bool decrypt_records(struct uconn *c)
 {
-    struct tls_stream *t = c->tls;
-    if (c->state != CONN_OPEN || (c->in.recv_armed && !c->in.recv_is_sealed))
+    struct tls_stream *tls_state = c->tls;
+    if (c->state != CONN_OPEN || (c->in.recv_armed && !c->in.recv_is_encrypted))
         return false;
     if ((c->in.paused || c->finishing) && !uconn_shakes_hands(c))
         return false;
+
     size_t asked;
     uint8_t *to = destination(c, &asked);
-    size_t n = tls_stream_read(t, to, asked);
-    if (t->ready && !c->conn.identity) {
-        c->conn.identity = &t->identity;
+    size_t n = tls_stream_read(tls_state, to, asked);
+
+    if (tls_state->ready && !c->conn.identity) {
+        c->conn.identity = &tls_state->identity;
         uconn_send_soon(c); /* send the bytes that waited for the handshake */
     }
-    if (tls_stream_unsent(t))
+    if (tls_stream_unsent(tls_state))
         uconn_send_soon(c);
+
     if (n > 0)
-        received(c, n, asked);
-    else if (t->failed)
+        advance_destination(c, n, asked);
+    else if (tls_state->failed)
         uconn_tls_failed(c);
-    else if (t->ended)
+    else if (tls_state->ended)
         c->in.eof = true;
     return n > 0;
 }
@@ -173,6 +195,7 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
     assert(!c->tls && !c->in.into && c->state != CONN_MOVING);
     if (c->state == CONN_DEAD || c->finishing)
         return;
+
     c->tls = uconn_must(tls_stream_new(tls, !c->addresses));
     c->plain_left = c->out.unsent;
     if (c->state == CONN_OPEN && !c->presenting)
@@ -182,48 +205,56 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
 /* Replaces the queued bytes with their records. Returns false if that is not possible. */
 static bool queue_last_records(struct uconn *c)
 {
-    struct tls_stream *t = c->tls;
+    struct tls_stream *tls_state = c->tls;
     struct iovec iov[IOVS_MAX];
     size_t bytes;
-    if (tls_stream_write(t, iov, uconn_gather(c, iov, SIZE_MAX, &bytes)) < c->out.unsent ||
-        t->failed)
+    if (tls_stream_write(tls_state, iov, uconn_gather(c, iov, SIZE_MAX, &bytes)) < c->out.unsent ||
+        tls_state->failed)
         return false;
+
     uconn_drop_queue(c);
-    c->out.unsent = tls_stream_unsent(t);
-    uconn_queue_copy(c, t->out + t->out_at, c->out.unsent);
+    c->out.unsent = tls_stream_unsent(tls_state);
+    uconn_queue_copy(c, tls_state->out + tls_state->out_at, c->out.unsent);
     return true;
 }
 
 void uring_conn_end_tls(struct conn *conn)
 {
     struct uconn *c = uconn_of(conn);
-    struct tls_stream *t = c->tls;
+    struct tls_stream *tls_state = c->tls;
     assert(c->presenting && !c->is_transferring);
-    if (!t || c->state != CONN_OPEN || c->finishing)
+
+    if (!tls_state || c->state != CONN_OPEN || c->finishing)
         return;
+
     /* If the peer has waited for each message, the kernel uses neither buffer of the stream. */
-    if (c->in.recv_armed || t->in_at != t->in_end || tls_stream_unsent(t) > 0 ||
-        !queue_last_records(c)) {
+    bool has_waited = !c->in.recv_armed && tls_state->in_at == tls_state->in_end &&
+                      tls_stream_unsent(tls_state) == 0;
+    if (!has_waited || !queue_last_records(c)) {
         conn->why = "it did not wait for the end of TLS";
         uconn_die(c, -EPROTO);
         return;
     }
+
     conn->identity = c->identity = uconn_must(malloc(sizeof *c->identity));
-    *c->identity = t->identity;
-    tls_stream_free(t);
+    *c->identity = tls_state->identity;
+    tls_stream_free(tls_state);
     c->tls = NULL;
     c->sends_records = false;
 }
 
 /* Accounts for a receive that completed with `res` bytes. */
-static void came(struct uconn *c, int res)
+static void account_receive(struct uconn *c, int res)
 {
     c->conn.received_ns = io_iteration_now(c->conn.reactor);
-    if (c->in.recv_is_sealed) {
+    if (c->in.recv_is_encrypted) {
         tls_stream_came(c->tls, (size_t)res);
         return;
     }
-    received(c, (size_t)res, c->in.asked);
+
+    advance_destination(c, (size_t)res, c->in.asked);
+
+    /* This receive began before TLS did, but its bytes already belong to the handshake. */
     if (c->tls)
         window_to_tls(c);
 }
@@ -242,9 +273,10 @@ static bool fill_from_window(struct uconn *c)
 }
 
 /* Passes received bytes to the handler until it consumes no more. */
-static void hand_over(struct uconn *c)
+static void deliver_to_handler(struct uconn *c)
 {
     while (c->state == CONN_OPEN && !c->in.paused && !c->finishing) {
+        /* A fill takes the window's bytes first. The rest arrives directly in its buffer. */
         if (c->in.into) {
             if (c->in.w_off != c->in.w_len)
                 fill_from_window(c);
@@ -255,14 +287,19 @@ static void hand_over(struct uconn *c)
             c->conn.handler->on_filled(&c->conn);
             continue;
         }
+
         size_t len = c->in.w_len - c->in.w_off;
         if (len == 0)
             break;
+
         size_t used = c->conn.handler->on_data(&c->conn, c->in.window + c->in.w_off, len);
         assert(used <= len);
         c->in.w_off += (uint32_t)used;
+
+        /* The handler may have started TLS. That begins after the bytes that it has consumed. */
         if (c->tls && !c->tls->open && c->state == CONN_OPEN)
             uconn_begin_tls(c);
+
         if (used == 0 && !c->in.into) {
             if (len == CONN_WINDOW && c->state == CONN_OPEN && !c->in.paused)
                 uconn_die(c, -EMSGSIZE); /* the handler needs more than the window holds */
@@ -275,29 +312,37 @@ static void hand_over(struct uconn *c)
  * continues receiving. */
 void uconn_present(struct uconn *c)
 {
+    /* While an I/O thread uses the connection, presenting waits for the end of the transfer. */
     c->in.present_pending = c->is_transferring;
     if (c->is_transferring)
         return;
+
     c->presenting = true;
     do
-        hand_over(c);
-    while (!uconn_offload_fill(c) && c->tls && open_records(c));
+        deliver_to_handler(c);
+    while (!uconn_offload_fill(c) && c->tls && decrypt_records(c));
     c->presenting = false;
     if (c->is_transferring)
         return;
+
     if (c->finishing && c->in.eof)
         uconn_send_soon(c); /* nothing more to wait for */
-    if (c->state == CONN_OPEN && c->in.eof && !c->in.paused && !c->finishing)
-        uconn_die(c, c->out.send_failed ? c->err : c->tls && !c->tls->ready ? no_tls(c) : 0);
-    else
+
+    /* The end of the stream counts only after the handler has had all earlier bytes. */
+    bool has_ended = c->state == CONN_OPEN && c->in.eof && !c->in.paused && !c->finishing;
+    if (!has_ended)
         uconn_arm_recv(c);
+    else if (c->out.send_failed)
+        uconn_die(c, c->err);
+    else
+        uconn_die(c, c->tls && !c->tls->ready ? fail_handshake(c) : 0);
 }
 
 /* Bytes that arrived before the receive was canceled move with the connection. */
-static void received_moving(struct uconn *c, int res)
+static void on_recv_while_moving(struct uconn *c, int res)
 {
     if (res > 0)
-        came(c, res);
+        account_receive(c, res);
     else if (res == 0)
         c->in.eof = true;
     else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED)
@@ -308,21 +353,27 @@ static void received_moving(struct uconn *c, int res)
 void uconn_on_recv(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, in.recv);
+
+    /* An I/O thread is using the connection, so this completion is handled after the transfer. */
     if (c->is_transferring) {
         c->transfer->recv = (struct postponed){true, res, flags};
         return;
     }
+
     c->in.recv_armed = c->in.awaits_socket = false;
     c->ops--;
+
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)
-            received_moving(c, res);
+            on_recv_while_moving(c, res);
         else
             uconn_gone_if_idle(c);
         return;
     }
+
     c->in.socket_empty =
         !(flags & IORING_CQE_F_SOCK_NONEMPTY) && res >= 0 && (size_t)res < c->in.asked;
+
     if (res == -EINTR || res == -EAGAIN) {
         uconn_arm_recv(c);
     } else if (res < 0) {
@@ -336,7 +387,7 @@ void uconn_on_recv(struct ureq *q, int res, unsigned flags)
         if (res == 0)
             c->in.eof = true;
         else
-            came(c, res);
+            account_receive(c, res);
         uconn_present(c);
     }
 }
@@ -345,8 +396,11 @@ void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len)
 {
     struct uconn *c = uconn_of(conn);
     assert(!c->in.into && len > 0);
+
     c->in.into = ptr;
     c->in.into_left = c->in.into_len = len;
+
+    /* Inside uconn_present(), its loop continues by itself. */
     if (!c->presenting && c->state == CONN_OPEN) {
         c->in.present_pending = true;
         uconn_schedule(c);
@@ -358,6 +412,7 @@ void uring_conn_recv_pause(struct conn *conn, bool on)
     struct uconn *c = uconn_of(conn);
     bool was = c->in.paused;
     c->in.paused = on;
+
     if (was && !on && !c->presenting && c->state == CONN_OPEN) {
         c->in.present_pending = true;
         uconn_schedule(c);

@@ -36,6 +36,7 @@ void uconn_send_soon(struct uconn *c)
 
 static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uint32_t len)
 {
+    /* Extend the last segment if the new bytes follow it directly. */
     if (c->out.q_head != c->out.q_tail) {
         struct queued *last = &c->out.queue[(c->out.q_tail - 1) & (c->out.queue_cap - 1)];
         if (last->buf == buf && last->ptr + last->len == ptr) {
@@ -43,6 +44,8 @@ static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uin
             return;
         }
     }
+
+    /* The queue is full, so double it. */
     if (c->out.q_tail - c->out.q_head == c->out.queue_cap) {
         uint32_t cap = c->out.queue_cap ? 2 * c->out.queue_cap : 32;
         struct queued *queue = uconn_must(malloc(cap * sizeof *queue));
@@ -55,6 +58,7 @@ static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uin
         c->out.q_head = 0;
         c->out.q_tail = n;
     }
+
     c->out.queue[c->out.q_tail++ & (c->out.queue_cap - 1)] =
         (struct queued){buf_ref(buf), ptr, len};
 }
@@ -68,6 +72,7 @@ void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len)
             c->out.tx = buf_alloc_must(c->conn.reactor->arena, want);
             c->out.tx_off = 0;
         }
+
         size_t n = c->out.tx->cap - c->out.tx_off;
         if (n > len)
             n = len;
@@ -84,6 +89,7 @@ void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
     struct uconn *c = uconn_of(conn);
     if (c->state == CONN_DEAD || c->finishing || c->out.send_failed)
         return;
+
     for (unsigned i = 0; i < n; i++) {
         if (segs[i].len == 0)
             continue;
@@ -93,6 +99,7 @@ void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
             uconn_queue_copy(c, segs[i].ptr, segs[i].len);
         c->out.unsent += segs[i].len;
     }
+
     if (c->out.low_water && uring_conn_unsent(conn) >= c->out.low_water)
         c->out.above_mark = true;
     if (c->out.unsent)
@@ -115,14 +122,19 @@ static bool take_sample(const struct uconn *c, struct send_sample *ret)
     struct tcp_info info = {0};
     socklen_t len = sizeof info;
     int pending = 0;
-    if (c->state != CONN_OPEN || c->is_unix ||
-        getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &len) < 0 ||
+
+    if (c->state != CONN_OPEN || c->is_unix)
+        return false;
+    if (getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &len) < 0 ||
         info.tcpi_state == TCP_STATE_CLOSED || ioctl(c->fd, SIOCOUTQ, &pending) < 0)
         return false;
+
+    /* The network limits the rate only if bytes wait although the peer has room for a segment. */
     bool bytes_wait = info.tcpi_notsent_bytes > 0 || c->out.window.room_bytes == 0;
     bool peer_has_room =
         minus_u64((uint64_t)pending, info.tcpi_notsent_bytes) + info.tcpi_snd_mss <=
         info.tcpi_snd_wnd;
+
     *ret = (struct send_sample){
         .delivery = {info.tcpi_bytes_acked, (uint64_t)pending,
                      bytes_wait && peer_has_room ? info.tcpi_delivery_rate : 0},
@@ -143,6 +155,8 @@ size_t uconn_send_room(struct uconn *c, size_t most)
     struct send_sample s;
     uint64_t now = io_iteration_now(c->conn.reactor);
     most = min_u64(most, c->out.unsent);
+
+    /* A sample costs system calls, so take one only if the known room is not enough. */
     if (most <= send_window_room(&c->out.window, now) || !take_sample(c, &s))
         return most;
     return min_u64(most, send_window_update(&c->out.window, now, &s));
@@ -163,7 +177,8 @@ void uring_conn_set_low_water(struct conn *conn, size_t bytes)
     c->out.above_mark = bytes && uring_conn_unsent(conn) >= bytes;
 }
 
-static void fell(struct uconn *c)
+/* Schedules on_drained if the unsent bytes have fallen below the mark. */
+static void check_low_water(struct uconn *c)
 {
     if (c->out.above_mark && uring_conn_unsent(&c->conn) < c->out.low_water) {
         c->out.above_mark = false;
@@ -178,6 +193,7 @@ void uconn_dequeue(struct uconn *c, size_t n)
     c->out.unsent -= n;
     send_window_use(&c->out.window, n);
     c->plain_left -= n < c->plain_left ? n : c->plain_left;
+
     while (n) {
         assert(c->out.q_head != c->out.q_tail);
         struct queued *s = uconn_queued(c, 0);
@@ -189,6 +205,8 @@ void uconn_dequeue(struct uconn *c, size_t n)
         n -= s->len;
         queue_pop(c);
     }
+
+    /* An empty queue no longer refers to the copy buffer. Reuse that, unless it is oversized. */
     if (c->out.q_head == c->out.q_tail && c->out.tx) {
         if (c->out.tx->cap > TX_BYTES) {
             buf_unref(c->out.tx);
@@ -196,7 +214,8 @@ void uconn_dequeue(struct uconn *c, size_t n)
         }
         c->out.tx_off = 0;
     }
-    fell(c);
+
+    check_low_water(c);
 }
 
 /* Shuts down the sending side after all bytes are sent, and waits briefly for the peer to close.
@@ -206,10 +225,12 @@ static void linger(struct uconn *c)
 {
     c->lingering = true;
     c->err = uconn_end_reason(c);
+
     if (c->in.eof || c->is_shared) {
         uconn_die(c, c->err);
         return;
     }
+
     shutdown(c->fd, SHUT_WR);
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
     uconn_arm_recv(c);
@@ -223,10 +244,11 @@ static void send_failed(struct uconn *c, int err)
         uconn_die(c, c->err ? c->err : err);
         return;
     }
+
     c->out.send_failed = true;
     c->err = err;
     uconn_drop_queue(c);
-    fell(c);
+    check_low_water(c);
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
 }
 
@@ -234,6 +256,7 @@ unsigned uconn_gather(const struct uconn *c, struct iovec *iov, size_t max, size
 {
     unsigned n = 0;
     size_t bytes = 0;
+
     for (uint32_t i = c->out.q_head; i != c->out.q_tail && n < IOVS_MAX && bytes < max; i++) {
         const struct queued *s = &c->out.queue[i & (c->out.queue_cap - 1)];
         size_t len = s->len < max - bytes ? s->len : max - bytes;
@@ -247,41 +270,47 @@ unsigned uconn_gather(const struct uconn *c, struct iovec *iov, size_t max, size
 /* Encrypts the next queued bytes, once the previous records have been sent. */
 static void encrypt_queued(struct uconn *c, struct iovec *iov)
 {
-    struct tls_stream *t = c->tls;
+    struct tls_stream *tls = c->tls;
     size_t bytes;
-    if (tls_stream_unsent(t) > 0 || c->out.unsent == 0)
+
+    if (tls_stream_unsent(tls) > 0 || c->out.unsent == 0)
         return;
+
     size_t room = uconn_send_room(c, TLS_BUFFER_BYTES);
     if (room > 0)
-        uconn_dequeue(c, tls_stream_write(t, iov, uconn_gather(c, iov, room, &bytes)));
-    if (t->failed && !c->finishing)
+        uconn_dequeue(c, tls_stream_write(tls, iov, uconn_gather(c, iov, room, &bytes)));
+
+    if (tls->failed && !c->finishing)
         uconn_tls_failed(c);
 }
 
 /* Fills `o` with up to `most` of the next bytes for the socket, and returns their number. */
 static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
 {
-    struct tls_stream *t = c->tls;
+    struct tls_stream *tls = c->tls;
     size_t bytes;
     o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
-    c->sends_records = t && !c->plain_left;
+
+    /* Bytes that were queued before TLS began are sent as they are. */
+    c->sends_records = tls && !c->plain_left;
     if (!c->sends_records) {
         most = uconn_send_room(c, most);
         o->msg.msg_iovlen = uconn_gather(
             c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
         return bytes;
     }
+
     encrypt_queued(c, o->iov);
-    o->iov[0] = (struct iovec){t->out + t->out_at, min_u64(tls_stream_unsent(t), most)};
+    o->iov[0] = (struct iovec){tls->out + tls->out_at, min_u64(tls_stream_unsent(tls), most)};
     return o->iov[0].iov_len;
 }
 
 /* Accounts for n bytes that the kernel has taken. */
-static void went(struct uconn *c, size_t n)
+static void account_sent(struct uconn *c, size_t n)
 {
     if (c->sends_records) {
         tls_stream_sent(c->tls, n);
-        fell(c);
+        check_low_water(c);
         return;
     }
     uconn_dequeue(c, n);
@@ -291,7 +320,9 @@ void uconn_arm_send(struct uconn *c, size_t most)
 {
     if (!c->out.armed)
         c->out.armed = uconn_must(malloc(sizeof *c->out.armed));
+
     next_bytes(c, c->out.armed, most);
+
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->out.send);
     io_uring_prep_sendmsg(sqe, c->fd, &c->out.armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
     sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* a direct send has just found the socket full */
@@ -312,7 +343,7 @@ static void await_window(struct uconn *c)
 }
 
 /* Sends without blocking. Returns the number of bytes taken, or -errno. */
-static ssize_t give(struct uconn *c, const struct msghdr *m)
+static ssize_t send_now(struct uconn *c, const struct msghdr *m)
 {
     ssize_t n;
     do
@@ -321,38 +352,56 @@ static ssize_t give(struct uconn *c, const struct msghdr *m)
     return n < 0 ? -errno : n;
 }
 
+/* For a connection that has found no bytes to send: returns true if its send window is the
+ * cause. */
+static bool waits_for_window(const struct uconn *c)
+{
+    if (c->out.unsent == 0 || c->out.window.room_bytes != 0 || c->is_unix)
+        return false;
+
+    /* Otherwise, the bytes wait for the TLS handshake, or TLS has failed. */
+    return !c->sends_records || (c->tls->ready && !c->tls->failed);
+}
+
 /* Returns false if there is nothing to send at the moment. */
 static bool try_send(struct uconn *c)
 {
     struct outgoing o;
     while (c->state == CONN_OPEN && !c->out.send_armed) {
         size_t bytes = next_bytes(c, &o, SIZE_MAX);
-        if (bytes == 0 && c->out.unsent > 0 && c->out.window.room_bytes == 0 && !c->is_unix &&
-            (!c->sends_records || (c->tls->ready && !c->tls->failed))) {
+        if (bytes == 0 && waits_for_window(c)) {
             await_window(c);
             return true;
         }
         if (bytes == 0)
             return false;
-        ssize_t n = give(c, &o.msg);
+
+        ssize_t n = send_now(c, &o.msg);
         if (n < 0 && n != -EAGAIN) {
             send_failed(c, (int)n);
             return true;
         }
+
         if (n > 0)
-            went(c, (size_t)n);
+            account_sent(c, (size_t)n);
+        /* The socket is full, so the ring waits for it and sends the rest. */
         if (n < (ssize_t)bytes)
             uconn_arm_send(c, ARMED_BYTES);
     }
     return true;
 }
 
-static void kick(struct uconn *c)
+/* Sends the queued bytes. After the last byte of a finishing connection, it begins the close. */
+static void flush_connection(struct uconn *c)
 {
     if (c->is_transferring || uconn_offload_send(c))
         return;
-    if (try_send(c) || !c->finishing || c->lingering || (c->out.unsent && uconn_shakes_hands(c)))
+    if (try_send(c) || !c->finishing || c->lingering)
         return;
+    if (c->out.unsent && uconn_shakes_hands(c))
+        return; /* The queued bytes wait for the handshake. */
+
+    /* Send TLS's close_notify, and then wait for the peer to close. */
     if (c->tls)
         tls_stream_end(c->tls);
     if (!try_send(c))
@@ -363,20 +412,22 @@ static void kick(struct uconn *c)
  * record. It does not wait for a full socket. */
 void uconn_say_end(struct uconn *c)
 {
-    struct tls_stream *t = c->tls;
-    if (!t || c->state != CONN_OPEN || c->out.send_armed || c->out.send_failed ||
-        c->is_transferring || tls_stream_unsent(t) > 0)
+    struct tls_stream *tls = c->tls;
+    if (!tls || c->state != CONN_OPEN || c->out.send_failed)
         return;
-    tls_stream_end(t);
+    if (c->out.send_armed || c->is_transferring || tls_stream_unsent(tls) > 0)
+        return;
+
+    tls_stream_end(tls);
     struct outgoing o;
-    if (tls_stream_unsent(t) > 0 && next_bytes(c, &o, SIZE_MAX) > 0)
-        (void)give(c, &o.msg);
+    if (tls_stream_unsent(tls) > 0 && next_bytes(c, &o, SIZE_MAX) > 0)
+        (void)send_now(c, &o.msg);
 }
 
-static void sent_moving(struct uconn *c, int res)
+static void on_sent_while_moving(struct uconn *c, int res)
 {
     if (res > 0)
-        went(c, (size_t)res);
+        account_sent(c, (size_t)res);
     else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED)
         c->err = res;
     uconn_schedule(c);
@@ -385,27 +436,34 @@ static void sent_moving(struct uconn *c, int res)
 void uconn_on_sent(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, out.send);
+
     if (res == -ETIME)
         res = -EAGAIN; /* See await_window(). */
+
+    /* An I/O thread is using the connection, so this completion is handled after the transfer. */
     if (c->is_transferring) {
         c->transfer->send = (struct postponed){true, res, flags};
         return;
     }
+
     c->out.send_armed = false;
     c->ops--;
+
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)
-            sent_moving(c, res);
+            on_sent_while_moving(c, res);
         else
             uconn_gone_if_idle(c);
         return;
     }
+
     if (res < 0 && res != -EINTR && res != -EAGAIN) {
         send_failed(c, res);
         return;
     }
+
     if (res > 0)
-        went(c, (size_t)res);
+        account_sent(c, (size_t)res);
     if (uring_conn_unsent(&c->conn) || c->finishing)
         uconn_send_soon(c);
 }
@@ -415,10 +473,12 @@ void uring_conn_finish(struct conn *conn)
     struct uconn *c = uconn_of(conn);
     if (c->state == CONN_DEAD || c->finishing)
         return;
+
     if (c->out.send_failed) {
         uring_conn_close(conn);
         return;
     }
+
     c->finishing = true;
     c->in.present_pending = false;
     uconn_send_soon(c);
@@ -428,5 +488,5 @@ void uring_conns_kick(struct uring *u)
 {
     struct list *l;
     while ((l = list_pop_front(&u->dirty)))
-        kick(container_of(l, struct uconn, dirty));
+        flush_connection(container_of(l, struct uconn, dirty));
 }

@@ -62,6 +62,7 @@ static void uring_random(struct reactor *r, void *p, size_t n)
             perror("getrandom");
             abort();
         }
+
         to += got;
         n -= (size_t)got;
     }
@@ -79,16 +80,18 @@ void uring_timer_cancel(struct reactor *r, struct timer *t)
 
 /* ---- submissions and completions ---- */
 
-static void make_room(struct uring *u, unsigned n)
+static void grow_batch(struct uring *u, unsigned n)
 {
     if (u->batch_n + n <= u->batch_cap)
         return;
+
     unsigned cap = 2 * (u->batch_n + n);
     struct uring_cqe *batch = realloc(u->batch, cap * sizeof *batch);
     if (!batch) {
         fprintf(stderr, "out of memory for %u I/O completions; exiting\n", cap);
         abort();
     }
+
     u->batch = batch;
     u->batch_cap = cap;
 }
@@ -99,7 +102,8 @@ static void take_completions(struct uring *u)
     unsigned n = io_uring_cq_ready(&u->ring);
     if (n == 0)
         return;
-    make_room(u, n);
+    grow_batch(u, n);
+
     unsigned head, taken = 0;
     struct io_uring_cqe *cqe;
     io_uring_for_each_cqe(&u->ring, head, cqe)
@@ -108,6 +112,7 @@ static void take_completions(struct uring *u)
             break;
         u->batch[u->batch_n + taken++] = (struct uring_cqe){cqe->user_data, cqe->res, cqe->flags};
     }
+
     io_uring_cq_advance(&u->ring, taken);
     u->batch_n += taken;
 }
@@ -127,6 +132,7 @@ static struct io_uring_sqe *get_sqe(struct uring *u)
             abort();
         }
     }
+
     u->in_flight++;
     return sqe;
 }
@@ -150,22 +156,26 @@ struct io_uring_sqe *uring_sqe_op(struct uring *u, struct io_op *op)
     return sqe;
 }
 
-static void handle(struct uring *u, struct uring_cqe cqe)
+/* Dispatches a completion by its user_data (see uring_internal.h). */
+static void handle_completion(struct uring *u, struct uring_cqe cqe)
 {
     if (cqe.user_data == URING_MSG_QUEUE) {
         uring_msg_queue_take(u);
         return;
     }
+
     assert(u->in_flight > 0);
     u->in_flight--;
     if (cqe.user_data == 0)
         return;
+
     if (cqe.user_data & OP_TAG) {
         u->reactor.queue_depth--;
         if (!u->draining)
             uring_dev_done((struct io_op *)(uintptr_t)(cqe.user_data & ~OP_TAG), cqe.res);
         return;
     }
+
     struct ureq *q = (struct ureq *)(uintptr_t)cqe.user_data;
     q->fn(q, cqe.res, cqe.flags);
 }
@@ -179,11 +189,13 @@ static void handle_completions(struct uring *u)
                 (u->batch_n - u->batch_next) * sizeof *u->batch);
     u->batch_n -= u->batch_next;
     u->batch_next = 0;
+
     take_completions(u);
+
     /* Completions that arrive meanwhile wait for the next iteration, so that the hooks can run. */
     unsigned end = u->batch_n;
     while (u->batch_next < end)
-        handle(u, u->batch[u->batch_next++]);
+        handle_completion(u, u->batch[u->batch_next++]);
 }
 
 static bool has_kernel_work(struct uring *u)
@@ -199,6 +211,7 @@ static uint64_t poll_until(struct uring *u, uint64_t now, uint64_t until)
 {
     if (now >= until || (io_uring_sq_ready(&u->ring) && io_uring_submit(&u->ring) < 0))
         return now;
+
     while (now < until && !has_kernel_work(u)) {
         uint64_t before = now;
         sched_yield();
@@ -215,16 +228,18 @@ static void on_alarm(struct ureq *q, int res, unsigned flags)
 
 /* Makes the ring wake the thread at `at` or earlier. An alarm that has already fired cannot be
  * moved, but its completion wakes the thread. */
-static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
+static void set_alarm(struct uring *u, uint64_t now, uint64_t at)
 {
     struct alarm *a = &u->alarm;
     /* An overdue alarm is not relied on, because it may have been submitted late. */
     if (at == UINT64_MAX || (now < a->at_ns && a->at_ns <= at))
         return;
+
     uint64_t ns = at > now ? at - now : 0;
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
     a->after = (struct __kernel_timespec){.tv_sec = (int64_t)(ns / NS_PER_S),
                                           .tv_nsec = (long long)(ns % NS_PER_S)};
+
     if (a->at_ns == UINT64_MAX) {
         io_uring_prep_timeout(sqe, &a->after, 0, IORING_TIMEOUT_BOOTTIME);
         uring_sqe_set(sqe, &a->req);
@@ -232,36 +247,41 @@ static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
         io_uring_prep_timeout_update(sqe, &a->after, (uintptr_t)&a->req, 0);
         uring_sqe_set(sqe, NULL);
     }
+
     a->at_ns = at;
 }
 
-/* Submits, and sleeps until something completes, at most until `at` (UINT64_MAX: for ever). */
+/* Submits, and sleeps until something completes, at most until `at`. UINT64_MAX means no limit. */
 static int sleep_until(struct uring *u, uint64_t now, uint64_t at)
 {
-    alarm_by(u, now, at);
+    set_alarm(u, now, at);
     return io_uring_submit_and_wait(&u->ring, 1);
 }
 
+/* Polls for a short time before it sleeps, because a wakeup takes longer than many replies do. */
 static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
 {
     uint64_t until = began + spin_window_ns(&u->spin, began);
     uint64_t now = poll_until(u, began, until < at ? until : at);
-    u->offload.polling_ns += now - began;
+    u->offload.polling_ns += now - began; /* Polling does not count as load. */
+
     int r = has_kernel_work(u) ? io_uring_submit_and_get_events(&u->ring) : sleep_until(u, now, at);
     spin_waited(&u->spin, uring_now(&u->reactor) - began, u->reactor.queue_depth);
     return r;
 }
 
 /* Submits with one system call, and waits unless there is work to do already. */
-static int enter(struct uring *u)
+static int enter_kernel(struct uring *u)
 {
     int r = 0;
     bool idle = u->batch_next == u->batch_n && list_empty(&u->ready);
     uint64_t at = timer_heap_next(&u->timers), now = idle ? uring_now(&u->reactor) : 0;
+
     if (idle && now < at)
         r = u->polling ? poll_then_sleep(u, now, at) : sleep_until(u, now, at);
     else if (io_uring_sq_ready(&u->ring) || has_kernel_work(u))
         r = io_uring_submit_and_get_events(&u->ring);
+
     if (r == -EINTR || r == -EAGAIN || r == -EBUSY)
         return 0;
     return r < 0 ? r : 0;
@@ -271,15 +291,19 @@ static void run_iteration(struct uring *u)
 {
     u->reactor.iteration_ns = uring_now(&u->reactor);
     offload_tick(&u->offload, u->reactor.iteration_ns);
+
     uring_conns_ready(u);
     handle_completions(u);
+
+    /* Timers that became due during this iteration fire in the next iteration, which starts at
+     * once. */
     if (u->timers.n)
-        /* Timers that became due during this iteration fire in the next iteration, which starts
-         * at once. */
         timer_heap_run(&u->timers, u->reactor.iteration_ns);
+
     for (struct iteration_hook *h = u->reactor.hooks; h; h = h->next)
         h->fn(h);
     uring_conns_kick(u);
+
     if (u->reactor.iteration_ns >= u->settle_ns) {
         u->settle_ns = u->reactor.iteration_ns + NS_PER_S;
         arena_settle(u->reactor.arena);
@@ -292,7 +316,7 @@ int uring_reactor_run(struct reactor *r)
     /* Run an iteration first, to send the bytes that were queued before the start. */
     for (;;) {
         run_iteration(u);
-        int err = r->stopping ? 0 : enter(u);
+        int err = r->stopping ? 0 : enter_kernel(u);
         if (r->stopping || err < 0) {
             offload_settle(&u->offload); /* The process may exit next. */
             return err;
@@ -324,6 +348,7 @@ static void signals_done(struct ureq *q, int res, unsigned flags)
     struct signals *s = container_of(q, struct signals, req);
     if (s->u->draining)
         return;
+
     if (res == (int)sizeof s->info)
         s->fn((int)s->info.ssi_signo, s->user);
     else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED) {
@@ -331,6 +356,7 @@ static void signals_done(struct ureq *q, int res, unsigned flags)
                 strerror(res < 0 ? -res : EIO));
         abort();
     }
+
     signals_arm(s);
 }
 
@@ -343,9 +369,12 @@ int uring_on_signals(struct reactor *r, const int *signals, unsigned n,
     for (unsigned i = 0; i < n; i++)
         if (sigaddset(&set, signals[i]) < 0)
             return -EINVAL;
+
     struct signals *s = calloc(1, sizeof *s);
     if (!s)
         return -ENOMEM;
+
+    /* A signalfd receives only the signals that are blocked. */
     int err = -pthread_sigmask(SIG_BLOCK, &set, NULL);
     s->fd = err ? -1 : signalfd(-1, &set, SFD_CLOEXEC);
     if (s->fd < 0) {
@@ -353,10 +382,12 @@ int uring_on_signals(struct reactor *r, const int *signals, unsigned n,
         free(s);
         return err;
     }
+
     s->u = u;
     s->req.fn = signals_done;
     s->fn = fn;
     s->user = user;
+
     list_push_back(&u->signals, &s->link);
     signals_arm(s);
     return 0;
@@ -409,6 +440,7 @@ static const char *why_forbidden(void)
         (void)!read(fd, &setting, 1);
         close(fd);
     }
+
     if (setting == '2')
         return "io_uring is turned off on this machine: " ENABLE_IO_URING;
     if (setting == '1')
@@ -446,6 +478,7 @@ static const char *why_no_ring(int err)
     }
 }
 
+/* Creates the ring with the best flags that the kernel knows. It refuses others with EINVAL. */
 static int ring_init(struct io_uring *ring)
 {
     static const unsigned wanted[] = {
@@ -455,6 +488,7 @@ static int ring_init(struct io_uring *ring)
         IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG,
     };
     const unsigned needed = IORING_FEAT_NODROP | IORING_FEAT_SUBMIT_STABLE | IORING_FEAT_FAST_POLL;
+
     int r = -EINVAL;
     for (unsigned i = 0; i < ARRAY_LEN(wanted) && r == -EINVAL; i++) {
         struct io_uring_params p = {
@@ -467,11 +501,13 @@ static int ring_init(struct io_uring *ring)
             r = -EINVAL;
         }
     }
+
     /* A seccomp filter may allow the setup and forbid the use. */
     if (r == 0 && (r = io_uring_get_events(ring)) < 0)
         io_uring_queue_exit(ring);
+
+    /* Optional: this saves a descriptor lookup in each system call. */
     if (r == 0)
-        /* Optional: this saves a descriptor lookup in each system call. */
         (void)io_uring_register_ring_fd(ring);
     return r;
 }
@@ -483,12 +519,14 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
         *ret_why = "out of memory";
         return -ENOMEM;
     }
+
     int r = ring_init(&u->ring);
     if (r < 0) {
         *ret_why = why_no_ring(r);
         free(u);
         return r;
     }
+
     u->reactor.io = &uring_io;
     u->reactor.arena = arena_new(opt->arena_limit_bytes);
     if (!u->reactor.arena) {
@@ -498,15 +536,18 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
         return -ENOMEM;
     }
     arena_use_huge_pages(u->reactor.arena);
+
     u->polling = opt->polling;
     offload_init(&u->offload, &u->reactor, uring_wakeup_new, opt);
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->msg_queue_event = -1;
     timer_heap_init(&u->timers);
+
     struct list *lists[] = {&u->conns, &u->listeners, &u->ready,     &u->ready_now,
                             &u->dirty, &u->signals,   &u->creations, &u->lookups};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
+
     *ret = &u->reactor;
     return 0;
 }
@@ -541,6 +582,7 @@ static void drain(struct uring *u)
     uring_listeners_drain(u);
     uring_conns_drain(u);
     offload_end(&u->offload);
+
     for (bool cancelled = false; u->in_flight; cancelled = true) {
         if (!cancelled)
             cancel_all(u);
@@ -555,16 +597,19 @@ void uring_reactor_free(struct reactor *r)
 {
     if (!r)
         return;
+
     struct uring *u = uring_of(r);
     drain(u);
     uring_conns_free(u);
     uring_lookups_forget(u);
     io_uring_queue_exit(&u->ring);
+
     list_for_each_safe(l, &u->signals) {
         struct signals *s = container_of(l, struct signals, link);
         close(s->fd);
         free(s);
     }
+
     uring_creations_free(u);
     timer_heap_free(&u->timers);
     arena_free(u->reactor.arena);

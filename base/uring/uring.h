@@ -60,14 +60,14 @@ struct uring_pool;
  * The caller frees *ret with uring_pool_free(). */
 MUST_USE int uring_pool_new(unsigned n, const struct uring_options *opt, struct uring_pool **ret,
                             const char **ret_why);
-struct reactor *uring_pool_reactor(struct uring_pool *t, unsigned i);
+struct reactor *uring_pool_reactor(struct uring_pool *pool, unsigned i);
 /* Calls fn(user, i) for each reactor in order, in that reactor's thread. No event loop may be
  * running. Stops at the first result that is not 0 and returns it. */
-int uring_pool_each(struct uring_pool *t, int (*fn)(void *user, unsigned i), void *user);
+int uring_pool_each(struct uring_pool *pool, int (*fn)(void *user, unsigned i), void *user);
 /* Runs all event loops until the first reactor stops, then stops the others. Returns after all
  * loops have ended, with 0 or the error of the first reactor's loop. */
-int uring_pool_run(struct uring_pool *t);
-void uring_pool_free(struct uring_pool *t);
+int uring_pool_run(struct uring_pool *pool);
+void uring_pool_free(struct uring_pool *pool);
 
 /* A data directory and its devices. The open functions return 0 or -errno. A device is opened
  * with O_DIRECT and locked with flock(LOCK_EX) on the descriptor that does the I/O. If another

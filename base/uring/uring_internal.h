@@ -67,7 +67,7 @@ struct uring {
     struct list listeners;
     struct list ready;     /* connections with events for the next iteration */
     struct list ready_now; /* connections with events for this iteration */
-    struct list dirty;     /* connections with bytes queued since the last kick */
+    struct list dirty;     /* connections with bytes queued since uring_conns_kick() */
     struct list signals;
 
     struct list creations; /* the devices that helper threads are creating */

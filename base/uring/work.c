@@ -41,15 +41,18 @@ static void on_event(struct ureq *q, int res, unsigned flags)
 {
     struct work *w = container_of(q, struct work, req);
     uint64_t count;
+
     if (res < 0 && !w->u->draining) {
         poll_event(w);
         return;
     }
+
     /* This read sleeps only while the reactor is being freed: the thread must end before its
      * argument is freed. */
     while (read(w->event, &count, sizeof count) < 0 && errno == EINTR)
         ;
     close(w->event);
+
     if (!w->u->draining)
         w->done(w->arg);
     free(w);
@@ -61,12 +64,14 @@ int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(v
     struct work *w = malloc(sizeof *w);
     if (!w)
         return -ENOMEM;
+
     *w = (struct work){.req.fn = on_event,
                        .u = uring_of(r),
                        .run = run,
                        .done = done,
                        .arg = arg,
                        .event = eventfd(0, EFD_CLOEXEC)};
+
     int err = w->event < 0 ? -errno : thread_start(work_thread, w);
     if (err) {
         if (w->event >= 0)
@@ -74,6 +79,7 @@ int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(v
         free(w);
         return err;
     }
+
     poll_event(w);
     return 0;
 }
@@ -87,6 +93,7 @@ static void on_wakeup(struct ureq *q, int res, unsigned flags)
         free(w);
         return;
     }
+
     if (eventfd_read(w->event, &count) == 0)
         w->done(w->arg);
     poll_event(w);
@@ -97,6 +104,7 @@ int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg)
     int event = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (event < 0)
         return -errno;
+
     struct work *w = must_calloc(1, sizeof *w);
     *w = (struct work){
         .req.fn = on_wakeup, .u = uring_of(r), .done = fn, .arg = arg, .event = event};

@@ -97,9 +97,9 @@ struct arena {
 static_assert((BLOCK_SIZE << (N_CLASSES - 3)) == BUF_MAX_BYTES,
               "the last class is the largest buffer");
 
-static uint32_t class_bytes(uint32_t c)
+static uint32_t class_bytes(uint32_t class_index)
 {
-    return c == 0 ? 256u : c == 1 ? 1024u : BLOCK_SIZE << (c - 2);
+    return class_index == 0 ? 256u : class_index == 1 ? 1024u : BLOCK_SIZE << (class_index - 2);
 }
 
 static uint32_t class_of(size_t len)
@@ -118,13 +118,14 @@ struct arena *arena_new(uint64_t limit_bytes)
     struct arena *a = calloc(1, sizeof *a);
     if (!a)
         return NULL;
+
     a->limit_bytes = limit_bytes;
     for (uint32_t n = 0; n <= DRAINING; n++)
         list_init(&a->chunks[n]);
     list_init(&a->slabs);
     list_init(&a->idle);
-    for (uint32_t c = 0; c < N_CLASSES; c++)
-        list_init(&a->usable[c]);
+    for (uint32_t class_index = 0; class_index < N_CLASSES; class_index++)
+        list_init(&a->usable[class_index]);
     return a;
 }
 
@@ -136,12 +137,13 @@ void arena_use_huge_pages(struct arena *a)
 
 /* ---- chunks ---- */
 
-static void chunk_set_free(struct arena *a, struct buf_chunk *k, uint32_t free_units)
+static void chunk_set_free(struct arena *a, struct buf_chunk *chunk, uint32_t free_units)
 {
-    k->free = free_units;
-    list_remove(&k->link);
-    list_push_front(&a->chunks[k->draining ? DRAINING : (uint32_t)__builtin_popcount(free_units)],
-                    &k->link);
+    chunk->free = free_units;
+    list_remove(&chunk->link);
+    list_push_front(
+        &a->chunks[chunk->draining ? DRAINING : (uint32_t)__builtin_popcount(free_units)],
+        &chunk->link);
 }
 
 /* Allocates system memory for a chunk. For huge pages, the memory is aligned to its own size. */
@@ -150,6 +152,8 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     void *mem;
     if (!a->huge_pages)
         return posix_memalign(&mem, BLOCK_SIZE, bytes) ? NULL : mem;
+
+    /* Map twice the size, and unmap the parts before and after the aligned range. */
     uint8_t *at = mmap(NULL, 2 * (size_t)bytes, PROT_READ | PROT_WRITE,
                        MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (at == MAP_FAILED)
@@ -158,55 +162,60 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     if (before)
         munmap(at, before);
     munmap(at + before + bytes, bytes - before);
+
     (void)madvise(at + before, bytes, MADV_HUGEPAGE); /* ordinary pages work too */
     return at + before;
 }
 
-static uint32_t chunk_bytes(const struct buf_chunk *k)
+static uint32_t chunk_bytes(const struct buf_chunk *chunk)
 {
-    return k->units * UNIT_BYTES;
+    return chunk->units * UNIT_BYTES;
 }
 
-static void chunk_free(struct arena *a, struct buf_chunk *k)
+static void chunk_free(struct arena *a, struct buf_chunk *chunk)
 {
-    uint32_t bytes = chunk_bytes(k);
-    UNPOISON(k->mem, bytes);
+    uint32_t bytes = chunk_bytes(chunk);
+    UNPOISON(chunk->mem, bytes);
     if (a->huge_pages)
-        munmap(k->mem, bytes);
+        munmap(chunk->mem, bytes);
     else
-        free(k->mem);
+        free(chunk->mem);
+
     a->reserved_bytes -= bytes;
-    list_remove(&k->link);
-    free(k);
+    list_remove(&chunk->link);
+    free(chunk);
 }
 
 static struct buf_chunk *chunk_new(struct arena *a, uint32_t units)
 {
-    struct buf_chunk *k = malloc(sizeof *k);
-    if (!k)
+    struct buf_chunk *chunk = malloc(sizeof *chunk);
+    if (!chunk)
         return NULL;
-    *k = (struct buf_chunk){.units = a->huge_pages ? CHUNK_UNITS_MAX : units};
-    list_init(&k->link);
-    k->mem = chunk_memory(a, chunk_bytes(k));
-    if (!k->mem) {
-        free(k);
+
+    *chunk = (struct buf_chunk){.units = a->huge_pages ? CHUNK_UNITS_MAX : units};
+    list_init(&chunk->link);
+
+    chunk->mem = chunk_memory(a, chunk_bytes(chunk));
+    if (!chunk->mem) {
+        free(chunk);
         return NULL;
     }
-    POISON(k->mem, chunk_bytes(k));
-    a->reserved_bytes += chunk_bytes(k);
-    chunk_set_free(a, k, (1u << k->units) - 1);
-    return k;
+
+    POISON(chunk->mem, chunk_bytes(chunk));
+    a->reserved_bytes += chunk_bytes(chunk);
+    chunk_set_free(a, chunk, (1u << chunk->units) - 1);
+    return chunk;
 }
 
 /* Takes n contiguous units from the chunk. Returns NULL if it has no such range. */
-static uint8_t *chunk_take(struct arena *a, struct buf_chunk *k, uint32_t n)
+static uint8_t *chunk_take(struct arena *a, struct buf_chunk *chunk, uint32_t n)
 {
     uint32_t mask = (1u << n) - 1;
-    for (uint32_t i = 0; i + n <= k->units; i++) {
-        if ((k->free >> i & mask) != mask)
+    for (uint32_t i = 0; i + n <= chunk->units; i++) {
+        if ((chunk->free >> i & mask) != mask)
             continue;
-        chunk_set_free(a, k, k->free & ~(mask << i));
-        return k->mem + (size_t)i * UNIT_BYTES;
+        chunk_set_free(a, chunk, chunk->free & ~(mask << i));
+        return chunk->mem + (size_t)i * UNIT_BYTES;
     }
     return NULL;
 }
@@ -234,18 +243,21 @@ static uint32_t first_unit(const struct buf_slab *s)
 
 static void slab_free(struct arena *a, struct buf_slab *s)
 {
-    struct buf_chunk *k = s->chunk;
+    struct buf_chunk *chunk = s->chunk;
     list_remove(&s->all);
     list_remove(&s->usable);
     list_remove(&s->idle);
-    if (k) {
-        k->slab[first_unit(s)] = NULL;
-        chunk_set_free(a, k, k->free | ((1u << s->bytes / UNIT_BYTES) - 1) << first_unit(s));
+
+    if (chunk) {
+        chunk->slab[first_unit(s)] = NULL;
+        chunk_set_free(a, chunk,
+                       chunk->free | ((1u << s->bytes / UNIT_BYTES) - 1) << first_unit(s));
     } else {
         a->reserved_bytes -= s->bytes;
         UNPOISON(s->mem, s->bytes);
         free(s->mem);
     }
+
     free(s);
 }
 
@@ -261,11 +273,11 @@ static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
 {
     for (uint32_t i = DRAINING; i >= 1; i--) {
         list_for_each_safe(l, &a->chunks[i]) {
-            struct buf_chunk *k = container_of(l, struct buf_chunk, link);
+            struct buf_chunk *chunk = container_of(l, struct buf_chunk, link);
             if (a->reserved_bytes <= keep || n == 0)
                 return;
-            if (k->free == (1u << k->units) - 1) {
-                chunk_free(a, k);
+            if (chunk->free == (1u << chunk->units) - 1) {
+                chunk_free(a, chunk);
                 n--;
             }
         }
@@ -274,12 +286,15 @@ static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
 
 /* ---- returning memory to the system ---- */
 
-static void chunk_set_draining(struct arena *a, struct buf_chunk *k, bool on)
+/* Starts or ends the draining of a chunk. The slabs of a draining chunk supply no buffers. */
+static void chunk_set_draining(struct arena *a, struct buf_chunk *chunk, bool on)
 {
-    k->draining = on;
-    chunk_set_free(a, k, k->free);
-    for (uint32_t i = 0; i < k->units; i++) {
-        struct buf_slab *s = k->slab[i];
+    chunk->draining = on;
+    chunk_set_free(a, chunk, chunk->free);
+
+    /* Take its slabs out of the usable lists, or put those with a free buffer back. */
+    for (uint32_t i = 0; i < chunk->units; i++) {
+        struct buf_slab *s = chunk->slab[i];
         if (s && on)
             list_remove(&s->usable);
         else if (s && s->free)
@@ -287,12 +302,12 @@ static void chunk_set_draining(struct arena *a, struct buf_chunk *k, bool on)
     }
 }
 
-static uint32_t chunk_used_bytes(const struct buf_chunk *k)
+static uint32_t chunk_used_bytes(const struct buf_chunk *chunk)
 {
     uint32_t bytes = 0;
-    for (uint32_t i = 0; i < k->units; i++)
-        if (k->slab[i])
-            bytes += k->slab[i]->n_used * class_bytes(k->slab[i]->class_index);
+    for (uint32_t i = 0; i < chunk->units; i++)
+        if (chunk->slab[i])
+            bytes += chunk->slab[i]->n_used * class_bytes(chunk->slab[i]->class_index);
     return bytes;
 }
 
@@ -303,11 +318,11 @@ static struct buf_chunk *emptiest_chunk(struct arena *a)
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < DRAINING; i++) {
         list_for_each(l, &a->chunks[i]) {
-            struct buf_chunk *k = container_of(l, struct buf_chunk, link);
-            uint32_t used = chunk_used_bytes(k);
+            struct buf_chunk *chunk = container_of(l, struct buf_chunk, link);
+            uint32_t used = chunk_used_bytes(chunk);
             if (used < least) {
                 least = used;
-                emptiest = k;
+                emptiest = chunk;
             }
         }
     }
@@ -320,32 +335,38 @@ static void chunks_drain(struct arena *a, uint64_t keep)
     uint64_t staying = a->reserved_bytes;
     list_for_each(l, &a->chunks[DRAINING])
         staying -= chunk_bytes(container_of(l, struct buf_chunk, link));
+
     for (uint32_t n = 0; n < SETTLE_CHUNKS; n++) {
-        struct buf_chunk *k = emptiest_chunk(a);
-        if (!k || staying < keep + chunk_bytes(k))
+        struct buf_chunk *chunk = emptiest_chunk(a);
+        if (!chunk || staying < keep + chunk_bytes(chunk))
             return;
-        staying -= chunk_bytes(k);
-        chunk_set_draining(a, k, true);
+        staying -= chunk_bytes(chunk);
+        chunk_set_draining(a, chunk, true);
     }
 }
 
 void arena_settle(struct arena *a)
 {
     uint64_t keep = a->most_bytes[0] > a->most_bytes[1] ? a->most_bytes[0] : a->most_bytes[1];
+
+    /* Start a new period, so that an old peak is forgotten. */
     if (++a->n_settled == SETTLE_CALLS) {
         a->n_settled = 0;
         a->most_bytes[1] = a->most_bytes[0];
         a->most_bytes[0] = a->used_bytes;
     }
+
     keep += keep / 16; /* Without this margin, every peak would need new system memory. */
     if (a->reserved_bytes <= keep)
         return;
+
     uint32_t n = 0;
     list_for_each_safe(l, &a->idle) {
         if (n++ == SETTLE_SLABS)
             break;
         slab_free(a, container_of(l, struct buf_slab, idle));
     }
+
     chunks_trim(a, keep, SETTLE_CHUNKS);
     chunks_drain(a, keep);
 }
@@ -354,6 +375,7 @@ void arena_drop(struct arena *a)
 {
     if (!a)
         return;
+
     list_for_each_safe(l, &a->slabs)
         slab_free(a, container_of(l, struct buf_slab, all));
     chunks_trim(a, 0, UINT32_MAX);
@@ -394,12 +416,16 @@ static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **
         slabs_trim(a);
         mem = units_find(a, units, ret);
     }
+
     if (mem || !list_empty(&a->chunks[DRAINING]))
         return mem;
+
+    /* At the limit, return all unused memory before taking more. */
     if (a->reserved_bytes + bytes > a->limit_bytes) {
         slabs_trim(a);
         chunks_trim(a, 0, UINT32_MAX);
     }
+
     *ret = chunk_new(a, units);
     return *ret ? chunk_take(a, *ret, units) : NULL;
 }
@@ -414,52 +440,60 @@ static uint8_t *small_slab_memory(struct arena *a)
     return mem;
 }
 
-static struct buf_slab *slab_new(struct arena *a, uint32_t c)
+static struct buf_slab *slab_new(struct arena *a, uint32_t class_index)
 {
-    uint32_t cap = class_bytes(c);
-    uint32_t bytes = c < 2 ? SMALL_SLAB_BYTES : cap > UNIT_BYTES ? cap : UNIT_BYTES;
+    uint32_t cap = class_bytes(class_index);
+    uint32_t bytes = class_index < 2 ? SMALL_SLAB_BYTES : cap > UNIT_BYTES ? cap : UNIT_BYTES;
     uint32_t n = bytes / cap;
+
     struct buf_slab *s = calloc(1, sizeof *s + n * sizeof s->buf[0]);
     if (!s)
         return NULL;
-    s->mem = c < 2 ? small_slab_memory(a) : slab_memory(a, bytes, &s->chunk);
+
+    s->mem = class_index < 2 ? small_slab_memory(a) : slab_memory(a, bytes, &s->chunk);
     if (!s->mem) {
         free(s);
         return NULL;
     }
+
     s->n = n;
     s->bytes = bytes;
-    s->class_index = c;
+    s->class_index = class_index;
     if (s->chunk)
         s->chunk->slab[first_unit(s)] = s;
+
+    /* Link the buffers so that they are handed out in the order of their addresses. */
     for (uint32_t i = n; i-- > 0;) {
         s->buf[i] = (struct buf){
             .data = s->mem + (size_t)i * cap, .cap = cap, .arena = a, .slab = s, .next = s->free};
         s->free = &s->buf[i];
     }
+
     list_push_back(&a->slabs, &s->all);
-    list_push_front(&a->usable[c], &s->usable);
+    list_push_front(&a->usable[class_index], &s->usable);
     list_push_back(&a->idle, &s->idle);
     return s;
 }
 
-/* Returns a slab with a free buffer, or NULL if the system is out of memory. */
-static struct buf_slab *slab_usable(struct arena *a, uint32_t c)
+/* Returns a slab with a free buffer, or NULL if the system is out of memory. If a new slab is not
+ * possible, it takes draining chunks back into use, one at a time. */
+static struct buf_slab *slab_usable(struct arena *a, uint32_t class_index)
 {
-    while (list_empty(&a->usable[c]) && !slab_new(a, c)) {
+    while (list_empty(&a->usable[class_index]) && !slab_new(a, class_index)) {
         if (list_empty(&a->chunks[DRAINING]))
             return NULL;
         chunk_set_draining(a, container_of(a->chunks[DRAINING].next, struct buf_chunk, link),
                            false);
     }
-    return container_of(a->usable[c].next, struct buf_slab, usable);
+    return container_of(a->usable[class_index].next, struct buf_slab, usable);
 }
 
-static struct buf *alloc_class(struct arena *a, uint32_t c)
+static struct buf *alloc_class(struct arena *a, uint32_t class_index)
 {
-    struct buf_slab *s = slab_usable(a, c);
+    struct buf_slab *s = slab_usable(a, class_index);
     if (!s)
         return NULL;
+
     struct buf *b = s->free;
     assert(b && b->refs == 0);
     s->free = b->next;
@@ -467,11 +501,13 @@ static struct buf *alloc_class(struct arena *a, uint32_t c)
         list_remove(&s->usable);
     if (s->n_used++ == 0)
         list_remove(&s->idle);
+
     b->next = NULL;
     b->refs = 1;
     a->used_bytes += b->cap;
     if (a->most_bytes[0] < a->used_bytes)
         a->most_bytes[0] = a->used_bytes;
+
     UNPOISON(b->data, b->cap);
     return b;
 }
@@ -479,10 +515,10 @@ static struct buf *alloc_class(struct arena *a, uint32_t c)
 struct buf *buf_alloc(struct arena *a, size_t len)
 {
     assert(len <= BUF_MAX_BYTES);
-    uint32_t c = class_of(len);
-    if (a->used_bytes + class_bytes(c) > a->limit_bytes)
+    uint32_t class_index = class_of(len);
+    if (a->used_bytes + class_bytes(class_index) > a->limit_bytes)
         return NULL;
-    return alloc_class(a, c);
+    return alloc_class(a, class_index);
 }
 
 struct buf *buf_alloc_must(struct arena *a, size_t len)
@@ -504,16 +540,21 @@ void buf_unref(struct buf *b)
 {
     if (!b)
         return;
+
     assert(b->refs > 0);
     if (--b->refs)
         return;
+
     struct buf_slab *s = b->slab;
     struct arena *a = b->arena;
     POISON(b->data, b->cap);
+
+    /* A slab that was full becomes usable again, unless its chunk is draining. */
     if (!s->free && !(s->chunk && s->chunk->draining))
         list_push_front(&a->usable[s->class_index], &s->usable);
     b->next = s->free;
     s->free = b;
+
     assert(a->used_bytes >= b->cap && s->n_used > 0);
     a->used_bytes -= b->cap;
     if (--s->n_used == 0)

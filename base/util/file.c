@@ -42,12 +42,17 @@ bool file_is_foreign(const char *path)
     return stat(path, &st) == 0 && is_foreign(&st);
 }
 
-/* The number of links would prove nothing, because the owner can remove a link after the open. */
+/* The rule of file_open() for an entry of a foreign directory. The number of links would prove
+ * nothing, because the owner can remove a link after the open. */
 static bool is_acceptable(const struct stat *entry, const struct stat *dir)
 {
     bool is_owned = entry->st_uid == dir->st_uid;
-    return S_ISDIR(entry->st_mode) || (S_ISSOCK(entry->st_mode) && is_owned) ||
-           (S_ISREG(entry->st_mode) && (is_owned || entry->st_mode & S_IROTH));
+
+    if (S_ISSOCK(entry->st_mode))
+        return is_owned;
+    if (S_ISREG(entry->st_mode))
+        return is_owned || entry->st_mode & S_IROTH;
+    return S_ISDIR(entry->st_mode);
 }
 
 static int open_entry(int dir, const char *name, int flags)
@@ -57,11 +62,15 @@ static int open_entry(int dir, const char *name, int flags)
         return -1;
     if (!is_foreign(&parent))
         return openat(dir, name, flags | O_CLOEXEC);
+
+    /* Check the entry without following a link, and then open that same file through /proc, so that
+     * the directory's owner cannot replace it in between. */
     FILE_PIN entry = pin_of(openat(dir, name, O_PATH | O_NOFOLLOW | O_CLOEXEC));
     if (entry.fd < 0 || fstat(entry.fd, &st) < 0)
         return -1;
     if (is_acceptable(&st, &parent))
         return open(entry.path, (flags & ~O_NOFOLLOW) | O_CLOEXEC);
+
     errno = EMLINK;
     return -1;
 }
@@ -73,6 +82,8 @@ int file_open(const char *path, int flags)
         errno = path[0] ? ENAMETOOLONG : ENOENT;
         return -1;
     }
+
+    /* Walk the path one component at a time, because any directory on it may be foreign. */
     int fd = open(path[0] == '/' ? "/" : ".", O_PATH | O_CLOEXEC);
     for (char *rest = copy; rest && fd >= 0;) {
         const char *name = strsep(&rest, "/");
@@ -128,37 +139,48 @@ int file_make_dir(const char *path, mode_t mode)
     if (snprintf(head, sizeof head, "%s", path) >= PATH_MAX)
         return -ENAMETOOLONG;
     memcpy(tail, head, sizeof tail);
+
     FILE_PIN parent = file_pin(dirname(head));
     if (parent.fd < 0 || mkdirat(parent.fd, basename(tail), mode) < 0)
         return -errno;
     return file_sync_dir(parent.path);
 }
 
+/* If this process is root, gives the file to the owner of `dir`. Returns false after an error. */
 static bool give_to_owner(int fd, const char *dir)
 {
     struct stat st;
-    return geteuid() != 0 ||
-           (stat(dir, &st) == 0 && (st.st_uid == 0 || fchown(fd, st.st_uid, st.st_gid) == 0));
+    if (geteuid() != 0)
+        return true;
+    if (stat(dir, &st) != 0)
+        return false;
+
+    return st.st_uid == 0 || fchown(fd, st.st_uid, st.st_gid) == 0;
 }
 
 int file_replace(const char *dir, const char *name, mode_t mode, const char *format, ...)
 {
     char path[PATH_MAX], temporary[PATH_MAX];
     va_list ap;
+
     FILE_PIN pin = file_pin(dir);
     if (pin.fd < 0)
         return -errno;
+
     if (snprintf(path, sizeof path, "%s/%s", pin.path, name) >= PATH_MAX ||
         snprintf(temporary, sizeof temporary, "%s.XXXXXX", path) >= PATH_MAX)
         return -ENAMETOOLONG;
     int fd = mkostemp(temporary, O_CLOEXEC);
     if (fd < 0)
         return -errno;
+
+    /* The file gets its name only when its mode, its owner and its contents are durable. */
     va_start(ap, format);
     bool good = fchmod(fd, mode) == 0 && (mode & S_IROTH || give_to_owner(fd, pin.path)) &&
                 vdprintf(fd, format, ap) >= 0 && fsync(fd) == 0 && rename(temporary, path) == 0;
     int err = good ? 0 : -errno;
     va_end(ap);
+
     close(fd);
     if (err)
         unlink(temporary);
@@ -172,10 +194,12 @@ bool file_read_text(char *text, size_t size, const char *path_format, ...)
     va_start(arguments, path_format);
     vsnprintf(path, sizeof path, path_format, arguments);
     va_end(arguments);
+
     text[0] = '\0';
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return false;
+
     ssize_t n = read(fd, text, size - 1);
     int err = n < 0 ? errno : ENODATA;
     close(fd);

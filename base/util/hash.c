@@ -36,6 +36,7 @@ static void resize(struct hash *h, uint32_t cap)
         fputs("out of memory for a hash table\n", stderr);
         abort();
     }
+
     for (uint32_t i = 0; i < old.cap; i++)
         if (old.slot[i].value)
             *find(h, old.slot[i].key) = old.slot[i];
@@ -52,6 +53,7 @@ void hash_put(struct hash *h, uint64_t key, void *value)
     assert(value);
     if (h->n >= h->cap / 2)
         resize(h, h->cap ? 2 * h->cap : CAP_MIN);
+
     struct hash_slot *s = find(h, key);
     h->n += !s->value;
     *s = (struct hash_slot){key, value};
@@ -63,6 +65,8 @@ void *hash_remove(struct hash *h, uint64_t key)
     void *value = s ? s->value : NULL;
     if (!value)
         return NULL;
+
+    /* Close the hole by moving later keys back, because a search would stop at it. */
     uint32_t mask = h->cap - 1, hole = (uint32_t)(s - h->slot);
     for (uint32_t i = (hole + 1) & mask; h->slot[i].value; i = (i + 1) & mask) {
         /* A key may move into the hole only if that does not put it before its home slot. */
@@ -72,6 +76,7 @@ void *hash_remove(struct hash *h, uint64_t key)
         }
     }
     h->slot[hole].value = NULL;
+
     if (--h->n < h->cap / 16 && h->cap > CAP_MIN)
         resize(h, h->cap / 2);
     return value;

@@ -18,6 +18,7 @@ static inline json_t *json_lossy_string(const char *text)
     char valid[2048];
     size_t len = strlen(text) < sizeof valid ? strlen(text) : sizeof valid;
     memcpy(valid, text, len);
+
     for (size_t i = 0, n; i < len; i += n ? n : 1) {
         n = utf8_sequence((const uint8_t *)valid + i, len - i);
         if (n == 0)

@@ -30,6 +30,7 @@ static inline void text_set_sentence(char *field, const char *text, size_t size)
     text_set(field, text, size);
     if (fits)
         return;
+
     size_t end = size - sizeof ellipsis;
     while (end > 0 && field[end] != ' ')
         end--;

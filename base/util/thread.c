@@ -12,9 +12,12 @@ int thread_start(void *(*fn)(void *arg), void *arg)
     pthread_attr_t attributes;
     pthread_t thread;
     sigset_t all, before;
+
     pthread_attr_init(&attributes);
     pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
     pthread_attr_setstacksize(&attributes, STACK_BYTES);
+
+    /* A new thread inherits the signal mask of its creator. */
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &before);
     int err = -pthread_create(&thread, &attributes, fn, arg);

@@ -35,6 +35,7 @@ int uuid_parse(const char *s, struct uuid *ret)
     for (unsigned i = 0; i < sizeof u.b; i++) {
         if ((i == 4 || i == 6 || i == 8 || i == 10) && *s++ != '-')
             return -EINVAL;
+
         int high = hex_digit(s[0]);
         int low = high < 0 ? -1 : hex_digit(s[1]);
         if (low < 0)
@@ -42,6 +43,7 @@ int uuid_parse(const char *s, struct uuid *ret)
         u.b[i] = (uint8_t)(high << 4 | low);
         s += 2;
     }
+
     if (*s)
         return -EINVAL;
     *ret = u;

@@ -151,15 +151,20 @@ static bool body_len_is_valid(const struct codec *c, size_t len, bool is_packed)
            len <= min_u64(c->fixed_bytes + c->tail_max, WIRE_BODY_MAX);
 }
 
+/* Copies the fixed part of a body, makes its text canonical, and lets the message's encoder add the
+ * rest. Returns the length of the body. */
 static size_t encode_body(const struct codec *c, const struct msg *m, uint8_t *to)
 {
     assert((uintptr_t)to % sizeof(uint64_t) == 0);
+
     size_t len = c->is_pointer ? wire_put(to, m->u.body, c->fixed_bytes)
                                : wire_put(to, &m->u, c->shared_bytes);
     memset(to + len, 0, c->fixed_bytes - len);
+
     char *text = (char *)to + c->text.offset;
     if (c->text.size > 0)
         text_set(text, text, c->text.size);
+
     len = c->encode ? c->encode(m, to) : c->fixed_bytes;
     assert(body_len_is_valid(c, len, false));
     return len;
@@ -172,6 +177,7 @@ static const char *decode_body(const struct codec *c, const struct body *b, stru
         return "a string with control characters or without a terminating NUL";
     if (c->text.is_ascii && !text_is_ascii(text, c->text.size))
         return "a name with non-ASCII characters";
+
     if (c->is_pointer)
         m->u.body = b->p;
     else
@@ -218,6 +224,7 @@ const struct msg *wire_msg_with_group(const struct msg *m, uint64_t group, struc
 {
     if (m->group == group)
         return m;
+
     *copy = *m;
     copy->group = group;
     if (wire_msg_entry(copy))
@@ -245,10 +252,12 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
         .body_crc = crc32c(to + sizeof h, body_len),
         .cookie = m->cookie,
         .group = m->group,
-        .ballot_round = m->ballot.round,
+        .ballot_round = m->ballot.counter,
     };
+
     memcpy(h.target, m->target.b, sizeof h.target);
     memcpy(h.ballot_proposer, m->ballot.proposer.b, sizeof h.ballot_proposer);
+
     h.header_crc = wire_header_crc(&h);
     memcpy(to, &h, sizeof h);
     return sizeof h + body_len;
@@ -261,10 +270,12 @@ const char *wire_check_header(const struct wire_header *h)
         return "data that is not a qbd protocol frame";
     if (h->header_crc != wire_header_crc(h))
         return "a frame whose header has a wrong checksum";
+
     if (!wire_type_name(h->type))
         return "a frame of an unknown type";
     if (h->link != 0 && (h->type == MSG_HELLO || h->type > MSG_REPORT))
         return "a frame of a type that no link carries";
+
     const struct codec *c = &codecs[h->type];
     if (!body_len_is_valid(c, h->body_len, is_packed))
         return "a frame with an invalid body length for its type";
@@ -282,17 +293,20 @@ const char *wire_decode(struct arena *a, const struct wire_header *h, const uint
         return "an unexpected packed frame";
     if (crc32c(body, h->body_len) != h->body_crc)
         return "a frame whose body has a wrong checksum";
+
     struct body b = {.arena = a,
                      .p = body,
                      .len = h->body_len,
                      .payload_len = h->payload_len,
                      .group = h->group};
+
     ret->type = h->type;
     ret->link = h->link;
     ret->cookie = h->cookie;
     ret->group = h->group;
-    ret->ballot.round = h->ballot_round;
+    ret->ballot.counter = h->ballot_round;
     memcpy(ret->target.b, h->target, sizeof h->target);
     memcpy(ret->ballot.proposer.b, h->ballot_proposer, sizeof h->ballot_proposer);
+
     return decode_body(&codecs[h->type], &b, ret);
 }

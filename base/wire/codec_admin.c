@@ -40,10 +40,15 @@ const char *wire_decode_recover(const struct body *b, struct msg *m)
 const char *wire_decode_recover_pair(const struct body *b, struct msg *m)
 {
     const struct pair_recovery *w = m->u.recover_pair;
-    bool is_valid = w->step == PAIR_JOIN ? membership_is_valid(&w->membership) &&
-                                               label_is_coded(&w->membership.label)
-                                         : (w->step == PAIR_CHECK || w->step == PAIR_COMMIT) &&
-                                               bytes_are_zero(&w->membership, sizeof w->membership);
+    bool is_valid;
+
+    /* Only PAIR_JOIN carries a membership. */
+    if (w->step == PAIR_JOIN)
+        is_valid = membership_is_valid(&w->membership) && label_is_coded(&w->membership.label);
+    else
+        is_valid = (w->step == PAIR_CHECK || w->step == PAIR_COMMIT) &&
+                   bytes_are_zero(&w->membership, sizeof w->membership);
+
     return is_valid ? NULL : "a malformed RECOVER_PAIR";
 }
 
@@ -85,6 +90,7 @@ const char *wire_decode_report(const struct body *b, struct msg *m)
     if (w->role < REPORT_SERVING || w->role > REPORT_STOPPED || w->n_stalls > MEMBERS_MAX ||
         b->len != report_bytes(w))
         return "a malformed REPORT";
+
     for (uint32_t i = 0; i < w->n_stalls; i++)
         if (!text_is_canonical(w->stall[i].reason, sizeof w->stall[i].reason))
             return "a REPORT with a malformed reason";

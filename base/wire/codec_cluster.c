@@ -28,21 +28,27 @@ static bool principal_is_valid(const struct node *n)
     const struct principal *p = &n->principal;
     if (!node_is_principal(n))
         return bytes_are_zero(p, sizeof *p);
+
     return p->role >= PRINCIPAL_NBD && p->role <= PRINCIPAL_MANAGER &&
            (p->life_s | p->expires_s) < PRINCIPAL_TIME_MAX_S && TEXT_IS_ASCII(p->rack);
 }
 
 bool node_is_valid(const struct node *n)
 {
-    return principal_is_valid(n) && !uuid_is_zero(&n->identity) && n->version <= NODE_VERSION_MAX &&
-           n->role >= ROLE_FRONTEND && n->role <= ROLE_MANAGER && n->flags <= NODE_REMOVED &&
-           TEXT_IS_ASCII(n->name) && parse_is_valid_name(n->name) && TEXT_IS_ASCII(n->host) &&
+    bool role_is_valid = n->role >= ROLE_FRONTEND && n->role <= ROLE_MANAGER;
+    if (!role_is_valid || !principal_is_valid(n) || uuid_is_zero(&n->identity))
+        return false;
+    if (n->version > NODE_VERSION_MAX || n->flags > NODE_REMOVED)
+        return false;
+
+    return TEXT_IS_ASCII(n->name) && parse_is_valid_name(n->name) && TEXT_IS_ASCII(n->host) &&
            text_is_canonical(n->address, sizeof n->address) &&
            text_is_canonical(n->client_address, sizeof n->client_address);
 }
 
 bool cluster_settings_are_valid(const struct cluster_settings *s)
 {
+    /* The numbers must fit into the integers of JSON, in which the book is saved. */
     return s->lease_ms > 0 && s->require_tls <= TLS_SCOPE_CONTROL &&
            (s->generation | s->version | s->resync_floor_bytes_per_s |
             s->resync_ceiling_bytes_per_s) <= INT64_MAX;
@@ -73,9 +79,13 @@ size_t wire_encode_book_reply(const struct msg *m, uint8_t *to)
 const char *wire_decode_book_reply(const struct body *b, struct msg *m)
 {
     const struct book_reply *w = m->u.book_reply;
-    if (w->n > BOOK_REPLY_NODES || b->len != sizeof *w + w->n * sizeof w->node[0] ||
-        w->more > (w->n > 0) || !cluster_settings_are_valid(&w->settings))
+    bool length_matches =
+        w->n <= BOOK_REPLY_NODES && b->len == sizeof *w + w->n * sizeof w->node[0];
+
+    /* An empty page must be the last, or the requester would ask for it forever. */
+    if (!length_matches || w->more > (w->n > 0) || !cluster_settings_are_valid(&w->settings))
         return "a malformed BOOK_REPLY";
+
     for (uint32_t i = 0; i < w->n; i++)
         if (!node_is_valid(&w->node[i]))
             return "a BOOK_REPLY with an invalid node";
@@ -124,9 +134,11 @@ static bool drive_is_valid(const struct drive *d)
 const char *wire_decode_inventory_reply(const struct body *b, struct msg *m)
 {
     const struct inventory_reply *w = m->u.inventory_reply;
-    if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->row[0] || w->more > 1 ||
-        w->shard.n_shards > REACTORS_MAX || !drive_is_valid(&w->drive))
+    bool length_matches = w->n <= ROWS_PER_MESSAGE && b->len == sizeof *w + w->n * sizeof w->row[0];
+    if (!length_matches || w->more > 1 || w->shard.n_shards > REACTORS_MAX ||
+        !drive_is_valid(&w->drive))
         return "a malformed INVENTORY_REPLY";
+
     for (uint32_t i = 0; i < w->n; i++)
         if (!row_is_valid(&w->row[i]))
             return "an INVENTORY_REPLY with an invalid member";
@@ -147,6 +159,7 @@ const char *wire_decode_find_reply(const struct body *b, struct msg *m)
     const struct find_reply *w = m->u.found;
     if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->found[0] || w->unsure > 1)
         return "a malformed FOUND";
+
     for (uint32_t i = 0; i < w->n; i++)
         if (w->found[i].group == 0 || !membership_is_valid(&w->found[i].membership))
             return "a FOUND with an invalid membership";
@@ -160,10 +173,11 @@ const char *wire_decode_group_command(const struct body *b, struct msg *m)
     const struct group_command *w = m->u.command;
     struct table_change change = w->table_change;
     if (w->verb == COMMAND_RESUME)
-        change.clone = 0; /* It is the ticket. */
-    if (w->verb < COMMAND_OPEN || w->verb > COMMAND_RESUME ||
-        (w->flags & ~(uint32_t)COMMAND_FORCE) || !membership_is_valid(&w->membership) ||
-        !table_change_is_valid(&change))
+        change.clone = 0; /* The field has the ticket of the pause (base/proto/pause.h). */
+
+    bool is_known = w->verb >= COMMAND_OPEN && w->verb <= COMMAND_RESUME &&
+                    !(w->flags & ~(uint32_t)COMMAND_FORCE);
+    if (!is_known || !membership_is_valid(&w->membership) || !table_change_is_valid(&change))
         return "a COMMAND with an unknown verb, an invalid membership or an invalid change";
     return NULL;
 }
@@ -179,10 +193,13 @@ size_t wire_encode_command_reply(const struct msg *m, uint8_t *to)
 const char *wire_decode_command_reply(const struct body *b, struct msg *m)
 {
     const struct command_reply *w = m->u.command_reply;
-    if (w->error < 0 || w->error > 4095 || w->job_error < 0 || w->job_error > 4095 ||
-        w->job_done_bytes > w->job_total_bytes || !text_is_canonical(w->text, sizeof w->text) ||
-        !TEXT_IS_ASCII(w->holder))
+    bool has_errnos =
+        w->error >= 0 && w->error <= 4095 && w->job_error >= 0 && w->job_error <= 4095;
+    bool has_texts = text_is_canonical(w->text, sizeof w->text) && TEXT_IS_ASCII(w->holder);
+    if (!has_errnos || !has_texts || w->job_done_bytes > w->job_total_bytes)
         return "a malformed COMMAND_REPLY";
+
+    /* Only a reply with an error may leave the membership out. */
     if (!membership_is_valid(&w->membership) &&
         (w->error == 0 || !bytes_are_zero(&w->membership, sizeof w->membership)))
         return "a COMMAND_REPLY with an invalid membership";

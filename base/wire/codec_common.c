@@ -36,6 +36,7 @@ const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_ru
             return "log runs that are out of order or have gaps";
         end = runs[i].last;
     }
+
     for (uint32_t i = 0; i < n_lost; i++)
         if (lost[i] <= (i ? lost[i - 1] : base) || lost[i] > end)
             return "lost slots that are out of order or outside the log runs";
@@ -60,16 +61,19 @@ const char *wire_decode_bare_entry(const struct body *b, size_t off, struct entr
 {
     struct entry *e;
     size_t used;
+
     /* Ignore the arena's limit. The bytes have already arrived, and closing the connection for lack
      * of memory would only make the peer send them again. The connection's owner applies
      * backpressure with conn_recv_pause() much earlier. */
     if (entry_decode_must(b->arena, b->p + off, b->len - off, &e, &used) < 0)
         return "a malformed entry";
+
     const char *why = NULL;
     if (used != b->len - off)
         why = "extra bytes after an entry";
     else if (e->group != b->group)
         why = "an entry whose group differs from the frame's group";
+
     if (why)
         entry_unref(e);
     else
@@ -83,10 +87,12 @@ const char *wire_decode_entry(const struct body *b, size_t off, struct entry **r
     const char *why = wire_decode_bare_entry(b, off, &e);
     if (why)
         return why;
+
     if (entry_payload_bytes(e) != b->payload_len) {
         entry_unref(e);
         return "a payload whose length does not match its entry";
     }
+
     *ret = e;
     return NULL;
 }

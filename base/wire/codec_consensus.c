@@ -22,10 +22,13 @@ const char *wire_decode_holder(const struct body *b, struct msg *m)
     const struct wire_holder *w = (const void *)b->p;
     if (w->unknown > 1 || w->full > 1 || w->retired > 1 || w->reserved != 0)
         return "a malformed QUERY_ACK or NACK";
+
+    /* A membership that is not reported is all zero. */
     static const struct membership none;
     if (w->membership.n_voters == 0 ? memcmp(&w->membership, &none, sizeof none) != 0
                                     : !membership_is_valid(&w->membership))
         return "a QUERY_ACK or NACK with a malformed membership";
+
     m->u.holder.membership = w->membership.n_voters > 0 ? &w->membership : NULL;
     return NULL;
 }
@@ -50,21 +53,25 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
         return "a PROMISE with a count out of bounds";
     if (w->retired > 1 || w->reserved != 0)
         return "a malformed PROMISE";
+
+    /* The runs, the LOST slots and the memberships follow the fixed part, in this order. */
     size_t lost = sizeof *w + w->n_runs * sizeof(struct run);
     size_t memberships = lost + w->n_lost * sizeof(uint64_t);
     if (b->len != memberships + w->n_memberships * sizeof(struct membership))
         return "a PROMISE whose length does not match its lists";
+
     m->u.promise.runs = (const void *)(b->p + sizeof *w);
     m->u.promise.lost = (const void *)(b->p + lost);
     m->u.promise.memberships = (const void *)(b->p + memberships);
+
     const char *why = wire_check_credits(&w->credits);
-    for (uint32_t i = 0; !why && i < w->n_memberships; i++)
-        why = membership_is_valid(&m->u.promise.memberships[i])
-                  ? NULL
-                  : "a PROMISE with a malformed membership";
-    return why ? why
-               : wire_check_runs(w->base.slot, m->u.promise.runs, w->n_runs, m->u.promise.lost,
-                                 w->n_lost);
+    if (why)
+        return why;
+    for (uint32_t i = 0; i < w->n_memberships; i++)
+        if (!membership_is_valid(&m->u.promise.memberships[i]))
+            return "a PROMISE with a malformed membership";
+    return wire_check_runs(w->base.slot, m->u.promise.runs, w->n_runs, m->u.promise.lost,
+                           w->n_lost);
 }
 
 size_t wire_encode_value(const struct msg *m, uint8_t *to)
@@ -81,14 +88,17 @@ const char *wire_decode_value(const struct body *b, struct msg *m)
     const struct wire_value *w = (const void *)b->p;
     if (w->found > 1 || w->reserved != 0)
         return "a malformed VALUE";
+
     m->u.value.entry = NULL;
     if (!w->found)
         return b->len != sizeof *w || b->payload_len != 0
                    ? "a VALUE that is marked as not found but has content"
                    : NULL;
+
     const char *why = wire_decode_entry(b, sizeof *w, &m->u.value.entry);
     if (why || entry_is_at(m->u.value.entry, &w->at))
         return why;
+
     entry_unref(m->u.value.entry);
     return "a VALUE whose entry has a different slot or ballot"; /* (slot, e) identifies a value */
 }
@@ -113,9 +123,11 @@ const char *wire_decode_mismatch(const struct body *b, struct msg *m)
     const struct wire_mismatch *w = (const void *)b->p;
     if (w->n_runs > RUNS_MAX || w->n_lost > LOST_MAX)
         return "a MISMATCH with a count out of bounds";
+
     size_t lost = sizeof *w + w->n_runs * sizeof(struct run);
     if (b->len != lost + w->n_lost * sizeof(uint64_t))
         return "a MISMATCH whose length does not match its lists";
+
     m->u.mismatch.runs = (const void *)(b->p + sizeof *w);
     m->u.mismatch.lost = (const void *)(b->p + lost);
     return wire_check_runs(w->base.slot, m->u.mismatch.runs, w->n_runs, m->u.mismatch.lost,
@@ -144,9 +156,11 @@ const char *wire_decode_chained(const struct body *b, struct msg *m)
     const struct wire_chained *w = (const void *)b->p;
     if (w->transfer_ns > CHAIN_TRANSFER_MAX_NS)
         return "a CHAINED with a time out of bounds";
+
     const char *why = wire_decode_bare_entry(b, sizeof *w, &m->u.chained.entry);
     if (why || m->u.chained.entry->kind == ENTRY_WRITE)
         return why;
+
     entry_unref(m->u.chained.entry);
     return "a CHAINED whose entry is no write";
 }
@@ -184,6 +198,7 @@ void stamp_frame(uint8_t *frame, const struct stamp *s)
     struct wire_header h;
     uint8_t *body = frame + sizeof h;
     memcpy(&h, frame, sizeof h);
+
     if (h.type == MSG_ACCEPTED)
         memcpy(body + offsetof(struct wire_accepted, stamp), s, sizeof *s);
     else if (h.type == MSG_BEAT_ACK)
@@ -192,6 +207,7 @@ void stamp_frame(uint8_t *frame, const struct stamp *s)
         memcpy(body + offsetof(struct wire_promise, stamp), s, sizeof *s);
     else
         return;
+
     h.body_crc = crc32c(body, h.body_len);
     h.header_crc = 0;
     h.header_crc = crc32c(&h, sizeof h);

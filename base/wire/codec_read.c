@@ -9,9 +9,11 @@
 
 static bool read_is_possible(uint16_t type, uint32_t nblocks, uint32_t most)
 {
-    return nblocks >= 1 &&
-           (type == MSG_BLOCK_STATUS ? most >= 1 && most <= STATUS_EXTENTS_PER_MESSAGE
-                                     : nblocks <= ENTRY_MAX_BLOCKS && most == 0);
+    if (nblocks == 0)
+        return false;
+    if (type == MSG_BLOCK_STATUS)
+        return most >= 1 && most <= STATUS_EXTENTS_PER_MESSAGE;
+    return nblocks <= ENTRY_MAX_BLOCKS && most == 0;
 }
 
 /* READ, CACHE and BLOCK_STATUS */
@@ -20,9 +22,12 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
     const struct wire_read *w = (const void *)b->p;
     if (!read_is_possible(m->type, w->nblocks, w->most) || !wire_range_valid(w->block, w->nblocks))
         return "a READ, CACHE or BLOCK_STATUS with an invalid range";
+
+    /* A read of a snapshot names its position, and has no watermark. */
     if (uuid_is_zero(&w->snapshot.id) ? !bytes_are_zero(&w->snapshot, sizeof w->snapshot)
                                       : w->snapshot.at.slot == 0 || w->watermark != 0)
         return "a READ, CACHE or BLOCK_STATUS with an invalid snapshot";
+
     if (w->born_after > w->born_through || (w->born_through && m->type != MSG_BLOCK_STATUS))
         return "a READ, CACHE or BLOCK_STATUS with an invalid range of births";
     return NULL;
@@ -55,11 +60,15 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
     assert(w->status == DATA_OK ? w->nblocks >= 1 : m->u.data.payload_len == 0);
     if (w->status != DATA_OK)
         return sizeof *w;
+
     memcpy(w->zero, m->u.data.zero, sizeof w->zero);
     if (m->u.data.never)
         memcpy(w->never, m->u.data.never, sizeof w->never);
     assert(data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) == m->u.data.payload_len);
     size_t len = sizeof *w + wire_put(w + 1, m->u.data.crc, w->nblocks * sizeof(uint32_t));
+
+    /* Only a coded group sends a birth. A DATA without one keeps the format that all versions know.
+     */
     if (m->u.data.newest_birth == 0)
         return len;
     w->status |= DATA_HAS_BIRTH;
@@ -73,22 +82,30 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     bool has_birth = w->status == (DATA_OK | DATA_HAS_BIRTH);
     m->u.data.status = has_birth ? DATA_OK : w->status;
     bool ok = m->u.data.status == DATA_OK;
-    if (m->u.data.status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
-        !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
+
+    bool range_is_valid = w->nblocks <= ENTRY_MAX_BLOCKS && wire_range_valid(w->block, w->nblocks);
+    if (m->u.data.status > DATA_CACHED || !range_is_valid || (ok && w->nblocks == 0))
         return "a DATA with an invalid range or status";
+
+    /* The checksums follow the fixed part, and then the birth, which is never 0 if it is announced.
+     */
     size_t len = sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0);
     m->u.data.newest_birth = 0;
     if (has_birth && b->len == len + sizeof(uint64_t))
         memcpy(&m->u.data.newest_birth, b->p + len, sizeof(uint64_t));
     if (has_birth ? m->u.data.newest_birth == 0 : b->len != len)
         return "a DATA whose length does not match its checksums";
+
     m->u.data.payload_len = b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     m->u.data.zero = ok ? w->zero : NULL;
     m->u.data.never = ok ? w->never : NULL;
+
+    /* A block that was never written must also be in the zero map. */
     for (unsigned i = 0; i < WIRE_ZERO_WORDS; i++)
         if (w->never[i] & ~w->zero[i])
             return "a DATA with data for a block that was never written";
+
     if (!ok)
         return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
                    ? NULL
@@ -100,6 +117,7 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
 
 /* ---- block status ---- */
 
+/* SHARED may accompany data, zeroes or a hole. NEVER needs a hole, and CHANGED stands alone. */
 static bool flags_are_valid(uint32_t flags)
 {
     const uint32_t hole = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO;
@@ -138,11 +156,13 @@ const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
     const struct status_extent *extent = (const void *)(b->p + sizeof *w);
     if (w->n > STATUS_EXTENTS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof *extent)
         return "a BLOCK_STATUS_REPLY whose length does not match its list";
-    if (w->status == DATA_OK ? w->n == 0
-                             : (w->status != DATA_BEHIND && w->status != DATA_GONE) || w->n != 0)
+
+    bool is_refusal = w->status == DATA_BEHIND || w->status == DATA_GONE;
+    if (w->status == DATA_OK ? w->n == 0 : !is_refusal || w->n != 0)
         return "a BLOCK_STATUS_REPLY with an unknown status or without extents";
     if (!extents_are_valid(w->block, extent, w->n))
         return "a BLOCK_STATUS_REPLY with invalid extents";
+
     m->u.block_status.extent = w->n > 0 ? extent : NULL;
     return NULL;
 }
@@ -175,9 +195,13 @@ const char *wire_decode_table_reply(const struct body *b, struct msg *m)
     const struct table_reply *w = m->u.table_reply;
     const struct group_table *t = table_reply_table(w);
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || w->has_space > ok || !membership_is_valid(&w->membership) ||
-        (ok && b->len < sizeof *w + sizeof *t) || b->len != table_reply_bytes(w))
+    if (w->status > SOURCE_BUSY || w->has_space > ok || !membership_is_valid(&w->membership))
         return "a malformed TABLE_REPLY";
+
+    /* table_reply_bytes() reads the table's header, so the body must contain that first. */
+    if ((ok && b->len < sizeof *w + sizeof *t) || b->len != table_reply_bytes(w))
+        return "a malformed TABLE_REPLY";
+
     if (ok &&
         (!table_is_valid(t, table_bytes(t)) || t->version != w->membership.label.table_version))
         return "a TABLE_REPLY with an invalid table";

@@ -27,6 +27,7 @@ size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
         *w = (struct wire_regions_reply){.status = w->status};
         return sizeof *w;
     }
+
     const struct listed_region *region = m->u.regions_reply.region;
     assert(w->n <= REGIONS_PER_MESSAGE && regions_are_valid(region, w->n));
     w->stable = m->u.regions_reply.stable;
@@ -42,10 +43,13 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
         return "a malformed REGIONS_REPLY";
     if (b->len != sizeof *w + w->n * sizeof *region)
         return "a REGIONS_REPLY whose length does not match its list";
+
+    /* A reply without SOURCE_OK has nothing but its status. */
     if (w->status == SOURCE_OK
             ? !membership_is_valid(&w->membership) || !regions_are_valid(region, w->n)
             : !bytes_are_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
         return "a REGIONS_REPLY with a malformed membership or list";
+
     m->u.regions_reply.stable = w->stable;
     m->u.regions_reply.membership = w->status == SOURCE_OK ? &w->membership : NULL;
     m->u.regions_reply.region = region;
@@ -69,6 +73,7 @@ size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
         *w = (struct wire_chunks_reply){.status = w->status, .region = w->region};
         return sizeof *w;
     }
+
     w->stable = m->u.chunks_reply.stable;
     memcpy(w->zero, m->u.chunks_reply.zero, sizeof w->zero);
     return sizeof *w +
@@ -82,9 +87,12 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY ||
         b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY with an unknown status or a wrong length";
-    if (!ok && (bits_any(w->zero, REGION_CHUNKS) || !bytes_are_zero(&w->at, sizeof w->at) ||
-                w->stable != 0))
+
+    bool has_content =
+        bits_any(w->zero, REGION_CHUNKS) || !bytes_are_zero(&w->at, sizeof w->at) || w->stable != 0;
+    if (!ok && has_content)
         return "a CHUNKS_REPLY with unexpected content for its status";
+
     m->u.chunks_reply.stable = w->stable;
     m->u.chunks_reply.zero = ok ? w->zero : NULL;
     m->u.chunks_reply.changed_at = ok ? (const void *)(b->p + sizeof *w) : NULL;
@@ -95,10 +103,16 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 
 static bool blocks_are_valid(const struct wire_blocks *w)
 {
+    if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || w->most > w->nblocks)
+        return false;
+
+    /* Passing over snapshots needs a view to start from, and a range within one chunk. */
     bool may_skip = w->view > 0 && w->block % ENTRY_MAX_BLOCKS + w->nblocks <= ENTRY_MAX_BLOCKS;
-    return w->skips <= may_skip && w->flags <= BLOCKS_FLAGS && w->nblocks >= 1 &&
-           w->nblocks <= ENTRY_MAX_BLOCKS && w->most <= w->nblocks &&
-           bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
+    if (w->skips > may_skip || w->flags > BLOCKS_FLAGS)
+        return false;
+
+    /* `want` has no bit beyond the range. */
+    return bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
 }
 
 const char *wire_decode_blocks(const struct body *b, struct msg *m)
@@ -121,8 +135,10 @@ static uint32_t blocks_payload_bytes(const struct wire_blocks_reply *w, const ui
         bool zero = bit_get(w->zero, i);
         unsigned damaged = bit_get(w->bad, i) + bit_get(w->lost, i);
         unsigned marks = zero + damaged + bit_get(w->omitted, i);
+        /* A block of the range is in at most one bitmap, and any other block in none. */
         if (marks > (i < w->nblocks))
             return UINT32_MAX;
+
         if ((zero && crc[i] != CRC32C_ZERO_BLOCK) ||
             (damaged && (crc[i] != 0 || birth[i] > highest_bound)))
             return UINT32_MAX;
@@ -139,6 +155,7 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
             .status = w->status, .nblocks = w->nblocks, .block = w->block};
         return sizeof *w;
     }
+
     assert(w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS);
     w->stable = m->u.blocks_reply.stable;
     memcpy(w->zero, m->u.blocks_reply.zero, sizeof w->zero);
@@ -147,6 +164,7 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
     memcpy(w->omitted, m->u.blocks_reply.omitted, sizeof w->omitted);
     assert(blocks_payload_bytes(w, m->u.blocks_reply.birth, m->u.blocks_reply.crc) ==
            m->u.blocks_reply.payload_len);
+
     size_t len =
         sizeof *w + wire_put(w + 1, m->u.blocks_reply.birth, w->nblocks * sizeof(uint64_t));
     return len + wire_put(to + len, m->u.blocks_reply.crc, w->nblocks * sizeof(uint32_t));
@@ -156,20 +174,23 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
 {
     const struct wire_blocks_reply *w = (const void *)b->p;
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
-        !wire_range_valid(w->block, w->nblocks))
+    bool count_is_valid = w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS;
+    if (w->status > SOURCE_BUSY || !count_is_valid || !wire_range_valid(w->block, w->nblocks))
         return "a BLOCKS_REPLY with an invalid range or status";
     if (b->len != WIRE_BLOCKS_REPLY_BYTES(ok ? w->nblocks : 0))
         return "a BLOCKS_REPLY whose length does not match its checksums";
+
     const uint64_t *birth = ok ? (const void *)(b->p + sizeof *w) : NULL;
     const uint32_t *crc = ok ? (const void *)(birth + w->nblocks) : NULL;
     if (!ok && (b->payload_len != 0 ||
                 !bytes_are_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY with unexpected content for its status";
+
     if (w->snapshot > w->at.slot || w->flags > BLOCKS_FLAGS)
         return "a BLOCKS_REPLY with an invalid snapshot";
     if (ok && blocks_payload_bytes(w, birth, crc) != b->payload_len)
         return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
+
     m->u.blocks_reply.stable = w->stable;
     m->u.blocks_reply.birth = birth;
     m->u.blocks_reply.crc = crc;
@@ -219,6 +240,7 @@ size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
         *w = (struct wire_digests_reply){.status = w->status, .region = w->region};
         return sizeof *w;
     }
+
     struct chunk_digest *chunk = (void *)(w + 1);
     assert(w->next > w->region || w->next == UINT32_MAX);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
@@ -236,13 +258,18 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
         return "a malformed DIGESTS_REPLY";
     if (b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof *chunk : 0))
         return "a DIGESTS_REPLY whose length does not match its digests";
-    if (ok ? w->next <= w->region && w->next != UINT32_MAX
-           : w->applied != 0 || bits_any(w->comparable, REGION_CHUNKS) || w->next != 0)
+
+    /* The next region must be a later one, so that a scrub always advances. */
+    bool next_is_later = w->next > w->region || w->next == UINT32_MAX;
+    bool has_content = w->applied != 0 || bits_any(w->comparable, REGION_CHUNKS) || w->next != 0;
+    if (ok ? !next_is_later : has_content)
         return "a DIGESTS_REPLY with an invalid next region, or unexpected content for its status";
+
     for (unsigned i = 0; ok && i < REGION_CHUNKS; i++)
         if (bit_get(w->comparable, i) ? chunk[i].changed_at > w->applied
                                       : chunk[i].changed_at != 0 || chunk[i].digest != 0)
             return "a DIGESTS_REPLY with an invalid chunk";
+
     m->u.digests_reply.chunk = ok ? chunk : NULL;
     return NULL;
 }
@@ -262,6 +289,7 @@ size_t wire_encode_crcs_reply(const struct msg *m, uint8_t *to)
         *w = (struct wire_crcs_reply){.status = w->status, .block = w->block};
         return sizeof *w;
     }
+
     assert(w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS && w->changed_at <= w->applied);
     return sizeof *w + wire_put(w + 1, m->u.crcs_reply.crc, w->nblocks * sizeof(uint32_t));
 }
@@ -270,13 +298,16 @@ const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
 {
     const struct wire_crcs_reply *w = (const void *)b->p;
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) ||
-        w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, ENTRY_MAX_BLOCKS))
+    bool count_is_valid = w->nblocks <= ENTRY_MAX_BLOCKS && ok == (w->nblocks > 0);
+    bool is_chunk =
+        w->block % ENTRY_MAX_BLOCKS == 0 && wire_range_valid(w->block, ENTRY_MAX_BLOCKS);
+    if (w->status > SOURCE_BUSY || !count_is_valid || !is_chunk)
         return "a CRCS_REPLY with an invalid range or status";
     if (b->len != sizeof *w + w->nblocks * sizeof(uint32_t))
         return "a CRCS_REPLY whose length does not match its checksums";
     if (w->changed_at > w->applied || (!ok && w->applied != 0))
         return "a CRCS_REPLY with invalid slots";
+
     m->u.crcs_reply.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     return NULL;
 }

@@ -19,22 +19,27 @@ size_t wire_pack(const uint8_t *frame, uint8_t *to)
     struct wire_header h;
     memcpy(&h, frame, sizeof h);
     assert(wire_may_pack(h.type) && h.body_len % WORD == 0);
+
     const uint8_t *p = frame + sizeof h, *end = p + h.body_len;
     size_t len = sizeof h;
     while (p < end) {
         uint8_t n_zero = count_words(p, end, true);
         p += n_zero * WORD;
         uint8_t n_kept = count_words(p, end, false);
+
+        /* If packing would make the frame longer, send it as it is. */
         if (len + 2 + n_kept * WORD > sizeof h + h.body_len) {
             memcpy(to, frame, sizeof h + h.body_len);
             return sizeof h + h.body_len;
         }
+
         to[len++] = n_zero;
         to[len++] = n_kept;
         memcpy(to + len, p, n_kept * WORD);
         len += n_kept * WORD;
         p += n_kept * WORD;
     }
+
     h.magic = WIRE_MAGIC_PACKED;
     h.body_len = (uint32_t)(len - sizeof h);
     h.header_crc = wire_header_crc(&h);
@@ -52,11 +57,14 @@ const char *wire_unpack(struct wire_header *h, const uint8_t *body, uint8_t *to)
         size_t kept_bytes = body[at++] * WORD;
         if (kept_bytes > h->body_len - at || zero_bytes + kept_bytes > WIRE_BODY_MAX - len)
             return "a packed frame with a run that is too long";
+
         memset(to + len, 0, zero_bytes);
         memcpy(to + len + zero_bytes, body + at, kept_bytes);
         len += zero_bytes + kept_bytes;
         at += kept_bytes;
     }
+
+    /* The original length has not been checked against the type yet. */
     h->magic = WIRE_MAGIC;
     h->body_len = (uint32_t)len;
     h->header_crc = wire_header_crc(h);

@@ -100,6 +100,7 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
     uint32_t payload_len = 0;
     const struct entry *e = wire_payload_entry(m);
     assert(carries_blocks(m->type) || e || n_data_payload == 0);
+
     if (e && entry_payload_bytes(e)) {
         payload_len = entry_payload_bytes(e);
         entry_payload =
@@ -110,6 +111,8 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
         for (unsigned i = 0; i < n_data_payload; i++)
             payload_len += data_payload[i].len;
     }
+
+    /* Most frames are small enough to be encoded on the stack. */
     if (wire_frame_bound(m) > sizeof(struct wire_header) + BODY_SCRATCH) {
         struct buf *b = buf_alloc_must(c->reactor->arena, wire_frame_bound(m));
         send_frame(c, m, b->data, data_payload, n_data_payload, payload_len);
@@ -132,7 +135,7 @@ static void drop_message(struct wire_peer *p)
     p->have_header = false;
 }
 
-static void violated(struct wire_peer *p, const char *what)
+static void close_for_violation(struct wire_peer *p, const char *what)
 {
     p->violation = what;
     p->closing = true;
@@ -149,44 +152,49 @@ static void deliver(struct wire_peer *p)
         p->payload = NULL;
         if (p->verify_payload && entry_verify(e) >= 0) {
             if (p->msg.link == 0) {
-                violated(p, DAMAGED_PAYLOAD);
+                close_for_violation(p, DAMAGED_PAYLOAD);
                 return;
             }
+
             /* The framing is intact, so the other links can go on. */
             entry_unref(e);
             p->msg.type = MSG_REFUSED;
             strcpy(p->msg.u.refused.reason, "it sent " DAMAGED_PAYLOAD);
         }
     }
+
     p->handler->on_msg(p, &p->msg, p->payload);
     drop_message(p);
 }
 
-/* Decodes the body at `data`. The body of a DATA or BLOCKS_REPLY is kept until its payload has
- * arrived, because the message points into it. */
+/* Decodes the body at `data`, after copying it if it cannot be used in place. The decoder needs an
+ * aligned body. The body of a DATA or BLOCKS_REPLY is also kept until its payload has arrived,
+ * because the message points into it. */
 static const char *take_body(struct wire_peer *p, const uint8_t *data,
                              uint8_t scratch[BODY_SCRATCH])
 {
     struct wire_header *h = &p->header;
     struct arena *a = p->conn->reactor->arena;
     const uint8_t *body = data;
+    bool must_keep = h->payload_len && carries_blocks(h->type);
+    bool is_unaligned = (uintptr_t)data % 8 != 0;
+
     if (h->magic == WIRE_MAGIC_PACKED) {
         p->body = buf_alloc_must(a, WIRE_BODY_MAX);
         body = p->body->data;
         const char *wrong = wire_unpack(h, data, p->body->data);
         if (wrong)
             return wrong;
-    } else if ((h->payload_len && carries_blocks(h->type)) ||
-               ((uintptr_t)data % 8 && h->body_len > BODY_SCRATCH)) {
+    } else if (must_keep || (is_unaligned && h->body_len > BODY_SCRATCH)) {
         p->body = buf_alloc_must(a, h->body_len);
         body = memcpy(p->body->data, data, h->body_len);
-    } else if ((uintptr_t)data % 8) {
+    } else if (is_unaligned) {
         body = memcpy(scratch, data, h->body_len);
     }
+
     const char *why = wire_decode(a, h, body, &p->msg);
-    /* the message has no entry to release */
     if (why)
-        p->msg.type = 0;
+        p->msg.type = 0; /* The message has no entry to release. */
     return why;
 }
 
@@ -210,26 +218,33 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
         if (len < sizeof *h)
             return 0;
         memcpy(h, data, sizeof *h);
+
+        /* A peer that has not passed HELLO must not make this process allocate memory. */
         const char *why = wire_check_header(h);
-        if (!why && p->pending_conn &&
-            (h->payload_len || h->body_len > BODY_SCRATCH || h->magic == WIRE_MAGIC_PACKED))
+        bool needs_memory =
+            h->payload_len || h->body_len > BODY_SCRATCH || h->magic == WIRE_MAGIC_PACKED;
+        if (!why && p->pending_conn && needs_memory)
             why = "a long message before HELLO";
+
         if (why)
-            violated(p, why);
+            close_for_violation(p, why);
         else if (p->handler->on_header && !p->handler->on_header(p, h))
             return 0;
         p->have_header = true;
         return sizeof *h;
     }
+
     if (len < h->body_len)
         return 0;
+
     _Alignas(8) uint8_t scratch[BODY_SCRATCH];
     size_t used = h->body_len;
     const char *why = take_body(p, data, scratch);
     if (why) {
-        violated(p, why);
+        close_for_violation(p, why);
         return used;
     }
+
     if (h->payload_len) {
         take_payload_buf(p);
         if (len - used < h->payload_len) {
@@ -237,9 +252,11 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
             conn_recv_into(p->conn, p->payload->data, h->payload_len);
             return used;
         }
+
         memcpy(p->payload->data, data + used, h->payload_len);
         used += h->payload_len;
     }
+
     deliver(p);
     return used;
 }
@@ -257,6 +274,7 @@ static size_t peer_on_data(struct conn *c, const uint8_t *data, size_t len)
         if (n == 0 && had_header == p->have_header)
             break;
     }
+
     return used;
 }
 
@@ -372,11 +390,13 @@ void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...)
 {
     if (!p->conn || p->closing)
         return;
+
     struct msg m = {.type = MSG_REFUSED};
     va_list ap;
     va_start(ap, fmt);
     vsnprintf(m.u.refused.reason, sizeof m.u.refused.reason, fmt, ap);
     va_end(ap);
+
     wire_send(p->conn, &m, NULL, 0);
     p->closing = p->refusing = true;
     conn_finish(p->conn);

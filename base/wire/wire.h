@@ -30,7 +30,7 @@ struct wire_header {
     uint64_t cookie;
     uint64_t group;
     uint8_t target[16];
-    uint64_t ballot_round;
+    uint64_t ballot_round; /* the ballot's counter */
     uint8_t ballot_proposer[16];
 };
 static_assert(sizeof(struct wire_header) == 80, "wire_header has no padding");

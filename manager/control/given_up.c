@@ -58,7 +58,7 @@ static struct answer *find_answer(const struct managed_group *g, const struct in
 
 static struct log_pos parse_position(json_t *o)
 {
-    struct log_pos pos = {json_count(o, "slot"), {.round = json_count(o, "round")}};
+    struct log_pos pos = {json_count(o, "slot"), {.counter = json_count(o, "round")}};
     if (uuid_parse(json_text_or(o, "proposer", ""), &pos.e.proposer) < 0)
         pos.e.proposer = (struct uuid){0};
     return pos;

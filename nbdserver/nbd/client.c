@@ -25,17 +25,17 @@
 #define PART_MAX (UINT64_C(1) << 30)
 
 /* The link's state for a request, stored in export_request.scratch. */
-struct on_its_way {
+struct request_state {
     uint64_t cookie;
     /* The progress. TRIM and ZERO are sent in parts, and a READ's data arrives in parts. */
     uint64_t done_bytes, part_bytes;
 };
-static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch),
+static_assert(sizeof(struct request_state) <= sizeof(((struct export_request *)0)->scratch),
               "it fits");
 
-static struct on_its_way *way_of(struct export_request *r)
+static struct request_state *state_of(struct export_request *r)
 {
-    return (struct on_its_way *)r->scratch;
+    return (struct request_state *)r->scratch;
 }
 
 PRINTF_LIKE(2, 3) static void fail(struct nbd_link *l, const char *fmt, ...)
@@ -43,6 +43,7 @@ PRINTF_LIKE(2, 3) static void fail(struct nbd_link *l, const char *fmt, ...)
     va_list ap;
     if (l->state == NBD_LINK_CLOSING)
         return;
+
     va_start(ap, fmt);
     vsnprintf(l->problem, sizeof l->problem, fmt, ap);
     va_end(ap);
@@ -50,7 +51,7 @@ PRINTF_LIKE(2, 3) static void fail(struct nbd_link *l, const char *fmt, ...)
 }
 
 /* Sends a final message and closes, so that the server sees a clean disconnect. */
-static void leave(struct nbd_link *l, const void *goodbye, uint32_t len)
+static void close_cleanly(struct nbd_link *l, const void *goodbye, uint32_t len)
 {
     l->state = NBD_LINK_CLOSING;
     timer_cancel(l->reactor, &l->timer);
@@ -87,6 +88,7 @@ static void send_named(struct nbd_link *l, uint32_t option, const void *rest, ui
                           {NULL, &be_len, sizeof be_len},
                           {NULL, l->export, name_len},
                           {NULL, rest, rest_len}};
+
     conn_send(l->conn, s, ARRAY_LEN(s));
     l->state = next;
 }
@@ -96,15 +98,19 @@ static void send_context(struct nbd_link *l)
     struct NBD_PACKED {
         uint32_t queries, len;
         char name[sizeof NBD_BASE_ALLOCATION];
-    } one = {htobe32(1), htobe32(sizeof one.name - 1), NBD_BASE_ALLOCATION};
-    send_named(l, NBD_OPT_SET_META_CONTEXT, &one, sizeof one - 1, NBD_LINK_CONTEXT);
+    } query = {htobe32(1), htobe32(sizeof query.name - 1), NBD_BASE_ALLOCATION};
+
+    /* The string's final NUL is not sent. */
+    send_named(l, NBD_OPT_SET_META_CONTEXT, &query, sizeof query - 1, NBD_LINK_CONTEXT);
 }
 
 static void send_go(struct nbd_link *l)
 {
+    /* The number of information requests, and then their types. */
     uint16_t infos[] = {htobe16(4), htobe16(NBD_INFO_NAME), htobe16(NBD_INFO_QBD_SECTOR),
                         htobe16(NBD_INFO_QBD_TOKEN), htobe16(NBD_INFO_QBD_LIMIT)};
     send_named(l, l->only_asks ? NBD_OPT_INFO : NBD_OPT_GO, infos, sizeof infos, NBD_LINK_GO);
+
     if (l->admission_ns != 0)
         timer_set(l->reactor, &l->timer, io_now(l->reactor) + l->admission_ns);
 }
@@ -115,12 +121,14 @@ static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
     uint32_t flags = htobe32(NBD_FLAG_C_FIXED_NEWSTYLE);
     if (len < sizeof g)
         return 0;
+
     memcpy(&g, data, sizeof g);
     if (be64toh(g.magic) != NBD_MAGIC || be64toh(g.option_magic) != NBD_OPTION_MAGIC ||
         !(be16toh(g.flags) & NBD_FLAG_FIXED_NEWSTYLE)) {
         fail(l, "the server at that address is not a front end");
         return sizeof g;
     }
+
     conn_send(l->conn, &(struct segment){NULL, &flags, sizeof flags}, 1);
     if (l->tls)
         send_option(l, NBD_OPT_STARTTLS, NBD_LINK_STARTTLS);
@@ -129,13 +137,15 @@ static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
     return sizeof g;
 }
 
-static void refused(struct nbd_link *l, const char *what, const uint8_t *text, uint32_t len)
+/* Ends the handshake after an error reply, and records the server's text as the problem. */
+static void abort_handshake(struct nbd_link *l, const char *what, const uint8_t *text, uint32_t len)
 {
     struct nbd_option_header abort = option_header(NBD_OPT_ABORT, 0);
     snprintf(l->problem, sizeof l->problem, "%s%.*s", what, (int)len, (const char *)text);
-    leave(l, &abort, sizeof abort);
+    close_cleanly(l, &abort, sizeof abort);
 }
 
+/* Stores one NBD_REP_INFO in the link. It ignores an unknown type and a wrong length. */
 static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
 {
     union {
@@ -147,6 +157,7 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
     } info = {0};
     memcpy(&info, data, min_u64(len, sizeof info));
     uint16_t type = be16toh(info.type);
+
     if (type == NBD_INFO_EXPORT && len == sizeof info.export) {
         l->size_bytes = be64toh(info.export.size_bytes);
         l->read_only = be16toh(info.export.flags) & NBD_FLAG_READ_ONLY;
@@ -171,11 +182,15 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
     }
 }
 
+/*
+ * Advances the handshake. The link sends STARTTLS (only with TLS), STRUCTURED_REPLY,
+ * SET_META_CONTEXT and GO, each after the final reply to the previous option.
+ */
 static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *data, uint32_t len)
 {
     if (type & NBD_REP_ERR(0)) {
         l->refusal = l->state == NBD_LINK_GO ? type : 0;
-        refused(l, l->state == NBD_LINK_STARTTLS ? "cannot start TLS: " : "", data, len);
+        abort_handshake(l, l->state == NBD_LINK_STARTTLS ? "cannot start TLS: " : "", data, len);
     } else if (l->state == NBD_LINK_STARTTLS) {
         conn_start_tls(l->conn, l->tls);
         send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
@@ -187,6 +202,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
     } else if (type == NBD_REP_INFO) {
         on_info(l, data, len);
     } else if (type == NBD_REP_ACK && l->told) {
+        /* The server has admitted the link. The next handshake begins with the short time limit. */
         timer_cancel(l->reactor, &l->timer);
         l->state = NBD_LINK_UP;
         l->answer_ns = NBD_LINK_ANSWER_NS;
@@ -198,38 +214,51 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
     }
 }
 
-/* Returns true once TLS is up with a front end. Plain text after STARTTLS's reply is ignored. */
-static bool is_secure(struct nbd_link *l)
+/*
+ * Returns true once TLS is up with a front end, and fails the link for any other server. Plain text
+ * after STARTTLS's reply is ignored.
+ */
+static bool check_server_identity(struct nbd_link *l)
 {
     const struct tls_identity *who = l->conn->identity;
     const char *wrong = principal_check(l->book, who);
+
     if (who && !tls_is_cluster_host(who))
         fail(l, "its certificate is not a front end certificate");
     else if (wrong)
         fail(l, "%s", wrong);
+
     return who && l->state != NBD_LINK_CLOSING;
 }
 
+/* Parses one reply to an option. Returns the bytes consumed, or 0 if more are needed. */
 static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t len)
 {
     struct nbd_option_reply h;
-    if (len < sizeof h || (l->tls && l->state != NBD_LINK_STARTTLS && !is_secure(l)))
+    if (len < sizeof h)
         return 0;
+
+    bool expects_tls = l->tls && l->state != NBD_LINK_STARTTLS;
+    if (expects_tls && !check_server_identity(l))
+        return 0;
+
     memcpy(&h, data, sizeof h);
     uint32_t more = be32toh(h.length);
     if (be64toh(h.magic) != NBD_REPLY_MAGIC || more > REPLY_TEXT_MAX) {
         fail(l, "its reply is malformed");
         return sizeof h;
     }
+
     if (len < sizeof h + more)
         return 0;
+
     on_option_reply(l, be32toh(h.type), data + sizeof h, more);
     return sizeof h + more;
 }
 
 /* ---- replies ---- */
 
-static void answered(struct nbd_link *l, struct export_request *r, int error)
+static void complete_request(struct nbd_link *l, struct export_request *r, int error)
 {
     list_remove(&r->link);
     export_complete(r, error);
@@ -251,27 +280,33 @@ static void receive_piece(struct nbd_link *l)
 static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset,
                          uint32_t length, bool hole, bool done)
 {
-    struct on_its_way *w = way_of(r);
+    struct request_state *state = state_of(r);
     uint32_t off[EXPORT_PIECES_MAX], len[EXPORT_PIECES_MAX];
-    uint64_t left = r->length - w->done_bytes;
-    if (r->op != EXPORT_READ || offset != r->offset + w->done_bytes || length == 0 ||
-        length > left || done != (length == left))
+    uint64_t left = r->length - state->done_bytes;
+
+    if (r->op != EXPORT_READ || offset != r->offset + state->done_bytes)
         return false;
+    if (length == 0 || length > left || done != (length == left))
+        return false;
+
     uint32_t n = export_cut(offset, length, off, len);
     if (n > EXPORT_PIECES_MAX - r->n_pieces)
         return false;
+
+    /* A piece of a hole has no buffer. */
     l->piece = r->n_pieces;
     for (uint32_t i = 0; i < n; i++, r->n_pieces++) {
         r->data[r->n_pieces] = hole ? NULL : buf_alloc_must(l->reactor->arena, off[i] + len[i]);
         r->data_off[r->n_pieces] = off[i];
         r->data_len[r->n_pieces] = len[i];
     }
-    w->done_bytes += length;
+
+    state->done_bytes += length;
     if (!hole) {
         l->reading = r;
         receive_piece(l);
     } else if (done) {
-        answered(l, r, 0);
+        complete_request(l, r, 0);
     }
     return true;
 }
@@ -286,6 +321,7 @@ static bool take_extents(struct nbd_link *l, struct export_request *r, const uin
     struct nbd_extent e;
     if (r->op != EXPORT_BLOCK_STATUS)
         return false;
+
     struct export_extent *block_status = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t left = r->length;
     uint32_t n = 0;
@@ -294,14 +330,15 @@ static bool take_extents(struct nbd_link *l, struct export_request *r, const uin
         memcpy(&e, data + at, sizeof e);
         if (e.length == 0)
             return false;
-        block_status[n] =
-            (struct export_extent){be32toh(e.length) < left ? be32toh(e.length) : left,
-                                   be32toh(e.status) & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
+
+        uint32_t flags = be32toh(e.status) & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
+        block_status[n] = (struct export_extent){min_u64(be32toh(e.length), left), flags};
         left -= block_status[n++].length;
     }
+
     r->n_status_extents = n;
     if (n > 0)
-        answered(l, r, 0);
+        complete_request(l, r, 0);
     return n > 0;
 }
 
@@ -309,7 +346,7 @@ static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
 {
     list_for_each(n, &l->sent) {
         struct export_request *r = container_of(n, struct export_request, link);
-        if (way_of(r)->cookie == cookie)
+        if (state_of(r)->cookie == cookie)
             return r;
     }
     return NULL;
@@ -318,15 +355,16 @@ static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
 static void send_part(struct nbd_link *l, struct export_request *r);
 
 /* A part of the request has succeeded. Sends the next part or answers the request. */
-static void succeeded(struct nbd_link *l, struct export_request *r)
+static void on_part_succeeded(struct nbd_link *l, struct export_request *r)
 {
-    struct on_its_way *w = way_of(r);
-    w->done_bytes += w->part_bytes;
-    if (w->done_bytes < r->length && r->op != EXPORT_CACHE)
-        /* For CACHE, the first part is enough. */
+    struct request_state *state = state_of(r);
+    state->done_bytes += state->part_bytes;
+
+    /* CACHE is only a hint, so its first part is enough. */
+    if (state->done_bytes < r->length && r->op != EXPORT_CACHE)
         send_part(l, r);
     else
-        answered(l, r, 0);
+        complete_request(l, r, 0);
 }
 
 /*
@@ -335,18 +373,26 @@ static void succeeded(struct nbd_link *l, struct export_request *r)
 static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
 {
     struct export_request *r = find_sent(l, cookie);
-    if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS)))
+    if (!r)
         return false;
+
+    bool needs_data = r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS;
+    if (error == NBD_SUCCESS && needs_data)
+        return false;
+
     if (error == NBD_ESHUTDOWN)
         fail(l, "it is stopping"); /* Another front end can execute the rest. */
     else if (error == NBD_SUCCESS)
-        succeeded(l, r);
+        on_part_succeeded(l, r);
     else
-        answered(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
+        complete_request(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
     return true;
 }
 
-/* `body` is the len bytes after the chunk's header. A data chunk's data is still to come. */
+/*
+ * Handles one chunk of a structured reply, and returns false if it is invalid. `body` is the len
+ * bytes after the chunk's header. A data chunk's data is still to come.
+ */
 static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body,
                        uint32_t len)
 {
@@ -358,6 +404,7 @@ static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint
         struct nbd_error_chunk error;
     } first = {.hole = {0}};
     memcpy(&first, body, len < sizeof first ? len : sizeof first);
+
     switch (be16toh(h->type)) {
     case NBD_REPLY_TYPE_OFFSET_DATA:
         return r && be32toh(h->length) > len &&
@@ -384,13 +431,16 @@ static size_t on_chunk(struct nbd_link *l, const uint8_t *data, size_t len)
     struct nbd_chunk h;
     if (len < sizeof h)
         return 0;
+
     memcpy(&h, data, sizeof h);
+    /* Wait only for the offset of a data chunk, because its data goes directly into buffers. */
     uint32_t body = be16toh(h.type) == NBD_REPLY_TYPE_OFFSET_DATA ? sizeof(struct nbd_offset_data)
                                                                   : be32toh(h.length);
     if (body <= CHUNK_BODY_MAX && len < sizeof h + body)
         return 0;
     if (body <= CHUNK_BODY_MAX && take_chunk(l, &h, data + sizeof h, body))
         return sizeof h + body;
+
     fail(l, "it sent a reply that matches no request");
     return sizeof h;
 }
@@ -400,9 +450,11 @@ static size_t on_reply(struct nbd_link *l, const uint8_t *data, size_t len)
     struct nbd_simple_reply h;
     if (len < sizeof h || l->reading)
         return 0;
+
     memcpy(&h, data, sizeof h);
     if (be32toh(h.magic) == NBD_STRUCTURED_REPLY_MAGIC)
         return on_chunk(l, data, len);
+
     if (be32toh(h.magic) != NBD_SIMPLE_REPLY_MAGIC || !take_result(l, h.cookie, be32toh(h.error)))
         fail(l, "it sent a reply that matches no request");
     return sizeof h;
@@ -431,25 +483,30 @@ static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
     return used;
 }
 
+/* A piece of a READ's data has arrived in its buffer. */
 static void on_filled(struct conn *c)
 {
     struct nbd_link *l = c->user;
     struct export_request *r = l->reading;
+
     if (l->state != NBD_LINK_UP)
         return;
+
     if (++l->piece < r->n_pieces) {
         receive_piece(l);
         return;
     }
+
     l->reading = NULL;
-    if (way_of(r)->done_bytes == r->length)
-        answered(l, r, 0);
+    if (state_of(r)->done_bytes == r->length)
+        complete_request(l, r, 0);
 }
 
 static void on_closed(struct conn *c, int err)
 {
     struct nbd_link *l = c->user;
     timer_cancel(l->reactor, &l->timer);
+
     if (l->state == NBD_LINK_CONNECTING && err)
         snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(err));
     else if (l->state != NBD_LINK_CLOSING)
@@ -457,8 +514,11 @@ static void on_closed(struct conn *c, int err)
                  c->why ? c->why
                  : err  ? strerror(-err)
                         : "it closed the connection");
+
+    /* The owner may repeat the unanswered requests, so they must not keep partial data. */
     list_for_each(n, &l->sent)
         export_drop_read_data(container_of(n, struct export_request, link));
+
     l->reading = NULL;
     l->conn = NULL;
     l->state = NBD_LINK_CLOSED;
@@ -473,6 +533,7 @@ static void on_timer(struct timer *t)
     struct nbd_link *l = container_of(t, struct nbd_link, timer);
     l->was_silent = l->state != NBD_LINK_GO;
     l->answer_ns = min_u64(2 * l->answer_ns, NBD_LINK_ANSWER_MAX_NS);
+
     MARK("standby: the holder does not greet");
     fail(l, "%s",
          l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false)
@@ -490,17 +551,20 @@ void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_
 bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
 {
     assert(l->state == NBD_LINK_CLOSED && list_empty(&l->sent));
+
     int rc = io_connect(l->reactor, address, &handler, l, &l->conn);
     if (rc < 0) {
         snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(rc));
         return false;
     }
+
     l->conn->abrupt = true; /* The unsent requests of a closed link would only waste bandwidth. */
     l->export = export;
     l->refusal = l->refusal_code = 0;
     l->has_token = l->told = l->finishing = l->was_silent = false;
     l->limit = (struct rate_limit){0};
     l->holder[0] = '\0';
+
     l->state = NBD_LINK_CONNECTING;
     timer_set(l->reactor, &l->timer, io_now(l->reactor) + l->answer_ns);
     return true;
@@ -510,14 +574,17 @@ void nbd_link_finish(struct nbd_link *l)
 {
     struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
                                       .type = htobe16(NBD_CMD_DISC)};
-    l->finishing = true;
     struct nbd_option_header abort = option_header(NBD_OPT_ABORT, 0);
+
+    /* While requests are unanswered, each answer calls this function again. */
+    l->finishing = true;
+
     if (l->state != NBD_LINK_UP)
         nbd_link_close(l);
     else if (l->only_asks)
-        leave(l, &abort, sizeof abort);
+        close_cleanly(l, &abort, sizeof abort);
     else if (list_empty(&l->sent))
-        leave(l, &disc, sizeof disc);
+        close_cleanly(l, &disc, sizeof disc);
 }
 
 void nbd_link_close(struct nbd_link *l)
@@ -538,22 +605,25 @@ static const uint16_t commands[] = {
     [EXPORT_CACHE] = NBD_CMD_CACHE,
 };
 
+/* Sends the next part of the request under a new cookie, with the payload if it is a WRITE. */
 static void send_part(struct nbd_link *l, struct export_request *r)
 {
-    struct on_its_way *w = way_of(r);
-    uint64_t left = r->length - w->done_bytes;
-    w->part_bytes = left < PART_MAX ? left : PART_MAX;
-    w->cookie = ++l->cookie;
+    struct request_state *state = state_of(r);
+    uint64_t left = r->length - state->done_bytes;
+    state->part_bytes = left < PART_MAX ? left : PART_MAX;
+    state->cookie = ++l->cookie;
+
     struct nbd_request_header h = {
         .magic = htobe32(NBD_REQUEST_MAGIC),
         .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) |
                          (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
                          (r->op == EXPORT_BLOCK_STATUS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
         .type = htobe16(commands[r->op]),
-        .cookie = w->cookie,
-        .offset = htobe64(r->offset + w->done_bytes),
-        .length = htobe32((uint32_t)w->part_bytes),
+        .cookie = state->cookie,
+        .offset = htobe64(r->offset + state->done_bytes),
+        .length = htobe32((uint32_t)state->part_bytes),
     };
+
     struct segment s[1 + EXPORT_PIECES_MAX] = {{NULL, &h, sizeof h}};
     uint32_t n = r->op == EXPORT_WRITE ? r->n_pieces : 0;
     for (uint32_t i = 0; i < n; i++)
@@ -565,7 +635,7 @@ void nbd_link_send(struct nbd_link *l, struct export_request *r)
 {
     assert(l->state == NBD_LINK_UP && !l->only_asks &&
            (r->op == EXPORT_WRITE || r->op == EXPORT_BLOCK_STATUS) == (r->n_pieces > 0));
-    *way_of(r) = (struct on_its_way){0};
+    *state_of(r) = (struct request_state){0};
     list_push_back(&l->sent, &r->link);
     send_part(l, r);
 }

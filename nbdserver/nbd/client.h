@@ -12,8 +12,8 @@
 #include "base/io/io.h"
 #include "nbdserver/volume/common/export.h"
 
-/* The time limit for the handshake. It doubles after each timeout, for a peer that is overloaded.
- */
+/* The time limit for the handshake. It doubles after each timeout, for a peer that is
+ * overloaded. */
 #define NBD_LINK_ANSWER_NS (2 * NS_PER_S)
 #define NBD_LINK_ANSWER_MAX_NS (8 * NS_PER_S)
 

@@ -32,6 +32,7 @@ struct nbd_request *nbd_request_get(struct nbd_server *s)
         struct nbd_request_slab *slab = malloc(sizeof *slab);
         if (!slab)
             return NULL;
+
         slab->next = s->slabs;
         s->slabs = slab;
         for (unsigned i = 0; i < NBD_SLAB_REQUESTS; i++) {
@@ -39,6 +40,7 @@ struct nbd_request *nbd_request_get(struct nbd_server *s)
             list_push_back(&s->free_requests, &slab->requests[i].link);
         }
     }
+
     struct nbd_request *r =
         container_of(list_pop_front(&s->free_requests), struct nbd_request, link);
     r->conn = NULL;
@@ -49,13 +51,16 @@ struct nbd_request *nbd_request_get(struct nbd_server *s)
     return r;
 }
 
+/* Counts the request's memory for the server, the volume and the party, until nbd_request_put(). */
 void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t bytes)
 {
     r->volume = volume;
     r->charge = bytes;
+
     r->server->payload_bytes += bytes;
     volume->payload_bytes += bytes;
     volume->n_requests++;
+
     r->party = r->conn->party;
     r->party->payload_bytes += bytes;
     r->party->refs++;
@@ -66,6 +71,7 @@ void nbd_request_put(struct nbd_request *r)
     struct nbd_server *s = r->server;
     for (uint32_t i = 0; i < r->x.n_pieces; i++)
         buf_unref(r->x.data[i]);
+
     assert(s->payload_bytes >= r->charge && s->requests_out > 0);
     s->payload_bytes -= r->charge;
     if (r->volume) {
@@ -74,6 +80,7 @@ void nbd_request_put(struct nbd_request *r)
         r->party->payload_bytes -= r->charge;
         nbd_party_unref(r->party);
     }
+
     s->requests_out--;
     /* Reuse the request that is warm in the cache first. */
     list_push_front(&s->free_requests, &r->link);
@@ -109,15 +116,18 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
         conn_recv_pause(c->conn, false);
 }
 
+/* Brings the memory counters up to date with the bytes of replies that are still unsent. */
 static void count_unsent(struct nbd_conn *c)
 {
     size_t unsent = c->state == NBD_CLOSED ? 0 : conn_unsent(c->conn);
+
     assert(c->server->payload_bytes >= c->unsent_charge);
     c->server->payload_bytes += unsent - c->unsent_charge;
     if (c->export)
         nbd_volume_of(c->export)->payload_bytes += unsent - c->unsent_charge;
     if (c->export && c->party)
         c->party->payload_bytes += unsent - c->unsent_charge;
+
     c->unsent_charge = unsent;
 }
 
@@ -128,11 +138,11 @@ static void count_unsent(struct nbd_conn *c)
 static bool has_too_much_unsent(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
-    uint64_t unsent = c->unsent_charge,
-             volume = c->export ? nbd_volume_of(c->export)->payload_bytes : 0;
-    return unsent > s->unsent_max_bytes ||
-           (unsent > nbd_own_bytes(s) &&
-            s->payload_bytes + volume + unsent > s->payload_limit_bytes);
+    uint64_t unsent = c->unsent_charge;
+    uint64_t volume_bytes = c->export ? nbd_volume_of(c->export)->payload_bytes : 0;
+    bool lacks_memory = s->payload_bytes + volume_bytes + unsent > s->payload_limit_bytes;
+
+    return unsent > s->unsent_max_bytes || (unsent > nbd_own_bytes(s) && lacks_memory);
 }
 
 void nbd_after_send(struct nbd_conn *c)
@@ -140,6 +150,8 @@ void nbd_after_send(struct nbd_conn *c)
     count_unsent(c);
     if ((c->paused & NBD_PAUSE_UNSENT) || !has_too_much_unsent(c))
         return;
+
+    /* on_drained() resumes the connection when the client has read most of the replies. */
     uint64_t quarter = c->unsent_charge / 4;
     conn_set_low_water(c->conn, quarter < NBD_LOW_WATER_BYTES ? quarter : NBD_LOW_WATER_BYTES);
     nbd_pause(c, NBD_PAUSE_UNSENT);
@@ -149,8 +161,10 @@ void nbd_wait_for_memory(struct nbd_conn *c)
 {
     struct nbd_server *s = c->server;
     nbd_pause(c, NBD_PAUSE_MEMORY);
+
     if (!s->stall_timer.heap_index)
         timer_set(s->reactor, &s->stall_timer, io_now(s->reactor) + NBD_STALL_CHECK_NS);
+
     list_push_back(&s->memory_waiters, &c->memory_link);
     nbd_volume_of(c->export)->waits_for_memory = true;
 }
@@ -163,20 +177,25 @@ static void serve_memory_waiters(struct nbd_server *s)
 {
     if (list_empty(&s->memory_waiters))
         return;
+
+    /* Clear each volume's flag, because it would also keep out the volume's oldest waiter. */
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         count_unsent(c);
         if (nbd_in_transmission(c))
             nbd_volume_of(c->export)->waits_for_memory = false;
     }
+
     for (struct list *n = s->memory_waiters.next; n != &s->memory_waiters;) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, memory_link);
         struct export *volume = nbd_volume_of(c->export);
         if (!nbd_admit(c)) {
+            /* The flag keeps the volume's later clients behind this one. */
             volume->waits_for_memory = true;
             n = n->next;
             continue;
         }
+
         list_remove(&c->memory_link);
         if (c->state != NBD_CLOSED)
             nbd_resume(c, NBD_PAUSE_MEMORY);
@@ -202,6 +221,16 @@ static uint64_t conn_progress(const struct nbd_conn *c)
     return c->unsent_charge ? 1 + (c->conn->queued_bytes - c->unsent_charge) / NBD_STALL_BYTES : 0;
 }
 
+/* Returns true if the connection's volume waits for memory, or its party exceeds the limit. */
+static bool may_starve_others(const struct nbd_conn *c)
+{
+    if (!c->export)
+        return false;
+
+    return nbd_volume_of(c->export)->waits_for_memory ||
+           c->party->payload_bytes > c->server->payload_limit_bytes;
+}
+
 /*
  * Closes connections that hold memory but neither send their announced payload nor read their
  * replies. They must not starve other clients forever ("if a server believes a
@@ -213,16 +242,16 @@ static void on_stall_timer(struct timer *t)
     struct nbd_server *s = container_of(t, struct nbd_server, stall_timer);
     uint64_t now = io_now(s->reactor);
     bool waited_for = !list_empty(&s->memory_waiters);
+
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->state == NBD_CLOSED)
             continue;
-        if (!waited_for || !c->export ||
-            (!nbd_volume_of(c->export)->waits_for_memory &&
-             c->party->payload_bytes <= s->payload_limit_bytes)) {
+        if (!waited_for || !may_starve_others(c)) {
             c->stall_mark = 0;
             continue;
         }
+
         count_unsent(c);
         uint64_t mark = conn_progress(c);
         if (mark == 0 || mark != c->stall_mark) {
@@ -237,6 +266,7 @@ static void on_stall_timer(struct timer *t)
                                   : "it does not read its replies");
         }
     }
+
     if (waited_for)
         timer_set(s->reactor, &s->stall_timer, now + NBD_STALL_CHECK_NS);
 }
@@ -247,6 +277,7 @@ static bool waits_for_memory(const struct nbd_conn *c)
     return c->state == NBD_ADMISSION && !c->limit_waiter.limiter;
 }
 
+/* Returns the time since which the client has waited for the server, or 0 if it does not wait. */
 static uint64_t waiting_since(const struct nbd_conn *c)
 {
     if (c->state == NBD_ATTACHING)
@@ -259,10 +290,15 @@ static uint64_t waiting_since(const struct nbd_conn *c)
 void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum)
 {
     const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+
+    /* An offer of the volume comes from another front end, and is not a client. */
     if (c->state == NBD_CLOSED || client->asked.offer != 0)
         return;
+
     uint64_t since = waiting_since(c);
-    sum->n_connected += !client->asked.standby && !(client->asked.watcher && c->export);
+    /* A standby counts its own clients. An admitted watcher only sends pings. */
+    bool is_admitted_watcher = client->asked.watcher && c->export;
+    sum->n_connected += !client->asked.standby && !is_admitted_watcher;
     sum->waits_for_memory |= waits_for_memory(c);
     sum->waits_for_space |= c->space.n_waiting > 0;
     if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
@@ -275,9 +311,10 @@ void nbd_server_mark_stalls(struct nbd_server *s, uint64_t limit_ns)
     list_for_each(n, &s->connections) {
         const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         uint64_t since = waiting_since(c);
+        bool is_stalled = since != 0 && now > since + limit_ns;
+
         /* A handshake continues to wait after its client has given up. */
-        if (c->client.binding && since != 0 && now > since + limit_ns &&
-            !nbd_client_has_hung_up(&c->client))
+        if (c->client.binding && is_stalled && !nbd_client_has_hung_up(&c->client))
             c->client.binding->stalled_ns = now;
     }
 }
@@ -290,6 +327,7 @@ bool nbd_client_is_active(const struct export_client *client)
 
 /* ---- closing ---- */
 
+/* Tells the table of the socket's processes how the connection has ended. */
 static void end_use(struct nbd_conn *c, bool has_hung_up)
 {
     socket_users_leave(&c->use, c->said_disc  ? SOCKET_CLOSED
@@ -306,6 +344,8 @@ static void detach(struct nbd_conn *c)
     c->state = NBD_CLOSED;
     count_unsent(c);
     nbd_party_leave(c);
+
+    /* The rest reverses the connection's entry into the transmission phase. */
     if (!c->export)
         return;
     nbd_volume_of(c->export)->n_connections--;
@@ -333,9 +373,11 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
     va_list ap;
     if (c->state == NBD_CLOSED)
         return;
+
     va_start(ap, fmt);
     vsnprintf(why, sizeof why, fmt, ap);
     va_end(ap);
+
     nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", why);
     nbd_conn_close(c);
 }
@@ -343,6 +385,8 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
 void nbd_client_drop(struct export_client *client, const char *why)
 {
     struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+
+    /* Forget a DISC, because it would let the client's writes continue without the connection. */
     c->said_disc = false;
     if (!why || client->asked.watcher)
         nbd_conn_close(c);
@@ -354,12 +398,17 @@ void nbd_finish(struct nbd_conn *c)
 {
     if (c->state == NBD_CLOSED || c->state == NBD_FINISHING)
         return;
+
     assert(c->in_flight == 0);
     stop_waiting(c);
     end_use(c, false);
+
     c->state = NBD_FINISHING;
     nbd_pause(c, NBD_PAUSE_END);
+
     conn_finish(c->conn);
+
+    /* The timer closes the connection if the client does not read the last replies. */
     timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_LINGER_NS);
 }
 
@@ -427,6 +476,8 @@ static void on_closed(struct conn *conn, int err)
 {
     struct nbd_conn *c = conn->user;
     struct nbd_server *s = c->server;
+
+    /* The peer or the network has ended the connection, and not nbd_conn_close(). */
     if (c->state != NBD_CLOSED) {
         if (conn->why)
             nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", conn->why);
@@ -437,12 +488,15 @@ static void on_closed(struct conn *conn, int err)
             nbd_client_log(&c->client, LOG_INFO, " disconnected from %s", c->export->name);
         else
             log_debug("NBD client %s disconnected during the handshake", conn->peer);
+
         end_use(c, true);
         detach(c);
     }
+
     if (c->payload)
         nbd_request_put(c->payload);
     nbd_leave_directory(c);
+
     list_remove(&c->link);
     s->n_connections--;
     nbd_binding_unref(c->client.binding);
@@ -481,11 +535,13 @@ void nbd_note_refusal(struct nbd_server *s, int error)
     s->refused_error = error;
 }
 
-static void take_over(struct nbd_server *s, struct nbd_conn *c)
+/* Makes a new or migrated connection a handshake of server s. */
+static void adopt_connection(struct nbd_server *s, struct nbd_conn *c)
 {
     c->conn->handler = &handler;
     c->conn->user = c;
     c->server = s;
+
     list_push_back(&s->connections, &c->link);
     s->n_connections++;
     nbd_party_join(c, NULL);
@@ -502,17 +558,20 @@ static void accept_client(struct nbd_server *s, struct conn *conn, bool is_unix,
         refuse(conn);
         return;
     }
+
     c->conn = conn;
     c->state = NBD_CLIENT_FLAGS;
     c->timer.fn = on_timer;
     list_init(&c->memory_link);
     list_init(&c->requests);
     c->is_unix = is_unix;
+
     c->client.binding = binding;
     if (binding)
         atomic_fetch_add(&binding->refs, 1);
+
     c->handshake_deadline_ns = io_now(s->reactor) + s->handshake_timeout_ns;
-    take_over(s, c);
+    adopt_connection(s, c);
     nbd_greet(c);
 }
 
@@ -534,11 +593,13 @@ void nbd_binding_unref(struct nbd_binding *b)
 
 /* ---- between the servers of one front end ---- */
 
+/* Runs on the new server's thread when a migrated connection arrives. */
 static void on_moved(struct conn *conn)
 {
     struct nbd_conn *c = conn->user;
     struct nbd_server *s = c->server;
     atomic_fetch_sub(&s->n_arriving, 1);
+
     if (s->shutting_down) {
         nbd_leave_directory(c);
         nbd_binding_unref(c->client.binding);
@@ -546,7 +607,8 @@ static void on_moved(struct conn *conn)
         refuse(conn);
         return;
     }
-    take_over(s, c);
+
+    adopt_connection(s, c);
     nbd_client_wake(&c->client);
 }
 
@@ -554,18 +616,23 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 {
     struct nbd_server *from = c->server;
     assert(to != from && c->state == NBD_ATTACHING && c->in_flight == 0 && !c->payload);
+
     if (conn_has_ended(c->conn)) {
         nbd_conn_close(c);
         return;
     }
+
+    /* Remove the connection from all state of the old server, which belongs to this thread. */
     nbd_resume(c, NBD_PAUSE_ATTACHING);
     timer_cancel(from->reactor, &c->timer);
     list_remove(&c->link);
     from->n_connections--;
     nbd_party_leave(c);
+
     assert(from->payload_bytes >= c->unsent_charge);
     from->payload_bytes -= c->unsent_charge;
     c->unsent_charge = 0;
+
     c->server = to;
     atomic_fetch_add(&to->n_arriving, 1);
     conn_move(c->conn, to->reactor, on_moved);
@@ -580,6 +647,7 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 static void end_shutdown(struct nbd_server *s)
 {
     bool busy = false;
+
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->in_flight > 0)
@@ -587,10 +655,13 @@ static void end_shutdown(struct nbd_server *s)
         else if (nbd_in_transmission(c))
             nbd_finish(c);
     }
+
     if (busy)
         return;
+
     list_for_each_safe(n, &s->connections)
         nbd_finish(container_of(n, struct nbd_conn, link));
+
     if (s->n_connections == 0 && s->drained) {
         void (*drained)(struct nbd_server *) = s->drained;
         s->drained = NULL;
@@ -610,16 +681,19 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
 {
     memset(s, 0, sizeof *s);
     s->reactor = r;
+
     s->payload_limit_bytes = 256u << 20;
     s->connections_max = 256;
     s->handshake_timeout_ns = 30 * NS_PER_S;
     s->attach_wait_ns = 30 * NS_PER_S;
     s->unsent_max_bytes = 64u << 20;
     s->in_flight_max = 1024;
+
     s->hook.fn = on_iteration;
     s->stall_timer.fn = on_stall_timer;
     s->zeroes = (struct buf){
         .data = (uint8_t *)zero_bytes, .cap = NBD_ZEROES_BYTES, .refs = 1, .arena = r->arena};
+
     list_init(&s->connections);
     list_init(&s->memory_waiters);
     list_init(&s->orphans);
@@ -673,6 +747,7 @@ void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server
 {
     s->shutting_down = true;
     s->drained = drained;
+
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         /*

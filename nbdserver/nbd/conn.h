@@ -98,7 +98,7 @@ struct nbd_server {
     uint64_t refused_ns;    /* The time when a client was last refused for lack of room. */
     int refused_error;      /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
     uint64_t payload_bytes;
-    uint64_t space_waiters_bytes; /* The part of it that the writes have which wait for space. */
+    uint64_t space_waiters_bytes; /* The part of payload_bytes in writes that wait for space. */
     uint64_t busy_counted_ns;     /* The time when the exports' n_busy was last counted. */
     bool shutting_down;
     uint64_t requests, errors; /* Counters for the status. */
@@ -137,11 +137,11 @@ void nbd_server_visit_clients(const struct nbd_server *s,
                               void *user);
 /* Closes all connections with this binding. */
 void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
-/* Abandons the writes to x that continue after their client has sent DISC and left. */
+/* Abandons the writes to x that continue after their client has sent DISC and hung up. */
 void nbd_server_abandon_orphans(struct nbd_server *s, struct export *x);
 /*
- * Closes all connections that use export x in the transmission phase, for example after fencing
- * (P7). If x is NULL, it closes those of all exports.
+ * Closes all connections that use export x in the transmission phase, for example after another
+ * front end has taken the volume (P7). If x is NULL, it closes those of all exports.
  */
 void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *why);
 /*

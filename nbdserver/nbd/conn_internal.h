@@ -206,7 +206,7 @@ struct nbd_conn {
     /* the writes that wait for space */
     struct {
         uint32_t n_waiting;
-        uint32_t n_tries; /* So many of them may be submitted at once, because others have ended. */
+        uint32_t n_tries; /* This many may be submitted at once, because other writes have ended. */
         struct timer timer;
     } space;
     /* the stall check */
@@ -308,12 +308,12 @@ bool nbd_admit(struct nbd_conn *c);
 /* ---- nbdserver/nbd/fairness.c ---- */
 /*
  * nbd_share_take() counts a submitted request and pauses the connection if its share is used up.
- * nbd_share_give() removes a request from the count. nbd_share_go_on() resumes the connection if it
- * has room again.
+ * nbd_share_give() removes a request from the count. nbd_share_resume() resumes the connection if
+ * it has room again.
  */
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
-void nbd_share_go_on(struct nbd_conn *c);
+void nbd_share_resume(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/party.c ---- */
 /*

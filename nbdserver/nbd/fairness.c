@@ -35,25 +35,29 @@
 
 static uint32_t load_of(const struct nbd_header *h)
 {
-    uint64_t more = 0;
+    uint64_t data_units = 0;
+
     if (h->type == NBD_CMD_READ || h->type == NBD_CMD_WRITE)
-        more = h->length / UNIT_BYTES;
+        data_units = h->length / UNIT_BYTES;
     else if (h->type == NBD_CMD_CACHE)
-        more = (h->length < ENTRY_MAX_BYTES ? h->length : ENTRY_MAX_BYTES) / UNIT_BYTES;
+        data_units = min_u64(h->length, ENTRY_MAX_BYTES) / UNIT_BYTES;
     else if (h->type == NBD_CMD_TRIM || h->type == NBD_CMD_WRITE_ZEROES)
-        more = h->length / RANGE_UNIT_BYTES < RANGE_UNITS_MAX ? h->length / RANGE_UNIT_BYTES
-                                                              : RANGE_UNITS_MAX;
-    return 1 + (uint32_t)more;
+        data_units = min_u64(h->length / RANGE_UNIT_BYTES, RANGE_UNITS_MAX);
+
+    return 1 + (uint32_t)data_units;
 }
 
+/* Counts the busy connections of each volume, which divide SHARED_LOAD among them. */
 static void count_busy(struct nbd_server *s, uint64_t now)
 {
     s->busy_counted_ns = now;
+
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (nbd_in_transmission(c))
             nbd_volume_of(c->export)->n_busy = 0;
     }
+
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (nbd_in_transmission(c) && (c->in_flight > 0 || now - c->submitted_ns < BUSY_NS))
@@ -71,6 +75,7 @@ static uint32_t limited_share(const struct nbd_conn *c, uint32_t share)
     const struct limiter *t = nbd_volume_of(c->export)->limiter;
     if (!t || !c->export->stands_by)
         return share;
+
     if (t->limit.iops)
         share = (uint32_t)min_u64(share, t->limit.iops / 10);
     if (t->limit.kib_per_s)
@@ -84,22 +89,29 @@ static uint32_t limited_share(const struct nbd_conn *c, uint32_t share)
  */
 static bool has_share(const struct nbd_conn *c, uint32_t eighths)
 {
-    uint32_t most = c->server->in_flight_max, n = nbd_volume_of(c->export)->n_busy,
-             share = limited_share(c, n > 1 ? SHARED_LOAD / n : ALONE_LOAD);
+    if (c->in_flight == 0)
+        return true;
+
+    uint32_t most = c->server->in_flight_max;
+    uint32_t n_busy = nbd_volume_of(c->export)->n_busy;
+    uint32_t share = limited_share(c, n_busy > 1 ? SHARED_LOAD / n_busy : ALONE_LOAD);
     if (share < SHARE_MIN)
         share = SHARE_MIN;
-    return c->in_flight == 0 ||
-           (c->in_flight < most - most / 8 * eighths && c->load < share - share / 8 * eighths);
+
+    return c->in_flight < most - most / 8 * eighths && c->load < share - share / 8 * eighths;
 }
 
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h)
 {
     uint64_t now = io_iteration_now(c->server->reactor);
+
     c->in_flight++;
     c->load += load_of(h);
     c->submitted_ns = now;
+
     if (now - c->server->busy_counted_ns >= COUNT_EVERY_NS)
         count_busy(c->server, now);
+
     if (!has_share(c, 0))
         nbd_pause(c, NBD_PAUSE_IN_FLIGHT);
 }
@@ -111,7 +123,7 @@ void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h)
     c->load -= load_of(h);
 }
 
-void nbd_share_go_on(struct nbd_conn *c)
+void nbd_share_resume(struct nbd_conn *c)
 {
     /* Wait for some room, so that a full pipeline does not stop and start at every request. */
     if (has_share(c, 1))

@@ -34,6 +34,7 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
         .type = htobe32(type),
         .length = htobe32((uint32_t)(a.len + b.len)),
     };
+
     struct segment seg[3] = {{NULL, &h, sizeof h}};
     unsigned n = 1;
     if (a.len > 0)
@@ -41,6 +42,7 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
     if (b.len > 0)
         seg[n++] = (struct segment){NULL, b.at, (uint32_t)b.len};
     conn_send(c->conn, seg, n);
+
     /*
      * "The client MUST NOT send any option until it has received a final reply", so a peer that
      * never reads is not a valid client.
@@ -95,11 +97,15 @@ void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char
     size_t len = strlen(why);
     assert(len < sizeof text);
     memcpy(text, why, len);
+
     for (size_t i = 0, n; i < len; i += n) {
         n = utf8_sequence(text + i, len - i);
-        if (n == 0)
-            text[i] = '?', n = 1;
+        if (n == 0) {
+            text[i] = '?';
+            n = 1;
+        }
     }
+
     option_reply(c, option, type, text, len);
 }
 
@@ -141,14 +147,17 @@ static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
         option_error(c, option, NBD_REP_ERR_INVALID, "TLS is already active");
         return;
     }
+
     option_ack(c, option);
     if (c->state == NBD_CLOSED)
         return;
+
     c->agreed = (struct nbd_agreed){0};
     c->state = NBD_STARTTLS;
     conn_start_tls(c->conn, c->server->tls);
 }
 
+/* Answers qbd's own option that asks for the managers, with one reply in JSON for each entry. */
 static void on_managers(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     struct export_directory *d = c->server->directory;
@@ -158,12 +167,14 @@ static void on_managers(struct nbd_conn *c, uint32_t option, struct bytes data)
         option_error(c, option, NBD_REP_ERR_POLICY, "only a host of the cluster may ask for that");
         return;
     }
+
     for (size_t i = 0; i < json_array_size(entries) && c->state != NBD_CLOSED; i++) {
         char text[NBD_STRING_MAX];
         size_t len = json_dumpb(json_array_get(entries, i), text, sizeof text, JSON_COMPACT);
         if (len <= sizeof text)
             option_reply(c, option, NBD_REP_QBD_NODE, text, len);
     }
+
     if (c->state != NBD_CLOSED)
         option_ack(c, option);
 }
@@ -225,6 +236,7 @@ static size_t on_client_flags(struct nbd_conn *c, const uint8_t *data, size_t le
 {
     if (len < 4)
         return 0;
+
     uint32_t flags = option_take_be32(data);
     /* "the server MUST drop the TCP connection if the client sets an unknown flag". Without
      * FIXED_NEWSTYLE only EXPORT_NAME is to be expected; others are answered all the same. */
@@ -232,27 +244,33 @@ static size_t on_client_flags(struct nbd_conn *c, const uint8_t *data, size_t le
         nbd_fail(c, "unknown client flags 0x%x", flags);
         return 4;
     }
+
     c->fixed_newstyle = flags & NBD_FLAG_C_FIXED_NEWSTYLE;
     c->no_zeroes = flags & NBD_FLAG_C_NO_ZEROES;
     c->state = NBD_OPTION;
     return 4;
 }
 
+/* Checks an option's header and dispatches it. Returns the bytes consumed, or 0 to wait for
+ * more. */
 static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
 {
     struct nbd_option_header h;
     if (len < sizeof h)
         return 0;
+
     memcpy(&h, data, sizeof h);
     if (be64toh(h.magic) != NBD_OPTION_MAGIC) {
         nbd_fail(c, "wrong magic number 0x%016llx in an option header",
                  (unsigned long long)be64toh(h.magic));
         return sizeof h;
     }
+
     if (conn_unsent(c->conn) > NBD_OPTION_UNSENT_MAX) {
         nbd_fail(c, "it sends options without reading the replies");
         return sizeof h;
     }
+
     uint32_t number = be32toh(h.option), length = be32toh(h.length);
     const struct option *o = find_option(number);
     if (nbd_needs_tls(c) && number != NBD_OPT_STARTTLS && number != NBD_OPT_ABORT) {
@@ -265,20 +283,25 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
                         "this server requires TLS; " NBD_TLS_ADVICE);
         return sizeof h;
     }
+
     /* It "replaces all previously-set metadata contexts (including when this command fails)". */
     if (number == NBD_OPT_SET_META_CONTEXT) {
         c->agreed.allocation = false;
         c->agreed.n_bitmaps = 0;
     }
+
+    /* EXPORT_NAME has no error reply, so its refusal closes the connection. */
     if (number == NBD_OPT_EXPORT_NAME && (length > NBD_STRING_MAX || c->server->shutting_down)) {
         option_refuse(c, number, 0,
                       c->server->shutting_down ? "the server is shutting down"
                                                : "the export name is longer than 4096 bytes");
         return sizeof h;
     }
+
+    bool is_offered = o && o->handle && (number != NBD_OPT_STARTTLS || nbd_offers_tls(c));
     if (c->server->shutting_down && !(o && o->in_shutdown)) {
         skip_option(c, number, length, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
-    } else if (!o || !o->handle || (number == NBD_OPT_STARTTLS && !nbd_offers_tls(c))) {
+    } else if (!is_offered) {
         skip_option(c, number, length, NBD_REP_ERR_UNSUP,
                     o ? "this server does not offer that option" : "unknown option");
     } else if (o->no_data && length > 0) {
@@ -311,6 +334,7 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
     case NBD_CLIENT_FLAGS:
         return on_client_flags(c, data, len);
     case NBD_STARTTLS:
+        /* The peer's identity is set when the TLS handshake has finished. */
         if (!c->conn->identity)
             return 0;
         nbd_tls_is_up(c);

@@ -28,6 +28,7 @@ uint64_t nbd_client_heard_ns(const struct export_client *client)
     return container_of(client, struct nbd_conn, client)->conn->received_ns;
 }
 
+/* A paused connection is not read, so only this timer notices that its client has hung up. */
 static void check_paused(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, hangup_timer);
@@ -36,6 +37,7 @@ static void check_paused(struct timer *t)
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (!c->paused || c->said_disc || !nbd_client_is_active(&c->client))
             continue;
+
         if (now - c->header_ns > HANGUP_TIMEOUT_NS && conn_has_ended(c->conn))
             nbd_fail(c, "it has hung up while its requests wait");
         else
@@ -54,6 +56,7 @@ static void wake_new_writers(struct nbd_server *s, struct export *volume)
 {
     if (!volume->has_new_writer || volume->n_orphans > 0)
         return;
+
     volume->has_new_writer = false;
     list_for_each(n, &s->connections)
         nbd_client_wake(&container_of(n, struct nbd_conn, link)->client);
@@ -61,20 +64,26 @@ static void wake_new_writers(struct nbd_server *s, struct export *volume)
 
 /*
  * Without DISC, a request that has no slot yet is dropped, because the client may repeat it on
- * another connection (P11 in docs/internals/protocol.md#proposer). DISC does not change that for a
- * remote client with +single. Its next connection may be admitted already, and could not retire
- * requests that have no connection (C7).
+ * another connection (P11: requests end with their client). DISC does not change
+ * that for a remote client with +single. Its next connection may be admitted already, and the first
+ * write there could not retire older requests that have no connection (C7).
  */
 void nbd_orphan_requests(struct nbd_conn *c)
 {
     bool keeps_writes = c->said_disc && (c->client.is_local || !c->client.asked.single);
+
     for (struct list *n; (n = list_pop_front(&c->requests));) {
         struct nbd_request *r = container_of(n, struct nbd_request, link);
         bool writes = export_op_writes(r->x.op);
+
         r->conn = NULL;
         r->x.abandoned = !keeps_writes || !writes;
+
         nbd_share_give(c, &r->header);
         nbd_space_forget(c, r);
+
+        /* The export does not have a held request. It completes the others, and new writers wait
+         * for the writes among them. */
         if (r->is_held) {
             nbd_request_put(r);
         } else if (writes) {
@@ -82,6 +91,7 @@ void nbd_orphan_requests(struct nbd_conn *c)
             r->volume->n_orphans++;
         }
     }
+
     assert(c->in_flight == 0);
     if (c->export)
         wake_new_writers(c->server, nbd_volume_of(c->export));
@@ -91,6 +101,7 @@ void nbd_orphan_done(struct nbd_request *r)
 {
     if (!export_op_writes(r->x.op))
         return;
+
     assert(r->volume->n_orphans > 0);
     list_remove(&r->link);
     r->volume->n_orphans--;
@@ -112,19 +123,27 @@ bool nbd_earlier_writers_have_ended(struct export_client *client, struct export 
     struct export *volume = nbd_volume_of(x);
     bool is_overdue = io_now(s->reactor) - waiting->go.since_ns > HANGUP_TIMEOUT_NS;
     bool have_ended = true;
+
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        if (!nbd_client_is_active(&c->client) || nbd_volume_of(c->export) != volume ||
-            !nbd_client_writes(&c->client) || !conn_has_ended(c->conn))
+        if (!nbd_client_is_active(&c->client))
             continue;
+
+        bool is_writer = nbd_volume_of(c->export) == volume && nbd_client_writes(&c->client);
+        if (!is_writer || !conn_has_ended(c->conn))
+            continue;
+
         MARK("nbd: a new writer waits for a client that has hung up");
         if (is_overdue)
             nbd_client_drop(&c->client, "it has hung up, and a new client waits for the volume");
         else
             have_ended = false;
     }
+
     if (is_overdue)
         nbd_server_abandon_orphans(s, volume);
+
+    /* Even an abandoned write may have a slot already, so the new writer waits for its end. */
     have_ended &= volume->n_orphans == 0;
     volume->has_new_writer |= !have_ended;
     return have_ended;

@@ -33,12 +33,14 @@ static struct limiter_cost cost_of(const struct nbd_header *h)
     }
 }
 
+/* Admits the request that has waited for the volume's limit. */
 static void on_turn(struct limiter_waiter *w)
 {
     struct nbd_conn *c = container_of(w, struct nbd_conn, limit_waiter);
     c->header_ns = io_iteration_now(c->server->reactor); /* The wait so far was no stall. */
     if (limiter_has_limit(limiter_of(c)))
         limiter_charge(limiter_of(c), cost_of(&c->header));
+
     if (!nbd_admit(c))
         nbd_wait_for_memory(c);
     nbd_resume(c, NBD_PAUSE_LIMIT);
@@ -46,19 +48,23 @@ static void on_turn(struct limiter_waiter *w)
 
 bool nbd_limit_admits(struct nbd_conn *c)
 {
-    struct limiter *t = limiter_of(c);
+    struct limiter *limiter = limiter_of(c);
     struct nbd_header *h = &c->header;
+
     /* A FLUSH has nothing to do, and a standby uses it to check that the holder is alive. */
-    if (!limiter_has_limit(t) || h->type == NBD_CMD_FLUSH)
+    if (!limiter_has_limit(limiter) || h->type == NBD_CMD_FLUSH)
         return true;
+
     /* CACHE is only a hint, and a long range would use up the allowance of minutes. */
     if (h->type == NBD_CMD_CACHE)
         h->length = min_u64(h->length, ENTRY_MAX_BYTES);
-    if (limiter_allows(t, &c->limit_waiter)) {
-        limiter_charge(t, cost_of(h));
+
+    if (limiter_allows(limiter, &c->limit_waiter)) {
+        limiter_charge(limiter, cost_of(h));
         return true;
     }
+
     nbd_pause(c, NBD_PAUSE_LIMIT);
-    limiter_wait(t, &c->limit_waiter, on_turn);
+    limiter_wait(limiter, &c->limit_waiter, on_turn);
     return false;
 }

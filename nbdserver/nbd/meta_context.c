@@ -23,6 +23,7 @@ static const char *take_string(struct queries *q, struct bytes *ret)
 {
     if (q->end - q->at < 4 || option_take_be32(q->at) > (size_t)(q->end - q->at) - 4)
         return "a string is longer than the option's data";
+
     *ret = (struct bytes){q->at + 4, option_take_be32(q->at)};
     q->at += 4 + ret->len;
     return option_check_string(*ret);
@@ -38,10 +39,13 @@ static const char *parse(struct bytes d, struct queries *q)
     const char *wrong = take_string(q, &q->export_name);
     if (wrong)
         return wrong;
+
     if (q->end - q->at < 4)
         return "the number of queries is missing";
     q->n = option_take_be32(q->at);
     q->at += 4;
+
+    /* Check the queries with a copy, so that q stays at the first query. */
     struct queries rest = *q;
     for (uint32_t i = 0; i < q->n; i++) {
         struct bytes query;
@@ -52,7 +56,7 @@ static const char *parse(struct bytes d, struct queries *q)
     return rest.at == q->end ? NULL : "the option has extra data after its queries";
 }
 
-static bool is(struct bytes s, const char *text)
+static bool bytes_equal_text(struct bytes s, const char *text)
 {
     return s.len == strlen(text) && memcmp(s.at, text, s.len) == 0;
 }
@@ -61,13 +65,16 @@ static bool is(struct bytes s, const char *text)
 static void note_bitmap(struct nbd_queries *to, struct bytes query)
 {
     size_t prefix = strlen(NBD_DIRTY_BITMAP_PREFIX);
-    if (query.len <= prefix || query.len - prefix >= NAME_MAX_BYTES ||
-        memcmp(query.at, NBD_DIRTY_BITMAP_PREFIX, prefix) != 0 || to->n_bitmaps == NBD_BITMAPS_MAX)
+    if (query.len <= prefix || memcmp(query.at, NBD_DIRTY_BITMAP_PREFIX, prefix) != 0)
         return;
+    if (query.len - prefix >= NAME_MAX_BYTES || to->n_bitmaps == NBD_BITMAPS_MAX)
+        return;
+
     struct bytes name = {query.at + prefix, query.len - prefix};
     for (uint32_t i = 0; i < to->n_bitmaps; i++)
-        if (is(name, to->bitmap[i]))
+        if (bytes_equal_text(name, to->bitmap[i]))
             return;
+
     memcpy(to->bitmap[to->n_bitmaps++], name.at, name.len);
 }
 
@@ -78,15 +85,17 @@ static void take_queries(struct queries *q, bool wildcards, struct nbd_queries *
 {
     /* "If zero queries are sent, then the server MUST return all the metadata contexts". */
     to->allocation = to->all_bitmaps = wildcards && q->n == 0;
+
     for (uint32_t i = 0; i < q->n; i++) {
         struct bytes query = {NULL, 0};
         const char *wrong = take_string(q, &query);
         assert(!wrong);
         (void)wrong;
-        to->allocation |=
-            is(query, NBD_BASE_ALLOCATION) || (wildcards && is(query, NBD_BASE_NAMESPACE));
-        to->all_bitmaps |=
-            wildcards && (is(query, NBD_QEMU_NAMESPACE) || is(query, NBD_DIRTY_BITMAP_PREFIX));
+
+        to->allocation |= bytes_equal_text(query, NBD_BASE_ALLOCATION) ||
+                          (wildcards && bytes_equal_text(query, NBD_BASE_NAMESPACE));
+        to->all_bitmaps |= wildcards && (bytes_equal_text(query, NBD_QEMU_NAMESPACE) ||
+                                         bytes_equal_text(query, NBD_DIRTY_BITMAP_PREFIX));
         note_bitmap(to, query);
     }
 }
@@ -110,10 +119,12 @@ static void offer_bitmap(struct nbd_conn *c, uint32_t option, const struct expor
     char context[sizeof NBD_DIRTY_BITMAP_PREFIX + NAME_MAX_BYTES];
     if (!row || row->ref.at.slot >= table_find_id(a->table, &a->export->snapshot)->ref.at.slot)
         return;
+
     if (option == NBD_OPT_SET_META_CONTEXT) {
         c->agreed.changed_after[c->agreed.n_bitmaps++] = row->ref.at.slot;
         c->agreed.bitmaps_of = a->export->snapshot;
     }
+
     snprintf(context, sizeof context, NBD_DIRTY_BITMAP_PREFIX "%.63s", name);
     send_context(c, option, c->agreed.n_bitmaps, context);
 }
@@ -131,10 +142,14 @@ void meta_context_answer(struct nbd_conn *c, uint32_t option, const struct nbd_q
                          const struct export_answer *a)
 {
     const struct group_table *table = a ? a->table : NULL;
+
     if (q->allocation)
         send_context(c, option, 0, NBD_BASE_ALLOCATION);
     if (option == NBD_OPT_SET_META_CONTEXT)
         c->agreed.allocation = q->allocation;
+
+    /* A wildcard asks for all snapshots and bookmarks. A row without a name is offered by its
+     * id. */
     for (unsigned i = 0; q->all_bitmaps && i < table_n_rows(table); i++) {
         const struct snapshot_row *row = &table->row[i];
         offer_bitmap(c, option, a, row,
@@ -142,6 +157,7 @@ void meta_context_answer(struct nbd_conn *c, uint32_t option, const struct nbd_q
     }
     for (uint32_t i = 0; !q->all_bitmaps && i < q->n_bitmaps; i++)
         offer_bitmap(c, option, a, find_bitmap(table, q->bitmap[i]), q->bitmap[i]);
+
     if (c->state != NBD_CLOSED)
         option_ack(c, option);
 }
@@ -152,6 +168,7 @@ void option_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
     struct queries q;
     struct nbd_go go = {.option = option};
     bool selects = option == NBD_OPT_SET_META_CONTEXT;
+
     /* SET "MUST NOT be requested unless structured replies ... have been negotiated first. ... a
      * server SHOULD send NBD_REP_ERR_INVALID". */
     const char *wrong = selects && !nbd_has_chunks(c) ? "metadata contexts need structured replies"
@@ -160,17 +177,22 @@ void option_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
         option_error(c, option, NBD_REP_ERR_INVALID, wrong);
         return;
     }
+
     wrong = export_name_parse(q.export_name.at, q.export_name.len, &q.name);
     if (wrong) {
         option_error(c, option, NBD_REP_ERR_UNKNOWN, wrong);
         return;
     }
+
     take_queries(&q, !selects, &go.queries);
+
+    /* Remember the export's name, because the selection counts only if GO names the same export. */
     if (selects) {
         memcpy(c->agreed.allocation_of, q.name.volume, sizeof q.name.volume);
         memcpy(c->agreed.snapshot_name, q.name.snapshot, sizeof q.name.snapshot);
         c->agreed.group = q.name.group;
     }
+
     if (export_name_has_snapshot(&q.name) && (go.queries.all_bitmaps || go.queries.n_bitmaps > 0))
         option_select_export(c, &go, q.export_name);
     else

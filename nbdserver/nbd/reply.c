@@ -25,27 +25,27 @@ struct reply {
     uint8_t head[EXPORT_PIECES_MAX][CHUNK_HEAD_MAX]; /* copied by conn_send */
 };
 
-static void reply_begin(struct reply *o)
+static void reply_begin(struct reply *reply)
 {
-    o->n = o->n_heads = 0;
+    reply->n = reply->n_heads = 0;
 }
 
-static void add_bytes(struct reply *o, const void *p, uint32_t len)
+static void add_bytes(struct reply *reply, const void *p, uint32_t len)
 {
-    assert(o->n < SEGMENTS_MAX);
-    o->seg[o->n++] = (struct segment){NULL, p, len};
+    assert(reply->n < SEGMENTS_MAX);
+    reply->seg[reply->n++] = (struct segment){NULL, p, len};
 }
 
-static void add_buf(struct reply *o, struct buf *b, uint32_t off, uint32_t len)
+static void add_buf(struct reply *reply, struct buf *b, uint32_t off, uint32_t len)
 {
-    assert(o->n < SEGMENTS_MAX);
+    assert(reply->n < SEGMENTS_MAX);
     assert((uint64_t)off + len <= b->cap);
-    o->seg[o->n++] = (struct segment){b, b->data + off, len};
+    reply->seg[reply->n++] = (struct segment){b, b->data + off, len};
 }
 
-static void send_reply(struct nbd_conn *c, const struct reply *o)
+static void send_reply(struct nbd_conn *c, const struct reply *reply)
 {
-    conn_send(c->conn, o->seg, o->n);
+    conn_send(c->conn, reply->seg, reply->n);
     nbd_after_send(c);
 }
 
@@ -53,43 +53,45 @@ static void send_reply(struct nbd_conn *c, const struct reply *o)
 static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const struct nbd_header *h,
                                  uint32_t type, uint16_t flags, uint32_t length)
 {
-    struct nbd_chunk k = {
+    struct nbd_chunk compact = {
         .magic = htobe32(NBD_STRUCTURED_REPLY_MAGIC),
         .flags = htobe16(flags),
         .type = htobe16((uint16_t)type),
         .cookie = h->cookie,
         .length = htobe32(length),
     };
-    struct nbd_extended_chunk e = {
+    struct nbd_extended_chunk extended = {
         .magic = htobe32(NBD_EXTENDED_REPLY_MAGIC),
-        .flags = k.flags,
-        .type = k.type,
-        .cookie = k.cookie,
+        .flags = compact.flags,
+        .type = compact.type,
+        .cookie = compact.cookie,
         .offset = htobe64(h->offset), /* "MUST match the offset of the client's request" */
         .length = htobe64(length),
     };
+
     if (c->agreed.extended_headers)
-        memcpy(to, &e, sizeof e);
+        memcpy(to, &extended, sizeof extended);
     else
-        memcpy(to, &k, sizeof k);
-    return c->agreed.extended_headers ? sizeof e : sizeof k;
+        memcpy(to, &compact, sizeof compact);
+    return c->agreed.extended_headers ? sizeof extended : sizeof compact;
 }
 
 /* Adds a chunk header and the fixed part of the body. The caller adds `more` further bytes. */
-static void add_chunk(const struct nbd_conn *c, struct reply *o, const struct nbd_header *h,
+static void add_chunk(const struct nbd_conn *c, struct reply *reply, const struct nbd_header *h,
                       uint32_t type, uint16_t flags, const void *first, uint32_t first_len,
                       uint32_t more)
 {
-    assert(o->n_heads < EXPORT_PIECES_MAX);
-    uint8_t *head = o->head[o->n_heads++];
+    assert(reply->n_heads < EXPORT_PIECES_MAX);
+    uint8_t *head = reply->head[reply->n_heads++];
     uint32_t len = put_chunk_header(c, head, h, type, flags, first_len + more);
+
     assert(len + first_len <= CHUNK_HEAD_MAX);
     if (first_len > 0)
         memcpy(head + len, first, first_len);
-    add_bytes(o, head, len + first_len);
+    add_bytes(reply, head, len + first_len);
 }
 
-static struct nbd_simple_reply simple(const struct nbd_header *h, uint32_t error)
+static struct nbd_simple_reply simple_reply(const struct nbd_header *h, uint32_t error)
 {
     return (struct nbd_simple_reply){
         .magic = htobe32(NBD_SIMPLE_REPLY_MAGIC), .error = htobe32(error), .cookie = h->cookie};
@@ -98,60 +100,64 @@ static struct nbd_simple_reply simple(const struct nbd_header *h, uint32_t error
 void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error,
                      const char *why)
 {
-    struct reply o;
-    reply_begin(&o);
-    /* EAGAIN is no failure, because the request will be sent again. */
+    struct reply reply;
+    reply_begin(&reply);
+
     c->server->errors++;
+
     if (!nbd_has_chunks(c)) {
         struct nbd_simple_reply s =
-            simple(h, error); /* "MUST NOT send any payload for this request" */
-        add_bytes(&o, &s, sizeof s);
-        send_reply(c, &o);
+            simple_reply(h, error); /* "MUST NOT send any payload for this request" */
+        add_bytes(&reply, &s, sizeof s);
+        send_reply(c, &reply);
         return;
     }
+
     /* "The server SHOULD prefer sending errors via a structured reply, as the error can then be
      * accompanied by a string". */
     uint16_t len = (uint16_t)strlen(why);
     struct nbd_error_chunk e = {.error = htobe32(error), .message_length = htobe16(len)};
-    add_chunk(c, &o, h, NBD_REPLY_TYPE_ERROR, NBD_REPLY_FLAG_DONE, &e, sizeof e, len);
-    add_bytes(&o, why, len);
-    send_reply(c, &o);
+    add_chunk(c, &reply, h, NBD_REPLY_TYPE_ERROR, NBD_REPLY_FLAG_DONE, &e, sizeof e, len);
+    add_bytes(&reply, why, len);
+    send_reply(c, &reply);
 }
 
 void nbd_reply_empty(struct nbd_conn *c, const struct nbd_header *h)
 {
-    struct reply o;
-    reply_begin(&o);
-    struct nbd_simple_reply s = simple(h, NBD_SUCCESS);
+    struct reply reply;
+    reply_begin(&reply);
+    struct nbd_simple_reply s = simple_reply(h, NBD_SUCCESS);
+
     /* "MUST NOT use a simple reply for NBD_CMD_READ ..., but MAY use either ... to all other
      * requests". "If extended headers are negotiated, all server replies MUST use an extended
      * reply". */
     if (c->agreed.extended_headers || (nbd_has_chunks(c) && h->type == NBD_CMD_READ))
-        add_chunk(c, &o, h, NBD_REPLY_TYPE_NONE, NBD_REPLY_FLAG_DONE, NULL, 0, 0);
+        add_chunk(c, &reply, h, NBD_REPLY_TYPE_NONE, NBD_REPLY_FLAG_DONE, NULL, 0, 0);
     else
-        add_bytes(&o, &s, sizeof s);
-    send_reply(c, &o);
+        add_bytes(&reply, &s, sizeof s);
+
+    send_reply(c, &reply);
 }
 
 /* ---- READ ---- */
 
-static void add_zeroes(struct nbd_conn *c, struct reply *o, uint32_t len)
+static void add_zeroes(struct nbd_conn *c, struct reply *reply, uint32_t len)
 {
     while (len > 0) {
         uint32_t n = len < NBD_ZEROES_BYTES ? len : NBD_ZEROES_BYTES;
-        add_buf(o, &c->server->zeroes, 0, n);
+        add_buf(reply, &c->server->zeroes, 0, n);
         len -= n;
     }
 }
 
-static void add_pieces(struct nbd_conn *c, struct reply *o, const struct export_request *x,
+static void add_pieces(struct nbd_conn *c, struct reply *reply, const struct export_request *x,
                        uint32_t from, uint32_t to)
 {
     for (uint32_t i = from; i < to; i++) {
         if (x->data[i])
-            add_buf(o, x->data[i], x->data_off[i], x->data_len[i]);
+            add_buf(reply, x->data[i], x->data_off[i], x->data_len[i]);
         else
-            add_zeroes(c, o, x->data_len[i]);
+            add_zeroes(c, reply, x->data_len[i]);
     }
 }
 
@@ -163,37 +169,42 @@ static void reply_chunks(struct nbd_conn *c, const struct nbd_request *r)
 {
     const struct export_request *x = &r->x;
     bool whole = r->header.flags & NBD_CMD_FLAG_DF;
-    struct reply o;
-    reply_begin(&o);
+    struct reply reply;
+    reply_begin(&reply);
+
     uint64_t at = x->offset;
     for (uint32_t i = 0, next; i < x->n_pieces; i = next) {
         uint32_t len = 0;
         bool hole = !whole && !x->data[i];
+        /* The chunk covers the pieces from i up to `next`. A piece without a buffer is a hole. */
         for (next = i; next < x->n_pieces && (whole || !x->data[next] == hole); next++)
             len += x->data_len[next];
+
         uint16_t done = next == x->n_pieces ? NBD_REPLY_FLAG_DONE : 0;
         if (hole) {
             struct nbd_offset_hole first = {htobe64(at), htobe32(len)};
-            add_chunk(c, &o, &r->header, NBD_REPLY_TYPE_OFFSET_HOLE, done, &first, sizeof first, 0);
+            add_chunk(c, &reply, &r->header, NBD_REPLY_TYPE_OFFSET_HOLE, done, &first, sizeof first,
+                      0);
         } else {
             struct nbd_offset_data first = {htobe64(at)};
-            add_chunk(c, &o, &r->header, NBD_REPLY_TYPE_OFFSET_DATA, done, &first, sizeof first,
+            add_chunk(c, &reply, &r->header, NBD_REPLY_TYPE_OFFSET_DATA, done, &first, sizeof first,
                       len);
-            add_pieces(c, &o, x, i, next);
+            add_pieces(c, &reply, x, i, next);
         }
         at += len;
     }
-    send_reply(c, &o);
+
+    send_reply(c, &reply);
 }
 
 static void reply_data(struct nbd_conn *c, const struct nbd_request *r)
 {
-    struct reply o;
-    reply_begin(&o);
-    struct nbd_simple_reply s = simple(&r->header, NBD_SUCCESS);
-    add_bytes(&o, &s, sizeof s);
-    add_pieces(c, &o, &r->x, 0, r->x.n_pieces);
-    send_reply(c, &o);
+    struct reply reply;
+    reply_begin(&reply);
+    struct nbd_simple_reply s = simple_reply(&r->header, NBD_SUCCESS);
+    add_bytes(&reply, &s, sizeof s);
+    add_pieces(c, &reply, &r->x, 0, r->x.n_pieces);
+    send_reply(c, &reply);
 }
 
 static void check_pieces(const struct export_request *x)
@@ -241,12 +252,15 @@ static uint32_t encode_extents(const struct export_request *x, bool extended)
                   "none is overwritten before it is read");
     uint8_t *bytes = x->data[0]->data;
     size_t size = extended ? sizeof(struct nbd_extent_ext) : sizeof(struct nbd_extent);
+
     for (uint32_t i = 0; i < x->n_status_extents; i++) {
-        struct export_extent s;
-        memcpy(&s, bytes + i * sizeof s, sizeof s);
-        struct nbd_extent_ext e = {htobe64(s.length), htobe64(s.flags)};
-        struct nbd_extent k = {htobe32((uint32_t)s.length), htobe32((uint32_t)s.flags)};
-        memcpy(bytes + i * size, extended ? (void *)&e : (void *)&k, size);
+        struct export_extent extent;
+        memcpy(&extent, bytes + i * sizeof extent, sizeof extent);
+
+        struct nbd_extent_ext wide = {htobe64(extent.length), htobe64(extent.flags)};
+        struct nbd_extent narrow = {htobe32((uint32_t)extent.length),
+                                    htobe32((uint32_t)extent.flags)};
+        memcpy(bytes + i * size, extended ? (void *)&wide : (void *)&narrow, size);
     }
     return (uint32_t)(x->n_status_extents * size);
 }
@@ -254,22 +268,24 @@ static uint32_t encode_extents(const struct export_request *x, bool extended)
 /* "When extended headers are in use, the extended reply chunk MUST be used". */
 static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
 {
-    struct reply o;
-    reply_begin(&o);
+    struct reply reply;
+    reply_begin(&reply);
     check_extents(&r->x);
     bool extended = c->agreed.extended_headers;
+
     uint32_t len = encode_extents(&r->x, extended);
     uint32_t context = NBD_BASE_ALLOCATION_ID + (uint32_t)__builtin_ctz(r->header.contexts);
     struct nbd_block_status_ext first = {htobe32(context), htobe32(r->x.n_status_extents)};
     static_assert(offsetof(struct nbd_block_status_ext, context) ==
                       offsetof(struct nbd_block_status, context),
                   "without the number it is the other one");
-    add_chunk(c, &o, &r->header,
+
+    add_chunk(c, &reply, &r->header,
               extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS,
               nbd_is_last_context(&r->header) ? NBD_REPLY_FLAG_DONE : 0, &first,
               extended ? sizeof first : sizeof(struct nbd_block_status), len);
-    add_buf(&o, r->x.data[0], 0, len);
-    send_reply(c, &o);
+    add_buf(&reply, r->x.data[0], 0, len);
+    send_reply(c, &reply);
 }
 
 /* ---- results of the export ---- */

@@ -38,27 +38,32 @@ static bool may_wait(const struct nbd_conn *c, const struct nbd_request *r)
 static bool follows_waiting_write(struct nbd_conn *c, const struct nbd_request *r)
 {
     for (struct list *n = c->requests.next; n != &r->link; n = n->next) {
-        const struct nbd_request *e = request_of(n);
-        if (e->waits_for_space && e->x.offset < r->x.offset + r->x.length &&
-            r->x.offset < e->x.offset + e->x.length)
+        const struct nbd_request *earlier = request_of(n);
+        if (earlier->waits_for_space && earlier->x.offset < r->x.offset + r->x.length &&
+            r->x.offset < earlier->x.offset + earlier->x.length)
             return true;
     }
     return false;
 }
 
-/* The writes take turns, because they may be for different disks. Returns false if no write of at
- * most this length may go. */
+/*
+ * Submits the held write whose last refusal is the oldest. The writes take turns, because they may
+ * be for different disks. Returns false if no write of at most this length may be submitted.
+ */
 static bool try_next(struct nbd_conn *c, uint64_t length_max)
 {
     struct nbd_request *next = NULL;
     list_for_each(n, &c->requests) {
         struct nbd_request *r = request_of(n);
-        if (r->is_held && r->x.length <= length_max &&
-            (!next || r->refused_ns < next->refused_ns) && !follows_waiting_write(c, r))
+        bool is_candidate = r->is_held && r->x.length <= length_max;
+        bool is_older = !next || r->refused_ns < next->refused_ns;
+
+        if (is_candidate && is_older && !follows_waiting_write(c, r))
             next = r;
     }
     if (!next)
         return false;
+
     next->is_held = false;
     next->x.error = 0;
     export_submit(c->export, &next->x);
@@ -81,27 +86,37 @@ static bool is_repeating(struct nbd_conn *c)
     return false;
 }
 
-/* Each answer may close the connection, which empties its list of requests. */
+/*
+ * Fails the held writes that may not wait any longer, and submits some others again. Each answer
+ * may close the connection, which empties its list of requests.
+ */
 static void on_retry(struct timer *t)
 {
     struct nbd_conn *c = container_of(t, struct nbd_conn, space.timer);
     struct nbd_request *r;
+
     if (c->server->shutting_down) { /* The client repeats its writes at the next front end. */
         nbd_abandon(c, "the front end stops while writes wait for space");
         return;
     }
+
     uint32_t n_tries = c->space.n_tries;
     c->space.n_tries = 0;
     timer_set(c->server->reactor, t, io_now(c->server->reactor) + RETRY_NS);
+
     while ((r = next_to_fail(c))) {
         r->is_held = false;
         export_complete(&r->x, ENOSPC);
     }
+
     /* On a slow network, the repetitions would otherwise add up until they take all of it. */
     if (n_tries == 0 && is_repeating(c))
         return;
+
+    /* Submit n_tries writes of any size, but at least one. */
     for (uint32_t i = 0; try_next(c, UINT64_MAX) && ++i < n_tries;)
         ;
+
     /* A pause in the small writes would renew the volume's allowance of emergency space again and
      * again, until none is left for other volumes. */
     try_next(c, EXPORT_EMERGENCY_MAX_BYTES);
@@ -112,6 +127,7 @@ static void hold(struct nbd_conn *c, struct nbd_request *r)
     r->is_held = true;
     if (r->waits_for_space)
         return;
+
     r->waits_for_space = true;
     c->server->space_waiters_bytes += r->charge;
     c->space.timer.fn = on_retry;
@@ -123,6 +139,7 @@ bool nbd_space_delays(struct nbd_conn *c, struct nbd_request *r)
 {
     if (c->space.n_waiting == 0 || !export_op_writes(r->x.op) || !follows_waiting_write(c, r))
         return false;
+
     MARK("nbd: a request stays behind a write that waits for space");
     r->refused_ns = 0;
     hold(c, r);
@@ -131,9 +148,11 @@ bool nbd_space_delays(struct nbd_conn *c, struct nbd_request *r)
 
 bool nbd_space_keeps(struct nbd_conn *c, struct nbd_request *r)
 {
-    /* A TRIM is only a hint, and its failure lets fstrim go on to the ranges that free space. */
-    if (r->x.error == ENOSPC && r->x.op != EXPORT_TRIM && c->client.binding &&
-        c->client.binding->waits_for_space && may_wait(c, r)) {
+    /* A TRIM is only a hint, and its failure lets fstrim continue to the ranges that free space. */
+    bool lacks_space = r->x.error == ENOSPC && r->x.op != EXPORT_TRIM;
+    const struct nbd_binding *binding = c->client.binding;
+
+    if (lacks_space && binding && binding->waits_for_space && may_wait(c, r)) {
         MARK("nbd: a write waits for space");
         r->refused_ns = io_now(c->server->reactor);
         if (r->waits_for_space && c->space.n_tries == 0)
@@ -141,6 +160,8 @@ bool nbd_space_keeps(struct nbd_conn *c, struct nbd_request *r)
         hold(c, r);
         return true;
     }
+
+    /* A write has stopped waiting, so there may be space again. Let other writes try at once. */
     if (r->waits_for_space) {
         c->space.n_tries += TRIES_PER_ANSWER;
         timer_set(c->server->reactor, &c->space.timer, io_now(c->server->reactor));
@@ -153,8 +174,10 @@ void nbd_space_forget(struct nbd_conn *c, struct nbd_request *r)
 {
     if (!r->waits_for_space)
         return;
+
     r->waits_for_space = false;
     c->server->space_waiters_bytes -= r->charge;
+
     if (--c->space.n_waiting > 0)
         return;
     c->space.n_tries = 0;

@@ -32,31 +32,39 @@ void nbd_tls_is_up(struct nbd_conn *c)
 /* Only a host of the cluster may speak for a client (docs/reference/failover.md#access-control). */
 void nbd_identify(struct nbd_conn *c)
 {
-    struct export_client *k = &c->client;
-    k->peer = c->conn->identity;
-    k->peer_is_cluster_host = k->peer && c->server->tls_is_cluster && tls_is_cluster_host(k->peer);
-    k->who = (struct client_identity){.is_operator = k->peer_is_cluster_host};
-    k->is_local = k->asked.relay ? k->asked.local : c->is_unix;
-    if (k->binding) {
-        k->who = k->binding->who;
-    } else if (k->asked.standby && !k->asked.watcher && k->peer_is_cluster_host) {
-        k->who = k->asked.client;
-    } else if (k->peer) {
-        memcpy(k->who.host, k->peer->name, sizeof k->who.host);
-        memcpy(k->who.psk, k->peer->psk, sizeof k->who.psk);
+    struct export_client *client = &c->client;
+    client->peer = c->conn->identity;
+    client->peer_is_cluster_host =
+        client->peer && c->server->tls_is_cluster && tls_is_cluster_host(client->peer);
+    client->who = (struct client_identity){.is_operator = client->peer_is_cluster_host};
+    client->is_local = client->asked.relay ? client->asked.local : c->is_unix;
+
+    bool speaks_for_client =
+        client->asked.standby && !client->asked.watcher && client->peer_is_cluster_host;
+    if (client->binding) {
+        client->who = client->binding->who;
+    } else if (speaks_for_client) {
+        client->who = client->asked.client;
+    } else if (client->peer) {
+        memcpy(client->who.host, client->peer->name, sizeof client->who.host);
+        memcpy(client->who.psk, client->peer->psk, sizeof client->who.psk);
     }
+
     /* The address can grant access. Without TLS, the server cannot tell a standby from a client. */
-    bool is_believed = k->asked.client.address[0] && (k->peer_is_cluster_host || !c->server->tls);
-    memcpy(k->who.address, is_believed ? k->asked.client.address : c->conn->peer,
-           sizeof k->who.address);
+    bool is_believed =
+        client->asked.client.address[0] && (client->peer_is_cluster_host || !c->server->tls);
+    memcpy(client->who.address, is_believed ? client->asked.client.address : c->conn->peer,
+           sizeof client->who.address);
 }
 
 uint32_t nbd_deny(struct nbd_conn *c, const struct why *why)
 {
     if (c->client.asked.standby)
         return NBD_REP_ERR_TLS_REQD; /* The standby knows whether its client can start TLS. */
+
     if (!c->said_forbidden)
         nbd_client_log(&c->client, LOG_WARNING, ": %s", why->text);
     c->said_forbidden = true;
+
     return c->conn->identity || !nbd_offers_tls(c) ? NBD_REP_ERR_POLICY : NBD_REP_ERR_TLS_REQD;
 }

@@ -43,20 +43,23 @@ static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
  * Returns 0 if the request is valid. Otherwise it returns the error for the reply and sets *why,
  * and the request has no effect.
  */
-static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, const char **why)
+static uint32_t check_request(const struct nbd_conn *c, const struct nbd_header *h,
+                              const char **why)
 {
     const struct export *x = c->export;
-    const struct command_rules *k =
+    const struct command_rules *rules =
         h->type < ARRAY_LEN(commands) && commands[h->type].known ? &commands[h->type] : NULL;
-    *why = "unknown command"; /* "The server SHOULD return NBD_EINVAL if it receives an unknown
-                                 command" */
-    if (!k)
+
+    /* "The server SHOULD return NBD_EINVAL if it receives an unknown command". */
+    *why = "unknown command";
+    if (!rules)
         return NBD_EINVAL;
+
     /* "This flag [FUA] is valid for all commands": SEND_FUA is always set, so READ and FLUSH
      * included. "SHOULD return NBD_EINVAL if it receives a request with a flag not explicitly
      * documented as applicable to the given request"; DF needs SEND_DF, FAST_ZERO needs
      * SEND_FAST_ZERO (set unless read-only). */
-    uint16_t allowed = k->flags | NBD_CMD_FLAG_FUA;
+    uint16_t allowed = rules->flags | NBD_CMD_FLAG_FUA;
     if (!nbd_has_chunks(c))
         allowed &= (uint16_t)~NBD_CMD_FLAG_DF;
     if (may_have_payload(c, h->type))
@@ -64,30 +67,37 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "a flag is not valid for this command";
     if (h->flags & ~allowed)
         return NBD_EINVAL;
+
     /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without
      * selecting at least one metadata context". An answer needs an extent, hence a length. */
     *why = "no metadata context was selected for this export";
     if (h->type == NBD_CMD_BLOCK_STATUS && !c->contexts)
         return NBD_EINVAL;
+
     /* "If the server ... detects duplicate or unknown metacontext ids in the client's payload, the
      * server MUST gracefully consume the client's payload before failing with NBD_EINVAL". */
     *why = "the payload must name selected metadata contexts, each at most once";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
         return NBD_EINVAL;
+
     *why = "a block status request must have a nonzero length";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->length == 0)
         return NBD_EINVAL;
+
     /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD
      * return EPERM". */
     *why = "the export is read-only";
-    if (k->writes && nbd_is_read_only(c, x))
+    if (rules->writes && nbd_is_read_only(c, x))
         return NBD_EPERM;
+
     *why = "a flush must have offset 0 and length 0";
     if (h->type == NBD_CMD_FLUSH)
         return h->offset || h->length ? NBD_EINVAL : 0;
+
     *why = "the request extends beyond the end of the export";
     if (h->length > x->size_bytes || h->offset > x->size_bytes - h->length)
-        return k->beyond_end;
+        return rules->beyond_end;
+
     *why = "the request is longer than the maximum payload";
     if (h->type == NBD_CMD_WRITE && h->length > NBD_PAYLOAD_MAX)
         return NBD_EINVAL;
@@ -106,9 +116,11 @@ static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
 {
     struct export *volume = nbd_volume_of(c->export);
     int error = r->x.error;
-    if (error != EIO && error != ENOMEM &&
-        (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
+    bool is_in_range = r->x.offset + r->x.length <= c->export->size_bytes;
+    bool is_storage_failure = error == EIO || error == ENOMEM || (error == ENOSPC && is_in_range);
+    if (!is_storage_failure)
         return;
+
     volume->failed_ns = io_iteration_now(c->server->reactor);
     volume->failed_error = error;
 }
@@ -119,12 +131,15 @@ static void count_success(struct nbd_server *s, const struct nbd_request *r)
     uint64_t took_ns = io_iteration_now(s->reactor) - r->submitted_ns;
     if (x->op != EXPORT_READ && x->op != EXPORT_WRITE)
         return;
+
     traffic_add(&s->traffic, x->op == EXPORT_WRITE, x->length, took_ns);
     traffic_add(&r->conn->export->traffic, x->op == EXPORT_WRITE, x->length, took_ns);
 }
 
 static void pass_to_export(struct nbd_conn *c, struct nbd_request *r)
 {
+    /* For BLOCK_STATUS, the lowest bit is the next context. Bit 0 is base:allocation, and the
+     * others are dirty bitmaps. */
     uint32_t contexts = r->header.contexts;
     r->x.changed_after =
         contexts == 0 || (contexts & 1) ? 0 : c->agreed.changed_after[__builtin_ctz(contexts) - 1];
@@ -138,6 +153,7 @@ static bool next_context(struct nbd_request *r)
     nbd_reply_done(c, r);
     if (!r->conn)
         return false;
+
     r->header.contexts &= r->header.contexts - 1;
     buf_unref(r->x.data[0]); /* The reply still refers to it. */
     r->x.data[0] =
@@ -146,6 +162,8 @@ static bool next_context(struct nbd_request *r)
     return true;
 }
 
+/* Returns true if the data of a READ contains the marker of a lost sector, which must read as
+ * EIO. */
 static bool has_lost_sector(const struct nbd_server *s, const struct export_request *x)
 {
     uint64_t offset = x->offset;
@@ -159,25 +177,33 @@ static bool has_lost_sector(const struct nbd_server *s, const struct export_requ
     return false;
 }
 
+/* The export has completed a request. Sends the reply, if the connection is still there. */
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
-    if (r->conn && !x->error && !nbd_is_last_context(&r->header) && next_context(r))
+
+    /* A BLOCK_STATUS passes through the export once for each of its contexts. */
+    bool has_more_contexts = !x->error && !nbd_is_last_context(&r->header);
+    if (r->conn && has_more_contexts && next_context(r))
         return;
+
     struct nbd_conn *c = r->conn;
     if (c && nbd_space_keeps(c, r))
         return;
+
     if (c) {
         list_remove(&r->link);
         nbd_share_give(c, &r->header);
+
         if (!x->error && x->op == EXPORT_READ && has_lost_sector(c->server, x))
             x->error = EIO;
         if (x->error)
             note_failure(c, r);
         else if (!c->client.asked.standby)
             count_success(c->server, r);
+
+        /* NBD has no reply for a write that may or may not have happened. */
         if (x->error == EXPORT_IN_DOUBT)
-            /* The write may or may not have happened. */
             nbd_abandon(c, "the connection to the volume's holder was lost during a write, so its "
                            "outcome is unknown");
         else
@@ -185,11 +211,13 @@ static void on_done(struct export_request *x)
     } else {
         nbd_orphan_done(r);
     }
+
     /* Queued replies have their own references, which nbd_after_send() has counted. */
     nbd_request_put(r);
     if (!c)
         return;
-    nbd_share_go_on(c);
+
+    nbd_share_resume(c);
     if (c->state == NBD_DISC_SEEN && c->in_flight == 0)
         nbd_finish(c);
 }
@@ -202,9 +230,11 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
         c->client.before_first_write(&c->client);
         c->client.before_first_write = NULL;
     }
+
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
+
     if (!nbd_space_delays(c, r))
         pass_to_export(c, r);
 }
@@ -222,10 +252,12 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
     struct nbd_request *r = nbd_request_get(c->server);
     if (!r)
         return NULL;
+
     r->conn = c;
     r->header = *h;
     if (h->type == NBD_CMD_BLOCK_STATUS && h->contexts == 0)
         r->header.contexts = c->contexts;
+
     r->x.client = &c->client;
     r->x.op = commands[h->type].op;
     r->x.flags = (h->flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) |
@@ -251,6 +283,7 @@ static uint32_t extents_most(const struct nbd_header *h)
     return h->flags & NBD_CMD_FLAG_REQ_ONE ? 1 : STATUS_EXTENTS_PER_MESSAGE;
 }
 
+/* Returns the size of the whole blocks that hold len bytes, which begin at `off` in the first. */
 static uint32_t blocks_bytes(uint32_t off, uint32_t len)
 {
     return (off + len + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1);
@@ -299,18 +332,24 @@ static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
 static bool has_room(const struct nbd_conn *c, const struct export *volume, uint64_t bytes)
 {
     const struct nbd_server *s = c->server;
+
     /* With many connections or snapshots, these exceptions would let one party fill the arena. */
     if (c->party->payload_bytes >
         max_u64(s->payload_limit_bytes, arena_limit_bytes(s->reactor->arena) / 3))
         return false;
+
     if (c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
         return true;
+
     /* One full disk stops many guests at once, and their writes may keep the memory for days. */
     if (c->space.n_waiting > 0 && c->header.type == NBD_CMD_WRITE &&
         s->space_waiters_bytes + bytes > s->payload_limit_bytes / 4)
         return false;
+
+    /* Earlier clients of this volume wait for memory. */
     if (volume->waits_for_memory)
         return false;
+
     /* Do not wait for the memory of small requests, because they bypass the queue. */
     return volume->payload_bytes <= volume->n_connections * nbd_own_bytes(s) ||
            s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
@@ -322,6 +361,7 @@ bool nbd_admit(struct nbd_conn *c)
     struct nbd_server *s = c->server;
     struct export *volume = nbd_volume_of(c->export);
     const struct nbd_header *h = &c->header;
+
     /*
      * A request that needs no memory never waits. Other front ends use FLUSH to check that this
      * front end is alive.
@@ -329,16 +369,24 @@ bool nbd_admit(struct nbd_conn *c)
     uint64_t charge = memory_of(h);
     if (charge > 0 && !has_room(c, volume, charge))
         return false;
+
     struct nbd_request *r = new_request(c, h);
     if (!r)
         return false;
-    if ((h->type == NBD_CMD_WRITE && !alloc_payload(c, r)) ||
-        (h->type == NBD_CMD_BLOCK_STATUS && !alloc_extents(c, r))) {
+
+    bool has_buffers = true;
+    if (h->type == NBD_CMD_WRITE)
+        has_buffers = alloc_payload(c, r);
+    else if (h->type == NBD_CMD_BLOCK_STATUS)
+        has_buffers = alloc_extents(c, r);
+    if (!has_buffers) {
         nbd_request_put(r);
         return false;
     }
+
     nbd_request_charge(r, volume, charge);
     s->requests++;
+
     if (h->type == NBD_CMD_WRITE) {
         c->payload = r;
         c->piece = 0;
@@ -361,6 +409,7 @@ static size_t on_payload(struct nbd_conn *c, const uint8_t *data, size_t len)
     struct export_request *x = &r->x;
     if (c->filling)
         return 0;
+
     uint8_t *to = x->data[c->piece]->data + x->data_off[c->piece];
     uint32_t want = x->data_len[c->piece];
     if (want > len) {
@@ -370,6 +419,7 @@ static size_t on_payload(struct nbd_conn *c, const uint8_t *data, size_t len)
         }
         return 0;
     }
+
     memcpy(to, data, want);
     if (++c->piece == x->n_pieces) {
         c->payload = NULL;
@@ -383,16 +433,18 @@ void nbd_payload_filled(struct nbd_conn *c)
     assert(c->state == NBD_PAYLOAD && c->filling);
     struct nbd_request *r = c->payload;
     c->filling = false;
+
     if (++c->piece < r->x.n_pieces) {
         on_payload(c, NULL, 0);
         return;
     }
+
     c->payload = NULL;
     submit(c, r);
 }
 
 /* "A failed WRITE still has its payload taken from the stream". */
-static size_t on_drain(struct nbd_conn *c, size_t len)
+static size_t discard_payload(struct nbd_conn *c, size_t len)
 {
     size_t n = len < c->drain_left ? len : c->drain_left;
     c->drain_left -= (uint32_t)n;
@@ -405,6 +457,7 @@ static size_t on_drain(struct nbd_conn *c, size_t len)
 
 /* ---- requests ---- */
 
+/* Answers a request with an error. If it has a payload, the reply waits until that is discarded. */
 static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t error, const char *why)
 {
     c->server->requests++;
@@ -412,6 +465,7 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
         nbd_reply_error(c, h, error, why);
         return;
     }
+
     c->header = *h;
     c->drain_left = h->payload;
     c->drain_error = error;
@@ -425,12 +479,14 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         on_disc(c);
         return;
     }
+
     const char *why;
-    uint32_t error = check(c, h, &why);
+    uint32_t error = check_request(c, h, &why);
     if (error) {
         refuse(c, h, error, why);
         return;
     }
+
     /*
      * "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect". Such a
      * request succeeds without any effect.
@@ -440,6 +496,7 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         nbd_reply_empty(c, h);
         return;
     }
+
     c->header = *h;
     c->header_ns = io_iteration_now(c->server->reactor);
     c->state = NBD_ADMISSION;
@@ -449,33 +506,36 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
 
 static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t len)
 {
-    struct nbd_request_header w;
-    if (len < sizeof w)
+    struct nbd_request_header wire;
+    if (len < sizeof wire)
         return 0;
-    memcpy(&w, data, sizeof w);
-    if (be32toh(w.magic) != NBD_REQUEST_MAGIC) {
-        nbd_fail(c, "wrong magic number 0x%08x in a request header", be32toh(w.magic));
-        return sizeof w;
+
+    memcpy(&wire, data, sizeof wire);
+    if (be32toh(wire.magic) != NBD_REQUEST_MAGIC) {
+        nbd_fail(c, "wrong magic number 0x%08x in a request header", be32toh(wire.magic));
+        return sizeof wire;
     }
+
     struct nbd_header h = {
-        .cookie = w.cookie,
-        .offset = be64toh(w.offset),
-        .length = be32toh(w.length),
-        .type = be16toh(w.type),
-        .flags = be16toh(w.flags),
+        .cookie = wire.cookie,
+        .offset = be64toh(wire.offset),
+        .length = be32toh(wire.length),
+        .type = be16toh(wire.type),
+        .flags = be16toh(wire.flags),
     };
     /* "The only command where length represents payload length instead of effect length is
      * NBD_CMD_WRITE". */
     h.payload = h.type == NBD_CMD_WRITE ? (uint32_t)h.length : 0;
+
     on_request(c, &h);
-    return sizeof w;
+    return sizeof wire;
 }
 
 #define STATUS_PAYLOAD_MAX (sizeof(uint64_t) + NBD_CONTEXTS_MAX * sizeof(uint32_t))
 
 /*
  * If the payload names selected contexts, takes them and the request's length from it and consumes
- * it. Any other payload stays, and check() refuses the request.
+ * it. Any other payload stays, and check_request() refuses the request.
  */
 static size_t take_status_payload(const struct nbd_conn *c, struct nbd_header *h,
                                   const uint8_t *data)
@@ -483,13 +543,17 @@ static size_t take_status_payload(const struct nbd_conn *c, struct nbd_header *h
     struct nbd_status_payload p;
     uint32_t contexts = 0, len = h->payload;
     memcpy(&p, data, sizeof p);
+
     for (size_t at = offsetof(struct nbd_status_payload, context); at < len;
          at += sizeof p.context) {
         uint32_t bit = option_take_be32(data + at) - NBD_BASE_ALLOCATION_ID;
+
+        /* Each context must be selected, and may be named only once. */
         if (bit >= NBD_CONTEXTS_MAX || !((c->contexts & ~contexts) >> bit & 1))
             return 0;
         contexts |= 1u << bit;
     }
+
     h->length = be64toh(p.length);
     h->contexts = contexts;
     h->payload = 0;
@@ -498,22 +562,25 @@ static size_t take_status_payload(const struct nbd_conn *c, struct nbd_header *h
 
 static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t len)
 {
-    struct nbd_extended_request w;
-    if (len < sizeof w)
+    struct nbd_extended_request wire;
+    if (len < sizeof wire)
         return 0;
-    memcpy(&w, data, sizeof w);
-    if (be32toh(w.magic) != NBD_EXTENDED_REQUEST_MAGIC) {
-        nbd_fail(c, "wrong magic number 0x%08x in an extended request header", be32toh(w.magic));
-        return sizeof w;
+
+    memcpy(&wire, data, sizeof wire);
+    if (be32toh(wire.magic) != NBD_EXTENDED_REQUEST_MAGIC) {
+        nbd_fail(c, "wrong magic number 0x%08x in an extended request header", be32toh(wire.magic));
+        return sizeof wire;
     }
+
     struct nbd_header h = {
-        .cookie = w.cookie,
-        .offset = be64toh(w.offset),
-        .length = be64toh(w.length),
-        .type = be16toh(w.type),
-        .flags = be16toh(w.flags),
+        .cookie = wire.cookie,
+        .offset = be64toh(wire.offset),
+        .length = be64toh(wire.length),
+        .type = be16toh(wire.type),
+        .flags = be16toh(wire.flags),
     };
-    size_t used = sizeof w;
+
+    size_t used = sizeof wire;
     /* The specification requires the flag on a WRITE, but qemu sends the payload without it. */
     if (h.type == NBD_CMD_WRITE || (h.flags & NBD_CMD_FLAG_PAYLOAD_LEN)) {
         /* "A server SHOULD initiate hard disconnect if a client sets the NBD_CMD_FLAG_PAYLOAD_LEN
@@ -522,17 +589,20 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
         if (h.length > NBD_PAYLOAD_MAX) {
             nbd_fail(c, "a payload of %llu bytes exceeds the maximum of %u",
                      (unsigned long long)h.length, NBD_PAYLOAD_MAX);
-            return sizeof w;
+            return sizeof wire;
         }
         h.payload = (uint32_t)h.length;
     }
-    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload >= sizeof(struct nbd_status_payload) &&
-        h.payload <= STATUS_PAYLOAD_MAX && h.payload % sizeof(uint32_t) == 0 &&
-        may_have_payload(c, h.type)) {
-        if (len < sizeof w + h.payload)
+
+    /* A BLOCK_STATUS may have a payload that lists the contexts to answer. */
+    bool has_size_of_list = h.payload >= sizeof(struct nbd_status_payload) &&
+                            h.payload <= STATUS_PAYLOAD_MAX && h.payload % sizeof(uint32_t) == 0;
+    if (h.type == NBD_CMD_BLOCK_STATUS && has_size_of_list && may_have_payload(c, h.type)) {
+        if (len < sizeof wire + h.payload)
             return 0;
-        used += take_status_payload(c, &h, data + sizeof w);
+        used += take_status_payload(c, &h, data + sizeof wire);
     }
+
     on_request(c, &h);
     return used;
 }
@@ -546,7 +616,7 @@ size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len)
     case NBD_PAYLOAD:
         return on_payload(c, data, len);
     case NBD_DRAIN:
-        return on_drain(c, len);
+        return discard_payload(c, len);
     default:
         assert(!"a state in which requests are read");
         return 0;

@@ -11,8 +11,9 @@
 struct entry {
     struct socket_user row;
     uint32_t n_connections, n_writing;
-    /* Since the process last connected, one of its connections has ended in this way. */
-    bool lacks_disc, was_dropped;
+    /* How connections have ended since the process last connected. */
+    bool lacks_disc;  /* At least one connection has ended without DISC. */
+    bool was_dropped; /* The front end has ended at least one connection. */
 };
 
 struct socket_users {
@@ -28,6 +29,7 @@ struct socket_users *socket_users_new(struct socket_users_io *io, const struct s
     struct socket_users *u = must_calloc(1, sizeof *u);
     *u = (struct socket_users){.io = io, .at = must_calloc(n + 1, sizeof *u->at), .n = n};
     pthread_mutex_init(&u->lock, NULL);
+
     for (uint32_t i = 0; i < n; i++)
         u->at[i].row = rows[i];
     return u;
@@ -90,8 +92,9 @@ static bool process_is_fenced(const struct socket_users *u, const struct socket_
     for (struct entry *e = u->at; e < u->at + u->n; e++) {
         const struct socket_key *used = &e->row.key;
         bool is_related = used->path == key->path || is_same_volume(used, key);
-        if (is_related && is_same_process(e->row.process, process) &&
-            (e->row.is_fenced || !is_same_attachment(used, key)))
+        bool has_ended = e->row.is_fenced || !is_same_attachment(used, key);
+
+        if (is_related && has_ended && is_same_process(e->row.process, process))
             return true;
     }
     return false;
@@ -101,14 +104,17 @@ static bool process_is_fenced(const struct socket_users *u, const struct socket_
 static const struct entry *find_other_writer(struct socket_users *u, const struct socket_key *key,
                                              struct process_id process)
 {
-    for (struct entry *e = u->at; e < u->at + u->n; e++)
-        if (e->row.is_writer && !e->row.is_fenced && is_same_attachment(&e->row.key, key) &&
-            !is_same_process(e->row.process, process) && !user_is_gone(u, e))
+    for (struct entry *e = u->at; e < u->at + u->n; e++) {
+        bool is_writer =
+            e->row.is_writer && !e->row.is_fenced && is_same_attachment(&e->row.key, key);
+        if (is_writer && !is_same_process(e->row.process, process) && !user_is_gone(u, e))
             return e;
+    }
     return NULL;
 }
 
-/* Returns NULL if the table is full. */
+/* Returns the entry of the process at this socket, which may be new, or NULL if the table is
+ * full. */
 static struct entry *find_or_add(struct socket_users *u, const struct socket_key *key,
                                  struct process_id process)
 {
@@ -120,29 +126,37 @@ static struct entry *find_or_add(struct socket_users *u, const struct socket_key
         if (!unused && !e->row.key.group)
             unused = e;
     }
+
     if (!unused && u->n < SOCKET_USERS_MAX) {
         u->at = must_realloc(u->at, (u->n + 1) * sizeof *u->at);
         unused = &u->at[u->n++];
     }
+
     if (unused)
         *unused = (struct entry){.row = {.process = process, .key = *key}};
     return unused;
 }
 
+/* Counts a new connection of e's process. e is NULL if the table is full. */
 static int add_use(struct socket_users *u, struct entry *e, bool as_writer, struct socket_use *ret)
 {
     if (!e)
         return -EUSERS;
+
     struct socket_user row = e->row;
     uint32_t index = (uint32_t)(e - u->at);
     row.is_writer |= as_writer;
+
+    /* Store the row first, so that a crash cannot forget a process that has been admitted. */
     int err = u->io->store(u->io, index, &row);
     if (err)
         return err;
+
     e->row = row;
     e->n_connections++;
     e->n_writing += as_writer;
     e->lacks_disc = e->was_dropped = false;
+
     *ret = (struct socket_use){u, index, as_writer};
     return 0;
 }
@@ -153,8 +167,10 @@ int socket_users_enter(struct socket_users *u, const struct socket_key *key, con
     struct process_id process = u->io->identify(u->io, c);
     const struct entry *writer;
     int err = -EBUSY;
+
     if (!process.pid && !process.serial)
         return -ESRCH;
+
     pthread_mutex_lock(&u->lock);
     if (process_is_fenced(u, key, process))
         err = -ESTALE;
@@ -163,6 +179,7 @@ int socket_users_enter(struct socket_users *u, const struct socket_key *key, con
     else
         err = add_use(u, find_or_add(u, key, process), as_writer, ret);
     pthread_mutex_unlock(&u->lock);
+
     return err;
 }
 
@@ -171,20 +188,27 @@ void socket_users_leave(struct socket_use *use, enum socket_exit how)
     struct socket_users *u = use->users;
     if (!u)
         return;
+
     pthread_mutex_lock(&u->lock);
     struct entry *e = &u->at[use->index];
     e->n_connections--;
     e->n_writing -= use->is_writer;
     e->lacks_disc |= how != SOCKET_CLOSED;
     e->was_dropped |= how == SOCKET_DROPPED;
+
+    /* A process whose connection the front end has dropped will reconnect, so it stays the
+     * writer. */
     if (use->is_writer && e->n_writing == 0 && !e->was_dropped)
         e->row.is_writer = false;
+
     /* A guest whose disk was unplugged may get the disk of a later attachment. */
-    if (e->n_connections == 0 && !e->lacks_disc && !e->row.is_writer && !e->row.is_fenced)
+    bool has_closed_all = e->n_connections == 0 && !e->lacks_disc;
+    if (has_closed_all && !e->row.is_writer && !e->row.is_fenced)
         forget_user(u, e);
     else
         store_entry(u, e);
     pthread_mutex_unlock(&u->lock);
+
     *use = (struct socket_use){0};
 }
 
@@ -193,11 +217,14 @@ int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key
     int64_t pid = 0;
     pthread_mutex_lock(&u->lock);
     for (struct entry *e = u->at; !pid && e < u->at + u->n; e++) {
+        bool is_attached = is_same_attachment(&e->row.key, key) && !e->row.is_fenced;
         bool has_hung_up = e->lacks_disc && !e->was_dropped && !e->row.is_writer;
-        if (is_same_attachment(&e->row.key, key) && !e->row.is_fenced && e->n_connections == 0 &&
-            !has_hung_up && !user_is_gone(u, e))
+        bool may_reconnect = e->n_connections == 0 && !has_hung_up;
+
+        if (is_attached && may_reconnect && !user_is_gone(u, e))
             pid = e->row.process.pid;
     }
+
     pthread_mutex_unlock(&u->lock);
     return pid;
 }
@@ -205,9 +232,11 @@ int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key
 void socket_users_fence(struct socket_users *u, const struct socket_key *key, const struct conn *c)
 {
     struct process_id process = c ? u->io->identify(u->io, c) : (struct process_id){0};
+
     pthread_mutex_lock(&u->lock);
     if (process.pid || process.serial)
         find_or_add(u, key, process);
+
     for (struct entry *e = u->at; e < u->at + u->n; e++) {
         if (is_same_attachment(&e->row.key, key) && !e->row.is_fenced) {
             e->row.is_fenced = true;

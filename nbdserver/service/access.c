@@ -20,6 +20,7 @@ static struct element element_of(const struct client_identity *who)
     struct element e = {CLIENT_PLAIN "NETWORK/BITS"};
     struct in6_addr a;
     char ip[INET6_ADDRSTRLEN];
+
     if (who->host[0]) {
         snprintf(e.text, sizeof e.text, "%s", who->host);
     } else if (who->psk[0]) {
@@ -38,6 +39,8 @@ static bool is_in_networks(const char *list, const struct client_identity *who)
     return client_address_parse(who->address, &address) && client_list_has_address(list, &address);
 }
 
+/* Returns true for a client on the machine of a local cluster, and for any client in a
+ * simulation. */
 static bool is_local(const struct client_identity *who, const struct access_policy *p)
 {
     return !p->has_tls ||
@@ -49,16 +52,19 @@ static bool has_names(const char *list)
     return client_list_count(list, ~(unsigned)(ELEMENT_PLAIN | ELEMENT_ALL)) > 0;
 }
 
+/* A client is judged by its strongest credential: its certificate, its key, or else its address. */
 static bool list_admits(const struct label *l, const struct client_identity *who,
                         const struct access_policy *p)
 {
     if (is_local(who, p) && !has_names(label_clients(l)))
         return true;
+
     if (who->host[0])
         return label_admits_name(l, who->host);
     if (who->psk[0])
         return client_list_has(label_clients(l), CLIENT_ALL) ||
                client_list_has(label_clients(l), element_of(who).text);
+
     return is_in_networks(label_clients(l), who) && !book_requires_tls(p->book);
 }
 
@@ -71,8 +77,8 @@ bool access_is_listed(const struct label *label, const struct client_identity *w
 /* A client host can list the volumes in the API, and its front end acts on the exact refusal. */
 bool access_sees_all(const struct export_client *c, const struct access_policy *p)
 {
-    return c->who.is_operator || is_local(&c->who, p) ||
-           (c->asked.relay && c->peer && strcmp(c->peer->unit, "client") == 0);
+    bool is_client_host = c->asked.relay && c->peer && strcmp(c->peer->unit, "client") == 0;
+    return c->who.is_operator || is_local(&c->who, p) || is_client_host;
 }
 
 static const char *describe(const struct export_client *c, char text[TLS_SUBJECT_MAX])
@@ -89,11 +95,13 @@ static const char *describe(const struct export_client *c, char text[TLS_SUBJECT
 void access_deny(const char *volume, const struct export_client *c, struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
+
     if (c->asked.has_token) {
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            ACCESS_ENDED "; access is denied for %.80s", describe(c, text));
         return;
     }
+
     export_answer_code(
         ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
         "not admitted; run `qbd volume allow %s %s` if that volume exists; access is "
@@ -101,11 +109,14 @@ void access_deny(const char *volume, const struct export_client *c, struct expor
         *volume ? volume : "VOLUME", element_of(&c->who).text, describe(c, text));
 }
 
+/* A writer of an exclusive volume needs a valid token, and must be the host that owns that
+ * token. */
 static void check_exclusive(const struct label *l, const struct export_client *c, bool has_tls,
                             struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
     struct host_token owner;
+
     if (!c->asked.has_token || !label_find_token(l, c->asked.token, &owner))
         export_answer_set(
             ret, EXPORT_FORBIDDEN,
@@ -117,10 +128,12 @@ static void check_exclusive(const struct label *l, const struct export_client *c
                           l->name, owner.host, describe(c, text));
 }
 
+/* Refuses in *ret a client that may read the volume, but may not write to it. */
 static void check_writer(const struct label *l, const struct export_client *c,
                          const struct access_policy *p, struct export_answer *ret)
 {
     char text[TLS_SUBJECT_MAX];
+
     if (l->attached_to[0])
         check_exclusive(l, c, p->has_tls, ret);
     else if (!label_is(l, IS_RESTORING) && !list_admits(l, &c->who, p) &&
@@ -131,12 +144,16 @@ static void check_writer(const struct label *l, const struct export_client *c,
                            l->name, c->who.host, describe(c, text));
 }
 
-/* Only the restore of a draft and the round of a mirror have the volume's token. */
-static bool conditions_allow(const struct label *l, const struct export_name *n,
+/*
+ * Refuses an action that a condition of the volume forbids. A client with a token is exempt,
+ * because only the restore of a draft and the round of a mirror have the token of such a volume.
+ */
+static bool conditions_allow(const struct label *l, const struct export_name *asked,
                              enum volume_action action, struct export_answer *ret)
 {
     struct why why;
-    if (permit_check(l, label_conditions(l), n->has_token ? CONDITIONS_ALL : 0, action, &why) == 0)
+    if (permit_check(l, label_conditions(l), asked->has_token ? CONDITIONS_ALL : 0, action, &why) ==
+        0)
         return true;
     export_answer_set(ret, EXPORT_FORBIDDEN, "%s: %s", l->name, why.text);
     return false;
@@ -145,30 +162,34 @@ static bool conditions_allow(const struct label *l, const struct export_name *n,
 void access_check(const struct label *l, const struct export_client *c,
                   const struct access_policy *p, struct export_answer *ret)
 {
-    const struct export_name *n = &c->asked;
+    const struct export_name *asked = &c->asked;
     bool is_listed = access_is_listed(l, &c->who, p);
-    bool is_stale = (n->has_token && !label_accepts_token(l, n->token)) ||
-                    (n->is_bound && n->bound_token != l->token);
-    bool by_name = export_name_selects_by_name(n) && !n->is_bound;
-    bool renamed = by_name && strcmp(n->volume, l->name) != 0;
+    bool is_stale = (asked->has_token && !label_accepts_token(l, asked->token)) ||
+                    (asked->is_bound && asked->bound_token != l->token);
+    bool by_name = export_name_selects_by_name(asked) && !asked->is_bound;
+    bool renamed = by_name && strcmp(asked->volume, l->name) != 0;
+
+    /* The order matters: a stranger gets the first refusal, which reveals nothing about the
+     * volume. */
     ret->verdict = EXPORT_ADMIT;
     if (!is_listed && !access_sees_all(c, p))
-        access_deny(n->volume, c, ret);
+        access_deny(asked->volume, c, ret);
     else if (!label_is_exported(l) || renamed)
         export_answer_set(ret, EXPORT_UNKNOWN,
                           "no such export: volume %s was deleted or renamed; see qbd volume list",
-                          n->volume[0] ? n->volume : l->name);
+                          asked->volume[0] ? asked->volume : l->name);
     /* A host that only its attachment has admitted must learn that the attachment has ended. */
-    else if (!is_listed && (!is_stale || export_name_has_snapshot(n)))
+    else if (!is_listed && (!is_stale || export_name_has_snapshot(asked)))
         access_deny(l->name, c, ret);
-    else if (export_name_has_snapshot(n))
-        conditions_allow(l, n, ACTION_READ_SNAPSHOT, ret);
+    else if (export_name_has_snapshot(asked))
+        conditions_allow(l, asked, ACTION_READ_SNAPSHOT, ret);
     else if (is_stale)
         export_answer_code(
             ret, EXPORT_FORBIDDEN, NBD_REFUSAL_STALE_TOKEN,
             "stale token: the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
-    else if (!n->watcher && conditions_allow(l, n, ACTION_CONNECT, ret) && !n->read_only)
+    else if (!asked->watcher && conditions_allow(l, asked, ACTION_CONNECT, ret) &&
+             !asked->read_only)
         check_writer(l, c, p, ret);
 }

@@ -47,7 +47,9 @@ static bool check_hosts(const struct service *s, const struct export_client *c,
     bool has_certificate = c->peer && s->nbd.tls_is_cluster &&
                            memcmp(&c->peer->key, &(struct pki_digest){0}, sizeof c->peer->key) != 0;
     const char *wrong = has_certificate ? principal_check(book, c->peer) : NULL;
+
     struct node self;
+
     if (book_find(book, &s->options.identity, &self) && (self.flags & NODE_REMOVED))
         export_answer_code(ret, EXPORT_ELSEWHERE, NBD_REFUSAL_REMOVED,
                            "%s was removed from the cluster; use another front end", self.name);
@@ -64,6 +66,8 @@ static bool check_peer(const struct service *s, const struct export_client *c,
                        struct export_answer *ret)
 {
     const struct book_gate *gate = book_gate(s->options.book);
+    bool acts_as_frontend = c->asked.standby || c->asked.offer;
+
     /* While its book gate is closed, a front end admits no client, because it may not know that
      * the client was removed (R1). */
     if (book_gate_is_closed(gate))
@@ -75,8 +79,7 @@ static bool check_peer(const struct service *s, const struct export_client *c,
         export_answer_set(ret, EXPORT_DENIED, "the setting require-tls is on; " NBD_TLS_ADVICE);
     else if (!check_hosts(s, c, ret))
         return false;
-    else if ((c->asked.standby || c->asked.offer) && s->options.cluster_tls &&
-             !c->peer_is_cluster_host)
+    else if (acts_as_frontend && s->options.cluster_tls && !c->peer_is_cluster_host)
         export_answer_set(ret, EXPORT_FORBIDDEN,
                           "only a front end of the cluster may use +standby or +offer");
     else
@@ -115,23 +118,24 @@ static bool may_see(const struct access_policy *p, const struct export_client *c
     return access_sees_all(c, p) || access_is_listed(label, &c->who, p);
 }
 
-static bool may_see_claim(const struct lookup *l, const struct label *label)
+static bool may_see_found(const struct lookup *l, const struct label *label)
 {
     const struct admission *a = container_of(l, struct admission, lookup);
     return may_see(a->policy, a->client, label);
 }
 
-/* A lookup of all volumes can take megabytes. */
+/* A lookup of all volumes can take megabytes, so each host may have only a few at a time. */
 static bool may_start_lookup(const struct service *s, const struct export_client *c)
 {
     unsigned n_listings = 0;
     if (c->asked.volume[0] || c->asked.group != 0 || c->who.is_operator)
         return true;
+
     list_for_each(n, &s->pending_lookups) {
         const struct admission *a = container_of(n, struct admission, link);
         const struct lookup *l = &a->lookup;
-        n_listings += l->reactor && !l->request.name[0] && l->request.group == 0 &&
-                      strcmp(a->client->who.host, c->who.host) == 0;
+        bool is_listing = l->reactor && !l->request.name[0] && l->request.group == 0;
+        n_listings += is_listing && strcmp(a->client->who.host, c->who.host) == 0;
     }
     return n_listings < LISTINGS_MAX;
 }
@@ -142,8 +146,12 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
     struct lookup *l = &a->lookup;
     const char *name = a->client->asked.volume;
     uint64_t group = a->client->asked.group, now = io_now(s->reactor);
-    if (l->is_done && (proves_absence(l) || ((name[0] || group != 0) && l->n_claims > 0)))
+
+    /* A match is enough for one volume. A list is complete only if enough daemons have answered. */
+    bool has_match = (name[0] || group != 0) && l->n_candidates > 0;
+    if (l->is_done && (proves_absence(l) || has_match))
         return true;
+
     if (l->is_done) {
         snprintf(a->cause, sizeof a->cause, "no manager %s, and only %u of %u disks answer",
                  group != 0 ? "has found it" : "leads", l->n_disks_answered, l->n_disks);
@@ -152,22 +160,26 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
         a->next_lookup_ns = now + LOOKUP_RETRY_NS;
         lookup_end(l);
     }
+
+    /* A lookup has a reactor only while it runs or holds a result. */
     if (!l->reactor && now >= a->next_lookup_ns && may_start_lookup(s, a->client)) {
         *l = (struct lookup){.reactor = s->reactor,
                              .rpc = s->rpc,
                              .book = s->options.book,
                              .skips_managers = a->was_misled,
-                             .accepts = may_see_claim,
+                             .accepts = may_see_found,
                              .done = on_lookup};
         l->request.group = group;
         if (group == 0)
             memcpy(l->request.name, name, sizeof l->request.name);
         lookup_start(l);
     }
+
     wait_for_lookup(s, a, ret);
     return false;
 }
 
+/* Explains why the finished lookup has not found exactly one volume that may be exported. */
 static void refuse_name(const struct lookup *l, struct export_answer *ret)
 {
     const char *name = l->request.name;
@@ -179,13 +191,13 @@ static void refuse_name(const struct lookup *l, struct export_answer *ret)
         export_answer_set(
             ret, EXPORT_UNKNOWN,
             "there is no default export, because the cluster has %s; see qbd volume list",
-            l->n_claims ? "several volumes" : "no volume");
-    else if (l->n_claims > 1)
+            l->n_candidates ? "several volumes" : "no volume");
+    else if (l->n_candidates > 1)
         export_answer_set(
             ret, EXPORT_FORBIDDEN,
             "the volumes with the ids %llu and %llu are both named %s; see qbd status",
-            (unsigned long long)l->claim[0].found.group,
-            (unsigned long long)l->claim[1].found.group, name);
+            (unsigned long long)l->candidate[0].found.group,
+            (unsigned long long)l->candidate[1].found.group, name);
     else if (l->manager_answered || l->n_disks_answered == l->n_disks)
         export_answer_set(ret, EXPORT_UNKNOWN,
                           "no such export: the cluster has no volume %s; see qbd volume list",
@@ -205,36 +217,48 @@ static bool find_open(struct service *s, struct admission *a)
     list_for_each(n, &s->volumes) {
         const struct served_volume *sv = container_of(n, struct served_volume, link);
         const struct label *label = &volume_membership(sv->volume)->label;
+
         /* A manager also opens volumes whose name belongs to another volume. */
-        if (!served_is_wanted(sv) || served_is_missing(sv) || !label_is_exported(label) ||
-            (asked->group != 0 ? sv->group != asked->group
-                               : strcmp(label->name, asked->volume) != 0))
+        if (!served_is_wanted(sv) || served_is_missing(sv) || !label_is_exported(label))
             continue;
+
+        bool is_asked_for =
+            asked->group != 0 ? sv->group == asked->group : strcmp(label->name, asked->volume) == 0;
+        if (!is_asked_for)
+            continue;
+
         if (match || !may_see(a->policy, a->client, label))
             return false;
         match = sv;
     }
+
     if (match)
         a->found = (struct found_group){match->group, *volume_membership(match->volume)};
     return match;
 }
 
-static bool find(struct service *s, struct admission *a, struct export_answer *ret)
+/* Sets a->found to the client's volume. Returns false with a wait or a refusal in *ret. */
+static bool find_volume(struct service *s, struct admission *a, struct export_answer *ret)
 {
     if (a->was_misled || !find_open(s, a)) {
         if (!look_up(s, a, ret))
             return false;
-        if (a->lookup.n_claims == 0 && !access_sees_all(a->client, a->policy)) {
+
+        /* A stranger must not learn whether the volume exists. */
+        if (a->lookup.n_candidates == 0 && !access_sees_all(a->client, a->policy)) {
             access_deny(a->client->asked.volume, a->client, ret);
             return false;
         }
-        if (a->lookup.n_claims != 1 ||
-            !label_is_exported(&a->lookup.claim[0].found.membership.label)) {
+
+        if (a->lookup.n_candidates != 1 ||
+            !label_is_exported(&a->lookup.candidate[0].found.membership.label)) {
             refuse_name(&a->lookup, ret);
             return false;
         }
-        a->found = a->lookup.claim[0].found;
+
+        a->found = a->lookup.candidate[0].found;
     }
+
     lookup_end(&a->lookup);
     list_remove(&a->link);
     return true;
@@ -242,36 +266,48 @@ static bool find(struct service *s, struct admission *a, struct export_answer *r
 
 /* ---- joining and leaving the volume ---- */
 
+static bool is_rolling_back(const struct served_volume *sv)
+{
+    return volume_has_own_work(sv->volume) &&
+           volume_membership(sv->volume)->label.rewrite == LABEL_REWRITE_ROLLBACK;
+}
+
 /* Returns the volume for a standby. A volume without other clients is released instead. */
 static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
                                               struct export_answer *ret)
 {
     struct served_volume *sv = hash_get(&s->by_group, group);
+
     /*
      * A rollback admits no client, so moving it to the standby would gain nothing. A debt would be
      * forgotten, so that a client could escape the volume's limit by changing front ends.
      */
-    if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) ||
-               (volume_has_own_work(sv->volume) &&
-                volume_membership(sv->volume)->label.rewrite == LABEL_REWRITE_ROLLBACK)))
+    if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) || is_rolling_back(sv)))
         return sv;
+
     if (sv && sv->n_commands > 0) {
         export_answer_set(ret, EXPORT_WAIT, "it executes a command of the manager");
         return NULL;
     }
+
     if (sv)
         served_yield(sv);
     export_answer_set(ret, EXPORT_ELSEWHERE, "it has released the volume");
     return NULL;
 }
 
-/* A standby's watcher only watches. The watcher of a client host stands for that host's clients. */
+/* A standby's watcher does not. The watcher of a client host represents that host's clients. */
 static bool keeps_volume_open(const struct export_client *c)
 {
     return !c->asked.watcher || !c->asked.standby;
 }
 
-static bool join(struct service *s, struct admission *a, struct export_answer *ret)
+/*
+ * Adds the client to its volume, and opens the volume if the client may do so. A relay must not
+ * reopen a volume that was just released for another front end. Returns false with a wait or a
+ * refusal in *ret.
+ */
+static bool join_volume(struct service *s, struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = NULL;
     if (a->client->asked.standby)
@@ -282,8 +318,10 @@ static bool join(struct service *s, struct admission *a, struct export_answer *r
     else if (served_open(s, a->found.group, &a->found.membership, &sv) < 0)
         export_answer_set(ret, EXPORT_ELSEWHERE, "%s cannot open the volume; see its log",
                           s->options.name);
+
     if (!sv)
         return false;
+
     a->volume = sv;
     a->joined_ns = io_now(s->reactor);
     list_push_back(&sv->admissions, &a->link);
@@ -292,18 +330,20 @@ static bool join(struct service *s, struct admission *a, struct export_answer *r
     return true;
 }
 
-static void part(struct admission *a)
+static void leave_volume(struct admission *a)
 {
     struct served_volume *sv = a->volume;
     list_remove(&a->link);
     a->volume = NULL;
     if (!sv)
         return;
+
     relay_leave(a->client);
     if (keeps_volume_open(a->client)) {
         sv->n_clients--;
         sv->client_until_ns = io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS;
     }
+
     relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
     served_close_unused_soon(sv->service);
 }
@@ -316,21 +356,27 @@ static void check_label(const struct served_volume *sv, const struct export_clie
     access_check(&volume_membership(sv->volume)->label, c, &sv->service->policy, ret);
 }
 
-/* Leaves *ret unchanged if the client must wait. */
+/* Decides about a client by the label of this front end's session. *ret stays a wait if it
+ * cannot. */
 static void check_as_holder(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
     struct export_answer answer = *ret;
+
     relay_leave(c); /* An earlier holder may still be asked about this client. */
     check_label(sv, c, &answer);
     bool admits = answer.verdict == EXPORT_ADMIT;
+
     /*
      * A refusal is final, and an admitted watcher ends a client host's search. Neither must come
      * from a holder that may have been replaced.
      */
-    if ((!admits || (c->asked.watcher && !c->asked.standby)) && !volume_has_lease(sv->volume))
+    bool needs_lease = !admits || (c->asked.watcher && !c->asked.standby);
+    if (needs_lease && !volume_has_lease(sv->volume))
         return;
+
+    /* C3: a new writer waits until no write of an earlier connection can arrive late. */
     if (admits && nbd_client_writes(c) && !writers_admit(a)) {
         export_answer_set(ret, EXPORT_WAIT,
                           "%s is not available: the writes of an earlier connection have not "
@@ -338,15 +384,16 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
                           ret->export->name);
         return;
     }
+
     *ret = answer;
     c->token = volume_membership(sv->volume)->label.token;
     if (admits && ret->export == &sv->relay.export)
         relay_add_own(&sv->relay, c);
 }
 
-/* A holder that cannot reach a further group offers the volume to others (W23). A front end
- * accepts the offer by naming itself as the holder. One that has handed the volume
- * over would only do so again. */
+/* A holder that cannot reach a further group offers the volume to others (W23). A front end accepts
+ * the offer by naming itself as the holder. It declines while it still lacks the part for which it
+ * has handed the volume over, because it would only hand it over again. */
 static void answer_offer(const struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
@@ -361,15 +408,20 @@ static void answer_offer(const struct admission *a, struct export_answer *ret)
     }
 }
 
+/* Decides about a client of an open volume: here if this front end holds it, or through the
+ * relay. */
 static void check_client(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
     struct export *session = volume_export(sv->volume);
     bool direct = c->asked.holder || c->asked.relay; /* A request is forwarded at most once. */
+
+    /* The client waits unless a branch below decides. */
     ret->export = direct ? session : &sv->relay.export;
     export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s", session->name,
                       ret->export->state);
+
     if (sv->is_closing || (c->asked.standby && session->refused)) {
         ret->verdict = EXPORT_ELSEWHERE;
     } else if (c->asked.offer != 0) {
@@ -377,8 +429,10 @@ static void check_client(struct admission *a, struct export_answer *ret)
     } else if (sv->relay.own && volume_admits(sv->volume)) {
         check_as_holder(a, ret);
     } else if (sv->missed_ns > a->joined_ns && !a->was_misled && !c->asked.standby) {
+        /* A lookup since the client's arrival has found no such volume, so the hint was wrong. */
         ret->verdict = EXPORT_UNKNOWN;
     } else if (direct ? session->refused && relay_holder_stays(&sv->relay) : ret->export->refused) {
+        /* Another front end holds the volume, and this one cannot forward the client to it. */
         ret->verdict = EXPORT_ELSEWHERE;
         ret->holder = volume_holder(sv->volume);
     } else if (!direct) {
@@ -389,13 +443,15 @@ static void check_client(struct admission *a, struct export_answer *ret)
 /* The members may have moved, or the name may now belong to another volume. */
 static void look_up_again(struct service *s, struct admission *a, struct export_answer *ret)
 {
-    part(a);
+    leave_volume(a);
     snapshots_forget_tables(a);
     a->was_misled |= ret->verdict == EXPORT_UNKNOWN;
     a->found.group = 0;
     look_up(s, a, ret);
 }
 
+/* Fetches the volume's table of snapshots, and checks the client by the label that comes with
+ * it. */
 static void select_snapshot(struct service *s, struct admission *a, struct export_answer *ret)
 {
     snprintf(a->cause, sizeof a->cause, "no majority of the volume's replicas has answered yet");
@@ -403,12 +459,15 @@ static void select_snapshot(struct service *s, struct admission *a, struct expor
         wait_for_lookup(s, a, ret);
         return;
     }
+
+    /* The members that the lookup has named did not deliver the table. */
     if (!a->resolver->table) {
         a->next_lookup_ns = io_now(s->reactor) + LOOKUP_RETRY_NS;
         a->was_misled |= a->resolver->was_misled;
         look_up_again(s, a, ret);
         return;
     }
+
     access_check(&a->resolver->membership.label, a->client, &s->policy, ret);
     if (ret->verdict == EXPORT_ADMIT)
         snapshots_admit(s, a, ret);
@@ -416,29 +475,37 @@ static void select_snapshot(struct service *s, struct admission *a, struct expor
         look_up_again(s, a, ret);
 }
 
+/* The NBD server repeats this call until it gets a decision. Each call skips the finished steps. */
 static void on_select(struct export_directory *d, struct export_client *c,
                       struct export_answer *ret)
 {
     struct service *s = container_of(d, struct service, directory);
     struct admission *a = admission_of(s, c);
-    if (!check_peer(s, c, ret) || (a->found.group == 0 && !find(s, a, ret)))
+    if (!check_peer(s, c, ret) || (a->found.group == 0 && !find_volume(s, a, ret)))
         return;
+
+    /* Only the volume's own thread may open it. */
     struct service *owner = thread_pool_service_of(s, a->found.group);
     if (owner != s) {
         *ret = (struct export_answer){.verdict = EXPORT_MOVE, .server = &owner->nbd};
         return;
     }
+
     if (export_name_has_snapshot(&c->asked)) {
         select_snapshot(s, a, ret);
         return;
     }
-    if (!a->volume && !join(s, a, ret))
+
+    if (!a->volume && !join_volume(s, a, ret))
         return;
+
     check_client(a, ret);
     if (ret->verdict == EXPORT_ADMIT) {
+        /* Later labels must still have this token, or the client is disconnected. */
         c->asked.is_bound = true;
         c->asked.bound_token = c->token;
     } else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled && !c->asked.standby) {
+        /* The hint may be outdated, so ask the disks once before refusing the client. */
         look_up_again(s, a, ret);
     }
 }
@@ -450,15 +517,18 @@ static void on_list(struct export_directory *d, struct export_client *c, struct 
     struct admission *a = admission_of(s, c);
     if (!check_peer(s, c, ret) || !look_up(s, a, ret))
         return;
+
     if (!snapshots_resolve_listed(s, a)) {
         wait_for_lookup(s, a, ret);
         return;
     }
-    for (uint32_t i = 0; i < a->lookup.n_claims; i++) {
-        const struct label *label = &a->lookup.claim[i].found.membership.label;
+
+    for (uint32_t i = 0; i < a->lookup.n_candidates; i++) {
+        const struct label *label = &a->lookup.candidate[i].found.membership.label;
         if (access_is_listed(label, &c->who, &s->policy))
             nbd_client_list(c, label->name, NULL);
     }
+
     snapshots_list(s, a);
     ret->verdict = EXPORT_ADMIT;
 }
@@ -468,14 +538,16 @@ static void on_leave(struct export_directory *d, struct export_client *c)
     struct admission *a = c->admission;
     if (!a)
         return;
-    part(a);
+
+    leave_volume(a);
     lookup_end(&a->lookup);
     snapshots_forget_tables(a);
     free(a);
     c->admission = NULL;
 }
 
-/* A closed front end answers too, as it answers BOOK (R1). */
+/* Lists the managers for a host of the cluster. A front end answers this even while its book gate
+ * is closed, as it answers BOOK (R1). */
 static json_t *on_managers(struct export_directory *d, const struct tls_identity *peer)
 {
     const struct service *s = container_of(d, struct service, directory);
@@ -484,6 +556,7 @@ static json_t *on_managers(struct export_directory *d, const struct tls_identity
     if (!s->nbd.tls_is_cluster || principal_check(book, peer) ||
         principal_role_of(peer->unit) < PRINCIPAL_CLIENT)
         return NULL;
+
     json_t *entries = json_array();
     for (uint32_t i = 0; book_get(book, i, &n); i++)
         if (n.role == ROLE_MANAGER || n.principal.role == PRINCIPAL_MANAGER)
@@ -500,6 +573,7 @@ void admission_check_again(const struct service *s, struct export_client *c,
     struct export_answer answer;
     if (!nbd_client_is_active(c))
         return;
+
     if (check_peer(s, c, &answer))
         access_check(label, c, &s->policy, &answer);
     if (answer.verdict != EXPORT_ADMIT)
@@ -512,8 +586,10 @@ void admission_review(struct served_volume *sv)
         struct export_client *c = admission_client(n);
         struct export_answer answer;
         nbd_client_wake(c);
+
         if (!nbd_client_is_active(c) || !volume_admits(sv->volume))
             continue;
+
         check_label(sv, c, &answer);
         if (answer.verdict != EXPORT_ADMIT)
             nbd_client_drop(c, answer.why.text);
@@ -526,9 +602,13 @@ void admission_drop_removed(struct served_volume *sv)
     if (digest == sv->book_digest)
         return;
     sv->book_digest = digest;
+
     list_for_each(n, &sv->admissions) {
         struct export_client *c = admission_client(n);
         struct export_answer answer;
+
+        /* The label is not reliable while the volume admits no clients, so only the book counts
+         * then. */
         if (volume_admits(sv->volume))
             admission_check_again(sv->service, c, &volume_membership(sv->volume)->label);
         else if (nbd_client_is_active(c) && !check_peer(sv->service, c, &answer))

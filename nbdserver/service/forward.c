@@ -34,6 +34,7 @@ static void on_relay_state(void *user, struct relay *r)
         limiter_set(&f->limiter, r->watcher.link.limit, RELAY_BURST_NS);
 }
 
+/* Returns the export for this volume or snapshot, and opens it if necessary. */
 static struct forwarded_export *open_export(struct service *s, const struct export_name *asked)
 {
     list_for_each(n, &s->forwarded) {
@@ -43,13 +44,16 @@ static struct forwarded_export *open_export(struct service *s, const struct expo
             uuid_equal(&name->snapshot_id, &asked->snapshot_id))
             return f;
     }
+
     struct forwarded_export *f = must_calloc(1, sizeof *f);
     snprintf(f->name, sizeof f->name, "%s%s%s", asked->volume, asked->snapshot[0] ? "@" : "",
              asked->snapshot);
     limiter_init(&f->limiter, s->reactor);
+
     f->relay = service_relay(s, on_relay_state, f);
     relay_open(&f->relay, asked, f->name);
     f->relay.export.limiter = &f->limiter;
+
     list_push_back(&s->forwarded, &f->link);
     return f;
 }
@@ -59,11 +63,13 @@ static void on_select(struct export_directory *d, struct export_client *c,
 {
     struct forwarded_export *f = c->admission;
     assert(c->binding);
+
     if (!f) {
         f = c->admission = open_export(container_of(d, struct service, directory), &c->asked);
         f->n_clients++;
         relay_set_wanted(&f->relay, true);
     }
+
     ret->export = &f->relay.export;
     export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s", f->name, ret->export->state);
     relay_admit(&f->relay, c, ret);
@@ -74,6 +80,7 @@ static void on_leave(struct export_directory *d, struct export_client *c)
     struct forwarded_export *f = c->admission;
     if (!f)
         return;
+
     relay_leave(c);
     c->admission = NULL;
     f->client_until_ns = io_now(f->relay.reactor) + SERVICE_CLIENT_LINGER_NS;
@@ -88,11 +95,13 @@ void forward_prune(struct service *s)
     list_for_each_safe(n, &s->forwarded) {
         struct forwarded_export *f = forwarded_of(n);
         bool is_used = f->n_clients > 0 || f->relay.export.n_requests > 0;
-        if (!f->is_closing &&
-            (s->closing_volumes || (!is_used && io_now(s->reactor) >= f->client_until_ns))) {
+        bool has_expired = !is_used && io_now(s->reactor) >= f->client_until_ns;
+
+        if (!f->is_closing && (s->closing_volumes || has_expired)) {
             f->is_closing = true;
             relay_close(&f->relay);
         }
+
         if (!is_used && relay_is_idle(&f->relay)) {
             list_remove(&f->link);
             free(f);

@@ -25,7 +25,7 @@ struct relay {
     void *user;
     /* The export that clients use. */
     struct export export;
-    char canonical_name[2 * NAME_MAX_BYTES]; /* What the holder has called the export last. */
+    char canonical_name[2 * NAME_MAX_BYTES]; /* The latest name that the holder has reported. */
     /*
      * The local session serves, or has served since it was last fenced. No request goes to another
      * front end.

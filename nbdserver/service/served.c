@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - A volume is released only without commands and clients of its own, unless the service stops. A
- * rewrite keeps it open too, unless another front end has a client for it.
+ *   rewrite keeps it open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
  * - Its clients are checked by a new label before the relay passes their requests to the session.
  */
@@ -26,33 +26,37 @@
 
 struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
-    struct nbd_waiters w = {0};
+    struct nbd_waiters waiters = {0};
     list_for_each(n, &sv->admissions)
-        nbd_client_count(admission_client(n), &w);
-    return w;
+        nbd_client_count(admission_client(n), &waiters);
+    return waiters;
 }
 
 void served_report(struct served_volume *sv)
 {
     struct service *s = sv->service;
     const struct export *session = volume_export(sv->volume);
-    struct nbd_waiters w = served_waiters(sv);
-    if (w.oldest_ns && limiter_has_limit(&sv->limiter) && !sv->relay.own &&
-        sv->relay.export.attached)
-        w.oldest_ns += LIMIT_WAIT_NS;
+    struct nbd_waiters waiters = served_waiters(sv);
+
+    bool may_wait_at_holder =
+        limiter_has_limit(&sv->limiter) && !sv->relay.own && sv->relay.export.attached;
+    if (waiters.oldest_ns && may_wait_at_holder)
+        waiters.oldest_ns += LIMIT_WAIT_NS;
+
     struct volume_clients clients = {
         .export = &sv->relay.export,
         /* Stopping disconnects the clients. They then wait for another front end, which the last
            report has to say. */
-        .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
-        .oldest_ns = w.oldest_ns,
-        .waits_for_memory = w.waits_for_memory,
-        .waits_for_space = w.waits_for_space,
+        .n_connected = s->stopping ? sv->clients_at_stop : waiters.n_connected,
+        .oldest_ns = waiters.oldest_ns,
+        .waits_for_memory = waiters.waits_for_memory,
+        .waits_for_space = waiters.waits_for_space,
         .failed_ns = session->failed_ns,
         .error = session->failed_error,
         .accept_error = service_accept_error(s),
     };
     volume_report(sv->volume, &clients);
+
     /* A standby needs the holder's answer: a front end may have a lease and yet not serve. */
     enum report_role role = volume_last_report(sv->volume)->role;
     if (role == REPORT_SERVING || !served_is_wanted(sv))
@@ -75,51 +79,63 @@ static void on_relay_state(void *user, struct relay *r)
     admission_review(user);
 }
 
+/* Disconnects the watchers of searching front ends, and optionally those of standbys too. */
 static void drop_watchers(struct served_volume *sv, bool standbys_too)
 {
     list_for_each(n, &sv->admissions) {
         struct export_client *c = admission_client(n);
-        if (c->asked.watcher && nbd_client_is_active(c) && (standbys_too || !c->asked.standby))
+        bool is_selected = c->asked.watcher && (standbys_too || !c->asked.standby);
+        if (is_selected && nbd_client_is_active(c))
             nbd_client_drop(c, NULL);
     }
 }
 
+/* Acts on the changes of the volume's size and label since the last call. */
 static void follow_label(struct served_volume *sv)
 {
     const struct label *label = &volume_membership(sv->volume)->label;
     struct export *session = volume_export(sv->volume);
+
     /* NBD cannot announce a change. A watcher learns it from its next handshake. */
     if (session->size_bytes != sv->size_bytes ||
         memcmp(&label->limit, &sv->label.limit, sizeof label->limit) != 0)
         drop_watchers(sv, true);
     sv->size_bytes = session->size_bytes;
+
     if (!volume_admits(sv->volume))
         return;
-    /* C10: a removed client must not write later, even if it has sent DISC and left. */
+
+    /* C10: a removed client must not write later, even if it has sent DISC and hung up. */
     if (label_may_exclude(&sv->label, label))
         nbd_server_abandon_orphans(&sv->service->nbd, session);
     sv->label = *label;
 }
 
+/* The session's state or label has changed. The clients are checked before the relay continues. */
 static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
+
     follow_limit(sv);
     follow_label(sv);
+
     /* Report first, so that the status shows this front end when a client's handshake ends. */
     served_report(sv);
     admission_review(sv);
     relay_update(&sv->relay);
+
     served_close_unused_soon(s);
     if (s->cb.on_state)
         s->cb.on_state(s->cb.user, v);
 }
 
+/* The session has ended. Only the clients whose requests the relay may repeat stay connected. */
 static void on_fenced(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
+
     /* C6: relay connections and remote writers end with the session that has admitted them. */
     list_for_each(n, &sv->admissions) {
         struct export_client *c = admission_client(n);
@@ -128,13 +144,16 @@ static void on_fenced(void *user, struct volume *v)
         else if (nbd_client_is_active(c) && !relay_keeps(c))
             nbd_client_drop(c, "another front end has taken over the volume");
     }
+
     relay_fenced(&sv->relay);
     sv->command_until_ns = 0;
     served_close_unused_soon(s);
+
     if (s->cb.on_fenced)
         s->cb.on_fenced(s->cb.user, v);
 }
 
+/* Starts to attach the volume, and puts the relay and the limiter in front of it. */
 static int open_session(struct served_volume *sv, const struct membership *hint)
 {
     struct service *s = sv->service;
@@ -159,11 +178,14 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0)
         return rc;
+
     sv->relay = service_relay(s, on_relay_state, sv);
     sv->relay.volume = sv->volume;
+
     limiter_init(&sv->limiter, s->reactor);
     volume_export(sv->volume)->limiter = &sv->limiter;
     follow_limit(sv);
+
     relay_open(&sv->relay, &(struct export_name){.group = sv->group},
                volume_export(sv->volume)->name);
     served_report(sv); /* Each link sends the report as soon as it is up. */
@@ -182,14 +204,18 @@ int served_open(struct service *s, uint64_t group, const struct membership *hint
         sv->service = s;
         sv->group = group;
         list_init(&sv->admissions);
+
         int rc = open_session(sv, hint);
         if (rc < 0) {
             log_error("volume %s cannot be opened: %s", hint->label.name, error_text(rc));
             free(sv);
             return rc;
         }
+
         hash_put(&s->by_group, group, sv);
     }
+
+    /* The list is in order of use, so an open volume moves to its end too. */
     list_push_back(&s->volumes, &sv->link);
     *ret = sv;
     return 0;
@@ -200,13 +226,17 @@ int served_open(struct service *s, uint64_t group, const struct membership *hint
 static void on_found(struct lookup *l)
 {
     struct served_volume *sv = container_of(l, struct served_volume, lookup);
-    if (l->n_claims > 0)
-        volume_hint(sv->volume, &l->claim[0].found.membership);
-    if (l->n_claims > 0 ? l->claim[0].found.membership.label.state == LABEL_DELETED
-                        : lookup_is_conclusive(l))
-        sv->missed_ns = io_now(l->reactor);
-    else
-        sv->missed_ns = 0;
+
+    bool is_missing;
+    if (l->n_candidates > 0) {
+        const struct membership *found = &l->candidate[0].found.membership;
+        volume_hint(sv->volume, found);
+        is_missing = found->label.state == LABEL_DELETED;
+    } else {
+        is_missing = lookup_is_conclusive(l);
+    }
+    sv->missed_ns = is_missing ? io_now(l->reactor) : 0;
+
     lookup_end(l);
 }
 
@@ -215,12 +245,14 @@ bool served_is_missing(const struct served_volume *sv)
     return sv->missed_ns != 0 && volume_needs_hint(sv->volume) && !volume_has_lease(sv->volume);
 }
 
-static void look_again(struct served_volume *sv)
+/* Asks where the volume is now, if too few of its known members answer and no lookup is running. */
+static void look_for_members(struct served_volume *sv)
 {
     struct service *s = sv->service;
     if (sv->lookup.reactor || !volume_needs_hint(sv->volume) ||
         io_now(s->reactor) < sv->next_lookup_ns)
         return;
+
     sv->next_lookup_ns = io_now(s->reactor) + s->by_group.n * NS_PER_S / LOOKUPS_PER_S;
     sv->lookup = (struct lookup){.reactor = s->reactor,
                                  .rpc = s->rpc,
@@ -235,7 +267,8 @@ static bool has_client_that_follows(const struct served_volume *sv)
 {
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
-        if (c->asked.relay ? !c->asked.watcher : c->is_local || c->asked.single || c->read_only)
+        bool can_reconnect = c->is_local || c->asked.single || c->read_only;
+        if (c->asked.relay ? !c->asked.watcher : can_reconnect)
             return true;
     }
     return false;
@@ -245,13 +278,16 @@ void served_review(struct served_volume *sv)
 {
     status_measure(sv);
     admission_drop_removed(sv);
+
     sv->relay.may_offer = has_client_that_follows(sv);
     relay_update(&sv->relay);
     served_report(sv);
-    look_again(sv);
+    look_for_members(sv);
+
     /* This front end may be cut off from the replicas. A client host must then try the others. */
     if (!volume_has_lease(sv->volume))
         drop_watchers(sv, false);
+
     if (!sv->service->stopping && writers_want_handover(sv)) {
         admission_drop_all(sv, NULL);
         served_yield(sv);
@@ -271,11 +307,13 @@ static void on_closed(void *user)
 void served_close(struct served_volume *sv)
 {
     struct service *s = sv->service;
+
     sv->is_closing = true;
     hash_remove(&s->by_group, sv->group);
     list_remove(&sv->link);
     list_push_back(&s->closing, &sv->link);
     lookup_end(&sv->lookup);
+
     admission_drop_all(sv, "the volume was released");
     served_report(sv);
     relay_close(&sv->relay);
@@ -291,10 +329,12 @@ void served_free(struct served_volume *sv)
 
 bool served_is_wanted(const struct served_volume *sv)
 {
-    /* The requests of a client that has left would wait for ever for a volume that was deleted. */
-    return sv->is_kept || sv->n_clients > 0 ||
-           (volume_export(sv->volume)->n_requests > 0 &&
-            (sv->is_closing || !served_is_missing(sv)));
+    if (sv->is_kept || sv->n_clients > 0)
+        return true;
+
+    /* The requests of a client that has left would wait forever for a volume that was deleted. */
+    bool has_requests = volume_export(sv->volume)->n_requests > 0;
+    return has_requests && (sv->is_closing || !served_is_missing(sv));
 }
 
 static void release(struct served_volume *sv, const char *why)
@@ -322,11 +362,16 @@ bool served_was_yielded(const struct service *s, uint64_t group)
     return false;
 }
 
-/* A command does not keep a standby open, which would fence the holder after a mere pause. */
+/*
+ * Returns true if a volume without clients should stay open for now. A command does not keep a
+ * standby open, which would fence the holder after a mere pause.
+ */
 static bool lingers(const struct served_volume *sv, uint64_t now)
 {
     if (volume_membership(sv->volume)->label.state == LABEL_DELETED)
         return false;
+
+    /* Closing the volume would forget the debt of its limiter. */
     return now < sv->client_until_ns || limiter_has_debt(&sv->limiter) ||
            (now < sv->command_until_ns && !volume_holder(sv->volume));
 }
@@ -335,21 +380,30 @@ void served_close_unused(struct service *s)
 {
     uint64_t now = io_now(s->reactor);
     uint32_t n_idle = 0;
+
+    /* Begin with the most recently used volume, so that the limit releases the oldest idle ones. */
     for (struct list *n = s->volumes.prev; n != &s->volumes;) {
         struct served_volume *sv = container_of(n, struct served_volume, link);
         n = n->prev;
-        if (s->stopping || served_is_wanted(sv) || sv->n_commands > 0 ||
-            (volume_has_own_work(sv->volume) && !served_is_missing(sv)))
+
+        if (s->stopping || served_is_wanted(sv) || sv->n_commands > 0)
             continue;
+        if (volume_has_own_work(sv->volume) && !served_is_missing(sv))
+            continue;
+
         if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)
             release(sv, "it has no client");
     }
+
+    /* A yielded volume stays in this list until its time ends, because served_was_yielded() looks
+     * for it here. */
     list_for_each_safe(n, &s->closing) {
         struct served_volume *sv = container_of(n, struct served_volume, link);
-        if (sv->is_closed && list_empty(&sv->admissions) && !served_is_wanted(sv) &&
-            relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
+        bool is_unused = sv->is_closed && list_empty(&sv->admissions) && !served_is_wanted(sv);
+        if (is_unused && relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
             served_free(sv);
     }
+
     snapshots_close_unused(s);
 }
 

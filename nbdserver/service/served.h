@@ -4,7 +4,7 @@
  *
  * - service.c: listeners, starting and stopping.
  * - served.c: opening and releasing volumes.
- * - admission.c: the way of a client from its export name to its volume.
+ * - admission.c: finding, opening and checking the volume that a client has named.
  * - writers.c: the holder's rules that keep abandoned writes from arriving late.
  * - forward.c: the directory of a client host, which replaces admission.c there.
  * - snapshots.c: the exports of snapshots.
@@ -37,7 +37,7 @@ struct served_volume {
     uint32_t n_commands; /* The unanswered commands. */
     uint64_t client_until_ns, command_until_ns;
     bool is_kept; /* See service_keep_open(). */
-    /* When it was last served, here or through the holder, or when no client wanted it. */
+    /* When it was last served, here or through the holder, or last had no client that wanted it. */
     uint64_t served_ns;
     /* The search for members that have moved. */
     struct lookup lookup;
@@ -47,7 +47,7 @@ struct served_volume {
     uint64_t yielded_until_ns;
     bool is_closing, is_closed;
     uint32_t clients_at_stop;
-    uint64_t book_digest; /* Of the book that admission_drop_removed() has applied. */
+    uint64_t book_digest; /* The digest of the book that admission_drop_removed() has applied. */
     /* The label and the size at the last change of the volume's state. */
     struct label label;
     uint64_t size_bytes;
@@ -62,21 +62,21 @@ struct served_volume {
 
 /* A client from its first question to the directory until it leaves. */
 struct admission {
-    /* service->pending_lookups, or the admissions of a volume or snapshot. None while it migrates.
-     */
+    /* In service->pending_lookups, or in the admissions of a volume or snapshot. It is in no list
+     * while the client migrates to another thread. */
     struct list link;
     struct export_client *client;
     const struct access_policy *policy;
     uint64_t since_ns;
     struct lookup lookup;
     uint64_t next_lookup_ns;
-    char cause[120];          /* What the lookup waits for. */
+    char cause[120];          /* The reason why the client waits, for messages. */
     bool was_misled;          /* A hint was wrong, so the disks are asked once more. */
     struct found_group found; /* Its group is 0 until the volume is found. */
     struct served_volume *volume;
     uint64_t joined_ns;
     uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
-    /* They get the table of a snapshot's volume, or the tables for LIST. */
+    /* The resolvers fetch the table of a snapshot's volume, or the tables for LIST. */
     struct resolver *resolver;
     uint32_t n_resolvers;
 };
@@ -101,6 +101,7 @@ void service_check_stopped(struct service *s);
 MUST_USE int served_open(struct service *s, uint64_t group, const struct membership *hint,
                          struct served_volume **ret);
 struct nbd_waiters served_waiters(const struct served_volume *sv);
+/* Sends the volume's health report, which includes the state of its clients, to the replicas. */
 void served_report(struct served_volume *sv);
 /* Releases the volumes that are no longer needed, and frees those that are closed. */
 void served_close_unused(struct service *s);

@@ -24,9 +24,11 @@ static int own_accept_error(const struct service *s)
     for (unsigned i = 0; i < s->n_listeners; i++)
         if (s->listener[i]->error)
             return -s->listener[i]->error;
-    return s->nbd.refused_error && io_now(s->reactor) - s->nbd.refused_ns < REPORT_FAILURE_NS
-               ? s->nbd.refused_error
-               : 0;
+
+    /* A client that was refused for lack of room counts for a limited time. */
+    bool has_refused =
+        s->nbd.refused_error && io_now(s->reactor) - s->nbd.refused_ns < REPORT_FAILURE_NS;
+    return has_refused ? s->nbd.refused_error : 0;
 }
 
 int service_accept_error(const struct service *s)
@@ -34,21 +36,26 @@ int service_accept_error(const struct service *s)
     int own = own_accept_error(s);
     if (!s->pool)
         return own;
+
     if (s == s->pool->service[0])
         s->pool->accept_error = own;
     return own ? own : s->pool->accept_error;
 }
 
+/* The service's periodic work, about once a second. */
 static void on_report_timer(struct timer *t)
 {
     struct service *s = container_of(t, struct service, report_timer);
     service_accept_error(s); /* The first service tells the others, even if it has no volume. */
+
     served_close_unused(s);
     forward_prune(s);
+
     list_for_each_safe(n, &s->volumes)
         served_review(container_of(n, struct served_volume, link));
     snapshots_review(s);
     nbd_server_mark_stalls(&s->nbd, REPORT_STALL_NS);
+
     timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
 }
 
@@ -97,6 +104,7 @@ struct volume *service_keep_open(struct service *s, uint64_t group, const struct
     struct served_volume *sv;
     if (served_open(s, group, hint, &sv) < 0)
         return NULL;
+
     sv->is_kept = true;
     relay_set_wanted(&sv->relay, true);
     return sv->volume;
@@ -108,9 +116,11 @@ void service_check_stopped(struct service *s)
 {
     if (!s->closing_volumes || s->stopped)
         return;
+
     list_for_each(n, &s->closing)
         if (!container_of(n, struct served_volume, link)->is_closed)
             return;
+
     s->stopped = true;
     connection_pool_free(s->connections);
     if (s->pool)
@@ -124,17 +134,22 @@ static void close_volumes(struct service *s)
     if (s->closing_volumes)
         return;
     s->closing_volumes = true;
+
     timer_cancel(s->reactor, &s->drain_timer);
     timer_cancel(s->reactor, &s->report_timer);
     timer_cancel(s->reactor, &s->close_timer);
+
     while (!list_empty(&s->volumes))
         served_close(container_of(s->volumes.next, struct served_volume, link));
     snapshots_close(s);
     forward_prune(s);
+
+    /* Lookups and resolvers use the RPC client, so they end before it is freed. */
     list_for_each(n, &s->pending_lookups) {
         lookup_end(&container_of(n, struct admission, link)->lookup);
         snapshots_forget_tables(container_of(n, struct admission, link));
     }
+
     rpc_free(s->rpc);
     s->rpc = NULL;
     service_check_stopped(s);
@@ -151,6 +166,7 @@ static void on_drain_timeout(struct timer *t)
     log_warning("requests are still in flight after %u s, so their clients' connections are "
                 "closed; check that a majority of the replicas is running",
                 (unsigned)(SERVICE_DRAIN_TIMEOUT_NS / NS_PER_S));
+
     /*
      * Close the connections instead of failing the requests. An error would reach the file system,
      * while after a lost connection the client connects again and repeats them.
@@ -163,15 +179,19 @@ void service_stop(struct service *s)
 {
     assert(!s->stopping);
     s->stopping = true;
+
+    /* Count the clients before they are disconnected, because the last report must include them. */
     list_for_each(n, &s->volumes) {
         struct served_volume *sv = container_of(n, struct served_volume, link);
         sv->clients_at_stop = served_waiters(sv).n_connected;
         served_report(sv);
     }
+
     for (unsigned i = 0; i < s->n_listeners; i++)
         listener_close(s->listener[i]);
     s->n_listeners = 0;
     attachment_sockets_stop(s);
+
     s->drain_timer.fn = on_drain_timeout;
     timer_set(s->reactor, &s->drain_timer, io_now(s->reactor) + SERVICE_DRAIN_TIMEOUT_NS);
     nbd_server_shutdown(&s->nbd, on_drained);
@@ -182,8 +202,10 @@ bool service_is_idle(const struct service *s)
     list_for_each(n, &s->closing)
         if (!relay_is_idle(&container_of(n, struct served_volume, link)->relay))
             return false;
-    return s->stopped && forward_is_idle(s) && s->nbd.n_connections == 0 &&
-           s->nbd.n_arriving == 0 && s->nbd.requests_out == 0 &&
+
+    bool has_nbd_work =
+        s->nbd.n_connections != 0 || s->nbd.n_arriving != 0 || s->nbd.requests_out != 0;
+    return s->stopped && forward_is_idle(s) && !has_nbd_work &&
            server_count_callers(&s->server) == 0;
 }
 
@@ -192,6 +214,7 @@ bool service_free(struct service *s)
     assert(s->stopped);
     if (!service_is_idle(s))
         return false;
+
     list_for_each_safe(n, &s->closing)
         served_free(container_of(n, struct served_volume, link));
     snapshots_close_unused(s);
@@ -229,12 +252,14 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     if (cb)
         s->cb = *cb;
     s->started_ns = io_now(r);
+
     struct node self = {.identity = o->identity, .role = ROLE_FRONTEND};
     TEXT_SET(self.name, o->name);
     s->rpc = rpc_new(r, o->book, &self, o->cluster_tls);
     s->connections = connection_pool_new(r, o->book, o->name, o->cluster_tls);
     struct endpoint endpoint = endpoint_of(r, o->book, &self, o->cluster_tls);
     server_init(&s->server, &endpoint, &server_handler);
+
     s->budget.limit_bytes = o->retain_total_bytes;
     list_init(&s->volumes);
     list_init(&s->closing);
@@ -242,9 +267,11 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     list_init(&s->snapshots);
     list_init(&s->forwarded);
     list_init(&s->sockets);
+
     s->close_timer.fn = on_close_timer;
     s->report_timer.fn = on_report_timer;
     timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);
+
     nbd_server_init(&s->nbd, r);
     s->nbd.cluster = *book_cluster(o->book);
     s->nbd.tls = o->client_tls;
@@ -252,6 +279,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     s->nbd.tls_is_cluster = o->client_tls_is_cluster;
     s->directory = o->only_forwards ? forward_directory : admission_directory;
     s->nbd.directory = &s->directory;
+
     if (o->connections_max)
         s->nbd.connections_max = o->connections_max;
     s->nbd.fail_after_ns = o->fail_after_ns;
@@ -262,11 +290,13 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
 int service_listen(struct service *s, const char *address)
 {
     assert(!s->options.only_forwards && s->n_listeners < SERVICE_LISTENERS_MAX);
+
     int rc = io_listen(s->reactor, address, on_accept, s, &s->listener[s->n_listeners]);
     if (rc < 0) {
         log_error("cannot listen on %s: %s", address, error_text_listen(rc));
         return rc;
     }
+
     const char *tls = !s->nbd.tls ? "off" : requires_tls(s) ? "required" : "optional";
     log_info("listening on %s for NBD clients, TLS %s", s->listener[s->n_listeners++]->address,
              tls);

@@ -5,7 +5,8 @@
  * Invariants:
  * - Each client's name is resolved anew in its handshake. The connection then keeps that snapshot.
  * - The volume's label checks the client then, and again whenever a lookup finds a later label.
- * - A snapshot is freed when no connection and no request points to it, and its debt is paid.
+ * - A snapshot is freed when no connection and no request points to it, and its limiter has no
+ * debt.
  * - The snapshots of a volume share one limiter, which has the volume's limit.
  */
 #include <stdio.h>
@@ -87,13 +88,15 @@ bool snapshots_resolve_listed(struct service *s, struct admission *a)
 {
     if (!a->resolver) {
         a->resolver = must_calloc(LISTED_VOLUMES_MAX, sizeof *a->resolver);
-        for (uint32_t i = 0; i < a->lookup.n_claims && a->n_resolvers < LISTED_VOLUMES_MAX; i++) {
-            const struct found_group *found = &a->lookup.claim[i].found;
+        for (uint32_t i = 0; i < a->lookup.n_candidates && a->n_resolvers < LISTED_VOLUMES_MAX;
+             i++) {
+            const struct found_group *found = &a->lookup.candidate[i].found;
             const struct label *label = &found->membership.label;
             if (label->table_version != 0 && access_is_listed(label, &a->client->who, &s->policy))
                 start_resolver(s, a, found);
         }
     }
+
     for (uint32_t i = 0; i < a->n_resolvers; i++)
         if (!a->resolver[i].is_done)
             return false;
@@ -103,14 +106,17 @@ bool snapshots_resolve_listed(struct service *s, struct admission *a)
 void snapshots_list(const struct service *s, struct admission *a)
 {
     unsigned n = 0;
+
     for (const struct resolver *r = a->resolver; r < a->resolver + a->n_resolvers; r++) {
         const struct label *label = &r->membership.label;
         if (!label_is_exported(label) || !access_is_listed(label, &a->client->who, &s->policy))
             continue;
+
         for (unsigned i = 0; i < table_n_rows(r->table) && n < LISTED_SNAPSHOTS_MAX; i++) {
             char name[2 * NAME_MAX_BYTES];
             if (!is_readable(r, &r->table->row[i]))
                 continue;
+
             snprintf(name, sizeof name, "%s@%s", label->name, r->table->row[i].name);
             nbd_client_list(a->client, name, NULL);
             n++;
@@ -120,53 +126,61 @@ void snapshots_list(const struct service *s, struct admission *a)
 
 /* ---- admitting ---- */
 
+/* Returns the limiter of the volume's open snapshots, or a new one, with a reference for the
+ * caller. */
 static struct shared_limiter *share_limiter(struct service *s, uint64_t group)
 {
     list_for_each(n, &s->snapshots) {
-        struct served_snapshot *ss = snapshot_of(n);
-        if (ss->group == group) {
-            ss->shared->n_users++;
-            return ss->shared;
+        struct served_snapshot *snapshot = snapshot_of(n);
+        if (snapshot->group == group) {
+            snapshot->shared->n_users++;
+            return snapshot->shared;
         }
     }
+
     struct shared_limiter *shared = must_calloc(1, sizeof *shared);
     limiter_init(&shared->limiter, s->reactor);
     shared->n_users = 1;
     return shared;
 }
 
-static void follow_limit(struct served_snapshot *ss)
+static void follow_limit(struct served_snapshot *snapshot)
 {
-    struct shared_limiter *shared = ss->shared;
-    const struct membership *m = snapshot_reader_membership(ss->export.reader);
+    struct shared_limiter *shared = snapshot->shared;
+    const struct membership *m = snapshot_reader_membership(snapshot->export.reader);
     if (membership_is_later(&shared->membership, m))
         return;
+
     shared->membership = *m;
     limiter_set(&shared->limiter, m->label.limit, LIMITER_BURST_NS);
 }
 
+/* Returns the open snapshot of this row, and opens it if necessary. */
 static struct served_snapshot *open_snapshot(struct service *s, const struct resolver *r,
                                              const struct snapshot_row *row)
 {
     list_for_each(n, &s->snapshots) {
-        struct served_snapshot *ss = snapshot_of(n);
-        if (ss->group == r->group && uuid_equal(&ss->export.export.snapshot, &row->ref.id)) {
-            snapshot_reader_hint(ss->export.reader, &r->membership);
-            return ss;
+        struct served_snapshot *snapshot = snapshot_of(n);
+        if (snapshot->group == r->group &&
+            uuid_equal(&snapshot->export.export.snapshot, &row->ref.id)) {
+            snapshot_reader_hint(snapshot->export.reader, &r->membership);
+            return snapshot;
         }
     }
-    struct served_snapshot *ss = must_calloc(1, sizeof *ss);
+
+    struct served_snapshot *snapshot = must_calloc(1, sizeof *snapshot);
     struct snapshot_reader_options o = {.reactor = s->reactor,
                                         .rpc = s->rpc,
                                         .book = s->options.book,
                                         .fail_after_ns = s->options.fail_after_ns};
-    snapshot_export_open(&ss->export, &o, r->group, &r->membership, row);
-    ss->group = r->group;
-    ss->shared = share_limiter(s, r->group);
-    ss->export.export.limiter = &ss->shared->limiter;
-    list_init(&ss->admissions);
-    list_push_back(&s->snapshots, &ss->link);
-    return ss;
+    snapshot_export_open(&snapshot->export, &o, r->group, &r->membership, row);
+
+    snapshot->group = r->group;
+    snapshot->shared = share_limiter(s, r->group);
+    snapshot->export.export.limiter = &snapshot->shared->limiter;
+    list_init(&snapshot->admissions);
+    list_push_back(&s->snapshots, &snapshot->link);
+    return snapshot;
 }
 
 void snapshots_admit(struct service *s, struct admission *a, struct export_answer *ret)
@@ -176,6 +190,7 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
     bool by_id = !uuid_is_zero(&asked->snapshot_id);
     const struct snapshot_row *row = by_id ? table_find_id(r->table, &asked->snapshot_id)
                                            : table_find_name(r->table, asked->snapshot);
+
     if (!row || !is_readable(r, row)) {
         export_answer_code(ret, EXPORT_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT,
                            "no such export: volume %s has no snapshot %s%s; see qbd snapshot list",
@@ -183,47 +198,54 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
                            by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
         return;
     }
-    struct served_snapshot *ss = open_snapshot(s, r, row);
-    follow_limit(ss);
+
+    struct served_snapshot *snapshot = open_snapshot(s, r, row);
+    follow_limit(snapshot);
     /* The volume's sector size may have changed since an earlier client opened the snapshot. */
-    ss->export.export.sector_bytes = label_sector_bytes(&r->membership.label);
+    snapshot->export.export.sector_bytes = label_sector_bytes(&r->membership.label);
+
     list_remove(&a->link);
-    list_push_back(&ss->admissions, &a->link);
+    list_push_back(&snapshot->admissions, &a->link);
+
     a->client->asked.is_bound = true;
     *ret = (struct export_answer){
-        .verdict = EXPORT_ADMIT, .export = &ss->export.export, .table = r->table};
+        .verdict = EXPORT_ADMIT, .export = &snapshot->export.export, .table = r->table};
 }
 
-/* ---- later ---- */
+/* ---- following and closing open snapshots ---- */
 
 void snapshots_review(struct service *s)
 {
     list_for_each(n, &s->snapshots) {
-        struct served_snapshot *ss = snapshot_of(n);
-        const struct label *label = &snapshot_reader_membership(ss->export.reader)->label;
-        list_for_each(k, &ss->admissions) {
-            struct admission *a = container_of(k, struct admission, link);
+        struct served_snapshot *snapshot = snapshot_of(n);
+        const struct label *label = &snapshot_reader_membership(snapshot->export.reader)->label;
+        list_for_each(node, &snapshot->admissions) {
+            struct admission *a = container_of(node, struct admission, link);
             snapshots_forget_tables(a); /* Only the handshake needs them. */
             admission_check_again(s, a->client, label);
         }
-        follow_limit(ss);
-        snapshot_export_drop_abandoned(&ss->export);
-        snapshot_reader_look_again(ss->export.reader);
+
+        follow_limit(snapshot);
+        snapshot_export_drop_abandoned(&snapshot->export);
+        snapshot_reader_look_again(snapshot->export.reader);
     }
 }
 
 void snapshots_close_unused(struct service *s)
 {
     list_for_each_safe(n, &s->snapshots) {
-        struct served_snapshot *ss = snapshot_of(n);
-        if (!list_empty(&ss->admissions) || ss->export.export.n_requests > 0 ||
-            (!s->stopping && limiter_has_debt(&ss->shared->limiter)))
+        struct served_snapshot *snapshot = snapshot_of(n);
+        bool is_used = !list_empty(&snapshot->admissions) || snapshot->export.export.n_requests > 0;
+
+        /* Closing the snapshot would forget the debt, so a client could escape the limit. */
+        if (is_used || (!s->stopping && limiter_has_debt(&snapshot->shared->limiter)))
             continue;
-        if (--ss->shared->n_users == 0)
-            free(ss->shared);
-        snapshot_export_close(&ss->export);
-        list_remove(&ss->link);
-        free(ss);
+
+        if (--snapshot->shared->n_users == 0)
+            free(snapshot->shared);
+        snapshot_export_close(&snapshot->export);
+        list_remove(&snapshot->link);
+        free(snapshot);
     }
 }
 

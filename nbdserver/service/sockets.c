@@ -19,38 +19,44 @@ struct attachment_socket {
 
 static void on_accept(struct listener *l, struct conn *c)
 {
-    struct attachment_socket *k = l->user;
-    k->binding->refusal = NBD_REFUSAL_OTHER;
-    nbd_server_accept_local(&k->service->nbd, c, k->binding);
+    struct attachment_socket *sock = l->user;
+    sock->binding->refusal = NBD_REFUSAL_OTHER;
+    nbd_server_accept_local(&sock->service->nbd, c, sock->binding);
 }
 
 int attachment_socket_open(struct service *s, const char *address, const struct export_name *name,
                            struct attachment_socket **ret)
 {
     assert(name->group != 0 && (!name->snapshot[0] || !uuid_is_zero(&name->snapshot_id)));
-    struct attachment_socket *k = must_calloc(1, sizeof *k);
-    k->service = s;
-    int rc = attachment_socket_listen(k, address);
+
+    struct attachment_socket *sock = must_calloc(1, sizeof *sock);
+    sock->service = s;
+    int rc = attachment_socket_listen(sock, address);
     if (rc < 0) {
-        free(k);
+        free(sock);
         return rc;
     }
-    k->binding = must_calloc(1, sizeof *k->binding);
-    k->binding->refs = 1;
-    k->binding->name = *name;
-    k->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;
-    TEXT_SET(k->binding->who.host, s->options.host ? s->options.host : "");
-    list_push_back(&s->sockets, &k->link);
-    *ret = k;
+
+    sock->binding = must_calloc(1, sizeof *sock->binding);
+    sock->binding->refs = 1;
+    sock->binding->name = *name;
+
+    /* On a storage host, the socket's clients have that host's rights (C1). */
+    sock->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;
+    TEXT_SET(sock->binding->who.host, s->options.host ? s->options.host : "");
+
+    list_push_back(&s->sockets, &sock->link);
+    *ret = sock;
     return 0;
 }
 
-void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
+void attachment_socket_guard(struct attachment_socket *sock, struct socket_users *users,
                              bool is_exclusive)
 {
-    struct nbd_binding *b = k->binding;
-    const char *file = strrchr(k->listener->address, '/');
+    struct nbd_binding *b = sock->binding;
+    const char *file = strrchr(sock->listener->address, '/');
     assert(file);
+
     b->users = b->name.device ? NULL : users;
     b->has_one_writer = is_exclusive;
     b->key = (struct socket_key){.path = crc32c(file, strlen(file)),
@@ -59,26 +65,26 @@ void attachment_socket_guard(struct attachment_socket *k, struct socket_users *u
                                  .snapshot = b->name.snapshot_id};
 }
 
-void attachment_socket_observe_device(struct attachment_socket *k, struct nbd_observer *o)
+void attachment_socket_observe_device(struct attachment_socket *sock, struct nbd_observer *o)
 {
-    k->binding->observer = k->binding->name.device ? o : NULL;
+    sock->binding->observer = sock->binding->name.device ? o : NULL;
 }
 
-void attachment_socket_wait_for_space(struct attachment_socket *k)
+void attachment_socket_wait_for_space(struct attachment_socket *sock)
 {
-    k->binding->waits_for_space = true;
+    sock->binding->waits_for_space = true;
 }
 
-void attachment_socket_fence(struct attachment_socket *k)
+void attachment_socket_fence(struct attachment_socket *sock)
 {
-    if (k->binding->users)
-        socket_users_fence(k->binding->users, &k->binding->key, NULL);
+    if (sock->binding->users)
+        socket_users_fence(sock->binding->users, &sock->binding->key, NULL);
 }
 
-struct socket_status attachment_socket_status(const struct attachment_socket *k)
+struct socket_status attachment_socket_status(const struct attachment_socket *sock)
 {
-    const struct nbd_binding *b = k->binding;
-    uint64_t stalled_ns = b->stalled_ns, now = io_now(k->service->reactor);
+    const struct nbd_binding *b = sock->binding;
+    uint64_t stalled_ns = b->stalled_ns, now = io_now(sock->service->reactor);
     return (struct socket_status){
         .binding = b,
         .n_clients = b->n_clients,
@@ -88,26 +94,26 @@ struct socket_status attachment_socket_status(const struct attachment_socket *k)
         .refusal = b->refusal};
 }
 
-static void stop_listening(struct attachment_socket *k)
+static void stop_listening(struct attachment_socket *sock)
 {
-    if (k->listener)
-        listener_close(k->listener);
-    k->listener = NULL;
+    if (sock->listener)
+        listener_close(sock->listener);
+    sock->listener = NULL;
 }
 
-int attachment_socket_listen(struct attachment_socket *k, const char *address)
+int attachment_socket_listen(struct attachment_socket *sock, const char *address)
 {
-    stop_listening(k);
-    if (k->service->stopping)
+    stop_listening(sock);
+    if (sock->service->stopping)
         return -ESHUTDOWN;
-    return io_listen(k->service->reactor, address, on_accept, k, &k->listener);
+    return io_listen(sock->service->reactor, address, on_accept, sock, &sock->listener);
 }
 
-static void socket_free(struct attachment_socket *k)
+static void socket_free(struct attachment_socket *sock)
 {
-    list_remove(&k->link);
-    nbd_binding_unref(k->binding);
-    free(k);
+    list_remove(&sock->link);
+    nbd_binding_unref(sock->binding);
+    free(sock);
 }
 
 static void drop_clients(struct reactor_call *c)
@@ -122,13 +128,17 @@ static void on_clients_dropped(struct reactor_call *c)
     socket_free(container_of(c, struct attachment_socket, closing));
 }
 
-void attachment_socket_close(struct attachment_socket *k)
+void attachment_socket_close(struct attachment_socket *sock)
 {
-    struct service *s = k->service;
-    stop_listening(k);
-    k->binding->is_revoked = true; /* This stops a connection that is between two threads. */
-    nbd_server_drop_bound(&s->nbd, k->binding);
-    thread_pool_call(&k->closing, s, thread_pool_service_of(s, k->binding->name.group),
+    struct service *s = sock->service;
+
+    stop_listening(sock);
+    sock->binding->is_revoked = true; /* This stops a connection that is between two threads. */
+    nbd_server_drop_bound(&s->nbd, sock->binding);
+
+    /* Admitted clients are on the volume's thread. The socket is freed when that thread has dropped
+     * them. */
+    thread_pool_call(&sock->closing, s, thread_pool_service_of(s, sock->binding->name.group),
                      drop_clients, on_clients_dropped);
 }
 

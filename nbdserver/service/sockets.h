@@ -23,19 +23,19 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
  * `users` must outlive the service. The socket of a device stays as it is, because the host's
  * service connects the devices of all attachments.
  */
-void attachment_socket_guard(struct attachment_socket *k, struct socket_users *users,
+void attachment_socket_guard(struct attachment_socket *sock, struct socket_users *users,
                              bool is_exclusive);
 /* Reports the connections of a new socket to `o`, if it is the socket of a device. `o` must outlive
  * the service. */
-void attachment_socket_observe_device(struct attachment_socket *k, struct nbd_observer *o);
+void attachment_socket_observe_device(struct attachment_socket *sock, struct nbd_observer *o);
 /* Makes the writes of a new socket wait for space, instead of failing with ENOSPC. */
-void attachment_socket_wait_for_space(struct attachment_socket *k);
+void attachment_socket_wait_for_space(struct attachment_socket *sock);
 /* Fences the socket's processes, even if the next attachment has the same token. */
-void attachment_socket_fence(struct attachment_socket *k);
+void attachment_socket_fence(struct attachment_socket *sock);
 /* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */
-MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *address);
+MUST_USE int attachment_socket_listen(struct attachment_socket *sock, const char *address);
 /* Stops listening, disconnects the socket's clients on all threads, and frees the socket. */
-void attachment_socket_close(struct attachment_socket *k);
+void attachment_socket_close(struct attachment_socket *sock);
 
 struct socket_status {
     const struct nbd_binding *binding; /* It identifies the socket to its observer. */
@@ -45,7 +45,7 @@ struct socket_status {
     bool was_refused;                  /* The cluster has refused the most recent client. */
     enum nbd_refusal refusal;
 };
-struct socket_status attachment_socket_status(const struct attachment_socket *k);
+struct socket_status attachment_socket_status(const struct attachment_socket *sock);
 
 /* For service_stop() and service_free(). */
 void attachment_sockets_stop(struct service *s);

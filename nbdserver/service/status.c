@@ -33,15 +33,16 @@ struct part {
     struct gathering *gathering;
     uint64_t group;
     json_t *json;
-    bool here;
+    bool has_arrived;
 };
 
+/* One STATUS request, while the first service collects the parts of all services. */
 struct gathering {
     struct service *service;
     struct reply_to who;
     struct timer timeout;
     json_t *status; /* NULL once it is sent. */
-    unsigned n, left;
+    unsigned n, n_pending;
     struct part part[];
 };
 
@@ -58,25 +59,29 @@ static json_t *list_volumes(const struct service *s, uint64_t group)
 {
     size_t cap = group != 0 ? VOLUMES_BYTES : LISTED_VOLUME_BYTES;
     json_t *list = json_array();
+
     for (int limited = 1; limited >= 0; limited--) {
         for (struct list *n = s->volumes.prev; n != &s->volumes; n = n->prev) {
             const struct served_volume *sv = container_of(n, struct served_volume, link);
-            if (limiter_has_limit(&sv->limiter) == limited &&
-                (group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX))
+            bool is_wanted = group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX;
+            if (is_wanted && limiter_has_limit(&sv->limiter) == limited)
                 json_array_append_new(list, describe_volume(sv, cap));
         }
     }
     return list;
 }
 
+/* Adds the number of clients that wait for a lookup, and lists the first of them. */
 static void add_lookups(const struct service *s, json_t *o)
 {
     json_t *list = json_array();
     uint64_t count = 0;
+
     list_for_each(n, &s->pending_lookups) {
         const struct admission *a = container_of(n, struct admission, link);
         if (count++ >= LISTED_MAX)
             continue;
+
         struct reported_outage lookup = {
             .volume = a->client->asked.volume,
             .client = a->client->who.address,
@@ -84,6 +89,7 @@ static void add_lookups(const struct service *s, json_t *o)
             .waiting_ms = (int64_t)((io_now(s->reactor) - a->since_ns) / NS_PER_MS)};
         json_array_append_new(list, fields_encode(status_lookup_fields, &lookup));
     }
+
     json_put_count(o, "n_lookups", count);
     json_object_set_new(o, "lookups", list);
 }
@@ -95,6 +101,7 @@ static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
     uint64_t unserved_ns = r->role == REPORT_SERVING ? 0 : now - sv->served_ns;
     if (r->waiting_ns < REPORT_STALL_NS && !r->error && unserved_ns < REPORT_STALL_NS)
         return NULL;
+
     MARK("front end: its status lists an outage");
     struct reported_outage outage = {.volume = sv->relay.export.name,
                                      .cause = r->cause,
@@ -106,8 +113,8 @@ static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
     return fields_encode(status_outage_fields, &outage);
 }
 
-/* The reports say the same, but they may reach no replica, and a replica that restarts forgets
- * them. */
+/* The health reports contain the same facts, but they may reach no replica, and a replica that
+ * restarts forgets them. */
 static json_t *list_outages(const struct service *s)
 {
     json_t *list = json_array(), *outage;
@@ -125,9 +132,12 @@ void status_measure(struct served_volume *sv)
     uint64_t now = io_now(sv->service->reactor);
     if (sv->measured_ns && now - sv->measured_ns < REPORT_INTERVAL_NS / 2)
         return;
+
+    /* Clients use either the relay's export or the session's, so the traffic is the sum of both. */
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         sv->traffic.count[i] = relayed->count[i] + own->count[i];
     *relayed = *own = (struct traffic){0};
+
     sv->interval_ns = sv->measured_ns ? now - sv->measured_ns : REPORT_INTERVAL_NS;
     sv->measured_ns = now;
 }
@@ -138,6 +148,7 @@ static struct why name_client(const struct client_identity *who)
     const char *name = who->host[0] ? who->host : who->psk;
     struct host_port from;
     struct why text;
+
     if (parse_host_port(who->address, &from) == 0)
         why_set(&text, "%.63s%s%.63s", name, *name ? "@" : "", from.host);
     else
@@ -218,10 +229,12 @@ static bool host_is_heard(const struct served_volume *sv, const struct export_cl
 {
     if (!c->asked.relay)
         return true;
+
     list_for_each(n, &sv->admissions) {
         const struct export_client *other = admission_client(n);
-        if (other->asked.relay && nbd_client_is_active(other) &&
-            strcmp(sender_of(other), sender_of(c)) == 0 &&
+        bool is_relay_of_host = other->asked.relay && nbd_client_is_active(other) &&
+                                strcmp(sender_of(other), sender_of(c)) == 0;
+        if (is_relay_of_host &&
             io_now(sv->service->reactor) < nbd_client_heard_ns(other) + REPORT_FRESH_NS)
             return true;
     }
@@ -232,6 +245,7 @@ static bool host_is_heard(const struct served_volume *sv, const struct export_cl
 static bool writers_are_local(const struct served_volume *sv)
 {
     bool has_writer = false;
+
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
         if (!nbd_client_is_active(c) || c->asked.watcher || !nbd_client_writes(c))
@@ -252,25 +266,31 @@ static json_t *describe_usage(const struct served_volume *sv)
 {
     json_t *counts = json_array(), *names = json_array(), *writers = json_object(),
            *direct = json_array();
+
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         json_array_append_new(counts, json_integer((json_int_t)sv->traffic.count[i]));
+
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
         if (!nbd_client_is_active(c) || c->asked.watcher)
             continue;
+
         /* Without TLS, only the export name tells the host of a relayed client. */
         const char *host =
             c->asked.relay && !sv->service->policy.has_tls ? c->asked.client.host : c->who.host;
-        if (c->is_local && c->asked.has_token && *host && nbd_client_writes(c) &&
-            json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
+        bool is_attached_writer =
+            c->is_local && c->asked.has_token && *host && nbd_client_writes(c);
+        if (is_attached_writer && json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
             json_object_set_new(writers, host,
                                 json_sprintf("%" PRIx64 " %s", c->asked.token,
                                              c->asked.device ? "device" : "socket"));
+
         if (is_direct(c) && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));
         if (!c->asked.standby && json_array_size(names) < LISTED_MAX)
             json_add_unique(names, json_lossy_string(name_client(&c->who).text));
     }
+
     return json_pack("[I o o o o b]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
                      writers, direct, writers_are_local(sv));
 }
@@ -292,6 +312,7 @@ static json_t *list_usage(const struct service *s, uint64_t group)
     struct ranked_volume *all = must_calloc(s->by_group.n + 1, sizeof *all);
     size_t n = 0, room = USAGE_BYTES / max_u64(s->pool ? s->pool->n : 1, 2);
     json_t *by_group = json_object();
+
     list_for_each(l, &s->volumes) {
         const struct served_volume *sv = container_of(l, struct served_volume, link);
         uint64_t bytes =
@@ -299,16 +320,19 @@ static json_t *list_usage(const struct service *s, uint64_t group)
         if ((sv->n_clients > 0 || bytes > 0) && n < s->by_group.n)
             all[n++] = (struct ranked_volume){sv->group == group ? UINT64_MAX : bytes, sv};
     }
+
     qsort(all, n, sizeof *all, compare_ranks);
     for (size_t i = 0; i < n && room > 0; i++) {
         char key[24];
         json_t *usage = describe_usage(all[i].volume);
         snprintf(key, sizeof key, "%" PRIu64, all[i].volume->group);
+
         room -= min_u64(room, sizeof key + json_dumpb(usage, NULL, 0, JSON_COMPACT));
         if (room > 0)
             json_object_set(by_group, key, usage);
         json_decref(usage);
     }
+
     free(all);
     return by_group;
 }
@@ -316,12 +340,14 @@ static json_t *list_usage(const struct service *s, uint64_t group)
 static json_t *describe_service(const struct service *s, uint64_t group)
 {
     json_t *o = json_object(), *counters = json_object();
+
     json_put_count(o, "clients", s->nbd.n_connections);
     json_put_count(o, "requests", s->nbd.requests);
     json_put_count(o, "errors", s->nbd.errors);
     json_put_count(o, "payload_bytes", s->nbd.payload_bytes);
     json_put_count(o, "memory_bytes", arena_used_bytes(s->reactor->arena));
     json_put_count(o, "memory_reserved_bytes", arena_reserved_bytes(s->reactor->arena));
+
     json_put_count(counters, "reads", s->nbd.traffic.count[TRAFFIC_READS]);
     json_put_count(counters, "writes", s->nbd.traffic.count[TRAFFIC_WRITES]);
     json_put_count(counters, "read_bytes", s->nbd.traffic.count[TRAFFIC_READ_BYTES]);
@@ -329,8 +355,10 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     json_put_count(counters, "read_us", s->nbd.traffic.count[TRAFFIC_READ_US]);
     json_put_count(counters, "write_us", s->nbd.traffic.count[TRAFFIC_WRITE_US]);
     json_object_set_new(o, "counters", counters);
+
     add_lookups(s, o);
     add_remote_clients(s, o);
+
     json_put_count(o, "volumes_open", s->by_group.n);
     json_object_set_new(o, "volumes", list_volumes(s, group));
     json_object_set_new(o, "outages", list_outages(s));
@@ -338,6 +366,7 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     return o;
 }
 
+/* Runs on the thread of the service that it describes. */
 static void describe(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
@@ -345,34 +374,41 @@ static void describe(struct reactor_call *c)
     reactor_return(c);
 }
 
+/* Merges the parts that have arrived, names the threads of the others, and sends the status. */
 static void answer(struct gathering *g)
 {
     struct service *s = g->service;
     char *text = must_realloc(NULL, WIRE_BODY_MAX);
+
     timer_cancel(s->reactor, &g->timeout);
     for (unsigned i = 0; i < g->n; i++) {
-        if (g->part[i].here)
+        if (g->part[i].has_arrived)
             fields_merge(g->status, g->part[i].json, no_rules, LISTED_MAX);
         else
             json_array_append_new(json_object_get(g->status, "missing_threads"), json_integer(i));
     }
+
     size_t len = json_dumpb(g->status, text, WIRE_BODY_MAX, JSON_COMPACT);
     assert(len <= WIRE_BODY_MAX);
     struct msg m = {.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)len}};
     struct caller *caller = server_reply(&s->server, g->who, m);
     if (caller)
         caller_resume(caller);
+
     free(text);
     json_decref(g->status);
     g->status = NULL;
 }
 
-static void one_less(struct gathering *g)
+/* After the last part, answers unless the timeout has done so, and frees the gathering. */
+static void release_gathering(struct gathering *g)
 {
-    if (--g->left > 0)
+    if (--g->n_pending > 0)
         return;
+
     if (g->status)
         answer(g);
+
     for (unsigned i = 0; i < g->n; i++)
         json_decref(g->part[i].json);
     free(g);
@@ -381,8 +417,8 @@ static void one_less(struct gathering *g)
 static void on_part(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
-    p->here = true;
-    one_less(p->gathering);
+    p->has_arrived = true;
+    release_gathering(p->gathering);
 }
 
 static void on_timeout(struct timer *t)
@@ -395,9 +431,11 @@ static json_t *describe_process(const struct service *s)
     json_t *o = json_pack("{ss ss ss si ss si}", "name", s->options.name, "role", "nbdserver",
                           "version", QBD_VERSION, "pid", s->options.pid, "state",
                           s->stopping ? "stopping" : "up", "accept_error", service_accept_error(s));
+
     json_put_count(o, "uptime_ms", (io_now(s->reactor) - s->started_ns) / NS_PER_MS);
     json_put_count(o, "log_lines_dropped", log_dropped_lines());
     json_object_set_new(o, "findings", findings_copy(book_findings(s->options.book)));
+
     if (s->pool) {
         json_put_count(o, "threads", s->pool->n);
         json_object_set_new(o, "missing_threads", json_array());
@@ -418,17 +456,20 @@ void status_request(struct caller *c, const struct msg *m)
     struct service *s = container_of(c->server, struct service, server);
     unsigned n = s->pool ? s->pool->n : 1;
     struct gathering *g = must_calloc(1, sizeof *g + n * sizeof g->part[0]);
+
     g->service = s;
     g->who = caller_defer(c, m);
     caller_pause(c); /* Each request uses room in the queues of the other threads. */
     g->n = n;
-    g->left = n + 1; /* The extra count keeps g alive while the calls are made. */
+    g->n_pending = n + 1; /* The extra count keeps g alive while the calls are made. */
+
     g->status = describe_process(s);
     g->timeout.fn = on_timeout;
     timer_set(s->reactor, &g->timeout, io_now(s->reactor) + POOL_STATUS_WAIT_NS);
+
     for (unsigned i = 0; i < n; i++) {
         g->part[i] = (struct part){.gathering = g, .group = m->group};
         thread_pool_call(&g->part[i].call, s, s->pool ? s->pool->service[i] : s, describe, on_part);
     }
-    one_less(g);
+    release_gathering(g);
 }

@@ -2,7 +2,7 @@
 /* The thread pool, which makes several services one front end: see nbdserver/service/threads.h. */
 #include "nbdserver/service/threads.h"
 
-static struct service *first(const struct thread_pool *t)
+static struct service *first_service(const struct thread_pool *t)
 {
     return t->service[0];
 }
@@ -17,7 +17,7 @@ struct service *thread_pool_service_of(struct service *s, uint64_t group)
 void thread_pool_call(struct reactor_call *c, struct service *from, struct service *to,
                       reactor_call_fn *there, reactor_call_fn *back)
 {
-    assert(to == from || from == first(from->pool));
+    assert(to == from || from == first_service(from->pool));
     *c = (struct reactor_call){.from = from->reactor,
                                .to = to->reactor,
                                .caller = from,
@@ -30,9 +30,9 @@ void thread_pool_call(struct reactor_call *c, struct service *from, struct servi
 
 /* ---- stopping ---- */
 
-static void one_stopped(struct thread_pool *t)
+static void count_stopped(struct thread_pool *t)
 {
-    struct service *s = first(t);
+    struct service *s = first_service(t);
     if (++t->n_stopped == t->n && s->cb.on_stopped)
         s->cb.on_stopped(s->cb.user);
 }
@@ -47,13 +47,13 @@ static void on_stop(struct reactor_call *c)
 static void on_stop_back(struct reactor_call *c)
 {
     const struct service *s = c->caller;
-    one_stopped(s->pool);
+    count_stopped(s->pool);
 }
 
 void thread_pool_service_stopped(struct service *s)
 {
-    if (s == first(s->pool))
-        one_stopped(s->pool);
+    if (s == first_service(s->pool))
+        count_stopped(s->pool);
     else
         reactor_return(s->stop_call);
 }
@@ -61,15 +61,16 @@ void thread_pool_service_stopped(struct service *s)
 void thread_pool_stop(struct thread_pool *t)
 {
     for (unsigned i = 1; i < t->n; i++)
-        thread_pool_call(&t->stop[i], first(t), t->service[i], on_stop, on_stop_back);
-    service_stop(first(t));
+        thread_pool_call(&t->stop[i], first_service(t), t->service[i], on_stop, on_stop_back);
+    service_stop(first_service(t));
 }
 
 bool thread_pool_free(struct thread_pool *t)
 {
-    bool idle = first(t)->n_calls == 0;
+    bool idle = first_service(t)->n_calls == 0;
     for (unsigned i = 0; i < t->n; i++)
         idle = idle && service_is_idle(t->service[i]);
+
     for (unsigned i = 0; idle && i < t->n; i++)
         (void)service_free(t->service[i]);
     return idle;

@@ -37,7 +37,7 @@ struct watcher {
     uint64_t awake_ns;    /* The time of the first poll after this process was suspended. */
     /* The remaining fields are private. */
     char name_text[EXPORT_NAME_MAX_BYTES];
-    uint64_t book_digest; /* Of the book from which `holder` was copied. */
+    uint64_t book_digest; /* The digest of the book from which `holder` was copied. */
     uint32_t n_tried;     /* How many front ends the search has chosen without a hint. */
     uint32_t n_offers;
     uint64_t stays_until_ns; /* The search does not leave `holder` before this time. */
@@ -58,8 +58,8 @@ void watcher_set_candidate(struct watcher *s, bool is_candidate);
 /* Makes a searching holder offer its volume to a front end that reaches this part, or end that with
  * 0 (W23). A running attempt keeps its part. */
 void watcher_set_offer(struct watcher *s, uint32_t part);
-/* Returns true if `holder` has just accepted the offer. The search then stays with it for a while.
- */
+/* Returns true if `holder` has just accepted the offer. The search then stays with it for a
+ * while. */
 bool watcher_take_acceptance(struct watcher *s, uint64_t stay_until_ns);
 /* Forgets the holder and closes the link. The watcher may be freed when the link is closed. */
 void watcher_stop(struct watcher *s);

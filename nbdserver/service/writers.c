@@ -32,9 +32,12 @@ static bool is_same_client(const struct export_client *x, const struct export_cl
     const struct client_identity *a = x->asked.standby ? &x->asked.client : &x->who;
     const struct client_identity *b = y->asked.standby ? &y->asked.client : &y->who;
     size_t len = host_length(a->address);
+
     if (strcmp(a->host, b->host) != 0 || strcmp(a->psk, b->psk) != 0)
         return false;
-    return a->host[0] || a->psk[0] ||
+
+    bool has_credentials = a->host[0] || a->psk[0];
+    return has_credentials ||
            (len == host_length(b->address) && memcmp(a->address, b->address, len) == 0);
 }
 
@@ -47,8 +50,8 @@ static void retire_older_connections(struct export_client *c)
     const struct admission *a = c->admission;
     list_for_each(n, &a->volume->admissions) {
         struct export_client *old = admission_client(n);
-        if (is_active_writer(old) && old->asked.single && !old->is_local &&
-            old->ticket.serial < c->ticket.serial && is_same_client(old, c)) {
+        bool is_remote_single = is_active_writer(old) && old->asked.single && !old->is_local;
+        if (is_remote_single && old->ticket.serial < c->ticket.serial && is_same_client(old, c)) {
             MARK("writers: a remote client replaces its connection");
             nbd_client_drop(
                 old, "it uses +single, and the same client now writes on a newer connection");
@@ -76,6 +79,7 @@ static void retire_relays(struct served_volume *sv, const struct export_client *
         struct export_client *old = admission_client(n);
         if (!is_active_writer(old) || !old->asked.relay)
             continue;
+
         bool is_predecessor = old->ticket.serial == c->asked.ticket.serial &&
                               strcmp(peer_name(old), peer_name(c)) == 0;
         if (has_ticket ? is_predecessor : old->is_local) {
@@ -92,12 +96,16 @@ bool writers_admit(struct admission *a)
     struct export_client *c = a->client;
     uint64_t session = sv->relay.session;
     bool has_ticket = c->asked.ticket.session == session;
-    /* Once is enough. A relay connection that is admitted later checks its client later too. */
+
+    /* Once per session is enough. A relay connection that is admitted later also checks later
+     * whether its client has hung up (C5). */
     if (a->barrier_session != session)
         retire_relays(sv, c, has_ticket);
     a->barrier_session = session;
+
     if (!nbd_earlier_writers_have_ended(c, &sv->relay.export))
         return false;
+
     c->ticket = has_ticket ? c->asked.ticket : (struct ticket){session, ++sv->n_tickets};
     if (c->asked.single && !c->is_local)
         c->before_first_write = retire_older_connections;
@@ -118,16 +126,22 @@ static const char *find_successor(const struct served_volume *sv)
         const struct export_client *c = admission_client(n);
         if (!c->asked.relay)
             return NULL;
+
         if (!nbd_client_writes(c))
             continue;
-        if (!c->asked.standby || !c->is_local || (standby && strcmp(standby, c->asked.via) != 0))
+
+        bool is_local_to_standby = c->asked.standby && c->is_local;
+        if (!is_local_to_standby || (standby && strcmp(standby, c->asked.via) != 0))
             return NULL;
         standby = c->asked.via;
     }
+    if (!standby)
+        return NULL;
+
+    /* The standby's watcher says with +candidate that the standby reaches a majority. */
     list_for_each(n, &sv->admissions) {
         const struct export_client *c = admission_client(n);
-        if (standby && nbd_client_is_active(c) && c->asked.candidate &&
-            strcmp(standby, c->asked.via) == 0)
+        if (nbd_client_is_active(c) && c->asked.candidate && strcmp(standby, c->asked.via) == 0)
             return standby;
     }
     return NULL;
@@ -139,10 +153,13 @@ bool writers_want_handover(struct served_volume *sv)
     uint64_t now = io_now(sv->service->reactor);
     const char *successor =
         sv->is_kept || !volume_has_lease(sv->volume) ? NULL : find_successor(sv);
+
+    /* The time starts again unless the successor is the same as in the last call. */
     if (!successor || strcmp(successor, sv->successor) != 0) {
         TEXT_SET(sv->successor, successor ? successor : "");
         sv->successor_since_ns = now;
     }
+
     bool is_due = now - sv->successor_since_ns >= HANDOVER_AFTER_NS && sv->n_commands == 0;
     MARK_IF(is_due, "writers: the holder follows the writer");
     return is_due;

@@ -39,14 +39,18 @@ bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t bl
                         uint64_t nblocks, bool exclusive, void (*granted)(struct block_lock *l))
 {
     assert(nblocks > 0);
+
     l->block = block;
     l->nblocks = nblocks;
     l->seq = t->next_seq++;
     l->exclusive = exclusive;
     l->granted = granted;
+
+    /* Every lock waits for earlier exclusive locks, and an exclusive one also for shared ones. */
     l->blockers = count_overlapping(&t->exclusive, l);
     if (exclusive)
         l->blockers += count_overlapping(&t->shared, l);
+
     list_push_back(exclusive ? &t->exclusive : &t->shared, &l->link);
     MARK_IF(l->blockers, "volume: request waits for a block's lock");
     return block_lock_held(l);

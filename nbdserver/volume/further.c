@@ -22,6 +22,7 @@
 #define LOOKUP_INTERVAL_NS (500 * NS_PER_MS)
 #define LOOKUPS_PER_S 32u /* For the repeated lookups of a volume. Each may ask every disk. */
 
+/* Makes the pump visit the group. */
 static void wake(struct further_group *f)
 {
     if (list_empty(&f->work_link))
@@ -42,6 +43,8 @@ void further_hint(struct further_group *f, const struct membership *hint)
     struct group_session *g = f->session;
     if (hint->label.lead_group != f->volume->lead->id || !membership_is_valid(hint))
         return;
+
+    /* A new session has waited for its first membership. An older one only needs a later one. */
     if (!session_has_begun(g)) {
         g->hint = *hint;
         session_begin(g);
@@ -55,9 +58,9 @@ void further_hint(struct further_group *f, const struct membership *hint)
 static void on_found(struct lookup *l)
 {
     struct further_group *f = container_of(l, struct further_group, lookup);
-    MARK_IF(l->n_claims == 0, "wide: a further group is not found");
-    if (l->n_claims > 0)
-        further_hint(f, &l->claim[0].found.membership);
+    MARK_IF(l->n_candidates == 0, "wide: a further group is not found");
+    if (l->n_candidates > 0)
+        further_hint(f, &l->candidate[0].found.membership);
     f->asks_disks = !l->skips_managers; /* A manager may be out of date. */
     lookup_end(l);
 }
@@ -67,6 +70,8 @@ void further_look_up(struct further_group *f, uint64_t now)
     struct volume *v = f->volume;
     if (f->lookup.reactor || now < f->next_lookup_ns)
         return;
+
+    /* The interval grows with the number of lost groups, which limits the rate for the volume. */
     f->next_lookup_ns =
         now + LOOKUP_INTERVAL_NS + v->further_groups.n_lost * NS_PER_S / LOOKUPS_PER_S;
     f->lookup = (struct lookup){.reactor = v->reactor,
@@ -90,13 +95,17 @@ struct further_group *further_at(struct volume *v, uint32_t index)
     struct further_groups *all = &v->further_groups;
     uint64_t group = layout_group(&v->layout, index);
     assert(index > 0);
+
     if (!all->by_index)
         all->by_index = must_calloc(LAYOUT_GROUPS_MAX, sizeof(struct further_group *));
     struct further_group *f = all->by_index[index];
     if (f && f->group == group)
         return f;
-    assert(!f || !f->session); /* Only a recovery of the lead group replaces a span. */
+
+    /* Only a recovery of the lead group replaces a span, so that an index gets another group. */
+    assert(!f || !f->session);
     further_free(f);
+
     f = all->by_index[index] = must_realloc(NULL, sizeof *f);
     *f = (struct further_group){.volume = v,
                                 .index = index,
@@ -111,14 +120,18 @@ struct further_group *further_open(struct volume *v, uint32_t index)
     struct further_group *f = further_at(v, index);
     if (f->session)
         return f;
+
     MARK_IF(f->was_confirmed, "wide: a further group opens again");
     f->session = session_new(v->reactor, &v->env, &v->layout, index);
     f->session->owner = f;
     f->opened_ns = f->reached_ns = io_now(v->reactor);
     f->next_lookup_ns = 0;
     f->is_confirmed = f->drains = false;
+
     list_push_back(&v->further_groups.open, &f->open_link);
     v->further_groups.n_open++;
+
+    /* Without a membership from an earlier session, the pump looks the members up. */
     if (f->hint)
         further_hint(f, f->hint);
     session_pump_soon(f->session);
@@ -151,9 +164,10 @@ bool further_is_needed(const struct further_group *f, uint64_t now)
 {
     const struct label *lead = &f->volume->lead->membership.label;
     uint64_t open_all_ns = f->volume->further_groups.open_all_ns;
-    return further_awaits_fence(f) || further_owes_table(f) ||
-           (lead->unsettled_from != 0 && f->durable_change_number != lead->change_number) ||
-           (!f->was_confirmed && open_all_ns != 0 && now >= open_all_ns);
+    bool must_settle = lead->unsettled_from != 0 && f->durable_change_number != lead->change_number;
+    bool must_open_once = !f->was_confirmed && open_all_ns != 0 && now >= open_all_ns;
+
+    return further_awaits_fence(f) || further_owes_table(f) || must_settle || must_open_once;
 }
 
 void further_groups_open_all(struct volume *v, uint64_t at_ns)
@@ -191,6 +205,7 @@ void further_ask_for_confirmation(struct further_group *f)
 
 void further_groups_confirm(struct volume *v)
 {
+    /* The list is in the order of the starts, so no group after an unconfirmed one is confirmed. */
     list_for_each_safe(l, &v->further_groups.unconfirmed) {
         struct further_group *f = container_of(l, struct further_group, unconfirmed_link);
         if (!proposer_is_confirmed(v->lead->proposer, f->started_ns))
@@ -206,19 +221,30 @@ void further_groups_confirm(struct volume *v)
 bool further_may(const struct group_session *g, enum session_act act)
 {
     const struct further_group *f = g->owner;
+
+    /* W6: without the lease of the lead group, a holder does nothing in a further group. */
     if (!f || !session_has_lease(f->volume->lead))
         return false;
     const struct label *lead = &f->volume->lead->membership.label;
     if (act == SESSION_LEASE)
         return true;
+
+    /* W4: a new session is used only after the lead group has confirmed it. A recovered lead group
+     * must finish its recovery first. */
     if (!f->is_confirmed || label_is_newly_recovered(lead))
         return false;
     if (act == SESSION_CHANGE)
         return true;
-    /* A rollback reads the changes in the range of births that the further group notes. */
-    return !f->drains && !label_is_newly_recovered(&g->membership.label) &&
-           (lead->rewrite != LABEL_REWRITE_ROLLBACK ||
-            g->membership.label.change_number == lead->change_number);
+
+    /* Reads and writes wait for the writes of fenced clients (W7), and until the holder has
+     * handled a recovery of this group (W16). */
+    if (f->drains || label_is_newly_recovered(&g->membership.label))
+        return false;
+
+    /* A rollback reads the changes in the range of births that the further group notes when it
+     * takes the rollback's change number. */
+    return lead->rewrite != LABEL_REWRITE_ROLLBACK ||
+           g->membership.label.change_number == lead->change_number;
 }
 
 void further_groups_drain(struct volume *v)
@@ -247,9 +273,13 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
     uint32_t index = 0, n = 0;
     list_for_each(l, &v->further_groups.open) {
         const struct further_group *f = container_of(l, struct further_group, open_link);
-        if (now - max_u64(f->reached_ns, v->awake_ns) >= for_ns &&
-            (!session_is_idle(f->session) || further_is_needed(f, now)) &&
-            session_random(v->lead) % ++n == 0)
+        /* The time in which this process did not run does not count. */
+        bool is_cut_off = now - max_u64(f->reached_ns, v->awake_ns) >= for_ns;
+        if (!is_cut_off || (session_is_idle(f->session) && !further_is_needed(f, now)))
+            continue;
+
+        /* The n-th candidate wins with probability 1/n, so that all have the same chance. */
+        if (session_random(v->lead) % ++n == 0)
             index = f->index;
     }
     return index;
@@ -260,11 +290,14 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns)
 static void further_close(struct further_group *f)
 {
     struct group_session *g = f->session;
+
+    /* W5: the next session needs the members, and their stamps, which expose a restored disk. */
     if (session_has_begun(g)) {
         f->hint = must_realloc(f->hint, sizeof *f->hint);
         *f->hint = g->hint;
         observer_save(g, &f->stamps);
     }
+
     lookup_end(&f->lookup);
     list_remove(&f->open_link);
     list_remove(&f->work_link);
@@ -272,6 +305,7 @@ static void further_close(struct further_group *f)
     f->volume->further_groups.n_open--;
     f->session = NULL;
     g->owner = NULL;
+
     session_stop(g);
     volume_share_budget(f->volume, g);
     session_close(g);
@@ -282,6 +316,8 @@ void further_groups_close(struct volume *v)
     struct further_groups *all = &v->further_groups;
     while (!list_empty(&all->open))
         further_close(container_of(all->open.next, struct further_group, open_link));
+
+    /* These facts held only for the session of the lead group that now ends. */
     for (uint32_t i = 1; all->by_index && i < LAYOUT_GROUPS_MAX; i++) {
         struct further_group *f = all->by_index[i];
         if (f) {
@@ -289,19 +325,27 @@ void further_groups_close(struct volume *v)
             f->durable_change_number = f->noticed_recoveries = 0;
         }
     }
+
     timer_cancel(v->reactor, &all->confirm_timer);
     all->open_all_ns = 0;
 }
 
-/* A learner and a member that is behind learn from the beats what they lack. */
+/* Returns true if the group's session should be closed. */
 static bool is_idle(const struct further_group *f, uint64_t now)
 {
     const struct volume *v = f->volume;
     const struct group_session *g = f->session;
     uint64_t idle_ns = v->options.further_idle_ns ? v->options.further_idle_ns : IDLE_DEFAULT_NS;
-    if (!session_is_idle(g) || g->membership.n_learners > 0 || further_is_needed(f, now) ||
-        now < f->watched_until_ns || (f->used_ns != 0 && now - f->used_ns < idle_ns))
+
+    /* A learner needs the beats, from which it learns which entries it lacks. */
+    if (!session_is_idle(g) || g->membership.n_learners > 0 || further_is_needed(f, now))
         return false;
+
+    bool is_watched = now < f->watched_until_ns;
+    bool was_used_recently = f->used_ns != 0 && now - f->used_ns < idle_ns;
+    if (is_watched || was_used_recently)
+        return false;
+
     return v->further_groups.n_open > KEPT_OPEN_MAX || now - f->opened_ns >= idle_ns;
 }
 
@@ -310,9 +354,11 @@ bool further_groups_tick(struct volume *v)
     uint64_t now = io_now(v->reactor);
     uint32_t n_lost = 0;
     bool is_starting = false;
+
     list_for_each_safe(l, &v->env.sessions) {
         struct group_session *g = session_at(l);
         struct further_group *f = g->owner;
+        /* The lead group and the sessions that are closing have no owner. */
         if (g->is_closed && list_empty(&g->commands.answered)) {
             session_free(g);
         } else if (f && is_idle(f, now)) {
@@ -322,15 +368,18 @@ bool further_groups_tick(struct volume *v)
             is_starting |= !session_tick(g) && now - f->opened_ns < v->env.lease_ns;
             if (!g->owner) /* The reset of a link runs the pump, which may end the session. */
                 continue;
+
             g->state_changed = g->links_are_stale = true;
             if (session_has_majority(g) || report_reaches_majority(g))
                 f->reached_ns = now;
+
             n_lost += g->state.needs_hint;
             if (g->state.needs_hint)
                 further_look_up(f, now);
             wake(f);
         }
     }
+
     v->further_groups.n_lost = n_lost;
     v->further_groups.settle_is_due = true;
     return is_starting;

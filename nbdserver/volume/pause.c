@@ -35,17 +35,21 @@ void pause_answer(struct volume *v)
     uint64_t now = io_now(v->reactor);
     bool needs_pause = v->change.verb == COMMAND_PAUSE ||
                        v->lead->change.command.table_change.verb == TABLE_SNAPSHOT;
+
+    /* G3: there is only one pause at a time, and none soon after a pause has expired. */
     if (needs_pause && (v->pause.ticket || now < v->pause.refuses_until_ns)) {
         commands_end_change(v->lead, EAGAIN,
                             "its writes were just paused for another snapshot of several volumes; "
                             "try again in 10 seconds");
         return;
     }
+
     if (v->change.verb == COMMAND_PAUSE) {
-        v->pause.ticket = session_random(v->lead) | 1;
+        v->pause.ticket = session_random(v->lead) | 1; /* 0 means that there is no pause. */
         v->pause.timer.fn = on_pause_expired;
         timer_set(v->reactor, &v->pause.timer, now + COMMAND_PAUSE_NS);
     }
+
     commands_end_check(v->lead, needs_pause ? v->pause.ticket : 0);
 }
 

@@ -15,22 +15,27 @@ void volume_fail_all(struct volume *v, int error)
     requests_fail_all(v, error);
     list_for_each(l, &v->env.sessions)
         write_fail_all(session_at(l), error);
+
     assert(list_empty(&v->ops_granted) && block_locks_empty(&v->locks));
     assert(list_empty(&v->reads));
 }
 
+/* Forgets the state of the present session, and begins a new session under a new proposer ID. */
 static void volume_restart(struct volume *v)
 {
     further_groups_close(v);
     snapshot_recovery_end(v);
+
     v->has_successor = v->env.has_damaged_write = false;
     v->shrink.state = SHRINK_IDLE;
     v->layout = layout_of(v->lead->id, &v->lead->hint.label);
     v->env.space.emergency_used = 0;
+
     session_restart(v->lead);
     timer_set(v->reactor, &v->tick, io_now(v->reactor) + TICK_BUSY_NS);
 }
 
+/* Ends a session that is lost: fails its requests, tells the owner, and begins a new session. */
 static void volume_fence(struct volume *v)
 {
     MARK("volume: fenced");
@@ -38,10 +43,12 @@ static void volume_fence(struct volume *v)
     session_fence(v->lead);
     volume_copy_state(v);
     volume_fail_all(v, ESHUTDOWN);
+
     if (v->cb.on_fenced && !v->closing)
         v->cb.on_fenced(v->cb.user, v);
-    volume_fail_all(v,
-                    ESHUTDOWN); /* Keep requests that arrived meanwhile out of the next session. */
+
+    /* Keep the requests that arrived meanwhile out of the next session. */
+    volume_fail_all(v, ESHUTDOWN);
     if (!v->closing)
         volume_restart(v);
 }
@@ -57,8 +64,11 @@ static bool may_write(const struct further_group *f)
     bool has_followed = f->session->membership.label.change_number == latest->label.change_number;
     MARK_IF(!has_followed && !list_empty(&f->session->writes.queue),
             "wide: writes wait for a change number");
-    return has_followed && further_may(f->session, SESSION_READ) &&
-           !f->volume->client_list_is_new && !commands_block_writes(f->session) &&
+
+    if (!has_followed || !further_may(f->session, SESSION_READ))
+        return false;
+
+    return !f->volume->client_list_is_new && !commands_block_writes(f->session) &&
            !pause_blocks_writes(f->volume);
 }
 
@@ -66,24 +76,32 @@ static bool may_write(const struct further_group *f)
 static bool pump_session(struct further_group *f)
 {
     struct group_session *g = f->session;
+
+    /* P15: a recovery ends all sessions. Only one that has not served may just begin again. */
     if (g->hint.label.recoveries > g->recoveries) {
         MARK("wide: a further group was recovered");
         if (g->state.served)
             return false;
         session_restart(g);
     }
+
     if (g->links_are_stale)
         members_update_links(g);
     if (!session_pump(g))
         return false;
+
     if (g->state_changed)
         session_update_state(g);
     g->state_changed = false;
+
+    /* W4: a session that has just started needs the confirmation of the lead group. */
     if (g->state.attached && !f->is_confirmed && list_empty(&f->unconfirmed_link))
         further_ask_for_confirmation(f);
+
     return !session_is_fenced(g);
 }
 
+/* Acts on the recorded events of one further group. */
 static void pump_further(struct further_group *f)
 {
     struct group_session *g = f->session;
@@ -91,21 +109,28 @@ static void pump_further(struct further_group *f)
     if (!session_has_begun(g)) {
         further_look_up(f, io_now(v->reactor));
     } else if (!pump_session(f)) {
+        /* W5: a holder that is fenced in any group gives up the whole volume. */
         MARK("wide: a further group fences the volume");
         v->has_successor = true;
         return;
     }
+
+    /* Finishing a write calls its client, which may close the volume. */
     write_chosen(g);
     if (v->closing)
         return;
+
+    /* W7: reads may continue when the writes of fenced clients have ended. */
     f->drains &= !list_empty(&g->writes.inflight);
     commands_answer_opens(g);
     snapshot_recovery_collect(f);
     settle_pump_further(f);
+
     if (may_write(f))
         write_pump(g);
     if (v->closing)
         return;
+
     read_engine_pump(&g->reads);
     volume_share_budget(v, g);
     session_set_due_timer(g);
@@ -127,6 +152,8 @@ static void further_groups_pump(struct volume *v)
     struct further_groups *all = &v->further_groups;
     if (v->layout.n_groups == 1 || v->closing)
         return;
+
+    /* Any further group may have waited for the lead group, so all are visited after a change. */
     uint64_t condition = lead_condition(v);
     if (condition != all->lead_condition) {
         all->lead_condition = condition;
@@ -134,7 +161,10 @@ static void further_groups_pump(struct volume *v)
         list_for_each(l, &all->open)
             further_wake(container_of(l, struct further_group, open_link)->session);
     }
+
     further_groups_confirm(v);
+
+    /* env.pump_again is cleared for each group, to see whether that group has more work itself. */
     bool pump_again = v->env.pump_again;
     for (struct list *l; !v->has_successor && (l = list_pop_front(&all->work));) {
         struct further_group *f = container_of(l, struct further_group, work_link);
@@ -147,6 +177,7 @@ static void further_groups_pump(struct volume *v)
         pump_again |= v->env.pump_again;
     }
     v->env.pump_again = pump_again;
+
     if (all->settle_is_due && !v->has_successor)
         settle_pump(v);
 }
@@ -158,14 +189,19 @@ static void pump_lead(struct volume *v)
     struct group_session *g = v->lead;
     if (!session_pump(g))
         return;
+
+    /* The base has changed, for example at the end of a flatten. Reads must start again. */
     if (g->membership.label.base.group != v->base.group && !v->closing) {
         rewrite_stop(v);
         volume_change_base(v, &g->membership.label.base);
     }
+
     if (g->state_changed || g->membership_is_new) {
         g->state_changed = false;
         volume_update_state(v);
     }
+
+    /* Commands come before writes, so that a change can keep the writes from getting slots. */
     write_chosen(g);
     commands_answer_opens(g);
     change_pump(v);
@@ -173,16 +209,19 @@ static void pump_lead(struct volume *v)
     if (shrink_pump(v))
         change_submit_own(v, &(struct group_command){.membership = g->membership});
     rewrite_pump(v);
+
     if (!v->client_list_is_new && !commands_block_writes(g) && !pause_blocks_writes(v)) {
         volume_write_granted(v);
         write_pump(g);
     }
+
     read_engine_pump(&g->reads);
     further_groups_pump(v);
 }
 
 static void pump_once(struct volume *v)
 {
+    /* P15: a recovery ends all sessions, so a session from before it takes no further step. */
     bool recovered = v->lead->hint.label.recoveries > v->lead->recoveries;
     if (v->lead->links_are_stale && !recovered)
         members_update_links(v->lead);
@@ -190,12 +229,15 @@ static void pump_once(struct volume *v)
         pump_lead(v);
     if (v->closing)
         return;
+
     MARK_IF(recovered, "volume: a recovery ends the session");
-    if (session_is_fenced(v->lead) || v->has_successor || v->env.has_damaged_write ||
-        (recovered && (v->lead->state.served || v->further_groups.n_open > 0)))
+    bool is_lost = session_is_fenced(v->lead) || v->has_successor || v->env.has_damaged_write;
+    bool was_in_use = v->lead->state.served || v->further_groups.n_open > 0;
+    if (is_lost || (recovered && was_in_use))
         volume_fence(v);
     else if (recovered)
         volume_restart(v);
+
     volume_update_access(v);
     volume_share_budget(v, v->lead);
     v->env.pump_again |= v->lead->links_are_stale;
@@ -206,11 +248,13 @@ void volume_pump(struct volume *v)
     v->env.pump_again = true;
     if (v->pumping)
         return;
+
     v->pumping = true;
     while (v->env.pump_again && !v->closing) {
         v->env.pump_again = false;
         pump_once(v);
     }
+
     if (!v->closing)
         session_set_due_timer(v->lead);
     v->pumping = false;

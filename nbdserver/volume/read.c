@@ -12,6 +12,7 @@
 #include "base/util/must.h"
 #include "nbdserver/volume/volume_internal.h"
 
+/* A BLOCK_STATUS that asks all groups of a stripe set. A *column* is the part of one group. */
 struct stripe_read {
     struct stripe_status status;
     struct column_read {
@@ -32,12 +33,14 @@ static void clone_cancel_read(struct volume_read *r)
     r->base = NULL;
 }
 
+/* Cancels the read's requests to the base and to the groups. It stays in the volume's list. */
 static void stop_asking(struct volume_read *r)
 {
     clone_cancel_read(r);
     group_read_cancel(&r->part);
     if (!r->set)
         return;
+
     for (uint32_t i = 0; i < r->set->status.n; i++)
         group_read_cancel(&r->set->column[i].read);
     stripe_status_free(&r->set->status);
@@ -73,6 +76,7 @@ void volume_change_base(struct volume *v, const struct clone_base *base)
     MARK_IF(!list_empty(&v->reads), "volume: reads start again under another base");
     list_for_each(l, &v->reads)
         volume_read_restart(container_of(l, struct volume_read, link));
+
     volume_close_base(v);
     v->base = *base;
     if (base->group != 0)
@@ -83,9 +87,10 @@ static void on_base_read(struct snapshot_read *read, int error)
 {
     struct volume_read *r = read->user;
     struct volume *v = r->volume;
-    struct contents c = read->contents;
+    struct contents contents = read->contents;
     free(read);
     r->base = NULL;
+
     if (error == ENOENT && !r->base_was_gone) {
         /* A later holder may have flattened the clone. The new read needs a lease, so it ends only
          * if this front end still holds the volume. */
@@ -95,31 +100,36 @@ static void on_base_read(struct snapshot_read *read, int error)
     } else if (error) {
         volume_read_end(r, EIO);
     } else {
-        r->part.buf = c.buf;
-        c.buf = NULL;
-        r->part.extent = c.extent;
-        r->part.n_status_extents = c.n_extents;
+        r->part.buf = contents.buf;
+        contents.buf = NULL;
+        r->part.extent = contents.extent;
+        r->part.n_status_extents = contents.n_extents;
         volume_read_end(r, 0);
     }
-    contents_free(&c);
+
+    /* The reader of the base calls from outside the volume's pump. */
+    contents_free(&contents);
     volume_wake(v);
 }
 
-/* Returns what the clone's replica has answered. It takes r->part.buf. */
+/* Returns the answer of the clone's replica, with its NEVER blocks as the missing ones. It takes
+ * r->part.buf. */
 static struct contents own_contents(struct volume_read *r)
 {
     const struct read_query *q = &r->query;
-    struct contents c = contents_new(q->ask, q->block, q->nblocks, q->most);
+    struct contents contents = contents_new(q->ask, q->block, q->nblocks, q->most);
+
     if (q->ask == MSG_READ) {
-        memcpy(c.missing, r->part.never, sizeof c.missing);
-        c.buf = r->part.buf;
+        memcpy(contents.missing, r->part.never, sizeof contents.missing);
+        contents.buf = r->part.buf;
         r->part.buf = NULL;
     } else if (q->ask == MSG_BLOCK_STATUS) {
-        c.n_extents = r->part.n_status_extents;
-        c.extent = must_realloc(c.extent, c.n_extents * sizeof *c.extent);
-        memcpy(c.extent, r->part.extent, c.n_extents * sizeof *c.extent);
+        contents.n_extents = r->part.n_status_extents;
+        contents.extent =
+            must_realloc(contents.extent, contents.n_extents * sizeof *contents.extent);
+        memcpy(contents.extent, r->part.extent, contents.n_extents * sizeof *contents.extent);
     }
-    return c;
+    return contents;
 }
 
 /* Returns true if the replica's answer needs the base. The read then ends later. */
@@ -128,15 +138,18 @@ static bool clone_read_base(struct volume_read *r)
     struct volume *v = r->volume;
     if (!v->base_reader || r->own_only)
         return false;
-    struct contents c = own_contents(r);
-    if (contents_missing(&c, 0, v->base.size_blocks).nblocks == 0) {
-        r->part.buf = c.buf;
-        free(c.extent);
+
+    struct contents contents = own_contents(r);
+    if (contents_missing(&contents, 0, v->base.size_blocks).nblocks == 0) {
+        /* The clone has all blocks that the base could supply, so the read gets its buffer back. */
+        r->part.buf = contents.buf;
+        free(contents.extent);
         return false;
     }
+
     MARK("volume: a clone reads its base");
     r->base = must_calloc(1, sizeof *r->base);
-    *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
+    *r->base = (struct snapshot_read){.contents = contents, .done = on_base_read, .user = r};
     snapshot_read_start(v->base_reader, r->base);
     return true;
 }
@@ -150,23 +163,29 @@ static void on_part(struct group_read *part, int error)
         volume_read_end(r, error);
 }
 
+/* Records the block status of one group. The last answer ends the read with the merged status. */
 static void on_column(struct group_read *read, int error)
 {
-    struct column_read *c = container_of(read, struct column_read, read);
-    struct volume_read *r = c->whole;
+    struct column_read *column = container_of(read, struct column_read, read);
+    struct volume_read *r = column->whole;
     struct stripe_status *s = &r->set->status;
-    uint32_t i = (uint32_t)(c - r->set->column);
+    uint32_t i = (uint32_t)(column - r->set->column);
     if (error) {
         volume_read_end(r, error);
         return;
     }
-    /* The rollback then reads the snapshot in this group, and fails its check. */
+
+    /* If the group has lost the snapshot of a rollback, all its blocks count as changed. The
+     * rollback then reads the snapshot in this group, and fails its check. */
     bool lost_snapshot =
         r->query.for_rollback && session_of_read(read)->membership.label.rollback_to == 0 &&
         stripe_set_blocks_before(&s->set, s->ask[i].index, r->volume->rollback_blocks) > 0;
-    if (!(lost_snapshot ? stripe_status_add_all(s, i, STATUS_EXTENT_CHANGED)
-                        : stripe_status_add(s, i, read->extent, read->n_status_extents)))
+    bool is_complete = lost_snapshot
+                           ? stripe_status_add_all(s, i, STATUS_EXTENT_CHANGED)
+                           : stripe_status_add(s, i, read->extent, read->n_status_extents);
+    if (!is_complete)
         return;
+
     struct status_extent *merged = stripe_status_merge(s, r->query.most, &r->part.n_status_extents);
     stop_asking(r);
     r->part.extent = merged;
@@ -183,15 +202,18 @@ static void ask_group(struct volume_read *r, struct group_read *read, struct gro
     session_read_begin(volume_session(r->volume, to.index, q.ask == MSG_READ), read, q, done);
 }
 
-/* Discards what the read has received, and asks again. */
+/* Discards the data that the read has received, and asks again. Only a BLOCK_STATUS can need more
+ * than one group. */
 static void volume_read_restart(struct volume_read *r)
 {
     struct block_range range = {r->query.block, r->query.nblocks};
     stop_asking(r);
+
     if (r->query.ask != MSG_BLOCK_STATUS) {
         ask_group(r, &r->part, layout_map(&r->volume->layout, range), on_part);
         return;
     }
+
     r->set = must_calloc(1, sizeof *r->set);
     r->set->status = stripe_status_new(&r->volume->layout, range);
     for (uint32_t i = 0; i < r->set->status.n; i++) {

@@ -23,12 +23,14 @@ struct volume_op *volume_op_new(struct volume *v, struct export_request *r)
         for (unsigned i = 0; i < OPS_AT_ONCE; i++)
             list_push_back(&v->ops_free, &chunk->op[i].link);
     }
+
     struct volume_op *op = container_of(list_pop_front(&v->ops_free), struct volume_op, link);
     memset(op, 0, sizeof *op);
     list_init(&op->link);
     list_init(&op->lock.link);
     op->volume = v;
     op->request = r;
+
     list_push_back(&request_state(r)->ops, &op->of_request);
     r->pending++;
     return op;
@@ -38,16 +40,21 @@ void volume_op_finish(struct volume_op *op, int error)
 {
     struct volume *v = op->volume;
     struct export_request *r = op->request;
+
     list_remove(&op->link);
     volume_read_cancel(&op->read);
     if (op->write.kind != 0)
         block_lock_release(&v->locks, &op->lock);
+
+    /* The writes behind this one in the group's queue may now get their slots. */
     if (op->write.state == WRITE_QUEUED)
         further_wake(op->write.group);
     write_release(&op->write);
+
     list_remove(&op->of_request);
     list_push_front(&v->ops_free, &op->link);
     v->env.pump_again = true; /* Releasing the lock may have unblocked other ops. */
+
     if (r) {
         if (error && !r->error)
             r->error = error;
@@ -66,6 +73,7 @@ void request_begin(struct volume *v, struct export_request *r)
     r->pending = 1; /* Keeps the request from completing before all its ops exist. */
     *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
     list_init(&s->ops);
+
     list_push_back(&v->requests, &r->link);
     v->n_requests++;
     v->reactor->queue_depth++;
@@ -76,6 +84,7 @@ void request_put(struct volume *v, struct export_request *r)
     assert(r->pending > 0);
     if (--r->pending > 0)
         return;
+
     assert(list_empty(&request_state(r)->ops));
     list_remove(&r->link);
     v->n_requests--;
@@ -98,6 +107,7 @@ void request_read(struct volume *v, struct export_request *r)
 {
     struct block_cursor rest = export_blocks(r);
     r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
+
     for (uint32_t i = 0; i < r->n_pieces; i++) {
         struct block_range piece = layout_cut(&rest, EXPORT_PIECE_BLOCKS);
         struct read_query q = {.ask = MSG_READ, .block = piece.block, .nblocks = piece.nblocks};
@@ -163,17 +173,22 @@ void request_refuse(struct volume *v, struct export_request *r, int error)
     r->pending++; /* Keeps the request from completing during the loop. */
     if (!r->error)
         r->error = error;
+
+    /* P10: an entry that has a slot may be chosen, so it cannot be withdrawn. */
     list_for_each_safe(p, &request_state(r)->ops) {
         struct volume_op *op = container_of(p, struct volume_op, of_request);
         if (op->write.state != WRITE_INFLIGHT)
             volume_op_finish(op, error);
     }
+
     request_put(v, r);
 }
 
 void request_fail(struct volume *v, struct export_request *r, int error)
 {
-    r->pending++;
+    r->pending++; /* Keeps the request from completing before the end of this function. */
+
+    /* Detach the ops that have a slot, so that the request does not wait for them. */
     list_for_each_safe(p, &request_state(r)->ops) {
         struct volume_op *op = container_of(p, struct volume_op, of_request);
         if (op->write.state != WRITE_INFLIGHT)
@@ -182,6 +197,7 @@ void request_fail(struct volume *v, struct export_request *r, int error)
         op->request = NULL;
         r->pending--;
     }
+
     v->requests_failed++;
     request_refuse(v, r, error);
     request_put(v, r);
@@ -216,8 +232,9 @@ bool request_read_is_stalled(struct export_request *r)
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
         const struct group_read *read = volume_read_awaited(&op->read);
-        if ((read && group_read_is_stalled(read)) || group_read_is_stalled(&op->write.status) ||
-            (op->read.base && snapshot_read_is_stuck(op->read.base)))
+        bool group_stalls = read && group_read_is_stalled(read);
+        bool base_stalls = op->read.base && snapshot_read_is_stuck(op->read.base);
+        if (group_stalls || base_stalls || group_read_is_stalled(&op->write.status))
             return true;
     }
     return false;
@@ -229,13 +246,17 @@ const struct group_session *request_awaited_group(const struct volume *v, struct
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
         const struct group_read *read = volume_read_awaited(&op->read);
-        const struct group_session *g = read ? session_of_read(read)
-                                        : op->to.index > 0
-                                            ? further_at(op->volume, op->to.index)->session
-                                            : v->lead;
+        const struct group_session *g = v->lead;
+        if (read)
+            g = session_of_read(read);
+        else if (op->to.index > 0)
+            g = further_at(op->volume, op->to.index)->session;
+
         if (g && (!found || !session_has_lease(g)))
             found = g;
     }
+
+    /* Without the lead group, all groups wait, so it is the cause. */
     return found && session_has_majority(v->lead) ? found : v->lead;
 }
 
@@ -244,12 +265,14 @@ static uint64_t time_limit_ns(const struct volume *v, const struct export_reques
     return r->fail_after_ns ? r->fail_after_ns : v->options.fail_after_ns;
 }
 
-/* Replicas may still answer while their disks hang. Then no read or write completes. */
+/* Returns true if the request waits for a group that cannot serve, or that makes no progress. */
 static bool group_is_stalled(const struct volume *v, struct export_request *r, uint64_t now)
 {
     const struct group_session *g = request_awaited_group(v, r);
     if (!session_has_majority(g) || !session_may(g, SESSION_READ))
         return true;
+
+    /* Replicas may still answer beats while their disks hang. Then no read or write completes. */
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_op *op = container_of(p, struct volume_op, of_request);
         const struct group_read *read = volume_read_awaited(&op->read);
@@ -257,9 +280,11 @@ static bool group_is_stalled(const struct volume *v, struct export_request *r, u
             group_read_silence_ns(&op->write.status, now) >= time_limit_ns(v, r))
             return true;
     }
-    bool has_entries =
-        !list_empty(&g->writes.inflight) ||
-        (g->index > 0 && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted));
+
+    /* The writes of a further group may also wait for a membership, here or in the lead group. */
+    bool awaits_membership =
+        g->index > 0 && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted);
+    bool has_entries = !list_empty(&g->writes.inflight) || awaits_membership;
     return export_op_writes(r->op) && has_entries && now - g->chosen_ns >= time_limit_ns(v, r);
 }
 
@@ -270,6 +295,8 @@ static struct export_request *find_overdue(struct volume *v, uint64_t now)
         uint64_t limit_ns = time_limit_ns(v, r);
         if (limit_ns == 0 || now - max_u64(request_state(r)->submitted_ns, v->awake_ns) < limit_ns)
             continue;
+
+        /* F14: age alone fails no request, because it may only be waiting in an overload. */
         if (request_read_is_stalled(r) || group_is_stalled(v, r, now))
             return r;
     }

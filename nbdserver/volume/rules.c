@@ -19,9 +19,12 @@ static int refuse(int error, const char *why, const char **ret_why)
 
 bool rules_starts_rollback(const struct label *from, const struct label *to)
 {
-    return to->rewrite == LABEL_REWRITE_ROLLBACK &&
-           (from->rewrite != LABEL_REWRITE_ROLLBACK || from->rollback_to != to->rollback_to ||
-            from->token != to->token);
+    if (to->rewrite != LABEL_REWRITE_ROLLBACK)
+        return false;
+
+    /* Each rollback has its own token, so a new token replaces one to the same snapshot. */
+    return from->rewrite != LABEL_REWRITE_ROLLBACK || from->rollback_to != to->rollback_to ||
+           from->token != to->token;
 }
 
 static bool starts_rewrite(const struct label *from, const struct label *to)
@@ -49,9 +52,11 @@ bool rules_need_table(const struct membership *from, const struct group_command 
            starts_rewrite(&from->label, to);
 }
 
-static bool adopts_snapshot(const struct label *a, const struct table_change *c)
+/* Returns true if the change gives a lead group that was founded anew a snapshot which its further
+ * groups still have. */
+static bool adopts_snapshot(const struct label *old_label, const struct table_change *c)
 {
-    return c->owner == SNAPSHOT_RECOVERY_OWNER && snapshot_recovery_is_due(a);
+    return c->owner == SNAPSHOT_RECOVERY_OWNER && snapshot_recovery_is_due(old_label);
 }
 
 /* A command does not say who has ordered it, so only the manager can tell the owner of a condition
@@ -73,46 +78,54 @@ static bool is_in_use(const struct label *l)
 }
 
 /* A label without spans describes one group of any size, which no span can follow. */
-static bool keeps_spans(const struct label *a, const struct label *b)
+static bool keeps_spans(const struct label *old_label, const struct label *new_label)
 {
-    return a->lead_group == b->lead_group &&
-           memcmp(a->span, b->span, layout_of(0, a).n_spans * sizeof a->span[0]) == 0;
+    return old_label->lead_group == new_label->lead_group &&
+           memcmp(old_label->span, new_label->span,
+                  layout_of(0, old_label).n_spans * sizeof old_label->span[0]) == 0;
 }
 
-static int check_settled(const struct label *a, const struct snapshot_row *row, const char **why)
+/* W11: a snapshot is usable only when all groups have it. */
+static int check_settled(const struct label *old_label, const struct snapshot_row *row,
+                         const char **why)
 {
-    if (row && label_snapshot_is_pending(a, row->ref.at.slot))
+    if (row && label_snapshot_is_pending(old_label, row->ref.at.slot))
         return refuse(EAGAIN,
                       "some parts of the volume have not taken the snapshot yet; see qbd status",
                       why);
     return 0;
 }
 
-static int check_label(const struct label *a, const struct label *b,
+static int check_label(const struct label *old_label, const struct label *new_label,
                        const struct group_table *table, const char **why)
 {
-    if (!keeps_spans(a, b))
+    if (!keeps_spans(old_label, new_label))
         return refuse(EINVAL, "the parts of a volume cannot be removed or replaced", why);
-    if (b->state == LABEL_DELETED && table_n_pins(table) > 0)
+    if (new_label->state == LABEL_DELETED && table_n_pins(table) > 0)
         return refuse(EMLINK, "clones need the volume; flatten or delete them first", why);
     return 0;
 }
 
+/* Checks a command that starts a flatten or a rollback. */
 static int check_new_rewrite(const struct membership *from, const struct group_table *table,
                              const struct group_command *command, const char **why)
 {
     const struct membership *to = &command->membership;
-    const struct label *a = &from->label, *b = &to->label;
-    if (!is_in_use(b))
+    const struct label *old_label = &from->label, *new_label = &to->label;
+
+    if (!is_in_use(new_label))
         return refuse(ENOENT, "the volume is being deleted", why);
     if (command->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
         return refuse(EINVAL, "a command that starts a job cannot also change the table or shrink",
                       why);
-    if (b->rewrite == LABEL_REWRITE_FLATTEN && table_count_snapshots(table) > 0)
+
+    if (new_label->rewrite == LABEL_REWRITE_FLATTEN && table_count_snapshots(table) > 0)
         return refuse(EMLINK, "the snapshots of the clone need its base; delete them first", why);
-    if (b->rewrite == LABEL_REWRITE_FLATTEN)
+    if (new_label->rewrite == LABEL_REWRITE_FLATTEN)
         return 0;
-    const struct snapshot_row *row = table_find_slot(table, b->rollback_to);
+
+    /* The remaining rules concern a rollback. */
+    const struct snapshot_row *row = table_find_slot(table, new_label->rollback_to);
     if (!row || row->state != SNAPSHOT_LIVE)
         return refuse(ENOENT, "the volume has no such snapshot", why);
     if (snapshot_recovery_has_adopted(row))
@@ -120,96 +133,123 @@ static int check_new_rewrite(const struct membership *from, const struct group_t
                       "the snapshot has lost its blocks in part 0 of the volume; rescue the rest "
                       "with qbd backup create --salvage",
                       why);
-    if (a->token == b->token)
+
+    /* W13: the new token shuts out all clients, and identifies the rollback. */
+    if (old_label->token == new_label->token)
         return refuse(EINVAL, "a rollback needs a new token", why);
-    return check_settled(a, row, why);
+    return check_settled(old_label, row, why);
 }
 
-static int check_table_change(const struct label *a, const struct group_table *table,
+static int check_table_change(const struct label *old_label, const struct group_table *table,
                               const struct group_command *command, const char **why)
 {
     const struct table_change *c = &command->table_change;
-    const struct label *b = &command->membership.label;
+    const struct label *new_label = &command->membership.label;
     bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
-    if (adopts_snapshot(a, c))
+
+    if (adopts_snapshot(old_label, c))
         return -table_check(table, c, why);
-    if (adds && !is_in_use(b))
+    if (adds && !is_in_use(new_label))
         return refuse(ENOENT, "the volume is being deleted", why);
+
     const struct snapshot_row *row = table_find_id(table, &c->id);
-    if (!adds && row && a->rewrite == LABEL_REWRITE_ROLLBACK && row->ref.at.slot == a->rollback_to)
+
+    bool is_rollback_source = row && old_label->rewrite == LABEL_REWRITE_ROLLBACK &&
+                              row->ref.at.slot == old_label->rollback_to;
+    if (!adds && is_rollback_source)
         return refuse(EINPROGRESS,
                       "the volume is being rolled back to this snapshot; wait for that, or "
                       "cancel it",
                       why);
+
     int error = -table_check(table, c, why);
-    /* W11: a further group may still have a deleted snapshot with this id, and would keep its
-     * data. */
-    if (!error && c->verb == TABLE_SNAPSHOT &&
-        (a->unsettled_from != 0 || (label_is_newly_recovered(a) && layout_count_groups(a) > 1)))
+    if (error)
+        return error;
+
+    /* W11: no snapshot is taken while the volume is unsettled. A further group may still have a
+     * deleted snapshot with this id, and would keep its data. */
+    bool is_unsettled = old_label->unsettled_from != 0 ||
+                        (label_is_newly_recovered(old_label) && layout_count_groups(old_label) > 1);
+    if (c->verb == TABLE_SNAPSHOT && is_unsettled)
         return refuse(EAGAIN,
                       "some parts of the volume have not followed its last change yet; see qbd "
                       "status",
                       why);
-    return error || c->verb != TABLE_PIN ? error : check_settled(a, row, why);
+
+    return c->verb == TABLE_PIN ? check_settled(old_label, row, why) : 0;
 }
 
 int rules_check(const struct membership *from, const struct group_table *table,
                 const struct group_command *command, const char **ret_why)
 {
-    const struct label *a = &from->label, *b = &command->membership.label;
+    const struct label *old_label = &from->label, *new_label = &command->membership.label;
     if (!table_change_is_valid(&command->table_change))
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
-    int error = check_label(a, b, table, ret_why);
-    if (!error && starts_rewrite(a, b))
+
+    int error = check_label(old_label, new_label, table, ret_why);
+    if (!error && starts_rewrite(old_label, new_label))
         error = check_new_rewrite(from, table, command, ret_why);
-    return error ? error : check_table_change(a, table, command, ret_why);
+    return error ? error : check_table_change(old_label, table, command, ret_why);
 }
 
 /* A command chooses only the snapshot and the room of a new rollback. The holder derives the state,
  * because only the committed label tells whether blocks may have changed. */
-static void complete_rollback(const struct label *a, struct label *b)
+static void complete_rollback(const struct label *old_label, struct label *new_label)
 {
-    bool runs = a->rewrite == LABEL_REWRITE_ROLLBACK;
-    bool has_copied = runs && a->rollback_state != ROLLBACK_CHECKING;
-    b->rollback_from = a->rollback_from;
-    if (rules_starts_rollback(a, b)) {
+    bool runs = old_label->rewrite == LABEL_REWRITE_ROLLBACK;
+    bool has_copied = runs && old_label->rollback_state != ROLLBACK_CHECKING;
+    new_label->rollback_from = old_label->rollback_from;
+
+    if (rules_starts_rollback(old_label, new_label)) {
         MARK_IF(has_copied, "rewrite: a rollback replaces one that has copied blocks");
-        b->rollback_state = has_copied ? ROLLBACK_RECHECKING : ROLLBACK_CHECKING;
+        new_label->rollback_state = has_copied ? ROLLBACK_RECHECKING : ROLLBACK_CHECKING;
         return;
     }
-    b->rollback_to = a->rollback_to;
-    b->rollback_room_bytes = a->rollback_room_bytes;
-    b->rollback_state = a->rollback_state;
-    if (runs && b->rewrite != LABEL_REWRITE_ROLLBACK)
-        b->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
+
+    new_label->rollback_to = old_label->rollback_to;
+    new_label->rollback_room_bytes = old_label->rollback_room_bytes;
+    new_label->rollback_state = old_label->rollback_state;
+
+    /* The command cancels the rollback. */
+    if (runs && new_label->rewrite != LABEL_REWRITE_ROLLBACK)
+        new_label->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
 }
 
 void rules_complete(const struct membership *from, struct group_command *command)
 {
-    struct label *b = &command->membership.label;
-    b->table_version = from->label.table_version + (command->table_change.verb != TABLE_KEEP);
+    struct label *new_label = &command->membership.label;
+    new_label->table_version =
+        from->label.table_version + (command->table_change.verb != TABLE_KEEP);
     /* No client will read a hidden volume, and its clones read only its snapshots. */
-    if ((b->flags & LABEL_HIDDEN) && b->rewrite != LABEL_REWRITE_NONE) {
+    if ((new_label->flags & LABEL_HIDDEN) && new_label->rewrite != LABEL_REWRITE_NONE) {
         MARK("rewrite: ends because the volume is hidden");
-        b->rewrite = LABEL_REWRITE_NONE;
+        new_label->rewrite = LABEL_REWRITE_NONE;
     }
-    complete_rollback(&from->label, b);
+    complete_rollback(&from->label, new_label);
 }
 
 void rules_raise_change_number(const struct membership *from, struct group_command *command)
 {
-    const struct label *a = &from->label;
-    struct label *b = &command->membership.label;
+    const struct label *old_label = &from->label;
+    struct label *new_label = &command->membership.label;
     uint32_t verb = command->table_change.verb;
-    bool concerns_further_groups = (verb != TABLE_KEEP && verb != TABLE_PIN) ||
-                                   rules_starts_rollback(a, b) || strcmp(a->name, b->name) != 0 ||
-                                   a->base.group != b->base.group ||
-                                   a->handled_recoveries != b->handled_recoveries;
+
+    /* Only the lead group's table has the pins. */
+    bool changes_snapshots = verb != TABLE_KEEP && verb != TABLE_PIN;
+    bool changes_copied_field = strcmp(old_label->name, new_label->name) != 0 ||
+                                old_label->base.group != new_label->base.group ||
+                                old_label->handled_recoveries != new_label->handled_recoveries;
+    bool concerns_further_groups =
+        changes_snapshots || rules_starts_rollback(old_label, new_label) || changes_copied_field;
+
     /* An adopted snapshot must not be pending. The end of the adoption raises the change number. */
-    if (!concerns_further_groups || layout_count_groups(b) == 1 || snapshot_recovery_is_due(b))
+    if (!concerns_further_groups || layout_count_groups(new_label) == 1 ||
+        snapshot_recovery_is_due(new_label))
         return;
-    b->change_number = max_u64(a->change_number, label_first_change_number(a->recoveries)) + 1;
+
+    new_label->change_number =
+        max_u64(old_label->change_number, label_first_change_number(old_label->recoveries)) + 1;
     /* After a recovery, the label may name a slot that the log has lost. */
-    if (a->unsettled_from == 0 || a->unsettled_from > from->slot)
-        b->unsettled_from = from->slot + 1;
+    if (old_label->unsettled_from == 0 || old_label->unsettled_from > from->slot)
+        new_label->unsettled_from = from->slot + 1;
 }

@@ -20,6 +20,7 @@ static uint64_t untrimmed_bytes(const struct volume *v)
      * still have. */
     if (label_is_newly_recovered(&m->label) && v->layout.n_groups > 1)
         return 0;
+
     uint64_t end = min_u64(label_untrimmed_end(&m->label), v->layout.n_blocks);
     return (end - min_u64(end, m->size_blocks)) * BLOCK_SIZE;
 }
@@ -61,14 +62,19 @@ bool shrink_pump(struct volume *v)
     const struct membership *m = &v->lead->membership;
     if (s->state == SHRINK_TRIMMING)
         return false;
+
     if (label_untrimmed_end(&m->label) == 0) {
         s->state = SHRINK_IDLE;
         s->retry_ns = 0;
         return false;
     }
-    if (!session_has_lease(v->lead) || v->lead->proposer->has_uncommitted ||
-        m->label.state != LABEL_LIVE || io_now(v->reactor) < s->retry_ns)
+
+    /* An uncommitted membership may change the size, and with it the range to trim. */
+    if (!session_has_lease(v->lead) || v->lead->proposer->has_uncommitted)
         return false;
+    if (m->label.state != LABEL_LIVE || io_now(v->reactor) < s->retry_ns)
+        return false;
+
     if (!is_trimmed(v)) {
         s->state = SHRINK_TRIMMING;
         s->trim = (struct export_request){.op = EXPORT_TRIM,
@@ -78,6 +84,7 @@ bool shrink_pump(struct volume *v)
                                           .user = v};
         export_submit(&v->export, &s->trim);
     } else if (v->lead->change.state == CHANGE_NONE) {
+        /* The caller's change removes the range from the label. It is repeated if it fails. */
         s->retry_ns = io_now(v->reactor) + RETRY_NS;
         return true;
     }

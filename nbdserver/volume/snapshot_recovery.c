@@ -25,17 +25,22 @@ static void insert_by_age(struct group_table *t, const struct snapshot_row *row)
 void snapshot_recovery_collect(struct further_group *f)
 {
     struct further_groups *all = &f->volume->further_groups;
-    if (!further_owes_table(f) || !f->is_confirmed || !f->session->state.attached ||
-        !snapshot_table_fetch(f->session))
+    if (!further_owes_table(f) || !f->is_confirmed || !f->session->state.attached)
         return;
+    if (!snapshot_table_fetch(f->session))
+        return;
+
     const struct group_table *own = f->session->snapshot_table.copy;
     if (!all->recovered_snapshots)
         all->recovered_snapshots = must_calloc(1, TABLE_MAX_BYTES);
+
+    /* Most snapshots are in several groups, and are listed only once. */
     for (unsigned i = 0; i < table_n_rows(own) && all->recovered_snapshots->n_rows < SNAPSHOTS_MAX;
          i++)
         if (own->row[i].state == SNAPSHOT_LIVE &&
             !table_find_id(all->recovered_snapshots, &own->row[i].ref.id))
             insert_by_age(all->recovered_snapshots, &own->row[i]);
+
     f->has_given_table = all->settle_is_due = true;
 }
 
@@ -43,9 +48,12 @@ int snapshot_recovery_next(struct volume *v, struct table_change *ret)
 {
     const struct group_table *lead = v->lead->snapshot_table.copy,
                              *all = v->further_groups.recovered_snapshots;
+
     for (uint32_t i = 1; i < v->layout.n_groups; i++)
         if (further_owes_table(further_at(v, i)))
             return -EAGAIN;
+
+    /* The check of the table refuses the snapshots that the lead group has already adopted. */
     for (unsigned i = 0; i < table_n_rows(all); i++) {
         const struct snapshot_row *row = &all->row[i];
         struct table_change c = {.verb = TABLE_SNAPSHOT,

@@ -34,12 +34,14 @@ static json_t *list_voters(const struct membership *m)
 static void put_membership(json_t *j, const struct group_session *g, const struct proposer *p)
 {
     static const char *const change[] = {"none", "received", "emptying", "waiting", "proposed"};
+
     if (p->has_membership) {
         json_put_count(j, "membership_slot", p->committed.slot);
         json_object_set_new(j, "voters", list_voters(&p->committed));
     }
     if (p->has_uncommitted)
         json_object_set_new(j, "uncommitted_voters", list_voters(&p->uncommitted));
+
     json_put_text(j, "change", change[g->change.state]);
     if (g->change.state == CHANGE_WAITING)
         json_put_text(j, "change_waits_for", g->change.why);
@@ -86,6 +88,7 @@ static json_t *describe_trace(const struct group_session *g, uint64_t n_samples)
     json_put_count(j, "checksum_us", t->checksum.ns / 1000);
     json_put_count(j, "quorum_us", t->quorum.ns / 1000);
     json_put_count(j, "reply_us", t->reply.ns / 1000);
+
     for (uint64_t i = t->n - min_u64(t->n, n_samples); i < t->n; i++)
         json_array_append_new(samples, describe_sample(g, &t->sample[i % TRACE_KEPT]));
     json_object_set_new(j, "samples", samples);
@@ -98,6 +101,7 @@ static void put_counters(json_t *j, const struct group_session *g, uint32_t i)
     const struct proposer_replica *pr = &g->proposer->replica[i];
     const struct read_replica *rr = &g->reads.replica[i];
     bool current = pr->stream == STREAM_OPEN;
+
     json_put_count(j, "acked", pr->acked);
     json_put_count(j, "applied", pr->applied);
     json_put_count(
@@ -107,6 +111,7 @@ static void put_counters(json_t *j, const struct group_session *g, uint32_t i)
     json_put_count(j, "unsent_bytes",
                    replica_link_is_up(l) ? conn_unsent(l->connection->dialer.wire.conn) : 0);
     json_put_count(j, "connects", l->connects);
+
     json_put_count(j, "reads", rr->answers);
     json_put_count(j, "reads_outstanding", rr->n_outstanding);
     json_put_count(j, "reads_bad", rr->bad);
@@ -121,6 +126,7 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
     const struct uuid *id = &l->member;
     bool voter = g->proposer->has_membership && membership_has_voter(&g->proposer->committed, id);
     char identity[37];
+
     json_t *j = json_object();
     json_put_text(j, "name", l->name);
     json_put_text(j, "address", l->connection ? l->connection->disk.address : "");
@@ -128,16 +134,19 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
     json_put_text(j, "link", replica_link_state_name(l));
     json_put_text(j, "problem", l->problem);
     json_put_text(j, "stream", stream_name(pr->stream));
+
     json_put_flag(j, "needs_resync", pr->needs_resync);
     json_put_flag(j, "voter", voter);
     json_put_flag(j, "learner", pr->learner && !voter);
     json_put_flag(j, "retired", pr->retired);
+
     if (pr->learner && !voter)
         json_put_text(j, "learner_state",
                       pr->stream == STREAM_DOWN   ? "away"
                       : pr->needs_resync          ? "resyncing"
                       : pr->stream != STREAM_OPEN ? "catching up"
                                                   : "complete");
+
     if (detail >= DETAIL_COUNTERS)
         put_counters(j, g, i);
     if (detail >= DETAIL_TRACE)
@@ -169,9 +178,11 @@ static void put_parts(json_t *j, const struct volume *v, size_t room)
         uint64_t in_flight = count_in_flight(g->proposer);
         if (in_flight == 0 && (g->trace.n == 0 || io_now(v->reactor) > g->chosen_ns + TRACED_NS))
             continue;
+
         json_t *part = json_pack("{ss sI sI so so}", "name", g->name.s, "group", (json_int_t)g->id,
                                  "in_flight", (json_int_t)in_flight, "trace", describe_trace(g, 0),
                                  "replicas", list_replicas(g, DETAIL_TRACE));
+        /* A call without a buffer only measures the text. */
         room -= min_u64(room, json_dumpb(part, NULL, 0, JSON_COMPACT) + sizeof ",'parts':[]");
         if (room > 0)
             json_array_append(parts, part);
@@ -179,6 +190,7 @@ static void put_parts(json_t *j, const struct volume *v, size_t room)
         if (room == 0)
             break;
     }
+
     if (json_array_size(parts) > 0)
         json_object_set(j, "parts", parts);
     json_decref(parts);
@@ -191,6 +203,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     uint64_t now = io_now(v->reactor);
     bool leased = g->state.leased_since_ns != 0;
     char id[37];
+
     json_t *j = json_object();
     json_put_text(j, "name", v->env.name);
     json_put_count(j, "size_bytes", v->export.size_bytes);
@@ -200,22 +213,24 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
                   : v->export.refused ? "held"
                                       : "waiting");
     json_put_text(j, "sentence", v->export.state);
+
     json_put_text(j, "proposer_state", proposer_state_name(p->state));
     json_put_text(j, "proposer", uuid_format(&g->proposer_id, id));
-    json_put_count(j, "round", p->ballot.round);
-    json_put_text(j, "holder",
-                  v->export.attached ? v->env.frontend_name
-                  : leased           ? g->state.holder_name
-                                     : "");
+    json_put_count(j, "round", p->ballot.counter);
+
+    const char *holder = leased ? g->state.holder_name : "";
+    json_put_text(j, "holder", v->export.attached ? v->env.frontend_name : holder);
     json_put_count(j, "holder_ms",
                    leased && g->state.leased_until_ns > now
                        ? (g->state.leased_until_ns - now) / NS_PER_MS
                        : 0);
+
     json_put_count(j, "session_slot", p->session_slot);
     json_put_count(j, "chosen", p->chosen);
     uint64_t in_flight = 0;
     list_for_each(l, &v->env.sessions)
         in_flight += count_in_flight(session_at(l)->proposer);
+
     json_put_count(j, "in_flight", in_flight);
     json_put_count(j, "retained_bytes", v->budget.used_bytes);
     json_put_count(j, "requests", v->n_requests);
@@ -224,12 +239,14 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
     json_put_count(j, "entries", v->env.n_entries);
     json_put_count(j, "chained_bytes", v->env.chained_bytes);
     json_put_count(j, "chain_breaks", v->env.n_chain_breaks);
+
     json_put_count(j, "reads", v->env.n_reads);
     json_put_count(j, "read_hedges", v->env.n_hedges);
     json_put_count(j, "read_retries", v->env.n_retries);
     json_put_flag(j, "no_space", v->env.space.n_full > 0);
     json_put_count(j, "groups", v->layout.n_groups);
     json_put_count(j, "groups_open", v->further_groups.n_open + 1);
+
     put_membership(j, g, p);
     if (detail >= DETAIL_TRACE)
         json_object_set_new(j, "trace",
@@ -241,6 +258,7 @@ static json_t *describe_volume(const struct volume *v, enum detail detail)
 
 json_t *volume_status(const struct volume *v, size_t cap)
 {
+    /* Take the most detailed level that fits. The further groups get the remaining room. */
     for (int detail = DETAIL_SAMPLES; detail >= DETAIL_SESSION; detail--) {
         json_t *j = describe_volume(v, (enum detail)detail);
         size_t bytes = json_dumpb(j, NULL, 0, JSON_COMPACT);

@@ -43,9 +43,37 @@ static bool refuses_clients(const struct volume *v)
 
 static void submit_write(struct volume *v, struct export_request *r)
 {
-    /* A predecessor may have abandoned entries anywhere. The groups that clients need go first. */
+    /* A predecessor may have left undecided entries in any group, and only a new session decides
+     * them. All groups are opened after a delay, so that those which clients need go first. */
     further_groups_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
     volume_write_submit(v, r);
+}
+
+static void start_ops(struct volume *v, struct export_request *r)
+{
+    switch (r->op) {
+    case EXPORT_READ:
+        request_read(v, r);
+        break;
+    case EXPORT_BLOCK_STATUS:
+        request_block_status(v, r);
+        break;
+    case EXPORT_CACHE:
+        request_cache(v, r);
+        break;
+    case EXPORT_WRITE:
+    case EXPORT_TRIM:
+    case EXPORT_ZERO:
+        submit_write(v, r);
+        break;
+    case EXPORT_FLUSH:
+        /*
+         * A FLUSH covers the writes that were answered before it. Those were chosen before they
+         * were answered, so they are durable on a majority. A FLUSH therefore has nothing to do or
+         * wait for, and neither has FUA.
+         */
+        break;
+    }
 }
 
 static void volume_submit(struct export *x, struct export_request *r)
@@ -53,23 +81,17 @@ static void volume_submit(struct export *x, struct export_request *r)
     struct volume *v = container_of(x, struct volume, export);
     request_begin(v, r);
     v->client_request_ns = request_state(r)->submitted_ns;
-    if (v->env.fencing || v->closing || (r != &v->shrink.trim && refuses_clients(v)))
+
+    /* The trim after a shrink is the holder's own request, so it passes while clients do not. */
+    bool is_from_client = r != &v->shrink.trim;
+    if (v->env.fencing || v->closing || (is_from_client && refuses_clients(v)))
         r->error = ESHUTDOWN;
     else if (is_beyond_end(v, r))
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
-    else if (r->op == EXPORT_READ)
-        request_read(v, r);
-    else if (r->op == EXPORT_BLOCK_STATUS)
-        request_block_status(v, r);
-    else if (r->op == EXPORT_CACHE)
-        request_cache(v, r);
-    else if (r->op != EXPORT_FLUSH)
-        submit_write(v, r);
-    /*
-     * A FLUSH covers the writes that were answered before it. Those were chosen before they were
-     * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
-     * and neither has FUA.
-     */
+    else
+        start_ops(v, r);
+
+    /* This answers the request at once if it has no ops. */
     request_put(v, r);
     volume_pump(v);
 }
@@ -81,6 +103,7 @@ static void follow_book(struct volume *v)
 {
     v->book_digest = book_digest(v->options.book);
     v->env.lease_ns = book_settings(v->options.book).lease_ms * NS_PER_MS;
+
     /* The present grants still have the old length, so the beats may slow down only gradually. */
     uint64_t slowest_ns = v->env.beat_ns ? v->env.beat_ns + v->env.beat_ns / 8 : UINT64_MAX;
     v->env.beat_ns = min_u64(v->env.lease_ns / BEATS_PER_LEASE, slowest_ns);
@@ -95,6 +118,7 @@ static uint64_t next_tick_ns(const struct volume *v, bool serving)
     uint64_t latest = now - now % interval + interval;
     if (serving || (p->state == PROPOSER_QUERYING && !p->waits_to_prepare))
         return latest;
+
     uint64_t needed = p->state == PROPOSER_WAITING ? p->retry_at_ns : 0;
     return min_u64(latest, max_u64(needed, now + TICK_BUSY_NS));
 }
@@ -112,15 +136,20 @@ static void on_tick(struct timer *t)
         v->awake_ns = now;
     }
     v->ticked_ns = now;
+
     bool serving = session_tick(v->lead);
     bool further_starts = further_groups_tick(v);
     requests_expire(v);
+
+    /* Follow a changed book, or continue to slow the beats down to a longer lease. */
     if (book_digest(v->options.book) != v->book_digest ||
         v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
         follow_book(v);
+
     v->lead->state_changed = true;   /* This refreshes the holder's remaining lease time. */
     v->lead->links_are_stale = true; /* A former member may no longer need its link. */
     volume_pump(v);
+
     if (v->closing)
         return;
     timer_set(v->reactor, t,
@@ -149,12 +178,15 @@ static void on_membership(struct group_session *g)
     g->name = layout_part_name(v->env.name, g->index);
     if (g != v->lead)
         return;
+
     /* A recovery may lose spans. Its layout applies when the session has ended. */
     if (g->membership.label.recoveries == g->recoveries &&
         layout_count_groups(&g->membership.label) > v->layout.n_groups)
         v->layout = layout_of(g->id, &g->membership.label);
+
     v->export.read_only = g->membership.label.flags & LABEL_READ_ONLY;
     v->export.sector_bytes = label_sector_bytes(&g->membership.label);
+
     /* `qbd attach` recognizes the volume by this description. */
     snprintf(v->description, sizeof v->description, "qbd %s %s",
              uuid_format(book_cluster(v->options.book), cluster), v->env.name);
@@ -165,6 +197,7 @@ static void complete_reply(struct group_session *g, struct command_reply *reply)
     rewrite_progress(volume_of(g), reply);
 }
 
+/* When the last session has closed, the tick's timer runs on_closed() and tells the owner. */
 static void on_session_closed(struct group_session *g)
 {
     list_for_each(l, &g->env->sessions)
@@ -193,6 +226,7 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     if (cb)
         v->cb = *cb;
     v->options.hint = NULL;
+
     v->layout = layout_of(o->group, &o->hint->label);
     v->env = (struct session_env){.cb = &session_callbacks,
                                   .pool = o->pool,
@@ -201,16 +235,19 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
                                       o->retain_bytes ? o->retain_bytes : RETAIN_DEFAULT_BYTES,
                                   .inflight_bytes = o->inflight_bytes};
     list_init(&v->env.sessions);
+
     further_groups_init(v);
     TEXT_SET(v->env.name, o->hint->label.name);
     TEXT_SET(v->env.frontend_name, o->frontend_name);
     io_random(r, &v->env.random_state, sizeof v->env.random_state);
+
     v->tick.fn = on_tick;
     list_init(&v->requests);
     list_init(&v->ops_free);
     list_init(&v->ops_granted);
     list_init(&v->reads);
     block_locks_init(&v->locks);
+
     v->export.name = v->env.name;
     v->export.description = v->description;
     v->export.size_bytes = (uint64_t)o->hint->size_blocks * BLOCK_SIZE;
@@ -220,19 +257,24 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
 int volume_open(struct reactor *r, const struct volume_options *o,
                 const struct volume_callbacks *cb, struct volume **ret)
 {
+    /* The hint must be that of a lead group, and must have the size. */
     if (!membership_is_valid(o->hint) || o->hint->size_blocks == 0 ||
         layout_of(o->group, &o->hint->label).span[0].first_group != o->group)
         return -EINVAL;
+
     struct volume *v = calloc(1, sizeof *v);
     if (!v)
         return -ENOMEM;
+
     volume_init(v, r, o, cb);
     v->lead = session_new(r, &v->env, &v->layout, 0);
     v->lead->hint = *o->hint;
     volume_copy_state(v);
     follow_book(v);
+
     session_begin(v->lead);
     timer_set(r, &v->tick, io_now(r) + TICK_BUSY_NS);
+
     *ret = v;
     return 0;
 }
@@ -317,15 +359,19 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     v->closing = true;
     v->close_done = done;
     v->close_user = user;
+
     session_stop(v->lead);
     volume_fail_all(v, ESHUTDOWN);
     volume_close_base(v);
+
+    /* From now on, the tick's timer only reports the end of the closing. */
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
     further_groups_close(v);
     snapshot_recovery_end(v);
     session_close(v->lead);
     volume_update_state(v);
+
     volume_share_budget(v, v->lead);
     deliver_replies(v);
 }
@@ -334,11 +380,13 @@ void volume_free(struct volume *v)
 {
     if (!v)
         return;
+
     timer_cancel(v->reactor, &v->tick);
     pause_end(v);
     list_for_each_safe(l, &v->env.sessions)
         session_free(session_at(l));
     further_groups_free(v);
+
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

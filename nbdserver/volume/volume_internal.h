@@ -2,17 +2,18 @@
 /*
  * The internals of a volume session, for the files in nbdserver/volume only.
  *
- * The volume cuts requests into ops, and the layout gives each op its group. The *lead group* group
+ * The volume cuts requests into *ops*, and the layout gives each op its group. The *lead group*
  * decides about the volume: its label has the name, the size, the token, the base and the rewrite,
- * and its holder holds the volume. The other groups are *further groups*
- * (docs/internals/wide.md). All block numbers are the volume's.
+ * and its holder holds the volume. The other groups are *further groups* (docs/internals/wide.md).
+ * All block numbers are the volume's.
+ *
  * Each file calls only the files to its right and below it. The I/O does not know about changes.
  *
  *     control  volume.c > pump.c > state.c                                    control_internal.h
  *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c >          control_internal.h
  *              shrink.c, pause.c
  *     I/O      write.c > request.c > read.c                                   this header
- *     groups   further.c > budget.c                                         this header
+ *     groups   further.c > budget.c                                           this header
  *
  * An op that writes first locks its blocks. A sub-block op then reads its block and merges the new
  * bytes. The op is then queued in its group. The request is answered when its last op is done.
@@ -76,7 +77,7 @@ struct request_state {
     /* The blocks that have no op yet. A long range has only a limited number of ops at a time. */
     struct block_cursor rest;
     enum entry_kind kind;
-    /* If it is not NULL, it is called after each op to go on with `rest`. */
+    /* If it is not NULL, it is called after each op, and creates the next ops for `rest`. */
     void (*add_ops)(struct volume *v, struct export_request *r);
     bool is_rewrite; /* It belongs to a flatten or a rollback, and has no client. */
 };
@@ -116,7 +117,7 @@ struct own_commands {
     uint64_t slot, retry_ns;
 };
 
-/* What the holder knows about a further group. It is the `owner` of its open session. */
+/* The holder's state for a further group. It is the `owner` of its open session. */
 struct further_group {
     struct volume *volume;
     uint32_t index;
@@ -208,7 +209,7 @@ static inline void volume_wake(struct volume *v)
 }
 
 /* ---- budget.c ---- */
-/* Books the entries that the group retains, and applies its share of the memory. */
+/* Accounts for the entries that the group retains, and applies its share of the memory. */
 void volume_share_budget(struct volume *v, struct group_session *g);
 
 /* ---- further.c ---- */

@@ -16,12 +16,13 @@
 
 #include "base/util/mark.h"
 
-#define RANGE_OPS_MAX 64u /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
-#define SURVEYS_MAX 16u   /* The same limit if each op can lead to one more for each group. */
-#define SURVEY_EXTENTS 256u
+#define RANGE_OPS_MAX 64u  /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
+#define HOLE_SCANS_MAX 16u /* The same limit if each op can lead to one more for each group. */
+#define HOLE_SCAN_EXTENTS 256u
 
 /* ---- from the lock to the queue ---- */
 
+/* Queues a locked op in its group, where it waits for a slot. */
 static void op_enqueue(struct volume_op *op)
 {
     struct volume *v = op->volume;
@@ -32,14 +33,18 @@ static void op_enqueue(struct volume_op *op)
     op->write.arrived_ns = s->submitted_ns;
     op->write.may_use_emergency_space =
         !s->is_rewrite && (op->sub_block || op->request->length <= EXPORT_EMERGENCY_MAX_BYTES);
+
     space_enqueue(&op->write);
     further_wake(op->write.group);
+
+    /* The order of the queue now protects the op, so later writes of whole blocks may follow. */
     if (op->lock.exclusive) {
         block_lock_downgrade(&v->locks, &op->lock);
         v->env.pump_again = true;
     }
 }
 
+/* Asks the clone itself for the first status extent of the op's blocks from `block` on. */
 static void op_ask_status(struct volume_op *op, uint64_t block,
                           void (*done)(struct volume_read *, int))
 {
@@ -68,6 +73,7 @@ static struct buf *take_old_unit(struct volume_op *op)
     op->read.part.buf = NULL;
     if (old && q->nblocks == op->to.nblocks)
         return old;
+
     struct buf *unit = buf_alloc_must(op->volume->reactor->arena, op->to.nblocks * BLOCK_SIZE);
     uint8_t *to = unit->data + (q->block - op->block) * BLOCK_SIZE;
     if (old)
@@ -86,6 +92,7 @@ static bool leaves_hole(const struct volume_op *op, const struct buf *unit)
            bytes_are_zero(unit->data, (size_t)op->to.nblocks * BLOCK_SIZE);
 }
 
+/* Merges the op's bytes into the unit that it has read, and queues the result. */
 static void sub_block_read_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
@@ -93,18 +100,21 @@ static void sub_block_read_done(struct volume_read *read, int error)
         volume_op_finish(op, error);
         return;
     }
+
     MARK("volume: part of a block written");
     struct buf *block = take_old_unit(op);
     if (op->sub_data)
         memcpy(block->data + op->sub_off, op->sub_data, op->sub_len);
     else
         memset(block->data + op->sub_off, 0, op->sub_len);
+
     if (leaves_hole(op, block)) {
         op->write.kind = ENTRY_TRIM;
         buf_unref(block);
     } else {
         op->write.payload = block;
     }
+
     op_enqueue(op);
 }
 
@@ -119,12 +129,14 @@ static void never_status_done(struct volume_read *read, int error)
         MARK("volume: a client has written a block before the flatten");
         volume_op_finish(op, error ? error : EAGAIN);
     } else if (read->part.extent[0].nblocks < op->block + op->to.nblocks - read->query.block) {
+        /* The answer covers only the first blocks. */
         op_ask_status(op, read->query.block + read->part.extent[0].nblocks, never_status_done);
     } else {
         op_enqueue(op);
     }
 }
 
+/* Continues an op that has got its lock. An op with an exclusive lock must read first. */
 static void op_locked(struct volume_op *op)
 {
     if (op->sub_block) {
@@ -196,8 +208,8 @@ static void begin_zeroing(struct volume *v, struct export_request *r, struct gro
 }
 
 /* Extends the range of each group so that it ends with its part of [from, end). */
-static void cover(const struct stripe_set *set, uint64_t from, uint64_t end,
-                  struct group_range by_column[LAYOUT_WIDTH_MAX])
+static void extend_ranges(const struct stripe_set *set, uint64_t from, uint64_t end,
+                          struct group_range by_column[LAYOUT_WIDTH_MAX])
 {
     struct group_range to[LAYOUT_WIDTH_MAX];
     uint32_t n = stripe_set_split(set, (struct block_range){from, (uint32_t)(end - from)}, to);
@@ -209,43 +221,51 @@ static void cover(const struct stripe_set *set, uint64_t from, uint64_t end,
     }
 }
 
-static void survey_done(struct volume_read *read, int error);
+static void hole_scan_done(struct volume_read *read, int error);
 
-static void survey_range(struct volume_op *op, uint64_t from, uint64_t end)
+static void hole_scan_start(struct volume_op *op, uint64_t from, uint64_t end)
 {
     struct read_query q = {.ask = MSG_BLOCK_STATUS,
                            .block = from,
                            .nblocks = (uint32_t)(end - from),
-                           .most = SURVEY_EXTENTS};
-    volume_read_begin(op->volume, &op->read, q, survey_done);
+                           .most = HOLE_SCAN_EXTENTS};
+    volume_read_begin(op->volume, &op->read, q, hole_scan_done);
 }
 
-/* Gives each group one entry, from its first to its last chunk with data. A chunk that is trimmed
- * as a whole needs no leaf. Blocks whose status is unreadable count as data. */
-static void survey_done(struct volume_read *read, int error)
+/* Trims or zeroes the blocks that a scan for holes has covered, and continues the scan. Each group
+ * gets one entry, from its first to its last chunk with data. */
+static void hole_scan_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (error && error != EIO) {
         volume_op_finish(op, error);
         return;
     }
+
     struct stripe_set set = layout_stripe_set_at(&op->volume->layout, op->block);
     struct group_range to[LAYOUT_WIDTH_MAX] = {0};
+
+    /* Blocks whose status is unreadable count as data. */
     const struct status_extent all = {.nblocks = read->query.nblocks};
     const struct status_extent *x = error ? &all : read->part.extent;
     uint64_t at = read->query.block, end = at + all.nblocks, covered = at;
     for (uint32_t n = error ? 1 : read->part.n_status_extents; n > 0; n--, at += x++->nblocks) {
         if (x->flags & STATUS_EXTENT_HOLE)
             continue;
+
+        /* The range is widened to whole chunks, because a chunk that is trimmed as a whole needs no
+         * leaf. */
         covered = min_u64(((at + x->nblocks - 1) / CHUNK_BLOCKS + 1) * CHUNK_BLOCKS, end);
-        cover(&set, max_u64(at - at % CHUNK_BLOCKS, op->block), covered, to);
+        extend_ranges(&set, max_u64(at - at % CHUNK_BLOCKS, op->block), covered, to);
     }
     MARK_IF(covered < at, "volume: a trim leaves out holes");
+
     for (uint32_t i = 0; i < set.width; i++)
         if (to[i].nblocks > 0)
             begin_zeroing(op->volume, op->request, to[i]);
+
     if (max_u64(at, covered) < end)
-        survey_range(op, max_u64(at, covered), end);
+        hole_scan_start(op, max_u64(at, covered), end);
     else
         volume_op_finish(op, 0);
 }
@@ -260,7 +280,7 @@ static bool records_zeroes(const struct volume *v)
 
 /* An idle witness records nothing. The whole range is then better, because one copy may have a hole
  * where the other one has a zeroed block that still takes space. */
-static bool needs_survey(struct volume *v, const struct group_range *to, uint32_t n_groups)
+static bool needs_hole_scan(struct volume *v, const struct group_range *to, uint32_t n_groups)
 {
     bool needs = v->lead->membership.label.flags & LABEL_CLONE;
     for (uint32_t i = 0; i < n_groups && !needs && records_zeroes(v); i++)
@@ -268,7 +288,8 @@ static bool needs_survey(struct volume *v, const struct group_range *to, uint32_
     return needs;
 }
 
-/* Begins at most one entry in each group of a stripe set, or a survey that finds these entries. */
+/* Begins at most one entry in each group of a stripe set, or a scan for holes that finds these
+ * entries. */
 static void cut_stripe_set(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
@@ -277,20 +298,24 @@ static void cut_stripe_set(struct volume *v, struct export_request *r)
     uint64_t unit = (uint64_t)set.width * ENTRY_MAX_RANGE_BLOCKS;
     uint64_t n = min_u64(unit - (from - set.block) % unit,
                          min_u64(s->rest.end, stripe_set_end(&set)) - from);
+
     struct group_range to[LAYOUT_WIDTH_MAX];
     uint32_t n_groups = stripe_set_split(&set, (struct block_range){from, (uint32_t)n}, to);
-    bool surveys = needs_survey(v, to, n_groups);
+    bool scans = needs_hole_scan(v, to, n_groups);
     s->rest.next += n;
-    /* The status lacks the writes under way. One whose client has gone must not outlast the trim.
-     */
-    for (uint32_t i = 0; i < n_groups && surveys; i++)
-        surveys = !block_locks_overlap(&v->locks, lock_address(to[i]), to[i].nblocks);
-    if (surveys) {
+
+    /* The status lacks the writes under way, so the whole range is trimmed if any overlaps it. A
+     * write whose client has gone must not outlast the trim. */
+    for (uint32_t i = 0; i < n_groups && scans; i++)
+        scans = !block_locks_overlap(&v->locks, lock_address(to[i]), to[i].nblocks);
+
+    if (scans) {
         struct volume_op *op = volume_op_new(v, r);
         op->block = from;
-        survey_range(op, from, from + n);
+        hole_scan_start(op, from, from + n);
         return;
     }
+
     for (uint32_t i = 0; i < n_groups; i++)
         begin_zeroing(v, r, to[i]);
 }
@@ -300,7 +325,7 @@ static void write_continue_range(struct volume *v, struct export_request *r)
 {
     const struct request_state *s = request_state(r);
     while (s->rest.next < s->rest.end && !r->error &&
-           r->pending <= (records_zeroes(v) ? SURVEYS_MAX : RANGE_OPS_MAX))
+           r->pending <= (records_zeroes(v) ? HOLE_SCANS_MAX : RANGE_OPS_MAX))
         cut_stripe_set(v, r);
 }
 
@@ -324,28 +349,37 @@ static void cut_zeroes(struct volume *v, struct export_request *r)
     uint64_t n = volume_unit_blocks(v), unit = n * BLOCK_SIZE;
     /* The whole units are the blocks [first, last). */
     uint64_t first = (at + unit - 1) / unit * n, last = end / unit * n;
+
     if (r->op == EXPORT_TRIM) {
         /* TRIM is a hint, so the partial units at its ends keep their bytes. */
         if (first < last)
             cut_range(v, r, ENTRY_TRIM, first, last - first);
         return;
     }
+
+    /* A ZERO must also clear the partial units at its ends. */
     uint64_t head_end = first * BLOCK_SIZE < end ? first * BLOCK_SIZE : end;
     if (at < head_end)
         cut_sub_block(v, r, at, head_end, NULL);
+
     /* A hole also reads as zeroes, and it frees the space. NO_HOLE keeps the space. */
     if (first < last)
         cut_range(v, r, r->flags & EXPORT_NO_HOLE ? ENTRY_ZERO : ENTRY_TRIM, first, last - first);
+
+    /* If first > last, the request lies within one unit, and the first op has covered it. */
     if (last * BLOCK_SIZE < end && first <= last)
         cut_sub_block(v, r, last * BLOCK_SIZE, end, NULL);
 }
 
+/* Cuts one piece of a WRITE, which begins at the byte `at`, into at most three ops: a partial unit,
+ * whole units, and another partial unit. */
 static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, uint32_t piece)
 {
     uint64_t end = at + r->data_len[piece];
     struct buf *buf = r->data[piece];
     const uint8_t *data = buf->data + r->data_off[piece];
     uint32_t n = volume_unit_blocks(v), unit = n * BLOCK_SIZE;
+
     if (at % unit != 0) {
         uint64_t head_end = (at / unit + 1) * unit;
         head_end = head_end < end ? head_end : end;
@@ -353,6 +387,7 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
         data += head_end - at;
         at = head_end;
     }
+
     uint32_t whole = (uint32_t)((end - at) / unit) * n;
     if (whole > 0) {
         /* See the rules for pieces in export.h. */
@@ -364,6 +399,7 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
         data += (size_t)whole * BLOCK_SIZE;
         at += (uint64_t)whole * BLOCK_SIZE;
     }
+
     if (at < end)
         cut_sub_block(v, r, at, end, data);
 }
@@ -374,6 +410,7 @@ void volume_write_submit(struct volume *v, struct export_request *r)
         cut_zeroes(v, r);
         return;
     }
+
     uint64_t at = r->offset;
     for (uint32_t i = 0; i < r->n_pieces; i++) {
         cut_piece(v, r, at, i);
@@ -406,11 +443,13 @@ bool volume_write_is_wanted(struct session_write *w)
         volume_op_finish(op, 0);
         return false;
     }
+
     if (r->abandoned) { /* Its client may have written newer data elsewhere by now (P11). */
         MARK("volume: queued write of a client that is gone");
         request_refuse(op->volume, r, ESHUTDOWN);
         return false;
     }
+
     return true;
 }
 

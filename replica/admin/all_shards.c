@@ -29,13 +29,16 @@ static struct connection *end_asking(struct shards *sh, uint32_t connection)
 
 /* ---- status ---- */
 
+/* The status of one shard. */
 struct part {
     struct reactor_call call;
     struct gathering *gathering;
-    json_t *status; /* Belongs to the shard's thread until `here` is set. */
-    bool here;
+    json_t *status; /* Belongs to the shard's thread until has_arrived is set. */
+    bool has_arrived;
 };
 
+/* A STATUS request that waits for the shards. It stays until all have replied, even if the timeout
+ * has answered it before. */
 struct gathering {
     struct shards *shards;
     struct reply_to to;
@@ -54,11 +57,13 @@ static void add_threads(const struct gathering *g, json_t *to)
     for (unsigned i = 0; i < g->shards->n; i++) {
         unsigned thread = g->shards->replica[i]->reactor->index;
         n = thread >= n ? thread + 1 : n;
-        missing[thread] |= !g->part[i].here;
+        missing[thread] |= !g->part[i].has_arrived;
     }
+
     for (unsigned i = 0; i < n; i++)
         if (missing[i])
             json_array_append_new(list, json_integer(i));
+
     /* The reader must not conclude that an unlisted group is absent. */
     if (json_array_size(list) > 0)
         json_object_set_new(to, "state", json_string("a thread hangs"));
@@ -66,16 +71,19 @@ static void add_threads(const struct gathering *g, json_t *to)
     json_object_set_new(to, "missing_threads", list);
 }
 
+/* Replies with the parts that have arrived. */
 static void answer(struct gathering *g)
 {
     struct replica *first = g->shards->replica[0];
-    assert(!g->answered && g->part[0].here);
+    assert(!g->answered && g->part[0].has_arrived);
     end_asking(g->shards, g->to.caller);
+
     json_t *part[SHARDS_MAX];
     for (unsigned i = 0; i < g->shards->n; i++)
-        part[i] = g->part[i].here ? g->part[i].status : NULL;
+        part[i] = g->part[i].has_arrived ? g->part[i].status : NULL;
     g->answered = true;
     timer_cancel(first->reactor, &g->timeout);
+
     json_t *all = status_join(part, g->shards->n);
     add_threads(g, all);
     status_send(first, g->to, all);
@@ -86,9 +94,10 @@ static void on_part(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
     struct gathering *g = p->gathering;
-    p->here = true;
+    p->has_arrived = true;
     if (--g->left > 0)
         return;
+
     if (!g->answered)
         answer(g);
     for (unsigned i = 0; i < g->shards->n; i++)
@@ -96,7 +105,7 @@ static void on_part(struct reactor_call *c)
     free(g);
 }
 
-static void on_say(struct reactor_call *c)
+static void on_describe_shard(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
     p->status = replica_status_of(c->callee, p->gathering->to.group);
@@ -112,12 +121,14 @@ void all_shards_serve_status(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica;
+    /* A replica with one shard answers at once. */
     if (!r->shards) {
         json_t *status = replica_status_of(r, m->group);
         status_send(r, caller_defer(c, m), status);
         json_decref(status);
         return;
     }
+
     unsigned n = r->shards->n;
     struct gathering *g = must_calloc(1, sizeof *g);
     g->shards = r->shards;
@@ -127,10 +138,11 @@ void all_shards_serve_status(struct caller *c, const struct msg *m)
     timer_set(r->reactor, &g->timeout, io_now(r->reactor) + SHARDS_STATUS_WAIT_NS);
     for (unsigned i = 0; i < n; i++)
         g->part[i].gathering = g;
+
     caller_pause(&s->caller);
     /* Call the first shard last: it replies at once, which may free g. */
     for (unsigned i = n; i-- > 0;)
-        shard_call(r->shards, &g->part[i].call, i, on_say, on_part);
+        shard_call(r->shards, &g->part[i].call, i, on_describe_shard, on_part);
 }
 
 /* ---- FIND, which visits one shard after the other ---- */
@@ -153,10 +165,13 @@ static void on_searched(struct reactor_call *c)
 {
     struct find_call *f = container_of(c, struct find_call, call);
     const struct replica *r = c->callee;
+
+    /* A search by name visits all shards. A search by id needs only the shard of that group. */
     if (f->request.group == 0 && r->shard + 1 < r->shards->n) {
         shard_call(c->caller, c, r->shard + 1, on_search, on_searched);
         return;
     }
+
     struct connection *s = end_asking(c->caller, f->to.caller);
     if (s)
         server_reply(s->caller.server, f->to, (struct msg){.type = MSG_FOUND, .u.found = f->reply});
@@ -175,6 +190,7 @@ void all_shards_serve_find(struct caller *c, const struct msg *m)
         free(reply);
         return;
     }
+
     struct find_call *f = must_calloc(1, sizeof *f);
     *f = (struct find_call){.to = caller_defer(c, m), .request = *m->u.find, .reply = reply};
     caller_pause(&s->caller);
@@ -203,18 +219,19 @@ static void answer_scrub(struct connection *s, const struct msg *m, uint64_t id)
 
 static void on_scrub(struct reactor_call *c)
 {
-    struct scrub_call *o = container_of(c, struct scrub_call, call);
+    struct scrub_call *scrub = container_of(c, struct scrub_call, call);
     struct replica *r = c->callee;
     if (!r->closing)
-        scrub_command(r, o->id, o->request.group, o->request.u.scrub.flags & SCRUB_AT_FULL_RATE);
+        scrub_command(r, scrub->id, scrub->request.group,
+                      scrub->request.u.scrub.flags & SCRUB_AT_FULL_RATE);
     reactor_return(c);
 }
 
 static void on_scrub_back(struct reactor_call *c)
 {
-    struct scrub_call *o = container_of(c, struct scrub_call, call);
-    (void)end_asking(c->caller, o->connection);
-    free(o);
+    struct scrub_call *scrub = container_of(c, struct scrub_call, call);
+    (void)end_asking(c->caller, scrub->connection);
+    free(scrub);
 }
 
 /*
@@ -226,15 +243,16 @@ static void start_scrub(struct connection *s, const struct msg *m)
     struct shards *sh = s->replica->shards;
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
-        struct scrub_call *o = must_calloc(1, sizeof *o);
-        *o = (struct scrub_call){.connection = s->caller.id, .request = *m, .id = id};
+        struct scrub_call *scrub = must_calloc(1, sizeof *scrub);
+        *scrub = (struct scrub_call){.connection = s->caller.id, .request = *m, .id = id};
         caller_pause(&s->caller);
-        shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
+        shard_call(sh, &scrub->call, i, on_scrub, on_scrub_back);
     }
+
     answer_scrub(s, m, id);
 }
 
-/* Every shard has the volume 0, which stands for all. */
+/* Returns true if the shard has a group of the volume. The id 0 stands for all volumes. */
 static bool has_volume(const struct replica *r, uint64_t volume)
 {
     list_for_each(l, &r->groups->live)
@@ -245,25 +263,27 @@ static bool has_volume(const struct replica *r, uint64_t volume)
 
 static void on_find(struct reactor_call *c)
 {
-    struct scrub_call *o = container_of(c, struct scrub_call, call);
-    o->found = has_volume(c->callee, o->request.group);
+    struct scrub_call *scrub = container_of(c, struct scrub_call, call);
+    scrub->found = has_volume(c->callee, scrub->request.group);
     reactor_return(c);
 }
 
+/* Asks the shards in turn until one has the volume. Only then does the scrub start. */
 static void on_found(struct reactor_call *c)
 {
-    struct scrub_call *o = container_of(c, struct scrub_call, call);
+    struct scrub_call *scrub = container_of(c, struct scrub_call, call);
     const struct replica *r = c->callee;
-    if (!o->found && r->shard + 1 < r->shards->n) {
+    if (!scrub->found && r->shard + 1 < r->shards->n) {
         shard_call(c->caller, c, r->shard + 1, on_find, on_found);
         return;
     }
-    struct connection *s = end_asking(c->caller, o->connection);
-    if (s && o->found && !s->replica->closing)
-        start_scrub(s, &o->request);
+
+    struct connection *s = end_asking(c->caller, scrub->connection);
+    if (s && scrub->found && !s->replica->closing)
+        start_scrub(s, &scrub->request);
     else if (s)
-        answer_scrub(s, &o->request, 0);
-    free(o);
+        answer_scrub(s, &scrub->request, 0);
+    free(scrub);
 }
 
 void all_shards_serve_scrub(struct caller *c, const struct msg *m)
@@ -278,8 +298,9 @@ void all_shards_serve_scrub(struct caller *c, const struct msg *m)
         answer_scrub(s, m, id);
         return;
     }
-    struct scrub_call *o = must_calloc(1, sizeof *o);
-    *o = (struct scrub_call){.connection = s->caller.id, .request = *m};
+
+    struct scrub_call *scrub = must_calloc(1, sizeof *scrub);
+    *scrub = (struct scrub_call){.connection = s->caller.id, .request = *m};
     caller_pause(&s->caller);
-    shard_call(sh, &o->call, 0, on_find, on_found);
+    shard_call(sh, &scrub->call, 0, on_find, on_found);
 }

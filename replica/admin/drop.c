@@ -32,6 +32,7 @@ static void on_durable(void *user, int err)
     group_release_if_dropped(g);
 }
 
+/* Ends all work of a live member, and gives up its waiting requests and replies. */
 static void stop_member(struct replica_group *g)
 {
     assert(g->life == GROUP_LIVE);
@@ -45,13 +46,16 @@ static void stop_member(struct replica_group *g)
 void drop_into_quarantine(struct replica_group *g)
 {
     struct acceptor *a = &g->acceptor;
-    if (behind_state(g)->phase !=
-        RESYNC_NONE) /* The store may have the mark before the acceptor. */
+
+    /* The store may have the mark of a resync before the acceptor has it. */
+    if (behind_state(g)->phase != RESYNC_NONE)
         acceptor_set_needs_resync(a, true);
+
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = a->stream});
     stop_member(g);
     group_set_quarantine(g, true);
     reports_free(&g->reports);
+
     store_quarantine(g->replica->store,
                      &(struct wal_quarantine){.group = g->id, .on = 1, .identity = a->identity},
                      ++a->seq);
@@ -65,10 +69,12 @@ static void drop(struct replica_group *g)
     MARK("replica: a group is dropped");
     if (g->life == GROUP_LIVE)
         stop_member(g);
+
     group_unlist(g);
     changes_remove_member(g);
     list_push_front(&r->groups->dropped, &g->link);
     g->life = GROUP_DROPPING;
+
     store_drop_group(r->store, g->id, on_durable, g);
     repair_forget_group(g); /* The store has canceled the blocks that it was installing. */
     /* Without a checkpoint, the group would come back if the WAL were lost. */
@@ -104,10 +110,10 @@ bool drop_is_unused(const struct replica_group *g)
 /* Returns false after it has refused the command. */
 static bool check_command(struct connection *s, const struct replica_group *g, const struct msg *m)
 {
-    const struct member_command *o = m->u.member_command;
-    if (g && g->acceptor.committed.label.recoveries != o->recoveries)
+    const struct member_command *command = m->u.member_command;
+    if (g && g->acceptor.committed.label.recoveries != command->recoveries)
         connection_send_done(s, m, ESTALE, "the member was recovered in the meantime");
-    else if (g && o->verb == MEMBER_DROP_UNUSED && !drop_is_unused(g))
+    else if (g && command->verb == MEMBER_DROP_UNUSED && !drop_is_unused(g))
         connection_send_done(s, m, ENOTEMPTY, "the member has been used");
     else if (g && !store_can_promise(s->replica->store))
         connection_send_done(s, m, EAGAIN, "its log is full; try again");
@@ -121,10 +127,13 @@ void drop_on_request(struct caller *c, const struct msg *m)
     struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group};
+
+    /* A command for another identity finds no member. It is then answered as a finished drop. */
     if (g && !uuid_equal(&g->acceptor.identity, &m->u.member_command->identity))
         g = NULL;
     if (!check_command(s, g, m))
         return;
+
     if (g && m->u.member_command->verb == MEMBER_QUARANTINE) {
         if (g->life == GROUP_LIVE) {
             log_warning("%s: quarantined at the request of %s; this replica keeps its data, but no "
@@ -135,11 +144,14 @@ void drop_on_request(struct caller *c, const struct msg *m)
         replica_reply_when_durable(g, &s->caller, &done);
         return;
     }
+
     if (g) {
         log_info("%s: dropped at the request of %s; its space is freed in the background", g->label,
                  s->caller.name);
         drop(g);
     }
+
+    /* The reply waits until the drop is durable, also if an earlier request has begun it. */
     g = find_dropping(s->replica, m->group);
     if (g)
         replica_defer(g, s->caller.id, &done, UINT64_MAX);

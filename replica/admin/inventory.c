@@ -25,6 +25,8 @@
 
 /* ---- rows ---- */
 
+/* Returns true if the member has applied its whole log, and no block has changed since the newest
+ * snapshot of its mirror. */
 static bool is_unchanged(const struct replica_group *g)
 {
     const struct store *store = g->replica->store;
@@ -37,8 +39,10 @@ static uint32_t flags_of(struct replica_group *g)
 {
     const struct acceptor *a = &g->acceptor;
     behind_note_state(g);
+
     /* A power failure would still erase a new member whose first record is not durable. */
     bool is_volatile = a->seq > 0 && a->durable_seq == 0 && a->commit == 0;
+
     return (!a->needs_resync && !is_volatile ? MEMBER_COMPLETE : 0) |
            (g->state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
            (a->stream != ACCEPTOR_NO_LINK ? MEMBER_IN_STREAM : 0) |
@@ -59,7 +63,7 @@ static void copy_membership(const struct replica_group *g, struct membership *re
     ret->size_blocks = acceptor_size_blocks(&g->acceptor);
 }
 
-/* Returns true if the row may change without an event. */
+/* Fills the member's row. Returns true if the row may change without an event. */
 static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row *row)
 {
     const struct acceptor *a = &g->acceptor;
@@ -80,10 +84,12 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
         .leased = now_ns < a->in_use_until_ns,
         .voters_heard = reports.voters_heard,
     };
+
     TEXT_SET(row->holder, a->holder_name);
     if (!TEXT_IS_ASCII(row->holder)) /* The receiver would refuse the whole reply. */
         TEXT_SET(row->holder, "?");
     copy_membership(g, &row->membership);
+
     if (row->flags & MEMBER_COMPLETE) {
         row->temporary_bytes = store_temporary_bytes(store, g->id);
     } else if (behind_state(g)->phase != RESYNC_NONE) {
@@ -92,9 +98,11 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
         row->resync_done_bytes = st.resynced_bytes + behind_state(g)->progress.learned_bytes;
         row->resync_left_bytes = st.stale_bytes;
     }
-    return row->leased || reports.is_fresh || (row->flags & MEMBER_HAS_PROBLEM) ||
-           behind_state(g)->phase != RESYNC_NONE || behind_state(g)->catchup != CATCHUP_IDLE ||
-           g->n_repairs > 0 || !store_is_checkpointed(store, g->id);
+
+    bool can_expire = row->leased || reports.is_fresh || (row->flags & MEMBER_HAS_PROBLEM);
+    bool is_fetching = behind_state(g)->phase != RESYNC_NONE ||
+                       behind_state(g)->catchup != CATCHUP_IDLE || g->n_repairs > 0;
+    return can_expire || is_fetching || !store_is_checkpointed(store, g->id);
 }
 
 /* Leaves out the figures that every write changes. */
@@ -106,26 +114,30 @@ static uint32_t state_crc(struct member_row row)
 
 /* A routine poll may delay changes of a busy member's figures, to keep replies small (W18). The
  * planner needs the approximate size, so a change by an eighth does not wait. */
-static bool may_delay(const struct inventory_entry *e, const struct member_row *row,
-                      uint64_t now_ns)
+static bool may_delay_row(const struct inventory_entry *e, const struct member_row *row,
+                          uint64_t now_ns)
 {
     uint64_t bytes = row->used_bytes + row->snapshot_bytes;
-    return row->leased && (row->flags & MEMBER_IN_STREAM) &&
-           now_ns - e->noted_ns < FIGURES_INTERVAL_NS &&
-           max_u64(bytes, e->noted_bytes) - min_u64(bytes, e->noted_bytes) <= bytes / 8 &&
-           state_crc(*row) == e->state_crc;
+    uint64_t difference = max_u64(bytes, e->noted_bytes) - min_u64(bytes, e->noted_bytes);
+    bool is_busy = row->leased && (row->flags & MEMBER_IN_STREAM);
+    bool is_recent = now_ns - e->noted_ns < FIGURES_INTERVAL_NS;
+
+    return is_busy && is_recent && difference <= bytes / 8 && state_crc(*row) == e->state_crc;
 }
 
+/* Gives the member's row a new version if it has changed. */
 static void examine(struct replica_group *g, uint64_t now_ns, bool is_routine)
 {
     struct member_row row;
     assert(g->life == GROUP_LIVE || g->life == GROUP_QUARANTINED);
     bool may_change = fill_row(g, now_ns, &row);
-    if (is_routine && may_delay(&g->inventory, &row, now_ns))
+    if (is_routine && may_delay_row(&g->inventory, &row, now_ns))
         return;
+
     g->inventory.state_crc = state_crc(row);
     g->inventory.noted_ns = now_ns;
     g->inventory.noted_bytes = row.used_bytes + row.snapshot_bytes;
+
     changes_note_row(g, crc32c(&row, sizeof row), may_change,
                      row.leased ? 0 : store_unapplied_bytes(g->replica->store, g->id));
 }
@@ -145,12 +157,18 @@ static struct shard_summary summarize_shard(const struct replica *r)
     struct store_stats st;
     store_get_stats(r->store, &st);
     uint32_t n_shards = r->shards ? r->shards->n : 1;
+
+    /* The shard can grow up to its capacity, as far as the file system has room. All shards compete
+     * for that room, so only an equal share counts as capacity, and all of it as the limit. */
     uint64_t most =
         min_u64(minus_u64(st.capacity_bytes, st.provisioned_bytes), r->storage->free_bytes);
     uint64_t growth = min_u64(most, r->storage->free_bytes / n_shards);
     uint64_t used = st.provisioned_bytes - st.free_bytes + st.reserved_bytes;
     uint64_t capacity = minus_u64(st.provisioned_bytes + growth, st.held_back_bytes);
+
+    /* Entries that no holder decides stay in the WAL, whose space the other groups need too. */
     bool abandoned = r->inventory->abandoned_bytes >= r->superblock.wal_bytes / 4;
+
     return (struct shard_summary){
         .capacity_bytes = capacity,
         .used_bytes = min_u64(used, capacity),
@@ -176,6 +194,7 @@ static struct traffic measure_traffic(struct replica *r)
     struct store_stats st;
     uint64_t *count = r->stats.traffic.count;
     store_get_stats(r->store, &st);
+
     count[TRAFFIC_WRITE_US] +=
         (count[TRAFFIC_WRITES] - r->stats.timed_writes) * st.wal.write_ns_ewma / 1000;
     r->stats.timed_writes = count[TRAFFIC_WRITES];
@@ -195,10 +214,12 @@ struct shard_summary inventory_peek(struct replica *r, uint64_t group, struct me
 static void list_changes(struct shard_inventory *all, uint64_t now_ns,
                          struct inventory_reply *reply)
 {
+    /* The list is ordered by version, and the new changes are at its end. */
     struct list *l = &all->changes;
     while (l->prev != &all->changes &&
            container_of(l->prev, struct inventory_change, link)->version > reply->cursor)
         l = l->prev;
+
     for (; l != &all->changes && reply->n < ROWS_PER_MESSAGE; l = l->next) {
         struct inventory_change *c = container_of(l, struct inventory_change, link);
         struct member_row *row = &reply->row[reply->n++];
@@ -208,6 +229,7 @@ static void list_changes(struct shard_inventory *all, uint64_t now_ns,
             *row = (struct member_row){.group = c->dropped_group, .flags = MEMBER_DROPPED};
             continue;
         }
+
         struct replica_group *g = container_of(c, struct replica_group, inventory.change);
         fill_row(g, now_ns, row);
         /* The row has changed since the first page. Send it again even if it changes back. */
@@ -216,14 +238,17 @@ static void list_changes(struct shard_inventory *all, uint64_t now_ns,
         if (state_crc(*row) != g->inventory.state_crc)
             g->inventory.state_crc = 0;
     }
+
     reply->more = l != &all->changes;
 }
 
+/* Takes the manager's promise of space from the trash, and the disk's class. */
 static void take_notice(struct replica *r, const struct shard_notice *n)
 {
     if (n->space)
         r->streams->promised_until_ns =
             n->space == SPACE_PROMISED ? io_now(r->reactor) + SPACE_PROMISE_NS : 0;
+
     if (!n->disk_class[0] || strcmp(n->disk_class, r->drive.disk_class) == 0)
         return;
     TEXT_SET(r->drive.disk_class, n->disk_class);
@@ -237,18 +262,25 @@ void inventory_serve(struct caller *c, const struct msg *m)
     struct replica *r = s->replica;
     struct shard_inventory *all = r->inventory;
     uint64_t now = io_now(r->reactor);
+
+    /* M17: the disk first checks that it has not gone back in time. */
     if (!stamps_on_inventory(s, m))
         return;
+
     if (c->role == ROLE_MANAGER)
         take_notice(r, &m->u.inventory->notice);
     level_note(r, book_settings(r->book).level);
     symptoms_probe(r->storage->symptoms);
+
+    /* A new listing id after each start makes the manager ask for all rows again. */
     while (all->listing_id == 0)
         io_random(r->reactor, &all->listing_id, sizeof all->listing_id);
+
     /* If each page found new changes, a busy shard would never reach the last page. */
     if (!s->inventory_continues || (s->inventory_is_routine && !m->u.inventory->is_routine))
         examine_members(all, now, m->u.inventory->is_routine);
     s->inventory_is_routine = m->u.inventory->is_routine;
+
     struct buf *b = buf_alloc_must(r->reactor->arena, WIRE_BODY_MAX);
     struct inventory_reply *reply = (void *)b->data;
     *reply = (struct inventory_reply){.epoch = all->listing_id,
@@ -256,10 +288,12 @@ void inventory_serve(struct caller *c, const struct msg *m)
                                       .drive = r->drive,
                                       .traffic = measure_traffic(r)};
     stamps_summarize(r, &reply->shard);
+
     if (m->u.inventory->epoch == all->listing_id)
         reply->cursor = m->u.inventory->cursor;
     list_changes(all, now, reply);
     s->inventory_continues = reply->more;
+
     caller_reply(c, m, (struct msg){.type = MSG_INVENTORY_REPLY, .u.inventory_reply = reply});
     buf_unref(b);
 }
@@ -280,12 +314,16 @@ void inventory_find(struct replica *r, const struct find_request *request, struc
         add_found(replica_find_foremost(r, request->group), reply);
         return;
     }
+
     list_for_each(l, &r->groups->live) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         const struct label *label = &g->acceptor.committed.label;
-        if ((!request->name[0] || strcmp(request->name, label->name) == 0) &&
-            label->state == LABEL_LIVE && !label_is_further(label) &&
-            !(label->flags & LABEL_CATALOG) && g == replica_find_foremost(r, g->id))
+        bool matches = !request->name[0] || strcmp(request->name, label->name) == 0;
+        bool is_live_volume = label->state == LABEL_LIVE && !label_is_further(label) &&
+                              !(label->flags & LABEL_CATALOG);
+
+        /* A disk with two members of a group names the group only once. */
+        if (matches && is_live_volume && g == replica_find_foremost(r, g->id))
             add_found(g, reply);
     }
 }

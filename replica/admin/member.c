@@ -56,6 +56,8 @@ static void on_peer_up(struct peer *p)
         divergence_peer_is_up(container_of(l, struct replica_group, link), p);
 }
 
+/* Is asked before a peer's reply is used. It refuses the replies of a peer whose log contradicts
+ * the member's (D2), and records why a peer could not help. */
 static bool admits_reply(struct peer *p, const struct msg *m)
 {
     struct replica *r = container_of(p->peers, struct replica, peers);
@@ -63,13 +65,16 @@ static bool admits_reply(struct peer *p, const struct msg *m)
         contacts_on_found(r, m->u.found);
         return true;
     }
+
     /* A former member is no contact, and each of its blocks needs its own proof. */
     if (m->type == MSG_BLOCKS_REPLY && (m->u.blocks_reply.flags & BLOCKS_OF_FORMER))
         return true;
+
     struct replica_group *g = m->type == MSG_HISTORY ? replica_find_foremost(r, m->group)
                                                      : replica_find_group(r, m->group);
     if (!g || g->life != GROUP_LIVE || !contact_of(g, p))
         return false; /* The request came from a member that was dropped since. */
+
     bool admitted = divergence_admits_answer(p, g, m);
     obstacles_note_reply(g, p,
                          admitted ? m : &(struct msg){.type = MSG_NACK, .u.holder.unknown = 0});
@@ -86,6 +91,7 @@ void members_init(struct replica *r)
                                                     .on_complete = verify_if_lacking,
                                                     .on_outvoted = stop_voting,
                                                     .on_released = free_member};
+
     peers_init(&r->peers, &r->server.self, &of_peers);
     group_lists_init(r, &of_groups);
 }

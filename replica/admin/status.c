@@ -51,6 +51,7 @@ static json_t *resync_json(struct replica_group *g, uint64_t now)
     store_resync_state(g->replica->store, g->id, &st);
     if (c->phase == RESYNC_NONE)
         return NULL;
+
     uint64_t eta = c->progress.finish_rate > 0 ? st.stale_bytes / c->progress.finish_rate : 0;
     json_t *o = json_object();
     json_put_count(o, "done_bytes", st.resynced_bytes);
@@ -76,10 +77,12 @@ static json_t *stale_chunks_json(const struct replica_group *g, uint64_t step)
     json_t *ranges = json_array(), *last = NULL;
     for (uint64_t at, end = 0;
          (at = store_find_stale(g->replica->store, g->id, end)) != UINT64_MAX;) {
+        /* A stale chunk close to the previous range extends that range. */
         if (!last || at >= end + step)
             json_array_append_new(ranges, last = json_pack("[I, i]", (json_int_t)at, 0));
         end = (at / step + 1) * step;
         json_integer_set(json_array_get(last, 1), (json_int_t)end);
+
         if (json_array_size(ranges) > STALE_RANGES_MAX) {
             json_decref(ranges);
             return stale_chunks_json(g, 2 * step);
@@ -98,6 +101,7 @@ static json_t *stale_json(const struct replica_group *g)
     for (unsigned i = 0; i < table_n_rows(table) && !first; i++)
         if (snapshot_has_data(&table->row[i]) && table->row[i].ref.at.slot > st.exact_through)
             first = table->row[i].name;
+
     return json_pack("{s:o, s:s*}", "chunks", stale_chunks_json(g, 1), "first_snapshot", first);
 }
 
@@ -110,7 +114,7 @@ static json_t *partner_json(const struct replica_group *g)
     store_resync_state(g->replica->store, g->id, &st);
     return json_pack("{s:s, s:I, s:I, s:s, s:I, s:s*}", "identity",
                      uuid_format(&p.identity, identity), "slot", (json_int_t)p.commit.slot, "round",
-                     (json_int_t)p.commit.e.round, "proposer",
+                     (json_int_t)p.commit.e.counter, "proposer",
                      uuid_format(&p.commit.e.proposer, proposer), "exact_through",
                      (json_int_t)st.exact_through, "refusal", replica_refuses_join(g));
 }
@@ -159,6 +163,7 @@ static json_t *trace_json(const struct replica_group *g)
                                         us_json(s->durable_ns, s->answered_ns),
                                         us_json(0, s->received_ns), us_json(0, s->answered_ns)));
     }
+
     return json_pack("{s:i, s:I, s:I, s:I, s:I, s:I, s:o}", "every", (int)TRACE_EVERY, "writes",
                      (json_int_t)t->finished, "receive_us", (json_int_t)(t->receive_ns / 1000),
                      "wait_us", (json_int_t)(t->wait_ns / 1000), "disk_us",
@@ -170,10 +175,12 @@ static json_t *position_json(const struct log_pos *pos)
 {
     char id[37];
     return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)pos->slot, "round",
-                     (json_int_t)pos->e.round, "proposer", uuid_format(&pos->e.proposer, id));
+                     (json_int_t)pos->e.counter, "proposer", uuid_format(&pos->e.proposer, id));
 }
 
 /*
+ * Returns the position by which `qbd recover` chooses the best log.
+ *
  * Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
  * logs"). For this comparison, a log ends before its first lost value.
  */
@@ -187,20 +194,25 @@ static json_t *whole_json(const struct acceptor *a)
     return position_json(&whole);
 }
 
-/* A snapshot that a clone needs counts as a write. If the history no longer covers the slot, the
- * next ballot is an upper bound. */
+/* Returns the position of the member's last write (M26). A snapshot that a clone needs counts as a
+ * write. */
 static json_t *last_write_json(const struct replica_group *g, const struct log_history *h)
 {
     const struct group_table *table = store_table(g->replica->store, g->id);
     struct log_pos pos = {store_last_write(g->replica->store, g->id),
                           paxos_log_last(&g->acceptor.log).e};
+
     for (unsigned i = 0; i < table_n_pins(table); i++)
         pos.slot = max_u64(pos.slot, table_pins(table)[i].slot);
+
+    /* Find the ballot of that slot. If the history no longer covers the slot, the next ballot is an
+     * upper bound. */
     for (uint64_t i = h->n; i > 0 && h->run[i - 1].last >= pos.slot; i--)
         pos.e = h->run[i - 1].e;
+
     /* Logs that contradict each other (D2) have no order, so no fork may outrank the write. */
     if (store_divergence(g->replica->store, g->id)->n_peers > 0)
-        pos.e.round = INT64_MAX;
+        pos.e.counter = INT64_MAX;
     return position_json(&pos);
 }
 
@@ -230,19 +242,21 @@ static json_t *member_problems(const struct replica_group *g)
                     "Free space on its file system, or trim or delete volumes. The resync then "
                     "continues by itself.",
                     "its resync waits for free space");
+
     if (store_lacks_blocks(g->replica->store, g->id))
         problem_add(
             problems, "blocks_missing",
             "Start all disks, also those that were replaced. If the blocks are lost, `qbd scrub "
             "--now` lists them. Overwrite them or delete their snapshot, and scrub again.",
             "it lacks blocks that no reachable replica can read");
+
     if (behind_state(g)->phase != RESYNC_NONE && behind_state(g)->refused)
         problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
                     "cannot resync the volume: %s", behind_state(g)->refused);
     return problems;
 }
 
-/* Adds the shard's lack of space. */
+/* Returns the member's faults, and the shard's lack of space. */
 static json_t *group_problems(const struct replica_group *g)
 {
     json_t *problems = member_problems(g);
@@ -261,28 +275,33 @@ static json_t *replica_problems(const struct replica *r)
 {
     json_t *problems = json_array();
     storage_watch_add_problem(r, problems);
+
     if (stamps_has_former_members(r))
         problem_add(problems, "went_back",
                     "The manager replaces its replicas. If a volume stays without a majority, "
                     "start its other disks or run qbd recover. Never restore or copy a disk.",
                     "its disk went back in time, so its replicas are quarantined; if it voted "
                     "before that was noticed, acknowledged writes may be lost");
+
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
                     "Remove the cause, for example free space on its file system. The replica "
                     "tries again every 5 seconds.",
                     "%s", grow_error);
+
     if (r->server.listener && r->server.listener->error)
         problem_add(problems, "cannot_accept",
                     "Raise the limit, for example with prlimit. Until then, front ends and peers "
                     "cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->server.listener->address,
                     error_text(r->server.listener->error));
+
     json_auto_t *findings = findings_copy(book_findings(r->book));
     if (json_object_get(findings, FINDING_STATE))
         problem_add(problems, "state_unwritable", WRITE_CHECK_ADVICE, "%s",
                     json_text_or(findings, FINDING_STATE, ""));
+
     if (symptoms_has_recent_drive_error(r->storage->symptoms))
         problem_add(problems, "drive_errors",
                     "Check the kernel log and the drive's SMART data on its host. If the drive is "
@@ -290,6 +309,7 @@ static json_t *replica_problems(const struct replica *r)
                     "after a minute without errors.",
                     "its drive has returned errors within the last minute; the last one was: %s",
                     symptoms_drive_errors(r->storage->symptoms)->last);
+
     uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
@@ -306,7 +326,7 @@ static json_t *replica_problems(const struct replica *r)
     return problems;
 }
 
-/* Takes over the reference. */
+/* Returns true if the array is not empty. It takes over the reference. */
 static bool has_any(json_t *problems)
 {
     bool any = json_array_size(problems) > 0;
@@ -325,7 +345,8 @@ bool status_shard_has_problem(const struct replica *r)
     return has_any(replica_problems(r));
 }
 
-/* The status of all volumes has to fit into one message. */
+/* Leaves out an empty array, because the status of all volumes has to fit into one message. It
+ * takes over the reference. */
 static void set_unless_empty(json_t *o, const char *key, json_t *array)
 {
     if (json_array_size(array) > 0)
@@ -347,21 +368,23 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     const struct acceptor *a = &g->acceptor;
     struct log_pos last = paxos_log_last(&a->log);
     behind_note_state(g);
-    uint64_t behind =
+    uint64_t n_behind =
         behind_state(g)->target.slot > a->commit ? behind_state(g)->target.slot - a->commit : 0;
+
     json_t *o = json_object();
     json_put_count(o, "group", group_of_key(g->id));
     json_put_count(o, "size_bytes", acceptor_size_blocks(a) * BLOCK_SIZE);
     json_put_text(o, "state", state_text(g->state));
-    json_put_count(o, "promised_round", a->promised.round);
+    json_put_count(o, "promised_round", a->promised.counter);
     json_put_count(o, "commit", a->commit);
     json_put_count(o, "applied", store_applied(g->replica->store, g->id));
     json_put_count(o, "last", last.slot);
     json_put_count(o, "durable", a->durable);
     json_put_count(o, "floor", a->log.base.slot);
-    json_put_count(o, "behind_slots", behind);
+    json_put_count(o, "behind_slots", n_behind);
     json_put_count(o, "lost_slots", a->n_lost);
     json_put_flag(o, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+
     json_put_count(o, "used_bytes", store_used_bytes(g->replica->store, g->id));
     json_put_count(o, "snapshots", table_count_snapshots(store_table(g->replica->store, g->id)));
     json_put_count(o, "snapshot_bytes", store_snapshot_bytes(g->replica->store, g->id));
@@ -372,10 +395,12 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_put_flag(o, "witness", replica_is_witness(g));
     json_put_count(o, "temporary_bytes", store_temporary_bytes(g->replica->store, g->id));
     json_put_count(o, "stable_slot", store_stable(g->replica->store, g->id));
+
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_put_count(o, "state_ms", (now - g->state_since_ns) / NS_PER_MS);
     json_put_flag(o, "complete", !a->needs_resync && g->state != GROUP_STORAGE_LOST);
+
     json_put_count(o, "membership_slot", a->committed.slot);
     json_put_count(o, "membership_durable_slot",
                    store_durable_membership(g->replica->store, g->id));
@@ -384,6 +409,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     if (a->has_uncommitted)
         json_object_set_new(o, "uncommitted_voters",
                             ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
+
     set_unless_empty(o, "problems", group_problems(g));
     set_unless_empty(o, "failed_reads", failed_reads_json(g));
     set_unless_empty(o, "frontends", reports_json(&g->reports, now));
@@ -410,6 +436,7 @@ static json_t *most_regions_json(const struct replica *r)
         json_int_t rows =
             json_integer_value(json_object_get(sums, id)) + store_count_regions(r->store, g->id);
         json_object_set_new(sums, id, json_integer(rows));
+
         if (rows <= most_rows)
             continue;
         most_rows = rows;
@@ -424,6 +451,7 @@ static json_t *store_json(struct replica *r)
 {
     struct store_stats st;
     store_get_stats(r->store, &st);
+
     json_t *wal = json_object();
     json_put_count(wal, "head_lsn", st.wal.head_lsn);
     json_put_count(wal, "durable_lsn", st.wal.durable_lsn);
@@ -435,6 +463,7 @@ static json_t *store_json(struct replica *r)
     json_put_count(wal, "torn_batches", st.wal.torn_batches);
     json_put_count(wal, "rotten_batches", st.wal.rotten_batches);
     json_put_count(wal, "lost_slots", st.wal.lost_slots);
+
     json_t *o = json_pack("{s:o, s:b, s:b, s:b}", "wal", wal, "checkpointing", st.checkpointing,
                           "can_grow", st.can_grow, "full", store_is_full(r->store));
     json_put_count(o, "capacity_bytes", st.capacity_bytes);
@@ -444,11 +473,13 @@ static json_t *store_json(struct replica *r)
     json_put_count(o, "reserved_bytes", st.reserved_bytes);
     json_put_count(o, "retired_bytes", st.retired_bytes);
     json_put_count(o, "discarded_bytes", st.discarded_bytes);
+
     json_put_count(o, "groups", st.groups);
     json_put_count(o, "dropped_groups", st.dropped_groups);
     json_put_count(o, "groups_max", st.groups_max);
     json_put_count(o, "regions", st.regions);
     json_put_count(o, "regions_max", st.regions_max);
+
     json_put_count(o, "overlay_bytes", st.overlay_bytes);
     json_put_count(o, "overlay_peak_bytes", st.overlay_peak_bytes);
     json_put_count(o, "map_cache_bytes", st.map_cache_bytes);
@@ -457,15 +488,18 @@ static json_t *store_json(struct replica *r)
     json_put_count(o, "write_back_bytes", st.write_back_bytes);
     json_put_count(o, "map_written_bytes", st.map_written_bytes);
     json_put_count(o, "large_bytes", st.large_bytes);
+
     json_put_count(o, "bad_blocks", st.bad_blocks);
     json_put_count(o, "repaired_blocks", st.repaired_blocks);
     json_put_count(o, "replaced_pages", st.replaced_pages);
+
     if (st.regions > st.regions_max / 2)
         json_object_set_new(o, "regions_by_volume", most_regions_json(r));
     return o;
 }
 
-/* The status lists the groups with the lowest rank. */
+/* The status lists the groups with the lowest rank: first those that are not up to date, then those
+ * in use, and then the idle ones. */
 #define RANKS 3u
 
 static unsigned rank_of(const struct replica_group *g)
@@ -480,11 +514,13 @@ static unsigned select_groups(struct replica *r, uint64_t only,
                               struct replica_group *listed[STATUS_GROUPS_MAX])
 {
     unsigned n = 0, most = STATUS_GROUPS_MAX;
+    /* A disk may have two members of one group (T20). */
     if (only) {
         listed[0] = replica_find_foremost(r, only);
         listed[1] = listed[0] ? replica_find_member(r, member_sibling_key(listed[0]->id)) : NULL;
         return (listed[0] != NULL) + (listed[1] != NULL);
     }
+
     if (r->shards)
         most = (most + r->shards->n - 1) / r->shards->n;
     for (unsigned rank = 0; rank < RANKS && n < most; rank++) {
@@ -502,11 +538,13 @@ static json_t *states_json(struct replica *r)
 {
     json_int_t count[GROUP_STATES] = {[GROUP_IN_QUARANTINE] = r->groups->quarantined_by_id.n};
     json_t *o = json_object();
+
     list_for_each(l, &r->groups->live) {
         struct replica_group *g = container_of(l, struct replica_group, link);
         behind_note_state(g);
         count[g->state]++;
     }
+
     for (unsigned state = 0; state < GROUP_STATES; state++)
         if (count[state] > 0)
             json_object_set_new(o, state_text(state), json_integer(count[state]));
@@ -521,6 +559,7 @@ static json_t *counters_json(const struct replica *r)
         store_resync_state(r->store, container_of(l, struct replica_group, link)->id, &st);
         unchanged += st.unchanged_bytes;
     }
+
     json_t *counters = json_object();
     json_put_count(counters, "accepts", r->stats.accepts);
     json_put_count(counters, "reads", r->stats.reads);
@@ -534,6 +573,7 @@ static json_t *counters_json(const struct replica *r)
     json_put_count(counters, "bytes_unchanged", unchanged);
     json_put_count(counters, "memory_bytes", arena_used_bytes(r->reactor->arena));
     json_put_count(counters, "memory_reserved_bytes", arena_reserved_bytes(r->reactor->arena));
+
     /* The process has one log, and the shards' counters are summed, so report it once. */
     if (r->shard == 0)
         json_put_count(counters, "log_lines_dropped", log_dropped_lines());
@@ -560,9 +600,12 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     struct replica_group *listed[STATUS_GROUPS_MAX];
     json_t *states = states_json(r), *groups = json_array();
     uint64_t now = io_now(r->reactor);
+
     unsigned n = select_groups(r, only, listed);
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(groups, group_json(listed[i], now));
+
+    /* The details for a recovery are long, so only a request for one group gets them. */
     for (unsigned i = 0; only && i < n; i++) {
         if (listed[i]->acceptor.needs_resync)
             json_object_set_new(json_array_get(groups, i), "stale", stale_json(listed[i]));
@@ -570,6 +613,7 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     }
     if (only && n > 0 && replica_is_coded(listed[0]))
         json_object_set_new(json_array_get(groups, 0), "partner", partner_json(listed[0]));
+
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",
                           r->superblock.name, "role", "replica", "identity",
                           uuid_format(&r->superblock.identity, identity), "cluster",
@@ -580,6 +624,7 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     json_object_set_new(o, "groups_omitted",
                         json_integer(r->groups->live_by_id.n + r->groups->quarantined_by_id.n - n));
     json_object_set_new(o, "group_states", states);
+
     describe_last_disk_error(o, r, now);
     json_object_set_new(o, "problems", replica_problems(r));
     json_object_set_new(o, "scrub", scrub_json(r, listed, n));
@@ -605,8 +650,11 @@ static bool shorten(json_t *status)
         n_removed += json_object_del(pass, "unrepaired") == 0;
         n_removed += json_object_del(pass, "undecided") == 0;
     }
+
     if (n_removed > 0)
         return true;
+
+    /* Leave out the last quarter of the groups. */
     json_put_count(status, "groups_omitted",
                    (uint64_t)json_number_or(status, "groups_omitted", 0) + n - n_kept);
     for (size_t i = n; i-- > n_kept;) {
@@ -623,6 +671,7 @@ void status_send(struct replica *r, struct reply_to to, json_t *status)
         free(json);
         json = json_dumps(status, JSON_COMPACT);
     }
+
     if (!json)
         return;
     struct msg answer = {.type = MSG_STATUS_REPLY,

@@ -34,28 +34,33 @@ static json_t *join_scrubs(json_t *const *part, unsigned n)
 {
     json_t *all = json_object(), *groups = json_array();
     const char *state = "off";
-    json_int_t now = 0;
-    bool over = true;
+    json_int_t running_pass = 0;
+    bool all_have_finished = true;
+
+    /* Find the oldest pass that still runs, and the state. "running" outranks the others, and "off"
+     * is the lowest. */
     for (unsigned i = 0; i < n; i++) {
         json_t *scrub = json_object_get(part[i], "scrub");
         json_int_t pass = pass_of(scrub, "now");
         const char *own = json_string_value(json_object_get(scrub, "state"));
-        if (pass && (!now || pass < now))
-            now = pass;
+        if (pass && (!running_pass || pass < running_pass))
+            running_pass = pass;
         if (own && strcmp(state, "running") != 0 && strcmp(own, "off") != 0)
             state = own;
-        over = over && pass_of(scrub, "last");
+        all_have_finished = all_have_finished && pass_of(scrub, "last");
         json_array_extend(groups, json_object_get(scrub, "groups"));
     }
+
     for (unsigned i = 0; i < n; i++) {
         json_t *scrub = json_object_get(part[i], "scrub");
-        if (now && pass_of(scrub, "now"))
+        if (running_pass && pass_of(scrub, "now"))
             add_report(all, "now", json_object_get(scrub, "now"));
-        else if (now && pass_of(scrub, "last") >= now)
+        else if (running_pass && pass_of(scrub, "last") >= running_pass)
             add_report(all, "now", json_object_get(scrub, "last"));
-        if (over)
+        if (all_have_finished)
             add_report(all, "last", json_object_get(scrub, "last"));
     }
+
     json_object_set_new(all, "state", json_string(state));
     json_object_set_new(all, "groups", groups);
     return all;
@@ -68,21 +73,25 @@ static int64_t disk_error_age_ms(json_t *status)
 
 json_t *status_join(json_t *const *part, unsigned n)
 {
-    json_t *here[SHARDS_MAX], *all = json_object(), *stores = json_array();
-    unsigned n_here = 0;
+    json_t *present[SHARDS_MAX], *all = json_object(), *stores = json_array();
+    unsigned n_present = 0;
     assert(n <= SHARDS_MAX && part[0]);
+
     for (unsigned i = 0; i < n; i++) {
         json_array_append(stores, part[i] ? json_object_get(part[i], "store") : json_null());
         if (!part[i])
             continue;
-        here[n_here++] = part[i];
+        present[n_present++] = part[i];
         fields_merge(all, part[i], rules, SIZE_MAX);
+
+        /* The newest disk error wins. The state comes from a shard that has groups. */
         if (disk_error_age_ms(part[i]) < disk_error_age_ms(all))
             json_object_set(all, "last_disk_error", json_object_get(part[i], "last_disk_error"));
         if (json_object_size(json_object_get(part[i], "group_states")) > 0)
             json_object_set(all, "state", json_object_get(part[i], "state"));
     }
-    json_object_set_new(all, "scrub", join_scrubs(here, n_here));
+
+    json_object_set_new(all, "scrub", join_scrubs(present, n_present));
     json_object_set_new(all, "stores", stores);
     json_put_count(all, "shards", n);
     return all;

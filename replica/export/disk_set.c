@@ -45,18 +45,21 @@ static int compare_members(const void *x, const void *y)
     return log_pos_compare(&b->last, &a->last);
 }
 
-/* Births are comparable only within one log. A recovery uses slots again, so an older member needs
- * a proof. */
+/* X3: returns true if the member's applied entries do not contradict the chosen log. Births are
+ * comparable only within one log. */
 static bool agrees_with(const struct salvage_member *m, const struct salvage_member *chosen)
 {
+    /* A recovery uses slots again, so a member from before it needs a proof. */
     if (m->recoveries != chosen->recoveries)
         return salvage_log_contains(chosen, &m->applied);
+
     return !log_history_conflict(m->history, chosen->history) &&
            log_pos_compare(&m->applied, &chosen->last) <= 0 && m->applied.slot <= chosen->last.slot;
 }
 
-/* Unlike in a takeover, an incomplete voter counts. Its log has all entries that its vote has
- * chosen, and each block is judged by itself. */
+/* X4: counts those of the given voters that can prove where the log ends. Unlike in a takeover, an
+ * incomplete voter counts. Its log has all entries that its vote has chosen, and each block is
+ * judged by itself. */
 static unsigned count_voters(const struct stored_group *g, const struct uuid *voter, unsigned n)
 {
     unsigned count = 0;
@@ -76,19 +79,26 @@ static void judge_majority(struct stored_group *g, const struct salvage_member *
             newest->n_former, count_voters(g, newest->former, newest->n_former));
         spare = former < spare ? former : spare;
     }
+
     g->has_majority = spare >= 0;
     g->has_spare_voter = spare > 0;
 }
 
+/* Chooses the group's membership and its table of snapshots from those of its members. */
 static void choose_description(struct stored_group *g)
 {
+    /* Of equal memberships, one that is known to be committed is better, because it needs no
+     * majority of the former voters. */
     const struct salvage_member *newest = g->member;
     for (const struct salvage_member *m = g->member; m < g->member + g->n_members; m++)
         if (membership_is_later(m->membership, newest->membership) ||
             (!membership_is_later(newest->membership, m->membership) && m->n_former == 0))
             newest = m;
+
     g->membership = newest->membership;
     judge_majority(g, newest);
+
+    /* Take a table of the membership's version. If there is none, take the longest one. */
     for (const struct salvage_member *m = g->member; m < g->member + g->n_members; m++) {
         bool is_exact =
             !m->lacks_table && table_version(m->table) == g->membership->label.table_version;
@@ -98,13 +108,16 @@ static void choose_description(struct stored_group *g)
     }
 }
 
-/* `member` has the n members of one group, with the best log first. */
-static struct stored_group settle_group(struct salvage_member *member, uint32_t n)
+/* Makes a group from its n members, of which the first has the best log. It leaves out those that
+ * contradict this log, and lets the others apply their entries. */
+static struct stored_group assemble_group(struct salvage_member *member, uint32_t n)
 {
     struct stored_group g = {.id = member->group, .member = member, .n_members = 1};
     for (uint32_t i = 1; i < n; i++)
         if (agrees_with(&member[i], member))
             member[g.n_members++] = member[i];
+
+    /* The member with the chosen log must advance last. */
     for (uint32_t i = g.n_members; i-- > 0;)
         salvage_advance(&member[i], member);
     choose_description(&g);
@@ -113,18 +126,21 @@ static struct stored_group settle_group(struct salvage_member *member, uint32_t 
 
 /* ---- opening ---- */
 
+/* When the last shard is open, sorts the members into groups and tells the owner. */
 static void end_opening(struct disk_set *set)
 {
     if (--set->n_opening > 0)
         return;
+
     struct salvage_member *member = set->member;
     if (member)
         qsort(member, set->n_members, sizeof *member, compare_members);
     set->group = must_calloc(set->n_members + 1, sizeof *set->group);
+
     for (uint32_t first = 0, end; member && first < set->n_members; first = end) {
         for (end = first; end < set->n_members && member[end].group == member[first].group;)
             end++;
-        set->group[set->n_groups++] = settle_group(member + first, end - first);
+        set->group[set->n_groups++] = assemble_group(member + first, end - first);
     }
     set->on_open(set);
 }
@@ -134,6 +150,7 @@ static void collect_members(const struct opened_shard *shard)
     struct disk_set *set = shard->set;
     struct salvage_report report = salvage_get_report(shard->store);
     struct salvage_member m;
+
     if (report.n_damaged > 0)
         disk_set_warn(set, "%s has damaged metadata or log records, which are skipped",
                       shard->name);
@@ -142,6 +159,7 @@ static void collect_members(const struct opened_shard *shard)
                       "the log of %s ends with an unreadable record. That is normal after a power "
                       "failure. If damage is the cause, the last writes may be missing",
                       shard->name);
+
     for (uint32_t cursor = 0; salvage_next_member(shard->store, &cursor, &m);) {
         /* A disk that went back in time has a new identity (docs/internals/stamps.md). */
         m.is_quarantined |= !uuid_same_disk(&m.identity, &shard->superblock->identity);
@@ -173,10 +191,12 @@ static void open_shard(struct disk_set *set, const struct stopped_disk *disk, un
     struct store_devices devices = disk->shard[index];
     struct store_options options = {.map_cache_bytes = MAP_CACHE_BYTES, .salvages = true};
     struct store_callbacks cb = {.on_ready = on_ready, .on_fatal = on_fatal, .user = shard};
+
     *shard = (struct opened_shard){.set = set, .superblock = disk->superblock};
     snprintf(shard->name, sizeof shard->name, "%s", disk->superblock->name);
     if (disk->superblock->shard_count > 1)
         snprintf(shard->name, sizeof shard->name, "%s (shard %u)", disk->superblock->name, index);
+
     devices.superblock = disk->shard[0].superblock;
     set->n_opening++;
     if (store_open(set->reactor, &devices, disk->superblock, &options, &cb, &shard->store) < 0)
@@ -198,8 +218,9 @@ int disk_set_open(struct disk_set *set, struct why *why)
                                a->name);
         }
     }
+
     set->shard = must_calloc((size_t)set->n_disks * SHARDS_MAX, sizeof *set->shard);
-    set->n_opening = 1;
+    set->n_opening = 1; /* Keeps the opening from ending before all shards have begun. */
     for (uint32_t i = 0; i < set->n_disks; i++)
         for (unsigned k = 0; k < set->disk[i].superblock->shard_count; k++)
             open_shard(set, &set->disk[i], k);
@@ -261,8 +282,8 @@ static bool describes_volume(const struct disk_set *set, const struct stored_gro
            disk_set_find_volume(set, volume_of(g)) == g;
 }
 
-/* Returns 0 if the volume does not have the name. A name may also be left on a volume that was
- * deleted, which gives a lower result. */
+/* Returns how well the volume matches a name: 3 for its id, 2 for its name, 1 for a name that it
+ * had before its deletion, and otherwise 0. */
 static unsigned match_name(const struct stored_group *g, const char *name)
 {
     const struct label *l = &g->membership->label;
@@ -283,6 +304,8 @@ int disk_set_resolve(const struct disk_set *set, const char *name, struct stored
     char volume[2 * NAME_MAX_BYTES];
     unsigned best = 1, n = 0;
     snprintf(volume, sizeof volume, "%.*s", (int)(at - name), name);
+
+    /* Count the volumes with the best match. */
     for (const struct stored_group *g = set->group; g < set->group + set->n_groups; g++) {
         unsigned match = match_name(g, volume);
         if (match < best || !describes_volume(set, g))
@@ -291,10 +314,12 @@ int disk_set_resolve(const struct disk_set *set, const char *name, struct stored
         best = match;
         found.group = g;
     }
+
     if (n == 0)
         return why_set(why, "these disks have no volume %s", volume);
     if (n > 1)
         return why_set(why, "these disks have %u volumes named %s; give the id instead", n, volume);
+
     if (*at) {
         struct uuid id;
         found.snapshot = table_find_name(found.group->table, at + 1);
@@ -303,6 +328,7 @@ int disk_set_resolve(const struct disk_set *set, const char *name, struct stored
         if (!found.snapshot || !snapshot_has_data(found.snapshot))
             return why_set(why, "these disks have no snapshot %s", name);
     }
+
     *ret = found;
     return 0;
 }
@@ -313,11 +339,15 @@ void disk_set_print_volumes(const struct disk_set *set, FILE *to)
         const struct label *l = &g->membership->label;
         if (!describes_volume(set, g))
             continue;
+
+        const char *remark = "";
+        if (label_is_in_trash(l))
+            remark = ", in the trash";
+        else if (l->state == LABEL_DELETED || l->flags & LABEL_HIDDEN)
+            remark = ", deleted";
         fprintf(to, "%s (id %" PRIu64 ", %s%s)\n", label_is_in_trash(l) ? l->trash.name : l->name,
-                volume_of(g), units_size(disk_set_volume_blocks(g) * BLOCK_SIZE).s,
-                label_is_in_trash(l)                                   ? ", in the trash"
-                : l->state == LABEL_DELETED || l->flags & LABEL_HIDDEN ? ", deleted"
-                                                                       : "");
+                volume_of(g), units_size(disk_set_volume_blocks(g) * BLOCK_SIZE).s, remark);
+
         for (unsigned i = 0; i < table_n_rows(g->table); i++) {
             const struct snapshot_row *row = &g->table->row[i];
             if (snapshot_has_data(row))

@@ -51,6 +51,7 @@ static void on_progress(void *user, uint64_t offset)
     uint64_t now = io_now(c->set.reactor);
     if (now < c->progress_ns)
         return;
+
     clear_progress(c);
     c->progress_ns = now + (c->is_terminal ? 1 : 10) * NS_PER_S;
     c->shows_progress = c->is_terminal;
@@ -114,6 +115,7 @@ static int create_partial(struct export_command *c, struct why *why)
 {
     if (snprintf(c->partial, sizeof c->partial, "%s.partial", c->image) >= (int)sizeof c->partial)
         return why_set(why, "the path of the image is too long");
+
     c->fd = open(c->partial, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (c->fd < 0 && errno == EEXIST)
         return why_set(why, "%s exists; remove it if it is left from an interrupted export",
@@ -132,15 +134,18 @@ static void on_signal(int signo, void *user)
     _exit(128 + signo);
 }
 
-/* Returns 0 or -errno. */
+/* Makes the image durable and gives it its name, without replacing a file. Returns 0 or -errno. */
 static int publish(struct export_command *c)
 {
     if (fsync(c->fd) < 0)
         return -errno;
-    /* NFS lacks the flag, and exFAT has no hard links. */
+
+    /* link() is only the fallback for NFS, which lacks RENAME_NOREPLACE. It would not work
+     * everywhere, because exFAT has no hard links. */
     if (renameat2(AT_FDCWD, c->partial, AT_FDCWD, c->image, RENAME_NOREPLACE) < 0 &&
         (errno != EINVAL || link(c->partial, c->image) < 0 || unlink(c->partial) < 0))
         return -errno;
+
     char folder[PATH_MAX];
     return file_sync_dir(dirname(strcpy(folder, c->partial)));
 }
@@ -151,22 +156,27 @@ static int write_image(struct export_command *c, const struct stored_volume *v, 
     struct extract_callbacks cb = {on_data, on_range, on_progress, on_done, c};
     if (create_partial(c, why) < 0)
         return -1;
+
     c->size_bytes = extract_size_bytes(v);
     c->progress_ns = io_now(c->set.reactor) + NS_PER_S;
     c->err = ftruncate(c->fd, (off_t)c->size_bytes) < 0 ? -errno : 0;
     if (!c->err)
         c->err = uring_on_signals(c->set.reactor, signals, ARRAY_LEN(signals), on_signal, c);
+
     if (!c->err) {
         extract_start(&c->set, v, &cb);
         run_reactor(c->set.reactor);
         clear_progress(c);
     }
+
+    /* An image without its list of ranges could pass for complete, so it is not published. */
     bool is_listed = fflush(stdout) == 0 && !ferror(stdout);
     if (!c->err && is_listed)
         c->err = publish(c);
     close(c->fd);
     if (!c->err && is_listed)
         return 0;
+
     unlink(c->partial);
     if (!c->err)
         return why_set(why, "cannot write the list of ranges to standard output");
@@ -180,32 +190,40 @@ static int report_failure(const struct why *why)
     return EXIT_FAILURE;
 }
 
+/* Opens the disks, finds the volume and writes its image. Returns the exit status. */
 static int export_from_set(struct export_command *c)
 {
     struct stored_volume v;
     struct why why;
     if (disk_set_open(&c->set, &why) < 0)
         return report_failure(&why);
+
     if (c->is_terminal)
         fputs("Reading the logs of the disks", stderr);
     c->shows_progress = c->is_terminal;
     run_reactor(c->set.reactor);
     clear_progress(c);
+
     if (disk_set_resolve(&c->set, c->name, &v, &why) < 0) {
         fprintf(stderr, "qbd-replica: %s. Their volumes and snapshots are:\n", why.text);
         disk_set_print_volumes(&c->set, stderr);
         return EXIT_FAILURE;
     }
+
     if (write_image(c, &v, &why) < 0)
         return report_failure(&why);
-    /* An import cannot always tell it from the image, and a partition table depends on it. */
+
+    /* An import cannot always tell the sector size from the image, and a partition table depends on
+     * it. */
     fprintf(stderr, "To import the image, give qbd volume import the option --sector-size %u\n",
             label_sector_bytes(&v.group->membership->label));
+
     if (c->listed_bytes == 0) {
         fprintf(stderr, "%s is a complete image of %s: %s, with %s of data\n", c->image, c->name,
                 units_size(c->size_bytes).s, units_size(c->data_bytes).s);
         return EXIT_SUCCESS;
     }
+
     fprintf(stderr,
             "qbd-replica: %s is an INCOMPLETE image of %s: the listed ranges (offset and length in "
             "bytes) cover %s of %s; add its other disks if they exist\n",
@@ -223,6 +241,7 @@ int export_command_run(const char *name, const char *image, char *const *dirs)
     struct why why;
     const char *text;
     uint32_t n = 1;
+
     if (lstat(image, &(struct stat){0}) == 0) {
         why_set(&why, "%s exists; remove it, or choose another name for the image", image);
         return report_failure(&why);
@@ -231,6 +250,7 @@ int export_command_run(const char *name, const char *image, char *const *dirs)
         why_set(&why, "%s", text);
         return report_failure(&why);
     }
+
     while (dirs[n])
         n++;
     struct datadir *data = must_calloc(n, sizeof *data);
@@ -240,9 +260,11 @@ int export_command_run(const char *name, const char *image, char *const *dirs)
         err = datadir_open_read_only(c.set.reactor, dirs[i], &data[i], &why);
         disk[i] = (struct stopped_disk){&data[i].superblock, data[i].shard};
     }
+
     c.set.disk = disk;
     c.set.n_disks = n;
     int status = err ? report_failure(&why) : export_from_set(&c);
+
     disk_set_free(&c.set);
     for (uint32_t i = 0; i < n; i++)
         datadir_close(&data[i]);

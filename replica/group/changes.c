@@ -7,6 +7,7 @@
 #include "base/util/must.h"
 #include "replica/group/group.h"
 
+/* Gives the change the next version, which makes it the newest of the list. */
 static void note_change(struct shard_inventory *all, struct inventory_change *c)
 {
     c->version = ++all->version;
@@ -44,6 +45,7 @@ void changes_init(struct replica *r)
     list_init(&r->inventory->idle);
 }
 
+/* Frees the records of drops. A cursor could then miss a drop, so the listing gets a new id. */
 static void forget_drops(struct shard_inventory *all)
 {
     list_for_each_safe(l, &all->changes) {
@@ -53,6 +55,7 @@ static void forget_drops(struct shard_inventory *all)
             free(c);
         }
     }
+
     all->n_drops = 0;
     all->listing_id = 0;
 }
@@ -83,10 +86,12 @@ void changes_note_drop(struct replica *r, uint64_t group)
 {
     if (replica_find_member(r, group))
         return; /* The row of the new member replaces that of the old member. */
+
     struct inventory_change *c = must_calloc(1, sizeof *c);
     c->dropped_group = group;
     list_init(&c->link);
     note_change(r->inventory, c);
+
     if (++r->inventory->n_drops > INVENTORY_DROPS_MAX)
         forget_drops(r->inventory);
 }
@@ -97,8 +102,10 @@ void changes_note_row(struct replica_group *g, uint32_t crc, bool may_change,
     assert(g->inventory.watched);
     if (!may_change)
         set_watched(g, false);
+
     if (crc != g->inventory.row_crc)
         note_change(g->replica->inventory, &g->inventory.change);
     g->inventory.row_crc = crc;
+
     set_abandoned(g, abandoned_bytes);
 }

@@ -18,15 +18,18 @@
 #define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
 #define SEARCH_STEP_NS (400 * NS_PER_MS)
 
-static bool have_same_place(const struct uuid *a, const struct uuid *b)
+/* A disk has room for two members of a group: a first and a second member (T20). Returns true if
+ * the identities name the same disk, and are both first or both second members. */
+static bool have_same_disk_and_rank(const struct uuid *a, const struct uuid *b)
 {
     return uuid_same_disk(a, b) && member_is_second(a) == member_is_second(b);
 }
 
-static struct contact *find_in_place(const struct replica_group *g, const struct uuid *identity)
+static struct contact *find_by_disk_and_rank(const struct replica_group *g,
+                                             const struct uuid *identity)
 {
     contacts_for_each(c, g) {
-        if (have_same_place(&c->member, identity))
+        if (have_same_disk_and_rank(&c->member, identity))
             return c;
     }
     return NULL;
@@ -41,14 +44,18 @@ struct contact *contact_of(const struct replica_group *g, const struct peer *p)
     return NULL;
 }
 
+/* Adds or updates the contact for a member that the committed membership `m` lists. */
 static void add_member(struct replica_group *g, const struct membership *m,
                        const struct uuid *member)
 {
     struct contacts *all = &g->contacts;
-    struct contact *c = find_in_place(g, member);
-    if (have_same_place(member, &g->acceptor.identity) ||
-        (c && c->recoveries == m->label.recoveries && c->slot >= m->slot))
+    struct contact *c = find_by_disk_and_rank(g, member);
+
+    bool is_self = have_same_disk_and_rank(member, &g->acceptor.identity);
+    bool is_up_to_date = c && c->recoveries == m->label.recoveries && c->slot >= m->slot;
+    if (is_self || is_up_to_date)
         return;
+
     if (!c) {
         all->contact = must_realloc(all->contact, (all->n + 1) * sizeof *c);
         c = &all->contact[all->n++];
@@ -56,8 +63,12 @@ static void add_member(struct replica_group *g, const struct membership *m,
         *c = (struct contact){
             .first = peer_of_disk(&g->replica->peers, member, member_is_second(member), use)};
     }
+
+    /* A new member on that disk inherits only the connection and the state of the running
+     * resync. */
     if (!uuid_equal(&c->member, member))
         *c = (struct contact){.first = c->first, .member = *member, .source = c->source};
+
     assert(uuid_same_disk(&c->first->node.identity, member));
     c->slot = m->slot;
     c->recoveries = m->label.recoveries;
@@ -88,6 +99,7 @@ bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t
     struct contact *c = contact_of(g, p);
     if (replica_is_coded(g)) /* E4: each position has its own stable slot. */
         return false;
+
     c->omits_through = member_is_witness(&c->member) ? stable : 0;
     g->stable = max_u64(g->stable, stable);
     store_raise_stable(g->replica->store, g->id, g->stable);
@@ -104,9 +116,12 @@ bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c
 
 bool contact_may_help(const struct replica_group *g, const struct contact *c)
 {
-    if (!c->first->node.address[0] || c->recoveries != g->acceptor.committed.label.recoveries ||
+    bool has_address = c->first->node.address[0] != 0;
+    /* A member with another count of recoveries may have a different log. */
+    if (!has_address || c->recoveries != g->acceptor.committed.label.recoveries ||
         divergence_excludes(g, &c->member))
         return false;
+
     return g->contacts.asks_all || contact_votes(g, c);
 }
 
@@ -147,12 +162,16 @@ void contacts_search(struct replica_group *g)
     uint64_t now = io_now(g->replica->reactor);
     uint32_t cursor = all->search_cursor, n = 0;
     struct node disk;
+
     if (now < all->search_at_ns)
         return;
     all->search_at_ns = now + SEARCH_STEP_NS;
+
     for (; n < SEARCH_DISKS && book_next(g->replica->book, ROLE_REPLICA, &cursor, &disk); n++)
         if (!uuid_same_disk(&disk.identity, &g->acceptor.identity))
             ask_disk(g, &disk.identity);
+
+    /* After the repetition, continue with the next disks, or begin again after the last disk. */
     all->search_repeats = !all->search_repeats;
     if (!all->search_repeats)
         all->search_cursor = n == SEARCH_DISKS ? cursor : 0;
@@ -162,6 +181,7 @@ static void take_found(struct replica_group *g, const struct membership *found)
 {
     if (!g || found->label.recoveries != g->acceptor.committed.label.recoveries)
         return;
+
     add_members(g, found);
     if (found->slot > g->contacts.found_slot) {
         g->contacts.found_slot = found->slot;
@@ -173,14 +193,19 @@ void contacts_on_found(struct replica *r, const struct find_reply *reply)
 {
     if (reply->n != 1)
         return;
+
     const struct found_group *found = &reply->found[0];
     take_found(replica_find_group(r, found->group), &found->membership);
+
+    /* This disk may also have a second member of the group, under the sibling key (T20). */
     take_found(replica_find_group(r, member_sibling_key(found->group)), &found->membership);
 }
 
 bool contacts_are_quorum(const struct replica_group *g, unsigned n)
 {
-    return membership_has_quorum(&g->acceptor.committed, n) ||
-           (g->contacts.found_slot > g->acceptor.committed.slot &&
-            membership_is_majority(g->contacts.n_found_voters, n));
+    if (membership_has_quorum(&g->acceptor.committed, n))
+        return true;
+
+    bool found_is_later = g->contacts.found_slot > g->acceptor.committed.slot;
+    return found_is_later && membership_is_majority(g->contacts.n_found_voters, n);
 }

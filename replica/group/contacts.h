@@ -9,7 +9,7 @@
 struct replica;
 struct replica_group;
 
-/* What a group knows about its member on another disk. */
+/* A group's knowledge of one of its members on another disk. */
 struct contact {
     struct peer *first;
     struct uuid member;
@@ -62,14 +62,14 @@ void contacts_update(struct replica_group *g);
 struct contact *contact_of(const struct replica_group *g, const struct peer *p);
 /* Returns true if the member is a committed voter, and the address book has its disk. */
 bool contact_votes(const struct replica_group *g, const struct contact *c);
-/* Takes the stable slot of the peer's reply. Returns true if
- * the reply leaves out blocks, because it is from a witness. */
+/* Records the stable slot of the peer's reply. Returns true if the reply leaves out blocks, because
+ * it is from a witness. */
 bool contact_note_stable(struct replica_group *g, const struct peer *p, uint64_t stable);
-/* T6: returns true if it is a witness that has freed blocks which this member needs. */
+/* Returns true if the contact is a witness that has freed blocks which this member needs (T6). */
 bool contact_lacks_blocks(const struct replica_group *g, const struct contact *c);
 /* Asks the next few disks of the cluster for a later membership. It limits its own rate. */
 void contacts_search(struct replica_group *g);
-/* Takes an answer to that search. */
+/* Handles an answer to that search. */
 void contacts_on_found(struct replica *r, const struct find_reply *reply);
 /* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
  * They are the committed voters, or all contacts if contacts.asks_all is set. */

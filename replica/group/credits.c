@@ -26,8 +26,11 @@ static void warn_of_small_log(struct replica *r)
 {
     unsigned n = (unsigned)r->streams->by_volume.n;
     uint64_t mib = r->superblock.wal_bytes >> 20;
-    if (mib >= (uint64_t)n * LOG_MIB_PER_STREAM || n < 2 * r->streams->warned)
+    bool is_large_enough = mib >= (uint64_t)n * LOG_MIB_PER_STREAM;
+    /* The warning is repeated only when the number of volumes has doubled. */
+    if (is_large_enough || n < 2 * r->streams->warned)
         return;
+
     r->streams->warned = n;
     log_warning(
         "shard %u serves %u volumes but has a WAL of only %llu MiB: if their front ends fail under "
@@ -36,20 +39,24 @@ static void warn_of_small_log(struct replica *r)
         r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_STREAM);
 }
 
+/* Counts a stream of the volume that has opened or closed. */
 static void count_volume(struct streams *all, uint64_t volume, bool streaming)
 {
     uint32_t *n = hash_get(&all->by_volume, volume);
     if (!n)
         hash_put(&all->by_volume, volume, n = must_calloc(1, sizeof *n));
+
     *n += streaming ? 1 : -1u;
     if (*n > 0)
         return;
+
     hash_remove(&all->by_volume, volume);
     free(n);
     if (all->by_volume.n == 0)
         hash_free(&all->by_volume);
 }
 
+/* Adds the group to the streams that share the shard's credits, or removes it. */
 static void set_streaming(struct replica_group *g, bool streaming)
 {
     struct replica *r = g->replica;
@@ -57,10 +64,12 @@ static void set_streaming(struct replica_group *g, bool streaming)
     streaming &= !(g->acceptor.committed.label.flags & LABEL_CATALOG);
     if (g->streaming == streaming)
         return;
+
     assert(streaming || r->streams->n > 0);
     g->streaming = streaming;
     r->streams->n += streaming ? 1 : -1u;
     count_volume(r->streams, group_flow(g), streaming);
+
     store_set_streams(r->store, r->streams->n);
     warn_of_small_log(r);
 }
@@ -77,10 +86,14 @@ void credits_before_step(struct replica_group *g, const struct acceptor_event *e
     uint16_t type = ev->type == ACCEPTOR_MSG ? ev->msg->type : 0;
     if (type == MSG_ACCEPT) /* It is acknowledged by a later step. */
         return;
+
     if (type == MSG_OPEN) /* The reply already carries the share of the new stream. */
         set_streaming(g, true);
+
     read_credits(g, &g->acceptor.credits);
-    /* A new session may be what frees the space that the backlogs wait for. */
+
+    /* A PREPARE opens a closed window, because the new session may free the space that the backlogs
+     * wait for. */
     const struct streams *all = g->replica->streams;
     if (type == MSG_PREPARE || !all->memory_is_short)
         g->window_opens_ns = 0;
@@ -88,7 +101,8 @@ void credits_before_step(struct replica_group *g, const struct acceptor_event *e
         ev->now_ns < g->window_opens_ns ? WINDOW_CLOSED : all->window_shift;
 }
 
-static bool suffice(const struct replica_group *g, const struct credits *c)
+/* Returns true if the credits allow another entry of the largest size. */
+static bool credits_suffice(const struct replica_group *g, const struct credits *c)
 {
     return c->blocks >= CHARGE_MAX_BLOCKS && c->slot_limit > g->acceptor.match;
 }
@@ -98,15 +112,19 @@ void credits_after_step(struct replica_group *g)
     struct replica *r = g->replica;
     const struct credits *c = &g->acceptor.credits;
     set_streaming(g, g->acceptor.stream != ACCEPTOR_NO_LINK);
+
+    bool lacks_credits = g->streaming && !r->closing && !credits_suffice(g, c);
+    bool is_listed = !list_empty(&g->starved_link);
     /* Without `growing`, writes fail instead of waiting, so the next BEAT is soon enough. */
-    if (!g->streaming || r->closing || suffice(g, c) || !c->growing ||
-        !list_empty(&g->starved_link))
+    if (!lacks_credits || !c->growing || is_listed)
         return;
+
     if (list_empty(&r->streams->starved))
         timer_set(r->reactor, &r->streams->timer, io_now(r->reactor) + STARVED_POLL_NS);
     list_push_back(&r->streams->starved, &g->starved_link);
 }
 
+/* Polls the credits of the starved groups, and tells each front end that need not wait any more. */
 static void on_timer(struct timer *t)
 {
     struct replica *r = container_of(t, struct streams, timer)->replica;
@@ -114,12 +132,14 @@ static void on_timer(struct timer *t)
         struct replica_group *g = container_of(l, struct replica_group, starved_link);
         struct credits c;
         read_credits(g, &c);
-        if (g->streaming && !suffice(g, &c) && c.growing)
+        if (g->streaming && !credits_suffice(g, &c) && c.growing)
             continue;
+
         MARK_IF(g->streaming, "replica: a starved front end is sent its new credits");
         list_remove(l);
         replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CREDITS});
     }
+
     if (!list_empty(&r->streams->starved))
         timer_set(r->reactor, t, io_now(r->reactor) + STARVED_POLL_NS);
 }

@@ -40,14 +40,16 @@ struct replica_group *replica_find_foremost(struct replica *r, uint64_t group)
                          *b = replica_find_member(r, member_sibling_key(group));
     if (!a || !b)
         return a ? a : b;
+
     if (a->life != b->life)
         return a->life == GROUP_LIVE ? a : b;
+
+    /* The later of the two committed memberships decides which member votes. */
     const struct membership *of_a = &a->acceptor.committed, *of_b = &b->acceptor.committed;
     const struct membership *later = membership_is_later(of_b, of_a) ? of_b : of_a;
-    return membership_has_voter(later, &b->acceptor.identity) ||
-                   !membership_lists(later, &a->acceptor.identity)
-               ? b
-               : a;
+    bool prefers_b = membership_has_voter(later, &b->acceptor.identity) ||
+                     !membership_lists(later, &a->acceptor.identity);
+    return prefers_b ? b : a;
 }
 
 bool group_has_live_stream(const struct replica_group *g)
@@ -66,9 +68,13 @@ unsigned long long group_volume_block(const struct replica_group *g, uint64_t bl
 {
     struct layout layout = layout_of(group_of_key(g->id), &g->acceptor.committed.label);
     uint32_t index = layout_index(&layout, group_of_key(g->id));
+
+    /* A coded member stores one fragment for each stripe. Name the stripe's first block, unless the
+     * member stores the second block. */
     if (replica_is_coded(g))
         block = block % TEMPORARY_BLOCK * STRIPE_BLOCKS +
                 (member_position(&g->acceptor.identity) == POSITION_SECOND_BLOCK);
+
     if (index == LAYOUT_NO_INDEX)
         return block;
     struct stripe_set set = layout_stripe_set_of(&layout, index);
@@ -93,7 +99,7 @@ static void name_group(struct replica_group *g)
  * another disk may be lost after that. So do not report the commit until it would survive a power
  * cut.
  */
-static void tell_durable_membership(const struct replica_group *g, struct msg *m)
+static void limit_commit_to_durable_membership(const struct replica_group *g, struct msg *m)
 {
     uint64_t slot = g->acceptor.committed.slot;
     if (slot > 0 && m->u.beat_ack.commit >= slot &&
@@ -111,28 +117,31 @@ void replica_defer(struct replica_group *g, uint32_t connection, const struct ms
     struct msg on_link = *m;
     on_link.link = c ? c->number : 0;
     size_t n = wire_encode(&on_link, 0, r->groups->scratch);
+
     struct deferred *d = must_calloc(1, sizeof *d);
     d->after = after;
     d->connection = connection;
     d->frame = buf_alloc_must(r->reactor->arena, n);
     memcpy(d->frame->data, r->groups->scratch, n);
     d->frame_len = (uint32_t)n;
+
     list_push_back(&g->deferred, &d->link);
 }
 
 static void send_or_defer(struct replica_group *g, const struct acceptor_effect *e)
 {
     struct replica *r = g->replica;
+
+    /* A reply must not overtake the replies that already wait. */
     if (e->after <= g->acceptor.durable_seq && list_empty(&g->deferred)) {
         struct caller *c = server_find(&r->server, e->link);
         if (c)
             caller_send(c, &e->msg);
         return;
     }
-    /*
-     * Encode the reply now, so that it describes the log as of the record (A1). It is sent once the
-     * record is durable.
-     */
+
+    /* Encode the reply now, so that it describes the log as of the record (A1). It is sent once the
+     * record is durable. */
     replica_defer(g, e->link, &e->msg, e->after);
 }
 
@@ -161,6 +170,7 @@ void replica_send_deferred(struct replica_group *g, uint64_t through)
         if (d->after > through)
             break;
         list_remove(&d->link);
+
         struct caller *c = server_find(&g->replica->server, d->connection);
         if (c && c->connection->peer.conn) {
             /* The stamp must cover the record that the reply has waited for. */
@@ -168,6 +178,7 @@ void replica_send_deferred(struct replica_group *g, uint64_t through)
             struct segment seg = {.buf = d->frame, .ptr = d->frame->data, .len = d->frame_len};
             conn_send(c->connection->peer.conn, &seg, 1);
         }
+
         deferred_free(d);
     }
 }
@@ -193,7 +204,7 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
     case ACCEPTOR_SEND:
         stamp_message(&e->msg, store_stamp(r->store));
         if (e->msg.type == MSG_BEAT_ACK)
-            tell_durable_membership(g, &e->msg);
+            limit_commit_to_durable_membership(g, &e->msg);
         send_or_defer(g, e);
         break;
     case ACCEPTOR_COMMIT:
@@ -220,27 +231,32 @@ void replica_run_effects(struct replica_group *g)
     struct acceptor_effects *fx = &g->replica->groups->effects;
     for (uint32_t i = 0; i < fx->n; i++)
         run_effect(g, &fx->effect[i]);
+
     fx->n = 0;
     changes_watch(g);
     divergence_note_commit(g);
 }
 
-/* A witness frees the blocks of slots that all copies have durably recorded as committed (T1).
- * Beside an entry, the record of a commit costs no further write. Otherwise only a commit that
- * a beat has announced is recorded, so that reads cause no writes. */
+/* Updates the stable slot and records the commit. A witness frees the blocks of slots that all
+ * copies have durably recorded as committed (T1). */
 static void follow_stable_slot(struct replica_group *g, const struct acceptor_event *ev)
 {
     struct store *store = g->replica->store;
     uint16_t type = ev->type == ACCEPTOR_MSG ? ev->msg->type : 0;
     if (type == MSG_BEAT && ballot_equal(&ev->msg->ballot, &g->acceptor.promised))
         g->stable = max_u64(g->stable, ev->msg->u.beat.stable);
+
     store_raise_stable(store, g->id, g->stable);
+
+    /* Beside an entry, the record of a commit costs no further write. Otherwise only a commit that
+     * a beat has announced is recorded, so that reads cause no writes. */
     store_record_commit(store, g->id, type == MSG_ACCEPT ? UINT64_MAX : g->chosen);
 }
 
 void replica_step(struct replica_group *g, struct acceptor_event *ev)
 {
     assert(g->replica->groups->effects.n == 0); /* An effect must never step the acceptor. */
+
     /*
      * Leases need the exact time. Most events are entries and their durability, which use the time
      * only in a refusal.
@@ -248,9 +264,11 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     bool exact =
         ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
     ev->now_ns = exact ? io_now(g->replica->reactor) : io_iteration_now(g->replica->reactor);
+
     credits_before_step(g, ev);
     acceptor_step(&g->acceptor, ev, &g->replica->groups->effects);
     replica_run_effects(g);
+
     if (g->life == GROUP_LIVE && membership_has_stable_slot(&g->acceptor.committed))
         follow_stable_slot(g, ev);
     credits_after_step(g);
@@ -261,16 +279,19 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
 struct replica_group *group_new(struct replica *r, const struct acceptor_state *s)
 {
     assert(!replica_find_member(r, s->group));
+
     struct replica_group *g = must_calloc(1, sizeof *g);
     g->replica = r;
     g->id = s->group;
     list_init(&g->starved_link);
     list_init(&g->deferred);
+
     acceptor_init(&g->acceptor, s, must_realloc, io_now(r->reactor));
     name_group(g);
     changes_add_member(g);
     reports_init(&g->reports);
     g->state_since_ns = io_now(r->reactor);
+
     list_push_back(&r->groups->live, &g->link);
     hash_put(&r->groups->live_by_id, g->id, g);
     return g;
@@ -324,9 +345,11 @@ void group_lists_init(struct replica *r, const struct groups_handler *handler)
 {
     struct shard_groups *all = r->groups = must_calloc(1, sizeof *all);
     all->handler = handler;
+
     list_init(&all->live);
     list_init(&all->quarantined);
     list_init(&all->dropped);
+
     all->scratch = must_realloc(NULL, sizeof(struct wire_header) + WIRE_BODY_MAX);
     all->effects.cap = EFFECTS_MAX;
     all->effects.effect = must_realloc(NULL, EFFECTS_MAX * sizeof *all->effects.effect);
@@ -336,9 +359,11 @@ void group_lists_free(struct replica *r)
 {
     struct shard_groups *all = r->groups;
     struct list *lists[] = {&all->live, &all->quarantined, &all->dropped};
+
     for (size_t i = 0; i < ARRAY_LEN(lists); i++)
         for (struct list *l; (l = list_pop_front(lists[i]));)
             all->handler->on_released(container_of(l, struct replica_group, link));
+
     hash_free(&all->live_by_id);
     hash_free(&all->quarantined_by_id);
     free(all->effects.effect);

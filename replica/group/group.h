@@ -96,7 +96,7 @@ struct groups_handler {
     void (*on_behind)(struct replica_group *g, const struct log_pos *target);
     void (*on_divergence_changed)(struct replica_group *g);
     void (*on_complete)(struct replica_group *g); /* A resync has ended. */
-    void (*on_outvoted)(struct replica_group *g);
+    void (*on_outvoted)(struct replica_group *g); /* See divergence_is_outvoted(). */
     void (*on_released)(struct replica_group *g); /* A dropped group must be freed now. */
 };
 
@@ -128,8 +128,8 @@ struct replica_group *replica_find_member(struct replica *r, uint64_t group);
 void replica_run_effects(struct replica_group *g);
 /* Steps the group's acceptor and executes the resulting effects. */
 void replica_step(struct replica_group *g, struct acceptor_event *ev);
-/* Encodes a reply now, and keeps it until replica_send_deferred() is called with at least `after`.
- */
+/* Encodes a reply now, and keeps it until replica_send_deferred() is called with at least
+ * `after`. */
 void replica_defer(struct replica_group *g, uint32_t connection, const struct msg *m,
                    uint64_t after);
 /* Sends a reply once all records of the group so far are durable. */

@@ -38,23 +38,30 @@ static const char *catchup_obstacle(const struct replica_group *g, const struct 
         return "it has no newer log entries";
     if (m->u.catchup_end.status != CATCHUP_OK)
         return "its log does not match the log of this replica";
-    return m->u.catchup_end.through.slot > g->acceptor.commit ? NULL
-                                                              : "it cannot read the next log entry";
+    if (m->u.catchup_end.through.slot <= g->acceptor.commit)
+        return "it cannot read the next log entry";
+
+    return NULL;
 }
 
-/* A witness's blocks without a birth help a resync, but no repair. */
+/* Returns NULL if the reply has at least one useful block. A witness's blocks without a birth help
+ * a resync, but no repair. */
 static const char *blocks_obstacle(const struct msg *m, bool needs_births)
 {
     if (m->u.blocks_reply.status != SOURCE_OK)
         return source_obstacle(m->u.blocks_reply.status);
-    for (uint32_t i = 0; i < m->u.blocks_reply.nblocks; i++)
-        if (!bit_get(m->u.blocks_reply.bad, i) && !bit_get(m->u.blocks_reply.lost, i) &&
-            (!needs_births || m->u.blocks_reply.birth[i] > 0))
+
+    for (uint32_t i = 0; i < m->u.blocks_reply.nblocks; i++) {
+        bool is_damaged = bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i);
+        if (!is_damaged && (!needs_births || m->u.blocks_reply.birth[i] > 0))
             return NULL;
+    }
+
     return needs_births ? "it is a witness, and lacks these blocks"
                         : "the same blocks are damaged there";
 }
 
+/* An obstacle of NULL means that the reply was useful. */
 static void note_obstacle(struct replica_group *g, const struct peer *p, const char *obstacle)
 {
     contact_of(g, p)->obstacle = obstacle;
@@ -72,20 +79,25 @@ void obstacles_note_damage(struct replica_group *g, const struct peer *p)
     note_obstacle(g, p, "it cannot read some of the blocks");
 }
 
-/* A fragment is no progress by itself, because its partner may be out of reach. */
 static void note_blocks(struct replica_group *g, const struct peer *p, const struct msg *m)
 {
-    const char *obstacle = blocks_obstacle(m, member_is_witness(&contact_of(g, p)->member) &&
-                                                  !g->acceptor.needs_resync);
-    if (!obstacle && replica_is_coded(g) &&
-        (m->u.blocks_reply.payload_len > 0 || m->u.blocks_reply.block >= TEMPORARY_BLOCK))
+    bool is_repair_from_witness =
+        member_is_witness(&contact_of(g, p)->member) && !g->acceptor.needs_resync;
+    const char *obstacle = blocks_obstacle(m, is_repair_from_witness);
+
+    /* A fragment is no progress by itself, because the second fragment may be out of reach. */
+    bool is_about_fragments =
+        m->u.blocks_reply.payload_len > 0 || m->u.blocks_reply.block >= TEMPORARY_BLOCK;
+    if (!obstacle && replica_is_coded(g) && is_about_fragments)
         obstacle = "it has only half of the data";
+
     note_obstacle(g, p, obstacle);
 }
 
 void obstacles_note_reply(struct replica_group *g, const struct peer *p, const struct msg *m)
 {
     contact_of(g, p)->absent = m->type == MSG_NACK && m->u.holder.unknown;
+
     switch (m->type) {
     case MSG_NACK:
         note_obstacle(
@@ -112,7 +124,7 @@ void obstacles_note_reply(struct replica_group *g, const struct peer *p, const s
     }
 }
 
-/* NULL if nothing is known against the peer. */
+/* Returns the reason why the peer does not help, or NULL if none is known. */
 static const char *obstacle_of(const struct replica_group *g, const struct contact *c)
 {
     const struct peer *p = peer_find(c->first, g->id);
@@ -125,22 +137,25 @@ static const char *obstacle_of(const struct replica_group *g, const struct conta
  * help, because then the peers are not the cause. */
 static bool list_obstacles(const struct replica_group *g, char *text, size_t size)
 {
-    unsigned unknown = g->acceptor.committed.n_voters - acceptor_is_voter(&g->acceptor);
+    unsigned n_unlisted = g->acceptor.committed.n_voters - acceptor_is_voter(&g->acceptor);
     size_t n = 0;
+
     contacts_for_each(c, g) {
         if (n >= size || !contact_votes(g, c))
             continue;
         if (!obstacle_of(g, c))
             return false;
-        assert(unknown > 0);
-        unknown--;
+
+        assert(n_unlisted > 0);
+        n_unlisted--;
         n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "",
                               c->first->node.name, c->first->node.address, obstacle_of(g, c));
     }
-    if (unknown > 0 && n < size)
+
+    if (n_unlisted > 0 && n < size)
         n += (size_t)snprintf(text + n, size - n,
                               "%sits address book has no address for %u of the voters",
-                              n ? "; " : "", unknown);
+                              n ? "; " : "", n_unlisted);
     return n > 0;
 }
 
@@ -150,10 +165,12 @@ void obstacles_report(const struct replica_group *g, uint64_t oldest_repair_ns, 
                                  "Replicas must be able to connect to each other. "
                                  "This replica then continues by itself.";
     char peers[MEMBERS_MAX * (sizeof(struct node) + PEER_PROBLEM_BYTES)];
+
     uint64_t now = io_now(g->replica->reactor);
     if (now < g->peer_helped_ns + STALLED_NS || g->state == GROUP_RETIRED ||
         !list_obstacles(g, peers, sizeof peers))
         return;
+
     bool lasting = now - g->state_since_ns >= STALLED_NS;
     if (lasting && g->state == GROUP_BEHIND)
         problem_add(problems, "catchup_stalled", advice, "cannot catch up from any peer: %s",

@@ -49,13 +49,17 @@ static uint8_t *page_of(const struct buf *b, size_t page)
     return b->data + page * BLOCK_SIZE;
 }
 
-/* Two incomplete voters would wait for each other. */
 bool pairing_awaits(const struct replica_group *g, const struct contact *c)
 {
+    if (!replica_is_coded(g) || !contact_votes(g, c) || c->absent)
+        return false;
+
+    /* Two incomplete voters would wait for each other. */
     bool is_awaited_itself = g->acceptor.needs_resync && acceptor_is_voter(&g->acceptor);
-    return replica_is_coded(g) && contact_votes(g, c) && !c->absent &&
-           !(c->incomplete && is_awaited_itself) &&
-           member_position(&c->member) != member_position(&g->acceptor.identity);
+    if (c->incomplete && is_awaited_itself)
+        return false;
+
+    return member_position(&c->member) != member_position(&g->acceptor.identity);
 }
 
 static void free_state(struct pairing_state *s)
@@ -73,19 +77,26 @@ void pairing_cancel(struct pairing *p)
     p->state = NULL;
 }
 
+/* Ends the pairing, and passes the first reply with the computed fragments to the owner. */
 static void deliver_result(struct pairing_state *s)
 {
     struct pairing *p = s->owner;
     uint32_t n = 0;
+
+    /* A block without a pair is reported as omitted if a later attempt may succeed, and else as
+     * bad. */
     for (unsigned w = 0; w < WORDS; w++) {
         p->postponed[w] &= s->unpaired[w];
         s->omitted[w] |= p->postponed[w];
         s->bad[w] |= s->unpaired[w] & ~p->postponed[w];
     }
+
+    /* The payload has only the paired blocks, without gaps. */
     bits_for_each(i, s->paired, ENTRY_MAX_BLOCKS)
         memmove(page_of(s->data, n++), page_of(s->data, s->page[i]), BLOCK_SIZE);
     MARK_IF(bits_any(p->postponed, ENTRY_MAX_BLOCKS), "erasure: a fragment has no pair yet");
     s->reply.u.blocks_reply.payload_len = n * BLOCK_SIZE;
+
     p->state = NULL;
     p->done(p, &s->reply, n > 0 ? s->data : NULL);
     free_state(s);
@@ -102,23 +113,30 @@ static bool ask_second(struct pairing_state *s, struct peer *peer, uint64_t firs
 {
     const struct pairing *p = s->owner;
     uint64_t snapshot = s->reply.u.blocks_reply.snapshot;
+    /* The slot at which the first reply was read fixes the view, unless it is of a snapshot. */
+    uint64_t view = snapshot ? snapshot : s->reply.u.blocks_reply.at.slot + 1;
     s->asked_block = first_block + s->reply.u.blocks_reply.block;
+
     struct msg m = {.type = MSG_BLOCKS,
                     .group = p->group->id,
                     .target = contact_of(p->group, peer)->member,
                     .u.blocks = {.at = p->at,
                                  .block = s->asked_block,
                                  .nblocks = s->reply.u.blocks_reply.nblocks,
-                                 .view = snapshot ? snapshot : s->reply.u.blocks_reply.at.slot + 1,
+                                 .view = view,
                                  .flags = BLOCKS_WITH_BOUNDS | p->share_flags}};
+
     bits_for_each(i, s->unpaired, ENTRY_MAX_BLOCKS)
         bit_assign(m.u.blocks.want, i, s->birth[i] > since);
     m.u.blocks.most = bits_count(m.u.blocks.want, ENTRY_MAX_BLOCKS);
+
     if (m.u.blocks.most > 0)
         peer_request_send(&s->request, peer, &m);
     return m.u.blocks.most > 0;
 }
 
+/* Asks the next contact at another position for its own fragments. Delivers the result when all
+ * blocks are paired, or no contact is left. */
 static void ask_next_peer(struct pairing_state *s)
 {
     struct replica_group *g = s->owner->group;
@@ -127,13 +145,16 @@ static void ask_next_peer(struct pairing_state *s)
         s->second_position = member_position(&c->member);
         if (s->second_position == s->first_position || !contact_may_help(g, c))
             continue;
+
         struct peer *peer = peer_at(c->first, g->id);
         peer_want(peer);
         if (peer_is_up(peer) && !peer->unresponsive && ask_second(s, peer, 0, 0))
             return;
+
         if (pairing_awaits(g, c))
             postpone_all(s);
     }
+
     deliver_result(s);
 }
 
@@ -142,6 +163,9 @@ static void on_no_answer(struct peer_request *q)
     struct pairing_state *s = container_of(q, struct pairing_state, request);
     const struct replica_group *g = s->owner->group;
     peer_request_end(q);
+
+    /* The first peer, which was asked for temporary fragments, and an awaited voter may answer
+     * later. */
     if (s->asked_block >= TEMPORARY_BLOCK || pairing_awaits(g, contact_of(g, q->peer)))
         postpone_all(s);
     ask_next_peer(s);
@@ -158,16 +182,21 @@ static bool has_changed_between(const struct pairing_state *s, const struct msg 
 static void on_second_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
 {
     struct pairing_state *s = container_of(q, struct pairing_state, request);
-    if (m->type != MSG_BLOCKS_REPLY || m->u.blocks_reply.status != SOURCE_OK ||
-        m->u.blocks_reply.block != s->asked_block ||
+    bool is_usable = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK;
+    if (!is_usable || m->u.blocks_reply.block != s->asked_block ||
         m->u.blocks_reply.nblocks != s->reply.u.blocks_reply.nblocks) {
         on_no_answer(q);
         return;
     }
+
     peer_request_end(q);
+
+    /* `page` is the position of block i in the payload, which has only the blocks with data. */
     for (uint32_t i = 0, page = 0; i < m->u.blocks_reply.nblocks; page += has_data_in(m, i++)) {
         if (!bit_get(s->unpaired, i))
             continue;
+
+        /* Only fragments with equal births come from the same entry, and may be combined. */
         if (has_data_in(m, i) && m->u.blocks_reply.birth[i] == s->birth[i]) {
             MARK_IF(s->asked_block >= TEMPORARY_BLOCK,
                     "erasure: a temporary fragment completes a pair");
@@ -183,6 +212,7 @@ static void on_second_reply(struct peer_request *q, const struct msg *m, struct 
             bit_set(s->owner->postponed, i);
         }
     }
+
     if (bits_any(s->paired, ENTRY_MAX_BLOCKS))
         obstacles_note_fragment(s->owner->group, q->peer);
     ask_next_peer(s);
@@ -199,19 +229,24 @@ void pairing_tick(struct pairing *p)
 void pairing_prepare(struct pairing *p, struct replica_group *g, struct msg *request)
 {
     assert(!p->state);
+
     p->group = g;
     p->block = request->u.blocks.block;
     p->at = request->u.blocks.at;
     p->share_flags = request->u.blocks.flags & (BLOCKS_IN_BACKGROUND | BLOCKS_URGENT);
     p->first_position = member_position(&request->target);
     memset(p->postponed, 0, sizeof p->postponed);
+
     request->u.blocks.block = pairing_peer_block(g, request->u.blocks.block);
 }
 
+/* Copies the reply, whose arrays are valid only during the call. Each block with data begins as
+ * unpaired. */
 static void keep_first_reply(struct pairing_state *s, const struct msg *m)
 {
     uint32_t n = m->u.blocks_reply.nblocks;
     s->reply = *m;
+
     s->reply.u.blocks_reply.zero = memcpy(s->zero, m->u.blocks_reply.zero, sizeof s->zero);
     s->reply.u.blocks_reply.bad = memcpy(s->bad, m->u.blocks_reply.bad, sizeof s->bad);
     s->reply.u.blocks_reply.lost = memcpy(s->lost, m->u.blocks_reply.lost, sizeof s->lost);
@@ -219,6 +254,7 @@ static void keep_first_reply(struct pairing_state *s, const struct msg *m)
         memcpy(s->omitted, m->u.blocks_reply.omitted, sizeof s->omitted);
     s->reply.u.blocks_reply.birth = memcpy(s->birth, m->u.blocks_reply.birth, n * sizeof *s->birth);
     s->reply.u.blocks_reply.crc = memcpy(s->crc, m->u.blocks_reply.crc, n * sizeof *s->crc);
+
     for (uint32_t i = 0, page = 0; i < n; page += has_data_in(m, i++)) {
         s->page[i] = (uint16_t)page;
         bit_assign(s->unpaired, i, has_data_in(m, i));
@@ -231,21 +267,29 @@ void pairing_start(struct pairing *p, struct peer *source, const struct msg *m, 
     unsigned own = member_position(&g->acceptor.identity);
     unsigned wanted = p->block >= TEMPORARY_BLOCK ? erasure_temporary_position(own) : own;
     unsigned first = p->first_position;
+
+    /* No second fragment is needed if the reply already has the wanted fragments, or has no
+     * data. */
     if (!replica_is_coded(g) || first == wanted || m->u.blocks_reply.payload_len == 0) {
         if (source && replica_is_coded(g) && m->u.blocks_reply.payload_len > 0)
             obstacles_note_fragment(g, source);
         p->done(p, m, payload);
         return;
     }
+
     struct pairing_state *s = p->state = must_calloc(1, sizeof *s);
     s->owner = p;
     s->request = (struct peer_request){.on_reply = on_second_reply, .on_down = on_no_answer};
     s->wanted_position = wanted;
     s->first_position = first;
     s->second_position = erasure_temporary_position(first);
+
     s->first_data = buf_ref(payload);
     s->data = buf_alloc_must(g->replica->reactor->arena, m->u.blocks_reply.payload_len);
     keep_first_reply(s, m);
+
+    /* Try the source's temporary fragments first. It has them only for blocks that are not
+     * stable. */
     if (!source || !ask_second(s, source, TEMPORARY_BLOCK, m->u.blocks_reply.stable))
         ask_next_peer(s);
 }

@@ -39,7 +39,7 @@ void pairing_prepare(struct pairing *p, struct replica_group *g, struct msg *req
  * unless the group is coded. `source` is NULL for a former member. */
 void pairing_start(struct pairing *p, struct peer *source, const struct msg *m,
                    struct buf *payload);
-/* Passes over a peer whose answer is overdue. Call it periodically. It may call `done`. */
+/* Skips a peer whose answer is overdue. Call it periodically. It may call `done`. */
 void pairing_tick(struct pairing *p);
 /* `done` is not called. It accepts an idle pairing. */
 void pairing_cancel(struct pairing *p);

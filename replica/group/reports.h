@@ -17,8 +17,8 @@ struct reports {
 /* Identifies the connection that a report arrived on. */
 struct report_sender {
     const char *name;
-    const struct uuid
-        *identity; /* Changes when the front end restarts. Its clock may change at the same time. */
+    /* It changes when the front end restarts. The sender's clock may change at the same time. */
+    const struct uuid *identity;
     uint32_t connection;
     /* The report was certainly made after this time on the replica's clock. 0 means unknown. */
     uint64_t not_before_ns;

@@ -10,8 +10,8 @@ struct replica_group;
 /* The timestamps of a sampled entry, from its arrival to its acknowledgement. */
 struct accept_sample {
     uint64_t slot;
-    uint64_t received_ns, appended_ns, submitted_ns, durable_ns,
-        answered_ns; /* The last three timestamps are 0 until the entry is durable. */
+    uint64_t received_ns, appended_ns;
+    uint64_t submitted_ns, durable_ns, answered_ns; /* They are 0 until the entry is durable. */
 };
 
 struct accept_trace {

@@ -36,6 +36,7 @@ void inquiry_repeat(struct inquiry *q)
 {
     struct peer *p = q->request.peer;
     inquiry_stop(q);
+
     peer_want(p);
     if (peer_is_up(p)) {
         q->handler->ask(q);
@@ -73,6 +74,9 @@ static void on_reply(struct peer_request *request, const struct msg *m, struct b
 static void on_timer(struct timer *t)
 {
     struct inquiry *q = container_of(t, struct inquiry, timer);
+
+    /* A request that was sent gets more time while its owner asks for it, or the peer makes
+     * progress. */
     if (q->request.cookie) {
         uint64_t extra_ns = q->handler->extra_wait_ns ? q->handler->extra_wait_ns(q) : 0;
         if (extra_ns || !peer_request_is_overdue(&q->request)) {
@@ -80,6 +84,7 @@ static void on_timer(struct timer *t)
             return;
         }
     }
+
     MARK("inquiry: a peer did not answer in time");
     peer_timed_out(q->request.peer);
     on_down(&q->request);

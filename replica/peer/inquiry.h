@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* An inquiry asks one peer after another. It opens the connections, and goes on to the next peer if
- * one is unreachable or silent. Its owner chooses the order of the peers and judges the replies. */
+/* An inquiry asks one peer after another. It opens the connections, and continues with the next
+ * peer if one is unreachable or silent. Its owner chooses the order of the peers and judges the
+ * replies. */
 #ifndef QBD_REPLICA_PEER_INQUIRY_H
 #define QBD_REPLICA_PEER_INQUIRY_H
 
@@ -30,7 +31,7 @@ struct inquiry {
 
 void inquiry_init(struct inquiry *q, struct reactor *r, uint64_t group,
                   const struct inquiry_handler *handler);
-/* These two turn to the next peer, or to the same one again. They may call the handler at once. */
+/* These two ask the next peer, or the same peer again. They may call the handler at once. */
 void inquiry_next(struct inquiry *q);
 void inquiry_repeat(struct inquiry *q);
 /* Sends the request to the current peer. Its reply is due after PEER_ANSWER_NS. */

@@ -86,8 +86,8 @@ void peer_request_wait(struct peer_request *q, struct peer *p, uint64_t group);
 void peer_request_send(struct peer_request *q, struct peer *p, struct msg *m);
 /* Does nothing unless the request is active. */
 void peer_request_end(struct peer_request *q);
-/* Returns true if the bytes of a reply to this active request, or to an earlier one, are arriving.
- */
+/* Returns true if the bytes of a reply to this active request, or to an earlier one, are
+ * arriving. */
 bool peer_request_is_receiving(const struct peer_request *q);
 /* Returns true if a sent request has waited for PEER_ANSWER_NS. The time in which the peer answers
  * earlier requests does not count, because a repetition would only lengthen the peer's queue. */

@@ -28,7 +28,7 @@
 #define FULL_RESYNC_WAIT_NS (10 * NS_PER_S)
 /* The delay before a refused start of a resync is tried again. */
 #define RESYNC_REFUSED_NS (30 * NS_PER_S)
-#define DRAIN_LOOK_NS (100 * NS_PER_MS)
+#define DRAIN_CHECK_NS (100 * NS_PER_MS)
 
 struct behind {
     struct replica_group *group;
@@ -66,7 +66,8 @@ static void set_timer(struct replica_group *g, uint64_t in_ns)
     timer_set(g->replica->reactor, &g->behind->timer, io_now(g->replica->reactor) + in_ns);
 }
 
-/* The store still finishes the steps that it has begun for such a group. */
+/* Returns true if the group must not be stepped any more. The store still finishes the operations
+ * that it has begun for such a group, and calls back. */
 static bool is_stopped(const struct replica_group *g)
 {
     return g->replica->closing || g->life != GROUP_LIVE;
@@ -96,18 +97,22 @@ bool behind_defers_open(const struct caller *c, struct replica_group *g, const s
 {
     if (g->behind->state.phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
         return false;
+
     MARK("resync: an OPEN is deferred during the resync start");
+
+    /* A newer OPEN replaces an earlier OPEN of the same connection. */
     list_for_each(l, &g->behind->deferred_opens) {
-        struct deferred_open *h = container_of(l, struct deferred_open, link);
-        if (h->connection == c->id) {
-            h->msg = *m;
+        struct deferred_open *open = container_of(l, struct deferred_open, link);
+        if (open->connection == c->id) {
+            open->msg = *m;
             return true;
         }
     }
-    struct deferred_open *h = must_calloc(1, sizeof *h);
-    h->connection = c->id;
-    h->msg = *m;
-    list_push_back(&g->behind->deferred_opens, &h->link);
+
+    struct deferred_open *open = must_calloc(1, sizeof *open);
+    open->connection = c->id;
+    open->msg = *m;
+    list_push_back(&g->behind->deferred_opens, &open->link);
     return true;
 }
 
@@ -120,13 +125,13 @@ static void drop_deferred_opens(struct replica_group *g)
 static void process_deferred_opens(struct replica_group *g)
 {
     for (struct list *l; (l = list_pop_front(&g->behind->deferred_opens));) {
-        struct deferred_open *h = container_of(l, struct deferred_open, link);
-        if (server_find(&g->replica->server, h->connection)) {
+        struct deferred_open *open = container_of(l, struct deferred_open, link);
+        if (server_find(&g->replica->server, open->connection)) {
             struct acceptor_event ev = {
-                .type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
+                .type = ACCEPTOR_MSG, .link = open->connection, .msg = &open->msg};
             replica_step(g, &ev);
         }
-        free(h);
+        free(open);
     }
 }
 
@@ -191,6 +196,7 @@ static void end_catchup(struct replica_group *g)
     struct behind *b = g->behind;
     if (b->state.catchup == CATCHUP_SUSPENDED)
         return;
+
     catchup_stop(b->catchup);
     timer_cancel(g->replica->reactor, &b->timer);
     b->full_since_ns = 0;
@@ -217,12 +223,14 @@ static void set_phase(struct replica_group *g, enum resync_phase phase)
         end_catchup(g);
         b->state.catchup = CATCHUP_SUSPENDED;
     }
+
     resync_fill_stop(b->fill);
     b->fill = NULL;
     if (phase != RESYNC_REDRAINING) {
         resync_list_free(b->listing);
         b->listing = NULL;
     }
+
     b->state.phase = phase;
 }
 
@@ -232,6 +240,7 @@ static void enter_phase(struct replica_group *g, enum resync_phase phase)
     struct behind *b = g->behind;
     struct store *store = g->replica->store;
     set_phase(g, phase);
+
     switch (phase) {
     case RESYNC_MARKING:
     case RESYNC_RECOVERING:
@@ -244,7 +253,7 @@ static void enter_phase(struct replica_group *g, enum resync_phase phase)
         break;
     case RESYNC_DRAINING:
     case RESYNC_REDRAINING:
-        set_timer(g, DRAIN_LOOK_NS);
+        set_timer(g, DRAIN_CHECK_NS);
         store_drain(store, g->id, on_drained, g);
         break;
     case RESYNC_LISTING:
@@ -267,11 +276,14 @@ static void enter_phase(struct replica_group *g, enum resync_phase phase)
 
 /* ---- the decisions of a resync ---- */
 
+/* Begins a resync, or begins the running resync again. While the end of a resync is being saved,
+ * it only notes the wish. A pass that frees a full disk is not interrupted. */
 static void want_resync(struct replica_group *g)
 {
     struct behind *b = g->behind;
     enum resync_phase phase = b->state.phase;
     assert(!suspends_catchup(phase));
+
     if (phase == RESYNC_COMPLETING || phase == RESYNC_UNMARKING) {
         b->wanted_again = true;
     } else if (phase == RESYNC_NONE) {
@@ -304,11 +316,10 @@ static void retire(struct replica_group *g)
     cancel_attempt(g, RESYNC_REFUSED_NS);
 }
 
-/*
- * A stream may be open, and the drain does not finish while it delivers entries. But the stream may
- * deliver all missing entries, which makes the resync unnecessary.
- */
-static void look_at_drain(struct replica_group *g)
+/* Runs periodically while the overlay is drained. A stream may be open, and the drain does not
+ * finish while it delivers entries. But the stream may deliver all missing entries, which makes the
+ * resync unnecessary. */
+static void check_drain(struct replica_group *g)
 {
     const struct behind *b = g->behind;
     uint64_t to = b->listing ? resync_list_result(b->listing)->to.slot : b->state.target.slot;
@@ -317,7 +328,8 @@ static void look_at_drain(struct replica_group *g)
         cancel_attempt(g, 0);
         return;
     }
-    set_timer(g, DRAIN_LOOK_NS);
+
+    set_timer(g, DRAIN_CHECK_NS);
 }
 
 /*
@@ -326,40 +338,55 @@ static void look_at_drain(struct replica_group *g)
  * recovery unlists all learners. As a second defense, a learner keeps no data if the voters differ
  * from those that it knows.
  */
-static bool is_history_doubtful(const struct replica_group *g, const struct store_resync_start *j)
+static bool is_history_doubtful(const struct replica_group *g,
+                                const struct store_resync_start *start)
 {
-    const struct membership *own = &g->acceptor.committed, *now = &j->membership;
+    const struct membership *own = &g->acceptor.committed, *current = &start->membership;
+
     /* The others rely on the data of a voter, even if that voter has missed its promotion. */
-    bool is_relied_on = membership_has_voter(now, &g->acceptor.identity) &&
-                        (membership_count_witnesses(now) > 0 || replica_is_coded(g) ||
-                         own->label.recoveries == now->label.recoveries);
-    if (replica_is_witness(g) || j->is_partial || is_relied_on)
+    bool has_partial_voters = membership_count_witnesses(current) > 0 || replica_is_coded(g);
+    bool missed_no_recovery = own->label.recoveries == current->label.recoveries;
+    bool is_relied_on = membership_has_voter(current, &g->acceptor.identity) &&
+                        (has_partial_voters || missed_no_recovery);
+    if (replica_is_witness(g) || start->is_partial || is_relied_on)
         return false;
-    return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
+
+    return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, current);
 }
 
+/* Moves the log position to that of the source's listing, if that is still necessary and
+ * possible. */
 static void begin_resync(struct replica_group *g)
 {
     struct behind *b = g->behind;
     struct replica *r = g->replica;
-    struct store_resync_start j = *resync_list_result(b->listing);
-    if (j.to.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
+    struct store_resync_start start = *resync_list_result(b->listing);
+
+    if (start.to.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
         MARK("resync: no resync start, the position was reached meanwhile");
         cancel_attempt(g, 0);
         return;
     }
+
     /* No data is copied between diverged logs (D2). The source may be on the other side, even if
      * it has no proof of that itself. */
     if (divergence_is_unresolved(g)) {
         cancel_attempt(g, RESYNC_REFUSED_NS);
         return;
     }
+
     if (replica_is_coded(g)) /* E4: the source's stable slot is that of another position. */
-        j.stable = min_u64(max_u64(g->stable, store_stable(r->store, g->id)), j.to.slot);
-    j.keep_log = paxos_log_holds(&g->acceptor.log, &j.to);
-    j.anew = !j.keep_log && is_history_doubtful(g, &j);
-    MARK_IF(j.anew, "resync: of what may be another history nothing is kept");
-    int err = store_resync_start_check(r->store, g->id, &j);
+        start.stable = min_u64(max_u64(g->stable, store_stable(r->store, g->id)), start.to.slot);
+
+    /* A log that contains the new position stays, because its later entries may have been chosen
+     * with this replica's vote. */
+    start.keep_log = paxos_log_holds(&g->acceptor.log, &start.to);
+    start.anew = !start.keep_log && is_history_doubtful(g, &start);
+    MARK_IF(start.anew, "resync: of what may be another history nothing is kept");
+
+    /* -EAGAIN means that the store is not ready yet, for example because the overlay is not
+     * empty. */
+    int err = store_resync_start_check(r->store, g->id, &start);
     if (err == -EAGAIN) {
         enter_phase(g, RESYNC_REDRAINING);
         return;
@@ -372,39 +399,45 @@ static void begin_resync(struct replica_group *g)
         cancel_attempt(g, RESYNC_REFUSED_NS);
         return;
     }
-    MARK_IF(j.keep_log, "resync: begins at a position within the local log");
-    MARK_IF(!j.keep_log, "resync: starts, the log is emptied");
+
+    MARK_IF(start.keep_log, "resync: begins at a position within the local log");
+    MARK_IF(!start.keep_log, "resync: starts, the log is emptied");
+
     b->state.refused = NULL;
     struct acceptor_event ev = {
-        .type = ACCEPTOR_RESYNC_START, .to = j.to, .membership = &j.membership};
+        .type = ACCEPTOR_RESYNC_START, .to = start.to, .membership = &start.membership};
     replica_step(g, &ev);
     b->is_saving_start = true;
-    store_resync_start(r->store, g->id, &j, on_begun, g);
+    store_resync_start(r->store, g->id, &start, on_begun, g);
     set_phase(g, RESYNC_BEGINNING);
 }
 
 static void after_begin(struct replica_group *g)
 {
     MARK("resync: started");
-    if (!g->behind->state.progress.waits_for_space) /* Else it begins again every few seconds. */
+    /* A resync that waits for space begins again every few seconds, which would flood the log. */
+    if (!g->behind->state.progress.waits_for_space)
         log_info("%s: resync started at slot %llu; fetching the changed blocks from peers, no "
                  "action needed",
                  g->label, (unsigned long long)g->acceptor.commit);
+
     enter_phase(g, RESYNC_FILLING);
     resume_catchup(g, 0);
     process_deferred_opens(g);
 }
 
-static void be_complete(struct replica_group *g)
+static void become_complete(struct replica_group *g)
 {
     struct behind *b = g->behind;
     struct resync_progress *p = &b->state.progress;
     assert(b->state.phase == RESYNC_COMPLETING || b->state.phase == RESYNC_UNMARKING);
+
     set_phase(g, RESYNC_NONE);
     b->state.since_ns = p->data_rate = p->finish_rate = p->learned_bytes = 0;
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_COMPLETE});
     behind_note_state(g);
     g->replica->groups->handler->on_complete(g);
+
     if (b->wanted_again) {
         b->wanted_again = false;
         want_resync(g);
@@ -420,8 +453,10 @@ static void after_recovery(struct replica_group *g)
     /* The entries that the member was missing no longer belong to the group's log. */
     b->state.target = (struct log_pos){0};
     end_catchup(g);
+
     if (!g->acceptor.needs_resync)
         return;
+
     b->retired = b->state.progress.waits_for_space = b->wanted_again = false;
     b->state.refused = NULL;
     enter_phase(g, RESYNC_RECOVERING);
@@ -435,14 +470,17 @@ static void after_join(struct replica_group *g)
     enter_phase(g, has_begun(g) ? RESYNC_FILLING : RESYNC_WAITING);
 }
 
+/* Ends the resync after an operator's recovery, although some blocks may still be outdated. */
 static void keep_stale_blocks(struct replica_group *g)
 {
     struct store *store = g->replica->store;
     struct store_resync_state st;
     store_resync_state(store, g->id, &st);
+
     log_warning(
         "%s: qbd recover has ended the resync; up to %llu MiB stay outdated; check the data",
         g->label, (unsigned long long)st.stale_chunks);
+
     set_phase(g, st.resyncing ? RESYNC_COMPLETING : RESYNC_UNMARKING);
     if (st.resyncing)
         store_resync_give_up(store, g->id, on_recovery_saved, g);
@@ -462,7 +500,7 @@ static void after_mark_saved(struct replica_group *g)
         log_info("%s: resync canceled, because the peers' logs are sufficient for catch-up; no "
                  "action needed",
                  g->label);
-        be_complete(g);
+        become_complete(g);
     }
 }
 
@@ -473,26 +511,27 @@ static void want_catchup(struct replica_group *g)
     changes_watch(g);
     if (g->behind->state.catchup != CATCHUP_IDLE || is_stopped(g) || divergence_is_outvoted(g))
         return;
+
     forget_answers(g->behind);
     run_catchup(g->behind);
 }
 
-/*
- * Returns true if no other voter's log reaches back. It also returns true if that holds for the
- * reachable voters, they form a majority with this replica, and the wait for the others is over.
- */
+/* Returns true if catch-up has failed, so that the member needs a resync. */
 static bool must_resync(struct replica_group *g)
 {
     const struct behind *b = g->behind;
     struct catchup_tally t = catchup_tally(g);
+
     if (t.sources == 0 || divergence_is_unresolved(g))
         return false;
+
+    /* No other voter's log reaches back. */
     if (t.too_old_voters == t.voters && t.voters + 1 >= g->acceptor.committed.n_voters)
         return true;
-    /*
-     * A replica that already needs a resync does not wait. Otherwise a replica that restarts
-     * repeatedly would never begin its next resync.
-     */
+
+    /* Otherwise the answers of a majority suffice, after a wait for the unreachable voters. A
+     * replica that already needs a resync does not wait. If it restarted repeatedly, it would
+     * never begin its next resync. */
     bool decided = b->state.phase == RESYNC_WAITING || b->state.phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - b->too_old_ns >= CATCHUP_DECIDE_NS;
     return decided && contacts_are_quorum(g, t.asked + 1);
@@ -508,38 +547,48 @@ static bool is_cut_off(struct replica_group *g)
     return !membership_has_quorum(&g->acceptor.committed, known);
 }
 
-static bool looks_around(struct replica_group *g)
+/* Returns true if the member is cut off from the current voters, and no peer has answered yet. */
+static bool must_find_voters(struct replica_group *g)
 {
     return catchup_tally(g).asked == 0 && is_cut_off(g);
 }
 
-/* A voter that restarts must not make all its groups ask the whole cluster. */
+/* Extends the catch-up to all members that a search of the cluster can find. It waits first,
+ * because a voter that restarts must not make all its groups ask the whole cluster. */
 static void widen_search(struct replica_group *g)
 {
     struct behind *b = g->behind;
     uint64_t now = io_now(g->replica->reactor);
     if (b->stalled_ns == 0)
         b->stalled_ns = now;
+
     if (now - b->stalled_ns < CATCHUP_VOTERS_NS && !is_cut_off(g))
         return;
+
     MARK_IF(!g->contacts.asks_all, "catchup: no voter that it knows of could help");
     g->contacts.asks_all = true;
     contacts_search(g);
 }
 
+/* Runs when no peer has helped. It ends the catch-up if nothing is missing, starts a resync if no
+ * log reaches back, and otherwise tries again later. */
 static void pause_or_finish(struct replica_group *g)
 {
     struct behind *b = g->behind;
     struct catchup_tally t = catchup_tally(g);
+
     /*
      * A peer that is not ahead of this replica has a log that reaches back far enough. It just
      * cannot confirm that for a slot that it does not know to be committed.
      */
-    bool ahead =
+    bool is_ahead =
         b->state.phase == RESYNC_WAITING && t.behind != 0 && t.too_old == 0 && !is_cut_off(g);
-    MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
-    bool met = (b->state.target.slot > 0 || ahead) && b->state.target.slot <= g->acceptor.commit;
-    if (met || ahead) {
+    MARK_IF(is_ahead, "catchup: needs a resync, and is ahead of who answers");
+
+    bool has_target = b->state.target.slot > 0;
+    bool has_reached_target =
+        (has_target || is_ahead) && b->state.target.slot <= g->acceptor.commit;
+    if (has_reached_target || is_ahead) {
         /*
          * Any further entries arrive through the stream, or the other peers report them when they
          * return.
@@ -548,14 +597,16 @@ static void pause_or_finish(struct replica_group *g)
             enter_phase(g, RESYNC_UNMARKING);
         b->too_old_ns = 0;
     }
+
     /* The stream has delivered the entries in the meantime, or none were missing. */
-    if (met ||
-        (b->state.target.slot == 0 && b->state.phase != RESYNC_WAITING && !looks_around(g))) {
+    if (has_reached_target ||
+        (b->state.target.slot == 0 && b->state.phase != RESYNC_WAITING && !must_find_voters(g))) {
         MARK("catchup: the stream brought it meanwhile");
         g->contacts.asks_all = false;
         end_catchup(g);
         return;
     }
+
     if (must_resync(g)) {
         /* A learner is expected to be behind, and a lack of space is logged once. */
         if (!behind_is_new_learner(g) && !b->state.progress.waits_for_space &&
@@ -563,15 +614,19 @@ static void pause_or_finish(struct replica_group *g)
             log_error("%s: too far behind for log catch-up (slot %llu); starting resync, no action "
                       "needed",
                       g->label, (unsigned long long)g->acceptor.commit);
+
         want_resync(g);
         if (b->state.catchup == CATCHUP_SUSPENDED)
             return;
     }
+
     widen_search(g);
     pause_catchup(g, b->state.phase == RESYNC_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
     behind_note_state(g);
 }
 
+/* The peer has no further entry. The catch-up ends, unless more entries are known to be chosen or
+ * the current voters are still to be found. */
 static void after_end_of_log(struct replica_group *g)
 {
     struct behind *b = g->behind;
@@ -579,13 +634,16 @@ static void after_end_of_log(struct replica_group *g)
         catchup_skip_peer(b->catchup);
         return;
     }
+
     MARK_IF(b->fetched_entries, "catchup: caught up from peers");
     if (b->fetched_entries)
         log_info("%s: caught up through slot %llu (%llu entries from peers)", g->label,
                  (unsigned long long)g->acceptor.commit, (unsigned long long)b->fetched_entries);
+
     b->fetched_entries = 0;
     g->contacts.asks_all = false;
     end_catchup(g);
+
     if (b->state.phase == RESYNC_WAITING)
         enter_phase(g, RESYNC_UNMARKING);
 }
@@ -596,30 +654,32 @@ static void note_source(struct replica_group *g, const struct behind_event *ev)
     struct behind *b = g->behind;
     if (ev->at.slot <= b->best_commit)
         return;
+
     b->best_commit = ev->at.slot;
     for (unsigned i = 0; i < contacts_count_peers(g); i++)
         if (contacts_peer(g, i) == ev->peer)
             b->best_peer = i;
 }
 
-/*
- * Retries by timer, because the local tail may be filling the log, and only catch-up truncates it.
- *
- * On a full disk, later entries may trim the data that fills it. Only a resync gets past the entry
- * and frees that data. The entry is chosen, so a majority has it, and the volume can do without
- * this replica's vote during a resync.
- */
+/* Pauses the catch-up, because its next entry does not fit. It retries by timer, because the local
+ * tail may be filling the log, and only catch-up truncates that tail. */
 static void wait_for_space(struct replica_group *g, bool full)
 {
     struct behind *b = g->behind;
     uint64_t now = io_now(g->replica->reactor);
     bool resyncing = b->state.phase != RESYNC_NONE;
+
     pause_catchup(g, full ? 5 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
     if (full && b->full_since_ns == 0)
         b->full_since_ns = now;
-    if (!full || now - b->full_since_ns < (resyncing ? FULL_RESYNC_WAIT_NS : FULL_WAIT_NS) ||
-        divergence_is_unresolved(g))
+
+    uint64_t wait_ns = resyncing ? FULL_RESYNC_WAIT_NS : FULL_WAIT_NS;
+    if (!full || now - b->full_since_ns < wait_ns || divergence_is_unresolved(g))
         return;
+
+    /* On a full disk, later entries may trim the data that fills it. Only a resync gets past the
+     * entry and frees that data. The entry is chosen, so a majority has it, and the volume can do
+     * without this replica's vote during a resync. */
     MARK("catchup: a resync skips the entries that do not fit");
     if (!resyncing)
         log_error("%s: the disk is too full for log catch-up (slot %llu); starting a resync, which "
@@ -633,11 +693,13 @@ static void wait_for_space(struct replica_group *g, bool full)
 static void forget_foreign_target(struct replica_group *g)
 {
     struct log_pos own = acceptor_commit_pos(&g->acceptor), *target = &g->behind->state.target;
+
     /* The other side may have been dropped already. A stream shows that this log is in use. */
     bool is_explained = store_divergence(g->replica->store, g->id)->n_peers > 0 ||
                         g->acceptor.stream != ACCEPTOR_NO_LINK;
     if (target->slot <= own.slot || !is_explained || ballot_compare(&target->e, &own.e) >= 0)
         return;
+
     MARK("catchup: its target belongs to a diverged log");
     *target = own;
     g->chosen = own.slot;
@@ -647,8 +709,9 @@ static void after_pause(struct replica_group *g)
 {
     struct behind *b = g->behind;
     forget_foreign_target(g);
+
     if (b->state.target.slot <= g->acceptor.commit && b->state.phase == RESYNC_NONE &&
-        !looks_around(g))
+        !must_find_voters(g))
         end_catchup(g); /* The replica has rejoined the stream by itself. */
     else
         run_catchup(b);
@@ -662,6 +725,7 @@ static void stop_all(struct replica_group *g)
     b->state.catchup = CATCHUP_IDLE; /* This also ends a suspension. */
     end_catchup(g);
     drop_deferred_opens(g);
+
     if (is_preparing(b->state.phase))
         store_resync_start_cancel(g->replica->store, g->id);
     set_phase(g, RESYNC_NONE); /* A completion that the store cancels must not restart the fill. */
@@ -683,6 +747,7 @@ void behind_step(struct replica_group *g, const struct behind_event *ev)
     enum resync_phase phase = b->state.phase;
     if (ev->at.slot > b->state.target.slot)
         b->state.target = ev->at;
+
     switch (ev->type) {
     case BEHIND_RESTARTED:
         if (phase == RESYNC_WAITING && has_begun(g)) {
@@ -776,18 +841,19 @@ void behind_step(struct replica_group *g, const struct behind_event *ev)
     case BEHIND_COMPLETED:
         MARK("resync: complete");
         log_info("%s: resync complete; this replica has all data again", g->label);
-        be_complete(g);
+        become_complete(g);
         break;
     case BEHIND_RECOVERY_SAVED:
-        be_complete(g);
+        become_complete(g);
         break;
     case BEHIND_TIMER:
         if (b->state.catchup == CATCHUP_PAUSING)
             after_pause(g);
         else if (phase == RESYNC_DRAINING || phase == RESYNC_REDRAINING)
-            look_at_drain(g);
+            check_drain(g);
         break;
     }
+
     assert_invariants(b);
 }
 
@@ -813,6 +879,7 @@ void behind_init(struct replica_group *g)
     b->timer.fn = on_timer;
     b->catchup = catchup_new(g, &b->state.progress);
     list_init(&b->deferred_opens);
+
     if (g->acceptor.needs_resync) {
         b->state.phase = RESYNC_WAITING;
         b->state.since_ns = io_now(g->replica->reactor);
@@ -850,6 +917,7 @@ bool behind_may_fetch_blocks(const struct replica_group *g)
     const struct behind_state *s = &g->behind->state;
     if (s->target.slot <= g->acceptor.commit)
         return true;
+
     MARK_IF(s->catchup == CATCHUP_PAUSING, "resync: continues while catch-up is paused");
     return s->catchup != CATCHUP_RUNNING || store_is_full(g->replica->store);
 }
@@ -864,8 +932,10 @@ const char *behind_refuses_recovery(const struct replica_group *g)
     enum resync_phase phase = g->behind->state.phase;
     struct store_resync_state st;
     store_resync_state(g->replica->store, g->id, &st);
+
     if (st.stale_chunks > 0 && (g->acceptor.committed.label.flags & LABEL_CATALOG))
         return "it has only a part of the catalog; run qbd cluster rebuild-catalog";
+
     bool is_saving = phase == RESYNC_MARKING || g->behind->is_saving_start ||
                      phase == RESYNC_COMPLETING || phase == RESYNC_UNMARKING ||
                      phase == RESYNC_RECOVERING;
@@ -876,25 +946,30 @@ static enum group_state state_of(const struct replica_group *g)
 {
     const struct behind_state *s = &g->behind->state;
     bool voter = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
+
     if (g->replica->storage_lost)
         return GROUP_STORAGE_LOST;
     if (g->life == GROUP_QUARANTINED)
         return GROUP_IN_QUARANTINE;
     if (g->behind->retired || !membership_lists(&g->acceptor.committed, &g->acceptor.identity))
         return GROUP_RETIRED;
+
     /* A replica in a front end's stream is on the side that is being served. */
     if (g->acceptor.stream == ACCEPTOR_NO_LINK &&
         (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
         return GROUP_DIVERGED;
+
     if (s->phase == RESYNC_FILLING || s->phase == RESYNC_COMPLETING)
         return GROUP_RESYNCING;
     if (g->acceptor.needs_resync || s->phase != RESYNC_NONE)
         return GROUP_NEEDS_RESYNC;
+
     /* An entry with a LOST value may be chosen, and no catch-up fetches it before it is committed.
      * This state makes the manager open an idle group, whose holder then sends the entry again. */
     if (g->acceptor.n_lost > 0 ||
         (s->catchup != CATCHUP_IDLE && s->target.slot > g->acceptor.commit))
         return GROUP_BEHIND;
+
     return voter ? GROUP_UP_TO_DATE : GROUP_LEARNER_COMPLETE;
 }
 

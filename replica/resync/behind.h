@@ -66,7 +66,7 @@ enum behind_event_type {
      * the data that it has, so stale blocks stay outdated. */
     BEHIND_RECOVERED,
     BEHIND_JOINED, /* After BEHIND_STOP, the member has become the partner of a recovery. */
-    /* From catchup.c. `at` is the commit of `peer`. It goes on by itself after the first two. */
+    /* From catchup.c. `at` is the commit of `peer`. After the first two, it continues by itself. */
     BEHIND_ADVANCED, /* The commit has risen, and n_entries were appended. */
     BEHIND_LOG_TOO_SHORT,
     BEHIND_LOG_ENDED, /* The peer has no entry to send now. */
@@ -127,11 +127,11 @@ void behind_tell(struct replica_group *g, enum behind_event_type type);
 void behind_lacks(struct replica_group *g, const struct log_pos *at);
 
 const struct behind_state *behind_state(const struct replica_group *g);
-/* Returns true for a learner that still hopes to get all its data from the logs. */
+/* Returns true for a learner that may still get all its data from the logs, without a resync. */
 bool behind_is_new_learner(const struct replica_group *g);
 /* Returns false while entries are more urgent than blocks. */
 bool behind_may_fetch_blocks(const struct replica_group *g);
-/* Returns true if the group cannot go on because its next chosen entry does not fit on the disk. */
+/* Returns true if the group is stuck because its next chosen entry does not fit on the disk. */
 bool behind_waits_for_space(const struct replica_group *g);
 /* Returns NULL if a recovery may end the resync now, or else a static text with the reason. */
 const char *behind_refuses_recovery(const struct replica_group *g);

@@ -16,9 +16,9 @@
 #include "replica/peer/inquiry.h"
 
 /* A slower reply may be queued behind resync data, so resyncs then slow down. */
-#define CATCHUP_LINE_NS (500 * NS_PER_MS)
+#define CATCHUP_SLOW_REPLY_NS (500 * NS_PER_MS)
 /* Resyncs stay slow for this long, so that the next peer that is asked is also free to reply. */
-#define CATCHUP_WAY_NS (6 * NS_PER_S)
+#define CATCHUP_YIELD_NS (6 * NS_PER_S)
 /* A new learner resyncs if the log has more entries than this. */
 #define CATCHUP_LEARNER_ENTRIES 256u
 
@@ -52,6 +52,7 @@ void catchup_stop(struct catchup *c)
     free(c->entries);
     c->entries = NULL;
     c->n_entries = 0;
+
     inquiry_stop(&c->inquiry);
     timer_cancel(c->group->replica->reactor, &c->throttle_timer);
     list_remove(&c->blocked_link);
@@ -68,6 +69,7 @@ struct catchup_tally catchup_tally(struct replica_group *g)
 {
     struct catchup_tally t = {0};
     contacts_update(g);
+
     contacts_for_each(c, g) {
         bool votes = contact_votes(g, c) && !c->absent;
         t.asked += c->asked;
@@ -77,6 +79,7 @@ struct catchup_tally catchup_tally(struct replica_group *g)
         t.voters += votes;
         t.too_old_voters += votes && c->too_old;
     }
+
     return t;
 }
 
@@ -88,15 +91,18 @@ struct catchup_tally catchup_tally(struct replica_group *g)
  */
 static uint64_t piece_bytes(const struct replica_group *g)
 {
-    uint64_t most = min_u64(g->replica->superblock.wal_bytes / 4, CATCHUP_PIECE_BYTES);
-    return behind_is_new_learner(g) ? min_u64(most, g->replica->pace.ceiling / 4 + BLOCK_SIZE)
-                                    : most;
+    uint64_t max_bytes = min_u64(g->replica->superblock.wal_bytes / 4, CATCHUP_PIECE_BYTES);
+    if (!behind_is_new_learner(g))
+        return max_bytes;
+
+    /* The rate ceiling applies to a new learner, so it asks for about a quarter second of data. */
+    return min_u64(max_bytes, g->replica->pace.ceiling / 4 + BLOCK_SIZE);
 }
 
 static void wait_for_answer(struct catchup *c)
 {
     c->heard_ns = io_now(c->group->replica->reactor);
-    inquiry_wait(&c->inquiry, CATCHUP_LINE_NS);
+    inquiry_wait(&c->inquiry, CATCHUP_SLOW_REPLY_NS);
 }
 
 static void ask(struct inquiry *q)
@@ -105,13 +111,18 @@ static void ask(struct inquiry *q)
     struct replica_group *g = c->group;
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
+
     catchup_stop(c);
     replica_follow_book(r);
+
+    /* A new learner may copy its whole volume from the logs, so it obeys the ceiling for
+     * resyncs. */
     if (behind_is_new_learner(g) && !pace_allows(&r->pace, now)) {
         timer_set(r->reactor, &c->throttle_timer,
                   min_u64(pace_next(&r->pace, now), now + NS_PER_S));
         return;
     }
+
     c->from = acceptor_commit_pos(&g->acceptor);
     struct msg m = {.type = MSG_CATCHUP,
                     .target = contact_of(g, q->request.peer)->member,
@@ -172,11 +183,13 @@ static uint64_t extra_wait_ns(struct inquiry *q)
     uint64_t now = io_now(q->reactor), waited_ns = now - c->heard_ns;
     if (waited_ns < PEER_ANSWER_NS) {
         MARK("catchup: resyncs make way for a log");
-        pace_give_way(&c->group->replica->pace, now + CATCHUP_WAY_NS);
+        pace_give_way(&c->group->replica->pace, now + CATCHUP_YIELD_NS);
         return PEER_ANSWER_NS - waited_ns;
     }
+
     if (now - q->request.peer->gave_log_ns >= PEER_ANSWER_NS)
         return 0;
+
     MARK("catchup: a source gives another group's log first");
     return PEER_ANSWER_NS;
 }
@@ -195,23 +208,28 @@ static void take_entry(struct catchup *c, const struct msg *m)
         dialer_close(&c->inquiry.request.peer->dialer); /* on_silent() follows. */
         return;
     }
+
     if (!c->entries)
         c->entries = must_calloc(CATCHUP_PIECE_ENTRIES, sizeof(struct entry *));
     c->entries[c->n_entries++] = entry_ref(e);
+
+    /* For a new learner, the entries count as resync traffic. */
     if (behind_is_new_learner(g)) {
         pace_take(&g->replica->pace, entry_payload_bytes(e));
         c->progress->learned_bytes += entry_payload_bytes(e);
         g->replica->stats.bytes_resynced += entry_payload_bytes(e);
     }
+
     wait_for_answer(c);
 }
 
-static void block(struct catchup *c)
+static void wait_for_room(struct catchup *c)
 {
     catchup_stop(c);
     list_push_back(&c->group->replica->catchups->blocked, &c->blocked_link);
 }
 
+/* Returns true if the local log has entries above its commit. */
 static bool has_tail(const struct replica_group *g)
 {
     return paxos_log_last(&g->acceptor.log).slot > g->acceptor.commit;
@@ -219,23 +237,29 @@ static bool has_tail(const struct replica_group *g)
 
 /*
  * Returns how many entries of the piece fit now. The log may be full of entries that only this
- * piece proves to be chosen. Entries that the log already has need no space. If the log has a tail
- * that was not chosen, a single entry truncates that tail.
+ * piece proves to be chosen. Entries that the log already has need no space.
  */
-static uint32_t fitting(const struct catchup *c)
+static uint32_t count_fitting_entries(const struct catchup *c)
 {
     const struct replica_group *g = c->group;
     struct store *store = g->replica->store;
+
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
         n++;
+
     /* No sender has checked this replica's credits. Entries that do not fit are requested again. */
     if (store_has_room(store))
         return n + store_can_take(store, c->entries + n, c->n_entries - n);
+
     MARK_IF(n > 0, "catchup: without space, entries that the log already has");
-    return n > 0 ? n
-                 : has_tail(g) && store_has_reserve(store, c->entries[0]) &&
-                       store_can_take(store, c->entries, 1);
+    if (n > 0)
+        return n;
+
+    /* If the log has a tail that was not chosen, a single entry truncates that tail. */
+    bool first_fits = has_tail(g) && store_has_reserve(store, c->entries[0]) &&
+                      store_can_take(store, c->entries, 1);
+    return first_fits ? 1 : 0;
 }
 
 /* All copies have the stable entries, so a witness need not store their contents (T2). */
@@ -246,34 +270,41 @@ static void empty_stable_entries(struct catchup *c)
         struct entry *full = c->entries[i];
         if (full->nblocks == 0)
             continue;
+
         struct entry *e = c->entries[i] =
             entry_new(g->replica->reactor->arena, ENTRY_EMPTY, 0, 0, NULL, 0);
         e->group = full->group;
         e->slot = full->slot;
         e->e = full->e;
+
         entry_unref(full);
     }
 }
 
+/* Passes a complete piece to the acceptor, as far as it fits, and asks for the next piece. */
 static void take_piece(struct catchup *c, const struct msg *m)
 {
     struct replica_group *g = c->group;
     struct replica *r = g->replica;
     const struct entry *last = c->entries[c->n_entries - 1];
+
+    /* CATCHUP_END must name the last entry that has arrived. Otherwise the peer is faulty. */
     if (m->u.catchup_end.through.slot != last->slot ||
         !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
         dialer_close(&c->inquiry.request.peer->dialer);
         return;
     }
+
     if (replica_is_witness(g))
         empty_stable_entries(c);
-    uint32_t n = fitting(c);
+    uint32_t n = count_fitting_entries(c);
     /* There was space at the time of the request, but another group may have used it. */
     if (n == 0 && !store_has_room(r->store) && !has_tail(g)) {
         MARK("catchup: no room for the piece");
-        block(c);
+        wait_for_room(c);
         return;
     }
+
     if (n == 0) {
         MARK("catchup: no space for a single entry");
         bool is_full = store_is_full(r->store) && store_can_take(r->store, c->entries, 1) == 0;
@@ -283,6 +314,7 @@ static void take_piece(struct catchup *c, const struct msg *m)
                                               .is_full = is_full});
         return;
     }
+
     MARK_IF(n < c->n_entries, "catchup: a piece cut to the space that there is");
     struct acceptor_event ev = {
         .type = ACCEPTOR_CAUGHT_UP,
@@ -291,6 +323,7 @@ static void take_piece(struct catchup *c, const struct msg *m)
         .entries = c->entries,
         .n_entries = n,
     };
+
     uint64_t before = g->acceptor.commit;
     replica_step(g, &ev);
     if (g->acceptor.commit == before) {
@@ -299,33 +332,42 @@ static void take_piece(struct catchup *c, const struct msg *m)
         catchup_skip_peer(c);
         return;
     }
+
     r->stats.catchup_entries += n;
     behind_step(g, &(struct behind_event){.type = BEHIND_ADVANCED, .n_entries = n});
+
     if (store_has_room(r->store) || has_tail(g)) {
         ask(&c->inquiry);
         return;
     }
+
     MARK("catchup: blocked until there is room");
-    block(c);
+    wait_for_room(c);
 }
 
-/* Returns true if it is useful to ask the same peer again. */
+/* Handles CATCHUP_TOO_OLD. Returns true if it is useful to ask the same peer again. */
 static bool take_too_old(struct replica_group *g, struct peer *p,
                          const struct wire_catchup_end *end)
 {
     MARK("catchup: a peer's log does not reach back");
+
+    /* The reply names the position at which the peer's log begins. If the local log contains that
+     * position, it is committed here too, and the catch-up can continue from there. */
     uint64_t before = g->acceptor.commit;
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = end->through});
     if (g->acceptor.commit > before) {
         behind_tell(g, BEHIND_ADVANCED);
         return true;
     }
+
     bool is_new = !contact_of(g, p)->too_old;
     contact_of(g, p)->too_old = true;
     behind_step(g,
                 &(struct behind_event){.type = BEHIND_LOG_TOO_SHORT, .at = end->commit, .peer = p});
+
     if (!is_new || !has_tail(g) || g->acceptor.needs_resync)
         return false;
+
     /* The peer's history may confirm a tail of an earlier ballot, which a resync would discard. It
      * arrives before the answer to the repeated request. */
     MARK("catchup: asks for the history before a resync");
@@ -352,19 +394,23 @@ static void on_end(struct catchup *c, const struct msg *m)
     struct peer *p = c->inquiry.request.peer;
     uint32_t status = prefers_resync(g, end) ? CATCHUP_TOO_OLD : end->status;
     contact_note_stable(g, p, end->stable);
+
     if (status == CATCHUP_OK && c->n_entries > 0) {
         take_piece(c, m);
         return;
     }
+
     if (status == CATCHUP_TOO_OLD && take_too_old(g, p, end)) {
         ask(&c->inquiry);
         return;
     }
+
     struct contact *peer = contact_of(g, p);
     peer->asked = true;
     if (status != CATCHUP_TOO_OLD && end->commit.slot <= g->acceptor.commit &&
         contact_votes(g, peer))
         peer->behind = true;
+
     if (status == CATCHUP_OK)
         behind_step(g, &(struct behind_event){.type = BEHIND_LOG_ENDED, .at = end->commit});
     else
@@ -404,10 +450,12 @@ struct catchup *catchup_new(struct replica_group *g, struct resync_progress *pro
                                                    .extra_wait_ns = extra_wait_ns,
                                                    .on_silent = on_silent,
                                                    .on_exhausted = on_exhausted};
+
     struct catchup *c = must_calloc(1, sizeof *c);
     *c = (struct catchup){.group = g, .progress = progress, .throttle_timer.fn = on_throttle_timer};
     inquiry_init(&c->inquiry, g->replica->reactor, g->id, &handler);
     list_init(&c->blocked_link);
+
     /* Keep the replicas from all asking the same peer first. */
     c->next_peer = g->replica->superblock.identity.b[0];
     return c;

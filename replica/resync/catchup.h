@@ -22,7 +22,7 @@ void catchups_continue(struct replica *r);
 struct catchup *catchup_new(struct replica_group *g, struct resync_progress *progress);
 /* Asks the next peer. Events may follow at once. */
 void catchup_run(struct catchup *c);
-/* The same, but it counts the current peer as one that has not helped. */
+/* Like catchup_run(), but it counts the current peer as not helpful. */
 void catchup_skip_peer(struct catchup *c);
 /* No event follows. The answers so far still count. */
 void catchup_stop(struct catchup *c);

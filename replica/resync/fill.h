@@ -11,10 +11,10 @@
 /* The limit on the bytes requested from one source and not yet received. */
 #define RESYNC_PER_SOURCE_BYTES (4u << 20)
 /*
- * While the pace is gentle, a resync has only this many rounds in flight, and so have all resyncs
- * together at one source. Each is for at most RESYNC_SMALL_BLOCKS blocks of data.
+ * While the pace is gentle, a resync has only this many exchanges in flight, and so have all
+ * resyncs together at one source. Each is for at most RESYNC_SMALL_BLOCKS blocks of data.
  */
-#define RESYNC_GENTLE_ROUNDS 2u
+#define RESYNC_GENTLE_EXCHANGES 2u
 #define RESYNC_SMALL_BLOCKS 16u
 /* An urgent resync counts as active for this long after it has got blocks. */
 #define RESYNC_URGENT_NS (3 * NS_PER_S)
@@ -31,24 +31,25 @@ struct source_damage {
     uint64_t bound[CHUNK_BLOCKS]; /* An upper bound of the birth of each such block, or 0. */
 };
 
-/* The fetching of one chunk's stale blocks, in rounds. All bitmaps start at c.block. */
+/* The fetching of one chunk's stale blocks. It takes one or more exchanges, each of which is a
+ * request and its reply. All bitmaps start at chunk.block. */
 struct resync_request {
     struct list link; /* In resync_fill.requests. */
     struct resync_fill *fill;
-    /* In the last two states, a round has begun in the store. */
+    /* In the last two states, an exchange has begun in the store. */
     enum { RESYNC_TO_ASK, RESYNC_ASKED, RESYNC_INSTALLING } state;
-    struct store_resync c;
-    uint64_t since; /* A view's first round asks for the data that was born after this slot. */
+    struct store_resync chunk;
+    uint64_t since; /* A view's first exchange asks for the data that was born after this slot. */
     struct source_damage *damage; /* One element for each source that has reported damage. */
     unsigned n_damage;
-    uint64_t said_at; /* The lowest slot of the replies that reported such damage, or 0. */
+    uint64_t damage_slot; /* The lowest slot of the replies that reported such damage, or 0. */
     /*
      * A reply was older than damage that has since been found here, or the sources have different
      * tables. The next reply must be as of this replica's applied position or later.
      */
-    bool newer;
+    bool needs_newer_reply;
     uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */
-    /* The current round. Its peer is NULL if it records blocks that no source has. */
+    /* The current exchange. Its peer is NULL if it records blocks that no source has. */
     struct peer_request request;
     struct pairing pairing; /* It runs in the state RESYNC_ASKED. */
     uint64_t asked_ns;
@@ -80,10 +81,10 @@ struct resync_fill {
     uint64_t retry_ns; /* When the next pass begins, or 0 if the wait has not begun. */
     /* The requests for blocks. */
     struct list requests;
-    unsigned n_requests, n_rounds;
+    unsigned n_requests, n_exchanges;
     /*
-     * How many blocks of data the next chunk probably needs. A round reserves space for all data
-     * that it asks for, so small rounds let many sparse chunks be in flight.
+     * How many blocks of data the next chunk probably needs. An exchange reserves space for all
+     * data that it asks for, so small exchanges let many sparse chunks be in flight.
      */
     uint32_t expected_blocks;
     /* Since when received blocks have waited for slots that are missing here, or 0. */
@@ -120,21 +121,25 @@ void resync_fill_free(struct resync_fill *f);
 /* Makes the fill look for work as soon as possible. */
 void resync_fill_soon(struct resync_fill *f);
 /*
- * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
- * so the resync must not begin again until the pass has ended. f may be NULL.
+ * Returns true during a pass that frees blocks on a full disk. That needs no log entries, so the
+ * resync must not begin again until the pass has ended. f may be NULL.
  */
 bool resync_fill_is_freeing(const struct resync_fill *f);
+/* Keeps further requests from the source for this time. */
 void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns);
-void resync_confirm(const struct replica_group *g, struct log_pos *ret);
-void resync_is_ahead(struct resync_fill *f, const struct log_pos *at);
+void resync_required_position(const struct replica_group *g, struct log_pos *ret);
+void resync_note_reply_ahead(struct resync_fill *f, const struct log_pos *at);
 
 /* fetch.c */
 /* Creates the request for the chunk that the store has found, and tries to send it. */
-void resync_blocks_want(struct resync_fill *f, const struct store_stale *u);
-/* Begins the request's next round if possible. It sets fill->blocked if new requests should wait.
+void resync_blocks_want(struct resync_fill *f, const struct store_stale *stale);
+/* Begins the request's next exchange if possible. It sets fill->blocked if new requests should
+ * wait.
  */
 void resync_blocks_ask(struct resync_request *rq);
+/* Abandons the current exchange, and avoids its source for avoid_ns. The request stays. */
 void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
+/* Frees the request. A later pass finds the chunk again if it is still stale. */
 void resync_blocks_abandon(struct resync_request *rq);
 
 #endif

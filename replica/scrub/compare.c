@@ -16,7 +16,10 @@
 #include "replica/scrub/scrub_internal.h"
 #include "base/proto/erasure.h"
 
-static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uint64_t applied_b)
+/* A chunk has the same contents at all slots from its changed_at to the applied slot. Two replicas
+ * can compare it only if their intervals have a slot in common. */
+static bool intervals_overlap(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b,
+                              uint64_t applied_b)
 {
     return changed_a <= applied_b && changed_b <= applied_a;
 }
@@ -28,6 +31,7 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
     struct replica_group *g = scrub_group(sc);
     if (!g || !contact_of(g, a->request.peer))
         return;
+
     struct msg m = {.type = sc->state == SCRUB_DIGESTS ? MSG_DIGESTS : MSG_CRCS,
                     .group = sc->group,
                     .target = contact_of(g, a->request.peer)->member};
@@ -38,18 +42,21 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
         m.u.crcs.view = sc->view;
     }
+
     /* Data that differs because the logs differ must not be repaired (D2). */
     if (sc->state == SCRUB_CRCS && !replica_is_coded(g))
         divergence_ask(g, a->request.peer);
+
     peer_request_send(&a->request, a->request.peer, &m);
 }
 
 /* Connects to the peer. Within a pass, an absent peer is tried only every SCRUB_CONNECT_NS. */
-static void want(struct scrub *sc, struct peer *p)
+static void connect_to_peer(struct scrub *sc, struct peer *p)
 {
     uint64_t now = scrub_now_ns(sc);
     if (p->scrub_pass == sc->now.id && now < p->scrub_connect_ns)
         return;
+
     p->scrub_pass = sc->now.id;
     p->scrub_connect_ns = now + SCRUB_CONNECT_NS;
     peer_want(p);
@@ -74,6 +81,7 @@ static void on_down(struct peer_request *q)
         if (peer_is_connecting(q->peer))
             peer_request_wait(q, q->peer, q->group);
     }
+
     scrub_schedule(a->scrub, scrub_now_ns(a->scrub));
 }
 
@@ -81,60 +89,71 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
 {
     struct scrub_answer *a = container_of(q, struct scrub_answer, request);
     struct scrub *sc = a->scrub;
-    assert(sc->waiting && !a->here);
+    assert(sc->waiting && !a->has_arrived);
     peer_request_end(q);
+
     if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS &&
         m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
-        a->here = true;
+        a->has_arrived = true;
         a->applied = m->u.digests_reply.applied;
         memcpy(a->comparable, m->u.digests_reply.comparable, sizeof a->comparable);
         memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
+
+        /* The pass also covers the regions that only a peer has. */
         if (m->u.digests_reply.next < sc->next_region)
             sc->next_region = m->u.digests_reply.next;
     } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS &&
                m->u.crcs_reply.status == SOURCE_OK) {
-        a->here = true;
+        a->has_arrived = true;
         a->applied = m->u.crcs_reply.applied;
         a->changed_at = m->u.crcs_reply.changed_at;
         a->nblocks = m->u.crcs_reply.nblocks;
         memcpy(a->crc, m->u.crcs_reply.crc, a->nblocks * sizeof a->crc[0]);
     }
+
     scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 static bool is_comparable(const struct scrub *sc, const struct replica_group *g,
                           const struct contact *c)
 {
+    /* A coded member compares only its own fragments, with those of the two other positions. */
     if (replica_is_coded(g) &&
         (sc->region >= TEMPORARY_REGION ||
          member_position(&c->member) == member_position(&g->acceptor.identity)))
         return false;
+
     return contact_votes(g, c) && !replica_is_witness(g) && !member_is_witness(&c->member);
 }
 
+/* Asks all comparable peers for their digests or checksums, as sc->state says. */
 static void ask_all(struct scrub *sc)
 {
     struct replica_group *g = scrub_group(sc);
     uint64_t now = scrub_now_ns(sc);
     sc->n_answers = 0;
     sc->asks++;
+
     for (unsigned i = 0; g && i < contacts_count_peers(g) && sc->n_answers < MEMBERS_MAX; i++) {
         struct peer *p = contacts_peer(g, i);
         if (!is_comparable(sc, g, contact_of(g, p)))
             continue;
+
         struct scrub_answer *a = &sc->answer[sc->n_answers++];
         assert(!a->request.active);
         a->scrub = sc;
         a->request = (struct peer_request){
             .on_up = on_up, .on_reply = on_reply, .on_down = on_down, .peer = p};
-        a->here = false;
+        a->has_arrived = false;
         a->may_reconnect = peer_is_up(p);
-        want(sc, p);
+
+        connect_to_peer(sc, p);
         if (peer_is_up(p))
             ask(sc, a);
         else if (peer_is_connecting(p))
             peer_request_wait(&a->request, p, g->id);
     }
+
     sc->waiting = true;
     sc->deadline_ns = now + SCRUB_ANSWER_NS;
 }
@@ -161,6 +180,7 @@ void scrub_compare_begin(struct scrub *sc)
 
 /* ---- digests ---- */
 
+/* Continues with the checksums of the next chunk whose digests differ, or ends the view. */
 static void next_chunk(struct scrub *sc)
 {
     sc->chunk = bits_next(sc->differ, 0, REGION_CHUNKS);
@@ -168,34 +188,41 @@ static void next_chunk(struct scrub *sc)
         scrub_view_over(sc);
         return;
     }
+
     bit_clear(sc->differ, sc->chunk);
     sc->state = SCRUB_CRCS;
     sc->asks = 0;
     scrub_schedule(sc, scrub_now_ns(sc));
 }
 
+/* Compares the digests of chunk c. Adds the chunk to `later` if it should be tried again. */
 static void compare_chunk(struct scrub *sc, unsigned c, uint64_t *later)
 {
     const struct store_digest *own = &sc->digest;
-    bool compared = false, apart = false;
+    bool compared = false, has_disjoint_interval = false;
+
     for (unsigned i = 0; i < sc->n_answers; i++) {
         const struct scrub_answer *a = &sc->answer[i];
-        if (!a->here || !bit_get(a->comparable, c))
+        if (!a->has_arrived || !bit_get(a->comparable, c))
             continue;
-        if (!meet(own->chunk[c].changed_at, own->applied, a->chunk[c].changed_at, a->applied)) {
+        if (!intervals_overlap(own->chunk[c].changed_at, own->applied, a->chunk[c].changed_at,
+                               a->applied)) {
             MARK("scrub: chunks of different slots");
-            apart = true;
+            has_disjoint_interval = true;
             continue;
         }
+
         compared = true;
         if (own->chunk[c].digest != a->chunk[c].digest)
             bit_set(sc->differ, c);
     }
-    if (apart && sc->asks < SCRUB_ASKS)
+
+    /* Concurrent writes can keep the intervals apart, so try again a few times. */
+    if (has_disjoint_interval && sc->asks < SCRUB_ASKS)
         bit_set(later, c);
     else if (compared)
         sc->now.compared_chunks++;
-    else if (apart)
+    else if (has_disjoint_interval)
         sc->now.skipped_chunks++;
 }
 
@@ -205,9 +232,11 @@ static void on_own_digest(struct store_digest *d)
     uint64_t later[REGION_CHUNKS / 64] = {0};
     if (!scrub_step_ended(sc))
         return;
+
     for (unsigned c = 0; c < REGION_CHUNKS && !d->err; c++)
         if (bit_get(sc->todo, c) && bit_get(d->comparable, c))
             compare_chunk(sc, c, later);
+
     memcpy(sc->todo, later, sizeof later);
     if (bits_any(later, REGION_CHUNKS))
         ask_later(sc);
@@ -223,15 +252,18 @@ struct tally {
     bool decided;
 };
 
+/* Counts how many replicas have each checksum for block i, and finds the majority's checksum. */
 static struct tally count_votes(const struct scrub *sc, const struct replica_group *g, uint32_t i)
 {
     uint32_t value[MEMBERS_MAX + 1] = {0};
     unsigned n = 0, votes[MEMBERS_MAX + 1] = {0};
     struct tally v = {0};
+
+    /* The first value is the local one. It has a vote only if this member is one of the copies. */
     value[n] = sc->crcs.crc[i];
     votes[n++] = membership_stores_data(&g->acceptor.committed, &g->acceptor.identity);
     for (unsigned k = 0; k < sc->n_answers; k++) {
-        if (!sc->answer[k].here)
+        if (!sc->answer[k].has_arrived)
             continue;
         unsigned at = 0;
         while (at < n && value[at] != sc->answer[k].crc[i])
@@ -240,6 +272,7 @@ static struct tally count_votes(const struct scrub *sc, const struct replica_gro
         votes[at]++;
         n += at == n;
     }
+
     v.differing = n - 1;
     for (unsigned k = 0; k < n; k++)
         if (2 * votes[k] > membership_count_copies(&g->acceptor.committed))
@@ -254,12 +287,14 @@ static bool begin_repair(struct scrub *sc, struct replica_group *g, uint64_t blo
                     : store_mark_divergent(sc->replica->store, sc->group, block, crc);
 }
 
+/* Reports block i if the replicas differ, and repairs it if this replica is in the minority. */
 static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
 {
     struct tally v = count_votes(sc, g, i);
     uint64_t block = sc->crcs.block + i;
     if (v.differing == 0)
         return;
+
     if (v.decided && v.crc == sc->crcs.crc[i]) {
         sc->now.divergent_peer_blocks++;
         log_warning("%s: block %llu on another replica differs from the majority; that replica's "
@@ -267,6 +302,7 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
                     g->label, group_volume_block(g, block));
         return;
     }
+
     if (v.decided && begin_repair(sc, g, block, v.crc)) {
         log_error("%s: block %llu has a valid checksum but differs from %u of %u replicas; "
                   "repairing it from them; check this host's disk and memory",
@@ -276,6 +312,7 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
         scrub_list_add(&sc->now.found, sc->group, sc->view, block, false);
         return;
     }
+
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
     log_error("%s: block %llu differs between replicas and was not repaired: %s", g->label,
               group_volume_block(g, block),
@@ -286,13 +323,15 @@ static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
     scrub_list_add(&sc->now.undecided, sc->group, sc->view, block, false);
 }
 
-/* E12: the parity shows that one of three fragments is wrong, but not which one. */
+/* Checks the parity of a stripe by the checksums of its three fragments. A mismatch shows that one
+ * fragment is wrong, but not which one, so it is only reported (E12). */
 static void check_stripe(struct scrub *sc, struct replica_group *g, uint32_t i)
 {
     const struct scrub_answer *a = sc->answer;
-    if (sc->n_answers != STRIPE_BLOCKS || !a[0].here || !a[1].here ||
-        erasure_third_crc(a[0].crc[i], a[1].crc[i]) == sc->crcs.crc[i])
+    bool has_all_fragments = sc->n_answers == STRIPE_BLOCKS && a[0].has_arrived && a[1].has_arrived;
+    if (!has_all_fragments || erasure_third_crc(a[0].crc[i], a[1].crc[i]) == sc->crcs.crc[i])
         return;
+
     unsigned long long first =
         group_volume_block(g, sc->crcs.block + i) / STRIPE_BLOCKS * STRIPE_BLOCKS;
     log_error("%s: blocks %llu and %llu do not match their parity, so one of them may be wrong; "
@@ -301,12 +340,12 @@ static void check_stripe(struct scrub *sc, struct replica_group *g, uint32_t i)
     scrub_list_add(&sc->now.undecided, sc->group, sc->view, sc->crcs.block + i, false);
 }
 
-static bool all_meet(const struct scrub *sc)
+static bool all_intervals_overlap(const struct scrub *sc)
 {
     uint64_t from = sc->crcs.changed_at, to = sc->crcs.applied;
     for (unsigned i = 0; i < sc->n_answers; i++) {
         const struct scrub_answer *a = &sc->answer[i];
-        if (!a->here)
+        if (!a->has_arrived)
             continue;
         from = a->changed_at > from ? a->changed_at : from;
         to = a->applied < to ? a->applied : to;
@@ -319,10 +358,13 @@ static void on_own_crcs(struct store_crcs *c)
     struct scrub *sc = c->user;
     if (!scrub_step_ended(sc))
         return;
+
     struct replica_group *g = scrub_group(sc);
     for (unsigned i = 0; i < sc->n_answers; i++)
-        sc->answer[i].here &= !c->err && sc->answer[i].nblocks == CHUNK_BLOCKS;
-    if (g && !c->err && !all_meet(sc)) {
+        sc->answer[i].has_arrived &= !c->err && sc->answer[i].nblocks == CHUNK_BLOCKS;
+
+    if (g && !c->err && !all_intervals_overlap(sc)) {
+        /* The chunk has changed between the replies. */
         if (sc->asks < SCRUB_ASKS) {
             ask_later(sc);
             return;
@@ -332,15 +374,18 @@ static void on_own_crcs(struct store_crcs *c)
         for (uint32_t i = 0; i < CHUNK_BLOCKS; i++)
             (replica_is_coded(g) ? check_stripe : check_block)(sc, g, i);
     }
+
     next_chunk(sc);
 }
 
 /* ---- the run ---- */
 
-static void take_own_side(struct scrub *sc)
+/* The local side is read last, so that the conclusions are current when they are acted on. */
+static void read_local_side(struct scrub *sc)
 {
     scrub_stop_waiting(sc);
     scrub_step_begins(sc);
+
     if (sc->state == SCRUB_DIGESTS) {
         sc->digest = (struct store_digest){.group = sc->group,
                                            .region = sc->region,
@@ -363,6 +408,9 @@ void scrub_compare_run(struct scrub *sc)
 {
     if (!sc->waiting)
         ask_all(sc);
+
+    /* Wait until all peers have answered or the deadline passes. Arriving bytes extend the
+     * deadline. */
     bool awaited = false;
     for (unsigned i = 0; i < sc->n_answers; i++) {
         const struct peer_request *q = &sc->answer[i].request;
@@ -370,8 +418,9 @@ void scrub_compare_run(struct scrub *sc)
         if (q->active && peer_request_is_receiving(q))
             sc->deadline_ns = scrub_now_ns(sc) + SCRUB_ANSWER_NS;
     }
+
     if (awaited && scrub_now_ns(sc) < sc->deadline_ns)
         scrub_schedule(sc, sc->deadline_ns);
     else
-        take_own_side(sc);
+        read_local_side(sc);
 }

@@ -62,29 +62,35 @@ static void on_read(struct store_read *read)
     struct failed_reads *f = container_of(read, struct failed_reads, read);
     struct replica_group *g = f->group;
     buf_unref(read->buf);
+
     if (read->err == 0)
         forget(f, read->view, read->block);
+
     if (f->n == 0) {
         free(f);
         g->failed_reads = NULL;
     } else if (is_active(g)) {
         wake(f, 0);
     }
+
     assert(g->n_store_reads > 0);
     g->n_store_reads--;
     group_release_if_dropped(g);
 }
 
+/* Reads the next block that is due. */
 static void on_timer(struct timer *timer)
 {
     struct failed_reads *f = container_of(timer, struct failed_reads, timer);
     struct replica_group *g = f->group;
+
     for (struct failed_read *r = f->at; r < f->at + f->n; r++) {
         /* The volume may share the block with its deleted snapshot. */
         if (r->view && !find_snapshot(g, r->view))
             *r = (struct failed_read){.block = r->block, .is_due = true};
         if (!r->is_due)
             continue;
+
         r->is_due = false;
         f->read = (struct store_read){
             .group = g->id, .view = r->view, .block = r->block, .nblocks = 1, .fn = on_read};
@@ -92,6 +98,8 @@ static void on_timer(struct timer *timer)
         store_read(g->replica->store, &f->read);
         return;
     }
+
+    /* All due blocks have been read. After a pause, the volume's own blocks are due again. */
     for (unsigned i = 0; i < f->n; i++)
         f->at[i].is_due = f->at[i].view == 0;
     wake(f, RETRY_NS);
@@ -102,15 +110,18 @@ void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block)
     struct failed_reads *f = g->failed_reads;
     if (!is_active(g))
         return;
+
     if (!f) {
         f = g->failed_reads = must_calloc(1, sizeof *f);
         f->group = g;
         f->timer.fn = on_timer;
         wake(f, RETRY_NS);
     }
+
     forget(f, view, block);
     if (f->n == FAILED_READS_MAX)
         forget(f, f->at[0].view, f->at[0].block);
+
     assert(f->n < FAILED_READS_MAX);
     f->at[f->n++] = (struct failed_read){.view = view, .block = block, .is_due = true};
     changes_watch(g);
@@ -127,6 +138,7 @@ json_t *failed_reads_json(const struct replica_group *g)
 {
     const struct failed_reads *f = is_active(g) ? g->failed_reads : NULL;
     json_t *all = json_array();
+
     for (unsigned i = 0; f && i < f->n; i++) {
         const struct snapshot_row *row = find_snapshot(g, f->at[i].view);
         struct unreadable_block b = {.offset = (int64_t)group_volume_block(g, f->at[i].block) *

@@ -13,7 +13,7 @@ struct replica_group;
 
 /* `view` is the slot of a snapshot, or 0 for the volume itself. */
 void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block);
-/* Has all listed blocks read again, because they may have been repaired. */
+/* Schedules another read of all listed blocks, because they may have been repaired. */
 void failed_reads_retry(struct replica_group *g);
 /* Returns an array of {offset, [snapshot]}. The caller owns the reference. */
 json_t *failed_reads_json(const struct replica_group *g);

@@ -10,10 +10,11 @@
 #define REPAIRS_MAX 512u
 #define REPAIR_RETRY_NS (500 * NS_PER_MS)
 
+/* One peer's reports that it lacks intact copies of a repair's blocks. */
 struct repair_denial {
-    struct uuid who;
+    struct uuid member;
     uint64_t at; /* The slot as of which the peer read the blocks. */
-    uint64_t said_ns;
+    uint64_t reported_ns;
     /* For each block, the number of consecutive replies that reported it as bad or lost. */
     uint8_t times[ENTRY_MAX_BLOCKS];
 };

@@ -37,20 +37,22 @@ void scrub_step_begins(struct scrub *sc)
 bool scrub_step_ended(struct scrub *sc)
 {
     assert(sc->busy);
-    bool goes_on = !sc->replica->closing;
+    bool is_running = !sc->replica->closing;
     sc->busy = false;
     background_end(store_background(sc->replica->store), &sc->piece);
     replica_end_operation(sc->replica);
-    return goes_on;
+    return is_running;
 }
 
 void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost)
 {
     struct scrub_range *last = l->n > 0 ? &l->range[l->n - 1] : NULL;
     l->blocks++;
-    /* The next chunk of a group is not the next one of a wide volume. */
-    if (last && block % CHUNK_BLOCKS != 0 && last->group == group && last->view == view &&
-        last->block + last->nblocks == block && last->lost == lost)
+
+    /* A range ends at a chunk's boundary, because the next chunk of a group is not the next chunk
+     * of a wide volume. */
+    bool is_same_kind = last && last->group == group && last->view == view && last->lost == lost;
+    if (is_same_kind && last->block + last->nblocks == block && block % CHUNK_BLOCKS != 0)
         last->nblocks++;
     else if (l->n < SCRUB_FINDINGS_MAX)
         l->range[l->n++] = (struct scrub_range){
@@ -64,14 +66,18 @@ struct replica_group *scrub_group(struct scrub *sc)
 
 /* ---- pace ---- */
 
-static uint64_t full_rate(const struct scrub *sc)
+/* Returns the rate of the pass in bytes per second. Whatever the options say, it is high enough to
+ * read all data within a week. */
+static uint64_t current_rate(const struct scrub *sc)
 {
     if (sc->now.full_rate)
         return SCRUB_RATE_NOW;
+
     struct store_stats st;
     store_get_stats(sc->replica->store, &st);
     uint64_t weekly = (st.provisioned_bytes - st.free_bytes) / SCRUB_WEEK_S,
              rate = sc->background_rate;
+
     if (rate == 0)
         rate = SCRUB_RATE_NOW / 128; /* The pass was requested, and background scrubs are off. */
     return max_u64(max_u64(rate, weekly), SCRUB_RATE_LEAST);
@@ -81,12 +87,14 @@ static uint64_t full_rate(const struct scrub *sc)
  * Charges a step's bytes and schedules the next step. other_bytes stands for work that is not a
  * read, and does not count as progress.
  */
-static void pay(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
+static void charge_step(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
 {
-    sc->rate = full_rate(sc);
+    sc->rate = current_rate(sc);
+
     /* The step's own time counts toward the pause, so that waiting for a turn costs no rate. */
     sc->next_step_ns =
         max_u64(sc->next_step_ns + (bytes + other_bytes) * NS_PER_S / sc->rate, scrub_now_ns(sc));
+
     sc->now.done_bytes += bytes;
     sc->unsaved_bytes += bytes;
     scrub_schedule(sc, sc->next_step_ns);
@@ -94,16 +102,19 @@ static void pay(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
 
 /* ---- the position ---- */
 
-static void save_place(struct scrub *sc, uint32_t next, bool over)
+/* Records the next region of the group, so that a background pass continues there after a
+ * restart. */
+static void save_place(struct scrub *sc, uint32_t next, bool is_finished)
 {
     struct store_scrub_place p;
     store_scrub_place(sc->replica->store, sc->group, &p);
     p.next = next;
-    if (over) {
+    if (is_finished) {
         p.passes++;
         p.done_at = io_wall_clock(sc->replica->reactor) / NS_PER_S;
     }
-    bool soon = over || sc->unsaved_bytes >= SCRUB_SAVE_BYTES;
+
+    bool soon = is_finished || sc->unsaved_bytes >= SCRUB_SAVE_BYTES;
     if (soon)
         sc->unsaved_bytes = 0;
     store_scrub_set_place(sc->replica->store, sc->group, &p, soon);
@@ -128,9 +139,12 @@ static bool next_group(struct scrub *sc)
             continue;
         if (g->acceptor.needs_resync)
             continue; /* The resync verifies the blocks that it fetches. */
+
         struct store_scrub_place p;
         store_scrub_place(sc->replica->store, g->id, &p);
         sc->group = g->id;
+
+        /* A requested pass starts at the beginning, and a background pass at the saved position. */
         begin_region(sc, sc->now.asked ? 0 : p.next);
         return true;
     }
@@ -143,26 +157,29 @@ static void begin_settling(struct scrub *sc)
     sc->deadline_ns = scrub_now_ns(sc) + SCRUB_SETTLE_NS;
 }
 
-static void group_over(struct scrub *sc, bool whole)
+static void end_group(struct scrub *sc, bool is_whole)
 {
-    if (whole)
+    if (is_whole)
         save_place(sc, 0, true);
     if (!next_group(sc))
         begin_settling(sc);
     scrub_schedule(sc, scrub_now_ns(sc));
 }
 
-static void region_over(struct scrub *sc)
+/* Continues with the next region that this replica or any peer has, or with the next group. */
+static void end_region(struct scrub *sc)
 {
     uint32_t own = sc->region == UINT32_MAX
                        ? UINT32_MAX
                        : store_next_region(sc->replica->store, sc->group, sc->region + 1);
     uint32_t next = own < sc->next_region ? own : sc->next_region;
+
     const struct replica_group *g = scrub_group(sc);
     if (!g || next == UINT32_MAX) {
-        group_over(sc, g != NULL);
+        end_group(sc, g != NULL);
         return;
     }
+
     save_place(sc, next, false);
     begin_region(sc, next);
     scrub_schedule(sc, sc->next_step_ns);
@@ -173,9 +190,9 @@ void scrub_view_over(struct scrub *sc)
     sc->view = store_next_view(sc->replica->store, sc->group, sc->region, sc->view);
     if (sc->view) {
         scrub_compare_begin(sc);
-        pay(sc, 0, SCRUB_COMPARE_BYTES);
+        charge_step(sc, 0, SCRUB_COMPARE_BYTES);
     } else {
-        region_over(sc);
+        end_region(sc);
     }
 }
 
@@ -196,15 +213,17 @@ static void begin_pass(struct scrub *sc)
                                     .full_rate = asked && sc->asked.full_rate,
                                     .only = asked ? sc->asked.group : 0};
     sc->asked.id = 0;
+
     list_for_each(l, &sc->replica->groups->live) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         if (!sc->now.only || sc->now.only == group_volume(g))
             sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id) +
                                    store_snapshot_bytes(sc->replica->store, g->id);
     }
+
     sc->group = 0;
     sc->cursor = &sc->replica->groups->live;
-    sc->rate = full_rate(sc);
+    sc->rate = current_rate(sc);
     scrub_stop_waiting(sc);
     sc->resumes = false;
     sc->still.blocks = sc->still.n = 0;
@@ -215,11 +234,12 @@ static void begin_pass(struct scrub *sc)
     MARK("scrub: a pass begins");
 }
 
-static void say_findings(const struct scrub_report *rep)
+static void log_findings(const struct scrub_report *rep)
 {
     uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks;
     if (found + rep->rewritten_pages + rep->undecided.blocks == 0)
         return;
+
     log_warning("scrub: found %llu damaged, unrecoverable or divergent blocks, of which %llu are "
                 "not repaired; rewrote %llu metadata pages; %llu blocks differ between replicas "
                 "without a majority; see qbd status",
@@ -233,16 +253,19 @@ static void end_pass(struct scrub *sc)
     sc->now.found = sc->still;
     sc->now.finished_at = io_wall_clock(sc->replica->reactor) / NS_PER_S;
     sc->last = sc->now;
+
     list_for_each(l, &sc->replica->groups->live) {
         struct replica_group *g = container_of(l, struct replica_group, link);
         changes_watch(g);
         failed_reads_retry(g);
         verify_if_lacking(g);
     }
-    say_findings(&sc->last);
+
+    log_findings(&sc->last);
     MARK("scrub: a pass is over");
     MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0,
             "scrub: all that was found is repaired");
+
     sc->state = SCRUB_IDLE;
     sc->next_pass_ns = scrub_now_ns(sc) + sc->interval_ns;
 }
@@ -269,18 +292,22 @@ static void on_meta(struct store_scrub_meta *m)
     struct scrub *sc = m->user;
     if (!scrub_step_ended(sc))
         return;
+
     if (m->err == -EAGAIN) {
         scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
+
     sc->now.rewritten_pages += m->n_bad;
     if (m->n_bad > 0)
         log_warning("scrub: %u superblock copies or checkpoint pages are damaged on this disk; "
                     "rewriting them from memory; replace the disk if this happens often",
                     m->n_bad);
+
+    /* An error also marks the end of the metadata. The groups follow. */
     if (m->err && !next_group(sc))
         begin_settling(sc);
-    pay(sc, m->read_bytes, 0);
+    charge_step(sc, m->read_bytes, 0);
 }
 
 static void note_found(struct scrub *sc, const struct store_scrub *c)
@@ -293,6 +320,7 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
         scrub_list_add(&sc->now.found, c->group, c->view, c->chunk_block + i, false);
         MARK_IF(lost, "scrub: a block that no replica has");
     }
+
     const struct replica_group *g = replica_find_member(sc->replica, c->group);
     if (c->page_rewritten && g)
         log_warning("%s: the map of blocks %llu to %llu is damaged on this disk; rewriting it from "
@@ -307,15 +335,20 @@ static void on_step(struct store_scrub *c)
     struct scrub *sc = c->user;
     if (!scrub_step_ended(sc))
         return;
+
+    /* The group cannot be scrubbed now, so the pass leaves it unfinished. */
     if (c->err == -EAGAIN || c->err == -EIO) {
-        group_over(sc, false);
+        end_group(sc, false);
         return;
     }
+
     sc->now.verified_bytes += (uint64_t)c->verified_blocks * BLOCK_SIZE;
     note_found(sc, c);
+
+    /* -ENOENT means that the region has been read, so its comparison begins. */
     if (c->err == -ENOENT)
         scrub_compare_begin(sc);
-    pay(sc, c->read_bytes, c->err == -ENOENT ? SCRUB_COMPARE_BYTES : 0);
+    charge_step(sc, c->read_bytes, c->err == -ENOENT ? SCRUB_COMPARE_BYTES : 0);
 }
 
 static void on_turn(struct background_piece *p)
@@ -326,7 +359,7 @@ static void on_turn(struct background_piece *p)
     if (!sc->replica->closing && scrub_group(sc))
         store_scrub_next(sc->replica->store, &sc->step);
     else if (scrub_step_ended(sc))
-        group_over(sc, false);
+        end_group(sc, false);
 }
 
 /* ---- rechecking the findings ---- */
@@ -338,16 +371,19 @@ static void on_reread(struct store_read *rd)
         buf_unref(rd->buf);
         return;
     }
+
     bool gone = rd->err == -ENOENT || rd->err == -ESTALE; /* The group, or the snapshot. */
     for (uint32_t i = 0; i < rd->nblocks && !gone; i++) {
         bool lost = bit_get(rd->lost, i), bad = bit_get(rd->bad, i);
         if (lost || bad || !rd->buf)
             scrub_list_add(&sc->still, rd->group, rd->view, rd->block + i, lost);
     }
+
     buf_unref(rd->buf);
-    pay(sc, (uint64_t)rd->nblocks * BLOCK_SIZE, 0);
+    charge_step(sc, (uint64_t)rd->nblocks * BLOCK_SIZE, 0);
 }
 
+/* Ends the pass, unless the recheck has only interrupted it to empty the list of findings. */
 static void end_recheck(struct scrub *sc)
 {
     if (!sc->resumes) {
@@ -355,12 +391,14 @@ static void end_recheck(struct scrub *sc)
         wait_for_pass(sc);
         return;
     }
+
     sc->resumes = false;
     sc->now.found.blocks = sc->now.found.n = 0;
     sc->state = SCRUB_VERIFY;
     scrub_schedule(sc, scrub_now_ns(sc));
 }
 
+/* Reads the next part of the findings again, to learn whether the repairs have succeeded. */
 static void recheck(struct scrub *sc)
 {
     struct scrub_range *next = &sc->recheck;
@@ -368,8 +406,10 @@ static void recheck(struct scrub *sc)
         end_recheck(sc);
         return;
     }
+
     if (next->nblocks == 0)
         *next = sc->now.found.range[sc->next_recheck++];
+
     uint32_t n = next->nblocks < ENTRY_MAX_BLOCKS ? next->nblocks : ENTRY_MAX_BLOCKS;
     sc->read = (struct store_read){.group = next->group,
                                    .view = next->view,
@@ -379,10 +419,12 @@ static void recheck(struct scrub *sc)
                                    .user = sc};
     next->block += n;
     next->nblocks -= n;
+
     scrub_step_begins(sc);
     store_read(sc->replica->store, &sc->read);
 }
 
+/* Gives the open repairs a limited time to finish, and then begins the recheck. */
 static void settle(struct scrub *sc)
 {
     if (sc->now.found.blocks > 0 && sc->replica->repairs->n > 0 &&
@@ -390,10 +432,12 @@ static void settle(struct scrub *sc)
         scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
+
     /* Blocks that are not rechecked count as unrepaired. */
     sc->still.blocks += sc->now.found.blocks;
     for (uint32_t i = 0; i < sc->now.found.n; i++)
         sc->still.blocks -= sc->now.found.range[i].nblocks;
+
     sc->recheck.nblocks = 0;
     sc->next_recheck = 0;
     sc->state = SCRUB_RECHECK;
@@ -405,17 +449,19 @@ static void settle(struct scrub *sc)
  * have to wait for the next pass. The pause is bounded, so that an absent peer cannot block this
  * pass forever.
  */
-static bool stalls(struct scrub *sc)
+static bool pauses_for_repairs(struct scrub *sc)
 {
     if (sc->replica->repairs->n < REPAIRS_MAX / 4) {
         sc->stalled = false;
         return false;
     }
+
     if (!sc->stalled)
         sc->stalled_ns = scrub_now_ns(sc) + SCRUB_SETTLE_NS;
     sc->stalled = true;
     if (scrub_now_ns(sc) >= sc->stalled_ns)
         return false;
+
     MARK("scrub: waits for repairs");
     scrub_schedule(sc, scrub_now_ns(sc) + SCRUB_AGAIN_NS);
     return true;
@@ -427,12 +473,16 @@ static void run(struct scrub *sc)
 {
     if (sc->busy || sc->replica->closing)
         return;
+
     if (sc->asked.id != 0 && !sc->now.asked)
         sc->state = SCRUB_IDLE; /* A background pass yields to the requested pass. */
+
+    /* The list of findings might not hold those of another chunk, so recheck and empty it first. */
     if (sc->state == SCRUB_VERIFY && sc->now.found.n > SCRUB_FINDINGS_MAX - CHUNK_BLOCKS) {
         sc->resumes = true;
         begin_settling(sc);
     }
+
     switch (sc->state) {
     case SCRUB_IDLE:
         wait_for_pass(sc);
@@ -444,7 +494,7 @@ static void run(struct scrub *sc)
         store_scrub_meta_next(sc->replica->store, &sc->meta);
         return;
     case SCRUB_VERIFY:
-        if (stalls(sc))
+        if (pauses_for_repairs(sc))
             return;
         scrub_step_begins(sc);
         sc->piece.deadline_ns = scrub_now_ns(sc) + SCRUB_TURN_NS;
@@ -509,6 +559,7 @@ uint64_t scrub_choose_id(struct replica *r)
 void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
 {
     struct scrub *sc = r->scrub;
+
     if (sc->asked.id == 0) {
         sc->asked.group = group;
         sc->asked.full_rate = full_rate;
@@ -516,13 +567,17 @@ void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rat
         sc->asked.group = sc->asked.group == group ? group : 0;
         sc->asked.full_rate |= full_rate;
     }
+
     sc->asked.id = id;
+
+    /* A requested pass that is running is finished first. */
     if (!sc->busy && (sc->state == SCRUB_IDLE || !sc->now.asked))
         scrub_schedule(sc, scrub_now_ns(sc));
 }
 
 /* ---- the status ---- */
 
+/* Returns the ranges in the block numbers of the volume. Each element stays within one chunk. */
 static json_t *ranges_json(struct replica *replica, const struct scrub_list *l)
 {
     json_t *a = json_array();
@@ -599,6 +654,7 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
                         json_string(sc->state != SCRUB_IDLE   ? "running"
                                     : sc->background_rate > 0 ? "waiting"
                                                               : "off"));
+
     if (sc->state != SCRUB_IDLE) {
         json_t *now = report_json(&sc->now);
         json_put_count(now, "rate_bytes_per_s", sc->rate);
@@ -607,6 +663,7 @@ json_t *scrub_json(const struct replica *r, struct replica_group *const *listed,
     }
     if (sc->last.id != 0)
         json_object_set_new(o, "last", last_json(sc->replica, &sc->last));
+
     for (unsigned i = 0; i < n; i++) {
         const struct replica_group *g = listed[i];
         struct store_scrub_place p;

@@ -46,8 +46,8 @@ struct scrub_list {
 
 struct scrub_report {
     uint64_t id;
-    bool asked, full_rate;
-    uint64_t only; /* The volume to scrub, or 0 for all volumes. */
+    bool asked, full_rate; /* An operator has requested the pass, and also the full rate. */
+    uint64_t only;         /* The volume to scrub, or 0 for all volumes. */
     uint64_t total_bytes, done_bytes, verified_bytes;
     uint64_t bad_blocks, lost_blocks, rewritten_pages;
     uint64_t divergent_blocks, divergent_peer_blocks;
@@ -62,7 +62,7 @@ struct scrub_answer {
     struct scrub *scrub;
     struct peer_request request; /* It is active while the reply is awaited. */
     bool may_reconnect;          /* The request went to a connection that was already open. */
-    bool here;
+    bool has_arrived;            /* A usable reply has filled in the fields below. */
     uint64_t applied, comparable[REGION_CHUNKS / 64];
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* This field and those below describe a single chunk. */
@@ -94,8 +94,8 @@ struct scrub {
     uint64_t rate, next_step_ns;
     struct background_piece piece; /* The step that reads data. */
     uint64_t unsaved_bytes;
-    bool stalled;
-    uint64_t stalled_ns;
+    bool stalled;        /* So many repairs are open that the scrub pauses. */
+    uint64_t stalled_ns; /* When that pause ends at the latest. */
     /* The current position. */
     struct list *cursor; /* The element of groups.live after which the pass continues. */
     uint64_t group;      /* 0 if there is none yet, or it was dropped. */
@@ -107,11 +107,11 @@ struct scrub {
     struct store_read read;
     struct scrub_range recheck; /* The rest of the range that is being read again. */
     uint32_t next_recheck;
-    struct scrub_list still;
-    bool resumes; /* The pass continues after the recheck. */
+    struct scrub_list still; /* The findings that a recheck has found still damaged. */
+    bool resumes;            /* The pass continues after the recheck. */
     /* The comparison with the peers. */
     struct scrub_answer answer[MEMBERS_MAX];
-    unsigned n_answers, asks;
+    unsigned n_answers, asks; /* `asks` counts the attempts to compare, up to SCRUB_ASKS. */
     uint64_t view; /* The slot of the snapshot that is compared, or 0 for the volume itself. */
     bool waiting;
     uint64_t deadline_ns;
@@ -130,7 +130,7 @@ void scrub_step_begins(struct scrub *sc);
  */
 MUST_USE bool scrub_step_ended(struct scrub *sc);
 void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost);
-/* Goes on with the region's next snapshot, or with the next region. */
+/* Continues with the region's next snapshot, or with the next region. */
 void scrub_view_over(struct scrub *sc);
 struct replica_group *scrub_group(struct scrub *sc);
 

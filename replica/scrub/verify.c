@@ -26,15 +26,16 @@
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
 
-/* So many passes must fail alike, so that a transient error of either disk proves nothing. */
+/* This many passes must fail without improvement, because a transient error of either disk proves
+ * nothing. */
 #define FAILED_PASSES 3u
 #define PASS_PAUSE_NS (2 * REPAIR_RETRY_NS)
 #define META_RETRY_NS (10 * NS_PER_MS)
 #define ORDER_LIFE_NS (30 * NS_PER_S) /* An order ends when no manager repeats it. */
 #define RETRY_MIN_NS (2 * NS_PER_S)
 #define RETRY_MAX_NS (300 * NS_PER_S)
-#define RETRY_PER_BUSY_TIME \
-    20u /* Attempts that keep failing take at most 5 % of the disk's time. */
+/* Attempts that keep failing take at most 5 % of the disk's time. */
+#define RETRY_PER_BUSY_TIME 20u
 
 struct verification {
     struct replica_group *group;
@@ -98,6 +99,8 @@ static bool is_complete_copy(const struct replica_group *g)
     return !g->acceptor.needs_resync && !replica_is_witness(g) && !g->replica->storage_lost;
 }
 
+/* Returns true while the verification should continue: no resync has begun since its start, and a
+ * manager keeps ordering it or the member lacks blocks. */
 static bool is_wanted(const struct verification *v)
 {
     const struct replica_group *g = v->group;
@@ -108,15 +111,19 @@ static bool is_wanted(const struct verification *v)
 
 /* ---- between the passes ---- */
 
-/* A checkpoint that is running may have begun before the last change. */
+/* Starts a checkpoint, and polls until it is durable. */
 static void await_checkpoint(struct verification *v, bool concludes)
 {
     struct replica *r = v->group->replica;
     struct store_stats stats = stats_of(r);
     v->state = concludes ? CONCLUDING : SAVING;
+
+    /* A checkpoint that is already running may have begun before the last change, so it does not
+     * count. */
     v->checkpoints = stats.checkpoints_done + 1 + stats.checkpointing;
     v->repaired_blocks = stats.repaired_blocks;
     v->saving_ns = io_now(r->reactor);
+
     store_checkpoint(r->store);
     set_timer(r, &v->timer, NS_PER_MS);
 }
@@ -136,7 +143,8 @@ static void pause_before_pass(struct verification *v)
     set_timer(v->group->replica, &v->timer, PASS_PAUSE_NS);
 }
 
-/* V2: a pass without findings is no evidence once another read has failed. */
+/* Returns true if another read has found damage after a pass without findings. That pass is then no
+ * evidence (V2). */
 static bool is_outdated(const struct verification *v)
 {
     return v->fewest_unreadable == 0 && v->first_region <= v->last_region;
@@ -156,26 +164,34 @@ static void publish(struct verification *v)
         withdraw_result(v);
         return;
     }
+
     struct replica_group *g = v->group;
     struct replica *r = g->replica;
     uint64_t now_ns = io_now(r->reactor);
     uint64_t backoff_ns = min_u64((now_ns - v->created_ns) / 4, RETRY_MAX_NS);
+
     MARK_IF(v->fewest_unreadable > 0, "verify: blocks stay unreadable");
     v->result = (struct verify_reply){
         .unreadable_blocks = v->fewest_unreadable, .needed = v->needed, .has_result = 1};
+
     store_set_lacks_blocks(r->store, g->id, v->fewest_unreadable > 0);
     failed_reads_retry(g);
     changes_watch(g);
+
+    /* If blocks stay unreadable, another attempt follows after a pause that grows with the age of
+     * the verification. */
     v->state = RESTING;
     v->retry_ns = now_ns + max_u64(backoff_ns, RETRY_PER_BUSY_TIME * v->busy_ns);
     set_timer(r, &v->timer, RETRY_MIN_NS);
 }
 
+/* Advances a verification between its passes. See the diagram at the top. */
 static void on_timer(struct timer *t)
 {
     struct verification *v = container_of(t, struct verification, timer);
     struct replica *r = v->group->replica;
     uint64_t now_ns = io_now(r->reactor);
+
     if (!is_wanted(v)) {
         verify_stop(v->group);
     } else if (v->state == RESTING && (v->result.unreadable_blocks == 0 || now_ns < v->retry_ns)) {
@@ -185,6 +201,7 @@ static void on_timer(struct timer *t)
     } else if (v->state == PAUSING) {
         await_checkpoint(v, false);
     } else if (stats_of(r).checkpoints_done < v->checkpoints) {
+        /* The checkpoint is not durable yet. The polls become rarer the longer it takes. */
         set_timer(r, t, min_u64(NS_PER_MS + (now_ns - v->saving_ns) / 2, NS_PER_S));
     } else if (v->state == CONCLUDING) {
         publish(v);
@@ -203,11 +220,14 @@ static void end_pass(struct verifier *all)
     struct pass *p = &all->pass;
     struct verification *v = p->of;
     p->of = NULL;
+
+    /* Progress begins the count of failed passes again, and makes the earlier needs obsolete. */
     if (p->unreadable < v->fewest_unreadable) {
         v->fewest_unreadable = p->unreadable;
         v->needed = v->n_failed_passes = 0;
     }
     v->needed |= all->repair.needed;
+
     if (p->unreadable > 0 && ++v->n_failed_passes < FAILED_PASSES) {
         pause_before_pass(v);
     } else if (p->rewrites_pages || stats_of(all->replica).repaired_blocks != v->repaired_blocks) {
@@ -215,6 +235,7 @@ static void end_pass(struct verifier *all)
     } else {
         publish(v);
     }
+
     set_timer(all->replica, &all->timer, 0);
 }
 
@@ -249,16 +270,22 @@ static void on_meta_step(struct store_scrub_meta *m)
 {
     struct verifier *all = container_of(m, struct verifier, meta);
     struct pass *p = &all->pass;
+
     end_step(all);
     all->n_steps += m->err == 0;
     p->rewrites_pages |= m->n_bad > 0;
+
+    /* -ENOENT means that all meta pages have been read. Other errors are retried. */
     p->reads_meta = m->err != -ENOENT;
+
     if (m->n_bad > 0)
         log_warning("a superblock copy or a checkpoint page is damaged on this disk; rewriting it "
                     "from memory; replace the disk if this happens often");
+
     if (!p->reads_meta && !p->rewrites_pages)
         all->meta_sound_ns = p->started_ns;
     set_timer(all->replica, &all->timer, m->err && p->reads_meta ? META_RETRY_NS : 0);
+
     replica_end_operation(all->replica);
 }
 
@@ -268,14 +295,17 @@ static void on_step(struct store_scrub *c)
     struct replica *r = all->replica;
     struct verification *v = all->pass.of;
     uint64_t took_ns = io_now(r->reactor) - all->step_ns;
+
     end_step(all);
     all->n_steps++;
     all->pass.rewrites_pages |= c->page_rewritten;
     if (v)
         v->busy_ns += took_ns;
+
     if (!v) {
+        /* The verification was stopped during the step. */
         set_timer(r, &all->timer, 0);
-    } else if (c->err == -ENOENT) {
+    } else if (c->err == -ENOENT) { /* The region has been read. */
         begin_region(all, all->pass.region + 1);
         set_timer(r, &all->timer, 0);
     } else if (c->err) {
@@ -285,9 +315,11 @@ static void on_step(struct store_scrub *c)
     } else {
         set_timer(r, &all->timer, 0);
     }
+
     replica_end_operation(r);
 }
 
+/* Returns the first urgent verification of the queue, or else its oldest one. */
 static struct verification *choose_next(const struct verifier *all)
 {
     list_for_each(l, &all->queue) {
@@ -303,13 +335,17 @@ static void begin_pass(struct verifier *all, struct verification *v)
 {
     all->is_urgent = v->order.is_urgent;
     list_remove(&v->link);
+
     all->pass = (struct pass){.of = v,
                               .last_region = v->last_region,
                               .started_ns = io_now(all->replica->reactor),
                               .reads_meta = v->order.id && all->meta_sound_ns <= v->created_ns};
     all->meta = (struct store_scrub_meta){.needs_superblock = true, .fn = on_meta_step};
     all->repair = (struct former_repair){all->replica, &v->order, &all->step, .done = on_repaired};
+
     begin_region(all, v->first_region);
+
+    /* Damage that is found from now on selects the regions of the next pass. */
     v->first_region = UINT32_MAX;
     v->last_region = 0;
 }
@@ -319,8 +355,10 @@ static void run_step(struct timer *t)
     struct verifier *all = container_of(t, struct verifier, timer);
     if (all->in_store || (!all->pass.of && list_empty(&all->queue)))
         return;
+
     if (!all->pass.of)
         begin_pass(all, choose_next(all));
+
     if (!is_wanted(all->pass.of)) {
         verify_stop(all->pass.of->group);
     } else if (!all->pass.reads_meta && all->pass.region > all->pass.last_region) {
@@ -341,6 +379,7 @@ static void on_turn(struct background_piece *p)
         set_timer(all->replica, &all->timer, 0);
         return;
     }
+
     all->step_ns = io_now(all->replica->reactor);
     all->step.fn = on_step;
     replica_begin_operation(all->replica);
@@ -355,6 +394,7 @@ static void on_turn(struct background_piece *p)
 static void start(struct replica_group *g, const struct verify_request *order)
 {
     verify_stop(g);
+
     struct verification *v = g->verification = must_calloc(1, sizeof *v);
     *v = (struct verification){.group = g,
                                .timer.fn = on_timer,
@@ -362,6 +402,9 @@ static void start(struct replica_group *g, const struct verify_request *order)
                                .created_ns = io_now(g->replica->reactor),
                                .resync_start = resync_start_of(g)};
     list_init(&v->link);
+
+    /* V2: the disk must be able to restart, so an ordered verification also rewrites the table of
+     * snapshots. */
     if (order->id)
         store_rewrite_table(g->replica->store, g->id);
     begin_attempt(v);
@@ -373,11 +416,14 @@ bool verify_order(struct replica_group *g, const struct verify_request *order,
     if (!is_complete_copy(g) || g->acceptor.committed.label.recoveries != order->recoveries ||
         store_applied(g->replica->store, g->id) < order->slot)
         return false;
+
     if (!g->verification || g->verification->order.id != order->id || !is_wanted(g->verification))
         start(g, order);
+
     g->verification->ordered_ns = io_now(g->replica->reactor);
     g->verification->order.is_urgent = order->is_urgent;
     g->replica->verifier->is_urgent |= order->is_urgent && g->verification->state == QUEUED;
+
     *ret = g->verification->result;
     ret->n_steps = g->replica->verifier->n_steps;
     return true;
@@ -388,8 +434,10 @@ void verify_note_damage(struct replica_group *g, uint64_t block)
     struct verification *v = g->verification;
     if (!v)
         return;
+
     v->first_region = (uint32_t)min_u64(v->first_region, block / REGION_BLOCKS);
     v->last_region = (uint32_t)max_u64(v->last_region, block / REGION_BLOCKS);
+
     if (v->state == RESTING && is_outdated(v))
         withdraw_result(v);
 }
@@ -398,6 +446,7 @@ void verify_if_lacking(struct replica_group *g)
 {
     if (!store_lacks_blocks(g->replica->store, g->id) || !is_complete_copy(g))
         return;
+
     if (!g->verification || !is_wanted(g->verification))
         start(g, &(struct verify_request){0});
     else if (g->verification->state == RESTING)
@@ -410,11 +459,13 @@ void verify_stop(struct replica_group *g)
     struct verifier *all = g->replica->verifier;
     if (!v)
         return;
+
     if (all->pass.of == v) {
         all->pass.of = NULL;
         former_repair_cancel(&all->repair);
         set_timer(g->replica, &all->timer, 0);
     }
+
     timer_cancel(g->replica->reactor, &v->timer);
     list_remove(&v->link);
     free(v);

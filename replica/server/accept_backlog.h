@@ -22,7 +22,8 @@ struct backlogs {
     struct fair_queue queue;
     uint64_t bytes, limit_bytes;
     struct timer timer;
-    uint64_t said_paused_ns, said_full_ns; /* When each of these two conditions was last logged. */
+    /* When each of these two conditions was last logged. */
+    uint64_t logged_paused_ns, logged_full_ns;
 };
 
 void backlog_stop(struct replica *r);

@@ -7,6 +7,7 @@
 /* Less than this in a socket's queue may be small messages, which do not show a full link. */
 #define BLOCKS_UNSENT_BYTES (16u << 10)
 
+/* Returns whether blocks for peers, or for front ends, wait for the network. */
 static unsigned link_activity(const struct replica *r)
 {
     unsigned flags = 0;
@@ -19,12 +20,14 @@ static unsigned link_activity(const struct replica *r)
     return flags;
 }
 
+/* Returns the flags of enum background_activity for this shard. */
 static unsigned activity(void *user, bool with_link)
 {
     const struct replica *r = user;
     unsigned flags = with_link ? link_activity(r) : 0;
     if (!store_has_clients(r->store))
         return flags;
+
     flags |= CLIENTS_RECENT | reads_activity(r);
     if (store_is_appending(r->store) || !fair_is_empty(&r->backlogs->queue))
         flags |= CLIENTS_WAIT;
@@ -45,6 +48,7 @@ void activity_start(struct replica *r)
         c.shard = r->shard;
         c.n_shards = r->shards->n;
     }
+
     background_set_clients(store_background(r->store), &c);
 }
 

@@ -16,7 +16,7 @@
 #include "base/util/must.h"
 #include "replica/server/connection.h"
 
-#define TRANSFER_LOOK_NS NS_PER_MS /* How often to check whether waiting transfers can start. */
+#define TRANSFER_POLL_NS NS_PER_MS /* How often to check whether waiting transfers can start. */
 
 /*
  * The number of values to read ahead from the store. The disk completes many parallel reads in the
@@ -32,9 +32,9 @@ struct transfers {
 
 struct served_value {
     struct transfer *transfer;
-    struct entry *entry; /* If NULL while `here` is set, the read failed with `err`. */
+    struct entry *entry; /* If NULL while `has_arrived` is set, the read failed with `err`. */
     int err;
-    bool here;
+    bool has_arrived;
 };
 
 struct transfer {
@@ -54,31 +54,39 @@ struct transfer {
     struct served_value value[TRANSFER_AHEAD];
 };
 
-static void transfer_end(struct transfer *d, struct replica_group *g, struct connection *s,
+/* Sends CATCHUP_END. `s` is NULL if the connection has ended, and `g` if the group is gone. */
+static void transfer_end(struct transfer *transfer, struct replica_group *g, struct connection *s,
                          enum catchup_status status)
 {
-    d->ended = true;
+    transfer->ended = true;
     if (!s)
         return;
-    struct msg m = {.type = MSG_CATCHUP_END,
-                    .u.catchup_end = {.status = status,
-                                      .through = d->sent,
-                                      .stable = store_stable(d->replica->store, d->to.group)}};
+
+    struct msg m = {
+        .type = MSG_CATCHUP_END,
+        .u.catchup_end = {.status = status,
+                          .through = transfer->sent,
+                          .stable = store_stable(transfer->replica->store, transfer->to.group)}};
     if (g)
         m.u.catchup_end.commit = acceptor_commit_pos(&g->acceptor);
-    server_reply(s->caller.server, d->to, m);
+    server_reply(s->caller.server, transfer->to, m);
+
     s->transfers.sending = false;
 }
 
-static void send_value(struct transfer *d, struct connection *s, struct served_value *v)
+static void send_value(struct transfer *transfer, struct connection *s, struct served_value *v)
 {
     struct entry *e = v->entry;
     struct msg m = {.type = MSG_CATCHUP_ENTRY, .u.catchup_entry.entry = e};
-    server_reply(s->caller.server, d->to, m);
-    d->sent = (struct log_pos){.slot = e->slot, .e = e->e};
-    d->bytes += entry_payload_bytes(e) + BLOCK_SIZE / 8;
-    d->n++;
-    d->replica->stats.served_entries++;
+    server_reply(s->caller.server, transfer->to, m);
+
+    transfer->sent = (struct log_pos){.slot = e->slot, .e = e->e};
+
+    /* Each entry is also charged a fixed amount, so that entries without blocks count too. */
+    transfer->bytes += entry_payload_bytes(e) + BLOCK_SIZE / 8;
+    transfer->n++;
+    transfer->replica->stats.served_entries++;
+
     v->entry = NULL;
     entry_unref(e);
 }
@@ -87,93 +95,112 @@ static void send_value(struct transfer *d, struct connection *s, struct served_v
  * Ends the transfer because the next value is lost or has been overwritten. The entries sent so far
  * form a piece of their own.
  */
-static void cut_short(struct transfer *d, struct replica_group *g, struct connection *s, int err)
+static void cut_short(struct transfer *transfer, struct replica_group *g, struct connection *s,
+                      int err)
 {
-    struct log_pos due = {.slot = d->sent.slot + 1};
+    struct log_pos due = {.slot = transfer->sent.slot + 1};
+
     /*
      * An applied entry that is corrupt in the log is still in the store, so treat it as
      * overwritten. Other errors are transient, or concern entries that are not applied yet.
      */
-    bool rotten = err == -EIO && due.slot <= store_applied(d->replica->store, d->to.group);
+    bool rotten =
+        err == -EIO && due.slot <= store_applied(transfer->replica->store, transfer->to.group);
     MARK("catchup: source can't give a value");
     MARK_IF(rotten, "catchup: source's next value rotted");
-    if (d->n > 0 || (err != -ESTALE && !rotten) ||
-        !paxos_log_at(&g->acceptor.log, due.slot, &due.e)) {
-        transfer_end(d, g, s, CATCHUP_OK);
+
+    /* CATCHUP_TOO_OLD is right only if the piece is empty, and the value is gone for good. */
+    bool is_gone = err == -ESTALE || rotten;
+    if (transfer->n > 0 || !is_gone || !paxos_log_at(&g->acceptor.log, due.slot, &due.e)) {
+        transfer_end(transfer, g, s, CATCHUP_OK);
         return;
     }
+
     MARK_IF(!rotten, "catchup: source's next value is overwritten");
     /* If the requester has this entry, it needs no earlier entry, and the logs connect. */
-    d->sent = due;
-    transfer_end(d, g, s, CATCHUP_TOO_OLD);
+    transfer->sent = due;
+    transfer_end(transfer, g, s, CATCHUP_TOO_OLD);
 }
 
-static bool piece_is_whole(const struct transfer *d)
+static bool piece_is_complete(const struct transfer *transfer)
 {
-    return d->sent.slot >= d->through || d->bytes >= d->max_bytes || d->n >= CATCHUP_PIECE_ENTRIES;
+    return transfer->sent.slot >= transfer->through || transfer->bytes >= transfer->max_bytes ||
+           transfer->n >= CATCHUP_PIECE_ENTRIES;
 }
 
-/*
- * Assumes that the next values are as large as the previous ones. Few values are then read
- * needlessly, and they use no more memory than a piece.
- */
-static bool may_ask(const struct transfer *d)
+/* Returns true if another value may be read ahead from the store. */
+static bool may_ask(const struct transfer *transfer)
 {
-    uint64_t ahead = d->asked - d->sent.slot,
-             most = d->n < TRANSFER_AHEAD ? d->n + 1 : TRANSFER_AHEAD;
-    return d->asked < d->through && ahead < most && d->n + ahead < CATCHUP_PIECE_ENTRIES &&
-           (ahead == 0 || d->bytes + ahead * (d->bytes / d->n) < d->max_bytes);
+    uint64_t n_ahead = transfer->asked - transfer->sent.slot;
+    /* The read-ahead grows with each entry that has been sent. */
+    uint64_t max_ahead = transfer->n < TRANSFER_AHEAD ? transfer->n + 1 : TRANSFER_AHEAD;
+    if (transfer->asked >= transfer->through || n_ahead >= max_ahead ||
+        transfer->n + n_ahead >= CATCHUP_PIECE_ENTRIES)
+        return false;
+
+    /* Assume that the next values are as large as the previous ones. Few values are then read
+     * needlessly, and they use no more memory than a piece. */
+    return n_ahead == 0 ||
+           transfer->bytes + n_ahead * (transfer->bytes / transfer->n) < transfer->max_bytes;
 }
 
-static void transfer_run(struct transfer *d);
+static void transfer_run(struct transfer *transfer);
 
 static void on_value(void *user, struct entry *e, int err)
 {
     struct served_value *v = user;
-    struct transfer *d = v->transfer;
+    struct transfer *transfer = v->transfer;
+
     v->entry = e;
     v->err = err;
-    v->here = true;
-    d->reading--;
-    transfer_run(d);
+    v->has_arrived = true;
+    transfer->reading--;
+    transfer_run(transfer);
 }
 
-static void ask_store(struct transfer *d)
+static void ask_store(struct transfer *transfer)
 {
-    assert(d->asked - d->sent.slot < TRANSFER_AHEAD);
-    struct served_value *v = &d->value[++d->asked % TRANSFER_AHEAD];
-    *v = (struct served_value){.transfer = d};
-    d->reading++;
-    store_value(d->replica->store, d->to.group, d->asked, on_value, v);
+    assert(transfer->asked - transfer->sent.slot < TRANSFER_AHEAD);
+    struct served_value *v = &transfer->value[++transfer->asked % TRANSFER_AHEAD];
+    *v = (struct served_value){.transfer = transfer};
+    transfer->reading++;
+    store_value(transfer->replica->store, transfer->to.group, transfer->asked, on_value, v);
 }
 
-static void transfer_run(struct transfer *d)
+/* Sends the values that have arrived, in the order of their slots, and reads further ones. It frees
+ * the transfer when that has ended. */
+static void transfer_run(struct transfer *transfer)
 {
-    if (d->running)
+    if (transfer->running)
         return;
-    d->running = true;
-    while (!d->ended) {
-        struct connection *s = replica_find_connection(d->replica, d->to.caller);
-        struct replica_group *g = replica_find_group(d->replica, d->to.group);
-        struct served_value *due = &d->value[(d->sent.slot + 1) % TRANSFER_AHEAD];
-        bool here = d->asked > d->sent.slot && due->here;
-        if (!s || !g || d->replica->closing || piece_is_whole(d))
-            transfer_end(d, g, s, CATCHUP_OK);
-        else if (here && due->entry)
-            send_value(d, s, due);
-        else if (here)
-            cut_short(d, g, s, due->err);
-        else if (may_ask(d))
-            ask_store(d);
+
+    transfer->running = true;
+    while (!transfer->ended) {
+        struct connection *s = replica_find_connection(transfer->replica, transfer->to.caller);
+        struct replica_group *g = replica_find_group(transfer->replica, transfer->to.group);
+        struct served_value *due = &transfer->value[(transfer->sent.slot + 1) % TRANSFER_AHEAD];
+        bool has_arrived = transfer->asked > transfer->sent.slot && due->has_arrived;
+
+        if (!s || !g || transfer->replica->closing || piece_is_complete(transfer))
+            transfer_end(transfer, g, s, CATCHUP_OK);
+        else if (has_arrived && due->entry)
+            send_value(transfer, s, due);
+        else if (has_arrived)
+            cut_short(transfer, g, s, due->err);
+        else if (may_ask(transfer))
+            ask_store(transfer);
         else
             break;
     }
-    d->running = false;
-    if (!d->ended || d->reading > 0)
+
+    transfer->running = false;
+
+    /* The store's callbacks refer to the transfer, so it must outlive its reads. */
+    if (!transfer->ended || transfer->reading > 0)
         return;
     for (unsigned i = 0; i < TRANSFER_AHEAD; i++)
-        entry_unref(d->value[i].entry);
-    free(d);
+        entry_unref(transfer->value[i].entry);
+    free(transfer);
 }
 
 /*
@@ -188,47 +215,55 @@ static enum catchup_status can_follow(const struct replica_group *g, const struc
         MARK("catchup: asked for more than the source has");
         return CATCHUP_UNMATCHED;
     }
+
     if (from->slot < log->base.slot) {
         MARK("catchup: source's log does not reach back");
         *ret_base = log->base; /* If the requester has this position, the logs connect. */
         return CATCHUP_TOO_OLD;
     }
+
     struct ballot e = log->base.e;
     bool known = from->slot == log->base.slot || paxos_log_at(log, from->slot, &e);
     return known && ballot_equal(&e, &from->e) ? CATCHUP_OK : CATCHUP_UNMATCHED;
 }
 
-static void begin(struct transfer *d, struct connection *s, struct replica_group *g)
+static void begin(struct transfer *transfer, struct connection *s, struct replica_group *g)
 {
     assert(!s->transfers.sending);
     s->transfers.sending = true;
-    d->through = g ? g->acceptor.commit : 0;
-    d->asked = d->sent.slot;
-    enum catchup_status status = g ? can_follow(g, &d->sent, &d->sent) : CATCHUP_UNMATCHED;
+    transfer->through = g ? g->acceptor.commit : 0;
+    transfer->asked = transfer->sent.slot;
+
+    enum catchup_status status =
+        g ? can_follow(g, &transfer->sent, &transfer->sent) : CATCHUP_UNMATCHED;
     if (status != CATCHUP_OK)
-        transfer_end(d, g, s, status);
-    transfer_run(d);
+        transfer_end(transfer, g, s, status);
+    transfer_run(transfer);
 }
 
 static struct transfer *next_waiting(struct connection *s)
 {
-    struct transfer *d = container_of(list_pop_front(&s->transfers.waiting), struct transfer, link);
-    hash_remove(&s->transfers.by_group, d->to.group);
+    struct transfer *transfer =
+        container_of(list_pop_front(&s->transfers.waiting), struct transfer, link);
+    hash_remove(&s->transfers.by_group, transfer->to.group);
     if (list_empty(&s->transfers.waiting))
         list_remove(&s->transfers.link);
-    return d;
+    return transfer;
 }
 
+/* A transfer waits until the previous one has ended, and its data has mostly left the connection.
+ * No event reports the latter, so a timer polls. */
 static void begin_waiting(struct connection *s)
 {
     struct replica *r = s->replica;
     while (!list_empty(&s->transfers.waiting) && !s->transfers.sending &&
            !(s->caller.peer.conn && conn_unsent(s->caller.peer.conn) > CATCHUP_PIECE_BYTES)) {
-        struct transfer *d = next_waiting(s);
-        begin(d, s, replica_find_group(r, d->to.group));
+        struct transfer *transfer = next_waiting(s);
+        begin(transfer, s, replica_find_group(r, transfer->to.group));
     }
+
     if (!list_empty(&s->transfers.waiting) && r->transfers->timer.heap_index == 0)
-        timer_set(r->reactor, &r->transfers->timer, io_now(r->reactor) + TRANSFER_LOOK_NS);
+        timer_set(r->reactor, &r->transfers->timer, io_now(r->reactor) + TRANSFER_POLL_NS);
 }
 
 static void on_timer(struct timer *t)
@@ -244,20 +279,23 @@ void catchup_source_serve(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
+
     struct replica *r = g->replica;
     /* A new request replaces the requester's earlier request. */
-    struct transfer *d = hash_get(&s->transfers.by_group, g->id);
-    if (!d && !(d = calloc(1, sizeof *d)))
+    struct transfer *transfer = hash_get(&s->transfers.by_group, g->id);
+    if (!transfer && !(transfer = calloc(1, sizeof *transfer)))
         return; /* The requester's timer asks again. */
+
     if (list_empty(&s->transfers.waiting))
         list_push_back(&r->transfers->connections, &s->transfers.link);
-    if (!d->replica)
-        list_push_back(&s->transfers.waiting, &d->link);
-    hash_put(&s->transfers.by_group, g->id, d);
-    d->replica = r;
-    d->to = caller_defer(c, m);
-    d->sent = m->u.catchup.from;
-    d->max_bytes = min_u64(m->u.catchup.max_bytes, CATCHUP_PIECE_BYTES);
+    if (!transfer->replica) /* The transfer is new. */
+        list_push_back(&s->transfers.waiting, &transfer->link);
+    hash_put(&s->transfers.by_group, g->id, transfer);
+
+    transfer->replica = r;
+    transfer->to = caller_defer(c, m);
+    transfer->sent = m->u.catchup.from;
+    transfer->max_bytes = min_u64(m->u.catchup.max_bytes, CATCHUP_PIECE_BYTES);
     begin_waiting(s);
 }
 

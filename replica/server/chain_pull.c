@@ -90,11 +90,13 @@ static void note_delay(struct connection *s)
 
 /* ---- the request ---- */
 
-/* K3: the connection has verified the blocks against the checksums in the reply. */
+/* Returns true if the reply has the blocks of the holder's entry (K3). Comparing the checksums
+ * suffices, because the connection has verified the blocks against the checksums in the reply. */
 static bool has_blocks_of(const struct msg *reply, const struct entry *e)
 {
     if (reply->type != MSG_PULLED)
         return false;
+
     const struct entry *pulled = reply->u.catchup_entry.entry;
     return entry_payload_bytes(pulled) == entry_payload_bytes(e) &&
            memcmp(pulled->u[0].crc, e->u[0].crc, e->nblocks * sizeof e->u[0].crc[0]) == 0;
@@ -129,7 +131,8 @@ static void on_down(struct peer_request *q)
     fail(container_of(q, struct pull, request));
 }
 
-/* K9: the peer may have returned to an older version. The pull then ends by its time limit. */
+/* A peer that does not announce chains gets no PULL (K9). It may have returned to an older version.
+ * The pull then ends by its time limit. */
 static void send_pull(struct peer_request *q)
 {
     const struct pull *p = container_of(q, struct pull, request);
@@ -142,13 +145,14 @@ static void send_pull(struct peer_request *q)
         peer_request_send(q, q->peer, &m);
 }
 
-/* Returns a connection to the voter that is up or on its way, or NULL. */
+/* Returns a connection to the voter that is up or connecting, or NULL. */
 static struct peer *reach_voter(struct replica_group *g, const struct uuid *voter)
 {
     contacts_update(g);
     contacts_for_each(c, g) {
         if (!uuid_equal(&c->member, voter) || !contact_votes(g, c))
             continue;
+
         struct peer *peer = peer_at(c->first, g->id);
         peer_want(peer);
         return peer_is_up(peer) || peer_is_connecting(peer) ? peer : NULL;
@@ -164,6 +168,7 @@ bool chain_pull_begin(struct connection *s, struct replica_group *g, const struc
         refuse(s, g, m);
         return false;
     }
+
     struct peer *peer = reach_voter(g, &m->u.chained.passing);
     if (!peer) {
         MARK("chain: the passing voter is out of reach");
@@ -193,6 +198,7 @@ void chain_pull_cancel(struct connection *s, const struct replica_group *g)
         if (!g || p->group == g)
             free_pull(p);
     }
+
     s->pulls.delay_ns = 0;
     restart_timer(s);
 }

@@ -24,8 +24,8 @@ struct waiting_pulls {
     struct pull_request pull[WAITING_MAX];
 };
 
-/* A peer that does not read may occupy as much memory as one window, and no more than all backlogs.
- */
+/* A peer that does not read may occupy as much memory as one window, and no more than all
+ * backlogs. */
 static bool has_room(const struct replica *r, const struct caller *c)
 {
     uint64_t limit_bytes = min_u64(WINDOW_MAX_BYTES, r->backlogs->limit_bytes);
@@ -33,7 +33,7 @@ static bool has_room(const struct replica *r, const struct caller *c)
 }
 
 /* The reply waits in the connection's fair queue, and counts for its backpressure. */
-static void pass(const struct pull_request *q, struct entry *e)
+static void send_pulled(const struct pull_request *q, struct entry *e)
 {
     struct caller *c = server_find(&q->replica->server, q->from.caller);
     bool is_wanted = entry_is_at(e, &q->at) && e->payload;
@@ -71,9 +71,10 @@ void chain_source_offer(struct replica_group *g, struct entry *e)
     if (!w)
         return;
 
+    /* Answer the PULL for this entry. Those for lower slots can no longer be served. */
     uint32_t n_done = 0;
     while (n_done < w->n && w->pull[n_done].at.slot <= e->slot)
-        pass(&w->pull[n_done++], e);
+        send_pulled(&w->pull[n_done++], e);
     w->n -= n_done;
     memmove(w->pull, w->pull + n_done, w->n * sizeof w->pull[0]);
 
@@ -92,7 +93,7 @@ static void on_value(void *user, struct entry *e, int err)
     if (c)
         caller_release(c, RESERVED_BYTES);
     if (e)
-        pass(q, e);
+        send_pulled(q, e);
     entry_unref(e);
     free(q);
 }
@@ -103,6 +104,7 @@ static void pass_from_log(struct caller *c, struct replica_group *g, const struc
     MARK("chain: an entry is passed from the log");
     if (!has_room(g->replica, c))
         return;
+
     struct pull_request *copy = must_realloc(NULL, sizeof *copy);
     *copy = *q;
     caller_reserve(c, RESERVED_BYTES);
@@ -129,7 +131,7 @@ void chain_source_serve(struct caller *c, const struct msg *m)
     struct entry *in_backlog = backlog_find(g, &q.at);
     MARK_IF(in_backlog, "chain: an entry is passed from the backlog");
     if (in_backlog)
-        pass(&q, in_backlog);
+        send_pulled(&q, in_backlog);
     else if (paxos_log_holds(&g->acceptor.log, &q.at))
         pass_from_log(c, g, &q);
     else

@@ -18,6 +18,7 @@ void connection_enter(struct caller *c)
     s->replica = container_of(c->server, struct replica, server);
     assert(s->backlog.bytes == 0);
     s->transfers.sending = false;
+
     list_init(&s->backlog.entries);
     list_init(&s->backlog.link);
     list_init(&s->pulls.waiting);
@@ -33,10 +34,13 @@ void connection_leave(struct caller *c)
     struct connection *s = connection_of_caller(c);
     struct replica *r = s->replica;
     uint32_t id = s->caller.id;
+
     backlog_drop(s, NULL);
     catchup_source_leave(s);
     reads_serve_parked(c);
     source_leave(c);
+
+    /* Tell each group that this connection has used, so that its stream ends. */
     for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
         const struct hash_slot *slot = &s->groups.slot[i];
         struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;
@@ -45,6 +49,7 @@ void connection_leave(struct caller *c)
         reports_disconnected(&g->reports, id);
         replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = id});
     }
+
     hash_free(&s->groups);
 }
 
@@ -55,6 +60,7 @@ void connection_close_frontends(struct replica *r)
         struct connection *s = container_of(p, struct connection, caller.link);
         if (!s->caller.greeted || s->caller.role != ROLE_FRONTEND)
             continue;
+
         backlog_drop(s, NULL);
         list_for_each(l, &s->caller.links)
             backlog_drop(container_of(l, struct connection, caller.link), NULL);
@@ -89,18 +95,24 @@ static bool lists_disk(const struct membership *m, const struct uuid *disk)
     return false;
 }
 
-/* M26: a given-up member still takes the survivor for a voter. With the survivor's log, it would
- * overwrite the writes that only it has. From its history, it would record a contradiction. */
+/* Returns true if the caller may be a member that a recovery has given up (M26). Such a member
+ * still takes the survivor for a voter. With the survivor's log, it would overwrite the writes that
+ * only it has. From its history, it would record a contradiction. */
 static bool may_be_given_up(const struct caller *from, const struct acceptor *a)
 {
-    return a->committed.label.recoveries > 0 && !lists_disk(&a->committed, &from->identity) &&
-           !(a->has_uncommitted && lists_disk(&a->uncommitted, &from->identity));
+    if (a->committed.label.recoveries == 0)
+        return false;
+
+    bool is_listed = lists_disk(&a->committed, &from->identity) ||
+                     (a->has_uncommitted && lists_disk(&a->uncommitted, &from->identity));
+    return !is_listed;
 }
 
 struct replica_group *connection_admit(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = connection_find_member(s, m);
     assert(!g || g->life == GROUP_LIVE);
+
     if (!g || (s->caller.role == ROLE_REPLICA && may_be_given_up(&s->caller, &g->acceptor)))
         connection_send_unknown(s, m);
     else if (!divergence_admits_request(&s->caller, g, m))
@@ -109,5 +121,6 @@ struct replica_group *connection_admit(struct connection *s, const struct msg *m
             (struct msg){.type = MSG_NACK, .target = m->ballot.proposer, .ballot = m->ballot});
     else
         return g;
+
     return NULL;
 }

@@ -39,6 +39,7 @@ static void on_written(struct superblock_writer_request *q)
     struct replica *r = container_of(q, struct level_note, request)->replica;
     assert(r->level->writing);
     r->level->writing = false;
+
     if (q->err) {
         r->cb.on_fatal(r->cb.user, q->err, "cannot write the format level to the superblock");
     } else {
@@ -47,6 +48,7 @@ static void on_written(struct superblock_writer_request *q)
             log_info("this disk is now at format level %u", q->level);
         serve_delayed_creates(r);
     }
+
     replica_end_operation(r);
 }
 
@@ -54,10 +56,12 @@ bool level_note(struct replica *r, unsigned level)
 {
     if (level > LEVEL_MAX)
         return false;
+
     if ((format_features(level) & ~r->superblock.features_incompat) == 0)
         return true;
     if (r->level->writing || r->closing)
         return false;
+
     replica_begin_operation(r);
     r->level->request = (struct superblock_writer_request){
         .op = SUPERBLOCK_WRITER_LEVEL, .level = level, .fn = on_written};
@@ -71,6 +75,7 @@ bool level_delays_create(struct replica *r, const struct caller *c, const struct
 {
     if (!label_is_coded(&m->u.create.membership->label) || level_note(r, ERASURE_LEVEL))
         return false;
+
     struct delayed_create *d = must_calloc(1, sizeof *d);
     *d = (struct delayed_create){
         .caller = c->id, .serve = serve, .msg = *m, .membership = *m->u.create.membership};

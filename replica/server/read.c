@@ -22,7 +22,8 @@
 
 #define READS_WAITING_MAX 4096u
 #define SPARE_READS_MAX 64u
-#define UNSENT_LITTLE (64u << 10)
+/* A connection with this many unsent bytes counts as slow. */
+#define SLOW_CONNECTION_BYTES (64u << 10)
 #define ALONE_COST_MAX (8u << 20) /* In the store, for a volume that has the shard to itself. */
 
 struct shard_reads {
@@ -53,8 +54,8 @@ struct pending_read {
     struct store_read read;
 };
 
-static void send_block_status(struct connection *s, const struct pending_read *p,
-                              enum data_status status)
+/* Sends a reply that has only a status, and no data. */
+static void send_status(struct connection *s, const struct pending_read *p, enum data_status status)
 {
     if (p->type == MSG_BLOCK_STATUS) {
         struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
@@ -62,6 +63,7 @@ static void send_block_status(struct connection *s, const struct pending_read *p
         server_reply(s->caller.server, p->to, m);
         return;
     }
+
     struct msg m = {
         .type = MSG_DATA,
         .u.data = {.status = status, .nblocks = p->read.nblocks, .block = p->read.block}};
@@ -72,16 +74,19 @@ static void send_block_status(struct connection *s, const struct pending_read *p
  * A buffer stays allocated until its last byte is sent. If the connection is slow and the buffer is
  * mostly zeroes, copy the data into a smaller buffer.
  */
-static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs,
-                            unsigned n, uint32_t bytes)
+static unsigned shrink_buffer(const struct connection *s, struct store_read *r,
+                              struct segment *segs, unsigned n, uint32_t bytes)
 {
-    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->caller.connection->peer.conn ||
-        conn_unsent(s->caller.connection->peer.conn) < UNSENT_LITTLE)
+    const struct conn *conn = s->caller.connection->peer.conn;
+    bool is_mostly_zeroes = bytes > 0 && bytes <= r->buf->cap / 2;
+    if (!is_mostly_zeroes || !conn || conn_unsent(conn) < SLOW_CONNECTION_BYTES)
         return n;
+
     struct buf *b = buf_alloc_must(s->replica->reactor->arena, bytes);
     uint32_t at = 0;
     for (unsigned i = 0; i < n; at += segs[i++].len)
         memcpy(b->data + at, segs[i].ptr, segs[i].len);
+
     buf_unref(r->buf);
     r->buf = b;
     segs[0] = (struct segment){.buf = b, .ptr = b->data, .len = bytes};
@@ -93,6 +98,7 @@ unsigned read_payload_segments(const struct connection *s, struct store_read *r,
 {
     unsigned n = 0;
     *ret_bytes = 0;
+
     for (uint32_t i = 0; i < r->nblocks; i++) {
         if (bit_get(skip, i))
             continue;
@@ -103,7 +109,8 @@ unsigned read_payload_segments(const struct connection *s, struct store_read *r,
                 .buf = r->buf, .ptr = r->buf->data + (size_t)i * BLOCK_SIZE, .len = BLOCK_SIZE};
         *ret_bytes += BLOCK_SIZE;
     }
-    return keep_little(s, r, segs, n, *ret_bytes);
+
+    return shrink_buffer(s, r, segs, n, *ret_bytes);
 }
 
 static void answer_data(struct connection *s, struct pending_read *p)
@@ -112,6 +119,7 @@ static void answer_data(struct connection *s, struct pending_read *p)
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint32_t bytes;
     unsigned n = read_payload_segments(s, r, r->zero, segs, &bytes);
+
     struct msg m = {.type = MSG_DATA,
                     .cookie = p->to.cookie,
                     .group = p->group->id,
@@ -128,6 +136,8 @@ static void answer_data(struct connection *s, struct pending_read *p)
 }
 
 /*
+ * Returns true if the read must be refused after all, because another front end has taken over.
+ *
  * A read is checked against the promised ballot when it arrives. A later, higher ballot does not
  * make the reply outdated. But the blocks could contain a successor's entries, which the clients of
  * the requesting front end must not see mixed with older entries (A8 "Reads with a ballot <
@@ -137,8 +147,11 @@ static void answer_data(struct connection *s, struct pending_read *p)
 static bool is_superseded(const struct pending_read *p)
 {
     const struct acceptor *a = &p->group->acceptor;
+
+    /* A snapshot never changes, so its reads need no ballot. */
     if (p->read.view)
         return !snapshots_are_served(p->group);
+
     struct log_pos last = paxos_log_last(&a->log);
     return p->group->life != GROUP_LIVE || ballot_compare(&p->ballot, &a->promised) < 0 ||
            ballot_compare(&p->ballot, &last.e) < 0;
@@ -175,6 +188,7 @@ static void pending_put(struct replica *r, struct pending_read *p)
         free(p);
         return;
     }
+
     r->reads->n_spare++;
     list_push_front(&r->reads->spare, &p->link);
 }
@@ -185,6 +199,7 @@ static void end_store_read(struct pending_read *p)
     g->replica->reads->cost_in_store -= p->charge;
     g->replica->reads->n_in_store--;
     reads_continue(g->replica);
+
     pending_put(g->replica, p);
     assert(g->n_store_reads > 0);
     g->n_store_reads--;
@@ -197,27 +212,33 @@ static void on_read(struct store_read *r)
     struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
     if (s) {
         caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
+
         bool damaged = bits_any(r->bad, ENTRY_MAX_BLOCKS) || bits_any(r->lost, ENTRY_MAX_BLOCKS);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
-        /* While another copy is away, the front end repeats the whole read and waits. */
+
+        /* Record the first damaged block for the status. While another copy is away, the front end
+         * repeats the whole read and waits. */
         if (damaged && !p->group->acceptor.needs_resync)
             failed_reads_add(p->group, r->view,
                              r->block + min_u64(bits_next(r->bad, 0, r->nblocks),
                                                 bits_next(r->lost, 0, r->nblocks)));
+
         /* An error such as a lack of memory is not damage, even if all replicas have it. */
         if (is_superseded(p) || (r->err && !damaged))
-            send_block_status(s, p, status_of_failure(p, r->err));
+            send_status(s, p, status_of_failure(p, r->err));
         else if (damaged)
-            send_block_status(s, p, DATA_BAD);
+            send_status(s, p, DATA_BAD);
         else if (p->type == MSG_CACHE)
-            send_block_status(s, p, DATA_CACHED);
+            send_status(s, p, DATA_CACHED);
         else
             answer_data(s, p);
     }
+
     if (!r->err)
         traffic_add(&p->group->replica->stats.traffic, false, (uint64_t)r->nblocks * BLOCK_SIZE,
                     io_iteration_now(p->group->replica->reactor) - p->started_ns);
+
     buf_unref(r->buf);
     end_store_read(p);
 }
@@ -225,32 +246,34 @@ static void on_read(struct store_read *r)
 /* ---- block status ---- */
 
 struct pending_block_status {
-    struct store_block_status x;
+    struct store_block_status query;
     struct pending_read *pending;
     struct status_extent extent[];
 };
 
 static void answer_block_status(struct connection *s, const struct pending_read *p,
-                                const struct store_block_status *x)
+                                const struct store_block_status *query)
 {
     struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
                     .u.block_status = {.status = DATA_OK,
-                                       .n = x->n,
-                                       .block = x->block,
-                                       .applied = x->applied,
-                                       .extent = x->extent}};
+                                       .n = query->n,
+                                       .block = query->block,
+                                       .applied = query->applied,
+                                       .extent = query->extent}};
     server_reply(s->caller.server, p->to, m);
 }
 
-static void on_block_status(struct store_block_status *x)
+static void on_block_status(struct store_block_status *query)
 {
-    struct pending_block_status *e = container_of(x, struct pending_block_status, x);
+    struct pending_block_status *e = container_of(query, struct pending_block_status, query);
     struct pending_read *p = e->pending;
     struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
-    if (s && (x->err || is_superseded(p)))
-        send_block_status(s, p, status_of_failure(p, x->err));
+
+    if (s && (query->err || is_superseded(p)))
+        send_status(s, p, status_of_failure(p, query->err));
     else if (s)
-        answer_block_status(s, p, x);
+        answer_block_status(s, p, query);
+
     free(e);
     end_store_read(p);
 }
@@ -261,21 +284,22 @@ static void start_block_status(struct pending_read *p)
     if (!e) {
         struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
         if (s)
-            send_block_status(s, p, DATA_BEHIND);
+            send_status(s, p, DATA_BEHIND);
         end_store_read(p);
         return;
     }
+
     e->pending = p;
-    e->x = (struct store_block_status){.group = p->group->id,
-                                       .block = p->read.block,
-                                       .nblocks = p->read.nblocks,
-                                       .most = p->most,
-                                       .view = p->read.view,
-                                       .born_after = p->born_after,
-                                       .born_through = p->born_through,
-                                       .extent = e->extent,
-                                       .fn = on_block_status};
-    store_block_status(p->group->replica->store, &e->x);
+    e->query = (struct store_block_status){.group = p->group->id,
+                                           .block = p->read.block,
+                                           .nblocks = p->read.nblocks,
+                                           .most = p->most,
+                                           .view = p->read.view,
+                                           .born_after = p->born_after,
+                                           .born_through = p->born_through,
+                                           .extent = e->extent,
+                                           .fn = on_block_status};
+    store_block_status(p->group->replica->store, &e->query);
 }
 
 /* ---- requests ---- */
@@ -285,10 +309,13 @@ static void refuse_pending(struct pending_read *p, enum data_status status)
     struct replica *r = p->group->replica;
     struct connection *s = replica_find_connection(r, p->to.caller);
     if (s)
-        send_block_status(s, p, status);
+        send_status(s, p, status);
     pending_put(r, p);
 }
 
+/* Passes the request to the store. If it is charged, it counts against the limit of
+ * store_is_busy().
+ */
 static void start(struct connection *s, struct pending_read *p, bool is_charged)
 {
     enum data_status status = p->read.view ? snapshot_check_data(p->group, &p->snapshot) : DATA_OK;
@@ -297,16 +324,19 @@ static void start(struct connection *s, struct pending_read *p, bool is_charged)
         refuse_pending(p, status);
         return;
     }
+
     store_note_client(p->group->replica->store);
     caller_reserve(&s->caller, bytes_of(p));
     p->charge = is_charged ? fair_cost(bytes_of(p)) : 0;
     s->replica->reads->cost_in_store += p->charge;
     s->replica->reads->n_in_store++;
     p->group->n_store_reads++;
+
     if (p->type == MSG_BLOCK_STATUS) {
         start_block_status(p);
         return;
     }
+
     p->read.fn = on_read;
     p->read.group = p->group->id;
     p->read.for_client = true;
@@ -327,7 +357,7 @@ static bool store_is_busy(const struct replica *r)
                (sharing_is_shared(r, q) ? 2 * sharing_limit_bytes(r, q) : ALONE_COST_MAX);
 }
 
-static void line_up(struct pending_read *p)
+static void enqueue(struct pending_read *p)
 {
     struct replica *r = p->group->replica;
     fair_push(&r->reads->queue, &p->item, flow_of(p), fair_cost(bytes_of(p)));
@@ -349,35 +379,44 @@ static void start_in_turn(struct connection *s, struct pending_read *p)
     struct replica *r = s->replica;
     struct read_list *waiting = p->group->waiting_reads;
     sharing_note(r, flow_of(p));
+
     /* A volume with nothing in the store may always start a small read. It is not charged, because
      * many of them could then starve the queue. */
     bool is_exempt = p->group->n_store_reads == 0 && list_empty(&waiting->queued) &&
                      bytes_of(p) <= FAIR_SMALL_BYTES;
-    if (!caller_is_congested(&s->caller) && list_empty(&s->parked_reads) &&
-        (is_exempt || (fair_is_empty(&r->reads->queue) && !store_is_busy(r)))) {
+    bool can_reply = !caller_is_congested(&s->caller) && list_empty(&s->parked_reads);
+    if (can_reply && (is_exempt || (fair_is_empty(&r->reads->queue) && !store_is_busy(r)))) {
         start(s, p, !is_exempt);
         return;
     }
+
     MARK("read: waits for its turn");
     list_push_back(&waiting->queued, &p->link);
     waiting->n++;
-    line_up(p);
+    enqueue(p);
 }
 
 static void serve_queue(struct timer *t)
 {
     struct replica *r = container_of(t, struct shard_reads, timer)->replica;
     struct fair_queue *q = &r->reads->queue;
+
     for (struct fair_item *item; (item = fair_first(q)) && !store_is_busy(r);) {
         struct pending_read *p = container_of(item, struct pending_read, item);
         struct connection *s = replica_find_connection(r, p->to.caller);
+
+        /* Park the read while its caller does not take replies, so that other callers are
+         * served. */
         if (s && (caller_is_congested(&s->caller) || !list_empty(&s->parked_reads))) {
             fair_remove(q, item);
             list_push_back(&s->parked_reads, &p->parked);
             continue;
         }
+
         fair_take(q, item);
         stop_waiting(p);
+
+        /* The checks at its arrival may be outdated by now. */
         if (!s || is_superseded(p) || p->group->acceptor.needs_resync)
             refuse_pending(p, DATA_BEHIND);
         else
@@ -388,7 +427,7 @@ static void serve_queue(struct timer *t)
 void reads_serve_parked(struct caller *c)
 {
     for (struct list *l; (l = list_pop_front(&connection_of_caller(c)->parked_reads));)
-        line_up(container_of(l, struct pending_read, parked));
+        enqueue(container_of(l, struct pending_read, parked));
 }
 
 unsigned reads_activity(const struct replica *r)
@@ -408,9 +447,11 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
         spare ? container_of(spare, struct pending_read, link) : malloc(sizeof *p);
     if (!p)
         return NULL;
+
     r->reads->n_spare -= spare != NULL;
     /* The store fills the remaining fields. */
     memset(p, 0, offsetof(struct pending_read, read.crc));
+
     p->group = g;
     p->to = caller_defer(&s->caller, m);
     p->type = m->type;
@@ -423,42 +464,47 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     p->born_through = m->u.read.born_through;
     p->read.block = m->u.read.block;
     p->read.nblocks = m->u.read.nblocks;
+
     list_init(&p->link);
     list_init(&p->parked);
     return p;
 }
 
-static void refuse_status(struct connection *s, struct replica_group *g, const struct msg *m,
-                          enum data_status status)
+static void refuse_request(struct connection *s, struct replica_group *g, const struct msg *m,
+                           enum data_status status)
 {
     struct pending_read p = {.group = g,
                              .type = m->type,
                              .to = caller_defer(&s->caller, m),
                              .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
-    send_block_status(s, &p, status);
+    send_status(s, &p, status);
 }
 
-/* Returns false if it has answered the request. */
+/* Checks the request against the acceptor, or against the log for a snapshot. Returns false if it
+ * has refused the request. */
 static bool admit(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
     enum data_status status;
     assert(r->groups->effects.n == 0);
+
     if (m->u.read.snapshot.at.slot) {
         status = snapshot_admit(g, &m->u.read.snapshot);
     } else {
-        enum acceptor_read_decision v = acceptor_read(&g->acceptor, io_iteration_now(r->reactor),
-                                                      s->caller.id, m, &r->groups->effects);
+        enum acceptor_read_decision decision = acceptor_read(
+            &g->acceptor, io_iteration_now(r->reactor), s->caller.id, m, &r->groups->effects);
         replica_run_effects(g);
-        if (v == ACCEPTOR_READ_NACK)
+        if (decision == ACCEPTOR_READ_NACK)
             return false;
-        status = v == ACCEPTOR_READ_BEHIND ? DATA_BEHIND : DATA_OK;
+        status = decision == ACCEPTOR_READ_BEHIND ? DATA_BEHIND : DATA_OK;
     }
+
     if (status == DATA_OK && g->waiting_reads->n >= READS_WAITING_MAX)
         status = DATA_BEHIND;
+
     MARK_IF(status == DATA_BEHIND, "read: behind the watermark");
     if (status != DATA_OK)
-        refuse_status(s, g, m, status);
+        refuse_request(s, g, m, status);
     return status == DATA_OK;
 }
 
@@ -468,22 +514,27 @@ void read_serve(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
+
     struct replica *r = g->replica;
     if (replica_is_witness(g)) { /* A witness lacks most blocks, so it serves no reads (T5). */
-        refuse_status(s, g, m, DATA_BEHIND);
+        refuse_request(s, g, m, DATA_BEHIND);
         return;
     }
+
     if (!admit(s, g, m))
         return;
+
     struct pending_read *p = pending_new(s, g, m);
     if (!p) {
-        refuse_status(s, g, m, DATA_BEHIND);
+        refuse_request(s, g, m, DATA_BEHIND);
         return;
     }
+
     if (store_applied(r->store, g->id) >= p->watermark) {
         start_in_turn(s, p);
         return;
     }
+
     MARK("read: waits until applied");
     list_push_back(&g->waiting_reads->list, &p->link);
     g->waiting_reads->n++;
@@ -511,12 +562,14 @@ void reads_serve_waiting(struct replica_group *g)
         struct pending_read *p = container_of(l, struct pending_read, link);
         if (p->watermark > applied)
             continue;
+
         struct connection *s = replica_find_connection(g->replica, p->to.caller);
         stop_waiting(p);
         if (s && !is_superseded(p)) {
             start_in_turn(s, p);
             continue;
         }
+
         MARK("read: superseded while it waited");
         refuse_pending(p, DATA_BEHIND);
     }

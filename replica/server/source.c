@@ -22,9 +22,11 @@
 #define TURN_WAIT_MAX_NS (PEER_ANSWER_NS / 2)
 
 /*
- * Position `at` is committed, because the requester has applied it or has learned it from a source.
- * If the local log has that position, advance the commit to it: after a power cut, there may be no
- * other announcement. Otherwise catch up from the peers.
+ * Returns SOURCE_OK if this member is complete and has applied the position `at`.
+ *
+ * That position is committed, because the requester has applied it or has learned it from a source.
+ * If the local log has it, advance the commit to it: after a power cut, there may be no other
+ * announcement. Otherwise catch up from the peers.
  */
 static enum source_status source_reach(struct replica_group *g, const struct log_pos *at)
 {
@@ -33,6 +35,7 @@ static enum source_status source_reach(struct replica_group *g, const struct log
         MARK("source: asked while it needs a resync itself");
         return SOURCE_INCOMPLETE;
     }
+
     if (at->slot > g->acceptor.commit) {
         struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .through = *at};
         replica_step(g, &ev);
@@ -40,8 +43,10 @@ static enum source_status source_reach(struct replica_group *g, const struct log
         if (at->slot > g->acceptor.commit)
             behind_lacks(g, at);
     }
+
     if (store_applied(r->store, g->id) >= at->slot)
         return SOURCE_OK;
+
     MARK("source: asked for more than was applied");
     return SOURCE_BEHIND;
 }
@@ -57,8 +62,10 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                                    REGIONS_PER_MESSAGE * sizeof(struct listed_region));
     struct listed_region *page = (void *)b->data;
     uint32_t from = 0, n;
+
     if (g->acceptor.committed.label.table_version != 0)
         snapshot_table_send(g, caller_defer(&s->caller, m), SOURCE_OK, NULL);
+
     do {
         n = store_list_regions(g->replica->store, g->id, from, page, REGIONS_PER_MESSAGE);
         struct msg reply = {.type = MSG_REGIONS_REPLY,
@@ -71,6 +78,7 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
         caller_reply(&s->caller, m, reply);
         from = n > 0 ? page[n - 1].region + 1 : 0;
     } while (n == REGIONS_PER_MESSAGE);
+
     buf_unref(b);
 }
 
@@ -80,14 +88,15 @@ void source_serve_regions(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
+
     struct log_pos at;
     enum source_status status = source_reach(g, &m->u.regions.at);
-    /*
-     * The membership at the applied slot is no longer known. The current membership will be applied
-     * soon.
-     */
+
+    /* The listing is of the applied slot, and needs that slot's membership. If that is no longer
+     * known, the requester must retry. The current membership will be applied soon. */
     if (status == SOURCE_OK && (!replica_applied_pos(g, &at) || !snapshot_table_is_current(g)))
         status = SOURCE_BUSY;
+
     if (status != SOURCE_OK)
         caller_reply(c, m,
                      (struct msg){.type = MSG_REGIONS_REPLY, .u.regions_reply.status = status});
@@ -105,20 +114,22 @@ struct served_chunks {
 
 static void on_chunks(struct store_chunks *c)
 {
-    struct served_chunks *d = container_of(c, struct served_chunks, chunks);
-    struct replica_group *g = replica_find_group(d->replica, c->group);
+    struct served_chunks *served = container_of(c, struct served_chunks, chunks);
+    struct replica_group *g = replica_find_group(served->replica, c->group);
     struct msg m = {.type = MSG_CHUNKS_REPLY,
                     .u.chunks_reply = {.region = c->region,
                                        .at.slot = c->deltas.applied,
-                                       .stable = store_stable(d->replica->store, c->group),
+                                       .stable = store_stable(served->replica->store, c->group),
                                        .changed_at = c->deltas.changed_at,
                                        .zero = c->deltas.zero}};
+
     bool ok =
         g && !c->err && paxos_log_at(&g->acceptor.log, c->deltas.applied, &m.u.chunks_reply.at.e);
     if (!ok)
         m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
-    server_reply(&d->replica->server, d->to, m);
-    free(d);
+
+    server_reply(&served->replica->server, served->to, m);
+    free(served);
 }
 
 void source_serve_chunks(struct caller *c, const struct msg *m)
@@ -127,20 +138,23 @@ void source_serve_chunks(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
+
     enum source_status status = source_reach(g, &m->u.chunks.at);
-    struct served_chunks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
-    if (!d) {
-        struct msg no = {.type = MSG_CHUNKS_REPLY,
-                         .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status,
-                                            .region = m->u.chunks.region}};
-        caller_reply(&s->caller, m, no);
+    struct served_chunks *served = status == SOURCE_OK ? calloc(1, sizeof *served) : NULL;
+    if (!served) {
+        struct msg refusal = {
+            .type = MSG_CHUNKS_REPLY,
+            .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status,
+                               .region = m->u.chunks.region}};
+        caller_reply(&s->caller, m, refusal);
         return;
     }
-    *d = (struct served_chunks){
+
+    *served = (struct served_chunks){
         .replica = g->replica,
         .to = caller_defer(c, m),
         .chunks = {.group = g->id, .region = m->u.chunks.region, .fn = on_chunks}};
-    store_get_deltas(g->replica->store, &d->chunks);
+    store_get_deltas(g->replica->store, &served->chunks);
 }
 
 /* ---- blocks ---- */
@@ -167,129 +181,154 @@ static void refuse_blocks(struct connection *s, struct reply_to to, uint64_t blo
     server_reply(s->caller.server, to, m);
 }
 
-/* A former witness calls a block that it lacks bad, because the requester does not know its role.
- */
-static void describe_damage(const struct replica_group *g, struct served_blocks *d)
+/* Prepares the entries of the damaged blocks for the reply. */
+static void describe_damage(const struct replica_group *g, struct served_blocks *served)
 {
-    struct store_read *r = &d->read;
-    bool is_partial = (d->flags & BLOCKS_OF_FORMER) && replica_is_witness(g);
+    struct store_read *r = &served->read;
+    bool is_partial = (served->flags & BLOCKS_OF_FORMER) && replica_is_witness(g);
     for (uint32_t i = 0; i < r->nblocks; i++) {
-        if (is_partial && bit_get(r->zero, i) && d->filter.birth[i] == 0) {
+        /* A former witness reports a block that it lacks as bad, because the requester does not
+         * know its role. */
+        if (is_partial && bit_get(r->zero, i) && served->filter.birth[i] == 0) {
             bit_clear(r->zero, i);
             bit_set(r->bad, i);
         }
+
         if (!bit_get(r->bad, i) && !bit_get(r->lost, i))
             continue;
+
+        /* A damaged block has no checksum. Its birth is only a bound, which the requester must ask
+         * for. */
         r->crc[i] = 0;
-        if (!(d->flags & BLOCKS_WITH_BOUNDS))
-            d->filter.birth[i] = 0;
+        if (!(served->flags & BLOCKS_WITH_BOUNDS))
+            served->filter.birth[i] = 0;
     }
 }
 
-static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *d)
+static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *served)
 {
-    assert(!g->acceptor.needs_resync || (d->flags & BLOCKS_OF_FORMER));
-    struct store_read *r = &d->read;
+    assert(!g->acceptor.needs_resync || (served->flags & BLOCKS_OF_FORMER));
+    struct store_read *r = &served->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint64_t skip[ENTRY_MAX_BLOCKS / 64];
     uint32_t bytes;
+
     for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
-        skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | d->filter.omitted[i];
-    describe_damage(g, d);
+        skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | served->filter.omitted[i];
+    describe_damage(g, served);
     unsigned n = read_payload_segments(s, r, skip, segs, &bytes);
+
     struct log_pos at = {.slot = r->applied};
     /* The log was emptied during the read, so the blocks do not belong to the current log. */
     if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) {
-        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
+        refuse_blocks(s, served->to, r->block, r->nblocks, SOURCE_BUSY);
         return;
     }
+
+    /* The WAL latency is 0 unless clients use this replica, which tells the requester whether it
+     * competes with them. */
     struct store_stats stats;
-    store_get_stats(d->replica->store, &stats);
+    store_get_stats(served->replica->store, &stats);
     uint64_t wal_ns =
-        store_has_clients(d->replica->store) ? max_u64(stats.wal.write_ns_ewma, 1) : 0;
+        store_has_clients(served->replica->store) ? max_u64(stats.wal.write_ns_ewma, 1) : 0;
+
     struct msg m = {.type = MSG_BLOCKS_REPLY,
-                    .cookie = d->to.cookie,
-                    .group = d->to.group,
+                    .cookie = served->to.cookie,
+                    .group = served->to.group,
                     .u.blocks_reply = {.status = SOURCE_OK,
                                        .nblocks = r->nblocks,
                                        .block = r->block,
                                        .at = at,
-                                       .stable = store_stable(d->replica->store, g->id),
+                                       .stable = store_stable(served->replica->store, g->id),
                                        .snapshot = r->view,
-                                       .table_version = d->table_version,
-                                       .flags = d->flags,
+                                       .table_version = served->table_version,
+                                       .flags = served->flags,
                                        .wal_ns = wal_ns,
                                        .wal_quiet_ns = stats.wal.flush_ns,
-                                       .birth = d->filter.birth,
+                                       .birth = served->filter.birth,
                                        .crc = r->crc,
                                        .zero = r->zero,
                                        .bad = r->bad,
                                        .lost = r->lost,
-                                       .omitted = d->filter.omitted,
+                                       .omitted = served->filter.omitted,
                                        .payload_len = bytes}};
-    if (d->flags & BLOCKS_OF_FORMER)
-        m.u.blocks_reply.exact_through = d->filter.exact_through;
-    d->replica->stats.blocks_served++;
+
+    if (served->flags & BLOCKS_OF_FORMER)
+        m.u.blocks_reply.exact_through = served->filter.exact_through;
+    served->replica->stats.blocks_served++;
     if (s->caller.peer.conn)
         wire_send(s->caller.peer.conn, &m, segs, n);
 }
 
-static void end_blocks(struct served_blocks *d)
+static void end_blocks(struct served_blocks *served)
 {
-    background_end(store_background(d->replica->store), &d->piece);
-    list_remove(&d->link);
-    free(d);
+    background_end(store_background(served->replica->store), &served->piece);
+    list_remove(&served->link);
+    free(served);
 }
 
 static void on_blocks_read(struct store_read *r)
 {
-    struct served_blocks *d = container_of(r, struct served_blocks, read);
-    struct connection *s = replica_find_connection(d->replica, d->to.caller);
-    bool is_former = d->flags & BLOCKS_OF_FORMER;
+    struct served_blocks *served = container_of(r, struct served_blocks, read);
+    struct connection *s = replica_find_connection(served->replica, served->to.caller);
+    bool is_former = served->flags & BLOCKS_OF_FORMER;
     struct replica_group *g =
-        (is_former ? replica_find_member : replica_find_group)(d->replica, d->to.group);
+        (is_former ? replica_find_member : replica_find_group)(served->replica, served->to.group);
+
     if (s)
         caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
-    /* A snapshot that was taken since the view was chosen must not be passed over. */
-    bool same_table =
-        table_version(store_table(d->replica->store, d->to.group)) == d->table_version;
+
+    /* A snapshot that was taken since the view was chosen must not be skipped. */
+    bool same_table = table_version(store_table(served->replica->store, served->to.group)) ==
+                      served->table_version;
     MARK_IF(!same_table, "source: the table has changed during a read");
+
     bool incomplete = g && g->acceptor.needs_resync && !is_former;
     MARK_IF(s && incomplete, "source: it has become incomplete during a read");
+
+    /* The table does not matter to a request for the volume itself. */
+    bool is_usable = g && r->buf && (same_table || served->find.from == 0);
     if (s && incomplete)
-        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_INCOMPLETE);
-    else if (s && g && r->buf && (same_table || d->find.from == 0))
-        send_blocks(s, g, d);
+        refuse_blocks(s, served->to, r->block, r->nblocks, SOURCE_INCOMPLETE);
+    else if (s && is_usable)
+        send_blocks(s, g, served);
     else if (s)
-        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
+        refuse_blocks(s, served->to, r->block, r->nblocks, SOURCE_BUSY);
+
     buf_unref(r->buf);
-    end_blocks(d);
+    end_blocks(served);
 }
 
 static void on_view_found(struct store_find_view *q)
 {
-    struct served_blocks *d = container_of(q, struct served_blocks, find);
-    d->read.view = q->view;
+    struct served_blocks *served = container_of(q, struct served_blocks, find);
+    served->read.view = q->view;
     if (q->err)
-        on_blocks_read(&d->read);
+        on_blocks_read(&served->read);
     else
-        store_read(d->replica->store, &d->read);
+        store_read(served->replica->store, &served->read);
 }
 
-/* The last writes before a crash are in the log, but the member may never have learned that they
+/* Like source_reach(), for a request to a former member, which answers in any state.
+ *
+ * The last writes before a crash are in the log, but the member may never have learned that they
  * are committed. It must not answer with the older blocks while it may have the wanted entry. */
 static enum source_status former_reach(struct replica_group *g, const struct log_pos *at)
 {
     const struct paxos_log *log = &g->acceptor.log;
     enum resync_phase phase = behind_state(g)->phase;
+
     bool holds = paxos_log_holds(log, at);
     bool may_commit = g->life == GROUP_LIVE && !divergence_is_outvoted(g) &&
                       (phase == RESYNC_NONE || phase == RESYNC_WAITING || phase == RESYNC_FILLING);
+
     if (holds && may_commit && at->slot > g->acceptor.commit) {
         MARK("source: a former member applies the tail of its log");
         replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = *at});
     }
-    bool may_hold = holds || (at->e.round == 0 && at->slot <= paxos_log_last(log).slot);
+
+    /* The requester may not know the ballot. Any entry in that slot may then be the wanted one. */
+    bool may_hold = holds || (at->e.counter == 0 && at->slot <= paxos_log_last(log).slot);
     return may_hold && store_applied(g->replica->store, g->id) < at->slot ? SOURCE_BEHIND
                                                                           : SOURCE_OK;
 }
@@ -299,81 +338,92 @@ static struct replica_group *admit_blocks(struct connection *s, const struct msg
 {
     bool is_former = m->u.blocks.flags & BLOCKS_OF_FORMER;
     struct replica_group *g = is_former ? replica_find_member(s->replica, m->group) : NULL;
-    /* A later member on this disk may have other fragments. */
+
+    /* A former member answers under any identity. But a later coded member on this disk may have
+     * other fragments than the requester expects. */
     if (!g || (replica_is_coded(g) &&
                member_position(&g->acceptor.identity) != member_position(&m->target)))
         g = connection_admit(s, m);
     if (!g)
         return NULL;
+
     enum source_status status = (is_former ? former_reach : source_reach)(g, &m->u.blocks.at);
     if (status == SOURCE_OK)
         return g;
+
     refuse_blocks(s, caller_defer(&s->caller, m), m->u.blocks.block, m->u.blocks.nblocks, status);
     return NULL;
 }
 
-static void read_blocks(struct served_blocks *d, const struct replica_group *g)
+/* Finds the view that the request means, and then reads its blocks. */
+static void read_blocks(struct served_blocks *served, const struct replica_group *g)
 {
-    const struct msg *m = &d->request;
-    d->table_version = table_version(store_table(d->replica->store, g->id));
-    d->find = (struct store_find_view){.group = g->id,
+    const struct msg *m = &served->request;
+    served->table_version = table_version(store_table(served->replica->store, g->id));
+
+    served->find = (struct store_find_view){.group = g->id,
+                                            .block = m->u.blocks.block,
+                                            .from = m->u.blocks.view,
+                                            .skips = m->u.blocks.skips,
+                                            .fn = on_view_found};
+    served->read = (struct store_read){.group = g->id,
                                        .block = m->u.blocks.block,
-                                       .from = m->u.blocks.view,
-                                       .skips = m->u.blocks.skips,
-                                       .fn = on_view_found};
-    d->read = (struct store_read){.group = g->id,
-                                  .block = m->u.blocks.block,
-                                  .nblocks = m->u.blocks.nblocks,
-                                  .filter = &d->filter,
-                                  .fn = on_blocks_read};
-    d->filter = (struct store_read_filter){.since = m->u.blocks.since,
-                                           .until = m->u.blocks.until,
-                                           .most = m->u.blocks.most,
-                                           .takes_stale = d->flags & BLOCKS_OF_FORMER};
-    memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
-    store_find_view(d->replica->store, &d->find);
+                                       .nblocks = m->u.blocks.nblocks,
+                                       .filter = &served->filter,
+                                       .fn = on_blocks_read};
+    served->filter = (struct store_read_filter){.since = m->u.blocks.since,
+                                                .until = m->u.blocks.until,
+                                                .most = m->u.blocks.most,
+                                                .takes_stale = served->flags & BLOCKS_OF_FORMER};
+
+    memcpy(served->filter.want, m->u.blocks.want, sizeof served->filter.want);
+    store_find_view(served->replica->store, &served->find);
 }
 
-static void drop_waiting(struct connection *s, struct served_blocks *d)
+static void drop_waiting(struct connection *s, struct served_blocks *served)
 {
-    caller_release(&s->caller, (uint64_t)d->request.u.blocks.nblocks * BLOCK_SIZE);
-    end_blocks(d);
+    caller_release(&s->caller, (uint64_t)served->request.u.blocks.nblocks * BLOCK_SIZE);
+    end_blocks(served);
 }
 
 /* The member may have changed during the wait, so the request is checked again. */
 static void on_turn(struct background_piece *p)
 {
-    struct served_blocks *d = container_of(p, struct served_blocks, piece);
-    struct connection *s = d->connection;
-    list_remove(&d->link);
-    const struct replica_group *g = d->replica->closing ? NULL : admit_blocks(s, &d->request);
+    struct served_blocks *served = container_of(p, struct served_blocks, piece);
+    struct connection *s = served->connection;
+    list_remove(&served->link);
+    const struct replica_group *g =
+        served->replica->closing ? NULL : admit_blocks(s, &served->request);
     if (g)
-        read_blocks(d, g);
+        read_blocks(served, g);
     else
-        drop_waiting(s, d);
+        drop_waiting(s, served);
 }
 
-/* No request waits longer than the peer's waiting requests would take at the floor. The requests
- * of one peer keep their order, which its timeouts need. */
-static void wait_for_turn(struct connection *s, struct served_blocks *d)
+/* Queues the request as background work, with a deadline (F23). It waits no longer than the peer's
+ * waiting requests would take at the rate `resync-floor`. The requests of one peer keep their
+ * order, which its timeouts need. */
+static void wait_for_turn(struct connection *s, struct served_blocks *served)
 {
     struct replica *r = s->replica;
     uint64_t bytes = 0, earlier_ns = 0;
-    d->connection = s;
-    d->piece = (struct background_piece){.start = on_turn,
-                                         .flow = (uint64_t)FLOW_PEERS + s->caller.id,
-                                         .bytes = d->request.u.blocks.most * BLOCK_SIZE,
-                                         .is_urgent = d->flags & BLOCKS_URGENT};
-    list_push_back(&s->waiting_blocks, &d->link);
+    served->connection = s;
+    served->piece = (struct background_piece){.start = on_turn,
+                                              .flow = (uint64_t)FLOW_PEERS + s->caller.id,
+                                              .bytes = served->request.u.blocks.most * BLOCK_SIZE,
+                                              .is_urgent = served->flags & BLOCKS_URGENT};
+
+    list_push_back(&s->waiting_blocks, &served->link);
     list_for_each(l, &s->waiting_blocks) {
         const struct background_piece *p = &container_of(l, struct served_blocks, link)->piece;
         bytes += p->bytes;
         earlier_ns = max_u64(earlier_ns, p->deadline_ns);
     }
+
     replica_follow_book(r);
     uint64_t wait_ns = min_u64(bytes * NS_PER_S / r->pace.floor, TURN_WAIT_MAX_NS);
-    d->piece.deadline_ns = max_u64(io_now(r->reactor) + wait_ns, earlier_ns);
-    background_submit(store_background(r->store), &d->piece);
+    served->piece.deadline_ns = max_u64(io_now(r->reactor) + wait_ns, earlier_ns);
+    background_submit(store_background(r->store), &served->piece);
 }
 
 void source_serve_blocks(struct caller *c, const struct msg *m)
@@ -382,21 +432,24 @@ void source_serve_blocks(struct caller *c, const struct msg *m)
     const struct replica_group *g = admit_blocks(s, m);
     if (!g)
         return;
-    struct served_blocks *d = calloc(1, sizeof *d);
-    if (!d) {
+
+    struct served_blocks *served = calloc(1, sizeof *served);
+    if (!served) {
         refuse_blocks(s, caller_defer(c, m), m->u.blocks.block, m->u.blocks.nblocks, SOURCE_BUSY);
         return;
     }
-    d->replica = s->replica;
-    d->to = caller_defer(c, m);
-    d->request = *m;
-    d->flags = m->u.blocks.flags;
-    list_init(&d->link);
+
+    served->replica = s->replica;
+    served->to = caller_defer(c, m);
+    served->request = *m;
+    served->flags = m->u.blocks.flags;
+    list_init(&served->link);
     caller_reserve(c, (uint64_t)m->u.blocks.nblocks * BLOCK_SIZE);
-    if (d->flags & BLOCKS_IN_BACKGROUND)
-        wait_for_turn(s, d);
+
+    if (served->flags & BLOCKS_IN_BACKGROUND)
+        wait_for_turn(s, served);
     else
-        read_blocks(d, g);
+        read_blocks(served, g);
 }
 
 void source_leave(struct caller *c)
@@ -419,16 +472,16 @@ static enum source_status source_status_of(int err)
     return err == 0 ? SOURCE_OK : err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
 }
 
-static void on_asked_digest(struct store_digest *d)
+static void on_asked_digest(struct store_digest *digest)
 {
-    struct digest_request *q = d->user;
+    struct digest_request *q = digest->user;
     struct msg m = {.type = MSG_DIGESTS_REPLY,
-                    .u.digests_reply = {.status = source_status_of(d->err),
-                                        .region = d->region,
-                                        .applied = d->applied,
-                                        .next = d->next,
-                                        .chunk = d->chunk}};
-    memcpy(m.u.digests_reply.comparable, d->comparable, sizeof d->comparable);
+                    .u.digests_reply = {.status = source_status_of(digest->err),
+                                        .region = digest->region,
+                                        .applied = digest->applied,
+                                        .next = digest->next,
+                                        .chunk = digest->chunk}};
+    memcpy(m.u.digests_reply.comparable, digest->comparable, sizeof digest->comparable);
     server_reply(q->server, q->to, m);
     free(q);
 }
@@ -438,6 +491,7 @@ void source_serve_digests(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
+
     struct digest_request *q = must_calloc(1, sizeof *q);
     *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
     q->digest = (struct store_digest){.group = g->id,
@@ -467,6 +521,7 @@ void source_serve_crcs(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
+
     struct digest_request *q = must_calloc(1, sizeof *q);
     *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
     q->crcs = (struct store_crcs){.group = g->id,

@@ -44,6 +44,7 @@ static void write_identity(struct replica *r)
 {
     if (r->store_closed) /* The observer keeps its stamp, and checks the next start again. */
         return;
+
     assert(r == first_shard(r) && stamps_have_failed(r));
     replica_begin_operation(r);
     r->stamps->request = (struct superblock_writer_request){.op = SUPERBLOCK_WRITER_NEW_IDENTITY,
@@ -58,43 +59,54 @@ static void on_failed_elsewhere(struct reactor_msg *m)
     write_identity(r);
 }
 
-static void fail(struct connection *s, const struct stamp *stamp)
+/* Reports that the disk went back in time, and makes the first shard write a new identity. Only the
+ * first failure of any shard does that. */
+static void fail_check(struct connection *s, const struct stamp *stamp)
 {
     struct replica *r = s->replica, *first = first_shard(r);
     if (atomic_exchange(&first->stamps->failed, true))
         return;
+
     log_error("this disk WENT BACK IN TIME: %s knows that shard %u reached batch %" PRIu64
               " in start %" PRIu64 ", and the disk does not. It was restored or copied, or its "
               "drive lost writes. It now quarantines its replicas and takes a new identity. "
               "If it has voted since, writes may be lost; see qbd status",
               s->caller.name, r->shard, stamp->batch, stamp->incarnation);
+
     if (first->reactor == r->reactor) {
         write_identity(first);
         return;
     }
+
     atomic_fetch_add(&r->shards->moving, 1);
     first->stamps->msg.fn = on_failed_elsewhere;
     reactor_post(r->reactor, first->reactor, &first->stamps->msg);
 }
 
+/* Returns true if the caller is a daemon of this host that connects from another machine. */
 static bool is_on_clone_of_this_host(const struct connection *s)
 {
     const struct replica *r = s->replica;
     struct node self, caller;
-    return book_find(r->book, &r->superblock.identity, &self) &&
-           book_find_name(r->book, s->caller.name, &caller) &&
-           strcmp(self.host, caller.host) == 0 && r->cb.is_other_machine &&
-           r->cb.is_other_machine(s->caller.address);
+    if (!book_find(r->book, &r->superblock.identity, &self) ||
+        !book_find_name(r->book, s->caller.name, &caller))
+        return false;
+
+    bool is_of_this_host = strcmp(self.host, caller.host) == 0;
+    return is_of_this_host && r->cb.is_other_machine && r->cb.is_other_machine(s->caller.address);
 }
 
-static bool passes(struct connection *s, const struct stamp *stamp)
+static bool passes_check(struct connection *s, const struct stamp *stamp)
 {
     if (store_check_stamp(s->replica->store, stamp))
         return true;
-    /* Such a daemon has seen the clone's copy of this disk, which has acknowledged nothing. */
+
+    /* A daemon on a clone of this host has seen the clone's copy of this disk. That is harmless if
+     * the copy has acknowledged nothing. */
     if (stamp->batch == 0 && is_on_clone_of_this_host(s))
         return true;
-    fail(s, stamp);
+
+    fail_check(s, stamp);
     wire_peer_refuse(&s->caller.connection->peer,
                      "%s went back in time and gives up its replicas; see qbd status",
                      s->replica->superblock.name);
@@ -116,6 +128,7 @@ static void on_wait_over(struct timer *t)
 {
     struct replica *r = container_of(t, struct stamp_checks, timer)->replica;
     r->stamps->wait_until_ns = 0;
+
     list_for_each_safe(p, &r->server.callers) {
         struct connection *s = container_of(p, struct connection, caller.link);
         if (!s->awaits_manager)
@@ -160,10 +173,12 @@ void stamps_stop(struct replica *r)
 bool stamps_on_inventory(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
-    if (!passes(s, &m->u.inventory->stamp))
+    if (!passes_check(s, &m->u.inventory->stamp))
         return false;
+
     if (s->caller.role != ROLE_MANAGER || r->stamps->wait_until_ns == 0)
         return true;
+
     /* A manager without a stamp ends the wait too. It may need this disk to read the catalog. */
     bool others_may_know = stamp_is_none(&m->u.inventory->stamp) && count_managers(r) > 1;
     uint64_t at_ns = io_now(r->reactor) + (others_may_know ? STAMPS_GRACE_NS : 0);
@@ -192,14 +207,19 @@ void stamps_summarize(const struct replica *r, struct shard_summary *summary)
 void stamps_on_check(struct connection *s, const struct replica_group *g, const struct msg *m)
 {
     struct replica *r = s->replica;
-    if (!passes(s, &m->u.check.stamp))
+    if (!passes_check(s, &m->u.check.stamp))
         return;
+
+    /* The holder needs the saved stamps of the other voters before the first CHECKED. */
     if (g && !s->checked)
         stamps_send(s, g);
     s->checked = true;
+
     struct msg reply = {.type = MSG_CHECKED,
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
     caller_reply(&s->caller, m, reply);
+
+    /* After a start, the holder's further requests wait until a manager has checked the shard. */
     if (r->stamps->wait_until_ns != 0) {
         connection_of_caller(s->caller.connection)->awaits_manager = true;
         caller_pause(s->caller.connection);
@@ -208,9 +228,9 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
 
 /* ---- the stamps of the other voters ---- */
 
-/* Returns the member's element, or else one that no voter needs, or NULL. */
-static struct peer_stamp *place_of(struct peer_stamps *saved, const struct uuid *member,
-                                   const struct membership *committed)
+/* Returns the member's element, or else an element that no voter needs, or NULL. */
+static struct peer_stamp *find_element(struct peer_stamps *saved, const struct uuid *member,
+                                       const struct membership *committed)
 {
     struct peer_stamp *spare = NULL;
     for (struct peer_stamp *p = saved->peer; p < saved->peer + MEMBERS_MAX; p++) {
@@ -227,22 +247,28 @@ void stamps_save(struct replica_group *g, const struct msg *m)
     /* Only the current holder has checked the stamps that these would replace. */
     if (!ballot_equal(&m->ballot, &g->acceptor.promised))
         return;
+
     struct peer_stamps saved = *store_peer_stamps(g->replica->store, g->id);
     bool changed = false;
+
     for (unsigned i = 0; i < MEMBERS_MAX; i++) {
-        const struct peer_stamp *told = &m->u.stamps->peer[i];
-        if (stamp_is_none(&told->stamp))
+        const struct peer_stamp *reported = &m->u.stamps->peer[i];
+        if (stamp_is_none(&reported->stamp))
             continue;
-        struct peer_stamp *p = place_of(&saved, &told->member, &g->acceptor.committed);
-        if (!p ||
-            (uuid_equal(&p->member, &told->member) && !stamp_is_newer(&told->stamp, &p->stamp)))
+
+        struct peer_stamp *p = find_element(&saved, &reported->member, &g->acceptor.committed);
+        if (!p || (uuid_equal(&p->member, &reported->member) &&
+                   !stamp_is_newer(&reported->stamp, &p->stamp)))
             continue;
+
         /* A new start is rare, and its stamp exposes every image from before it. */
-        if (p->stamp.nonce != told->stamp.nonce)
+        if (p->stamp.nonce != reported->stamp.nonce)
             store_checkpoint(g->replica->store);
-        *p = *told;
+
+        *p = *reported;
         changed = true;
     }
+
     if (changed)
         store_set_peer_stamps(g->replica->store, g->id, &saved);
 }

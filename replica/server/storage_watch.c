@@ -41,6 +41,7 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
                  "back to its name, run `kill -KILL %d`, and start the daemon again "
                  "(docs/guide/disaster-recovery.md, \"Rescue deleted files\"). ",
                  r->pid, r->pid, r->pid);
+
     snprintf(advice, ADVICE_BYTES,
              "%s%s: add an empty disk with `qbd disk add DRIVE`, and run `qbd rebuild "
              "%s` (docs/guide/replace-a-disk.md).",
@@ -49,7 +50,7 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
 
 static void describe(const struct replica *r, char message[MESSAGE_BYTES])
 {
-    static const char *const happened[] = {
+    static const char *const fault_text[] = {
         [DIR_MOVED] =
             "no longer exists under this name (it was renamed, or its file system was unmounted)",
         [DIR_REPLACED] = "is no longer the directory that this replica opened (it was replaced, or "
@@ -60,9 +61,10 @@ static void describe(const struct replica *r, char message[MESSAGE_BYTES])
                         "daemon's open files",
         [DIR_TRUNCATED] = "was truncated, which destroyed data",
     };
+
     const struct dir_finding *f = &r->storage->finding;
     snprintf(message, MESSAGE_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes",
-             r->storage->dir->path, f->name[0] ? "/" : "", f->name, happened[f->fault],
+             r->storage->dir->path, f->name[0] ? "/" : "", f->name, fault_text[f->fault],
              f->err ? strerror(f->err) : "");
 }
 
@@ -97,13 +99,16 @@ static void take_finding(struct replica *r, const struct dir_finding *found)
 {
     struct storage_watch *w = r->storage;
     char message[MESSAGE_BYTES], advice[ADVICE_BYTES];
+
     /* A truncated file may grow to its old size again, but its data does not return. */
     if (w->finding.fault == DIR_TRUNCATED ||
         (found->fault == w->finding.fault && strcmp(found->name, w->finding.name) == 0))
         return;
+
     w->finding = *found;
     if (r->shards)
         r->shards->storage_fault[r->shard] = found->fault;
+
     if (reports_finding(r)) {
         describe(r, message);
         advise(r, advice);
@@ -125,9 +130,11 @@ static void update_voting(struct replica *r)
     bool lost = any_shard_has_fault(r);
     if (lost == r->storage_lost)
         return;
+
     r->storage_lost = lost;
     MARK_IF(lost, "replica: its storage is lost");
     MARK_IF(!lost, "replica: its storage is back");
+
     if (lost)
         connection_close_frontends(r);
     else if (r->shard == 0)
@@ -142,18 +149,23 @@ static void finish_check(struct replica *r, int err)
     w->check.devs = NULL;
     assert(w->checking);
     w->checking = false;
+
+    /* Ending the operation may complete the close, after which `r` must not be used. */
     bool closing = r->closing;
     replica_end_operation(r);
     if (closing)
         return;
+
     if (err && err != w->check_err)
         log_warning("cannot check that the files in %s still exist: %s; trying again every second",
                     w->dir->path, error_text_thread(err));
     w->check_err = err;
     w->free_bytes = w->check.free_bytes;
+
     /* An incomplete check can prove a fault, but not the absence of one. */
     if (!err || w->check.finding.fault > w->finding.fault)
         take_finding(r, &w->check.finding);
+
     update_voting(r);
     timer_set(r->reactor, &w->timer, io_now(r->reactor) + STORAGE_CHECK_NS);
 }
@@ -169,10 +181,12 @@ static void on_timer(struct timer *t)
     struct storage_watch *w = r->storage;
     w->check = (struct dir_check_op){.op.fn = on_checked, .free_bytes = w->free_bytes};
     w->check.devs = store_list_devs(r->store, &w->check.n_devs);
+
     assert(!w->checking);
     w->checking = true;
     replica_begin_operation(r);
     w->started_ns = io_now(r->reactor);
+
     int err = dir_check(w->dir, &w->check);
     if (err)
         finish_check(r, err);

@@ -34,6 +34,7 @@ struct symptoms {
     uint64_t crashed_until_ns, damaged_until_ns;
 };
 
+/* Returns how many of the recent probes took at least this long. */
 static unsigned count_samples(const struct symptoms *s, uint64_t least_ms)
 {
     unsigned n = 0;
@@ -42,22 +43,30 @@ static unsigned count_samples(const struct symptoms *s, uint64_t least_ms)
     return n;
 }
 
+/* Records the duration of the probe that has ended, and decides when the next one is due. */
 static void take_sample(struct symptoms *s)
 {
     const struct replica *r = s->replica;
     uint64_t now = io_now(r->reactor);
     struct store_stats st;
     store_get_stats(r->store, &st);
+
     /* The WAL may be on another device. Its average is out of date while it is idle. */
     uint64_t ns = max_u64(now - s->began_ns, st.wal.in_flight ? st.wal.write_ns_ewma : 0);
+
     /* The time in the queue of a busy disk does not count. */
     uint64_t depth = max_u64(s->queue_depth, r->reactor->queue_depth);
     uint64_t ms = ns / (1 + depth / PARALLEL_OPERATIONS) / NS_PER_MS;
     s->sample_ms[s->n_samples++ % SAMPLES] = ms;
+
+    /* A slow disk must reach half of the limit to count as normal again, so that the flag does not
+     * flap. */
     s->is_slow =
         count_samples(s, s->is_slow ? SYMPTOM_SLOW_MS / 2 : SYMPTOM_SLOW_MS) >= SLOW_SAMPLES;
+
     s->due_ns =
         s->began_ns + (count_samples(s, SYMPTOM_DELAYED_MS) ? SHORT_INTERVAL_NS : INTERVAL_NS);
+
     if (st.bad_blocks > s->bad_blocks)
         s->damaged_until_ns = now + EVENT_NS;
     s->bad_blocks = st.bad_blocks;
@@ -92,7 +101,7 @@ static void end_probe(struct symptoms *s, int flush_err)
     s->is_busy = false;
     if (!s->replica->closing)
         take_sample(s);
-    else if (s->page[0] == RUNNING_MAGIC && !flush_err)
+    else if (s->page[0] == RUNNING_MAGIC && !flush_err) /* The stop is not recorded yet. */
         write_page(s);
     end_operation(s, flush_err);
 }
@@ -119,17 +128,21 @@ static void write_page(struct symptoms *s)
 {
     if (s->replica->storage_lost)
         return;
+
     s->page[0] = s->replica->closing ? 0 : RUNNING_MAGIC;
     begin_operation(s, on_written);
     dev_write(s->meta, &s->iov, 1, page_offset(s), IO_FLUSH_FOLLOWS, &s->op);
 }
 
+/* The first probe reads the page. If that still says "running", the previous process has
+ * crashed. */
 static void on_read(struct io_op *op)
 {
     struct symptoms *s = container_of(op, struct symptoms, op);
     s->is_busy = false;
     if (op->result >= 0 && s->page[0] == RUNNING_MAGIC)
         s->crashed_until_ns = io_now(s->replica->reactor) + EVENT_NS;
+
     memset(s->page, 0, BLOCK_SIZE);
     write_page(s);
     end_operation(s, 0);
@@ -139,10 +152,12 @@ void symptoms_probe(struct symptoms *s)
 {
     if (s->is_busy || s->replica->closing || io_now(s->replica->reactor) < s->due_ns)
         return;
+
     if (s->page) {
         write_page(s);
         return;
     }
+
     s->page = store_alloc_pages(1);
     s->iov = (struct iovec){s->page, BLOCK_SIZE};
     begin_operation(s, on_read);
@@ -181,13 +196,16 @@ bool symptoms_has_recent_drive_error(const struct symptoms *s)
     return has_drive_error_within(s, RECENT_ERROR_NS);
 }
 
-/* If all disks slow down together, each is delayed before any is slow, and also for longer. */
 uint32_t symptoms_flags(const struct symptoms *s)
 {
     uint64_t now = io_now(s->replica->reactor);
     uint64_t wait_ns = max_u64(symptoms_wait_ns(s), storage_watch_wait_ns(s->replica));
+
+    /* This threshold is lower than that of is_slow. If all disks slow down together, each is
+     * delayed before any is slow, and also for longer. */
     bool is_delayed = count_samples(s, SYMPTOM_DELAYED_MS) > min_u64(s->n_samples, SAMPLES) / 4;
     bool is_damaged = now < s->damaged_until_ns || has_drive_error_within(s, EVENT_NS);
+
     return (wait_ns >= REPORT_STALL_NS ? SYMPTOM_HUNG : 0) | (is_delayed ? SYMPTOM_DELAYED : 0) |
            (s->is_slow ? SYMPTOM_SLOW : 0) | (now < s->crashed_until_ns ? SYMPTOM_CRASHED : 0) |
            (is_damaged ? SYMPTOM_DAMAGED : 0);

@@ -21,20 +21,19 @@ struct fetch {
 static void on_fetched(void *user, struct entry *e, int err)
 {
     struct fetch *f = user;
-    /*
-     * A value is identified by (slot, e). Another entry in that slot is not the requested
-     * value.
-     */
+    /* A value is identified by (slot, e). Another entry in that slot is not the requested value. */
     bool found =
         e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
     f->answer.u.value.found = found;
     f->answer.u.value.entry = found ? e : NULL;
+
     struct caller *c = server_find(&f->replica->server, f->caller);
     struct segment blocks = {0};
     if (found && entry_payload_bytes(e) > 0)
         blocks = (struct segment){e->payload, entry_block_data(e, 0), entry_payload_bytes(e)};
     if (c)
         caller_send_blocks(c, &f->answer, &blocks, blocks.len > 0);
+
     entry_unref(e);
     free(f);
 }
@@ -44,6 +43,7 @@ void vote_serve_fetch(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(connection_of_caller(c), m);
     if (!g)
         return;
+
     struct fetch *f = must_calloc(1, sizeof *f);
     f->replica = g->replica;
     f->caller = c->id;
@@ -55,27 +55,28 @@ void vote_serve_fetch(struct caller *c, const struct msg *m)
     store_value(g->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
 
-/*
- * Refuses requests that a full store cannot take, and returns true if it did.
- *
- * A stream is refused while the next chosen entry does not fit, because it could only deliver that
- * entry again. In all other cases a full store takes a stream, because trims free space.
- *
- * Each higher ballot uses a page of the log, and failed session starts are retried. After
- * a refusal, the front end retries occasionally, and all other work continues.
- */
+/* Refuses requests that a full store cannot take, and returns true if it did. After a refusal, the
+ * front end retries occasionally, and all other work continues. */
 static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     const struct store *store = s->replica->store;
-    int c = ballot_compare(&m->ballot, &g->acceptor.promised);
-    bool no_space = m->type == MSG_OPEN && c >= 0 && behind_waits_for_space(g);
-    bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) &&
-                   c > 0 && !store_can_promise(store);
+    int ballot_order = ballot_compare(&m->ballot, &g->acceptor.promised);
+
+    /* A stream is refused while the next chosen entry does not fit, because it could only deliver
+     * that entry again. In all other cases a full store takes a stream, because trims free space.
+     */
+    bool no_space = m->type == MSG_OPEN && ballot_order >= 0 && behind_waits_for_space(g);
+
+    /* Each higher ballot uses a page of the log, and failed session starts are retried. */
+    bool may_promise = m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT;
+    bool no_page = may_promise && ballot_order > 0 && !store_can_promise(store);
     if (!no_space && !no_page)
         return false;
+
     MARK_IF(no_space, "connection: stream refused, the disk is full");
     MARK_IF(no_page, "connection: ballot refused, the log is full");
     s->replica->server.n_refused++;
+
     struct msg nack = {.type = MSG_NACK,
                        .target = m->ballot.proposer,
                        .ballot = m->ballot,
@@ -90,24 +91,28 @@ static struct replica_group *admit(struct connection *s, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return NULL;
+
     assert(!s->replica->storage_lost || m->type == MSG_QUERY || m->type == MSG_RELEASE);
     if (!level_admits(g, m)) {
         caller_refuse(&s->caller,
                       "the volume needs a higher format level; upgrade qbd on this disk's host");
         return NULL;
     }
+
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
         if (e->group != g->id) {
             caller_refuse(&s->caller, "it proposed an entry that belongs to another volume");
             return NULL;
         }
+
         s->replica->stats.accepts++;
         if (e->kind == ENTRY_WRITE)
             traffic_add(&s->replica->stats.traffic, true, entry_payload_bytes(e), 0);
         if (e->nblocks > 0)
             store_note_client(s->replica->store);
     }
+
     return refuse_full(s, g, m) ? NULL : g;
 }
 
@@ -117,19 +122,28 @@ void vote_serve(struct caller *c, const struct msg *m)
     struct replica_group *g = admit(s, m);
     if (!g)
         return;
+
+    /* The new holder needs the saved stamps of the other voters before the PROMISE. */
     if (m->type == MSG_PREPARE)
         stamps_send(s, g);
+
+    /* The group must learn when this connection ends. */
     if (m->type == MSG_OPEN)
         hash_put(&s->groups, g->id, s);
+
     if (behind_defers_open(&s->caller, g, m))
         return;
+
+    /* After an OPEN, the proposer sends all entries above the match again. */
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);
+
     if (m->type == MSG_ACCEPT) {
         chain_source_offer(g, m->u.accept.entry);
         backlog_accept(s, g, m);
         return;
     }
+
     if (m->type == MSG_BEAT)
         g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m};

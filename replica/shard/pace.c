@@ -2,12 +2,13 @@
 /* See pace.h. In any interval, the bytes taken are at most ceiling * time plus one burst. */
 #include "replica/shard/pace.h"
 
-#define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */
 #include "base/proto/resync_rate.h"
 
-static uint64_t bytes_in(uint64_t rate, uint64_t ns)
+#define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */
+
+static uint64_t bytes_in(uint64_t rate, uint64_t elapsed_ns)
 {
-    return (uint64_t)((unsigned __int128)rate * ns / NS_PER_S);
+    return (uint64_t)((unsigned __int128)rate * elapsed_ns / NS_PER_S);
 }
 
 void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, unsigned n_shards, uint64_t now_ns)
@@ -32,12 +33,14 @@ bool pace_is_gentle(const struct pace *p, uint64_t now_ns)
 
 bool pace_allows(struct pace *p, uint64_t now_ns)
 {
-    uint64_t ns = now_ns - p->at_ns;
-    int64_t most = (int64_t)bytes_in(p->ceiling, PACE_BURST_NS) + 1;
-    p->allowance += (int64_t)bytes_in(p->ceiling, ns < NS_PER_S ? ns : NS_PER_S);
+    uint64_t elapsed_ns = now_ns - p->at_ns;
+    int64_t burst_bytes = (int64_t)bytes_in(p->ceiling, PACE_BURST_NS) + 1;
+
+    p->allowance += (int64_t)bytes_in(p->ceiling, elapsed_ns < NS_PER_S ? elapsed_ns : NS_PER_S);
     p->at_ns = now_ns;
-    if (p->allowance > most)
-        p->allowance = most;
+    if (p->allowance > burst_bytes)
+        p->allowance = burst_bytes;
+
     return p->allowance > 0;
 }
 

@@ -16,7 +16,8 @@ struct pace {
 /* Divides the disk's bounds among its shards. A bound of 0 selects the default. */
 void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, unsigned n_shards,
                uint64_t now_ns);
-/* Makes requests few and small until until_ns, for traffic that no share protects. */
+/* Makes requests few and small until until_ns. That helps client traffic which no share of a fair
+ * queue protects. */
 void pace_give_way(struct pace *p, uint64_t until_ns);
 bool pace_is_gentle(const struct pace *p, uint64_t now_ns);
 /* Returns true if the ceiling allows a request now. pace_take() then charges its bytes. */

@@ -28,8 +28,10 @@ void replica_follow_book(struct replica *r)
     uint64_t digest = book_digest(r->book);
     if (digest == r->book_digest)
         return;
+
     r->book_digest = digest;
     peers_follow_book(&r->peers);
+
     struct cluster_settings s = book_settings(r->book);
     if (s.resync_floor_bytes_per_s != r->settings.resync_floor_bytes_per_s ||
         s.resync_ceiling_bytes_per_s != r->settings.resync_ceiling_bytes_per_s)

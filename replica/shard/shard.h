@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The facts that all modules of one shard share.
  *
- * A module never calls a module in a folder above it, and cannot see that module's state. News
- * travels upward only through struct peer_request, struct peers_handler and struct groups_handler.
+ * A module never calls a module in a folder above it, and cannot see that module's state. Events
+ * travel upward only through struct peer_request, struct peers_handler and struct groups_handler.
  */
 #ifndef QBD_REPLICA_SHARD_SHARD_H
 #define QBD_REPLICA_SHARD_SHARD_H
@@ -137,7 +137,7 @@ void replica_begin_operation(struct replica *r);
 void replica_end_operation(struct replica *r);
 /* Applies the cluster's bounds of the resync rate to r->pace. */
 void replica_take_settings(struct replica *r, struct cluster_settings s);
-/* Takes over changed addresses and settings. It is cheap if the book has not changed. */
+/* Applies changed addresses and settings. It is cheap if the address book has not changed. */
 void replica_follow_book(struct replica *r);
 
 #endif

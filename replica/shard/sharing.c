@@ -14,6 +14,8 @@ void sharing_note(struct replica *r, uint64_t flow)
     struct sharing *s = &r->sharing;
     if (flow == FAIR_URGENT)
         return;
+
+    /* A request of another flow than the previous one shows that the shard is shared. */
     if (flow != s->last_flow && s->last_ns != 0)
         s->shared_until_ns = s->last_ns + ALONE_AFTER_NS;
     s->last_flow = flow;

@@ -75,6 +75,7 @@ static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
     dev->reactor->stopping = false;
     int err = uring_reactor_run(dev->reactor);
     dev->reactor->stopping = false;
+
     if (!err)
         err = rd.tolerant_read.err;
     return !err && rd.tolerant_read.n_damaged == len / BLOCK_SIZE ? -EIO : err;
@@ -87,9 +88,9 @@ static bool is_foreign(const void *image)
     struct superblock s;
     for (uint32_t i = 0; i < SUPERBLOCK_COPIES; i++) {
         memcpy(&s, (const uint8_t *)image + (size_t)i * SUPERBLOCK_STRIDE, sizeof s);
-        if (s.magic == SUPERBLOCK_MAGIC &&
-            (s.version != DISK_VERSION || (s.features_incompat & ~FEATURES_INCOMPAT) ||
-             s.features_ro_compat))
+        bool has_unknown_features =
+            (s.features_incompat & ~FEATURES_INCOMPAT) || s.features_ro_compat;
+        if (s.magic == SUPERBLOCK_MAGIC && (s.version != DISK_VERSION || has_unknown_features))
             return true;
     }
     return false;
@@ -101,6 +102,7 @@ static const char *read_superblock(struct dev *dev, struct superblock *ret, bool
     static _Thread_local char unreadable[100];
     struct buf *b = buf_alloc_must(dev->reactor->arena, SUPERBLOCK_BYTES);
     const char *why = "the file is too short";
+
     if (dev->size_bytes >= SUPERBLOCK_BYTES) {
         int err = read_at(dev, 0, b, SUPERBLOCK_BYTES);
         if (err) {
@@ -111,16 +113,19 @@ static const char *read_superblock(struct dev *dev, struct superblock *ret, bool
             *ret_foreign = is_foreign(b->data);
         }
     }
+
     buf_unref(b);
     return why;
 }
 
+/* Like is_blank(), for one WAL. A missing file counts as blank. */
 static int wal_is_blank(struct dir *dir, const char *name)
 {
     struct dev *dev;
     int err = uring_dev_open(dir, name, 0, &dev);
     if (err)
         return err == -ENOENT ? 1 : err;
+
     struct buf *b = buf_alloc_must(dir->reactor->arena, BLOCK_SIZE);
     int blank = 1;
     for (uint64_t off = 0; blank == 1 && off < WAL_BLANK_BYTES && off < dev->size_bytes;
@@ -132,6 +137,7 @@ static int wal_is_blank(struct dir *dir, const char *name)
             if (b->data[i])
                 blank = 0;
     }
+
     buf_unref(b);
     uring_dev_close(dev);
     return blank;
@@ -172,11 +178,15 @@ static void format_step(struct format *f);
 static void on_formatted(void *user, int err)
 {
     struct format *f = user;
+
+    /* The shards are formatted in descending order, because the first one completes the superblock.
+     */
     if (!err && f->at > 0) {
         f->at--;
         format_step(f);
         return;
     }
+
     f->err = err;
     snprintf(f->what, sizeof f->what, "the first checkpoint");
     f->reactor->stopping = true;
@@ -195,6 +205,7 @@ static void next_file(struct format *f)
     }
 }
 
+/* Stores the device of the file that was created, and continues with the next step. */
 static void on_created(struct io_op *op)
 {
     struct format *f = container_of(op, struct format, create.op);
@@ -204,14 +215,19 @@ static void on_created(struct io_op *op)
         f->reactor->stopping = true;
         return;
     }
+
     if (f->step == FORMAT_EXTENT) {
         f->extent[f->at] = f->create.dev;
         d->n_extents = 1;
     } else {
-        *(f->step == FORMAT_WAL    ? &d->wal
-          : f->step == FORMAT_META ? &d->meta
-                                   : &d->superblock) = f->create.dev;
+        if (f->step == FORMAT_WAL)
+            d->wal = f->create.dev;
+        else if (f->step == FORMAT_META)
+            d->meta = f->create.dev;
+        else
+            d->superblock = f->create.dev;
     }
+
     next_file(f);
     if (f->step == FORMAT_CHECKPOINT)
         f->at = f->sb.shard_count - 1; /* the first shard has the superblock */
@@ -258,26 +274,32 @@ static int check_geometry(const struct datadir_geometry *g, struct why *why)
         why_set(why, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
-    if (g->extent_bytes &&
-        (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib)) {
+
+    bool is_valid_extent =
+        g->extent_bytes >= min && g->extent_bytes <= max && g->extent_bytes % mib == 0;
+    if (g->extent_bytes && !is_valid_extent) {
         why_set(why, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
+
     if (g->shards > SHARDS_MAX) {
         why_set(why, "--shards must be at most %u", SHARDS_MAX);
         return -EINVAL;
     }
+
     uint64_t shard_bytes = g->capacity_bytes / (g->shards ? g->shards : 1);
     if (g->capacity_bytes && shard_bytes < max_u64(g->extent_bytes, min)) {
         why_set(why, "--capacity must be at least one extent%s",
                 g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
+
     if (shard_bytes > SHARD_BYTES_MAX) {
         why_set(why, "--capacity must be at most %u TiB for each shard; use more --shards",
                 (unsigned)(SHARD_BYTES_MAX >> 40));
         return -EINVAL;
     }
+
     if (g->extent_bytes && shard_bytes / g->extent_bytes > EXTENTS_MAX) {
         why_set(why, "--capacity needs more than %u extents; raise or omit --extent-size",
                 EXTENTS_MAX);
@@ -307,6 +329,7 @@ void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes)
         while (sb->extent_bytes > UINT64_C(64) << 20 && shard_bytes / sb->extent_bytes < 16)
             sb->extent_bytes /= 2;
     }
+
     uint64_t extents = max_u64(min_u64(shard_bytes / sb->extent_bytes, EXTENTS_MAX), 1);
     uint64_t blocks = extents * (sb->extent_bytes / BLOCK_SIZE);
     uint64_t regions = max_u64(REGIONS_FACTOR * blocks / REGION_BLOCKS, REGIONS_MIN);
@@ -332,16 +355,18 @@ static int check_vacant(struct dir *dir, const char *path, struct why *why)
 {
     struct dev *dev;
     struct superblock sb;
-    const char *text = "the file is missing";
+    const char *problem = "the file is missing";
     bool foreign = false;
+
     int err = uring_dev_open(dir, "superblock", 0, &dev);
     if (err && err != -ENOENT)
         return report_in_use(path, err, why);
     if (!err) {
-        text = read_superblock(dev, &sb, &foreign);
+        problem = read_superblock(dev, &sb, &foreign);
         uring_dev_close(dev);
     }
-    if (!text) {
+
+    if (!problem) {
         char id[37];
         why_set(why,
                 "%s already holds the data of %s (identity %s); to destroy that data, remove the "
@@ -349,6 +374,8 @@ static int check_vacant(struct dir *dir, const char *path, struct why *why)
                 path, sb.name, uuid_format(&sb.identity, id));
         return -EEXIST;
     }
+
+    /* The superblock may be lost or from another version, although the directory has data. */
     int blank = is_blank(dir);
     if (blank < 0)
         return report_in_use(path, blank, why);
@@ -356,7 +383,7 @@ static int check_vacant(struct dir *dir, const char *path, struct why *why)
         why_set(why,
                 "%s holds data but has no usable superblock (%s); to destroy that data, remove "
                 "the directory",
-                path, text);
+                path, problem);
         return -EEXIST;
     }
     return 0;
@@ -405,6 +432,7 @@ static void close_shard(struct store_devices *d)
         uring_dev_close(devs[i]);
 }
 
+/* Formats the directory, whose lock the caller holds. */
 static int format_locked(struct format *f, const char *path, const struct datadir_geometry *g,
                          struct why *why)
 {
@@ -413,23 +441,28 @@ static int format_locked(struct format *f, const char *path, const struct datadi
         err = remove_leftovers(path, why);
     if (err)
         return err;
+
     f->sb.shard_count = g->shards ? g->shards : 1;
     f->sb.wal_bytes = g->wal_bytes;
     f->sb.extent_bytes = g->extent_bytes;
     f->sb.capacity_bytes = g->capacity_bytes;
     datadir_choose_geometry(&f->sb, shard_limit(path, &f->sb));
+
     f->sb.formatted_at = io_wall_clock(f->reactor) / NS_PER_S;
     f->sb.generation = 1;
     io_random(f->reactor, f->sb.salt, sizeof f->sb.salt);
+
     for (unsigned i = 0; i < f->sb.shard_count; i++) {
         f->shard[i].shard = i;
         f->shard[i].extents = &f->extent[i];
         *superblock_extents(&f->sb, i) = 1;
     }
+
     format_step(f);
     f->reactor->stopping = false;
     err = uring_reactor_run(f->reactor);
     f->reactor->stopping = false;
+
     if (!err)
         err = f->err;
     if (err)
@@ -445,11 +478,13 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
     int err = check_geometry(g, why);
     if (err)
         return err;
+
     if (mkdir(path, 0700) < 0 && errno != EEXIST) {
         err = -errno;
         why_set(why, "cannot create %s: %s", path, error_text(err));
         return err;
     }
+
     struct format f = {.reactor = r, .sb = {.cluster = *cluster, .identity = *identity}};
     strncpy(f.sb.name, name, sizeof f.sb.name - 1);
     err = uring_dir_open(r, path, &f.dir);
@@ -457,6 +492,7 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
         why_set(why, "cannot open %s: %s", path, error_text(err));
         return err;
     }
+
     /* Two concurrent formats would remove each other's files. */
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
@@ -467,6 +503,7 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
     } else {
         err = format_locked(&f, path, g, why);
     }
+
     for (unsigned i = 0; i < SHARDS_MAX; i++)
         close_shard(&f.shard[i]);
     uring_dir_close(f.dir);
@@ -542,18 +579,24 @@ static int settle_growth(const struct superblock *sb, const char *path, struct w
         struct stat st;
         if (access(p.grown, F_OK) < 0 || stat(p.current, &st) < 0)
             continue;
+
+        /* The superblock is the commit point. If it has the new geometry, the old file is too
+         * short. */
         bool is_committed = (uint64_t)st.st_size < meta_file_bytes(&sb->meta);
         err = is_committed ? sync_superblock(path) : 0;
-        if (!err)
-            err = (is_committed ? rename(p.grown, p.current) : unlink(p.grown)) < 0
-                      ? -errno
-                      : file_sync_dir(path);
+        if (err)
+            break;
+
+        int result = is_committed ? rename(p.grown, p.current) : unlink(p.grown);
+        err = result < 0 ? -errno : file_sync_dir(path);
     }
+
     if (err)
         why_set(why, "cannot finish the growth of %s: %s", path, error_text(err));
     return err;
 }
 
+/* Copies the shard's meta into a new, durable file with the geometry of `next`. */
 static int grow_shard(const struct superblock *old, const struct superblock *next, const char *path,
                       unsigned shard)
 {
@@ -561,6 +604,7 @@ static int grow_shard(const struct superblock *old, const struct superblock *nex
     struct meta_file from = {open(p.current, O_RDONLY | O_CLOEXEC), old->meta};
     if (from.fd < 0)
         return -errno;
+
     struct meta_file to = {open(p.grown, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600),
                            next->meta};
     int err = to.fd < 0 ? -errno : meta_grow(&from, &to);
@@ -586,12 +630,18 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
     if (capacity_bytes && (capacity_bytes < datadir_limit_bytes(&old) || capacity_bytes > most))
         return why_set(why, "the --capacity of %s must be between its present %s and %s", old.name,
                        units_size(datadir_limit_bytes(&old)).s, units_size(most).s);
+
     next->capacity_bytes = capacity_bytes;
     datadir_choose_geometry(next, shard_limit(path, next));
+
+    /* No section of meta may shrink. */
     next->meta = (struct meta_geometry){
         old.meta.group_pages, (uint32_t)max_u64(next->meta.bitmap_pages, old.meta.bitmap_pages),
         (uint32_t)max_u64(next->meta.region_pages, old.meta.region_pages)};
     assert(superblock_geometry_is_valid(next));
+
+    /* The new files become durable first. The superblock then commits them, and they are renamed
+     * last. */
     int err = sync_superblock(path);
     bool moves_pages = meta_file_bytes(&next->meta) > meta_file_bytes(&old.meta);
     for (unsigned i = 0; moves_pages && i < old.shard_count && !err; i++)
@@ -602,11 +652,13 @@ int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, s
                        old.name, units_size(old.shard_count * meta_file_bytes(&next->meta)).s,
                        error_text(err));
     }
+
     return save_superblock(d, path, why) < 0 || settle_growth(next, path, why) < 0 ? -1 : 0;
 }
 
 /* ---- open ---- */
 
+/* Opens and locks one file, and explains a failure in `why`. */
 static int open_dev(struct dir *d, const char *path, const char *name, struct dev **ret,
                     struct why *why)
 {
@@ -617,6 +669,7 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
                  LOCK_WAIT_MS / 1000, path);
         err = uring_dev_open(d, name, LOCK_WAIT_MS, ret);
     }
+
     if (err == -EWOULDBLOCK)
         why_set(why,
                 "%s: the directory is in use by a running daemon (%s is locked); stop that daemon "
@@ -656,11 +709,13 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
                 sb->n_extents);
         return -EBADMSG;
     }
+
     d->extents = calloc(sb->n_extents, sizeof *d->extents);
     if (!d->extents) {
         why_set(why, "%s: out of memory", path);
         return -ENOMEM;
     }
+
     for (uint32_t i = 0; i < sb->n_extents; i++) {
         int err = open_dev(d->dir, path, extent_name(d->folder, i, name), &d->extents[i], why);
         if (err)
@@ -683,11 +738,13 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, st
     superblock_of_shard(&data->superblock, shard, &sb);
     d->shard = shard;
     snprintf(d->folder, sizeof d->folder, "%.15s", shard_name("extents", shard, n, folder));
+
     int err = open_dev(d->dir, path, shard_name("wal", shard, n, wal), &d->wal, why);
     if (!err)
         err = open_dev(d->dir, path, shard_name("meta", shard, n, meta), &d->meta, why);
     if (err)
         return err;
+
     if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_file_bytes(&sb.meta)) {
         why_set(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);
         return -EBADMSG;
@@ -709,18 +766,22 @@ static void open_cached(struct datadir *d, const char *path)
             }
 }
 
+/* Opens and reads the superblock. If it is not usable, `why` tells an unformatted directory from
+ * one that has lost its state. */
 static int open_superblock(struct datadir *d, const char *path, struct why *why)
 {
     struct store_devices *first = &d->shard[0];
     int err = open_dev(first->dir, path, "superblock", &first->superblock, why);
     if (err && err != -ENOENT)
         return err;
+
     bool foreign = false;
-    const char *text = err ? NULL : read_superblock(first->superblock, &d->superblock, &foreign);
-    if (!err && !text)
+    const char *problem = err ? NULL : read_superblock(first->superblock, &d->superblock, &foreign);
+    if (!err && !problem)
         return 0;
-    if (text)
-        why_set(why, "%s: superblock: %s", path, text);
+    if (problem)
+        why_set(why, "%s: superblock: %s", path, problem);
+
     /* An interrupted format leaves no superblock, but the superblock may also be lost. Do not
      * advise formatting a directory that has data. */
     int blank = foreign ? -1 : is_blank(first->dir);
@@ -728,7 +789,7 @@ static int open_superblock(struct datadir *d, const char *path, struct why *why)
         why_set(why,
                 "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
                 "run qbd disk add",
-                path, text ? text : "it has no superblock");
+                path, problem ? problem : "it has no superblock");
     if (blank == 0)
         why_append(why, "state lost, does not vote: replace the disk (qbd rebuild)");
     return err ? err : -EBADMSG;
@@ -751,6 +812,7 @@ static int check_file_size_limit(const struct superblock *sb, const char *path, 
     uint64_t largest = meta_file_bytes(&sb->meta);
     largest = largest < sb->wal_bytes ? sb->wal_bytes : largest;
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
+
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)
         return 0;
     why_set(why,
@@ -767,6 +829,7 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
     int err = open_dir(&d, 0, reactors[0], path, why);
     if (err)
         return err;
+
     err = open_superblock(&d, path, why);
     if (!err)
         err = check_owner(&d.superblock, path, cluster, name, why);
@@ -774,14 +837,17 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
         err = check_file_size_limit(&d.superblock, path, why);
     if (!err)
         err = settle_growth(&d.superblock, path, why);
+
     for (unsigned i = 1; i < d.superblock.shard_count && !err; i++)
         err = open_dir(&d, i, reactors[i % n], path, why);
     for (unsigned i = 0; i < d.superblock.shard_count && !err; i++)
         err = open_shard(&d, i, path, why);
+
     if (err) {
         datadir_close(&d);
         return err;
     }
+
     open_cached(&d, path);
     *ret = d;
     return 0;
@@ -789,8 +855,8 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
 
 /* The superblock's file stands in for a file that cannot be opened. Its pages fail the checksums,
  * so the store passes over them like over other damage. */
-static int open_remains(struct dir *dir, const char *path, const char *name, uint64_t size_bytes,
-                        struct dev **ret, struct why *why)
+static int open_or_substitute(struct dir *dir, const char *path, const char *name,
+                              uint64_t size_bytes, struct dev **ret, struct why *why)
 {
     int err = open_dev(dir, path, name, ret, why);
     if (err == -ENOENT || io_is_medium_error(err) || err == -EUCLEAN) {
@@ -812,20 +878,24 @@ static int open_shard_read_only(struct datadir *data, unsigned shard, const char
     char name[24], file[32];
     unsigned n = data->superblock.shard_count;
     superblock_of_shard(&data->superblock, shard, &sb);
+
+    /* A growth may be committed although its file is not renamed yet. */
     struct meta_paths meta = meta_paths(&data->superblock, path, shard);
     bool is_grown = access(meta.grown, F_OK) == 0 && stat(meta.current, &st) == 0 &&
                     (uint64_t)st.st_size < meta_file_bytes(&sb.meta);
+
     d->shard = shard;
     d->extents = must_calloc(sb.n_extents, sizeof(struct dev *));
     snprintf(file, sizeof file, "%s%s", shard_name("meta", shard, n, name),
              is_grown ? ".grown" : "");
-    int err = open_remains(dir, path, file, meta_file_bytes(&sb.meta), &d->meta, why);
+    int err = open_or_substitute(dir, path, file, meta_file_bytes(&sb.meta), &d->meta, why);
+
     if (!err)
-        err =
-            open_remains(dir, path, shard_name("wal", shard, n, name), sb.wal_bytes, &d->wal, why);
+        err = open_or_substitute(dir, path, shard_name("wal", shard, n, name), sb.wal_bytes,
+                                 &d->wal, why);
     for (shard_name("extents", shard, n, name); !err && d->n_extents < sb.n_extents; d->n_extents++)
-        err = open_remains(dir, path, extent_name(name, d->n_extents, file), sb.extent_bytes,
-                           &d->extents[d->n_extents], why);
+        err = open_or_substitute(dir, path, extent_name(name, d->n_extents, file), sb.extent_bytes,
+                                 &d->extents[d->n_extents], why);
     return err;
 }
 
@@ -836,16 +906,18 @@ int datadir_open_read_only(struct reactor *r, const char *path, struct datadir *
     int err = open_dir(&d, 0, r, path, why);
     if (err)
         return err;
+
     uring_dir_set_read_only(d.shard[0].dir);
     err = open_dev(d.shard[0].dir, path, "superblock", &d.shard[0].superblock, why);
-    const char *text =
+    const char *problem =
         err ? NULL : read_superblock(d.shard[0].superblock, &d.superblock, &(bool){0});
-    if (text) {
-        why_set(why, "%s has no usable superblock (%s); leave this disk out", path, text);
+    if (problem) {
+        why_set(why, "%s has no usable superblock (%s); leave this disk out", path, problem);
         err = -EBADMSG;
     } else if (err == -ENOENT) {
         why_append(why, "name the data directory of a disk, and check that its drive is mounted");
     }
+
     for (unsigned i = 0; !err && i < d.superblock.shard_count; i++)
         err = open_shard_read_only(&d, i, path, why);
     if (err)
@@ -861,10 +933,12 @@ bool datadir_peek(const char *path, struct superblock *ret)
     snprintf(file, sizeof file, "%s/superblock", path);
     uint8_t *image = calloc(1, SUPERBLOCK_BYTES);
     int fd = file_open(file, O_RDONLY | O_CLOEXEC);
+
     /* An unreadable copy stays blank. */
     for (off_t at = 0; image && fd >= 0 && at < SUPERBLOCK_BYTES; at += SUPERBLOCK_STRIDE)
         (void)!pread(fd, image + at, sizeof *ret, at);
     bool found = image && !superblock_pick(image, ret);
+
     if (fd >= 0)
         close(fd);
     free(image);

@@ -27,13 +27,14 @@ static void finish(void *formatting, int err)
     done(user, err);
 }
 
-static void on_checkpoint(struct io_op *op)
+static void on_header_written(struct io_op *op)
 {
     struct formatting *f = container_of(op, struct formatting, op);
     if (op->result < 0 || !f->superblock_dev) {
         finish(f, op->result < 0 ? (int)op->result : 0);
         return;
     }
+
     f->sb.complete = 1;
     f->sb.generation++;
     superblock_seal(&f->sb);
@@ -47,14 +48,16 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
         done(user, -EINVAL);
         return;
     }
+
     struct root *header = store_alloc_pages(1);
     *header = (struct root){
         .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     meta_seal_header(header);
+
     struct formatting *f = must_calloc(1, sizeof *f);
     *f = (struct formatting){.superblock_dev = d->superblock,
                              .sb = *sb,
-                             .op.fn = on_checkpoint,
+                             .op.fn = on_header_written,
                              .iov = {header, sizeof *header},
                              .done = done,
                              .user = user};

@@ -16,12 +16,14 @@ static const char *load_group(struct store *s, uint32_t page, const struct group
     return NULL;
 }
 
+/* Checks the rows against the groups, which are loaded before them, and passes them to the map. */
 static const char *load_regions(struct store *s, uint32_t index, const struct regions_page *p)
 {
     for (const struct region_row *row = p->row; row < p->row + ROWS_PER_PAGE; row++) {
         bool stale = bits_any(row->stale, REGION_CHUNKS);
         if (!stale && !bits_any(row->present, REGION_CHUNKS))
             continue;
+
         const struct group *g =
             row->group_page < s->groups.n_pages ? s->groups.by_page[row->group_page] : NULL;
         if (!g)
@@ -29,6 +31,7 @@ static const char *load_regions(struct store *s, uint32_t index, const struct re
         if (stale && !g->dropped && (!g->resync.needed || g->resync.since == GROUP_SINCE_NONE))
             return "has stale chunks of a group that is complete";
     }
+
     return map_load_page(&s->map, index, p);
 }
 
@@ -55,11 +58,15 @@ const char *opening_load_page(void *user, uint32_t page, const void *bytes)
     const struct meta_geometry *g = &s->meta.geometry;
     if (page < meta_bitmap_page0(g))
         return load_group(s, page, bytes);
-    if (s->env.options.salvages) /* It needs neither the bitmap nor the lists of clients. */
-        return page >= meta_regions_page0(g) && page < meta_clients_page0(g)
-                   ? salvage_regions(s, page - meta_regions_page0(g),
-                                     *(const struct regions_page *)bytes)
-                   : NULL;
+
+    /* A store that salvages needs neither the bitmap nor the lists of clients. */
+    if (s->env.options.salvages) {
+        if (page < meta_regions_page0(g) || page >= meta_clients_page0(g))
+            return NULL;
+        return salvage_regions(s, page - meta_regions_page0(g),
+                               *(const struct regions_page *)bytes);
+    }
+
     /* An extent is used only after the superblock counts it. With an older superblock the store
      * would create that extent again, over its data. */
     if (page < meta_regions_page0(g))
@@ -67,8 +74,10 @@ const char *opening_load_page(void *user, uint32_t page, const void *bytes)
                    ? NULL
                    : "uses extent files that the superblock does not count, so the superblock is "
                      "older than meta";
+
     if (page < meta_clients_page0(g))
         return load_regions(s, page - meta_regions_page0(g), bytes);
+
     if (page >= meta_clients_page0(g) + g->group_pages)
         return "is not used by this version";
     struct group *owner = s->groups.by_page[page - meta_clients_page0(g)];
@@ -82,28 +91,36 @@ static void on_table(struct table_reader *r, int err)
     struct store *s = container_of(r, struct store, opening.tables);
     struct group *g = s->groups.by_page[s->opening.table_page++];
     env_end_operation(&s->env);
+
     if (err && s->env.options.salvages) {
         g->salvage.lacks_table = true;
         s->opening.n_skipped++;
         load_tables(s);
         return;
     }
+
     if (err) {
         replay_refuse(s, err, "extents: the table of snapshots of group %llu %s",
                       (unsigned long long)g->id,
                       err == -EBADMSG ? "is damaged in both copies" : "cannot be read");
         return;
     }
+
     snapshots_load(&g->snapshots, r->table);
+
+    /* The next checkpoint writes the table again if one copy is damaged, and frees it if the group
+     * was dropped. */
     if (r->damaged || g->dropped) {
         groups_set_table(&s->groups, g, g->dropped ? NULL : table_copy(r->table));
         env_note_change(&s->env);
     }
+
     r->table = NULL;
     load_tables(s);
 }
 
-/* Replay needs the tables, because it applies their changes. */
+/* Reads the next group's table of snapshots, and begins the replay after the last one. Replay needs
+ * the tables, because it applies their changes. */
 static void load_tables(struct store *s)
 {
     struct opening *o = &s->opening;
@@ -111,12 +128,14 @@ static void load_tables(struct store *s)
         struct group *g = s->groups.by_page[o->table_page];
         if (!g || g->snapshots.stored.first[0].state == POINTER_NEVER)
             continue;
+
         o->tables.extents = &s->extents;
         o->tables.fn = on_table;
         env_begin_operation(&s->env);
         table_reader_start(&o->tables, &g->snapshots.stored);
         return;
     }
+
     replay_begin(s);
 }
 
@@ -140,6 +159,7 @@ static void on_start_noted(struct starts *starts, int err)
         replay_refuse(s, err, "meta: cannot update the list of starts: %s", strerror(-err));
         return;
     }
+
     s->opening.provisioning = true;
     env_kick(&s->env);
 }
@@ -171,6 +191,7 @@ void opening_begin(struct store *s)
         meta_load(&s->meta);
         return;
     }
+
     s->opening.flush.op = SUPERBLOCK_WRITER_FLUSH;
     s->opening.flush.fn = on_superblock_flushed;
     superblock_writer_submit(s->superblock_writer, s->env.reactor, &s->opening.flush);

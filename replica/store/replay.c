@@ -23,7 +23,7 @@
 
 #define REPLAY_SLOTS_MAX (1u << 24) /* This is longer than any log that the store accepts. */
 
-/* What replay needs to know about a group, beyond its state. */
+/* The facts about a group that only replay needs. */
 struct group_replay {
     struct ballot *ballot; /* See slot_info.ballot. */
     uint32_t n_ballots, cap_ballots;
@@ -73,6 +73,7 @@ void replay_free(struct store *s)
 
 /* ---- slots ---- */
 
+/* Returns the index of the ballot in the group's list, and adds it if it is new. */
 static uint32_t ballot_index(struct group *g, const struct ballot *e)
 {
     struct group_replay *r = g->replay;
@@ -106,15 +107,18 @@ static void make_lost(struct store *s, struct group *g, uint64_t slot, uint32_t 
     g->n_lost++;
 }
 
+/* Marks the slot as accepted under ballot e, with a lost value. */
 static void set_lost(struct store *s, struct group *g, uint64_t slot, const struct ballot *e)
 {
     const struct slot_info *i = slot_for(g, slot);
     uint32_t ballot = ballot_index(g, e);
     bool same = i && i->state == SLOT_VALUE && i->ballot == ballot;
+
     /* (slot, e) identifies one value, and another record has supplied it. But if that record is a
      * reference, the value was written again, presumably because the slab write failed. */
     if (!i || (same && !i->large))
         return;
+
     MARK_IF(same, "replay: what replaced a reference is lost");
     MARK_IF(i->state == SLOT_VALUE, "replay: LOST replaces a value");
     make_lost(s, g, slot, ballot);
@@ -135,9 +139,11 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
 {
     g->replay = must_calloc(1, sizeof *g->replay + p->n_tail * sizeof p->tail[0]);
     g->replay->applied = p->applied;
+
     struct membership m = membership_from_head(&p->uncommitted);
     if (m.n_voters > 0)
         g->replay->uncommitted = memcpy(must_calloc(1, sizeof m), &m, sizeof m);
+
     g->replay->n_tail = p->n_tail;
     memcpy(g->replay->tail, p->tail, p->n_tail * sizeof p->tail[0]);
     seed_tail(s, g, 0);
@@ -165,23 +171,27 @@ static void replay_cut(struct store *s, struct group *g, uint64_t slot)
 /* Returns true if the entry was cut: it is older than the checkpoint and above its applied slot,
  * and the checkpoint does not name it. Its CUT may be in a batch that rotted at the end of the log.
  * If a resync emptied the log, no other entry replaces it. */
-static bool is_dead(const struct store *s, const struct group *g, uint64_t slot,
+static bool was_cut(const struct store *s, const struct group *g, uint64_t slot,
                     const struct ballot *e)
 {
     const struct group_replay *r = g->replay;
     if (!wal_replay_is_covered(s->wal) || slot <= r->applied.slot)
         return false;
+
     for (const struct run *t = r->tail; t < r->tail + r->n_tail; t++)
         if (slot >= t->first && slot <= t->last && ballot_equal(e, &t->e))
             return false;
+
     /* The group page had no room to name the slot. */
     if (r->n_tail == GROUP_TAIL_RUNS && slot > r->tail[GROUP_TAIL_RUNS - 1].last)
         return false;
+
     MARK("replay: an entry that was cut before the checkpoint");
     return true;
 }
 
-static void apply_what_can_be(struct store *s, struct group *g)
+/* Applies the committed entries up to the first one that has no value. */
+static void apply_committed(struct store *s, struct group *g)
 {
     uint64_t through = g->applied;
     while (through < g->replayed_commit && through < g->log.last &&
@@ -206,6 +216,7 @@ static void resume_log(struct store *s, struct group *g, const struct log_pos *p
 {
     if (!g->salvage.lacks_end || wal_replay_is_covered(s->wal) || pos->slot <= group_commit(g))
         return;
+
     g->salvage.lacks_end = !is_append;
     if (is_append)
         groups_cut(&s->groups, g, pos->slot);
@@ -225,6 +236,8 @@ static struct group *group_of_record(struct store *s, uint64_t id)
         MARK("replay: a record of a dropped group with the same id");
         return NULL;
     }
+
+    /* The group's page does not have the effect of a later record, so it must be written again. */
     if (g && !covered)
         groups_touch(&s->groups, g);
     return g;
@@ -233,15 +246,21 @@ static struct group *group_of_record(struct store *s, uint64_t id)
 static void on_group(void *user, const struct wal_group *created)
 {
     struct store *s = user;
+
+    /* The checkpoint has the group already, unless it was dropped. */
     if (wal_replay_is_covered(s->wal))
         return;
+
     bool valid = created->group != 0 && created->membership.n_voters > 0 &&
                  membership_is_valid(&created->membership);
+
+    /* For a group that exists, the record means that the member has joined a later recovery. */
     struct group *g = groups_find(&s->groups, created->group);
     if (g && valid && created->membership.label.recoveries > g->committed.label.recoveries)
         store_apply_join(s, g, created);
     if (g)
         return;
+
     g = valid ? groups_create(&s->groups, created, wal_replay_lsn(s->wal)) : NULL;
     if (g)
         g->replay = must_calloc(1, sizeof *g->replay);
@@ -276,7 +295,8 @@ static void on_promise(void *user, const struct wal_promise *p)
     struct group *g = group_of_record(user, p->group);
     if (!g)
         return;
-    struct ballot b = {.round = p->round};
+
+    struct ballot b = {.counter = p->round};
     memcpy(b.proposer.b, p->proposer, sizeof b.proposer.b);
     if (ballot_compare(&b, &g->promised) > 0)
         g->promised = b;
@@ -290,6 +310,7 @@ static void on_cut(void *user, uint64_t group, uint64_t slot)
         replay_cut(user, g, slot);
 }
 
+/* Puts an entry into its slot. It replaces an earlier record of that slot. */
 static void on_entry(void *user, struct entry *e, struct wal_place place, const uint32_t *slab,
                      bool refill)
 {
@@ -297,15 +318,18 @@ static void on_entry(void *user, struct entry *e, struct wal_place place, const 
     struct group *g = group_of_record(s, e->group);
     if (!g && !wal_replay_is_covered(s->wal))
         s->opening.unknown_group = e->group;
+
     if (g)
         resume_log(s, g, &(struct log_pos){e->slot, e->e}, !refill);
-    struct slot_info *i = g && !is_dead(s, g, e->slot, &e->e) ? slot_for(g, e->slot) : NULL;
+    struct slot_info *i = g && !was_cut(s, g, e->slot, &e->e) ? slot_for(g, e->slot) : NULL;
     if (!i)
         return;
+
     /* A store that salvages also gets damaged values. They must not replace an earlier copy. */
-    if (s->env.options.salvages && i->entry && ballot_equal(&i->entry->e, &e->e) && e->payload &&
-        entry_verify(e) >= 0)
+    bool has_earlier_copy = i->entry && ballot_equal(&i->entry->e, &e->e);
+    if (s->env.options.salvages && has_earlier_copy && e->payload && entry_verify(e) >= 0)
         return;
+
     MARK_IF(i->state == SLOT_LOST, "replay: the WAL has what the checkpoint named");
     groups_clear_slot(&s->groups, g, e->slot);
     *i = (struct slot_info){.state = SLOT_VALUE, .place = place, .ballot = ballot_index(g, &e->e)};
@@ -313,8 +337,10 @@ static void on_entry(void *user, struct entry *e, struct wal_place place, const 
         s->opening.problem = "an entry refers to a slab that does not exist";
     else if (e->slot > g->applied)
         i->entry = entry_ref(e);
+
+    /* A refill may supply the lost entry at which applying has stopped. */
     if (refill)
-        apply_what_can_be(s, g);
+        apply_committed(s, g);
 }
 
 static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last,
@@ -323,11 +349,12 @@ static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, ui
     struct group *g = group_of_record(user, group);
     if (!g)
         return;
+
     if (cut)
         replay_cut(user, g, cut);
     resume_log(user, g, &(struct log_pos){first, *e}, false);
     for (uint64_t n = 0; last - first < REPLAY_SLOTS_MAX && n <= last - first; n++)
-        if (!is_dead(user, g, first + n, e))
+        if (!was_cut(user, g, first + n, e))
             set_lost(user, g, first + n, e);
 }
 
@@ -339,7 +366,7 @@ static void on_commit(void *user, uint64_t group, uint64_t slot)
     if (!g || g->salvage.lacks_end)
         return;
     g->replayed_commit = max_u64(g->replayed_commit, slot);
-    apply_what_can_be(user, g);
+    apply_committed(user, g);
 }
 
 /* Ignore a record from before the checkpoint, because the checkpoint contains its effect. The
@@ -375,6 +402,9 @@ static void settle_floor(struct store *s, struct group *g)
     struct log_pos base = g->replay->applied;
     uint64_t floor = g->log.base.slot;
     bool known = true;
+
+    /* Find the last applied slot without a value. If its ballot is unknown too, the next slot
+     * becomes the base. */
     for (uint64_t slot = floor + 1; slot <= base.slot && slot <= g->log.last; slot++) {
         const struct slot_info *i = slot_at(&g->log, slot);
         if (i->state == SLOT_VALUE && known)
@@ -382,17 +412,20 @@ static void settle_floor(struct store *s, struct group *g)
         floor = slot;
         known = i->state != SLOT_NONE; /* The base needs this slot's ballot. */
     }
+
     if (!known || !leads_to_applied(g))
         floor = base.slot;
     if (floor == g->log.base.slot)
         return;
+
     MARK("replay: floor raised above values that are gone");
     if (floor < base.slot)
         base = (struct log_pos){floor, g->replay->ballot[slot_at(&g->log, floor)->ballot]};
     groups_set_floor(&s->groups, g, &base);
 }
 
-/* Returns NULL, or the reason why the log is invalid. */
+/* Checks the replayed log, and builds its runs of ballots and its uncommitted membership. Returns
+ * NULL, or the reason why the log is invalid. */
 static const char *settle_log(struct group *g)
 {
     for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++) {
@@ -401,27 +434,30 @@ static const char *settle_log(struct group *g)
             return "has a gap";
         if (g->log.n_runs == RUNS_MAX && slot_at(&g->log, slot - 1)->ballot != i->ballot)
             return "has too many ballot changes";
+
         slot_index_add_ballot(&g->log, slot, &g->replay->ballot[i->ballot]);
         if (slot <= g->applied || !i->entry || i->entry->kind != ENTRY_MEMBER)
             continue;
         groups_set_uncommitted(g, &i->entry->u[0].membership, slot);
     }
+
     /* The checkpoint may have a membership whose entry has lost its value. */
     const struct membership *m = g->replay->uncommitted;
-    if (m && !g->uncommitted && m->slot > g->applied && m->slot <= g->log.last &&
-        slot_at(&g->log, m->slot)->state == SLOT_LOST)
+    bool is_unapplied = m && m->slot > g->applied && m->slot <= g->log.last;
+    if (is_unapplied && !g->uncommitted && slot_at(&g->log, m->slot)->state == SLOT_LOST)
         groups_set_uncommitted(g, m, m->slot);
+
     if (g->n_lost > LOST_MAX)
         return "has too many lost entries";
     return g->log.last < g->applied ? "ends before the last applied slot" : NULL;
 }
 
 /* Reserves space for the entries that are not applied. Returns false if their slabs are in use. */
-static bool claim_space(struct store *s, struct group *g)
+static bool reserve_space(struct store *s, struct group *g)
 {
     for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
         struct slot_info *i = slot_at(&g->log, slot);
-        if (i->large && !large_claim(&s->large, i->large))
+        if (i->large && !large_adopt(&s->large, i->large))
             return false;
         if (i->entry)
             store_reserve_entry(s, g, i);
@@ -439,9 +475,11 @@ static void settle_activity(struct store *s, struct group *g)
     log_space_note_group(&s->log_space, g);
 }
 
+/* Ends the replay of all groups. It refuses to start if a log or the ownership of a slab is
+ * invalid. */
 static void settle(struct store *s)
 {
-    bool claimed = true;
+    bool has_slabs = true;
     for_each_group(g, s) {
         settle_floor(s, g);
         const char *problem = settle_log(g);
@@ -451,43 +489,49 @@ static void settle(struct store *s)
                           problem);
             return;
         }
-        claimed = claimed && claim_space(s, g);
+
+        has_slabs = has_slabs && reserve_space(s, g);
         settle_activity(s, g);
         end_group_replay(g);
     }
-    if (!claimed || !large_claim_applied(&s->large)) {
+
+    if (!has_slabs || !large_adopt_applied(&s->large)) {
         MARK("replay: refused, a slab has two owners");
         replay_refuse(s, -EBADMSG, "wal: an entry refers to a slab that is already in use");
         return;
     }
+
     allocator_make_young(&s->allocator);
     opening_note_start(s);
 }
 
-/* P9: a membership is proposed only after the previous membership is committed. A later membership
- * therefore proves that commit, even if the commit is not on disk. */
-static void derive_memberships(const struct group *g, struct store_group_state *st)
+/* Finds the committed membership for the acceptor. A membership is proposed only after the previous
+ * membership is committed (P9). A later membership therefore proves that commit, even if the commit
+ * is not on disk. */
+static void derive_memberships(const struct group *g, struct store_group_state *state)
 {
     const struct uuid *self = &g->identity;
     for (uint64_t slot = g->applied + 1; g->uncommitted && slot < g->uncommitted->slot; slot++) {
         const struct entry *e = slot_at(&g->log, slot)->entry;
         if (!e || e->kind != ENTRY_MEMBER ||
-            membership_is_later(&st->committed, &e->u[0].membership))
+            membership_is_later(&state->committed, &e->u[0].membership))
             continue;
+
         MARK("replay: a membership that another one confirms");
-        st->retired |= membership_has_voter(&st->committed, self);
-        st->committed = e->u[0].membership;
-        st->committed.slot = slot;
+        state->retired |= membership_has_voter(&state->committed, self);
+        state->committed = e->u[0].membership;
+        state->committed.slot = slot;
     }
-    st->retired = st->retired && !membership_has_voter(&st->committed, self);
+
+    state->retired = state->retired && !membership_has_voter(&state->committed, self);
 }
 
-/* `lost` is scratch space. */
+/* Passes the group's recovered state to on_group. `lost` is scratch space. */
 static void report_group(struct store *s, const struct group *g, uint64_t lost[LOST_MAX])
 {
     struct paxos_log log = {
         .base = g->log.base, .n = g->log.n_runs, .cap = g->log.n_runs, .run = g->log.run};
-    struct store_group_state st = {
+    struct store_group_state state = {
         .group = g->id,
         .size_blocks = g->size_blocks,
         .promised = g->promised,
@@ -502,11 +546,13 @@ static void report_group(struct store *s, const struct group *g, uint64_t lost[L
         .identity = g->identity,
         .quarantined = g->quarantined,
     };
-    for (uint64_t slot = g->log.base.slot + 1; st.n_lost < g->n_lost; slot++)
+
+    for (uint64_t slot = g->log.base.slot + 1; state.n_lost < g->n_lost; slot++)
         if (slot_at(&g->log, slot)->state == SLOT_LOST)
-            lost[st.n_lost++] = slot;
-    derive_memberships(g, &st);
-    s->cb.on_group(s->cb.user, &st);
+            lost[state.n_lost++] = slot;
+
+    derive_memberships(g, &state);
+    s->cb.on_group(s->cb.user, &state);
 }
 
 void replay_finish(struct store *s)
@@ -515,18 +561,20 @@ void replay_finish(struct store *s)
     s->opening.provisioning = false;
     s->env.ready = true;
     log_space_recount(&s->log_space);
+
     for_each_group(g, s)
         report_group(s, g, lost);
     free(lost);
+
     env_kick(&s->env);
     s->cb.on_ready(s->cb.user, 0, NULL);
 }
 
 /* ---- uncommitted large writes: each value is loaded from its slabs, or is lost ---- */
 
-static void fill_values(struct store *s);
+static void load_large_values(struct store *s);
 
-static void on_filled(void *user, int err)
+static void on_large_value(void *user, int err)
 {
     struct store *s = user;
     struct group *g = s->groups.by_page[s->opening.fill_page];
@@ -535,10 +583,11 @@ static void on_filled(void *user, int err)
     if (err)
         make_lost(s, g, slot, slot_at(&g->log, slot)->ballot);
     if (!s->env.dead)
-        fill_values(s);
+        load_large_values(s);
 }
 
-static void fill_values(struct store *s)
+/* Reads the value of the next uncommitted large write, and ends the replay after the last one. */
+static void load_large_values(struct store *s)
 {
     struct opening *o = &s->opening;
     for (; o->fill_page < s->groups.n_pages; o->fill_page++, o->fill_slot = 0) {
@@ -552,13 +601,15 @@ static void fill_values(struct store *s)
             const struct slot_info *i = slot_at(&g->log, o->fill_slot);
             if (!i->large)
                 continue;
+
             MARK("replay: an entry's value is read from its slabs");
             i->entry->payload =
                 buf_alloc_must(s->env.reactor->arena, entry_payload_bytes(i->entry));
-            large_read(&s->large, i->large, i->entry, on_filled, s);
+            large_read(&s->large, i->large, i->entry, on_large_value, s);
             return;
         }
     }
+
     settle(s);
 }
 
@@ -569,17 +620,22 @@ static void settle_positions(struct store *s)
     const struct root *header = s->meta.header;
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
+
     s->log_space.tail_lsn = header->tail_lsn;
     /* A batch that was written there since may extend across the redo position. */
     s->log_space.redo_lsn = wal_position_at(s->wal, min_u64(header->redo_lsn, wal.head_lsn)).lsn;
+
     for_each_group(g, s) {
+        /* The log has ended before the group's creation. Its new records must not look like those
+         * of a dropped predecessor. */
         if (g->created_lsn > wal.start_lsn) {
             g->created_lsn = wal.start_lsn;
             groups_touch(&s->groups, g);
         }
+
         /* The commit does not cover entries that are appended to these slots later. */
         g->replayed_commit = min_u64(g->replayed_commit, g->log.last);
-        apply_what_can_be(s, g);
+        apply_committed(s, g);
     }
 }
 
@@ -590,8 +646,10 @@ static void on_done(void *user, int err, const char *why)
         s->cb.on_ready(s->cb.user, s->env.dead ? -EBADMSG : 0, "wal: an entry cannot be applied");
         return;
     }
+
     if (s->env.dead) /* Applying an entry has failed. */
         return;
+
     if (err || s->opening.problem) {
         replay_refuse(s, err ? err : -EBADMSG, "wal: %s", err ? why : s->opening.problem);
     } else if (s->opening.unknown_group) {
@@ -601,7 +659,7 @@ static void on_done(void *user, int err, const char *why)
                       (unsigned long long)s->opening.unknown_group);
     } else {
         settle_positions(s);
-        fill_values(s);
+        load_large_values(s);
     }
 }
 
@@ -640,6 +698,7 @@ void replay_begin(struct store *s)
         .on_done = on_done,
         .user = s,
     };
+
     for_each_group(g, s) {
         g->salvage.checkpointed = g->applied;
         g->salvage.lacks_writes = s->opening.lacks_rows;

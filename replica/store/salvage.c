@@ -29,6 +29,7 @@ bool salvage_next_member(struct store *s, uint32_t *cursor, struct salvage_membe
         g = s->groups.by_page[(*cursor)++];
     if (!g || g->dropped)
         return false;
+
     *ret = (struct salvage_member){
         .store = s,
         .state = g,
@@ -45,9 +46,12 @@ bool salvage_next_member(struct store *s, uint32_t *cursor, struct salvage_membe
         .history = &g->history,
         .membership = &g->committed,
         .table = g->snapshots.table};
+
     if (g->history.n > 0)
         ret->applied.e = g->history.run[g->history.n - 1].e;
     ret->last = ret->applied;
+
+    /* The unapplied entries give the end of the log, and may include a later recovery. */
     for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
         const struct entry *e = slot_at(&g->log, slot)->entry;
         if (has_ballot(g, slot))
@@ -67,6 +71,9 @@ void salvage_free_member(struct salvage_member *m)
 bool salvage_log_contains(const struct salvage_member *m, const struct log_pos *pos)
 {
     const struct group *g = m->state;
+
+    /* The history covers the applied entries. In the rest of the log, the first known ballot
+     * decides. */
     for (const struct run *r = g->history.run; r < g->history.run + g->history.n; r++)
         if (ballot_equal(&r->e, &pos->e) && r->last >= pos->slot)
             return true;
@@ -89,13 +96,16 @@ static uint64_t find_match(const struct salvage_member *m, const struct salvage_
         if (salvage_log_contains(chosen, &pos))
             return slot;
     }
+
     return m->recoveries == chosen->recoveries ? m->commit : m->applied.slot;
 }
 
+/* Passes over the next slot, whose entry is lost, and records it as a gap. */
 static void pass_gap(struct salvage_member *m)
 {
     uint64_t slot = ++m->state->applied;
-    m->state->salvage.lacks_writes = true;
+    m->state->salvage.lacks_writes = true; /* Trims of unwritten chunks count from now on (X7). */
+
     if (m->n_gaps == 0 || m->gap[m->n_gaps - 1].last + 1 < slot) {
         m->gap = store_reserve(m->gap, &m->cap_gaps, m->n_gaps + 1, sizeof *m->gap);
         m->gap[m->n_gaps++].first = slot;
@@ -132,21 +142,28 @@ void salvage_advance(struct salvage_member *m, const struct salvage_member *chos
 
 static const struct salvage_block unknown_block = {.unchanged_from = UINT64_MAX};
 
-/* Takes away what the member cannot know about a block as its map and its overlay show it. */
+/* Weakens the result for a block where the member's map and overlay may lack changes of it. */
 static struct salvage_block limit_knowledge(const struct salvage_read *r, struct salvage_block b)
 {
     const struct store *s = r->member->store;
     const struct group *g = r->member->state;
     uint64_t number = r->block / REGION_BLOCKS, unknown_through = group_omits_through(g, number);
+
+    /* The region's row may have been in a damaged page of the region table. */
     if (s->opening.lacks_rows) {
         const struct region *region = map_find_region(&s->map, g->page, number);
         if (!region || map_region_is_empty(region))
             unknown_through = max_u64(unknown_through, g->salvage.checkpointed);
     }
+
     if (!b.is_intact && b.birth == 0) /* Otherwise the birth is an upper bound. */
         return unknown_block;
+
+    /* A resync has skipped the entries up to its start for a stale block. */
     b.unchanged_from = max_u64(b.birth, max_u64(unknown_through, b.is_stale ? g->resync.start : 0));
-    if ((unknown_through > 0 && b.birth <= unknown_through) || (b.is_stale && g->resync.anew))
+    bool may_be_missing = unknown_through > 0 && b.birth <= unknown_through;
+    bool is_of_other_history = b.is_stale && g->resync.anew;
+    if (may_be_missing || is_of_other_history)
         b.is_intact = false;
     return b;
 }
@@ -165,6 +182,7 @@ static void describe_blocks(struct store_read *read)
         end_uniform(r, unknown_block);
         return;
     }
+
     for (uint32_t i = 0; i < r->nblocks; i++) {
         struct salvage_block b = {.is_intact = !bit_get(read->bad, i) && !bit_get(read->lost, i),
                                   .is_stale = bit_get(r->filter.stale, i),
@@ -177,6 +195,7 @@ static void describe_blocks(struct store_read *read)
         }
         r->result[i] = limit_knowledge(r, b);
     }
+
     r->is_uniform = false;
     r->fn(r);
 }
@@ -184,9 +203,14 @@ static void describe_blocks(struct store_read *read)
 static bool is_unwritten(const struct store *s, const struct group *g, uint64_t chunk)
 {
     const struct region *region = map_find_region(&s->map, g->page, chunk / REGION_CHUNKS);
-    return !s->env.dead && (!region || (!bit_get(region->row.present, chunk % REGION_CHUNKS) &&
-                                        !bit_get(region->row.stale, chunk % REGION_CHUNKS) &&
-                                        !overlay_find_chunk(&s->overlay.active, g->page, chunk)));
+    if (s->env.dead)
+        return false;
+    if (!region)
+        return true;
+
+    return !bit_get(region->row.present, chunk % REGION_CHUNKS) &&
+           !bit_get(region->row.stale, chunk % REGION_CHUNKS) &&
+           !overlay_find_chunk(&s->overlay.active, g->page, chunk);
 }
 
 void salvage_read(struct salvage_read *r)
@@ -197,6 +221,7 @@ void salvage_read(struct salvage_read *r)
         end_uniform(r, limit_knowledge(r, (struct salvage_block){.is_intact = true}));
         return;
     }
+
     r->filter = (struct store_read_filter){.most = CHUNK_BLOCKS};
     memset(r->filter.want, 0xff, sizeof r->filter.want);
     r->read = (struct store_read){
@@ -222,8 +247,11 @@ uint64_t salvage_prove_unchanged(const struct salvage_member *m, const struct sa
     /* A stale block was exact when the member fell behind. */
     if (b->is_stale && b->is_intact && slot >= b->birth && slot < g->resync.since)
         return g->resync.since;
+
     if (slot < b->unchanged_from)
         return slot;
+
+    /* The proof ends before the next gap, whose entry may have changed the block. */
     for (uint32_t i = 0; i < m->n_gaps; i++)
         if (m->gap[i].last > slot)
             return max_u64(slot, m->gap[i].first - 1);

@@ -17,6 +17,8 @@ static void on_again_timer(struct timer *t)
  * the blocks that were trimmed or replaced. */
 #define BUSY_PERIODS_MAX 6u
 
+/* Requests a checkpoint if nothing has changed for a whole period, or after too many busy periods.
+ */
 static void on_idle_timer(struct timer *t)
 {
     struct store *s = container_of(t, struct store, idle_timer);
@@ -34,8 +36,11 @@ static void start_checkpoint_if_wanted(struct store *s)
         resyncs_poll(&s->resyncs);
     if (env->dead)
         return;
-    if (env->closing ? checkpoint_is_useful(c)
-                     : env->checkpoint_requested || checkpoint_is_wanted(c)) {
+
+    /* A closing store saves all its changes. Otherwise small changes wait for the idle timer. */
+    bool is_wanted = env->closing ? checkpoint_is_useful(c)
+                                  : env->checkpoint_requested || checkpoint_is_wanted(c);
+    if (is_wanted) {
         s->busy_periods = 0;
         checkpoint_start(c);
         env_kick(env); /* It may have nothing to wait for. */
@@ -52,11 +57,13 @@ static void adjust_space(struct store *s)
         extents_adjust(&s->extents, budget_surplus(&s->budget), budget_wants_slabs(&s->budget));
 }
 
+/* Advances the checkpoint, wakes the callers that wait for room, and starts new work. */
 static void run_background_work(struct store *s)
 {
     struct store_env *env = &s->env;
     checkpoint_advance(&s->checkpoint);
     log_space_recount(&s->log_space);
+
     bool retry = env->caller_waits && env->room_changed && !env->dead;
     env->room_changed = false;
     if (retry) {
@@ -64,22 +71,30 @@ static void run_background_work(struct store *s)
         if (s->cb.on_room)
             s->cb.on_room(s->cb.user);
     }
-    /* The rest of this function sees all changes up to here. */
+
+    /* The rest of this function sees all changes up to here. Only a running checkpoint and the
+     * waiting callers need another iteration for them. */
     bool again = env->kicked && s->checkpoint.state != CHECKPOINT_IDLE;
     env->kicked = again || env->room_changed;
+
     adjust_space(s);
     if (s->checkpoint.state == CHECKPOINT_IDLE)
         start_checkpoint_if_wanted(s);
     wal_kick(s->wal); /* The WAL's own hook ran before this hook. */
 }
 
+/* Ends a requested close when no I/O is left. */
 static void try_close(struct store *s)
 {
+    /* A paused write-back has no I/O in flight, and the WAL has its changes once they are durable.
+     */
     bool paused = write_back_is_paused(&s->write_back) && s->env.durable_token >= s->env.token;
-    bool working =
-        !s->env.dead && s->env.ready && s->checkpoint.state != CHECKPOINT_IDLE && !paused;
-    if (!s->on_closed || working || s->env.n_operations > 0 || extents_are_busy(&s->extents))
+    bool is_running = s->env.ready && !s->env.dead;
+    bool is_checkpointing = is_running && s->checkpoint.state != CHECKPOINT_IDLE && !paused;
+    bool has_io = s->env.n_operations > 0 || extents_are_busy(&s->extents);
+    if (!s->on_closed || is_checkpointing || has_io)
         return;
+
     void (*done)(void *user) = s->on_closed;
     s->on_closed = NULL;
     s->env.ready = false;
@@ -93,19 +108,26 @@ static void on_iteration(struct iteration_hook *h)
     if (!env->kicked)
         return;
     env->kicked = false;
+
     if (s->opening.provisioning) {
+        /* Recovery ends only when the free space is provisioned again. */
         adjust_space(s);
         if (!env->dead && !extents_are_busy(&s->extents))
             replay_finish(s);
     } else if (env->ready && !env->dead) {
         run_background_work(s);
     }
+
     /* The open batch of a dead store may never be closed, and closing waits for its slabs. */
     if (env->dead)
         large_submit(&s->large);
+
     blocks_resume(&s->blocks);
+
+    /* A kick during this function needs another iteration, even if no event arrives. */
     if (env->kicked)
         timer_set(env->reactor, &s->again_timer, io_now(env->reactor));
+
     try_close(s);
 }
 
@@ -171,6 +193,7 @@ static void on_checkpoint(void *user)
         resyncing = store_reserve(resyncing, &cap, n + 1, sizeof(struct group *));
         resyncing[n++] = container_of(link, struct group, resync.link);
     }
+
     for (uint32_t i = 0; i < n && !s->env.dead; i++) {
         struct group *g = resyncing[i];
         if (!g->dropped)
@@ -194,7 +217,7 @@ static struct store_options with_defaults(struct store_options o)
     return o;
 }
 
-/* `sb` is the shard's view of the superblock. */
+/* `sb` comes from superblock_of_shard(). */
 static void init_disk(struct store *s, const struct store_devices *d, const struct superblock *sb)
 {
     meta_init(&s->meta, &s->env, d->meta, sb, d->shard,
@@ -203,6 +226,7 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
                                        .on_loaded = opening_on_loaded,
                                        .fill_page = fill_meta_page,
                                        .user = s});
+
     prober_init(&s->prober, &s->env, d->meta);
     s->wal_dev = d->wal;
     s->wal = wal_new(s->env.reactor, d->wal, sb->salt,
@@ -214,6 +238,7 @@ static void init_disk(struct store *s, const struct store_devices *d, const stru
     if (s->env.options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->env.options.wal_small_in_flight);
     wal_set_drive_rate(s->wal, s->env.options.drive_bytes_per_us);
+
     allocator_init(&s->allocator, (uint32_t)(sb->extent_bytes / UNIT_BYTES), on_zone_dirty, s);
     extents_init(&s->extents, &s->env, &s->allocator,
                  &(struct extents_setup){.dir = d->dir,
@@ -231,10 +256,12 @@ static void init_contents(struct store *s, const struct superblock *sb)
                                      .on_rotten = on_chunk_rotten,
                                      .may_be_last_copy = may_be_last_copy,
                                      .user = s});
+
     overlay_init(&s->overlay);
     large_init(&s->large, &s->env, s->wal, s->wal_dev->size_bytes, &s->extents, &s->prober,
                store_on_large_rewritten, s);
     groups_init(&s->groups, &s->large, sb->meta.group_pages);
+
     s->blocks = (struct blocks){.env = &s->env,
                                 .groups = &s->groups,
                                 .map = &s->map,
@@ -244,6 +271,7 @@ static void init_contents(struct store *s, const struct superblock *sb)
                                 .on_bad = s->cb.on_bad,
                                 .on_bad_history = s->cb.on_bad_history,
                                 .user = s->cb.user};
+
     list_init(&s->blocks.ops);
     list_init(&s->blocks.paused);
     list_init(&s->blocks.scattered);
@@ -257,6 +285,7 @@ static void init_background_work(struct store *s)
                                 .groups = &s->groups,
                                 .map = &s->map,
                                 .large = &s->large};
+
     s->log_space = (struct log_space){
         .env = &s->env, .wal = s->wal, .groups = &s->groups, .ring_bytes = s->wal_dev->size_bytes};
     write_back_init(&s->write_back, &s->env, &s->overlay, &s->map, &s->extents);
@@ -272,11 +301,13 @@ static void init_background_work(struct store *s)
                                         .on_floor = on_floor,
                                         .on_checkpoint = on_checkpoint,
                                         .user = s};
+
     repairs_init(&s->repairs, &s->blocks, &s->budget);
     resyncs_init(&s->resyncs, &s->checkpoint, &s->repairs);
     s->meta_scrub.checkpoint = &s->checkpoint;
     s->meta_scrub.superblock_writer = s->superblock_writer;
     s->meta_scrub.is_first_shard = s->superblock_writer == &s->own_superblock_writer;
+
     s->again_timer.fn = on_again_timer;
     s->idle_timer.fn = on_idle_timer;
     s->hook.fn = on_iteration;
@@ -289,20 +320,25 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     struct superblock own;
     assert(cb->on_ready && (d->superblock || d->superblock_writer));
     superblock_of_shard(sb, d->shard, &own);
+
     if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
         d->meta->size_bytes < meta_file_bytes(&own.meta))
         return -EINVAL;
+
     struct store *s = must_calloc(1, sizeof *s);
     s->cb = *cb;
     s->env = (struct store_env){
         .reactor = r, .options = with_defaults(*o), .on_fatal = cb->on_fatal, .user = cb->user};
     background_init(&s->env.background, r); /* Its hook must precede that of the WAL. */
+
     s->superblock_writer = d->superblock ? &s->own_superblock_writer : d->superblock_writer;
     if (d->superblock)
         superblock_writer_init(s->superblock_writer, d->superblock, sb);
+
     init_disk(s, d, &own);
     init_contents(s, &own);
     init_background_work(s);
+
     *ret = s;
     opening_begin(s);
     return 0;
@@ -322,11 +358,13 @@ void store_free(struct store *s)
 {
     if (!s)
         return;
+
     struct reactor *r = s->env.reactor;
     reactor_remove_hook(r, &s->hook);
     timer_cancel(r, &s->again_timer);
     timer_cancel(r, &s->idle_timer);
     s->env.ready = false;
+
     replay_free(s);
     table_reader_free(&s->opening.tables);
     scrub_meta_free(&s->meta_scrub);
@@ -359,12 +397,14 @@ struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
     struct dev **devs = must_calloc(s->extents.n + 3, sizeof(struct dev *));
     uint32_t n = 0;
+
     if (s->superblock_writer == &s->own_superblock_writer)
         devs[n++] = s->superblock_writer->dev;
     devs[n++] = s->meta.dev;
     devs[n++] = s->wal_dev;
     for (uint32_t i = 0; i < s->extents.n; i++)
         devs[n++] = s->extents.extent[i]->dev;
+
     *ret_n = n;
     return devs;
 }

@@ -115,6 +115,7 @@ struct dev **store_list_devs(const struct store *s, uint32_t *ret_n);
  * the shard that has the superblock must be formatted last. */
 void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
                   void (*done)(void *user, int err), void *user);
+
 /* store_note_client() records that a client request has arrived. For the next CLIENTS_NS,
  * store_has_clients() is true and background work is done in small pieces. */
 #define CLIENTS_NS NS_PER_S
@@ -142,7 +143,7 @@ bool store_can_create(const struct store *s, uint64_t group);
  * position 0. */
 void store_create_group(struct store *s, const struct wal_group *g, uint64_t seq);
 /* Drops a group that exists, in any state. From this call on, the group is unknown: no callback
- * names it, its waiting repairs, resync rounds and completion end with -ECANCELED, its other
+ * names it, its waiting repairs, resync exchanges and completion end with -ECANCELED, its other
  * requests end with -ENOENT or normally, and the callbacks of its drain, resync start and
  * store_needs_resync() are never called. A group with the same id may be created at once.
  *
@@ -156,6 +157,7 @@ void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t 
 /* Revives a member with a new identity and the membership of a later recovery, in one record. It
  * keeps its log and its blocks, and needs a resync. The caller should check store_has_room(). */
 void store_join_group(struct store *s, const struct wal_group *joined, uint64_t seq);
+
 /* The group of the following four functions must exist. They do nothing if the store is dead. */
 /* Records a promise. The ballot must not be below the group's last promise. */
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
@@ -293,7 +295,7 @@ void store_resync_start_cancel(struct store *s, uint64_t group);
  *  - -ENOSPC: the listed regions do not fit into the region table, or the extents have no space for
  *    the table of snapshots. */
 MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
-                                      const struct store_resync_start *j);
+                                      const struct store_resync_start *start);
 /* Begins the resync (docs/internals/resync.md#step-4-move-the-log-position). It asserts that
  * store_resync_start_check() succeeds. Within this iteration, it:
  *  - marks as stale all chunks that may have changed since this replica's applied slot;
@@ -301,13 +303,13 @@ MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
  *  - keeps the log above `to`, or empties the log. In the latter case the store itself writes a
  *    CUT(to.slot + 1) record. An earlier store_cut() for the acceptor's effects does no harm;
  *  - requests the checkpoint that makes these changes durable;
- *  - drops the group's waiting repairs and resync rounds, whose callbacks get -ECANCELED.
+ *  - drops the group's waiting repairs and resync exchanges, whose callbacks get -ECANCELED.
  *
  * fn is called when the changes are durable in BOTH checkpoint headers. Until then the caller must
  * not pass an append, refill, cut or commit of the group (this is asserted), but it may pass
  * promises. After a crash before the first checkpoint header, the group has its old position and
  * still needs a resync. */
-void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *start,
                         void (*fn)(void *user), void *user);
 
 /* The state of an unknown group is all zero. */
@@ -324,16 +326,16 @@ bool store_lacks_blocks(const struct store *s, uint64_t group);
  * Deltas that are older than `resync_start` settle nothing. */
 void store_take_deltas(struct store *s, struct store_chunks *c);
 void store_stale_next(struct store *s, struct store_stale *u);
-/* Begins a round, and reserves memory and space for c->most blocks. Returns false if too much data
- * is in flight or space is about to come; try again after on_resync_room or after a delay. It also
- * returns false while the group is being drained or a resync is beginning. */
+/* Begins an exchange, and reserves memory and space for c->most blocks. Returns false if too much
+ * data is in flight or space is about to come; try again after on_resync_room or after a delay. It
+ * also returns false while the group is being drained or a resync is beginning. */
 MUST_USE bool store_resync_begin(struct store *s, struct store_resync *c);
 /* Passes the source's reply to the store. The store keeps it until its applied slot reaches
  * blocks_slot and the leaf is loaded. It then settles each wanted block that the reply allows, and
- * skips blocks that an entry has written in the meantime. c->fn ends the round. */
+ * skips blocks that an entry has written in the meantime. c->fn ends the exchange. */
 void store_resync_install(struct store *s, struct store_resync *c);
-/* Ends a round whose reply will not arrive or is no longer wanted. A reply that was already passed
- * to the store is dropped. fn is not called. */
+/* Ends an exchange whose reply will not arrive or is no longer wanted. A reply that was already
+ * passed to the store is dropped. fn is not called. */
 void store_resync_abandon(struct store *s, struct store_resync *c);
 /* Sets the share in which the blocks of resyncs are written back beside clients, and the rate that
  * write-back keeps up with even without a turn. */
@@ -401,7 +403,8 @@ struct store_stats {
      * capacity_bytes. */
     uint64_t capacity_bytes, provisioned_bytes, free_bytes, reserved_bytes, pending_bytes;
     uint64_t held_back_bytes; /* The size of the reserve, which new data cannot use. */
-                              /* Used bytes that hold nothing, because a write to them failed. */
+
+    /* Used bytes that hold nothing, because a write to them failed. */
     uint64_t retired_bytes;
     /* The number of damaged map pages that were replaced. Each leaves up to 1 MiB (a leaf) or
      * 257 MiB (a page of heads) used, until the disk is formatted again. */

@@ -99,7 +99,7 @@ void store_on_large_rewritten(void *user, const struct entry *e);
 /* Applies the entries up to slot `through`, which must be committed, durable and in memory. */
 void store_apply(struct store *s, struct group *g, uint64_t through);
 /* Reserves blocks and regions for an entry that is not applied yet. */
-void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *i);
+void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *info);
 /* Drops the group in memory. */
 void store_forget_group(struct store *s, struct group *g);
 /* The effect of store_join_group() in memory. */

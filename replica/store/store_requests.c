@@ -91,16 +91,16 @@ void store_resync_start_cancel(struct store *s, uint64_t group)
 }
 
 int store_resync_start_check(const struct store *s, uint64_t group,
-                             const struct store_resync_start *j)
+                             const struct store_resync_start *start)
 {
-    return resyncs_start_check(&s->resyncs, groups_find(&s->groups, group), j);
+    return resyncs_start_check(&s->resyncs, groups_find(&s->groups, group), start);
 }
 
-void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *start,
                         void (*fn)(void *user), void *user)
 {
-    assert(store_resync_start_check(s, group, j) == 0);
-    resyncs_start(&s->resyncs, store_existing_group(s, group), j, fn, user);
+    assert(store_resync_start_check(s, group, start) == 0);
+    resyncs_start(&s->resyncs, store_existing_group(s, group), start, fn, user);
 }
 
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret)
@@ -116,6 +116,7 @@ void store_set_lacks_blocks(struct store *s, uint64_t group, bool lacks)
     struct group *g = store_existing_group(s, group);
     if (g->resync.lacks_blocks == lacks)
         return;
+
     g->resync.lacks_blocks = lacks;
     groups_touch(&s->groups, g);
     env_note_change(&s->env);
@@ -142,19 +143,19 @@ void store_stale_next(struct store *s, struct store_stale *u)
 bool store_resync_begin(struct store *s, struct store_resync *c)
 {
     assert(c->block % CHUNK_BLOCKS == 0 && c->most <= CHUNK_BLOCKS);
-    return resyncs_round_begin(&s->resyncs, c);
+    return resyncs_exchange_begin(&s->resyncs, c);
 }
 
 void store_resync_install(struct store *s, struct store_resync *c)
 {
     assert(c->fn && c->pending);
-    resyncs_round_install(c);
+    resyncs_exchange_install(c);
 }
 
 void store_resync_abandon(struct store *s, struct store_resync *c)
 {
     assert(c->pending);
-    resyncs_round_abandon(c);
+    resyncs_exchange_abandon(c);
 }
 
 void store_set_resync_share(struct store *s, bool is_urgent, uint64_t floor_bytes_per_s)
@@ -203,6 +204,7 @@ void store_rewrite_table(struct store *s, uint64_t group)
     uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
     if (blocks == 0 || blocks > budget_spare(&s->budget, RESERVE_OVERWRITE))
         return;
+
     groups_set_table(&s->groups, g, table_copy(g->snapshots.table));
     groups_touch(&s->groups, g);
 }
@@ -213,8 +215,10 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
     struct group *g = groups_find(&s->groups, group);
     if (!g)
         return;
+
     if (place->passes != g->scrub.passes)
         store_rewrite_table(s, group);
+
     g->scrub = *place;
     groups_touch(&s->groups, g);
     if (soon)
@@ -247,9 +251,13 @@ uint64_t store_last_write(const struct store *s, uint64_t group)
     const struct group *g = groups_find(&s->groups, group);
     for (uint64_t slot = g->log.last; slot > max_u64(g->applied, g->log.base.slot); slot--) {
         const struct entry *e = slot_at(&g->log, slot)->entry;
+
+        /* A lost entry may have been a write. */
         if (!e || e->kind == ENTRY_WRITE || e->kind == ENTRY_TRIM || e->kind == ENTRY_ZERO)
             return slot;
     }
+
+    /* Among the applied entries, the regions know the last change. */
     const struct map_group *regions = &s->map.group[g->page];
     uint64_t last = 0;
     for (uint32_t i = 0; i < regions->n; i++)

@@ -10,6 +10,7 @@ from samples import MESSAGES, RULES, releases
 
 # The samples never change, so they have the former names of renamed fields and enumerators.
 RENAMED = {
+    "ballot.round": "ballot.counter",
     "label.epoch": "label.change_number",
     "label.job": "label.rewrite",
     "label.root": "label.lead_group",

@@ -158,7 +158,7 @@ void talker_answer(const struct talker *t, struct frame *f)
         return;
     h->cookie = asked->cookie;
     h->group = asked->group;
-    h->ballot_round = asked->ballot.round;
+    h->ballot_round = asked->ballot.counter;
     memcpy(h->ballot_proposer, asked->ballot.proposer.b, sizeof h->ballot_proposer);
     memcpy(h->target, asked->ballot.proposer.b, sizeof h->target);
     if (h->type == MSG_PROMISE && h->body_len >= 8)

@@ -14,7 +14,7 @@ struct world {
     struct rr *rr;
     struct talker talker[FRAME_LINKS];
     struct listener *listener[2];
-    uint64_t promised; /* the highest round that it said so of, for RR_GROUP */
+    uint64_t promised; /* the highest counter that it said so of, for RR_GROUP */
     bool dropped;      /* a MEMBER_COMMAND for RR_GROUP was sent */
 };
 
@@ -40,8 +40,8 @@ static void copy_disks(struct rr *rr)
 static void heard(struct talker *t, const struct msg *m)
 {
     struct world *w = t->user;
-    if (m->type == MSG_PROMISE && m->group == RR_GROUP && m->ballot.round > w->promised)
-        w->promised = m->ballot.round;
+    if (m->type == MSG_PROMISE && m->group == RR_GROUP && m->ballot.counter > w->promised)
+        w->promised = m->ballot.counter;
 }
 
 static void on_accept(struct listener *l, struct conn *c)
@@ -119,7 +119,7 @@ static void end(struct world *w)
     sim_reactor_crash(rr->sim, SIM_KILL);
     rr_start_ok(rr);
     const struct replica_group *g = rr_group(rr);
-    MUST(w->promised == 0 || w->dropped || (g && g->acceptor.promised.round >= w->promised));
+    MUST(w->promised == 0 || w->dropped || (g && g->acceptor.promised.counter >= w->promised));
     rr_free(rr);
 }
 

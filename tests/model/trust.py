@@ -13,7 +13,7 @@ The model checks these properties:
 - Once the thief is silent, all hosts open with equal books. A host needs the operator only if
   fewer than half of the hosts that it knows are left, or if none of them has the news.
 
-A round is one step, and so is a minute. The model has one daemon on each host, and has no catalog,
+A poll is one step, and so is a minute. The model has one daemon on each host, and has no catalog,
 volumes, tokens or settings. It leaves out what the thief does while the promise excuses it.
 Addresses have a model of their own.
 """
@@ -128,7 +128,7 @@ class Gate:
         return book, enough and (accused <= removed(book) or self.has("dispute"))
 
     def outcomes(self, me, h, honest, liars, quiet):
-        """Returns all results of a round. A liar may add any records, and a quiet thief none."""
+        """Returns all results of a poll. A liar may add any records, and a quiet thief none."""
         forged = {"X"} | {n.lower() for n in self.voters(me, h.book) | {me}}
         if len(liars) > 1:  # Several thieves accuse one host, all honest hosts, or none.
             accuse = [NONE, frozenset(n.lower() for n, _ in honest)] + [{r} for r in forged - {"X"}]
@@ -170,8 +170,8 @@ class Gate:
         return frozenset(filter(is_excused, removed(s.ordered) - removed(h.book)))
 
     def excuses_while_isolated(self, live, me, reached):
-        """An isolated host learns a removal in a round with half of the hosts, of which one is
-        informed, unless the thief lies in that round."""
+        """An isolated host learns a removal in a poll with half of the hosts, of which one is
+        informed, unless the thief lies in that poll."""
         h = live[me]
         if 2 * len(reached | {me}) < len(self.voters(me, h.book)):
             return h.excused
@@ -209,7 +209,7 @@ class Gate:
             if not live[n].expired and (live[n].open or not self.has("answers nobody"))
         )
         for reached in subsets(peers):
-            step = self.minute_steps if h.open else self.round_steps
+            step = self.minute_steps if h.open else self.poll_steps
             for needs_thief, label, new in step(s, live, me, reached):
                 yield ("?" if needs_thief or reached != peers else "") + label, new
         yield from self.operator_steps(live, me, h, stranded)
@@ -229,10 +229,10 @@ class Gate:
                 new = h._replace(open=False, isolated=not self.has("stops serving"))
             yield heard != reached, f"for a minute {me} hears {text(heard)}", self.learn(new, book)
 
-    def round_steps(self, s, live, me, reached):
+    def poll_steps(self, s, live, me, reached):
         """R2."""
         h = live[me]
-        if h.isolated and self.has("runs no round"):
+        if h.isolated and self.has("runs no poll"):
             return
         thieves = self.voters(me, h.book) & removed(s.ordered)
         excused = self.excuses(s, live, me, reached)
@@ -245,7 +245,7 @@ class Gate:
                     new = h._replace(open=True, isolated=False, excused=excused)
                 elif h.isolated and not liars:
                     new = h._replace(excused=self.excuses_while_isolated(live, me, reached))
-                label = f"{me} can reach {text(reached)} in a round{lies}"
+                label = f"{me} can reach {text(reached)} in a poll{lies}"
                 yield bool(liars + quiet), label, self.learn(new, book)
 
     def operator_steps(self, live, me, h, stranded):
@@ -258,7 +258,7 @@ class Gate:
             yield f"the override of {me} ends", h._replace(waived=False)
         elif not news and me != "Z" and not self.has("no override"):
             yield f"{me} starts with --minority", h._replace(
-                waived=True, open=h.open or self.has("skips the round")
+                waived=True, open=h.open or self.has("skips the poll")
             )
 
     def side_doors(self, me, h):
@@ -267,7 +267,7 @@ class Gate:
         if self.has("stores addresses"):
             yield f"?{me} stores the thief's addresses", h._replace(misled=True)
         if self.has("serves meanwhile"):
-            yield f"?{me} serves before its round has ended", h._replace(open=True)
+            yield f"?{me} serves before its poll has ended", h._replace(open=True)
 
     def script_steps(self, s, live, op):
         kind, who = op[0], op[1:]
@@ -395,13 +395,13 @@ WRONG = [
     ("ABCD", "-D", "R2 a dispute is ignored"),
     ("ABCDE", "-E", "R3 an open daemon is never isolated"),
     ("ABC", "", "R3 an isolated daemon stops serving"),
-    ("ABCDE", "-E", "R3 an isolated daemon runs no round"),
+    ("ABCDE", "-E", "R3 an isolated daemon runs no poll"),
     ("ABCDE", "-E", "R3 any answer keeps it open"),
     ("ABCZ", "-A", "R4 a command saves the first book"),
     ("ABCD", "-D", "R5 a closed daemon stores addresses"),
     ("ABC", "-C", "R6 a removal is reported before it is saved"),
     ("ABC", "!BC", "R7 no override"),
-    ("ABCDE", "-E !BC", "R7 the override skips the round"),
+    ("ABCDE", "-E !BC", "R7 the override skips the poll"),
     ("ABCD", "-A", "R7 reconnect without a key takes records"),
     ("ABCDEF", "-F !ABC *D", "R7 reconnect replaces the book"),
     ("ABC", "-C", "the limit: a promise with no exception"),

@@ -81,9 +81,9 @@ static const char *ballot_text(const struct trace *t, const struct ballot *b)
     static char text[4][48];
     static unsigned next_buffer;
     char *to = text[next_buffer++ % 4];
-    if (b->round == 0)
+    if (b->counter == 0)
         return "none";
-    snprintf(to, sizeof text[0], "%llu.%s", LLU(b->round), proposer_name(t, &b->proposer));
+    snprintf(to, sizeof text[0], "%llu.%s", LLU(b->counter), proposer_name(t, &b->proposer));
     return to;
 }
 
@@ -129,7 +129,7 @@ static const char *pos_text(const struct trace *t, const struct log_pos *at)
     static char text[2][80];
     static unsigned next_buffer;
     char *to = text[next_buffer++ % 2];
-    if (at->e.round == 0)
+    if (at->e.counter == 0)
         snprintf(to, sizeof text[0], "slot %llu", LLU(at->slot));
     else
         snprintf(to, sizeof text[0], "slot %llu of %s", LLU(at->slot), ballot_text(t, &at->e));
@@ -398,7 +398,7 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
     int len = snprintf(name, sizeof name, "%s", wire_type_name(m.type));
     if (m.group > SIM_GROUP)
         snprintf(name + len, sizeof name - (size_t)len, " of group %llu", LLU(m.group));
-    if (m.ballot.round)
+    if (m.ballot.counter)
         say(t, "%s -> %s  %s [%s]%s%s", from, to, name, ballot_text(t, &m.ballot),
             what[0] ? " " : "", what);
     else

@@ -28,6 +28,7 @@ static void entry_free(struct cache_entry *entry)
     free(entry);
 }
 
+/* Drops the least recently used entries. Those that are in use stay, even above the limit. */
 static void shrink_to(struct cache *c, size_t max_bytes)
 {
     while (c->bytes > max_bytes && !list_empty(&c->unused)) {
@@ -55,7 +56,8 @@ void cache_clear(struct cache *c)
     assert(!c->tree);
 }
 
-/* The caller holds the lock. This function releases it while it waits for the target. */
+/* Adds an entry, so that other threads wait for it, and fetches its content. The caller holds the
+ * lock. This function releases it while it waits for the target. */
 static struct cache_entry *fetch_entry(struct cache *c, const struct cache_key *key)
 {
     struct cache_entry *entry = must_calloc(1, sizeof *entry);
@@ -73,7 +75,7 @@ static struct cache_entry *fetch_entry(struct cache *c, const struct cache_key *
     if (err) {
         entry->state = ENTRY_FAILED;
         entry->failure = memcpy(must_realloc(NULL, sizeof why), &why, sizeof why);
-        tdelete(entry, &c->tree, compare_keys);
+        tdelete(entry, &c->tree, compare_keys); /* The next call must fetch again. */
     } else {
         assert(content.len > 0);
         entry->state = ENTRY_READY;
@@ -121,6 +123,7 @@ void cache_release(struct cache *c, struct cache_entry *entry)
     assert(entry->n_users > 0);
     entry->n_users--;
 
+    /* A failed entry is no longer in the tree, so its last user frees it. */
     if (entry->n_users == 0 && entry->state == ENTRY_FAILED)
         entry_free(entry);
     else if (entry->n_users == 0)

@@ -27,6 +27,7 @@ static struct repo repo;
 static struct manifest manifest;
 static struct reader reader;
 
+/* Sets up the reader from the data that qbd backup open has passed: a header and the manifest. */
 static int take_handover(const struct open_handover *handover, size_t bytes, struct why *why)
 {
     bool is_same_version =

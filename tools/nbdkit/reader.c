@@ -162,6 +162,7 @@ int reader_read(struct reader *r, void *buffer, uint64_t offset, uint64_t length
 
 /* ---- finding holes ---- */
 
+/* Returns the run of holes, or of data, that begins at `offset`. */
 static struct reader_extent extent_in_index(const struct region_index *index, uint64_t offset,
                                             uint64_t max_length)
 {

@@ -47,7 +47,7 @@ static bool is_better(const struct relayed_report *a, const struct relayed_repor
 
 static bool is_later(const struct relayed_report *a, const struct relayed_report *b)
 {
-    return !b || a->round > b->round;
+    return !b || a->counter > b->counter;
 }
 
 static void take_report(struct verdict *v, const struct relayed_report *report)

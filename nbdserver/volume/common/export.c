@@ -40,6 +40,7 @@ void export_submit(struct export *x, struct export_request *r)
     assert(r->done && r->op <= EXPORT_CACHE);
     assert((r->length == 0) == (r->op == EXPORT_FLUSH) && r->offset <= UINT64_MAX - r->length);
     assert((r->flags & ~(EXPORT_FUA | (r->op == EXPORT_ZERO ? EXPORT_NO_HOLE : 0))) == 0);
+
     if (r->op == EXPORT_WRITE) {
         assert_pieces(r);
     } else if (r->op == EXPORT_BLOCK_STATUS) {
@@ -48,6 +49,7 @@ void export_submit(struct export *x, struct export_request *r)
     } else {
         assert(r->n_pieces == 0);
     }
+
     x->submit(x, r);
 }
 
@@ -58,6 +60,7 @@ void export_complete(struct export_request *r, int error)
         assert_pieces(r);
     if (!error && r->op == EXPORT_BLOCK_STATUS)
         assert_extents(r);
+
     r->error = error;
     r->done(r);
 }
@@ -77,10 +80,12 @@ uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES
          */
         off[n] = (uint32_t)(offset % BLOCK_SIZE);
         len[n] = length < to_boundary ? length : to_boundary;
+
         offset += len[n];
         length -= len[n];
         n++;
     }
+
     return n;
 }
 
@@ -95,16 +100,22 @@ void export_set_extents(struct export_request *r, const struct status_extent *ex
     struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t at = r->offset, end = r->offset + r->length, block = r->offset / BLOCK_SIZE;
     uint32_t k = 0;
+
     for (uint32_t i = 0; i < n && at < end; i++) {
         uint32_t flags = extent[i].flags & STATUS_EXTENT_CHANGED
                              ? NBD_STATE_DIRTY
                              : extent[i].flags & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
+
+        /* Neighbors may differ only in flags that NBD does not have, and are then merged. */
         if (k == 0 || to[k - 1].flags != flags)
             to[k++] = (struct export_extent){.flags = flags};
+
+        /* The request may begin and end inside a block. */
         block += extent[i].nblocks;
         uint64_t stop = min_u64(block * BLOCK_SIZE, end);
         to[k - 1].length += stop - at;
         at = stop;
     }
+
     r->n_status_extents = k;
 }

@@ -13,6 +13,7 @@ static uint64_t paid_ns(const struct limiter *t)
     return max_u64(t->requests_paid_ns, t->bytes_paid_ns);
 }
 
+/* Returns the time at which both buckets hold the allowance of a turn. */
 static uint64_t next_turn_ns(const struct limiter *t)
 {
     return max_u64(paid_ns(t) + TURN_NS, t->burst_ns) - t->burst_ns;
@@ -34,6 +35,7 @@ static void on_timer(struct timer *timer)
         w->turn_until_ns = now + TURN_NS;
         w->on_turn(w);
     }
+
     set_timer(t);
 }
 
@@ -46,10 +48,12 @@ void limiter_init(struct limiter *t, struct reactor *r)
 void limiter_set(struct limiter *t, struct rate_limit limit, uint64_t burst_ns)
 {
     assert(burst_ns >= TURN_NS);
+
     if (limit.iops != t->limit.iops)
         t->requests_paid_ns = 0;
     if (limit.kib_per_s != t->limit.kib_per_s)
         t->bytes_paid_ns = 0;
+
     t->limit = limit;
     t->burst_ns = burst_ns;
     set_timer(t);
@@ -66,6 +70,7 @@ bool limiter_allows(const struct limiter *t, const struct limiter_waiter *w)
     return has_turn && !limiter_has_debt(t);
 }
 
+/* Takes an amount from a bucket whose rate is per_s. A rate of 0 means that there is no limit. */
 static void charge(uint64_t *paid, uint64_t now, uint32_t amount, uint64_t per_s)
 {
     if (per_s > 0)
@@ -85,6 +90,7 @@ void limiter_wait(struct limiter *t, struct limiter_waiter *w,
     assert(!w->limiter);
     if (list_empty(&t->waiters))
         t->waiting_since_ns = io_now(t->reactor);
+
     *w = (struct limiter_waiter){.limiter = t, .on_turn = on_turn};
     list_push_back(&t->waiters, &w->link);
     set_timer(t);
@@ -95,10 +101,12 @@ void limiter_cancel(struct limiter_waiter *w)
     struct limiter *t = w->limiter;
     if (!t)
         return;
+
     w->limiter = NULL;
     list_remove(&w->link);
     if (!list_empty(&t->waiters))
         return;
+
     t->waited_ns += io_now(t->reactor) - t->waiting_since_ns;
     timer_cancel(t->reactor, &t->timer);
 }

@@ -36,12 +36,14 @@ static bool take_seconds(const char *decimal, uint32_t *ret)
     return true;
 }
 
-/* Refuses control characters, because the text appears in messages. */
+/* Decodes hexadecimal text into `text`, which must still be empty. It refuses control characters,
+ * because the text appears in messages. */
 static bool take_text(const char *hex, char *text, size_t cap)
 {
     size_t len = strspn(hex, hex_digits);
     if (hex[len] || len % 2 != 0 || len / 2 >= cap || text[0])
         return false;
+
     for (size_t i = 0; i < len / 2; i++) {
         unsigned long byte = strtoul((char[]){hex[2 * i], hex[2 * i + 1], 0}, NULL, 16);
         if (byte < ' ' || byte == 0x7f)
@@ -58,6 +60,7 @@ static bool set_once(bool *flag)
     return !was_set;
 }
 
+/* Takes an option without a value. Returns false if it is unknown, repeated or not allowed here. */
 static bool take_flag(struct export_name *n, const char *key)
 {
     if (strcmp(key, "ro") == 0)
@@ -72,6 +75,8 @@ static bool take_flag(struct export_name *n, const char *key)
         return set_once(&n->relay);
     if (strcmp(key, "standby") == 0)
         return set_once(&n->relay) && set_once(&n->standby);
+
+    /* Only another front end may give these options, after +relay or +standby. */
     if (n->relay && strcmp(key, "watch") == 0)
         return set_once(&n->watcher);
     if (n->relay && strcmp(key, "local") == 0)
@@ -81,6 +86,8 @@ static bool take_flag(struct export_name *n, const char *key)
     return n->standby && strcmp(key, "operator") == 0 && set_once(&n->client.is_operator);
 }
 
+/* Takes an option with a value. Returns false if it is unknown, malformed, repeated or not allowed
+ * here. */
 static bool take_value(struct export_name *n, const char *key, const char *value)
 {
     struct client_identity *c = &n->client;
@@ -92,6 +99,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return uuid_is_zero(&n->snapshot_id) && snapshot_id_parse(value, &n->snapshot_id);
     if (strcmp(key, "fail-after") == 0)
         return n->fail_after_s == 0 && take_seconds(value, &n->fail_after_s);
+
+    /* The remaining options must follow +relay or +standby. */
     if (!n->relay)
         return false;
     if (strcmp(key, "bound") == 0)
@@ -102,6 +111,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return n->ticket.serial == 0 && take_number(value, &n->ticket.serial);
     if (n->watcher && strcmp(key, "offer") == 0)
         return n->offer == 0 && take_number(value, &n->offer);
+
+    /* Only a standby may describe its client. C9: the holder does not believe a client host. */
     if (!n->standby)
         return false;
     if (strcmp(key, "via") == 0)
@@ -120,15 +131,19 @@ const char *export_name_parse(const uint8_t *text, size_t len, struct export_nam
     struct export_name n;
     if (len >= sizeof copy || memchr(text, 0, len))
         return bad_name;
+
     memset(&n, 0, sizeof n);
     memcpy(copy, text, len);
     copy[len] = '\0';
+
+    /* The text before the first option is VOLUME or VOLUME@SNAPSHOT. */
     char *snapshot = strsep(&options, "+"), *volume = strsep(&snapshot, "@");
     if ((volume[0] && !parse_is_valid_name(volume)) || (snapshot && !parse_is_valid_name(snapshot)))
         return bad_name;
     memcpy(n.volume, volume, strlen(volume));
     if (snapshot)
         memcpy(n.snapshot, snapshot, strlen(snapshot));
+
     while (options) {
         char *value = strsep(&options, "+"), *key = strsep(&value, "=");
         if (!(value ? take_value(&n, key, value) : take_flag(&n, key)))
@@ -136,8 +151,10 @@ const char *export_name_parse(const uint8_t *text, size_t len, struct export_nam
                    "+ro, +single, +holder, +id=ID, +snapshot=ID, +token=HEX and "
                    "+fail-after=SECONDS";
     }
+
     if (n.standby && export_name_has_snapshot(&n))
         return "no such export: a snapshot has no holder, so +standby does not apply";
+
     memcpy(ret, &n, sizeof n);
     return NULL;
 }
@@ -165,6 +182,7 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
     char *at = stpcpy(text, n->volume);
     if (n->snapshot[0])
         at = stpcpy(stpcpy(at, "@"), n->snapshot);
+
     at = stpcpy(at, n->read_only ? "+ro" : "");
     at = stpcpy(at, n->holder ? "+holder" : "");
     if (n->has_token)
@@ -177,6 +195,8 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
     at = stpcpy(at, n->device ? "+device" : "");
     if (n->fail_after_s != 0)
         at += snprintf(at, 23, "+fail-after=%" PRIu32, n->fail_after_s);
+
+    /* The parser accepts the remaining options only after +relay or +standby. */
     if (!n->relay)
         return;
     at = stpcpy(at, n->standby ? "+standby" : "+relay");
@@ -190,6 +210,7 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
         at = put_number(at, "+session=", n->ticket.session);
     if (n->ticket.serial != 0)
         at = put_number(at, "+serial=", n->ticket.serial);
+
     if (!n->standby)
         return;
     at = stpcpy(at, n->candidate ? "+candidate" : "");

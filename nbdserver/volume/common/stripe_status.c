@@ -71,7 +71,10 @@ struct status_extent *stripe_status_merge(const struct stripe_status *s, uint32_
     uint32_t n = 0;
     for (uint32_t i = 0; i < s->n; i++)
         all[i] = (struct cursor){s->extent[i], s->extent[i] + s->n_extents[i], s->ask[i].block, 0};
+
+    /* Each pass of the loop adds a run of blocks with equal flags, which may span many chunks. */
     for (uint64_t at = s->range.block, end; at < s->range.block + s->range.nblocks; at = end) {
+        /* Move all cursors to `at`, and find the extent of the group that has this block. */
         const struct status_extent *here = NULL;
         for (uint32_t i = 0; i < s->n; i++) {
             seek(&all[i], stripe_set_blocks_before(&s->set, s->ask[i].index, at));
@@ -79,13 +82,17 @@ struct status_extent *stripe_status_merge(const struct stripe_status *s, uint32_
                 all[i].extent < all[i].end)
                 here = all[i].extent;
         }
+
+        /* Stop where an answer has ended, or where the result has no room for another extent. */
         if (!here || (n == most && to[n - 1].flags != here->flags))
             break;
+
         if (n == 0 || to[n - 1].flags != here->flags)
             to[n++].flags = here->flags;
         end = end_of_run(s, all, here->flags);
         to[n - 1].nblocks += (uint32_t)(end - at);
     }
+
     assert(n > 0);
     *ret_n = n;
     return to;

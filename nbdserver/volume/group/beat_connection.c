@@ -45,6 +45,8 @@ void beat_connection_poll(struct beat_connection *b, const struct endpoint *self
     static const struct dialer_handler handler = {
         .on_up = on_up, .on_msg = on_reply, .on_problem = on_problem, .on_closed = on_closed};
     uint64_t now = io_now(self->reactor);
+
+    /* A silent connection may be half open. A later call opens it again. */
     if (dialer_is_up(&b->dialer) && b->asked_ns != 0 && now > b->asked_ns + silent_ns)
         dialer_close(&b->dialer);
     else if (b->dialer.state == DIALER_CLOSED && now >= b->retry_ns &&
@@ -56,6 +58,7 @@ bool beat_connection_send(struct beat_connection *b, const struct msg *m)
 {
     if (!b || !dialer_is_up(&b->dialer) || !wire_peer_has_room(&b->dialer.wire))
         return false;
+
     dialer_send(&b->dialer, m);
     if (m->type == MSG_BEAT && b->asked_ns == 0)
         b->asked_ns = io_now(b->dialer.self->reactor);
@@ -76,6 +79,7 @@ void beat_connection_free(struct beat_connection *b)
         free(b);
         return;
     }
+
     b->user = NULL;
     dialer_close(&b->dialer);
 }

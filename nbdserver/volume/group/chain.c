@@ -63,6 +63,8 @@ static uint32_t find_candidates(const struct group_session *g)
     return links;
 }
 
+/* K2: a trial times entries that all voters get directly. The first remote voter to acknowledge
+ * them becomes the passing voter, and the last one the last voter. */
 static void begin_trial(struct group_session *g)
 {
     struct session_chain *c = &g->chain;
@@ -119,6 +121,7 @@ void chain_on_accepted(struct group_session *g, uint32_t link)
     if (c->trial.awaited != 0)
         return;
 
+    /* All remote voters have acknowledged the trial. */
     c->last = link;
     c->bytes = 0;
     c->direct_ns_per_kib = (io_now(g->reactor) - c->trial.began_ns) / (c->trial.bytes[link] >> 10);
@@ -128,7 +131,8 @@ void chain_on_accepted(struct group_session *g, uint32_t link)
 
 /* ---- the chain ---- */
 
-/* K7: a chain that breaks again and again costs less and less. */
+/* K6: the last voter ends its stream when the chain breaks, so an OPEN reveals a break. K7: each
+ * break pauses the chain for longer, so that a chain which breaks again and again costs little. */
 void chain_on_open(struct group_session *g, uint32_t link)
 {
     struct session_chain *c = &g->chain;

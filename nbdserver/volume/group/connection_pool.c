@@ -55,20 +55,23 @@ static void close_beats(struct shard_connection *c)
     c->beats = NULL;
 }
 
-/* The links of a daemon's other shards wait for the same handshake, so they get the reason too. */
+/* Logs a problem, and takes the links down. The links of the daemon's other shards may wait for the
+ * same handshake, so they get the reason too. */
 static void note_problem(struct shard_connection *c, const char *why)
 {
     if (!list_empty(&c->links) && error_filter_admits(&c->log_filter, now_of(c), why))
         log_warning("%s (%s): %s", c->disk.name, c->disk.address, why);
+
     if (c->probes.unanswered_since_ns == 0)
         c->probes.unanswered_since_ns = now_of(c);
     close_beats(c);
     c->saturated_ns = 0;
     links_on_down(c, why);
+
     list_for_each(l, &c->pool->connections) {
-        struct shard_connection *o = connection_at(l);
-        if (o->waits_for_handshake && uuid_same_disk(&o->disk.identity, &c->disk.identity))
-            links_on_down(o, why);
+        struct shard_connection *other = connection_at(l);
+        if (other->waits_for_handshake && uuid_same_disk(&other->disk.identity, &c->disk.identity))
+            links_on_down(other, why);
     }
 }
 
@@ -118,6 +121,7 @@ static void probe(struct shard_connection *c)
     assert(shard_of_group(c->shard, c->n_shards) == c->shard);
     dialer_send(&c->dialer,
                 &(struct msg){.type = MSG_PROBE, .group = c->shard, .target = c->disk.identity});
+
     p->sent_ns = now_of(c);
     p->n_unanswered++;
     if (p->unanswered_since_ns == 0)
@@ -125,6 +129,7 @@ static void probe(struct shard_connection *c)
     shard_connection_ask(c);
 }
 
+/* A probe has been answered, so the path can carry large messages. */
 static void on_probe_ack(struct shard_connection *c)
 {
     uint64_t sent_ns = c->probes.sent_ns, now = now_of(c);
@@ -132,7 +137,9 @@ static void on_probe_ack(struct shard_connection *c)
                                 .answered_ns = now,
                                 .handled_ns = sent_ns,
                                 .round_trip_ns = now - sent_ns};
-    /* It opens before it is needed, because a handshake on a busy link can outlast a lease. */
+
+    /* The beat connection opens before it is needed, because a handshake on a busy link can outlast
+     * a lease. A local connection needs none. */
     if (!c->beats && !c->dialer.wire.conn->is_local &&
         strncmp(c->disk.address, "unix:", strlen("unix:")) != 0) {
         c->beats = beat_connection_new(links_on_beat_reply, c);
@@ -166,6 +173,7 @@ static void count_network_wait(struct shard_connection *c)
     c->acknowledged_bytes = d.acknowledged_bytes;
 }
 
+/* Decides once for each tick whether the network is the limit, which enables chained writes. */
 static void judge_network(struct connection_pool *pool, uint64_t elapsed_ns)
 {
     uint64_t percent = min_u64(100 * pool->network_wait_ns / max_u64(elapsed_ns, 1), 100);
@@ -178,15 +186,17 @@ static void judge_network(struct connection_pool *pool, uint64_t elapsed_ns)
 
 /* ---- the dialer's events ---- */
 
+/* F5: a thread has one handshake at a time with each daemon. This lets the next connection to the
+ * daemon begin, and tells all of them the number of shards, if the HELLO has arrived. */
 static void end_handshake(struct connection_pool *pool, const struct shard_connection *c)
 {
     list_for_each(l, &pool->connections) {
-        struct shard_connection *o = connection_at(l);
-        if (!uuid_same_disk(&o->disk.identity, &c->disk.identity))
+        struct shard_connection *other = connection_at(l);
+        if (!uuid_same_disk(&other->disk.identity, &c->disk.identity))
             continue;
-        o->n_shards = (uint32_t)max_u64(o->n_shards, c->dialer.n_shards);
-        if (o->waits_for_handshake)
-            timer_set(pool->self.reactor, &o->retry, now_of(o));
+        other->n_shards = (uint32_t)max_u64(other->n_shards, c->dialer.n_shards);
+        if (other->waits_for_handshake)
+            timer_set(pool->self.reactor, &other->retry, now_of(other));
     }
 }
 
@@ -196,6 +206,7 @@ static void on_up(struct dialer *d)
     c->backoff_ns = BACKOFF_MIN_NS;
     c->asked_ns = c->probes.sent_ns = c->probes.round_trip_ns = 0;
     c->log_filter = (struct error_filter){0};
+
     log_info("connected to %s (%s)", c->disk.name, d->wire.conn->peer);
     end_handshake(c->pool, c);
     links_on_up(c);
@@ -205,13 +216,17 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 {
     struct shard_connection *c = shard_connection_of(d);
     uint64_t sent_ns = c->probes.sent_ns;
-    /* While a probe is unanswered, no further question may come that would restart the limit. */
+
+    /* A message restarts the limit for silence. While a probe is unanswered, the limit must keep
+     * running, because no further question may come that would start it again. */
     c->asked_ns = m->type != MSG_PROBE_ACK && c->probes.n_unanswered > 0 ? now_of(c) : 0;
     c->asked_end = d->wire.conn->queued_bytes;
+
     /* The first probe follows the replica's first answer. Sent earlier, it would share a large
      * packet with the first reports, and a path with a wrong MTU would drop them too. */
     if (sent_ns == 0)
         probe(c);
+
     if (m->type == MSG_PROBE_ACK)
         on_probe_ack(c);
     else
@@ -231,7 +246,7 @@ static void on_room(struct dialer *d)
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
-    /* A closed disk accepts the handshake, which has reset the pause. */
+    /* A closed disk accepts the handshake before it refuses, and that has reset the backoff. */
     if (problem->error == -EBUSY)
         container_of(d, struct shard_connection, dialer)->backoff_ns = BACKOFF_MAX_NS;
     note_problem(shard_connection_of(d), problem->text);
@@ -240,10 +255,13 @@ static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 static void on_closed(struct dialer *d)
 {
     struct shard_connection *c = shard_connection_of(d);
+    /* The connection was retired while it was open. */
     if (!c->pool) {
         free(c);
         return;
     }
+
+    /* F5: quickly repeated handshakes would keep an overloaded peer from finishing any. */
     bool is_overloaded = d->n_shards == 0 && now_of(c) - d->opened_ns >= HELLO_TIMEOUT_NS;
     retry_later(c, is_overloaded ? BACKOFF_OVERLOADED_NS : BACKOFF_MAX_NS);
     end_handshake(c->pool, c);
@@ -251,7 +269,7 @@ static void on_closed(struct dialer *d)
 
 /* ---- connecting ---- */
 
-/* Returns true if the disk's address has changed. */
+/* Copies the disk's entry from the address book. Returns true if its address has changed. */
 static bool look_up(struct shard_connection *c)
 {
     struct node disk;
@@ -259,6 +277,7 @@ static bool look_up(struct shard_connection *c)
         return false;
     if (disk.flags & NODE_REMOVED || disk.role != ROLE_REPLICA)
         disk.address[0] = 0;
+
     bool has_changed = strcmp(c->disk.address, disk.address) != 0;
     c->disk = disk;
     links_copy_name(c);
@@ -268,14 +287,15 @@ static bool look_up(struct shard_connection *c)
 static bool daemon_is_in_handshake(const struct shard_connection *c)
 {
     list_for_each(l, &c->pool->connections) {
-        const struct shard_connection *o = connection_at(l);
-        if (uuid_same_disk(&o->disk.identity, &c->disk.identity) &&
-            (o->dialer.state == DIALER_CONNECTING || o->dialer.state == DIALER_GREETING))
+        const struct shard_connection *other = connection_at(l);
+        if (uuid_same_disk(&other->disk.identity, &c->disk.identity) &&
+            (other->dialer.state == DIALER_CONNECTING || other->dialer.state == DIALER_GREETING))
             return true;
     }
     return false;
 }
 
+/* Connects, unless no link needs the connection or another handshake is under way (F5). */
 static void on_retry(struct timer *t)
 {
     static const struct dialer_handler handler = {.on_up = on_up,
@@ -284,10 +304,12 @@ static void on_retry(struct timer *t)
                                                   .on_room = on_room,
                                                   .on_problem = on_problem,
                                                   .on_closed = on_closed};
+
     struct shard_connection *c = container_of(t, struct shard_connection, retry);
     c->waits_for_handshake = daemon_is_in_handshake(c);
     if (list_empty(&c->links) || c->waits_for_handshake)
         return;
+
     look_up(c);
     if (!c->disk.address[0])
         note_problem(c, "its disk was removed, or is not in the address book yet");
@@ -298,6 +320,7 @@ static void on_retry(struct timer *t)
 
 void shard_connection_wake(struct shard_connection *c)
 {
+    /* A new link does not shorten the long backoff for an overloaded peer. */
     bool spares_peer = c->retry.heap_index && c->backoff_ns > BACKOFF_MAX_NS;
     if (c->dialer.state == DIALER_CLOSED && !spares_peer)
         timer_set(c->pool->self.reactor, &c->retry,
@@ -306,14 +329,17 @@ void shard_connection_wake(struct shard_connection *c)
 
 /* ---- time ---- */
 
+/* Removes a connection without links from the pool. If it is open, on_closed() frees it later. */
 static void retire(struct shard_connection *c)
 {
     assert(list_empty(&c->links));
     timer_cancel(c->pool->self.reactor, &c->retry);
     list_remove(&c->link);
+
     end_handshake(c->pool, c);
     close_beats(c);
     hash_free(&c->links_by_number);
+
     c->pool = NULL;
     if (c->dialer.state == DIALER_CLOSED)
         free(c);
@@ -321,6 +347,7 @@ static void retire(struct shard_connection *c)
         dialer_close(&c->dialer);
 }
 
+/* Reconnects where the address of a disk, or that of this front end, has changed. */
 static void follow_book(struct connection_pool *pool)
 {
     struct node self;
@@ -330,6 +357,7 @@ static void follow_book(struct connection_pool *pool)
         self_has_moved = pool->own_address[0] && strcmp(pool->own_address, self.address) != 0;
         TEXT_SET(pool->own_address, self.address);
     }
+
     list_for_each(l, &pool->connections) {
         if (look_up(connection_at(l))) {
             MARK("link: the disk has a new address");
@@ -359,16 +387,23 @@ static void watch(struct shard_connection *c, uint64_t now, uint64_t lease_ns)
     const struct probes *p = &c->probes;
     if (c->asked_ns != 0)
         note_movement(c, now);
+
     if (c->beats)
         beat_connection_poll(c->beats, &c->pool->self, &c->disk, SILENT_LEASES * lease_ns);
+
     if (c->asked_ns != 0 && now > c->asked_ns + SILENT_LEASES * lease_ns) {
         MARK("volume: silent link dropped");
         reconnect(c,
                   "it stopped answering (its host or daemon hangs, or the network drops packets)");
-    } else if (p->sent_ns == 0 ? now > c->dialer.heard_ns + REPORT_INTERVAL_NS
-                               : p->n_unanswered == 0 && now >= p->sent_ns + PROBE_INTERVAL_NS) {
-        probe(c);
+        return;
     }
+
+    /* The first probe normally follows the replica's first message, but that may never come. */
+    bool probe_is_due = p->sent_ns == 0
+                            ? now > c->dialer.heard_ns + REPORT_INTERVAL_NS
+                            : p->n_unanswered == 0 && now >= p->sent_ns + PROBE_INTERVAL_NS;
+    if (probe_is_due)
+        probe(c);
 }
 
 static void on_tick(struct timer *t)
@@ -379,8 +414,10 @@ static void on_tick(struct timer *t)
     bool has_slept = now - pool->ticked_ns > TICK_NS + lease_ns;
     judge_network(pool, now - pool->ticked_ns);
     pool->ticked_ns = now;
+
     if (book_digest(pool->self.book) != pool->book_digest)
         follow_book(pool);
+
     list_for_each_safe(l, &pool->connections) {
         struct shard_connection *c = connection_at(l);
         if (has_slept && c->asked_ns != 0)
@@ -392,6 +429,7 @@ static void on_tick(struct timer *t)
         else if (dialer_is_up(&c->dialer))
             watch(c, now, lease_ns);
     }
+
     if (!list_empty(&pool->connections))
         timer_set(pool->self.reactor, t, now + TICK_NS);
 }
@@ -410,11 +448,14 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
         if (c->shard == shard_of_group(group, n_shards))
             return c;
     }
+
+    /* The tick runs only while the pool has connections, so the first one starts it. */
     uint64_t now = io_now(pool->self.reactor);
     if (list_empty(&pool->connections)) {
         follow_book(pool);
         timer_set(pool->self.reactor, &pool->tick, now + TICK_NS);
     }
+
     struct shard_connection *c = must_realloc(NULL, sizeof *c);
     *c = (struct shard_connection){.pool = pool,
                                    .disk.identity = *member,
@@ -425,6 +466,7 @@ struct shard_connection *connection_pool_get(struct connection_pool *pool,
                                    .used_ns = now,
                                    .probes.unanswered_since_ns = now,
                                    .links = LIST_INIT(c->links)};
+
     uuid_format(member, c->disk.name);
     fair_init(&c->queue);
     look_up(c);

@@ -31,9 +31,12 @@ void members_follow_log(struct group_session *g)
     if (p->state != PROPOSER_SERVING ||
         (g->state.attached && p->committed.slot == g->membership.slot))
         return;
+
     struct membership m = p->committed;
     m.size_blocks = membership_size(&m, p->size_blocks);
     members_adopt(g, &m);
+
+    /* A later hint is kept, because it shows that the session may have been replaced. */
     if (!g->state.attached || !membership_is_later(&g->hint, &m))
         g->hint = m;
 }
@@ -42,8 +45,11 @@ bool members_take_hint(struct group_session *g, const struct membership *m)
 {
     if (!membership_is_later(m, &g->hint) || !membership_is_valid(m))
         return false;
+
     g->hint = *m;
     g->links_are_stale = true;
+
+    /* A session that serves follows only its own log. */
     if (!g->state.attached)
         members_adopt(g, m);
     return true;
@@ -56,9 +62,13 @@ bool members_screen(struct group_session *g, uint32_t link, const struct msg *m)
         told = m->u.holder.membership;
     else if (m->type == MSG_PROMISE && m->u.promise.n_memberships > 0)
         told = &m->u.promise.memberships[0];
+
     if (!told)
         return true;
+
     members_take_hint(g, told);
+
+    /* P15: the logs from before and after a recovery are not comparable. */
     if (told->label.recoveries < g->recoveries) {
         MARK("volume: a member from before a recovery is ignored");
         g->unknown_at |= 1u << link;
@@ -90,11 +100,14 @@ static bool make_link(struct group_session *g, const struct uuid *member)
 {
     if (members_find_link(g, member) < SESSION_LINKS_MAX)
         return true;
+
+    /* Take the first unused index. */
     uint32_t i = 0;
     while (i < g->n_links && g->link[i].in_use)
         i++;
     if (i == SESSION_LINKS_MAX)
         return false;
+
     g->n_links += i == g->n_links;
     g->health.link[i] = (struct link_progress){0};
     read_engine_forget(&g->reads, i);
@@ -105,6 +118,7 @@ static bool make_link(struct group_session *g, const struct uuid *member)
                                        .group = g->id,
                                        .member = *member,
                                        .volume = g->name.s};
+
     replica_link_start(&g->link[i], g->env->pool);
     return true;
 }
@@ -156,6 +170,7 @@ static struct member_set needed_members(const struct group_session *g)
         set_add(&set, p->committed.voter, p->committed.n_voters);
     if (p->has_uncommitted)
         set_add(&set, p->uncommitted.voter, p->uncommitted.n_voters);
+
     set_add(&set, g->hint.voter, g->hint.n_voters);
     if (!p->has_membership)
         set_add(&set, g->wanted.member, g->wanted.n);
@@ -164,8 +179,9 @@ static struct member_set needed_members(const struct group_session *g)
 }
 
 /*
- * A former member keeps its link until it knows that it has left. It can then send front ends with
- * an old hint to its successors. A promise also keeps a link, because the log may come from there.
+ * Returns true if a link that no membership needs should stay. A former member keeps its link until
+ * it knows that it has left. It can then send front ends with an old hint to its successors. A
+ * promise also keeps a link, because the log may come from there.
  */
 static bool link_lingers(const struct group_session *g, uint32_t i)
 {
@@ -173,10 +189,12 @@ static bool link_lingers(const struct group_session *g, uint32_t i)
     const struct proposer_replica *r = &p->replica[i];
     if (p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING)
         return r->has_promised;
-    return r->stream == STREAM_OPEN && !r->needs_resync && !(g->unknown_at >> i & 1) &&
-           r->beat_commit < p->committed.slot;
+
+    bool follows_log = r->stream == STREAM_OPEN && !r->needs_resync && !(g->unknown_at >> i & 1);
+    return follows_log && r->beat_commit < p->committed.slot;
 }
 
+/* Tells the proposer of all links, and which of them lead to learners. */
 static void tell_links(struct group_session *g)
 {
     for (uint32_t i = 0; i < g->n_links; i++) {
@@ -192,11 +210,13 @@ static void tell_links(struct group_session *g)
 void members_update_links(struct group_session *g)
 {
     struct member_set needed = needed_members(g);
-    bool fit = true;
+    bool all_fit = true;
     for (uint32_t k = 0; k < needed.n; k++)
-        fit &= make_link(g, &needed.member[k]);
+        all_fit &= make_link(g, &needed.member[k]);
     tell_links(g);
-    bool crowded = !fit && g->proposer->state == PROPOSER_SERVING;
+
+    /* If a needed member has found no free link, the links of former members go at once. */
+    bool crowded = !all_fit && g->proposer->state == PROPOSER_SERVING;
     g->links_are_stale = false;
     for (uint32_t i = 0; i < g->n_links && !g->closing; i++)
         if (members_has_link(g, i) && !set_has(&needed, &g->link[i].member) &&

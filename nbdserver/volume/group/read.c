@@ -23,6 +23,7 @@ static struct link_attempt *attempt_find(struct group_session *g, uint32_t repli
     uint32_t index = cookie & 0xffff;
     if (index >= g->attempts.n_touched)
         return NULL;
+
     struct link_attempt *a = &g->attempts.all[index];
     return a->in_use && a->attempt.replica == replica && attempt_cookie(g, a) == cookie ? a : NULL;
 }
@@ -35,29 +36,40 @@ static void attempt_end(struct group_session *g, struct link_attempt *a, uint32_
     a->generation = (a->generation + 1) & 0x7fffffff;
     a->next_free = g->attempts.free;
     g->attempts.free = a;
+
     read_engine_answer(&g->reads, &a->attempt, status, m, payload);
 }
 
 /* ---- calls from the engine ---- */
 
-/* Prefers replicas that have the watermark's slot durably, because the others may answer BEHIND. */
+/* Finds the replicas that may get the read. Returns false if no read may be sent now. */
 static bool link_targets(const struct group_read *r, uint64_t now, struct read_targets *ret)
 {
     const struct group_session *g = session_of_read(r);
+    /* P8: a read needs the leases of a quorum. */
     if (g->proposer->state != PROPOSER_SERVING ||
         !proposer_can_read(g->proposer, now, &ret->watermark) || !session_may(g, SESSION_READ))
         return false;
+
     ret->positions = coded_positions(&g->proposer->committed);
+
+    /* With all attempts in use, no replica is usable until one of them ends. */
     if (!g->attempts.free && g->attempts.n_touched == READ_ATTEMPTS_MAX)
         return true;
     for (uint32_t i = 0; i < g->n_links; i++) {
         const struct proposer_replica *pr = &g->proposer->replica[i];
-        if (pr->stream != STREAM_OPEN || pr->needs_resync ||
-            member_is_witness(&g->link[i].member) || !replica_link_is_up(&g->link[i]) ||
-            g->reads.replica[i].n_outstanding >= READ_PER_LINK_MAX)
+        bool has_data = pr->stream == STREAM_OPEN && !pr->needs_resync &&
+                        !member_is_witness(&g->link[i].member);
+        bool has_room = g->reads.replica[i].n_outstanding < READ_PER_LINK_MAX;
+        if (!has_data || !replica_link_is_up(&g->link[i]) || !has_room)
             continue;
+
+        /* A coded group is read only from its voters, which all have different positions. */
         if (ret->positions && !membership_has_voter(&g->proposer->committed, &g->link[i].member))
             continue;
+
+        /* Replicas that have the watermark's slot durably are preferred. The others may answer
+         * BEHIND. */
         ret->usable |= 1u << i;
         ret->local |= (uint32_t)replica_link_is_local(&g->link[i]) << i;
         ret->preferred |= (uint32_t)(pr->acked >= ret->watermark) << i;
@@ -73,18 +85,22 @@ static struct read_attempt *send_on_link(const struct group_read *r, uint32_t re
         g->attempts.free ? g->attempts.free : &g->attempts.all[g->attempts.n_touched++];
     g->attempts.free = a->next_free;
     a->in_use = true;
+
     m->cookie = attempt_cookie(g, a);
     m->ballot = g->proposer->ballot;
     m->target = g->link[replica].member;
+
     if (r->query.for_rollback) {
         m->u.read.born_after = g->membership.label.rollback_to;
         m->u.read.born_through = g->membership.label.rollback_from;
     }
+
     replica_link_send(&g->link[replica], m);
     return &a->attempt;
 }
 
-/* A voter that is down, has no link or is incomplete may still have an intact block. */
+/* Returns true if the links include all voters with data, also those of an uncommitted membership.
+ * A voter that is down, has no link or is incomplete may still have an intact block. */
 static bool links_have_all_copies(const struct group_read *r, uint32_t links)
 {
     const struct group_session *g = session_of_read(r);
@@ -118,9 +134,10 @@ static void note_read_event(struct group_read *r, enum read_event event, uint32_
     unsigned long long first = stripe_set_volume_block(&g->set, g->index, blocks.block);
     unsigned long long last =
         stripe_set_volume_block(&g->set, g->index, blocks.block + blocks.nblocks - 1);
+
     if (event == READ_HEDGED)
         g->env->n_hedges++;
-    else if (event == READ_DAMAGED && !group_read_is_stalled(r)) /* Log only the first round. */
+    else if (event == READ_DAMAGED && !group_read_is_stalled(r)) /* Log only the first pass. */
         log_warning("volume %s: %s has a damaged block in %llu..%llu; reading from another replica",
                     g->name.s, g->link[replica].name, first, last);
     else if (event == READ_MISMATCHED)
@@ -174,6 +191,7 @@ const char *session_read_answer(struct group_session *g, uint32_t replica, const
     struct link_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a)
         return NULL; /* The answer belongs to an attempt that has ended. */
+
     uint32_t status = answer_data_status(m);
     const char *wrong = a->attempt.read ? answer_check(m, a->attempt.read) : NULL;
     MARK_IF(m->type == MSG_NACK, "volume: read refused");

@@ -25,7 +25,7 @@ static struct replica_link *link_at(struct list *n)
     return container_of(n, struct replica_link, on_connection);
 }
 
-static struct replica_link *find(const struct shard_connection *c, const struct msg *m)
+static struct replica_link *find_link(const struct shard_connection *c, const struct msg *m)
 {
     void *value = hash_get(&c->links_by_number, m->link);
     return value == &was_reset ? NULL : value;
@@ -62,17 +62,21 @@ static uint16_t free_number(struct shard_connection *c)
     return c->last_number;
 }
 
+/* Gives the link a number, and reports it as up. If the connection is down, links_on_up() calls for
+ * another attempt later. */
 static void open_link(struct replica_link *l)
 {
     assert(!l->is_up && l->number == 0);
     join_connection(l, l->connection->pool);
     if (!dialer_is_up(&l->connection->dialer))
         return;
+
     l->number = free_number(l->connection);
     if (l->number == 0) {
         connection_back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
         return;
     }
+
     hash_put(&l->connection->links_by_number, l->number, l);
     l->is_up = true;
     l->up_ns = io_now(reactor_of(l));
@@ -92,6 +96,7 @@ static void send_reset(struct replica_link *l)
     l->is_up = false;
 }
 
+/* The number stays reserved until the replica has answered the RESET. */
 static void give_up_number(struct replica_link *l)
 {
     if (l->number != 0)
@@ -112,12 +117,16 @@ void replica_link_reset(struct replica_link *l, const char *why)
 {
     if (!l->is_up)
         return;
+
     MARK("link: reset");
     uint64_t now = io_now(reactor_of(l));
     send_reset(l);
     give_up_number(l);
+
+    /* A link that has worked for a while begins again with the shortest backoff. */
     if (now - l->up_ns > BACKOFF_MAX_NS)
         l->backoff_ns = BACKOFF_MIN_NS;
+
     if (why) {
         TEXT_SET(l->problem, why);
         if (error_filter_admits(&l->log_filter, now, why))
@@ -127,6 +136,7 @@ void replica_link_reset(struct replica_link *l, const char *why)
     } else {
         act_soon(l);
     }
+
     l->handler->down(l);
 }
 
@@ -164,10 +174,13 @@ void replica_link_send(struct replica_link *l, const struct msg *m)
 {
     if (!l->is_up || l->number == 0)
         return;
+
     struct shard_connection *c = l->connection;
     struct msg on_link = *m;
     on_link.link = l->number;
     dialer_send(&c->dialer, &on_link);
+
+    /* Beats and queries must be answered, so they start the limits for silence. */
     if (m->type != MSG_BEAT && m->type != MSG_QUERY)
         return;
     ++*(m->type == MSG_BEAT ? &l->n_beats : &l->n_queries);
@@ -183,11 +196,15 @@ void replica_link_copy_beat(struct replica_link *l, const struct msg *beat,
     uint64_t now = beat->u.beat.t_ns, lease_ns = beat->u.beat.lease_ns;
     if (!l->is_up || !c->beats || lease_ns == 0 || now < l->copies.sent_ns + lease_ns / COPIES_MAX)
         return;
+
+    /* F16: a beat is late if the previous one is unanswered, or the link waits for the network. */
     if (l->n_beats == 0 && !replica_link_waits_for_network(l))
         return;
+
     /* F17: a holder that cannot move blocks must lose its leases. */
     if (c->asked_ns != 0 && now > c->asked_ns + STANDSTILL_LEASES * lease_ns)
         return;
+
     /* F2: a new connection may reach a restored disk, which must grant no lease. */
     if (l->copies.opened_ns != c->beats->dialer.opened_ns) {
         struct msg check = {
@@ -197,7 +214,9 @@ void replica_link_copy_beat(struct replica_link *l, const struct msg *beat,
         l->copies.opened_ns = c->beats->dialer.opened_ns;
         l->copies.n_unanswered = 0;
     }
+
     struct msg copy = *beat;
+    /* The beat connection has no links, so the cookie tells which link the answer is for. */
     copy.cookie = l->number;
     if (l->copies.n_unanswered < COPIES_MAX && beat_connection_send(c->beats, &copy)) {
         MARK("link: a beat is copied");
@@ -211,12 +230,15 @@ bool replica_link_may_send(struct replica_link *l, uint64_t flow, uint32_t paylo
     struct shard_connection *c = l->connection;
     if (!l->is_up || l->number == 0)
         return false;
+
     if (c->turn == l) {
         c->turn = NULL;
         return true;
     }
+
     if (fair_is_empty(&c->queue) && wire_peer_has_room(&c->dialer.wire))
         return true;
+
     MARK("link: an entry waits for the socket");
     if (fair_is_empty(&c->queue))
         c->full_since_ns = io_now(reactor_of(l));
@@ -249,11 +271,14 @@ void links_on_down(struct shard_connection *c, const char *why)
 {
     struct list untold = LIST_INIT(untold), *n;
     hash_free(&c->links_by_number);
+
+    /* All links lose their numbers before the first callback runs. */
     while ((n = list_pop_front(&c->links))) {
         list_push_back(&untold, n);
         link_at(n)->number = 0;
         fair_remove(&c->queue, &link_at(n)->item);
     }
+
     /* A callback may start and stop other links. */
     while ((n = list_pop_front(&untold))) {
         struct replica_link *l = link_at(n);
@@ -268,7 +293,8 @@ void links_on_down(struct shard_connection *c, const char *why)
     }
 }
 
-/* A NACK does not say which request it answers. */
+/* Counts a message against the unanswered beats and queries. A NACK does not say which request it
+ * answers, so it counts for both. */
 static void count_answer(struct replica_link *l, const struct msg *m)
 {
     l->asked_ns = 0;
@@ -280,13 +306,16 @@ static void count_answer(struct replica_link *l, const struct msg *m)
 
 void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *payload)
 {
-    struct replica_link *l = find(c, m);
+    struct replica_link *l = find_link(c, m);
     MARK_IF(!l && m->type == MSG_DATA, "link: data arrives for a link that was reset");
+
     if (m->type == MSG_RESET && (!l || l->stopping)) {
+        /* The replica has answered a RESET, so the number may be used again. */
         if (l)
             finish(l);
         hash_remove(&c->links_by_number, m->link);
     } else if (l && m->type == MSG_REFUSED) {
+        /* F3: the fault of a group resets only its link. */
         if (l->is_up && l->handler->refused)
             l->handler->refused(l);
         replica_link_reset(l, m->u.refused.reason);
@@ -299,9 +328,11 @@ void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *p
 /* A refusal means nothing here, because the copy may have passed a PREPARE or an OPEN. */
 void links_on_beat_reply(void *shard_connection, const struct msg *m)
 {
-    struct replica_link *l = find(shard_connection, &(struct msg){.link = (uint16_t)m->cookie});
+    struct replica_link *l =
+        find_link(shard_connection, &(struct msg){.link = (uint16_t)m->cookie});
     if (!l || !l->is_up)
         return;
+
     l->copies.n_unanswered -= l->copies.n_unanswered > 0;
     /* An older beat belongs to an earlier link with this number, and so maybe to another member. */
     if (m->type == MSG_BEAT_ACK && m->u.beat_ack.t_ns > l->up_ns)
@@ -310,7 +341,7 @@ void links_on_beat_reply(void *shard_connection, const struct msg *m)
 
 struct buf *links_payload_buf(struct shard_connection *c, const struct msg *m, uint32_t len)
 {
-    struct replica_link *l = find(c, m);
+    struct replica_link *l = find_link(c, m);
     return l && l->is_up ? l->handler->payload_buf(l, m, len) : NULL;
 }
 

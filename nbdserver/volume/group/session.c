@@ -27,33 +27,44 @@ uint64_t session_random(struct group_session *g)
 
 /* ---- the proposer ---- */
 
+/* Carries out a PROPOSER_SEND. */
 static void send_message(struct group_session *g, const struct proposer_effect *e)
 {
     struct replica_link *l = &g->link[e->link];
     const struct observed_member *member = &g->observer.link[e->link];
+
+    /* F16: a beat that may be late also goes to the beat connection. */
     if (e->msg.type == MSG_BEAT && member->greeted && session_may(g, SESSION_LEASE))
         replica_link_copy_beat(l, &e->msg, &member->newest);
+
+    /* F14: overload must create no work, so periodic messages do not pile up. */
     if (e->is_periodic && (e->msg.type == MSG_BEAT ? l->n_beats : l->n_queries) >= UNANSWERED_MAX) {
         MARK("volume: a periodic message is skipped");
         return;
     }
+
     observer_before_send(g, e->link, &e->msg);
     if (e->msg.type == MSG_BEAT || e->msg.type == MSG_ACCEPT)
         write_announced(g);
     if (e->msg.type == MSG_OPEN)
         chain_on_open(g, e->link);
+
+    /* The last voter of a chain gets the entry without its blocks. */
     if (e->msg.type == MSG_ACCEPT && chain_send(g, e->link, &e->msg))
         return;
+
     if (e->msg.type != MSG_BEAT || session_may(g, SESSION_LEASE)) {
         replica_link_send(l, &e->msg);
         return;
     }
+
     /* W6: without the lead group's lease, this lease would only keep the next holder waiting. */
     struct msg beat = e->msg;
     beat.u.beat.lease_ns = 0;
     replica_link_send(l, &beat);
 }
 
+/* Asked before each ACCEPT. The entries of a takeover and of the catalog precede all others. */
 static bool may_send(struct proposer_sink *sink, uint32_t link, const struct entry *e)
 {
     struct group_session *g = container_of(sink, struct group_session, sink);
@@ -63,6 +74,8 @@ static bool may_send(struct proposer_sink *sink, uint32_t link, const struct ent
                                  entry_payload_bytes(e));
 }
 
+/* Handles an effect of the proposer. It must not step the proposer, so the effects that could lead
+ * to a step are only recorded for the pump. */
 static void on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
 {
     struct group_session *g = container_of(sink, struct group_session, sink);
@@ -111,6 +124,8 @@ static uint64_t majority_delay_ns(const struct group_session *g)
 {
     uint64_t delay_ns[SESSION_LINKS_MAX];
     uint32_t voters = members_voter_links(g), n = 0;
+
+    /* Sort the delays of the connected voters, the shortest first. */
     for (uint32_t i = 0; i < g->n_links; i++) {
         if (!(voters >> i & 1) || !replica_link_is_up(&g->link[i]))
             continue;
@@ -120,28 +135,49 @@ static uint64_t majority_delay_ns(const struct group_session *g)
             delay_ns[at] = delay_ns[at - 1];
         delay_ns[at] = ns;
     }
+
     for (uint32_t i = 0; i < n; i++)
         if (membership_has_quorum(&g->membership, i + 1))
             return delay_ns[i];
     return 0;
 }
 
+/* Returns true if the proposer must not begin an attempt to start its session now. */
+static bool start_must_wait(const struct group_session *g, uint64_t now_ns)
+{
+    const struct proposer *p = g->proposer;
+
+    /* Half of the starts are kept for the first attempts of lead groups, so that a wide or
+     * unreachable volume cannot keep the other volumes from starting. */
+    bool has_priority = g->index == 0 && p->attempts == 0;
+    uint32_t starts_max = has_priority ? STARTS_MAX : STARTS_MAX / 2;
+    if (g->env->pool->n_starting >= starts_max)
+        return true;
+
+    if (p->state == PROPOSER_SERVING)
+        return false;
+
+    return now_ns < g->env->next_start_ns || !session_may(g, SESSION_LEASE);
+}
+
 void session_step(struct group_session *g, struct proposer_event ev)
 {
+    const struct proposer *p = g->proposer;
     if (!session_has_begun(g))
         return;
+
     ev.now_ns = io_now(g->reactor);
     ev.random = session_random(g);
-    /* Further groups, and groups whose starts keep failing, must leave places for the others. */
-    const struct proposer *p = g->proposer;
-    uint32_t *n_starting = &g->env->pool->n_starting;
-    ev.start_must_wait =
-        *n_starting >= (p->attempts > 0 || g->index > 0 ? STARTS_MAX / 2 : STARTS_MAX) ||
-        (p->state != PROPOSER_SERVING &&
-         (ev.now_ns < g->env->next_start_ns || !session_may(g, SESSION_LEASE)));
+    ev.start_must_wait = start_must_wait(g, ev.now_ns);
+
+    /* An attempt gets more time while its messages wait behind blocks. */
     if (ev.type == PROPOSER_TICK && p->state != PROPOSER_SERVING)
         ev.delay_ns = ATTACH_ROUND_TRIPS * majority_delay_ns(g);
+
     proposer_step(g->proposer, &ev, &g->sink);
+
+    /* Keep the thread's count of starting sessions up to date. */
+    uint32_t *n_starting = &g->env->pool->n_starting;
     *n_starting -= g->is_starting;
     g->is_starting = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING &&
                      ev.now_ns < p->attempt_deadline_ns;
@@ -180,14 +216,18 @@ void session_set_due_timer(struct group_session *g)
 
 bool session_pump(struct group_session *g)
 {
+    /* Reset the links for which the proposer has sent PROPOSER_DISCONNECT. */
     for (uint32_t i = 0; g->disconnect != 0; i++, g->disconnect &= ~(1u << (i - 1)))
         if (g->disconnect >> i & 1)
             replica_link_reset(&g->link[i], g->disconnect_why[i]);
+
     if (g->want_session)
         give_session_entry(g);
+
     /* A slot that was chosen after the fence may hold another proposer's entry. */
     if (g->proposer->state == PROPOSER_FENCED)
         return false;
+
     members_follow_log(g);
     return true;
 }
@@ -201,6 +241,7 @@ void session_retry(struct group_session *g)
 {
     if (g->closing || g->state.attached)
         return;
+
     g->unknown_at = 0; /* The members may have been created since they last answered. */
     g->state.absent = false;
     session_step(g, (struct proposer_event){.type = PROPOSER_RETRY});
@@ -209,17 +250,26 @@ void session_retry(struct group_session *g)
 
 /* ---- closing ---- */
 
-/* A member that has left its beats unanswered is not worth the wait. A witness also needs the final
- * stable slot, to free its blocks. */
+/* Returns true if a closing session should wait for a member. */
 static bool a_member_lacks_entries(const struct group_session *g)
 {
     const struct proposer *p = g->proposer;
-    for (uint32_t i = 0; i < g->n_links && p->state == PROPOSER_SERVING; i++)
-        if (p->replica[i].stream == STREAM_OPEN && g->link[i].n_beats < UNANSWERED_MAX &&
-            (p->replica[i].received < p->chosen ||
-             ((member_is_witness(&g->link[i].member) || label_is_coded(&p->committed.label)) &&
-              proposer_expects_stable(p))))
+    if (p->state != PROPOSER_SERVING)
+        return false;
+
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        /* A member that has left its beats unanswered is not worth the wait. */
+        if (p->replica[i].stream != STREAM_OPEN || g->link[i].n_beats >= UNANSWERED_MAX)
+            continue;
+        if (p->replica[i].received < p->chosen)
             return true;
+
+        /* A witness or a coded member also needs the final stable slot, to free its blocks. */
+        bool needs_stable_slot =
+            member_is_witness(&g->link[i].member) || label_is_coded(&p->committed.label);
+        if (needs_stable_slot && proposer_expects_stable(p))
+            return true;
+    }
     return false;
 }
 
@@ -229,14 +279,18 @@ static void end_closing(struct group_session *g)
     g->env->cb->on_closed(g);
 }
 
+/* Releases the leases and stops the links. The session is closed when the last link has stopped. */
 static void release(struct timer *t)
 {
     struct group_session *g = container_of(t, struct group_session, due_timer);
     g->is_draining = false;
+
     /* Without this beat, the last entries would stay uncommitted in the members' logs. */
     session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
     session_step(g, (struct proposer_event){.type = PROPOSER_DETACH});
     report_stopped(g);
+
+    /* A link may stop at once, so all are counted before the first one is stopped. */
     for (uint32_t i = 0; i < g->n_links; i++)
         g->links_open += g->link[i].in_use;
     if (g->links_open == 0)
@@ -252,23 +306,27 @@ static void release_if_drained(struct group_session *g)
         timer_set(g->reactor, &g->due_timer, io_now(g->reactor));
 }
 
-/* RELEASE passes the entries that wait, and no beat tells a member of a closed group that it is
- * behind. */
+/* F9: the session first waits for members that lack chosen entries. RELEASE would overtake the
+ * entries that still wait to be sent. And a closed group has no beats from which such a member
+ * could learn that it is behind. */
 void session_close(struct group_session *g)
 {
     timer_cancel(g->reactor, &g->reads.timer);
     timer_cancel(g->reactor, &g->due_timer);
     g->due_timer.fn = release;
+
     g->is_draining = a_member_lacks_entries(g);
     if (!g->is_draining) {
         release(&g->due_timer);
         return;
     }
+
     MARK("volume: closing waits for a member");
     if (proposer_expects_stable(g->proposer))
         session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
     for (uint32_t i = 0; i < g->n_links; i++)
         proposer_resume(g->proposer, i, &g->sink);
+
     timer_set(g->reactor, &g->due_timer, io_now(g->reactor) + LINK_FINISH_TIMEOUT_NS);
 }
 
@@ -320,6 +378,8 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
 {
     struct group_session *g = l->user;
     const char *wrong = NULL;
+
+    /* F3: the fault of a group resets only its link. */
     if (m->group != g->id) {
         replica_link_reset(l, "it sent a message for a group that does not belong to this volume");
         return;
@@ -328,18 +388,25 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         replica_link_reset(l, "the volume needs a higher format level; upgrade qbd on this host");
         return;
     }
+
+    /* The stamps and the snapshot table have messages that the proposer does not see. */
     if (observer_on_msg(g, l->index, m) || snapshot_table_on_msg(g, m)) {
         g->env->cb->pump(g);
         return;
     }
+
+    /* Remember whether the replica's last answer says that it does not have the group. */
     if (m->type == MSG_NACK && m->u.holder.unknown)
         g->unknown_at |= 1u << l->index;
     else
         g->unknown_at &= ~(1u << l->index);
+
+    /* The proposer must not see a log with another count of recoveries. */
     if (!members_screen(g, l->index, m)) {
         g->env->cb->pump(g);
         return;
     }
+
     struct proposer_event received = {.type = PROPOSER_MSG, .link = l->index, .msg = m};
     switch (m->type) {
     case MSG_DATA:
@@ -371,6 +438,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     default:
         wrong = "it sent a message type that a front end does not accept";
     }
+
     if (wrong)
         replica_link_reset(l, wrong);
     g->env->cb->pump(g);
@@ -398,10 +466,12 @@ static void link_turn(struct replica_link *l)
 static void link_stopped(struct replica_link *l)
 {
     struct group_session *g = l->user;
+    /* Before release(), only the link to a former member stops. */
     if (!g->closing || g->is_draining) {
         members_link_removed(g, l->index);
         return;
     }
+
     assert(g->links_open > 0);
     if (--g->links_open == 0)
         end_closing(g);
@@ -440,6 +510,7 @@ bool session_tick(struct group_session *g)
 
 /* ---- life cycle ---- */
 
+/* Initializes the proposer for a new session, and lets it begin to attach. */
 static void start_proposer(struct group_session *g)
 {
     struct proposer_params p = {
@@ -455,11 +526,13 @@ static void start_proposer(struct group_session *g)
         .ring_slots = g->ring_slots,
         .memory_is_zero = g->sessions == 1,
     };
+
     snprintf(p.name, sizeof p.name, "%s", g->env->frontend_name);
     uint32_t voters = members_voter_links(g);
     for (uint32_t i = 0; i < g->n_links; i++)
         if (voters >> i & 1)
             p.identity[i] = g->link[i].member;
+
     g->chosen = 0;
     g->chain = (struct session_chain){0};
     g->disconnect = 0;
@@ -467,9 +540,12 @@ static void start_proposer(struct group_session *g)
     space_reset(g);
     g->state_changed = true;
     trace_forget(&g->trace);
+
     proposer_init(g->proposer, &p);
+    /* A group that was founded anew needs ballots above those of its lost log. */
     if (g->hint.slot == 0)
-        g->proposer->max_round = snapshot_recovery_first_round(&g->hint.label);
+        g->proposer->max_counter = snapshot_recovery_first_counter(&g->hint.label);
+
     members_update_links(g);
     session_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
@@ -480,12 +556,15 @@ void session_begin(struct group_session *g)
     do
         io_random(g->reactor, g->proposer_id.b, sizeof g->proposer_id.b);
     while (uuid_is_zero(&g->proposer_id));
+
     g->sessions++;
     g->state.served = g->state.has_majority = false;
     g->state.majority_lost_ns = g->state.leased_since_ns = g->state.leased_until_ns = 0;
+
     /* No reply to the previous session may reach this one. */
     for (uint32_t i = 0; i < g->n_links; i++)
         replica_link_reset(&g->link[i], NULL);
+
     snapshot_table_forget(g);
     members_begin(g);
     start_proposer(g);
@@ -535,6 +614,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
         ring_slots_for(env->retain_bytes / layout_stripe_set_of(layout, index).width);
     struct session_memory *m = must_calloc(1, sizeof *m + ring_slots * sizeof m->ring[0]);
     struct group_session *g = &m->session;
+
     g->reactor = r;
     g->env = env;
     list_push_back(&env->sessions, &g->of_env);
@@ -544,16 +624,19 @@ struct group_session *session_new(struct reactor *r, struct session_env *env,
     g->name = layout_part_name(env->name, index);
     g->sink = (struct proposer_sink){.fn = on_effect, .may_send = may_send};
     g->due_timer.fn = on_due;
+
     list_init(&g->writes.queue);
     list_init(&g->writes.unplaced);
     list_init(&g->writes.inflight);
     session_reads_init(g);
     commands_init(g);
+
     g->state.needs_hint = index > 0;
     snprintf(g->state.text, sizeof g->state.text,
              index > 0 ? "volume %s: no reachable disk has it; see qbd status"
                        : "volume %s is being attached",
              g->name.s);
+
     g->ring_slots = ring_slots;
     g->ring = m->ring;
     g->proposer = &m->proposer;

@@ -28,6 +28,8 @@ void snapshot_table_forget(struct group_session *g)
     replace(g, NULL);
 }
 
+/* Asks all voters for the table. The request names the last chosen position, so that a voter that
+ * has not learned of its commit yet can still answer. */
 static void ask_members(struct group_session *g)
 {
     const struct proposer *p = g->proposer;
@@ -47,6 +49,8 @@ bool snapshot_table_fetch(struct group_session *g)
     uint64_t now = io_now(g->reactor);
     if (table_version(t->copy) == g->membership.label.table_version)
         return true;
+
+    /* The request is repeated at growing intervals, because the members may be behind. */
     if (now >= t->ask_at_ns) {
         MARK("volume: the holder fetches the table");
         ask_members(g);
@@ -54,6 +58,7 @@ bool snapshot_table_fetch(struct group_session *g)
             min_u64(max_u64(2 * t->interval_ns, ASK_INTERVAL_MIN_NS), g->env->lease_ns);
         t->ask_at_ns = now + t->interval_ns;
     }
+
     if (!g->commands.timer.heap_index)
         timer_set(g->reactor, &g->commands.timer, t->ask_at_ns);
     return false;
@@ -63,6 +68,7 @@ bool snapshot_table_on_msg(struct group_session *g, const struct msg *m)
 {
     if (m->type != MSG_TABLE_REPLY)
         return m->type == MSG_NACK && m->cookie == TABLE_COOKIE;
+
     const struct table_reply *r = m->u.table_reply;
     const struct label *theirs = &r->membership.label, *ours = &g->membership.label;
     if (r->status == SOURCE_OK && theirs->recoveries == g->recoveries &&
@@ -74,6 +80,7 @@ bool snapshot_table_on_msg(struct group_session *g, const struct msg *m)
 void snapshot_table_apply(struct group_session *g, const struct table_change *change,
                           const struct log_pos *at)
 {
+    /* The copy must be the version just before this change, and the change must be committed. */
     if (change->verb != TABLE_KEEP && g->membership.slot == at->slot &&
         table_version(g->snapshot_table.copy) + 1 == g->membership.label.table_version)
         replace(g, table_apply(g->snapshot_table.copy, change, &g->membership, at));

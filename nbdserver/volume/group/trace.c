@@ -42,14 +42,17 @@ void trace_placed(struct group_session *g, const struct session_write *w)
     struct write_trace *t = &g->trace;
     if (w->slot % TRACE_EVERY != 0)
         return;
+
     if (t->n > 0 && sample_at(t, t->n - 1)->slot >= w->slot)
         trace_forget(t); /* Slots are being reused. Their earlier entries were not chosen. */
+
     struct write_sample *s = sample_at(t, t->n++);
     memset(s, 0, sizeof *s);
     s->slot = w->slot;
     s->nblocks = w->nblocks;
     s->arrived_ns = w->arrived_ns;
     s->placed_ns = io_now(g->reactor);
+
     part_add(&t->prepare, s->arrived_ns, s->placed_ns);
     part_add(&t->checksum, 0, w->checksum_ns);
 }
@@ -61,6 +64,8 @@ void trace_acked(struct group_session *g, uint32_t link, uint64_t through)
     t->by = link;
     if (i == t->n)
         return;
+
+    /* Skip the samples that the ring has overwritten. */
     if (t->n - i > TRACE_KEPT)
         i = t->n - TRACE_KEPT;
     for (; i < t->n && sample_at(t, i)->slot <= through; i++) {
@@ -70,6 +75,7 @@ void trace_acked(struct group_session *g, uint32_t link, uint64_t through)
         s->acked_ns[link] = now;
         part_add(&t->ack[link], s->placed_ns, now);
     }
+
     t->acked[link] = i;
 }
 
@@ -78,12 +84,15 @@ struct write_sample *trace_chosen(struct group_session *g, uint64_t slot)
     struct write_trace *t = &g->trace;
     if (slot % TRACE_EVERY != 0)
         return NULL;
+
+    /* Skip the samples that the ring has overwritten, and those of earlier slots. */
     if (t->n - t->chosen > TRACE_KEPT)
         t->chosen = t->n - TRACE_KEPT;
     while (t->chosen < t->n && sample_at(t, t->chosen)->slot < slot)
         t->chosen++;
     if (t->chosen == t->n || sample_at(t, t->chosen)->slot != slot)
         return NULL;
+
     struct write_sample *s = sample_at(t, t->chosen++);
     s->chosen_ns = io_now(g->reactor);
     part_add(&t->quorum, s->placed_ns, s->chosen_ns);

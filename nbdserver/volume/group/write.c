@@ -15,8 +15,10 @@ static bool exceeds_volume_bound(const struct group_session *g, const struct ses
 {
     uint64_t bound = g->proposer->params.inflight_bytes;
     uint64_t own = g->writes.own.inflight_bytes, all = g->env->writes.inflight_bytes;
-    return own > 0 && own < all && own + payload_bytes(w) > bound / 64 &&
-           all + payload_bytes(w) > bound;
+    bool shares_bound = own > 0 && own < all;
+    bool exceeds_minimum = own + payload_bytes(w) > bound / 64;
+
+    return shares_bound && exceeds_minimum && all + payload_bytes(w) > bound;
 }
 
 static void end_flight(struct session_write *w)
@@ -25,16 +27,19 @@ static void end_flight(struct session_write *w)
     w->group->env->writes.inflight_bytes -= payload_bytes(w);
 }
 
-/* Returns false if memory is short. The caller tries again later. */
+/* Builds the write's entry, with the checksums of its blocks. Returns false if memory is short. The
+ * caller tries again later. */
 static bool write_make_entry(struct session_write *w)
 {
     struct entry *e = entry_new(w->group->reactor->arena, w->kind, w->block, w->nblocks, w->payload,
                                 w->payload_off);
     if (!e)
         return false;
+
     w->payload = NULL; /* The entry owns it now. */
     e->group = w->group->id;
     e->flags = label_is_coded(&w->group->proposer->committed.label) ? ENTRY_CODED : 0;
+
     if (w->kind == ENTRY_WRITE) {
         uint32_t *crc = entry_crcs(e);
         uint64_t began_ns = trace_clock(w->group);
@@ -42,6 +47,7 @@ static bool write_make_entry(struct session_write *w)
             crc[i] = crc32c(entry_block_data(e, i), BLOCK_SIZE);
         w->checksum_ns = trace_clock(w->group) - began_ns;
     }
+
     w->entry = e;
     return true;
 }
@@ -52,10 +58,14 @@ static bool write_place(struct group_session *g, struct session_write *w)
 {
     if (!g->env->cb->keeps_write(w))
         return true;
+
+    /* E9: a read of a coded group may delay writes of its stripes, to get matching fragments. */
     if (exceeds_volume_bound(g, w) ||
-        read_engine_delays_write(&g->reads, (struct block_range){w->block, w->nblocks}) ||
-        (!w->entry && !write_make_entry(w)))
+        read_engine_delays_write(&g->reads, (struct block_range){w->block, w->nblocks}))
         return false;
+    if (!w->entry && !write_make_entry(w))
+        return false;
+
     switch (space_propose(w)) {
     case 0:
         w->state = WRITE_INFLIGHT;
@@ -64,6 +74,7 @@ static bool write_place(struct group_session *g, struct session_write *w)
                write_of(g->writes.inflight.prev)->slot < w->slot);
         list_remove(&w->link);
         list_push_back(&g->writes.inflight, &w->link);
+
         trace_placed(g, w);
         g->env->n_entries++;
         g->writes.own.inflight_bytes += payload_bytes(w);
@@ -82,18 +93,24 @@ void write_pump(struct group_session *g)
 {
     if (g->proposer->state != PROPOSER_SERVING)
         return;
+
     space_pump(g);
+
+    /* P7: the writes that the new log lacks return to the front of the queue, in order. */
     while (!list_empty(&g->writes.unplaced)) {
         MARK("volume: unplaced write queued again");
         struct list *last = g->writes.unplaced.prev;
         list_remove(last);
         list_push_front(&g->writes.queue, last);
     }
+
     while (!list_empty(&g->writes.queue)) {
         if (!write_place(g, write_of(g->writes.queue.next)))
             break;
     }
-    /* A holder that dies must not leave such entries behind in many groups. */
+
+    /* The replicas must keep chosen entries in their logs until they learn of the commit. A holder
+     * that dies must not leave many such entries behind in the volume's groups. */
     uint64_t own = g->writes.own.unannounced_bytes;
     if (own > 0 &&
         g->env->writes.unannounced_bytes - own > g->proposer->params.inflight_bytes / 2) {
@@ -114,6 +131,7 @@ void write_chosen(struct group_session *g)
         struct session_write *w = write_of(g->writes.inflight.next);
         if (w->slot > g->chosen)
             break;
+
         struct write_sample *s = trace_chosen(g, w->slot);
         g->writes.own.unannounced_bytes += payload_bytes(w);
         g->env->writes.unannounced_bytes += payload_bytes(w);
@@ -129,6 +147,7 @@ void write_unplaced(struct group_session *g, struct entry *e)
         struct session_write *w = write_of(p);
         if (w->entry != e)
             continue;
+
         list_remove(&w->link);
         list_push_back(&g->writes.unplaced, &w->link);
         end_flight(w);
@@ -137,6 +156,7 @@ void write_unplaced(struct group_session *g, struct entry *e)
         e->flags &= ~ENTRY_FROM_RESERVE; /* space_propose() decides again. */
         return;
     }
+
     entry_unref(e); /* The entry is a session start, which belongs to no write. */
 }
 
@@ -145,10 +165,13 @@ void write_release(struct session_write *w)
     if (w->state != WRITE_NEW)
         list_remove(&w->link);
     group_read_cancel(&w->status);
+
+    /* In flight, the entry belongs to the proposer. */
     if (w->state != WRITE_INFLIGHT)
         entry_unref(w->entry);
     else
         end_flight(w);
+
     buf_unref(w->payload);
 }
 

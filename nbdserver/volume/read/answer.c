@@ -17,32 +17,39 @@ const char *answer_check(const struct msg *m, const struct group_read *r)
     uint32_t status = answer_data_status(m), ask = r->query.ask;
     if (status != DATA_OK && status != DATA_CACHED)
         return NULL;
+
     if (ask == MSG_BLOCK_STATUS) {
         uint64_t n = 0;
         for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
             n += m->u.block_status.extent[i].nblocks;
-        return n > 0 && n <= asked.nblocks && m->u.block_status.n <= r->query.most &&
-                       m->u.block_status.block == asked.block
-                   ? NULL
-                   : "it sent block status for a range that was not requested";
+
+        /* The extents may end before the range does. */
+        bool fits_range = n > 0 && n <= asked.nblocks && m->u.block_status.block == asked.block;
+        if (!fits_range || m->u.block_status.n > r->query.most)
+            return "it sent block status for a range that was not requested";
+        return NULL;
     }
+
     if (m->type != MSG_DATA || m->u.data.status != (ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
         return "its reply does not match the type of the request";
-    return m->u.data.block == asked.block && m->u.data.nblocks == asked.nblocks
-               ? NULL
-               : "it sent DATA for a range that was not requested";
+    if (m->u.data.block != asked.block || m->u.data.nblocks != asked.nblocks)
+        return "it sent DATA for a range that was not requested";
+    return NULL;
 }
 
 int answer_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
     uint32_t n_left = m->u.data.payload_len / BLOCK_SIZE;
+
     for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
+        /* The payload leaves out the zero blocks. */
         if (bit_get(m->u.data.zero, i)) {
             if (m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
                 return (int)i;
             continue;
         }
+
         if (crc32c_block(p, --n_left) != m->u.data.crc[i])
             return (int)i;
         p += BLOCK_SIZE;
@@ -59,6 +66,8 @@ struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *
     uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
     if (packed == 0)
         return NULL;
+
+    /* The payload is expanded in place if it has room and no other user. */
     struct buf *to = payload;
     if (payload->cap < n * BLOCK_SIZE || payload->refs > 1)
         to = buf_alloc_must(arena, n * BLOCK_SIZE);
@@ -66,6 +75,7 @@ struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *
         buf_ref(to);
     if (packed == n && to == payload)
         return to;
+
     for (uint32_t i = n; i-- > 0;) {
         uint8_t *at = to->data + (size_t)i * BLOCK_SIZE;
         if (bit_get(m->u.data.zero, i))
@@ -73,6 +83,7 @@ struct buf *answer_expand(struct arena *arena, const struct msg *m, struct buf *
         else
             memmove(at, payload->data + (size_t)--packed * BLOCK_SIZE, BLOCK_SIZE);
     }
+
     assert(packed == 0);
     return to;
 }

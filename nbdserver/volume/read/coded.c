@@ -2,9 +2,9 @@
 /* See coded.h. A set of positions is a bit mask. */
 #include "nbdserver/volume/read/coded.h"
 
-#include "base/proto/erasure.h"
 #include <stdlib.h>
 
+#include "base/proto/erasure.h"
 #include "base/util/bits.h"
 #include "base/util/mark.h"
 #include "base/util/must.h"
@@ -64,7 +64,8 @@ bool coded_is_unreadable(const struct group_read *r)
     return !are_enough(r, r->engine->positions & ~positions_of(r, r->bad));
 }
 
-/* Half of all reads have a hung member as an owner, which is far beyond the budget of hedges. */
+/* A member that hangs is avoided above all. It would own the blocks of half of all reads, which is
+ * far beyond the budget of hedges. */
 uint32_t coded_choose(const struct group_read *r, const struct read_targets *targets, uint64_t now)
 {
     uint32_t best = READ_REPLICAS_MAX;
@@ -72,8 +73,11 @@ uint32_t coded_choose(const struct group_read *r, const struct read_targets *tar
     for (uint32_t left = targets->usable & ~r->tried; left; left &= left - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(left);
         unsigned position = positions_of(r, 1u << i);
+
         /* If two answers are needed anyway, an XOR costs less than the network does. */
         bool saves_network = (targets->local >> i & 1) && owners_of(r) == DATA_POSITIONS;
+
+        /* Each criterion outweighs all later ones together. An owner comes last. */
         int rank = 8 * !route_is_hung(&r->engine->replica[i], now) +
                    4 * (int)(targets->preferred >> i & 1) + 2 * saves_network +
                    ((position & owners_of(r)) != 0);
@@ -94,17 +98,20 @@ void coded_forget(struct group_read *r)
     r->fragments = NULL;
 }
 
+/* Keeps the first of two answers until the second arrives. */
 static void keep_answer(struct group_read *r, uint32_t replica, const struct msg *m,
                         struct buf *blocks)
 {
     size_t crc_bytes = m->u.data.nblocks * sizeof *m->u.data.crc;
     coded_forget(r);
+
     struct read_fragments *f = r->fragments = must_realloc(NULL, sizeof *f + crc_bytes);
     *f = (struct read_fragments){.replica = replica,
                                  .position = member_position(r->engine->replica[replica].member),
                                  .buf = blocks,
                                  .applied = m->u.data.applied,
                                  .newest_birth = m->u.data.newest_birth};
+
     memcpy(f->zero, m->u.data.zero, sizeof f->zero);
     memcpy(f->crc, m->u.data.crc, crc_bytes);
 }
@@ -124,15 +131,21 @@ static struct buf *decode_blocks(const struct group_read *r, unsigned position, 
     const struct read_fragments *f = r->fragments;
     struct block_range range = group_read_range(r);
     struct buf *result = buf_alloc_must(r->engine->reactor->arena, range.nblocks * BLOCK_SIZE);
+
     for (size_t i = 0; i < range.nblocks; i++) {
-        size_t s = (range.block + i) / STRIPE_BLOCKS - m->u.data.block;
+        size_t stripe = (range.block + i) / STRIPE_BLOCKS - m->u.data.block;
         unsigned wanted = position_of_block(range.block + i);
-        struct stripe_fragment a = {f->position, f->buf->data + s * BLOCK_SIZE, f->crc[s]};
-        struct stripe_fragment b = {position, second->data + s * BLOCK_SIZE, m->u.data.crc[s]};
+        struct stripe_fragment a = {f->position, f->buf->data + stripe * BLOCK_SIZE,
+                                    f->crc[stripe]};
+        struct stripe_fragment b = {position, second->data + stripe * BLOCK_SIZE,
+                                    m->u.data.crc[stripe]};
+
         uint8_t *to = result->data + i * BLOCK_SIZE;
         uint32_t crc = erasure_make(wanted, a, b, to);
         if (wanted == a.position || wanted == b.position)
             continue;
+
+        /* The fragments were verified when they arrived, but a computed block was not. */
         MARK("erasure: a read computes a block from the parity");
         if (crc32c(to, BLOCK_SIZE) != crc) {
             buf_unref(result);
@@ -149,20 +162,28 @@ enum coded_result coded_take(struct group_read *r, uint32_t replica, const struc
     unsigned position = member_position(r->engine->replica[replica].member);
     const struct read_fragments *f = r->fragments;
     struct buf *second = *blocks;
+
+    /* The answer has one NEVER bit for each stripe, and the read needs one for each block. */
     for (uint32_t i = 0; i < range.nblocks; i++)
         bit_assign(never, i,
                    bit_get(m->u.data.never,
                            (uint32_t)((range.block + i) / STRIPE_BLOCKS - m->u.data.block)));
+
     if (!second || are_enough(r, 1u << position)) /* A hole needs no second fragment. */
         return CODED_COMPLETE;
+
     if (!f || f->position == position) {
         keep_answer(r, replica, m, second);
         return CODED_INCOMPLETE;
     }
+
     *blocks = have_equal_births(f, m) ? decode_blocks(r, position, m, second) : NULL;
     buf_unref(second);
     if (*blocks)
         return CODED_COMPLETE;
+
+    /* The read is repeated if a write may have come between the answers, or if only the computed
+     * block is wrong. Different births at the same applied slot are damage. */
     if (f->applied != m->u.data.applied || have_equal_births(f, m))
         return CODED_OUTDATED;
     r->bad |= 1u << f->replica | 1u << replica;

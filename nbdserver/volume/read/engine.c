@@ -35,11 +35,15 @@ bool read_engine_delays_write(const struct read_engine *e, struct block_range bl
 {
     if (e->n_contended == 0)
         return false;
+
     list_for_each(p, &e->active) {
         const struct group_read *r = container_of(p, struct group_read, link);
         struct block_range own = group_read_range(r);
-        if (r->n_mismatches >= MISMATCHES_MAX && own.block < blocks.block + blocks.nblocks &&
-            blocks.block < own.block + own.nblocks &&
+        bool overlaps =
+            own.block < blocks.block + blocks.nblocks && blocks.block < own.block + own.nblocks;
+
+        /* The time is limited, so that a replica that hangs does not stop the writes. */
+        if (r->n_mismatches >= MISMATCHES_MAX && overlaps &&
             io_now(e->reactor) < r->asked_ns + READ_OVERTAKEN_NS)
             return true;
     }
@@ -80,6 +84,7 @@ static void read_timer_at(struct read_engine *e, uint64_t at)
     at = max_u64(at, soonest);
     if (e->timer_ns != 0 && e->timer_ns <= at)
         return;
+
     e->timer_ns = at;
     timer_set(e->reactor, &e->timer, at);
 }
@@ -96,18 +101,21 @@ static void read_retry_later(struct read_engine *e, struct group_read *r, uint64
     assert(r->n_attempts == 0);
     uint64_t delay = r->retry_delay_ns ? r->retry_delay_ns : READ_RETRY_MIN_NS;
     r->retry_delay_ns = delay * 2 < READ_RETRY_MAX_NS ? delay * 2 : READ_RETRY_MAX_NS;
+
     /*
      * Replicas may have repaired the block meanwhile. It is unrecoverable only if all of them
-     * answer BAD in the same round of attempts.
+     * answer BAD in the same pass.
      */
     r->tried = r->bad = 0;
     coded_forget(r);
+
     MARK("volume: read retried later, all were tried");
     r->retry_at_ns = now + e->transport->pause(r, delay);
     read_move(r, &e->retry);
     read_timer_at(e, r->retry_at_ns);
 }
 
+/* Returns the time after which an answer of this replica counts as late. */
 static uint64_t hedge_delay_ns(const struct group_read *r, uint32_t replica)
 {
     const struct read_latency *l = &r->engine->replica[replica].latency[route_class(r)];
@@ -116,6 +124,8 @@ static uint64_t hedge_delay_ns(const struct group_read *r, uint32_t replica)
 }
 
 /*
+ * Returns group_read.hung_after_ns for a read that is about to go to this replica.
+ *
  * A local replica gets nearly all reads, so the budget would not cover them when its disk hangs.
  * Its own latency may include an earlier hang, so the remote replicas limit the delay.
  */
@@ -123,9 +133,10 @@ static uint64_t hung_after_ns(const struct group_read *r, uint32_t replica,
                               const struct read_targets *targets)
 {
     uint32_t remote = targets->usable & ~targets->local;
-    if (r->n_attempts > 0 || coded_needs_fragments(r) || !(targets->local >> replica & 1) ||
-        !remote)
+    bool is_only_local_attempt = r->n_attempts == 0 && (targets->local >> replica & 1);
+    if (!is_only_local_attempt || coded_needs_fragments(r) || !remote)
         return 0;
+
     uint64_t ns = hedge_delay_ns(r, replica);
     for (; remote; remote &= remote - 1)
         ns = min_u64(
@@ -138,6 +149,7 @@ static uint64_t hung_at_ns(const struct group_read *r, uint64_t now)
     return r->hung_after_ns ? now - group_read_silence_ns(r, now) + r->hung_after_ns : UINT64_MAX;
 }
 
+/* Sends one attempt, and sets the time at which the read may be hedged. */
 static void read_send(struct read_engine *e, struct group_read *r, uint32_t replica,
                       const struct read_targets *targets, uint64_t now)
 {
@@ -153,6 +165,7 @@ static void read_send(struct read_engine *e, struct group_read *r, uint32_t repl
         m.u.read.most = r->query.most;
         m.u.read.watermark = targets->watermark;
     }
+
     struct read_attempt *a = e->transport->send(r, replica, &m);
     *a = (struct read_attempt){.read = r,
                                .sent_ns = now,
@@ -175,9 +188,12 @@ static void read_ask_later(struct read_engine *e, struct group_read *r, uint64_t
     /* A replica that hangs may have the only intact copy. The time limits must then apply. */
     if (r->bad != 0 && r->retry_delay_ns == 0)
         r->retry_delay_ns = READ_RETRY_MIN_NS;
+
+    /* Only the replicas with an attempt in flight still count as tried. */
     r->tried = 0;
     for (uint32_t i = 0; i < r->n_attempts; i++)
         r->tried |= 1u << r->attempt[i]->replica;
+
     r->hedge_at_ns = now + e->transport->pause(r, READ_RETRY_MAX_NS);
     read_timer_at(e, r->hedge_at_ns);
 }
@@ -188,6 +204,7 @@ static bool read_try_one(struct read_engine *e, struct group_read *r, uint64_t n
 {
     struct read_targets targets = {0};
     if (!e->transport->targets(r, now, &targets)) {
+        /* No read may be sent now, for example because the leases have ended. */
         if (r->n_attempts == 0) {
             r->tried = r->bad = 0;
             coded_forget(r);
@@ -198,9 +215,11 @@ static bool read_try_one(struct read_engine *e, struct group_read *r, uint64_t n
         }
         return false;
     }
+
     e->positions = targets.positions;
     e->is_coded = targets.positions != 0;
     uint32_t replica = (coded_needs_fragments(r) ? coded_choose : route_choose)(r, &targets, now);
+
     if (replica < READ_REPLICAS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &e->active);
@@ -213,6 +232,7 @@ static bool read_try_one(struct read_engine *e, struct group_read *r, uint64_t n
     return replica < READ_REPLICAS_MAX;
 }
 
+/* Sends the read to a replica, or in a coded group to as many as it needs. */
 static void read_try(struct read_engine *e, struct group_read *r, uint64_t now)
 {
     while (read_try_one(e, r, now) && coded_needs_fragments(r) && !coded_has_asked_enough(r))
@@ -224,8 +244,11 @@ void group_read_begin(struct read_engine *e, struct group_read *r, struct read_q
 {
     assert((query.nblocks == 0) == (query.ask == MSG_TABLE));
     assert(query.ask == MSG_BLOCK_STATUS ? query.most > 0 : query.nblocks <= ENTRY_MAX_BLOCKS);
+
     *r = (struct group_read){.engine = e, .query = query, .done = done, .active = true};
     list_init(&r->link);
+
+    /* Each read earns a part of a hedge. */
     e->count++;
     if (e->hedge_credit < READ_HEDGE_BURST * READ_HEDGE_EVERY)
         e->hedge_credit++;
@@ -286,20 +309,25 @@ static void read_block_done(struct read_engine *e, struct group_read *r, struct 
 {
     if (!r->buf)
         r->buf = buf_alloc_must(e->reactor->arena, r->query.nblocks * BLOCK_SIZE);
+
     uint8_t *at = r->buf->data + (size_t)r->at * BLOCK_SIZE;
     if (one)
         memcpy(at, one->data, BLOCK_SIZE);
     else
         memset(at, 0, BLOCK_SIZE);
     buf_unref(one);
+
     read_detach_all(r);
     if (++r->at == r->query.nblocks) {
         read_end(r, 0);
         return;
     }
+
+    /* The last block is always needed, so this stays within the range. */
     while (r->query.needed && !bit_get(r->query.needed, r->at))
         r->at++;
     assert(r->at < r->query.nblocks);
+
     r->tried = r->bad = 0;
     r->retry_delay_ns = 0;
     read_try(e, r, io_now(e->reactor));
@@ -310,19 +338,24 @@ static void read_bad(struct read_engine *e, struct group_read *r, uint32_t repli
 {
     r->bad |= 1u << replica;
     e->replica[replica].bad++;
-    if (coded_needs_fragments(r) ? coded_is_unreadable(r)
-                                 : e->transport->has_all_copies(r, r->bad)) {
+
+    bool is_damaged_everywhere =
+        coded_needs_fragments(r) ? coded_is_unreadable(r) : e->transport->has_all_copies(r, r->bad);
+    if (is_damaged_everywhere) {
         if (r->query.ask == MSG_CACHE || group_read_range(r).nblocks <= 1) {
             MARK("volume: block damaged on every replica");
             e->transport->note(r, READ_UNREADABLE, replica, group_read_range(r));
             read_end(r, EIO);
             return;
         }
+
+        /* Each block may still be intact on some replica. */
         MARK("volume: read goes block by block");
         r->by_block = true;
         r->bad = r->tried = 0;
         read_detach_all(r);
     }
+
     read_try(e, r, io_now(e->reactor));
 }
 
@@ -330,11 +363,14 @@ static void read_bad(struct read_engine *e, struct group_read *r, uint32_t repli
 static void read_more_fragments(struct read_engine *e, struct group_read *r, uint32_t replica,
                                 enum coded_result result)
 {
+    /* Fragments that differ although no write came between them count as damage. */
     if (result == CODED_UNPAIRED) {
         coded_forget(r);
         read_bad(e, r, replica);
         return;
     }
+
+    /* Both answers are requested again. After MISMATCHES_MAX times, the writes wait (E9). */
     if (result == CODED_OUTDATED) {
         MARK("erasure: a write comes between the two answers of a read");
         uint32_t n = r->n_mismatches + 1;
@@ -342,28 +378,31 @@ static void read_more_fragments(struct read_engine *e, struct group_read *r, uin
         set_mismatches(r, n);
         r->tried = r->bad = 0;
     }
+
     if (!coded_has_asked_enough(r))
         read_try(e, r, io_now(e->reactor));
 }
 
+/* Verifies the blocks of a successful READ. The read then ends, or continues with its next fragment
+ * or block. */
 static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replica,
                     const struct msg *m, struct buf *payload)
 {
     int bad = answer_verify(m, payload);
     if (bad >= 0) {
         MARK("volume: block does not match its checksum");
-        e->transport->note(r, READ_MISMATCHED, replica,
-                           (struct block_range){(m->u.data.block + (unsigned)bad) *
-                                                    (e->is_coded ? STRIPE_BLOCKS : 1),
-                                                1});
+        uint64_t block = (m->u.data.block + (unsigned)bad) * (e->is_coded ? STRIPE_BLOCKS : 1);
+        e->transport->note(r, READ_MISMATCHED, replica, (struct block_range){block, 1});
         read_bad(e, r, replica);
         return;
     }
+
     struct buf *blocks = answer_expand(e->reactor->arena, m, payload);
     uint64_t never[ENTRY_MAX_BLOCKS / 64];
     memcpy(never, m->u.data.never, sizeof never);
     enum coded_result result =
         e->is_coded ? coded_take(r, replica, m, &blocks, never) : CODED_COMPLETE;
+
     if (result != CODED_COMPLETE) {
         read_more_fragments(e, r, replica, result);
     } else if (r->by_block) {
@@ -383,12 +422,14 @@ static void answer_ok(struct read_engine *e, struct group_read *r, uint32_t repl
         data_ok(e, r, replica, m, payload);
         return;
     }
+
     struct status_extent *decoded = NULL;
     if (r->query.ask == MSG_BLOCK_STATUS) {
         decoded = e->is_coded ? coded_extents(r, m) : NULL;
         r->extent = decoded ? decoded : m->u.block_status.extent;
         r->n_status_extents = m->u.block_status.n;
     }
+
     read_end(r, 0);
     free(decoded);
 }
@@ -399,13 +440,17 @@ void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t 
     uint64_t now = io_now(e->reactor);
     uint32_t replica = a->replica;
     bool ok = status == DATA_OK || status == DATA_CACHED;
+
     if (ok) {
         route_sample(&e->replica[replica].latency[a->class], a, now);
         e->replica[replica].answers++;
         e->answered_ns = now;
+
+        /* Quick answers to newer reads show no progress, because they may come from the cache. */
         if (now - a->sent_ns >= route_oldest_age_ns(&e->replica[replica], now) / 2)
             e->replica[replica].advanced_ns = now;
     }
+
     struct group_read *r = read_engine_drop(e, a);
     if (!r) {
         MARK("volume: late answer to a read that is done");
@@ -418,6 +463,7 @@ void read_engine_answer(struct read_engine *e, struct read_attempt *a, uint32_t 
         e->transport->note(r, READ_DAMAGED, replica, group_read_range(r));
         read_bad(e, r, replica);
     } else {
+        /* The replica is behind, has refused the read, or is disconnected. */
         read_try(e, r, now);
     }
 }
@@ -428,10 +474,13 @@ void read_engine_pump(struct read_engine *e)
 {
     if (list_empty(&e->waiting))
         return;
+
     uint64_t now = io_now(e->reactor);
     const struct group_read *first = container_of(e->waiting.next, struct group_read, link);
     if (!e->transport->targets(first, now, &(struct read_targets){0}))
         return;
+
+    /* A read may return to `waiting`, so the loop works on a list of its own. */
     struct list again = LIST_INIT(again);
     while (!list_empty(&e->waiting))
         read_move(container_of(e->waiting.next, struct group_read, link), &again);
@@ -455,22 +504,28 @@ static bool may_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
         r->hedge_at_ns = now + e->transport->hedge_after_ns;
         return false;
     }
+
+    /* The budget keeps hedges from adding to an overload. It does not apply to an old read, unless
+     * that only waits in a queue that moves. */
     bool is_old = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
-    bool always = is_old && !waits_in_queue(e, r->attempt[r->n_attempts - 1], now);
-    if (!always && e->hedge_credit < READ_HEDGE_EVERY) {
+    bool ignores_budget = is_old && !waits_in_queue(e, r->attempt[r->n_attempts - 1], now);
+    if (!ignores_budget && e->hedge_credit < READ_HEDGE_EVERY) {
         r->hedge_at_ns = (is_old ? now : r->asked_ns) + READ_HEDGE_ALWAYS_NS;
         return false;
     }
     return true;
 }
 
+/* Sends a late read to another replica too, and takes the cost from the budget. */
 static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now)
 {
     uint32_t before = r->n_attempts;
     r->hung_after_ns = 0;
+
     /* It may take two members to stand in for the late one. */
     if (read_try_one(e, r, now) && coded_needs_fragments(r))
         read_try_one(e, r, now);
+
     if (r->n_attempts > before) {
         e->hedge_credit -= e->hedge_credit < READ_HEDGE_EVERY ? e->hedge_credit : READ_HEDGE_EVERY;
         e->transport->note(r, READ_HEDGED, r->attempt[0]->replica, group_read_range(r));
@@ -479,16 +534,19 @@ static void read_hedge(struct read_engine *e, struct group_read *r, uint64_t now
     }
 }
 
+/* Retries the reads whose pause is over, hedges the late ones, and sets the timer again. */
 static void on_timer(struct timer *t)
 {
     struct read_engine *e = container_of(t, struct read_engine, timer);
     uint64_t now = io_now(e->reactor), next = UINT64_MAX;
     e->timer_ns = 0;
+
     list_for_each_safe(p, &e->retry) {
         struct group_read *r = container_of(p, struct group_read, link);
         if (r->retry_at_ns <= now)
             read_try(e, r, now);
     }
+
     list_for_each(p, &e->active) {
         struct group_read *r = container_of(p, struct group_read, link);
         bool is_hung = hung_at_ns(r, now) <= now;
@@ -497,6 +555,7 @@ static void on_timer(struct timer *t)
             read_hedge(e, r, now);
         next = min_u64(next, min_u64(r->hedge_at_ns, hung_at_ns(r, now)));
     }
+
     list_for_each(p, &e->retry)
         next = min_u64(next, container_of(p, struct group_read, link)->retry_at_ns);
     if (next != UINT64_MAX)
@@ -518,6 +577,7 @@ void read_engine_init(struct read_engine *e, struct reactor *r, uint64_t group,
                               .spread = spread,
                               .group = group,
                               .timer.fn = on_timer};
+
     list_init(&e->waiting);
     list_init(&e->retry);
     list_init(&e->active);

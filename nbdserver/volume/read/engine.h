@@ -107,8 +107,8 @@ struct group_read {
     uint32_t n_status_extents;
     /* The remaining fields are private to the engine and its transport. */
     /*
-     * Bit masks of replicas for the current range and round of attempts. `bad` has the replicas
-     * that answered BAD or sent damaged data.
+     * Bit masks of replicas for the current range and pass over the replicas. `bad` has the
+     * replicas that answered BAD or sent damaged data.
      */
     uint32_t tried, bad;
     uint32_t n_attempts;
@@ -180,7 +180,7 @@ struct read_engine {
     uint64_t timer_ns;     /* 0 if the timer is not set. */
     uint32_t hedge_credit; /* One hedge costs READ_HEDGE_EVERY units. */
     uint64_t answered_ns;  /* The time of the last good answer. */
-    uint64_t count;
+    uint64_t count;        /* The number of reads that have begun. */
     bool is_coded;
     unsigned positions;   /* Of the latest read_targets. */
     uint32_t n_contended; /* The reads that delay the writes of their stripes. */
@@ -198,7 +198,7 @@ static inline uint64_t read_mix_u64(uint64_t z)
 /* `done` is never called from inside this call. A BLOCK_STATUS may end before its range does. */
 void group_read_begin(struct read_engine *e, struct group_read *r, struct read_query query,
                       void (*done)(struct group_read *, int));
-/* Returns true if the read goes on after it has tried all usable replicas. */
+/* Returns true if the read continues after it has tried all usable replicas. */
 bool group_read_is_stalled(const struct group_read *r);
 /* Returns how long the read has been in flight while none of its replicas has advanced. */
 uint64_t group_read_silence_ns(const struct group_read *r, uint64_t now);

@@ -34,7 +34,8 @@
 #define STEADY_NS (128 * NS_PER_MS) /* If answers are rarer, it is the mean over this time. */
 /* While reads spread, a local replica may take this much of a remote one's time. */
 #define LOCAL_SLOWER_PERCENT 150u
-/* One answer counts as at most this many turns, so that a single delay moves no reads. */
+/* A *turn* is a replica's time for one read of its queue. One answer counts as at most this many
+ * turns, so that a single delay moves no reads. */
 #define TURN_SAMPLE_MAX 4u
 /* A turn is outdated after this many turns without an answer, or after this time. */
 #define TURN_VALID_TURNS 32u
@@ -48,7 +49,7 @@ enum read_class route_class(const struct group_read *r)
 }
 
 /* Returns the new steady latency. pause_ns is the time without samples before this read. */
-static uint64_t steady(uint64_t mean_ns, uint64_t pause_ns, uint64_t took_ns)
+static uint64_t next_steady_ns(uint64_t mean_ns, uint64_t pause_ns, uint64_t took_ns)
 {
     uint64_t parts = 1 + pause_ns / (STEADY_NS / STEADY_ANSWERS);
     parts = parts < STEADY_ANSWERS / 2 ? parts : STEADY_ANSWERS / 2;
@@ -70,10 +71,13 @@ static uint64_t next_turn_ns(const struct read_latency *l, const struct read_att
     return (l->turn_ns * 7 + min_u64(ns, TURN_SAMPLE_MAX * l->turn_ns)) / 8;
 }
 
+/* Adds an answered attempt to the moving averages. The mean and the deviation are weighted as in
+ * TCP's estimate of the round-trip time. */
 void route_sample(struct read_latency *l, const struct read_attempt *a, uint64_t now)
 {
     uint64_t took_ns = max_u64(now - a->sent_ns, 1);
     l->turn_ns = next_turn_ns(l, a, now);
+
     if (l->mean_ns == 0) {
         l->mean_ns = l->steady_ns = took_ns;
         l->deviation_ns = took_ns / 2;
@@ -82,8 +86,9 @@ void route_sample(struct read_latency *l, const struct read_attempt *a, uint64_t
         l->mean_ns = (l->mean_ns * 7 + took_ns) / 8;
         l->deviation_ns = (l->deviation_ns * 3 + off) / 4;
         l->steady_ns =
-            steady(l->steady_ns, max_u64(now - l->sampled_ns, took_ns) - took_ns, took_ns);
+            next_steady_ns(l->steady_ns, max_u64(now - l->sampled_ns, took_ns) - took_ns, took_ns);
     }
+
     l->sampled_ns = now;
 }
 
@@ -108,8 +113,8 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
 }
 
 /* Returns the replica with the lowest product of latency and queue length. */
-static uint32_t soonest(const struct read_engine *e, uint32_t among, enum read_class class,
-                        uint64_t now)
+static uint32_t choose_soonest(const struct read_engine *e, uint32_t among, enum read_class class,
+                               uint64_t now)
 {
     uint32_t best = READ_REPLICAS_MAX;
     uint64_t least = UINT64_MAX;
@@ -124,7 +129,8 @@ static uint32_t soonest(const struct read_engine *e, uint32_t among, enum read_c
     return best;
 }
 
-static uint64_t weight(const struct read_engine *e, uint32_t replica, uint64_t block)
+/* Returns the hash of a replica and the block's MiB. The highest one selects the home. */
+static uint64_t home_weight(const struct read_engine *e, uint32_t replica, uint64_t block)
 {
     uint64_t identity[2];
     memcpy(identity, e->replica[replica].member, sizeof identity);
@@ -148,38 +154,46 @@ static uint64_t fastest_ns(const struct read_engine *e, uint32_t among)
  * Returns the block's home among the replicas that are neither slow nor stuck, or
  * READ_REPLICAS_MAX.
  */
-static uint32_t home(const struct read_engine *e, uint32_t among, uint64_t block, uint64_t now)
+static uint32_t find_home(const struct read_engine *e, uint32_t among, uint64_t block, uint64_t now)
 {
     uint32_t best = READ_REPLICAS_MAX;
     uint64_t slow_ns = HOME_SLOWER_MAX * fastest_ns(e, among),
              stuck_ns = max_u64(2 * slow_ns, READ_HEDGE_MIN_NS);
-    bool probe = e->count % HOME_PROBE_EVERY == 0;
+    bool is_probe = e->count % HOME_PROBE_EVERY == 0;
+
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
-        if ((e->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
-            route_oldest_age_ns(&e->replica[i], now) > stuck_ns)
+        bool is_slow = e->replica[i].latency[READ_SMALL].steady_ns > slow_ns;
+        if ((is_slow && !is_probe) || route_oldest_age_ns(&e->replica[i], now) > stuck_ns)
             continue;
-        if (best == READ_REPLICAS_MAX || weight(e, i, block) > weight(e, best, block))
+
+        if (best == READ_REPLICAS_MAX || home_weight(e, i, block) > home_weight(e, best, block))
             best = i;
     }
     return best;
 }
 
+/* Returns the best replica of a set for this read, or READ_REPLICAS_MAX if the set is empty. */
 static uint32_t choose_among(const struct group_read *r, uint32_t among, enum read_class class,
                              uint64_t now)
 {
     const struct read_engine *e = r->engine;
-    uint32_t first = soonest(e, among, class, now);
+    uint32_t first = choose_soonest(e, among, class, now);
+
+    /* Only small reads use the page cache, so only they have a home. */
     if (!among || class != READ_SMALL)
         return first;
+
+    /* Measure each replica once, because only comparison shows that a home is slow. */
     if (r->query.ask == MSG_READ && e->replica[first].latency[class].mean_ns == 0)
-        /* Measure each replica once, because only comparison shows that a home is slow. */
         return first;
-    uint32_t at = home(e, among, r->query.block, now);
-    return at < READ_REPLICAS_MAX && e->replica[at].n_outstanding <
-                                         2 * e->replica[first].n_outstanding + HOME_QUEUE_MORE
-               ? at
-               : first;
+
+    uint32_t at = find_home(e, among, r->query.block, now);
+    if (at >= READ_REPLICAS_MAX)
+        return first;
+
+    uint32_t queue_limit = 2 * e->replica[first].n_outstanding + HOME_QUEUE_MORE;
+    return e->replica[at].n_outstanding < queue_limit ? at : first;
 }
 
 /* ---- local or remote ---- */
@@ -201,19 +215,26 @@ bool route_is_hung(const struct read_replica *rr, uint64_t now)
                       (a->hung_after_ns ? a->hung_after_ns : READ_HEDGE_ALWAYS_NS);
 }
 
+/* Returns true if the best local replica gets the read, and false for the best remote one. */
 static bool stays_local(const struct read_engine *e, const struct read_replica *local,
                         const struct read_replica *remote, enum read_class class, uint64_t now)
 {
+    /* A local replica that hangs is avoided, unless the remote one has waited even longer. */
     if (route_is_hung(local, now) &&
         route_oldest_age_ns(local, now) > route_oldest_age_ns(remote, now))
         return false;
+
     bool is_unmeasured = local->latency[class].turn_ns != 0 && remote->latency[class].turn_ns == 0;
     /* Only a read can show that an unused replica has become the faster one. */
     if (remote->n_outstanding == 0 && (is_unmeasured || e->count % HOME_PROBE_EVERY == 0))
         return false;
+
+    /* Unless reads spread, they stay local. An idle local replica with an outdated measurement gets
+     * the read too, which measures it again. */
     if (!e->spread->is_on ||
         (local->n_outstanding == 0 && turn_is_outdated(&local->latency[class], now)))
         return true;
+
     return queued_ns(local, class, now) * 100 <=
            queued_ns(remote, class, now) * LOCAL_SLOWER_PERCENT;
 }
@@ -223,16 +244,20 @@ uint32_t route_choose(const struct group_read *r, const struct read_targets *tar
     const struct read_engine *e = r->engine;
     /* A CACHE request goes to the replica that the following reads will use. */
     enum read_class class = r->query.ask == MSG_CACHE ? READ_SMALL : route_class(r);
+
     uint32_t among = targets->preferred & ~r->tried;
     if (!among)
         among = targets->usable & ~r->tried;
+
     uint32_t local = choose_among(r, among & targets->local, class, now);
     uint32_t remote = choose_among(r, among & ~targets->local, class, now);
     if (local == READ_REPLICAS_MAX || remote == READ_REPLICAS_MAX)
         return local == READ_REPLICAS_MAX ? remote : local;
+
     /* The queue of one remote home must not keep the other disks unused. */
-    uint32_t first = soonest(e, among & ~targets->local, class, now);
+    uint32_t first = choose_soonest(e, among & ~targets->local, class, now);
     if (e->replica[remote].n_outstanding > 2 * e->replica[first].n_outstanding)
         remote = first;
+
     return stays_local(e, &e->replica[local], &e->replica[remote], class, now) ? local : remote;
 }

@@ -15,6 +15,7 @@ struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uin
         memset(c.missing, 0xff, sizeof c.missing);
         return c;
     }
+
     c.extent = must_calloc(1, sizeof *c.extent);
     c.extent[c.n_extents++] = (struct status_extent){
         nblocks, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER};
@@ -43,12 +44,14 @@ struct block_range contents_missing(const struct contents *c, uint64_t from, uin
 {
     struct block_range r = {0};
     uint64_t at = c->block;
+
     if (c->ask == MSG_BLOCK_STATUS) {
         for (uint32_t i = 0; i < c->n_extents; at += c->extent[i++].nblocks)
             if (c->extent[i].flags & STATUS_EXTENT_NEVER)
                 range_extend(&r, max_u64(at, from), min_u64(at + c->extent[i].nblocks, end));
         return r;
     }
+
     for (at = max_u64(at, from); at < min_u64(c->block + c->nblocks, end); at++)
         if (bit_get(c->missing, (uint32_t)(at - c->block)))
             range_extend(&r, at, at + 1);
@@ -71,16 +74,21 @@ void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
     uint32_t first = (uint32_t)(block - c->block), n = part->query.nblocks;
     struct buf *from = part->buf;
     part->buf = NULL;
+
+    /* If the answer covers everything, its buffer is taken without a copy. */
     if (n == c->nblocks && all_are_missing(c)) {
         buf_unref(c->buf);
         c->buf = from;
         memcpy(c->missing, part->never, sizeof c->missing);
         return;
     }
+
     if (!c->buf && from) {
         c->buf = buf_alloc_must(arena, (size_t)c->nblocks * BLOCK_SIZE);
         memset(c->buf->data, 0, (size_t)c->nblocks * BLOCK_SIZE);
     }
+
+    /* Copy only the missing blocks. A block stays missing if this layer has never written it. */
     for (uint32_t i = 0, at = first; i < n; i++, at++) {
         if (!bit_get(c->missing, at))
             continue;
@@ -89,6 +97,7 @@ void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
                    BLOCK_SIZE);
         bit_assign(c->missing, at, bit_get(part->never, i));
     }
+
     buf_unref(from);
 }
 
@@ -114,17 +123,23 @@ void contents_fill_status(struct contents *c, struct block_range asked,
 {
     struct cursor own = {c->extent, c->n_extents, c->block};
     struct cursor base = {extent, n_extents, asked.block};
+
+    /* Each of the own extents can be split at both ends of the answer. */
     uint32_t n = 0, room = (uint32_t)min_u64(c->most, 2 * (uint64_t)own.n_left + base.n_left);
     struct status_extent *to = must_calloc(room, sizeof *to);
+
+    /* Merge the two lists. The answer replaces only the missing parts of the own extents. */
     for (uint64_t at = c->block, end; cursor_seek(&own, at); at = end) {
         uint32_t flags = own.extent->flags;
         end = own.begin + own.extent->nblocks;
+
         if ((flags & STATUS_EXTENT_NEVER) && at < asked.block + asked.nblocks) {
             if (!cursor_seek(&base, at))
                 break;
             flags = base.extent->flags;
             end = min_u64(end, base.begin + base.extent->nblocks);
         }
+
         if (n == 0 || to[n - 1].flags != flags) {
             if (n == room)
                 break;
@@ -132,6 +147,7 @@ void contents_fill_status(struct contents *c, struct block_range asked,
         }
         to[n - 1].nblocks += (uint32_t)(end - at);
     }
+
     free(c->extent);
     c->extent = to;
     c->n_extents = n;

@@ -24,6 +24,7 @@ static struct request_reads *reads_of(struct export_request *r)
     return (struct request_reads *)r->scratch;
 }
 
+/* Cancels the request's other reads, and answers it. */
 static void request_end(struct export_request *r, int error)
 {
     struct request_reads *s = reads_of(r);
@@ -31,6 +32,7 @@ static void request_end(struct export_request *r, int error)
         snapshot_read_cancel(&s->read[i]);
         contents_free(&s->read[i].contents);
     }
+
     free(s->read);
     list_remove(&r->link);
     export_complete(r, error);
@@ -38,13 +40,14 @@ static void request_end(struct export_request *r, int error)
 
 static void on_read(struct snapshot_read *read, int error);
 
-static void start(struct export_request *r, uint32_t i, struct contents contents)
+static void start_read(struct export_request *r, uint32_t i, struct contents contents)
 {
     struct request_reads *s = reads_of(r);
     s->read[i] = (struct snapshot_read){
         .contents = contents, .fail_after_ns = r->fail_after_ns, .done = on_read, .user = r};
     if (r->op == EXPORT_BLOCK_STATUS)
         s->read[i].changed_after = r->changed_after;
+
     r->pending++;
     snapshot_read_start(s->export->reader, &s->read[i]);
 }
@@ -53,7 +56,7 @@ static void start(struct export_request *r, uint32_t i, struct contents contents
 static void cache_next(struct export_request *r)
 {
     struct block_range piece = layout_cut(&reads_of(r)->rest, ENTRY_MAX_BLOCKS);
-    start(r, 0, contents_new(MSG_CACHE, piece.block, piece.nblocks, 0));
+    start_read(r, 0, contents_new(MSG_CACHE, piece.block, piece.nblocks, 0));
 }
 
 static void on_read(struct snapshot_read *read, int error)
@@ -65,6 +68,7 @@ static void on_read(struct snapshot_read *read, int error)
         request_end(r, EIO); /* A deleted snapshot must never read as zeroes. */
         return;
     }
+
     if (r->op == EXPORT_READ) {
         r->data[read - s->read] = c->buf;
         c->buf = NULL;
@@ -73,6 +77,7 @@ static void on_read(struct snapshot_read *read, int error)
     } else if (s->rest.next < s->rest.end) {
         cache_next(r);
     }
+
     if (--r->pending == 0)
         request_end(r, 0);
 }
@@ -85,16 +90,17 @@ static void start_reads(struct export_request *r)
         r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     s->n = r->op == EXPORT_READ ? r->n_pieces : 1;
     s->read = must_calloc(s->n, sizeof *s->read);
+
     if (r->op == EXPORT_BLOCK_STATUS) {
         uint32_t nblocks = (uint32_t)(s->rest.end - s->rest.next);
-        start(r, 0, contents_new(MSG_BLOCK_STATUS, s->rest.next, nblocks, r->most));
+        start_read(r, 0, contents_new(MSG_BLOCK_STATUS, s->rest.next, nblocks, r->most));
     } else if (r->op == EXPORT_CACHE) {
         cache_next(r);
     } else {
         for (uint32_t i = 0; i < r->n_pieces; i++) {
             struct block_range piece = layout_cut(&s->rest, EXPORT_PIECE_BLOCKS);
             r->data[i] = NULL;
-            start(r, i, contents_new(MSG_READ, piece.block, piece.nblocks, 0));
+            start_read(r, i, contents_new(MSG_READ, piece.block, piece.nblocks, 0));
         }
     }
 }
@@ -105,6 +111,7 @@ static void submit(struct export *export, struct export_request *r)
     *reads_of(r) = (struct request_reads){.export = x};
     r->pending = 0;
     list_push_back(&x->requests, &r->link);
+
     if (!x->reader)
         request_end(r, ESHUTDOWN);
     else if (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS || r->op == EXPORT_CACHE)
@@ -121,6 +128,7 @@ void snapshot_export_open(struct snapshot_export *x, const struct snapshot_reade
     snprintf(x->name, sizeof x->name, "%s@%s", membership->label.name, row->name);
     snprintf(x->description, sizeof x->description, "qbd %s %s",
              uuid_format(book_cluster(o->book), cluster), x->name);
+
     x->export = (struct export){.name = x->name,
                                 .description = x->description,
                                 .size_bytes = row->size_blocks * BLOCK_SIZE,
@@ -129,6 +137,7 @@ void snapshot_export_open(struct snapshot_export *x, const struct snapshot_reade
                                 .attached = true,
                                 .snapshot = row->ref.id,
                                 .submit = submit};
+
     x->reader = snapshot_reader_open(o, &(struct clone_base){group, row->ref, row->size_blocks},
                                      membership);
     list_init(&x->requests);

@@ -59,7 +59,7 @@ struct snapshot_read {
     struct stripe_status status; /* A BLOCK_STATUS asks its groups one after the other. */
     uint64_t next, end; /* The layer was asked below `next`. No layer has data from `end` on. */
     bool checks_lead;   /* The lead group is asked, because a further group does not answer. */
-    uint32_t n_rounds;  /* How often no voter was left to ask. */
+    uint32_t n_passes;  /* How often no voter was left to ask. */
     uint64_t began_ns;
 };
 
@@ -84,10 +84,10 @@ void snapshot_read_start(struct snapshot_reader *r, struct snapshot_read *read);
 /* `done` is not called. Accepts a read that is zeroed or done. */
 void snapshot_read_cancel(struct snapshot_read *read);
 
-/* Returns true if the read has tried all voters for about a second, and goes on trying. */
+/* Returns true if the read has tried all voters for about a second, and is still trying. */
 static inline bool snapshot_read_is_stuck(const struct snapshot_read *read)
 {
-    return read->layer && read->n_rounds > 12;
+    return read->layer && read->n_passes > 12;
 }
 
 #endif

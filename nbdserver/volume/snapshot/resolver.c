@@ -18,6 +18,7 @@ static void ask(struct resolver_question *q)
              RESOLVER_TIMEOUT_NS, on_answer, q);
 }
 
+/* Asks the voters of the hint that were not asked before. */
 static void ask_new_voters(struct resolver *r)
 {
     for (unsigned i = 0; i < r->hint.n_voters && r->n_questions < ARRAY_LEN(r->question); i++) {
@@ -26,6 +27,7 @@ static void ask_new_voters(struct resolver *r)
             k++;
         if (k < r->n_questions)
             continue;
+
         r->question[r->n_questions++] =
             (struct resolver_question){.resolver = r, .member = r->hint.voter[i]};
         ask(&r->question[k]);
@@ -66,6 +68,7 @@ static void finish(struct resolver *r)
         free(r->table);
         r->table = NULL;
     }
+
     cancel(r);
     r->is_done = true;
     r->done(r);
@@ -74,14 +77,20 @@ static void finish(struct resolver *r)
 static void take_reply(struct resolver_question *q, const struct table_reply *reply)
 {
     struct resolver *r = q->resolver;
+
+    /* A member that is behind is asked again later. */
     q->state = reply->status == SOURCE_OK ? QUESTION_ANSWERED : QUESTION_AGAIN;
     q->recoveries = reply->membership.label.recoveries;
+
+    /* Keep the latest table. */
     if (reply->status == SOURCE_OK &&
         (!r->table || membership_is_later(&reply->membership, &r->membership))) {
         free(r->table);
         r->table = table_copy(table_reply_table(reply));
         r->membership = reply->membership;
     }
+
+    /* A later membership may have other voters, of which a majority must answer too. */
     if (membership_is_later(&reply->membership, &r->hint)) {
         r->hint = reply->membership;
         ask_new_voters(r);
@@ -93,10 +102,12 @@ static void on_answer(void *user, const struct rpc_result *result)
     struct resolver_question *q = user;
     struct resolver *r = q->resolver;
     r->was_misled |= !result->error && result->reply->type == MSG_NACK;
+
     if (result->error || result->reply->type != MSG_TABLE_REPLY)
         q->state = QUESTION_FAILED;
     else
         take_reply(q, result->reply->u.table_reply);
+
     if (majority_has_answered(r) || !expects_answers(r))
         finish(r);
 }
@@ -105,14 +116,17 @@ static void on_timer(struct timer *t)
 {
     struct resolver *r = container_of(t, struct resolver, timer);
     uint64_t now = io_now(r->reactor), waited_ns = now - r->began_ns;
-    /* The requests' own timeouts come first, because they close half-open connections. */
+
+    /* The requests' own timeouts must expire first, because they close half-open connections. */
     if (waited_ns > RESOLVER_TIMEOUT_NS) {
         finish(r);
         return;
     }
+
     for (uint32_t i = 0; i < r->n_questions; i++)
         if (r->question[i].state == QUESTION_AGAIN)
             ask(&r->question[i]);
+
     timer_set(r->reactor, t, now + ASK_AGAIN_MIN_NS + waited_ns / 2);
 }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The few facts that all modules of one store share.
  *
- * A module never calls a module above it. When it has news for one, it calls env_kick(), and the
- * store looks at all modules at the end of the reactor's iteration. */
+ * A module never calls a module above it. When its state changes, it calls env_kick(), and the
+ * store checks all modules at the end of the reactor's iteration. */
 #ifndef QBD_REPLICA_STORE_COMMON_ENV_H
 #define QBD_REPLICA_STORE_COMMON_ENV_H
 

@@ -214,12 +214,12 @@ struct store_stale {
 };
 
 /* The resync of one chunk. It goes through the views in which the chunk has changed, oldest first,
- * and each view takes one or more rounds. In each round the caller calls store_resync_begin(), asks
- * a source, and calls store_resync_install() or store_resync_abandon(). When `want` has become
- * empty, the chunk is no longer stale. The struct must not be used across a store_resync_start().
- * All bitmaps and arrays are indexed from `block`. */
+ * and each view takes one or more exchanges. In each exchange the caller calls
+ * store_resync_begin(), asks a source, and calls store_resync_install() or store_resync_abandon().
+ * When `want` has become empty, the chunk is no longer stale. The struct must not be used across a
+ * store_resync_start(). All bitmaps and arrays are indexed from `block`. */
 struct store_resync {
-    /* Set by the caller before the first round, from the result of store_stale_next(). The store
+    /* Set by the caller before the first exchange, from the result of store_stale_next(). The store
      * removes each block from `want` when it is installed or found to be unchanged. It fills `want`
      * again and raises `from_view` when a snapshot is finished. */
     uint64_t group, block;
@@ -231,8 +231,8 @@ struct store_resync {
     uint64_t compared_view;
     void (*fn)(struct store_resync *c);
     void *user;
-    /* Set by the caller before each round: the largest number of data blocks that it will pass.
-     * store_resync_begin() sets it to 0 if the disk is full. Such a round only frees the blocks
+    /* Set by the caller before each exchange: the largest number of data blocks that it will pass.
+     * store_resync_begin() sets it to 0 if the disk is full. Such an exchange only frees the blocks
      * that are zero at the source, without waiting for blocks_slot to be applied. The caller
      * should then go on to the next chunk, unless `in_place` is set. */
     uint32_t most;
@@ -257,18 +257,19 @@ struct store_resync {
     /* The block is bad at all peers that can be asked. It becomes an ordinary damaged block, which
      * does not delay the end of the resync. */
     uint64_t unrecoverable[CHUNK_BLOCKS / 64];
-    /* The results of the round. */
+    /* The results of the exchange. */
     /* 0; -ERANGE if the reply is older than `resync_start` (ask again); -ECANCELED if the resync
      * began again or the group was dropped. */
     int err;
     /* Some wanted blocks had a wrong checksum or birth, or are older than damage that was found
      * here. Ask another source, for a position that is no older than the local applied slot. */
     bool rejected;
-    /* The next round is the first of a view. With `mismatched`, the reply was of another view than
-     * the earlier rounds. Ask for a position that is no older than the local applied slot then. */
+    /* The next exchange is the first of a view. With `mismatched`, the reply was of another view
+     * than the earlier replies. Ask for a position that is no older than the local applied slot
+     * then. */
     bool new_view, mismatched;
     /* All blocks that are still wanted have a place here that no snapshot keeps, and were born no
-     * later than the applied slot. Further rounds therefore get their data even on a full disk,
+     * later than the applied slot. Further exchanges therefore get their data even on a full disk,
      * without waiting. */
     bool in_place;
     uint32_t installed; /* A number of data blocks. */

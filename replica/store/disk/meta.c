@@ -16,6 +16,7 @@
 /* The number of pages that one read covers. Both places of each page are read. */
 #define WINDOW_PAGES 128u
 
+/* Returns the CRC of the checkpoint header as if its field `crc` were zero. */
 static uint32_t header_crc(const struct root *r)
 {
     static const uint8_t zero[sizeof r->crc];
@@ -47,6 +48,7 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
                                                                          : sb->formatted_identity,
                        .shard = shard,
                        .cb = *cb};
+
     m->header = store_alloc_pages(1);
     m->next = store_alloc_pages(1);
     m->index = store_alloc_pages(meta_index_pages(&m->geometry));
@@ -71,7 +73,7 @@ static uint32_t first_page_position(const struct meta *m)
     return 1 + meta_index_pages(&m->geometry);
 }
 
-/* Returns false if the page at this position is absent. */
+/* Describes the page at this position (see struct meta_stored). Returns false if it is absent. */
 static bool stored_at(const struct meta *m, uint32_t position, struct meta_stored *ret)
 {
     *ret = (struct meta_stored){.position = position, .page = UINT32_MAX};
@@ -80,13 +82,16 @@ static bool stored_at(const struct meta *m, uint32_t position, struct meta_store
         ret->crc = crc32c(m->header, BLOCK_SIZE);
         return true;
     }
+
     const struct page_index *index = &m->header->index;
+    /* The checkpoint header describes the index pages, and they describe the logical pages. */
     uint32_t i = position - 1;
     if (position >= first_page_position(m)) {
         ret->page = position - first_page_position(m);
         index = &m->index[ret->page / INDEX_ENTRIES].index;
         i = ret->page % INDEX_ENTRIES;
     }
+
     /* The places of the logical pages directly follow those of the index pages. */
     ret->offset = meta_index_offset(position - 1, bit_get(index->place, i));
     ret->crc = index->crc[i];
@@ -132,6 +137,8 @@ static uint32_t window_end(const struct meta *m)
     return (uint32_t)min_u64(m->cursor + WINDOW_PAGES, end_position(m));
 }
 
+/* Verifies a page that was read. A logical page goes to its owner, and an index page stays here.
+ * Returns NULL, or the reason why the page is not usable. */
 static const char *take_page(struct meta *m, const struct meta_stored *p, const uint8_t *bytes)
 {
     if (crc32c(bytes, BLOCK_SIZE) != p->crc)
@@ -144,23 +151,26 @@ static const char *take_page(struct meta *m, const struct meta_stored *p, const 
 
 static void read_window(struct meta *m);
 
-static void on_window(struct tolerant_read *v)
+static void on_window(struct tolerant_read *read)
 {
-    struct meta *m = container_of(v, struct meta, tolerant_read);
+    struct meta *m = container_of(read, struct meta, tolerant_read);
     bool salvages = m->env->options.salvages; /* The checksums then decide about each page. */
-    if (v->err && !salvages) {
-        refuse(m, v->err,
+    if (read->err && !salvages) {
+        refuse(m, read->err,
                "meta: cannot read the checkpoint: %s; if the error persists, replace the disk "
                "(qbd rebuild)",
-               strerror(-v->err));
+               strerror(-read->err));
         return;
     }
+
     uint64_t start = meta_index_offset(m->cursor - 1, false);
     for (uint32_t position = m->cursor; position < window_end(m); position++) {
         struct meta_stored p;
         const char *why =
             stored_at(m, position, &p) ? take_page(m, &p, m->window + (p.offset - start)) : NULL;
+
         if (why && salvages) {
+            /* A damaged index page loses all logical pages that it describes. */
             bool is_index = p.page == UINT32_MAX;
             m->cb.skip_pages(m->cb.user, is_index ? (position - 1) * INDEX_ENTRIES : p.page,
                              is_index ? INDEX_ENTRIES : 1);
@@ -172,11 +182,13 @@ static void on_window(struct tolerant_read *v)
             return;
         }
     }
+
     m->cursor = window_end(m);
     read_window(m);
 }
 
-/* An unreadable page does no harm in a place that is not current. */
+/* Reads the next window that has a stored page, or ends the loading. An unreadable page does no
+ * harm in a place that is not current. */
 static void read_window(struct meta *m)
 {
     struct meta_stored first;
@@ -186,6 +198,7 @@ static void read_window(struct meta *m)
         m->cb.on_loaded(m->cb.user, 0, NULL);
         return;
     }
+
     m->cursor = first.position;
     tolerant_read_start(&m->tolerant_read, m->dev, meta_index_offset(m->cursor - 1, false),
                         m->window, 2 * (uint64_t)(window_end(m) - m->cursor) * BLOCK_SIZE,
@@ -194,8 +207,8 @@ static void read_window(struct meta *m)
 
 static bool header_is_intact(const struct root *r, unsigned place)
 {
-    return r->magic == CHECKPOINT_HEADER_MAGIC && r->crc == header_crc(r) && r->checkpoint > 0 &&
-           (r->checkpoint & 1) == place;
+    bool is_sealed = r->magic == CHECKPOINT_HEADER_MAGIC && r->crc == header_crc(r);
+    return is_sealed && r->checkpoint > 0 && (r->checkpoint & 1) == place;
 }
 
 const struct root *meta_pick_header(const struct root *headers)
@@ -213,9 +226,11 @@ static const char *header_problem(const struct meta *m, const struct root *r)
 {
     if (r->version != DISK_VERSION)
         return "its format version is unknown";
-    if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE ||
-        r->tail_seq == 0)
+
+    bool is_aligned = r->tail_lsn % BLOCK_SIZE == 0 && r->redo_lsn % BLOCK_SIZE == 0;
+    if (r->tail_lsn > r->redo_lsn || !is_aligned || r->tail_seq == 0)
         return "its WAL positions are invalid";
+
     if (!uuid_equal(&r->identity, &m->identity))
         return "the file belongs to another replica";
     return r->shard != m->shard ? "the file belongs to another shard" : NULL;
@@ -224,19 +239,21 @@ static const char *header_problem(const struct meta *m, const struct root *r)
 /* If the newer checkpoint header has rotted, the older checkpoint header works as long as the WAL
  * has all later records. Otherwise the WAL's recovery refuses to start, or a page fails its
  * checksum. */
-static void on_headers(struct tolerant_read *v)
+static void on_headers(struct tolerant_read *read)
 {
-    struct meta *m = container_of(v, struct meta, tolerant_read);
-    if (v->err) {
-        refuse(m, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
+    struct meta *m = container_of(read, struct meta, tolerant_read);
+    if (read->err) {
+        refuse(m, read->err, "meta: cannot read the checkpoint roots: %s", strerror(-read->err));
         return;
     }
+
     const struct root *best = meta_pick_header((const void *)m->window);
     const char *why = best ? header_problem(m, best) : "both checkpoint roots are damaged";
     if (why) {
         refuse(m, -EBADMSG, "meta: no usable checkpoint (%s)", why);
         return;
     }
+
     *m->header = *best;
     m->cursor = 1;
     read_window(m);
@@ -301,12 +318,15 @@ static struct io_op *begin_write(struct meta_write *w)
 static bool store_page(struct meta_write *w, struct page_index *index, uint32_t i, uint64_t offset)
 {
     const uint8_t *bytes = w->iov.iov_base;
-    bool present = bytes[0] != 0 || memcmp(bytes, bytes + 1, BLOCK_SIZE - 1) != 0;
+    bool present =
+        bytes[0] != 0 || memcmp(bytes, bytes + 1, BLOCK_SIZE - 1) != 0; /* Not all zero. */
     if (!present && !bit_get(index->present, i))
         return false;
+
     bit_assign(index->present, i, present);
     index->crc[i] = present ? crc32c(bytes, BLOCK_SIZE) : 0;
     if (present) {
+        /* The current checkpoint header still refers to the page's present place. */
         bool place = !bit_get(index->place, i);
         bit_assign(index->place, i, place);
         dev_write(w->meta->dev, &w->iov, 1, offset + place * BLOCK_SIZE, 0, begin_write(w));
@@ -320,6 +340,7 @@ static bool write_pages(struct meta *m)
     while ((m->cursor = bits_next(m->dirty, m->cursor, dirty_bits(m))) < dirty_bits(m)) {
         if (m->in_flight == META_IN_FLIGHT)
             return false;
+
         uint32_t page = m->cursor++;
         struct meta_write *w = idle_write(m);
         bit_clear(m->dirty, page);
@@ -336,6 +357,7 @@ static bool write_indexes(struct meta *m)
     bits_for_each(i, m->dirty_index, INDEX_ENTRIES) {
         if (m->in_flight == META_IN_FLIGHT)
             return false;
+
         struct meta_write *w = idle_write(m);
         bit_clear(m->dirty_index, i);
         memcpy(w->iov.iov_base, &m->index[i], BLOCK_SIZE);
@@ -367,17 +389,22 @@ struct root *meta_commit_begin(struct meta *m)
 bool meta_commit_advance(struct meta *m)
 {
     assert(m->state != META_IDLE && !m->env->dead);
+
     if (m->state == META_PAGES && write_pages(m))
         m->state = META_INDEXES;
+
+    /* The flush covers only the writes that have completed. */
     if (m->state == META_INDEXES && write_indexes(m) && m->in_flight == 0) {
         m->state = META_FLUSH;
         dev_flush(m->dev, begin_write(idle_write(m)));
     }
+
     /* The flush of a write probe may be the one that reports the loss of these pages. */
     if (m->state == META_FLUSH && m->in_flight == 0 && m->n_probes == 0) {
         m->state = META_HEADER;
         write_header(m);
     }
+
     if (m->state != META_HEADER || m->in_flight > 0)
         return false;
     *m->header = *m->next;

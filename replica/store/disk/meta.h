@@ -75,7 +75,7 @@ void meta_seal_header(struct root *r);
  * damaged. */
 const struct root *meta_pick_header(const struct root *headers);
 
-/* `sb` is the shard's view of the superblock. */
+/* `sb` is the superblock as superblock_of_shard() returns it for this shard. */
 void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,
                unsigned shard, const struct meta_callbacks *cb);
 void meta_free(struct meta *m);

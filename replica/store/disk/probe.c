@@ -47,6 +47,8 @@ static void on_read(struct io_op *op)
 {
     struct probe *probe = container_of(op, struct probe, op);
     struct store_env *env = probe->prober->env;
+
+    /* One unreadable page may be a bad sector. The disk has failed only if all are unreadable. */
     if (op->result < 0 && probe->tries < META_PROBE_PAGES) {
         read_page(probe);
         return;
@@ -55,6 +57,7 @@ static void on_read(struct io_op *op)
         MARK("store: the disk delivers no page");
         env_fail(env, (int)op->result, "cannot read from the disk");
     }
+
     env_end_operation(env);
     probe->fn(probe->user);
     probe_free(probe);
@@ -68,6 +71,7 @@ void prober_start(struct prober *p, void (*fn)(void *user), void *user)
                             .op.fn = on_read,
                             .fn = fn,
                             .user = user};
+
     list_push_back(&p->probes, &probe->link);
     env_begin_operation(p->env);
     read_page(probe);
@@ -84,6 +88,7 @@ void prober_watch(struct prober *p)
     uint64_t now = io_now(p->env->reactor);
     if (p->watching || now - p->watched_ns < NS_PER_S)
         return;
+
     p->watching = true;
     p->watched_ns = now;
     prober_start(p, on_watched, p);

@@ -22,6 +22,7 @@ static uint64_t newest_incarnation(const struct starts_page *p)
     return p->start[p->n - 1].incarnation;
 }
 
+/* Adds the current start to the list in memory, and records how far the previous start came. */
 static void append_start(struct starts *s)
 {
     struct starts_page *p = s->copy;
@@ -30,8 +31,12 @@ static void append_start(struct starts *s)
         *p = (struct starts_page){.magic = STARTS_MAGIC};
     else
         p->start[p->n - 1].batch = s->recovered_batch;
+
+    /* A full list forgets its oldest start. */
     if (p->n == STARTS_KEPT)
         memmove(p->start, p->start + 1, --p->n * sizeof p->start[0]);
+
+    /* The nonce tells this start from a start with the same incarnation that was lost. */
     s->now.incarnation = max_u64(s->now.incarnation, previous + 1);
     io_random(s->dev->reactor, &s->now.nonce, sizeof s->now.nonce);
     p->start[p->n++] = s->now;
@@ -57,17 +62,20 @@ static void on_written(struct io_op *op)
         s->done(s, 0);
 }
 
-static void on_read(struct tolerant_read *v)
+static void on_read(struct tolerant_read *read)
 {
-    struct starts *s = container_of(v, struct starts, tolerant_read);
-    if (v->err) {
-        s->done(s, v->err);
+    struct starts *s = container_of(read, struct starts, tolerant_read);
+    if (read->err) {
+        s->done(s, read->err);
         return;
     }
+
+    /* The first page of the buffer becomes the newer of the two copies. */
     if (newest_incarnation(&s->copy[1]) > newest_incarnation(&s->copy[0])) {
         s->source = 1;
         s->copy[0] = s->copy[1];
     }
+
     append_start(s);
     write_next_copy(s);
 }
@@ -91,13 +99,18 @@ bool starts_check(const struct starts *s, const struct stamp *stamp)
     const struct starts_page *p = s->copy;
     if (stamp->incarnation < p->start[0].incarnation)
         return true;
+
     for (uint32_t i = 0; i < p->n; i++) {
+        /* The list has no batch for the current start, which still advances. */
         const struct stamp *reached = i + 1 == p->n ? &s->now : &p->start[i];
         if (reached->incarnation != stamp->incarnation || reached->nonce != stamp->nonce)
             continue;
+
         MARK_IF(reached->batch < stamp->batch, "stamps: the start did not reach the batch");
         return reached->batch >= stamp->batch;
     }
+
+    /* The shard has forgotten a start that another daemon saw. */
     MARK("stamps: the start is not in the list");
     return false;
 }

@@ -16,6 +16,7 @@
 static_assert(SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE == SUPERBLOCK_BYTES,
               "the copies fill the device");
 
+/* Returns the CRC of the superblock as if its field `crc` were zero. */
 static uint32_t superblock_crc(const struct superblock *s)
 {
     static const uint8_t zero[4];
@@ -59,6 +60,8 @@ static bool shards_are_sane(const struct superblock *s)
 {
     if (s->shard_count < 1 || s->shard_count > SHARDS_MAX)
         return false;
+
+    /* Each shard that exists has an extent, and no other shard has one. */
     for (unsigned i = 1; i < SHARDS_MAX; i++)
         if ((s->more_extents[i - 1] > 0) != (i < s->shard_count))
             return false;
@@ -68,25 +71,31 @@ static bool shards_are_sane(const struct superblock *s)
 bool superblock_geometry_is_valid(const struct superblock *s)
 {
     const struct meta_geometry *g = &s->meta;
-    if (g->group_pages < 1 || g->group_pages > GROUPS_MAX || g->bitmap_pages < 1 ||
-        g->region_pages < 1 ||
-        2 * (uint64_t)g->group_pages + g->bitmap_pages + g->region_pages + META_SPARE_PAGES >
-            META_PAGES_MAX)
+    bool has_all_sections = g->group_pages >= 1 && g->bitmap_pages >= 1 && g->region_pages >= 1;
+    /* Each group page has a client page. */
+    uint64_t pages =
+        2 * (uint64_t)g->group_pages + g->bitmap_pages + g->region_pages + META_SPARE_PAGES;
+    if (!has_all_sections || g->group_pages > GROUPS_MAX || pages > META_PAGES_MAX)
         return false;
-    if (s->wal_bytes < BLOCK_SIZE || s->wal_bytes % BLOCK_SIZE != 0 ||
-        s->extent_bytes < UNIT_BYTES || s->extent_bytes % UNIT_BYTES != 0)
+
+    if (s->wal_bytes < BLOCK_SIZE || s->wal_bytes % BLOCK_SIZE != 0)
         return false;
-    uint64_t most = (uint64_t)g->bitmap_pages * ZONE_BLOCKS / (s->extent_bytes / BLOCK_SIZE);
+    if (s->extent_bytes < UNIT_BYTES || s->extent_bytes % UNIT_BYTES != 0)
+        return false;
+
+    /* The bitmap must have a bit for each block of each shard's extents. */
+    uint64_t extents_max = (uint64_t)g->bitmap_pages * ZONE_BLOCKS / (s->extent_bytes / BLOCK_SIZE);
     for (unsigned i = 1; i < SHARDS_MAX; i++)
-        if (s->more_extents[i - 1] > most)
+        if (s->more_extents[i - 1] > extents_max)
             return false;
-    return most >= 1 && s->n_extents <= most;
+    return extents_max >= 1 && s->n_extents <= extents_max;
 }
 
 static bool values_are_sane(const struct superblock *s)
 {
-    return memchr(s->name, 0, sizeof s->name) && !uuid_is_zero(&s->identity) &&
-           !uuid_is_zero(&s->cluster) && shards_are_sane(s) && superblock_geometry_is_valid(s);
+    bool name_is_terminated = memchr(s->name, 0, sizeof s->name);
+    bool has_ids = !uuid_is_zero(&s->identity) && !uuid_is_zero(&s->cluster);
+    return name_is_terminated && has_ids && shards_are_sane(s) && superblock_geometry_is_valid(s);
 }
 
 /* Returns the reason why a valid copy must not be used, or NULL. The fields that a newer version
@@ -133,6 +142,7 @@ const char *superblock_pick(const void *image, struct superblock *ret)
     }
     if (!found)
         return any_magic ? "all copies of the superblock are damaged" : "not a qbd data directory";
+
     const char *why = refusal(&best);
     if (!why)
         *ret = best;
@@ -175,6 +185,8 @@ static void copy_written(struct io_op *op)
         write_next_copy(w);
         return;
     }
+
+    /* The state is freed before the callback runs. */
     void (*done)(void *, int) = w->done;
     void *user = w->user;
     buf_unref(w->page);
@@ -182,12 +194,14 @@ static void copy_written(struct io_op *op)
     done(user, err);
 }
 
+/* Writes the least valuable copy that is left, so that the newest intact copy is written last. */
 static void write_next_copy(struct superblock_writing *w)
 {
     uint32_t copy = 0;
     for (uint32_t i = 1; i < SUPERBLOCK_COPIES; i++)
         if (w->rank[i] <= w->rank[copy]) /* Of equal copies, superblock_pick() uses the first. */
             copy = i;
+
     w->rank[copy] = RANK_WRITTEN;
     w->op.fn = copy_written;
     dev_write(w->dev, &w->iov, 1, (uint64_t)copy * SUPERBLOCK_STRIDE, IO_DURABLE, &w->op);
@@ -207,10 +221,13 @@ static void copy_read(struct io_op *op)
     else
         w->rank[w->n] =
             is_intact(old) ? RANK_INTACT + min_u64(old->generation, INT64_MAX) : RANK_DAMAGED;
+
     if (++w->n < SUPERBLOCK_COPIES) {
         read_copy(w);
         return;
     }
+
+    /* All copies have a rank now, so the writes can begin. */
     buf_unref(w->old);
     w->n = 0;
     w->iov.iov_base = w->page->data;
@@ -221,6 +238,7 @@ void superblock_write(struct dev *dev, const struct superblock *s,
                       void (*done)(void *user, int err), void *user)
 {
     assert(s->crc == superblock_crc(s)); /* The caller must have sealed it. */
+
     struct buf *state = buf_alloc_must(dev->reactor->arena, sizeof(struct superblock_writing));
     struct superblock_writing *w = (void *)state->data;
     *w = (struct superblock_writing){.state = state, .dev = dev};
@@ -231,5 +249,6 @@ void superblock_write(struct dev *dev, const struct superblock *s,
     w->op.fn = copy_read;
     w->done = done;
     w->user = user;
+
     read_copy(w);
 }

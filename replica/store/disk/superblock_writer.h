@@ -36,7 +36,7 @@ struct superblock_writer_request {
     unsigned shard;
     unsigned level;
     /* Runs in the caller's reactor, and never from within superblock_writer_submit(). */
-    void (*fn)(struct superblock_writer_request *q);
+    void (*fn)(struct superblock_writer_request *request);
     /* The results. */
     int err;
     unsigned n_damaged;    /* For CHECK: the number of damaged copies. */
@@ -48,10 +48,10 @@ struct superblock_writer_request {
     struct list link;
 };
 
-void superblock_writer_init(struct superblock_writer *k, struct dev *dev,
+void superblock_writer_init(struct superblock_writer *writer, struct dev *dev,
                             const struct superblock *now);
 /* Queues a request. Any reactor of the process may call this, and passes itself as `from`. */
-void superblock_writer_submit(struct superblock_writer *k, struct reactor *from,
-                              struct superblock_writer_request *q);
+void superblock_writer_submit(struct superblock_writer *writer, struct reactor *from,
+                              struct superblock_writer_request *request);
 
 #endif

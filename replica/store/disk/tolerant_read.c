@@ -36,40 +36,46 @@ static void complete(struct tolerant_read *s, int err)
     s->fn(s);
 }
 
-static void on_other(struct io_op *op)
+static void on_test_page(struct io_op *op)
 {
     struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
     if (!err) {
+        /* The disk works, so the failure of the current page counts. */
         s->failures++;
-        s->silences = 0;
-    } else if (!io_is_medium_error(err) || ++s->silences == TRIES) {
+        s->failed_tests = 0;
+    } else if (!io_is_medium_error(err) || ++s->failed_tests == TRIES) {
         complete(s, err);
         return;
     }
+
     read_page(s);
 }
 
 /* Tests whether the disk delivers any page at all. Each attempt uses another page, because the test
  * page may be bad too. The data goes into the buffer of the failed page. */
-static void read_other(struct tolerant_read *s)
+static void read_test_page(struct tolerant_read *s)
 {
     uint64_t pages = s->dev->size_bytes / BLOCK_SIZE;
     uint64_t page =
-        (s->off + s->at) / BLOCK_SIZE + pages * (1 + s->failures + s->silences) / (2 * TRIES);
-    begin(s, page % pages * BLOCK_SIZE, BLOCK_SIZE, on_other);
+        (s->off + s->at) / BLOCK_SIZE + pages * (1 + s->failures + s->failed_tests) / (2 * TRIES);
+    begin(s, page % pages * BLOCK_SIZE, BLOCK_SIZE, on_test_page);
 }
 
 static void on_page(struct io_op *op)
 {
     struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
+
+    /* This is more than a bad sector. */
     if (err && (!io_is_medium_error(err) || s->n_damaged == DAMAGED_MAX)) {
         complete(s, err);
         return;
     }
+
+    /* A page counts as damaged only after several failures while other pages were readable. */
     if (err && s->failures < TRIES) {
-        read_other(s);
+        read_test_page(s);
         return;
     }
     if (err) {
@@ -77,8 +83,9 @@ static void on_page(struct io_op *op)
         memset(s->to + s->at, DAMAGED_BYTE, BLOCK_SIZE);
         s->n_damaged++;
     }
+
     s->at += BLOCK_SIZE;
-    s->failures = s->silences = 0;
+    s->failures = s->failed_tests = 0;
     if (s->at < s->len)
         read_page(s);
     else
@@ -90,7 +97,7 @@ static void read_page(struct tolerant_read *s)
     begin(s, s->off + s->at, BLOCK_SIZE, on_page);
 }
 
-static void on_all(struct io_op *op)
+static void on_whole_range(struct io_op *op)
 {
     struct tolerant_read *s = container_of(op, struct tolerant_read, op);
     int err = result(s);
@@ -104,7 +111,7 @@ void tolerant_read_start(struct tolerant_read *s, struct dev *dev, uint64_t off,
                          uint64_t len, void (*fn)(struct tolerant_read *s))
 {
     *s = (struct tolerant_read){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
-    begin(s, off, len, on_all);
+    begin(s, off, len, on_whole_range);
 }
 
 bool tolerant_read_is_filler(const uint8_t *page)

@@ -20,7 +20,9 @@ struct tolerant_read {
     struct dev *dev;
     uint8_t *to;
     uint64_t off, at;
-    unsigned failures, silences;
+    /* For the current page: its failed reads after which a test page was readable, and the test
+     * reads that have failed in a row. */
+    unsigned failures, failed_tests;
     struct io_op op;
     struct iovec iov;
 };

@@ -21,6 +21,7 @@ static void free_group(struct groups *all, struct group *g)
 {
     for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++)
         groups_clear_slot(all, g, slot);
+
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
     free(g->uncommitted);
@@ -61,20 +62,25 @@ struct group *groups_create(struct groups *all, const struct wal_group *created,
     assert(!groups_find(all, created->group));
     if (all->n_used == all->n_pages)
         return NULL;
+
     while (all->by_page[all->first_free])
         all->first_free++;
     struct group *g = add(all, all->first_free, created->group);
     hash_put(&all->by_id, g->id, g);
+
     g->size_blocks = created->size_blocks;
     g->created_lsn = lsn;
     g->committed = created->membership;
     g->resync.since = GROUP_SINCE_NONE;
     g->identity = created->identity;
+
+    /* A learner begins without data. */
     groups_set_needs_resync(all, g, membership_has_learner(&g->committed, &g->identity));
     groups_touch(all, g);
     return g;
 }
 
+/* Keeps the group in the list of groups with a reclaim pass. */
 static void note_reclaiming(struct groups *all, struct group *g)
 {
     if (g->dropped) /* All its blocks are freed anyway. */
@@ -86,17 +92,25 @@ static void note_reclaiming(struct groups *all, struct group *g)
 static bool page_is_valid(const struct group_page *p)
 {
     struct membership committed = membership_from_head(&p->committed);
-    return p->group != 0 && membership_is_valid(&committed) && p->applied.slot <= BIRTH_MAX &&
-           p->floor.slot <= p->applied.slot && p->resync_start <= p->applied.slot &&
-           p->stable <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
-           log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
+    if (p->group == 0 || !membership_is_valid(&committed))
+        return false;
+
+    uint64_t applied = p->applied.slot;
+    bool slots_are_applied =
+        p->floor.slot <= applied && p->resync_start <= applied && p->stable <= applied;
+    bool counts_fit = p->n_tail <= GROUP_TAIL_RUNS && p->divergence.n_peers <= MEMBERS_MAX;
+    return applied <= BIRTH_MAX && slots_are_applied && counts_fit &&
+           log_history_is_valid(&p->history);
 }
 
 struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p)
 {
     bool dropped = p->flags & GROUP_FLAG_DROPPED;
+
+    /* Only a dropped group may share its id with another page. */
     if (!page_is_valid(p) || (!dropped && groups_find(all, p->group)))
         return NULL;
+
     struct group *g = add(all, page, p->group);
     g->size_blocks = p->size_blocks;
     g->created_lsn = p->created_lsn;
@@ -115,16 +129,20 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->stamps = p->stamps;
     g->scrub = (struct store_scrub_place){
         .next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
+
     g->snapshots.reclaim = p->reclaim;
     memcpy(g->snapshots.stored.first, p->table, sizeof p->table);
+
     if (p->table_version > 0) { /* The rows are read later, if there are any. */
         g->snapshots.table = must_calloc(1, sizeof *g->snapshots.table);
         g->snapshots.table->version = p->table_version;
     }
+
     g->resync.anew = p->flags & GROUP_FLAG_ANEW;
     g->resync.lacks_blocks = p->flags & GROUP_FLAG_LEFT_BLOCKS;
     g->resync.since = p->since;
     g->resync.start = p->resync_start;
+
     g->dropped = dropped;
     note_reclaiming(all, g);
     if (dropped) {
@@ -144,9 +162,11 @@ void groups_drop(struct groups *all, struct group *g)
     g->dropped = true;
     list_push_back(&all->dropped, &g->dropped_link);
     groups_set_needs_resync(all, g, false);
+
     groups_cut(all, g, g->log.base.slot + 1);
     /* The ballot does not matter, because nothing reads this log again. */
     slot_index_set_base(&g->log, &(struct log_pos){.slot = g->applied});
+
     memset(&g->history, 0, sizeof g->history);
     g->replayed_commit = 0;
     groups_set_table(all, g, NULL);
@@ -155,6 +175,7 @@ void groups_drop(struct groups *all, struct group *g)
 void groups_release(struct groups *all, struct group *g)
 {
     assert(g->dropped && g->users == 0 && list_empty(&g->durable_link));
+
     list_remove(&g->active_link);
     list_remove(&g->dropped_link);
     all->by_page[g->page] = NULL;
@@ -168,9 +189,12 @@ void groups_release(struct groups *all, struct group *g)
 void groups_set_table(struct groups *all, struct group *g, struct group_table *table)
 {
     snapshots_replace(&g->snapshots, table);
+
+    /* The next checkpoint writes the table to new pages, which must be reserved. */
     all->reserved_blocks -= g->table_reserved;
     g->table_reserved = TABLE_COPIES * table_pages_count(table);
     all->reserved_blocks += g->table_reserved;
+
     note_reclaiming(all, g);
     groups_touch(all, g);
 }
@@ -226,6 +250,7 @@ void groups_cut(struct groups *all, struct group *g, uint64_t slot)
     for (uint64_t s = slot; s <= g->log.last; s++)
         groups_clear_slot(all, g, s);
     slot_index_cut(&g->log, slot);
+
     /* A cut goes below the commit only when a lost entry is discarded. */
     g->replayed_commit = min_u64(g->replayed_commit, slot - 1);
     if (g->uncommitted && g->uncommitted->slot >= slot)
@@ -240,7 +265,9 @@ void groups_set_floor(struct groups *all, struct group *g, const struct log_pos 
     slot_index_set_base(&g->log, base);
 }
 
-static void name_tail(const struct group *g, struct group_page *p)
+/* Records the ballots of the slots above `applied` in the page. Recovery can then tell that such
+ * a slot existed, even if the WAL has lost it. */
+static void record_tail(const struct group *g, struct group_page *p)
 {
     for (uint32_t i = 0; i < g->log.n_runs && p->n_tail < GROUP_TAIL_RUNS; i++) {
         struct run r = g->log.run[i];
@@ -268,24 +295,29 @@ void groups_fill_page(const struct group *g, struct group_page *ret)
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
     /* The next start would refuse a page that breaks these conditions. */
     assert(g->applied <= BIRTH_MAX && g->stable <= g->applied && g->resync.start <= g->applied);
+
     ret->group = g->id;
     ret->identity = g->identity;
     ret->size_blocks = g->size_blocks;
+
     ret->flags = (g->retired ? GROUP_FLAG_RETIRED : 0) | (g->dropped ? GROUP_FLAG_DROPPED : 0) |
                  (g->quarantined ? GROUP_FLAG_QUARANTINED : 0) |
                  (g->resync.lacks_blocks ? GROUP_FLAG_LEFT_BLOCKS : 0) |
                  (resyncing ? GROUP_FLAG_NEEDS_RESYNC : 0) |
                  (resyncing && g->resync.anew ? GROUP_FLAG_ANEW : 0);
+
     ret->created_lsn = g->created_lsn;
     ret->promised = g->promised;
     ret->max_lease_ns = g->max_lease_ns;
     ret->applied = slot_index_pos(&g->log, g->applied);
     ret->floor = g->log.base;
     ret->stable = g->stable;
+
     ret->committed = membership_to_head(&g->committed);
     if (g->uncommitted)
         ret->uncommitted = membership_to_head(g->uncommitted);
-    name_tail(g, ret);
+    record_tail(g, ret);
+
     ret->history = g->history;
     ret->divergence = g->divergence;
     ret->stamps = g->stamps;

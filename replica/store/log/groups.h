@@ -201,8 +201,9 @@ static inline uint64_t group_omits_through(const struct group *g, uint64_t regio
     return group_is_temporary(g, region) ? g->stable : 0;
 }
 
-/* Returns true if a block that was never written here may have data elsewhere (T3). A temporary
- * fragment only completes an own one, which tells the holes. */
+/* Returns true if a block that was never written here may have data elsewhere, so that a trim of it
+ * must be recorded (T3). A temporary fragment is only used together with an own fragment, which
+ * records the holes. */
 static inline bool group_records_zeroes(const struct group *g, uint64_t block)
 {
     return group_is_witness(g) || g->salvage.lacks_writes ||

@@ -135,9 +135,10 @@ static struct iovec payload_of(const struct entry *e, uint32_t first, uint32_t n
 
 /* ---- the owners of slabs ---- */
 
-/* `broken` has one bit for each slab. A broken slab is retired with the next checkpoint header, and
- * not with the checkpoint header of a running checkpoint. Until the record that replaces the
- * reference is durable, a restart may find the reference and the whole value. */
+/* Makes the slabs free when the overlay's active generation has been written back. `broken` has one
+ * bit for each slab. A broken slab is retired with the next checkpoint header, and not with the
+ * checkpoint header of a running checkpoint. Until the record that replaces the reference is
+ * durable, a restart may find the reference and the whole value. */
 static void release_with_generation(struct large *l, const struct large_value *v, uint32_t broken)
 {
     struct loose_list *list = &l->active;
@@ -175,6 +176,8 @@ void large_mark_gone(struct large *l, const struct large_value *v)
 void large_forget(struct large *l, struct large_value *v)
 {
     large_mark_gone(l, v);
+
+    /* A write in flight still owns the slabs, and releases them when it ends. */
     if (v->write)
         v->write->value = NULL;
     else if (!v->applied && l->env->ready) /* Replay has not made its slabs loose. */
@@ -212,10 +215,11 @@ uint64_t large_release_frozen(struct large *l)
 
 /* ---- failed writes ---- */
 
-/* The value goes to the WAL, but not at once. The batch with the value must confirm the batch with
- * the reference. Otherwise a restart would treat the first batch as torn, and cut both. An entry
- * that was cut needs no value, but its record still lies among other records. */
-static void fail(struct large *l, struct large_write *w)
+/* Stops reporting records as durable until the value is in the WAL. The value is not appended at
+ * once, because its batch must confirm the batch with the reference. Otherwise a restart would
+ * treat the first batch as torn, and cut both. An entry that was cut needs no value, but its record
+ * still lies among other records. */
+static void note_failed_write(struct large *l, struct large_write *w)
 {
     MARK_IF(w->value, "large: a slab cannot be written, so the value goes to the WAL");
     MARK_IF(!w->value, "large: a slab cannot be written, and its entry is cut");
@@ -236,15 +240,17 @@ static bool find_room(struct large *l, const struct large_write *w)
 }
 
 /* Appends the value as a refill, as if the first record had lost its value to rot. */
-static void rewrite(struct large *l, struct large_write *w)
+static void rewrite_to_wal(struct large *l, struct large_write *w)
 {
     if (!find_room(l, w)) {
         env_fail(l->env, w->err, "cannot write to an extent file");
         return;
     }
+
     l->barrier.until = env_next_token(l->env);
     l->barrier.confirming = false;
     l->barrier.n_failed--;
+
     if (w->value) {
         l->on_rewritten(l->user, w->e);
         assert(!w->value);
@@ -252,6 +258,7 @@ static void rewrite(struct large *l, struct large_write *w)
     } else {
         wal_confirm(l->wal, l->barrier.until);
     }
+
     release_with_generation(l, &w->slabs, w->failed);
     write_free(w);
 }
@@ -260,11 +267,15 @@ uint64_t large_on_durable(struct large *l, uint64_t token)
 {
     if (l->barrier.from == 0)
         return token;
+
+    /* A failed write is repeated in the WAL once the batch with its reference is durable. */
     list_for_each_safe(n, &l->writes) {
         struct large_write *w = container_of(n, struct large_write, link);
         if (w->err && w->pending == 0 && w->token <= token && !l->env->dead)
-            rewrite(l, w);
+            rewrite_to_wal(l, w);
     }
+
+    /* The barrier ends when all values are durable in the WAL, and a later batch confirms them. */
     if (l->barrier.n_failed == 0 && l->barrier.until <= token) {
         if (l->barrier.confirming) {
             l->barrier.from = 0;
@@ -275,11 +286,13 @@ uint64_t large_on_durable(struct large *l, uint64_t token)
         l->barrier.until = env_next_token(l->env);
         wal_confirm(l->wal, l->barrier.until);
     }
+
     return min_u64(token, l->barrier.from - 1);
 }
 
 /* ---- writing ---- */
 
+/* Called when all slabs of an entry are written and flushed, or have failed. */
 static void end_write(struct large_write *w)
 {
     struct large *l = w->large;
@@ -287,22 +300,27 @@ static void end_write(struct large_write *w)
     env_end_operation(l->env);
     if (l->env->dead)
         return;
+
     if (w->err) {
-        fail(l, w);
+        note_failed_write(l, w);
     } else {
         MARK_IF(!w->value, "large: an entry is cut while it is written");
         if (!w->value)
             release_with_generation(l, &w->slabs, 0);
         write_free(w);
     }
+
+    /* The entry's batch has waited for the slabs. */
     if (!l->env->dead)
         wal_release(l->wal, batch);
 }
 
+/* Passes the result of a run's write to the entries that have slabs in it. */
 static void end_run(const struct large_run *run)
 {
     const struct io_op *op = &run->op;
     MARK_IF(op->result < 0 && run->n_pieces > 1, "large: one write fails for several entries");
+
     for (unsigned i = 0; i < run->n_pieces; i++) {
         const struct large_piece *p = &run->piece[i];
         struct large_write *w = p->write;
@@ -312,6 +330,7 @@ static void end_run(const struct large_run *run)
         } else {
             w->large->written_bytes += run->iov[i].iov_len;
         }
+
         w->pending -= p->n;
         if (w->pending == 0)
             end_write(w);
@@ -343,6 +362,7 @@ static struct dev *dev_of(const struct large_run *run)
     return extents_dev(run->batch->large->extents, run->place);
 }
 
+/* Returns true if no earlier run of the batch is in the same extent file. */
 static bool is_first_in_file(const struct large_run *run)
 {
     const struct list *n = run->link.prev;
@@ -351,12 +371,14 @@ static bool is_first_in_file(const struct large_run *run)
     return n == &run->batch->runs;
 }
 
+/* Flushes each extent file once in which the batch has slabs. */
 static void flush_slabs(struct large_batch *b)
 {
     list_for_each(n, &b->runs) {
         struct large_run *run = container_of(n, struct large_run, link);
         if (!is_first_in_file(run))
             continue;
+
         MARK_IF(b->runs.next != b->runs.prev, "large: one flush serves several writes");
         MARK_IF(b->pending > 0, "large: a batch has slabs in several files");
         b->pending++;
@@ -385,6 +407,7 @@ void large_submit(struct large *l)
     struct large_batch *b = l->open;
     if (!b)
         return;
+
     l->open = NULL;
     list_for_each(n, &b->runs) {
         struct large_run *run = container_of(n, struct large_run, link);
@@ -395,7 +418,8 @@ void large_submit(struct large *l)
     }
 }
 
-/* Returns the run of the open batch to which the slabs at this place can be added. */
+/* Returns the run of the open batch to which the slabs at this place can be added. That is the last
+ * run if the place continues it, and otherwise a new run. */
 static struct large_run *run_for(struct large *l, uint64_t place)
 {
     struct large_batch *b = l->open;
@@ -410,6 +434,7 @@ static struct large_run *run_for(struct large *l, uint64_t place)
         list_init(&b->runs);
         list_push_back(&l->batches, &b->link);
     }
+
     struct large_run *run = must_calloc(1, sizeof *run);
     *run = (struct large_run){.batch = b, .op.fn = on_run, .place = place};
     list_push_back(&b->runs, &run->link);
@@ -430,6 +455,7 @@ static void add_piece(struct large *l, struct large_write *w, uint32_t first, ui
  * batch, because a stream that alternates between the two paths pays both costs. */
 bool large_is_cheaper(struct large *l, uint64_t waiting_bytes)
 {
+    /* The recent peak of the load loses an eighth with each new batch. */
     if (l->load_lsn != wal_head_lsn(l->wal))
         l->load_bytes -= l->load_bytes / 8;
     l->load_lsn = wal_head_lsn(l->wal);
@@ -444,13 +470,16 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
     uint32_t slab[REF_SLABS_MAX], n_slabs = format_ref_slabs(e->nblocks);
     assert(e->kind == ENTRY_WRITE && e->nblocks >= SLAB_BLOCKS && !l->env->dead);
     bool is_coded = e->flags & ENTRY_CODED;
+
     if (!(is_coded ? allocator_take_halves : allocator_take_slabs)(l->allocator, n_slabs, slab))
         return NULL;
+
     MARK("large: written once");
     MARK_IF(e->nblocks % SLAB_BLOCKS, "large: the last slab is partly used");
     l->taken_blocks += n_slabs * SLAB_BLOCKS;
     struct large_value *v = value_new(l, slab, e->nblocks);
     wal_append_ref(l->wal, token, e, slab, false);
+
     struct large_write *w = v->write = must_calloc(1, sizeof *w);
     *w = (struct large_write){.large = l,
                               .value = v,
@@ -461,6 +490,7 @@ struct large_value *large_append(struct large *l, struct entry *e, uint64_t toke
                               .pending = n_slabs};
     list_push_back(&l->writes, &w->link);
     env_begin_operation(l->env);
+
     for (uint32_t i = 0, n; i < n_slabs; i += n) {
         n = count_adjacent(l, slab + i, n_slabs - i);
         add_piece(l, w, i, n);
@@ -475,23 +505,26 @@ static void on_piece(struct io_op *op);
 static void submit_read(void *read)
 {
     struct large_read *r = read;
-    const struct extents *x = r->large->extents;
+    const struct extents *extents = r->large->extents;
+
     r->err = 0;
     for (uint32_t i = 0, n; i < r->pin.n; i += n) {
         uint64_t place = (uint64_t)r->pin.slab[i] * SLAB_BLOCKS;
         struct read_piece *p = &r->piece[r->pending++];
         n = count_adjacent(r->large, r->pin.slab + i, r->pin.n - i);
         *p = (struct read_piece){.op.fn = on_piece, .iov = payload_of(r->e, i, n), .read = r};
-        dev_read(extents_dev(x, place), &p->iov, 1, extents_offset(x, place), &p->op);
+        dev_read(extents_dev(extents, place), &p->iov, 1, extents_offset(extents, place), &p->op);
     }
 }
 
-/* A medium that delivers other data, but not this, never will. Other errors may pass. */
+/* Ends the read of a value. A medium error is permanent here, because a disk probe has shown that
+ * other pages are readable. Other errors may pass. */
 static void end_read(struct large_read *r)
 {
     struct store_env *env = r->large->env;
     bool gone = io_is_medium_error(r->err) || (!r->err && entry_verify(r->e) >= 0);
     int err = env->dead ? -EIO : gone ? -ESTALE : r->err;
+
     void (*fn)(void *user, int err) = r->fn;
     void *user = r->user;
     read_free(r);
@@ -507,7 +540,11 @@ static void on_piece(struct io_op *op)
         r->err = (int)op->result;
     if (--r->pending > 0)
         return;
+
     r->failures += r->err != 0;
+
+    /* The first error may be transient. After a second medium error, a disk probe shows whether the
+     * whole disk has failed, and then a last read follows. */
     if (r->err && r->failures == 1) {
         MARK("large: a value is read once more");
         submit_read(r);
@@ -522,6 +559,7 @@ void large_read(struct large *l, const struct large_value *v, struct entry *e,
                 void (*fn)(void *user, int err), void *user)
 {
     assert(!v->write && v->n == format_ref_slabs(e->nblocks));
+
     struct large_read *r = must_calloc(1, sizeof *r);
     *r = (struct large_read){.large = l, .pin.n = v->n, .e = entry_ref(e), .fn = fn, .user = user};
     memcpy(r->pin.slab, v->slab, sizeof v->slab);
@@ -544,15 +582,15 @@ struct large_value *large_recover(struct large *l, const struct entry *e, const 
     return v;
 }
 
-bool large_claim(struct large *l, const struct large_value *v)
+bool large_adopt(struct large *l, const struct large_value *v)
 {
     for (uint32_t i = 0; i < v->n; i++)
-        if (!allocator_claim_slab(l->allocator, v->slab[i]))
+        if (!allocator_adopt_slab(l->allocator, v->slab[i]))
             return false;
     return true;
 }
 
-bool large_claim_applied(struct large *l)
+bool large_adopt_applied(struct large *l)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < l->active.n; i++) {
@@ -561,7 +599,7 @@ bool large_claim_applied(struct large *l)
          * entry. */
         if (allocator_is_loose(l->allocator, (uint64_t)s.slab * SLAB_BLOCKS))
             continue;
-        if (!allocator_claim_slab(l->allocator, s.slab))
+        if (!allocator_adopt_slab(l->allocator, s.slab))
             return false;
         l->active.slab[n++] = s;
     }

@@ -116,7 +116,7 @@ struct large_value *large_recover(struct large *l, const struct entry *e, const 
                                   bool applied);
 /* Make the slabs loose at the end of replay: first those of each entry that is not applied, and
  * then those that replay has applied. Both return false if a slab has another owner. */
-MUST_USE bool large_claim(struct large *l, const struct large_value *v);
-MUST_USE bool large_claim_applied(struct large *l);
+MUST_USE bool large_adopt(struct large *l, const struct large_value *v);
+MUST_USE bool large_adopt_applied(struct large *l);
 
 #endif

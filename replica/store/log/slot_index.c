@@ -13,6 +13,8 @@ void slot_index_extend(struct slot_index *x, uint64_t last)
         uint64_t cap = x->cap ? x->cap : 4;
         while (cap < last - x->base.slot)
             cap *= 2;
+
+        /* A slot's index depends on the capacity, so each element is copied by itself. */
         struct slot_info *ring = must_calloc(cap, sizeof *ring);
         for (uint64_t slot = x->base.slot + 1; slot <= x->last; slot++)
             ring[slot & (cap - 1)] = *slot_at(x, slot);
@@ -20,6 +22,7 @@ void slot_index_extend(struct slot_index *x, uint64_t last)
         x->slot = ring;
         x->cap = cap;
     }
+
     while (x->last < last)
         *slot_at(x, ++x->last) = (struct slot_info){.state = SLOT_NONE};
 }
@@ -28,10 +31,12 @@ void slot_index_add_ballot(struct slot_index *x, uint64_t slot, const struct bal
 {
     struct run *newest = x->n_runs ? &x->run[x->n_runs - 1] : NULL;
     assert(slot == (newest ? newest->last : x->base.slot) + 1 && slot <= x->last);
+
     if (newest && ballot_equal(&newest->e, e)) {
         newest->last = slot;
         return;
     }
+
     /* The acceptor limits the runs, and a checkpoint raises the floor long before that. */
     assert(x->n_runs < RUNS_MAX);
     x->run = store_reserve(x->run, &x->cap_runs, x->n_runs + 1, sizeof *x->run);
@@ -44,6 +49,7 @@ bool slot_index_ballot(const struct slot_index *x, uint64_t slot, struct ballot 
         *ret = x->base.e;
         return true;
     }
+
     for (uint32_t i = x->n_runs; i-- > 0 && slot <= x->run[i].last;) {
         if (slot >= x->run[i].first) {
             *ret = x->run[i].e;
@@ -74,6 +80,7 @@ void slot_index_cut(struct slot_index *x, uint64_t slot)
     x->last = min_u64(x->last, slot - 1);
     if (x->last == x->base.slot)
         slot_index_free(x);
+
     while (x->n_runs > 0 && x->run[x->n_runs - 1].first >= slot)
         x->n_runs--;
     if (x->n_runs > 0)
@@ -88,12 +95,14 @@ void slot_index_set_base(struct slot_index *x, const struct log_pos *base)
         slot_index_free(x);
         return;
     }
+
     uint32_t gone = 0;
     while (gone < x->n_runs && x->run[gone].last <= base->slot)
         gone++;
     x->n_runs -= gone;
     if (x->n_runs == 0)
         return;
+
     memmove(x->run, x->run + gone, x->n_runs * sizeof *x->run);
     x->run[0].first = base->slot + 1;
 }

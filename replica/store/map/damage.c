@@ -41,6 +41,7 @@ struct chunk_damage *damage_mark(struct damage *d, uint32_t group_page, uint64_t
         c->group_page = group_page;
         hash_put(&d->chunks, key_of(group_page, block / CHUNK_BLOCKS), c);
     }
+
     if (!bit_get(c->bad, block % CHUNK_BLOCKS)) {
         MARK("repair: damage found");
         bit_set(c->bad, block % CHUNK_BLOCKS);
@@ -67,11 +68,13 @@ void damage_clear(struct damage *d, uint32_t group_page, uint64_t block, unsigne
     assert(first + n <= CHUNK_BLOCKS);
     if (!c)
         return;
+
     for (unsigned i = first; i < first + n; i++) {
         bit_clear(c->bad, i);
         bit_clear(c->divergent, i);
         bit_clear(c->lost, i);
     }
+
     if (!bits_any(c->bad, CHUNK_BLOCKS))
         chunk_free(hash_remove(&d->chunks, key_of(group_page, block / CHUNK_BLOCKS)));
 }
@@ -89,6 +92,7 @@ void damage_move_to(struct damage *d, uint32_t group_page, uint64_t slot)
         struct chunk_damage *c = of_group(d, i, group_page);
         if (!c)
             continue;
+
         c->since = slot;
         memset(c->lost, 0, sizeof c->lost);
         free(c->right_crc);
@@ -108,6 +112,7 @@ bool damage_has_divergent(const struct damage *d, uint32_t group_page)
 
 void damage_forget_group(struct damage *d, uint32_t group_page)
 {
+    /* A removal would move other slots of the table, so the rest is copied to a new table. */
     struct hash others = {0};
     for (uint32_t i = 0; i < d->chunks.cap; i++) {
         const struct hash_slot *slot = &d->chunks.slot[i];
@@ -116,6 +121,7 @@ void damage_forget_group(struct damage *d, uint32_t group_page)
         else if (slot->value)
             hash_put(&others, slot->key, slot->value);
     }
+
     hash_free(&d->chunks);
     d->chunks = others;
 }

@@ -10,13 +10,15 @@
 /* The number of reads that one hold has in flight. */
 #define HOLD_READS_MAX 16u
 
-/* The row tells which chunks of a region's rotten page were never written. One unknown version
- * stands for all versions of a lost history. */
+/* Gives a rotten page, whose pointers are all UNKNOWN, the form that its role needs, and reports
+ * the chunks whose head is lost. One unknown version stands for all versions of a lost history. */
 static void on_rotten(void *user, struct cached_page *p)
 {
     struct map *m = user;
     struct pointer unknown = p->page->pointer[0];
     struct pointer history = version_pack(&(struct version){unknown, unknown.birth});
+
+    /* The page belongs to a single chunk. */
     if (p->id.chunk < PAGE_OF_HISTORIES) {
         if (p->id.role == PAGE_HISTORY)
             *p->page = (struct map_page){.pointer[0] = history};
@@ -24,10 +26,13 @@ static void on_rotten(void *user, struct cached_page *p)
             m->cb.on_rotten(m->cb.user, p->id.group_page, p->id.chunk);
         return;
     }
+
+    /* The page belongs to a region. Its row tells which chunks were never written. */
     const struct region *r = map_find_region(m, p->id.group_page, p->id.region);
     *p->page = (struct map_page){0};
     bits_for_each(i, r->row.present, REGION_CHUNKS)
         p->page->pointer[i] = p->id.chunk == PAGE_OF_HEADS ? unknown : history;
+
     if (p->id.chunk == PAGE_OF_HISTORIES)
         return;
     bits_for_each(i, r->row.present, REGION_CHUNKS)
@@ -49,11 +54,13 @@ void map_free(struct map *m)
 {
     list_for_each_safe(n, &m->holds)
         map_release(container_of(n, struct map_hold, link));
+
     for (uint32_t i = 0; i < m->n_groups; i++) {
         for (uint32_t k = 0; k < m->group[i].n; k++)
             free(m->group[i].ref[k].region);
         free(m->group[i].ref);
     }
+
     free(m->group);
     free(m->table);
     page_cache_free(&m->cache);
@@ -61,11 +68,13 @@ void map_free(struct map *m)
 
 /* ---- regions ---- */
 
+/* Returns the group's counter for the row's blocks. Temporary fragments have their own counter. */
 static uint64_t *total_for(struct map_group *group, const struct region_row *row, uint64_t *usual)
 {
     return row->region >= TEMPORARY_REGION ? &group->temporary_blocks : usual;
 }
 
+/* Creates a region that has this index in the table, and the position `at` in its group. */
 static struct region *insert(struct map *m, const struct region_row *row, uint32_t index,
                              uint32_t at)
 {
@@ -75,9 +84,11 @@ static struct region *insert(struct map *m, const struct region_row *row, uint32
     group->ref = store_reserve(group->ref, &group->cap, group->n + 1, sizeof *group->ref);
     memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
     group->ref[at] = (struct region_ref){row->region, r};
+
     *total_for(group, row, &group->used_blocks) += row->used_blocks;
     *total_for(group, row, &group->snapshot_blocks) += row->snapshot_blocks;
     group->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
+
     m->table[index] = r;
     m->n_used++;
     return r;
@@ -91,13 +102,21 @@ const char *map_load_page(struct map *m, uint32_t page, const struct regions_pag
         bool histories = row->histories.state != POINTER_NEVER;
         if (!present && !bits_any(row->stale, REGION_CHUNKS))
             continue;
-        if (row->group_page >= m->n_groups || row->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS ||
-            row->heads.state != (present ? POINTER_DATA : POINTER_NEVER) ||
-            (histories && (!present || row->histories.state != POINTER_DATA)))
+
+        if (row->group_page >= m->n_groups || row->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS)
             return "has invalid values";
-        if ((present && !allocator_is_mapped(m->cache.allocator, row->heads.place)) ||
-            (histories && !allocator_is_mapped(m->cache.allocator, row->histories.place)))
+
+        /* A row has a page of heads exactly if a chunk is present, and histories only then. */
+        bool heads_are_valid = row->heads.state == (present ? POINTER_DATA : POINTER_NEVER);
+        bool histories_are_valid = !histories || (present && row->histories.state == POINTER_DATA);
+        if (!heads_are_valid || !histories_are_valid)
+            return "has invalid values";
+
+        if (present && !allocator_is_mapped(m->cache.allocator, row->heads.place))
             return "refers to a block that is not in use";
+        if (histories && !allocator_is_mapped(m->cache.allocator, row->histories.place))
+            return "refers to a block that is not in use";
+
         insert(m, row, page * ROWS_PER_PAGE + i, m->group[row->group_page].n);
     }
     return NULL;
@@ -138,6 +157,7 @@ uint32_t map_lower_bound(const struct map_group *group, uint64_t number)
     /* In a volume that was written everywhere, region n has index n. */
     if (number < group->n && group->ref[number].number == number)
         return (uint32_t)number;
+
     uint32_t low = 0, high = group->n;
     while (low < high) {
         uint32_t middle = low + (high - low) / 2;
@@ -162,6 +182,7 @@ struct region *map_make_region(struct map *m, uint32_t group_page, uint64_t numb
     struct region *r = map_find_region(m, group_page, number);
     if (r || map_free_rows(m) == 0)
         return r;
+
     while (m->table[m->first_free])
         m->first_free++;
     struct region_row row = {.group_page = group_page, .region = (uint32_t)number};
@@ -174,12 +195,14 @@ void map_remove_region(struct map *m, struct region *r)
     uint32_t at = map_lower_bound(group, r->row.region);
     assert(map_region_is_empty(r) && group->ref[at].region == r);
     memmove(group->ref + at, group->ref + at + 1, (--group->n - at) * sizeof *group->ref);
+
     *total_for(group, &r->row, &group->used_blocks) -= r->row.used_blocks;
     *total_for(group, &r->row, &group->snapshot_blocks) -= r->row.snapshot_blocks;
     if (group->n == 0) {
         free(group->ref);
         *group = (struct map_group){0};
     }
+
     m->table[r->index] = NULL;
     m->n_used--;
     m->first_free = (uint32_t)min_u64(m->first_free, r->index);
@@ -196,7 +219,7 @@ void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale)
     if (bit_get(r->row.stale, chunk) == stale)
         return;
     bit_assign(r->row.stale, chunk, stale);
-    m->group[r->row.group_page].stale_chunks += stale ? 1 : UINT64_MAX;
+    m->group[r->row.group_page].stale_chunks += stale ? 1 : UINT64_MAX; /* That is +1 or -1. */
     map_mark_dirty(m, r);
 }
 
@@ -274,14 +297,18 @@ static const struct pointer *packed_versions(const struct map *m, const struct p
 struct pointer map_version(const struct map *m, const struct region *r, unsigned chunk,
                            uint64_t view)
 {
+    /* The birth of a packed version is its `until`, and the birth of a pointer to histories is the
+     * highest of those. A later view sees the head. */
     if (!r || view > r->row.histories.birth)
         return map_head(m, r, chunk);
+
     struct pointer history = map_history_pointer(m, r, chunk);
     unsigned most = 0;
     const struct pointer *p = view <= history.birth ? packed_versions(m, &history, &most) : NULL;
     for (unsigned i = 0; i < most; i++)
         if (p[i].birth >= view)
             return version_unpack(&p[i]).pointer;
+
     return map_head(m, r, chunk);
 }
 
@@ -290,8 +317,11 @@ void map_history(const struct map *m, const struct region *r, unsigned chunk, st
     struct pointer history = map_history_pointer(m, r, chunk);
     unsigned most, n = 0;
     const struct pointer *p = packed_versions(m, &history, &most);
+
+    /* The packed versions end where `until` stops rising. */
     for (; n < most && p[n].birth > (n > 0 ? ret->version[n - 1].until : 0); n++)
         ret->version[n] = version_unpack(&p[n]);
+
     ret->version[n] = (struct version){map_head(m, r, chunk), VIEW_HEAD};
     ret->n = n + 1;
 }
@@ -319,6 +349,9 @@ static void unpin(const struct map_hold *h, struct held_page *pin)
         return;
     uint64_t place = pin->page->self.place;
     page_cache_unpin(pin->page);
+
+    /* A page that was read for a single use must not displace more useful pages. The last unpin may
+     * have freed it, so it is looked up again. */
     struct cached_page *left = h->once && pin->was_read ? page_cache_find(cache, place) : NULL;
     if (left)
         page_cache_chill(left);
@@ -353,25 +386,31 @@ struct search {
     uint32_t reads, n_past;
 };
 
-/* Returns true if the page is in memory. */
+/* Makes `pin` hold the page that `to` points to. Returns true if the page is in memory. */
 static bool pin_page(struct search *s, struct held_page *pin, const struct pointer *to,
                      const struct page_id *id)
 {
     struct cached_page *p = pin->page;
+
+    /* The pin from an earlier attempt is outdated if write-back has moved or dropped its page. */
     if (!p || !p->listed || p->self.place != to->place) {
         p = page_cache_get(&s->hold->map->cache, to, id);
+        /* An I/O error may have passed. The page can be read again only while it has no other
+         * user. */
         if (may_recover(p) && p->pins == 1 &&
             io_now(p->cache->env->reactor) - p->failed_ns >= MAP_RETRY_NS)
             page_cache_retry(p);
         unpin(s->hold, pin);
         *pin = (struct held_page){.page = p, .was_read = p->reading};
     }
+
     s->reads += p->reading;
     if (p->reading && !s->awaited)
         s->awaited = p;
     return !p->reading;
 }
 
+/* Like pin_page(), for the next page that is reached through the histories. */
 static bool pin_past(struct search *s, const struct pointer *to, const struct page_id *id)
 {
     struct map_hold *h = s->hold;
@@ -389,6 +428,7 @@ static bool pin_history(struct search *s, const struct region *r, uint64_t chunk
         return true;
     if (!pin_past(s, &r->row.histories, &id))
         return false;
+
     struct pointer history = map_history_pointer(s->hold->map, r, chunk % REGION_CHUNKS);
     id.chunk = chunk;
     id.role = PAGE_HISTORY;
@@ -408,6 +448,7 @@ static void pin_leaf(struct search *s, uint64_t chunk, const struct pointer *to,
         pin_past(s, to, &id);
 }
 
+/* Pins the leaves of the versions that a hold with VERSIONS_ALL or VERSIONS_UNSEEN covers. */
 static void pin_versions(struct search *s, const struct region *r, uint64_t chunk)
 {
     const struct map_hold *h = s->hold;
@@ -417,32 +458,43 @@ static void pin_versions(struct search *s, const struct region *r, uint64_t chun
         h->versions == VERSIONS_ALL ? 0 : map_history_count_current(&history, h->views);
     for (uint32_t i = first; i < history.n && s->reads < HOLD_READS_MAX; i++) {
         bool is_head = i + 1 == history.n;
-        if (h->versions == VERSIONS_ALL || (is_head && h->view == VIEW_HEAD) ||
-            map_history_is_near_unseen(&history, i, h->views))
+        bool is_requested = h->versions == VERSIONS_ALL || (is_head && h->view == VIEW_HEAD);
+        if (is_requested || map_history_is_near_unseen(&history, i, h->views))
             pin_leaf(s, chunk, &history.version[i].pointer, is_head);
     }
 }
 
+/* Pins a chunk's pages from the top down: the heads, the history and the leaves. It stops at a page
+ * that is still being read, because that page has the pointers to the next level. */
 static void pin_chunk(struct search *s, const struct region *r, uint64_t chunk)
 {
     struct map_hold *h = s->hold;
     struct page_id id = {h->group_page, r->row.region, PAGE_OF_HEADS, PAGE_LEAF};
     if (!pin_page(s, &h->pin[id.region != h->chunk / REGION_CHUNKS], &r->row.heads, &id))
         return;
+
     struct pointer head = map_head(h->map, r, chunk % REGION_CHUNKS);
-    uint64_t view = h->versions != VERSIONS_OF_VIEW ? 0 : h->view ? h->view : VIEW_HEAD;
-    if ((h->born_after > 0 && head.birth <= h->born_after) || !pin_history(s, r, chunk, view) ||
-        h->heads_only)
+    if (h->born_after > 0 && head.birth <= h->born_after)
         return;
+
+    /* A hold for several versions needs the whole history, which begins at slot 0. */
+    uint64_t view = 0;
+    if (h->versions == VERSIONS_OF_VIEW)
+        view = h->view ? h->view : VIEW_HEAD;
+    if (!pin_history(s, r, chunk, view) || h->heads_only)
+        return;
+
     if (h->versions != VERSIONS_OF_VIEW) {
         pin_versions(s, r, chunk);
         return;
     }
+
     struct pointer version = map_version(h->map, r, chunk % REGION_CHUNKS, view);
     pin_leaf(s, chunk, &version, pointer_equal(&version, &head));
 }
 
-/* It begins from the start each time, because write-back may have changed the map during a wait. */
+/* Returns true if all pages of the hold are in memory, and otherwise waits for a missing page. It
+ * begins from the start each time, because write-back may have changed the map during a wait. */
 static bool try_hold(struct map_hold *h)
 {
     struct search s = {.hold = h};
@@ -453,6 +505,7 @@ static bool try_hold(struct map_hold *h)
             (h->with_heads || bit_get(r->row.present, chunk % REGION_CHUNKS)))
             pin_chunk(&s, r, chunk);
     }
+
     if (s.awaited)
         page_cache_wait(s.awaited, &h->waiter);
     return !s.awaited;
@@ -471,6 +524,7 @@ bool map_hold(struct map *m, struct map_hold *h)
     h->map = m;
     h->pin = n_pins(h) <= ARRAY_LEN(h->few) ? memset(h->few, 0, sizeof h->few)
                                             : must_calloc(n_pins(h), sizeof *h->pin);
+
     h->waiter.fn = on_page;
     list_init(&h->waiter.link);
     list_push_back(&m->holds, &h->link);
@@ -483,14 +537,17 @@ void map_release(struct map_hold *h)
         return;
     list_remove(&h->waiter.link);
     list_remove(&h->link);
+
     for (uint32_t i = h->n_past; i-- > 0;)
         unpin(h, &h->past[i]);
     free(h->past);
     h->past = NULL;
     h->n_past = h->cap_past = 0;
+
     for (uint32_t i = n_pins(h); i-- > 0;)
         unpin(h, &h->pin[i]);
     if (h->pin != h->few)
         free(h->pin);
+
     h->map = NULL;
 }

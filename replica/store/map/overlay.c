@@ -65,21 +65,28 @@ const struct overlay_fact *overlay_next_fact(const struct overlay_chunk *c, unsi
     const struct overlay_facts *facts = c ? c->facts : NULL;
     if (!facts)
         return NULL;
+
+    /* The facts about the whole chunk come first, and the block's own facts follow. */
     if (f != fact_at(facts, facts->last[FACTS_OF_CHUNK]))
         return fact_at(facts, f ? f->next : facts->first[FACTS_OF_CHUNK]);
     return fact_at(facts, facts->first[i]);
 }
 
+/* Applies one change to the state of a block. */
 static void apply_change(struct overlay_state *s, const struct overlay_block *change,
                          const struct views *views)
 {
     struct pointer old = s->pointer, *p = &s->pointer;
     *p = change->pointer;
+
+    /* A ZERO keeps the block's place for the next write, unless a snapshot still sees the data
+     * there. */
     if (p->state == POINTER_ZERO && pointer_has_place(&old) &&
         !views_see(views, old.birth, p->birth)) {
         p->place = old.place;
         return;
     }
+
     if (p->state == POINTER_ZERO)
         p->state = POINTER_HOLE;
     else if (p->state == OVERLAY_ZEROED)
@@ -98,6 +105,7 @@ static void apply_layers(const struct overlay_chunk *c, unsigned i, const struct
         c = c->earlier;
     if (!change)
         return;
+
     if (change->pointer.state == POINTER_ZERO)
         apply_layers(c->earlier, i, views, s);
     apply_change(s, change, views);
@@ -109,10 +117,15 @@ void overlay_resolve(const struct overlay_chunk *c, unsigned i, uint64_t view,
 {
     if (!c)
         return;
+
     apply_layers(overlay_layer_of(c, view), i, views, s);
+
     for (const struct overlay_fact *f = NULL; c->facts && (f = overlay_next_fact(c, i, f));) {
         const struct pointer *p = &f->block.pointer;
-        uint64_t from = p->state == POINTER_LOST && p->birth == 0 ? f->through : p->birth;
+        bool keeps_birth = p->state == POINTER_LOST && p->birth == 0;
+        uint64_t from = keeps_birth ? f->through : p->birth;
+
+        /* The fact does not apply if the view is older than it, or has a newer version. */
         if (from > view || min_u64(s->pointer.birth, view) > f->through)
             continue;
         apply_change(s, &f->block, views);
@@ -133,6 +146,7 @@ struct overlay_chunk *overlay_change(struct overlay *o, uint32_t group_page, uin
         o->active.need++; /* The page of heads. */
         count_bytes(o, sizeof *r);
     }
+
     struct overlay_chunk **c = &r->chunk[number % REGION_CHUNKS];
     if (!*c) {
         *c = memset(store_pool_get(&o->chunks), 0, sizeof **c);
@@ -140,6 +154,7 @@ struct overlay_chunk *overlay_change(struct overlay *o, uint32_t group_page, uin
         o->active.n_chunks++;
         count_bytes(o, sizeof **c);
     }
+
     return *c;
 }
 
@@ -153,21 +168,26 @@ static void add_need(struct overlay *o, struct overlay_chunk *c, int64_t blocks)
  * pointer, which is not certain for ZERO. */
 static void update_need(struct overlay *o, struct overlay_chunk *c)
 {
-    bool leaf = bits_any(c->set, CHUNK_BLOCKS) || c->rewrite || c->facts ||
-                (c->filled && c->fill.pointer.state == POINTER_ZERO);
-    add_need(o, c, (int64_t)c->n_buffered + leaf - c->layer_need);
-    c->layer_need = c->n_buffered + leaf;
+    bool is_filled_with_zero = c->filled && c->fill.pointer.state == POINTER_ZERO;
+    bool needs_leaf =
+        bits_any(c->set, CHUNK_BLOCKS) || c->rewrite || c->facts || is_filled_with_zero;
+    add_need(o, c, (int64_t)c->n_buffered + needs_leaf - c->layer_need);
+    c->layer_need = c->n_buffered + needs_leaf;
 }
 
 void overlay_seal_layer(struct overlay *o, struct overlay_chunk *c, uint64_t snapshot)
 {
     if (c->changed_at == 0 || c->changed_at > snapshot)
         return;
+
+    /* The layer moves to a new struct, so that `c` stays the newest layer and keeps the chunk's
+     * facts. */
     struct overlay_chunk *earlier = memcpy(store_pool_get(&o->chunks), c, sizeof *c);
     earlier->facts = NULL;
     memset(c, 0, offsetof(struct overlay_chunk, earlier));
     c->filled = false;
     c->earlier = earlier;
+
     c->n_earlier += c->n_earlier < UINT16_MAX;
     o->active.most_layers = (uint32_t)max_u64(o->active.most_layers, c->n_earlier);
     count_bytes(o, sizeof *c);
@@ -184,20 +204,21 @@ void overlay_reserve_history(struct overlay *o, uint32_t group_page, uint64_t nu
     c->history_pages = (uint16_t)max_u64(pages, c->history_pages);
 }
 
-static struct overlay_block *slot_of(struct overlay_chunk *c, unsigned i)
+static struct overlay_block *block_at(struct overlay_chunk *c, unsigned i)
 {
     return &c->segment[i / OVERLAY_SEGMENT_BLOCKS]->block[i % OVERLAY_SEGMENT_BLOCKS];
 }
 
 static void drop_buffer(struct overlay_generation *g, struct overlay_chunk *c, unsigned i)
 {
-    if (!bit_get(c->set, i) || !slot_of(c, i)->buf)
+    if (!bit_get(c->set, i) || !block_at(c, i)->buf)
         return;
-    buf_unref(slot_of(c, i)->buf);
+    buf_unref(block_at(c, i)->buf);
     c->n_buffered--;
     g->bytes -= BLOCK_SIZE;
 }
 
+/* Removes the changes of single blocks from one layer, and releases their memory. */
 static void clear_blocks(struct overlay *o, struct overlay_generation *g, struct overlay_chunk *c)
 {
     bits_for_each(i, c->set, CHUNK_BLOCKS)
@@ -209,6 +230,7 @@ static void clear_blocks(struct overlay *o, struct overlay_generation *g, struct
         c->segment[i] = NULL;
         g->bytes -= sizeof(struct overlay_segment);
     }
+
     memset(c->set, 0, sizeof c->set);
 }
 
@@ -218,6 +240,9 @@ static struct overlay_block combine(const struct overlay_block *old, struct over
     struct pointer *p = &change.pointer;
     if (!old)
         return change;
+
+    /* A ZERO keeps the place that the earlier change gives the block. After a change that leaves no
+     * place, it is a hole. */
     if (p->state == POINTER_ZERO &&
         (old->pointer.state == POINTER_DATA || old->pointer.state == OVERLAY_ZEROED)) {
         p->state = OVERLAY_ZEROED;
@@ -234,10 +259,13 @@ void overlay_set(struct overlay *o, struct overlay_chunk *c, unsigned i,
 {
     assert(i < CHUNK_BLOCKS && (!b->buf || b->pointer.state == POINTER_DATA));
     struct overlay_block change = combine(overlay_get(c, i), *b);
+
     if (!c->segment[i / OVERLAY_SEGMENT_BLOCKS]) {
         c->segment[i / OVERLAY_SEGMENT_BLOCKS] = store_pool_get(&o->segments);
         count_bytes(o, sizeof(struct overlay_segment));
     }
+
+    /* The new reference comes first, because the change may have the buffer that is dropped. */
     if (change.buf)
         buf_ref(change.buf);
     drop_buffer(&o->active, c, i);
@@ -245,7 +273,8 @@ void overlay_set(struct overlay *o, struct overlay_chunk *c, unsigned i,
         c->n_buffered++;
         count_bytes(o, BLOCK_SIZE);
     }
-    *slot_of(c, i) = change;
+
+    *block_at(c, i) = change;
     bit_set(c->set, i);
     c->changed_at = max_u64(c->changed_at, change.pointer.birth);
     update_need(o, c);
@@ -262,6 +291,7 @@ void overlay_set_range(struct overlay *o, struct overlay_chunk *c, unsigned firs
             overlay_set(o, c, i, &change);
         return;
     }
+
     clear_blocks(o, &o->active, c);
     c->fill = combine(c->filled ? &c->fill : NULL, change);
     c->filled = true;
@@ -276,18 +306,24 @@ void overlay_add_fact(struct overlay *o, struct overlay_chunk *c, unsigned i,
     assert(!b->buf == (b->pointer.state != POINTER_DATA));
     assert(i < FACTS_OF_CHUNK || (!pointer_has_place(&b->pointer) &&
                                   (b->pointer.state != POINTER_LOST || b->pointer.birth > 0)));
+
     if (!c->facts) {
         c->facts = must_calloc(1, sizeof *c->facts);
         count_bytes(o, sizeof *c->facts);
     }
+
     struct overlay_facts *facts = c->facts;
     uint32_t cap = facts->cap;
     facts->fact = store_reserve(facts->fact, &facts->cap, facts->n + 1, sizeof *facts->fact);
     facts->fact[facts->n++] = (struct overlay_fact){.block = *b, .through = through};
+
+    /* Append the fact to its list. */
     *(facts->last[i] ? &fact_at(facts, facts->last[i])->next : &facts->first[i]) = facts->n;
     facts->last[i] = facts->n;
+
     facts->changed_at = max_u64(facts->changed_at, b->pointer.birth);
     count_bytes(o, (facts->cap - cap) * sizeof *facts->fact + (b->buf ? BLOCK_SIZE : 0));
+
     if (b->buf) {
         buf_ref(b->buf);
         facts->n_buffered++;
@@ -366,6 +402,7 @@ void overlay_remove_frozen(struct overlay *o, struct overlay_region *r, unsigned
     struct overlay_chunk *c = r->chunk[chunk];
     g->need -= c->need;
     g->n_chunks--;
+
     free_facts(g, c->facts);
     for (struct overlay_chunk *earlier; c; c = earlier) {
         earlier = c->earlier;
@@ -373,10 +410,13 @@ void overlay_remove_frozen(struct overlay *o, struct overlay_region *r, unsigned
         g->bytes -= sizeof *c;
         store_pool_put(&o->chunks, c);
     }
+
     r->chunk[chunk] = NULL;
     bit_clear(r->changed, chunk);
     if (bits_any(r->changed, REGION_CHUNKS))
         return;
+
+    /* That was the region's last chunk, so its own pages need no reservation any more. */
     hash_remove(&g->regions, key_of(r->group_page, r->number));
     g->need -= 1u + r->histories;
     g->bytes -= sizeof *r;
@@ -396,6 +436,7 @@ static void remove_all_frozen(struct overlay *o)
     uint32_t n = o->frozen.regions.n;
     struct overlay_region **all = list_regions(&o->frozen);
     for (uint32_t i = 0; i < n; i++) {
+        /* The bitmap is copied, because the removal of the last chunk frees the region. */
         uint64_t changed[REGION_CHUNKS / 64];
         memcpy(changed, all[i]->changed, sizeof changed);
         bits_for_each(chunk, changed, REGION_CHUNKS)

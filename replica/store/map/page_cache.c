@@ -60,10 +60,15 @@ void page_cache_unpin(struct cached_page *p)
     assert(p->pins > 0);
     if (--p->pins > 0)
         return;
+
     list_remove(&p->link);
     list_push_back(&c->lru, &p->link);
+
+    /* A page without a place cannot be found again. */
     if (!p->listed)
         page_free(p);
+
+    /* Evict the least recently used pages while the cache is above its limit. */
     while (c->n_pages > c->n_max && !list_empty(&c->lru))
         page_free(container_of(list_pop_front(&c->lru), struct cached_page, link));
 }
@@ -108,6 +113,7 @@ void page_cache_move(struct cached_page *p, uint64_t place)
     if (other) /* Only an invalid map names a place twice. */
         page_cache_forget(other);
     page_cache_forget(p);
+
     p->self.place = place;
     p->listed = true;
     p->rotten = false;
@@ -120,9 +126,10 @@ void page_cache_move(struct cached_page *p, uint64_t place)
 static bool pointer_is_valid(const struct cached_page *p, const struct pointer *to)
 {
     bool of_blocks = p->id.chunk < PAGE_OF_HISTORIES && p->id.role != PAGE_HISTORY;
-    if (to->state > (p->id.chunk == PAGE_OF_HISTORIES ? POINTER_HISTORY : POINTER_UNKNOWN) ||
-        (to->state == POINTER_ZERO && !of_blocks))
+    unsigned state_max = p->id.chunk == PAGE_OF_HISTORIES ? POINTER_HISTORY : POINTER_UNKNOWN;
+    if (to->state > state_max || (to->state == POINTER_ZERO && !of_blocks))
         return false;
+
     return !(pointer_has_place(to) || pointer_has_page(to)) ||
            allocator_is_mapped(p->cache->allocator, to->place);
 }
@@ -143,6 +150,7 @@ static bool read_is_good(const struct cached_page *p)
     const struct map_page *page = p->iov.iov_base;
     if (p->op.result < 0 || crc32c(page, BLOCK_SIZE) != p->self.crc)
         return false;
+
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         if (!pointer_is_valid(p, &page->pointer[i]))
             return false;
@@ -166,20 +174,26 @@ static void submit_read(void *page)
     dev_read(extents_dev(x, p->self.place), &p->iov, 1, extents_offset(x, p->self.place), &p->op);
 }
 
+/* Handles each attempt to read or verify a page, and wakes the waiters after the last attempt. */
 static void on_read(struct io_op *op)
 {
     struct cached_page *p = container_of(op, struct cached_page, op);
     struct page_cache *c = p->cache;
     bool good = read_is_good(p);
     p->failures += !good;
+
     if (!good && p->failures == 1) {
         submit_read(p); /* A transient error would cost the repair of all the page's blocks. */
         return;
     }
+
+    /* Before an I/O error counts as damage, a disk probe must show that other pages are readable.
+     */
     if (op->result < 0 && p->failures == 2) {
         prober_start(c->prober, submit_read, p);
         return;
     }
+
     p->reading = false;
     if (!good && p->check_buf) {
         /* Memory has the only intact copy, so it must not be evicted before it is rewritten. */
@@ -188,9 +202,11 @@ static void on_read(struct io_op *op)
     } else if (!good) {
         make_rotten(p);
     }
+
     buf_unref(p->check_buf);
     p->check_buf = NULL;
     env_end_operation(c->env);
+
     for (struct list *n; (n = list_pop_front(&p->waiters));) {
         struct page_waiter *w = container_of(n, struct page_waiter, link);
         w->fn(w);
@@ -217,12 +233,14 @@ struct cached_page *page_cache_get(struct page_cache *c, const struct pointer *t
     struct cached_page *p = page_cache_find(c, to->place);
     if (p) {
         /* Write-back would move the page, and leave the other pointer without a page. */
-        if (p->id.group_page != id->group_page || p->id.region != id->region ||
-            p->id.chunk != id->chunk || (p->id.role == PAGE_HISTORY) != (id->role == PAGE_HISTORY))
+        bool same_region = p->id.group_page == id->group_page && p->id.region == id->region;
+        bool same_kind = (p->id.role == PAGE_HISTORY) == (id->role == PAGE_HISTORY);
+        if (!same_region || p->id.chunk != id->chunk || !same_kind)
             env_fail(c->env, -EBADMSG, "two pointers of the map refer to the same page");
         page_cache_pin(p);
         return p;
     }
+
     p = page_cache_new(c, id);
     page_cache_move(p, to->place);
     p->self = *to;

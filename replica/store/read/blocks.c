@@ -23,9 +23,11 @@ void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
                                .damage = damage_find(b->damage, g->page, chunk),
                                .resync_start = g->resync.start,
                                .omits_through = group_omits_through(g, chunk / REGION_CHUNKS)};
+
     const struct region *r = b->map->group[g->page].stale_chunks ? region_of(b, g, chunk) : NULL;
-    ret->stale = r && bit_get(r->row.stale, chunk % REGION_CHUNKS) &&
-                 !(ret->newer && ret->newer->settled) && !(ret->older && ret->older->settled);
+    bool is_marked = r && bit_get(r->row.stale, chunk % REGION_CHUNKS);
+    bool is_settled = (ret->newer && ret->newer->settled) || (ret->older && ret->older->settled);
+    ret->stale = is_marked && !is_settled;
 }
 
 void blocks_view_at(const struct blocks *b, const struct group *g, uint64_t chunk, uint64_t view,
@@ -44,6 +46,8 @@ void blocks_view_map(const struct blocks *b, const struct group *g, uint64_t chu
     blocks_view_at(b, g, chunk, VIEW_HEAD, heads_only, ret);
 }
 
+/* Like blocks_view_change(), for one generation. A fact replaces an earlier change that was born
+ * no later than the fact's end. */
 static const struct overlay_block *last_change(const struct overlay_chunk *c, unsigned i,
                                                uint64_t view, uint64_t since)
 {
@@ -69,14 +73,21 @@ struct block_state blocks_view_block(const struct chunk_view *v, unsigned i)
         overlay_resolve(v->older, i, v->slot, v->views, &o);
     if (v->newer)
         overlay_resolve(v->newer, i, v->slot, v->views, &o);
-    /* T5: an empty entry may have replaced the block, and write-back may free it at any time. */
+
+    /* A block that is stable appears as never written (T5). An empty entry may have replaced it,
+     * and write-back may free it at any time. */
     if (v->omits_through > 0 && o.pointer.birth <= v->omits_through)
         o = (struct overlay_state){.through = o.through};
+
     struct block_state s = {.pointer = o.pointer};
     if (o.source && o.source->buf)
         s.data = overlay_data(o.source);
+
+    /* A block of a marked chunk is up to date if an entry after the start of the resync has set it,
+     * or if a fact reaches that start. The birth of an UNKNOWN block proves nothing. */
     bool unknown = s.pointer.state == POINTER_UNKNOWN;
-    if (v->stale && o.through < v->resync_start && (unknown || s.pointer.birth <= v->resync_start))
+    bool may_be_old = unknown || s.pointer.birth <= v->resync_start;
+    if (v->stale && o.through < v->resync_start && may_be_old)
         s.condition = BLOCK_STALE;
     else if (unknown || damage_is_divergent(v->damage, i))
         s.condition = BLOCK_BAD;
@@ -93,12 +104,20 @@ uint64_t blocks_view_changed_at(const struct chunk_view *v)
 
 bool blocks_view_is_one_hole(const struct chunk_view *v, struct pointer *ret)
 {
-    const struct overlay_chunk *c = overlay_layer_of(v->newer, v->slot);
-    c = c && overlay_has_changes(c) ? c : overlay_layer_of(v->older, v->slot);
-    c = c && overlay_has_changes(c) ? c : NULL;
-    if (v->stale || v->damage || (v->newer && v->newer->facts) || (v->older && v->older->facts) ||
-        (c && (!c->filled || bits_any(c->set, CHUNK_BLOCKS))))
+    /* Stale marks, damage and facts can make single blocks differ. */
+    bool has_facts = (v->newer && v->newer->facts) || (v->older && v->older->facts);
+    if (v->stale || v->damage || has_facts)
         return false;
+
+    /* The newest layer with changes decides, and otherwise the map. */
+    const struct overlay_chunk *c = overlay_layer_of(v->newer, v->slot);
+    if (!c || !overlay_has_changes(c))
+        c = overlay_layer_of(v->older, v->slot);
+    if (c && !overlay_has_changes(c))
+        c = NULL;
+    if (c && (!c->filled || bits_any(c->set, CHUNK_BLOCKS)))
+        return false;
+
     *ret = c ? c->fill.pointer : v->head;
     return ret->state == POINTER_NEVER || ret->state == POINTER_HOLE;
 }
@@ -113,6 +132,7 @@ static void set_from_payload(struct blocks *b, struct overlay_chunk *c, unsigned
         overlay_set(b->overlay, c, i, &(struct overlay_block){to, e->payload});
         return;
     }
+
     struct buf *own = buf_alloc_must(b->env->reactor->arena, BLOCK_SIZE);
     memcpy(own->data, entry_block_data(e, index), BLOCK_SIZE);
     overlay_set(b->overlay, c, i, &(struct overlay_block){to, own});
@@ -126,10 +146,12 @@ static struct overlay_chunk *entry_chunk(struct blocks *b, const struct group *g
     struct overlay_chunk *c = overlay_change(b->overlay, g->page, chunk);
     if (!snapshots_have_histories(&g->snapshots))
         return c;
+
     bool is_only_repaired = c->changed_at == 0 && (c->facts || c->rewrite);
     overlay_seal_layer(b->overlay, c, views_before(g->snapshots.views, e->slot));
     if (c->history_pages == 0)
         overlay_reserve_history(b->overlay, g->page, chunk, 1);
+
     /* Repairs alone seal no layer, but a snapshot that was taken after them needs its own leaf. */
     if (is_only_repaired)
         overlay_reserve_history(b->overlay, g->page, chunk, c->history_pages + 1u);
@@ -145,6 +167,7 @@ static void apply_data(struct blocks *b, const struct group *g, const struct ent
     const uint32_t *crc = e->u[0].crc;
     struct overlay_chunk *c = entry_chunk(b, g, e, block / CHUNK_BLOCKS);
     c->essential = true;
+
     for (unsigned k = 0; k < n; k++, index++) {
         unsigned i = block % CHUNK_BLOCKS + k;
         struct pointer to = {.state = POINTER_DATA, .birth = e->slot, .crc = crc[index]};
@@ -164,14 +187,18 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     uint64_t chunk = block / CHUNK_BLOCKS;
     struct chunk_view v;
     blocks_view(b, g, chunk, &v);
+
+    /* A chunk that looks unwritten must still record the entry if its data may be elsewhere. */
     bool essential = v.stale || group_records_zeroes(g, block);
     if (!essential && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
         return false;
+
     struct overlay_chunk *c = entry_chunk(b, g, e, chunk);
     struct pointer to = {.state = e->kind == ENTRY_TRIM ? POINTER_HOLE : POINTER_ZERO,
                          .birth = e->slot};
     c->essential |= essential;
     overlay_set_range(b->overlay, c, block % CHUNK_BLOCKS, n, &to);
+
     if (e->kind == ENTRY_TRIM) {
         b->overlay->active.frees_space = true;
         g->trim_phase = b->env->read_phase + 1;
@@ -179,6 +206,7 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     return true;
 }
 
+/* Applies range k of the entry, chunk by chunk. Only a coded entry has more than one range. */
 static void apply_range(struct blocks *b, struct group *g, const struct entry *e,
                         const struct large_value *large, unsigned k)
 {
@@ -189,17 +217,21 @@ static void apply_range(struct blocks *b, struct group *g, const struct entry *e
         struct region *r = needs_region ? map_make_region(b->map, g->page, number)
                                         : map_find_region(b->map, g->page, number);
         n = min_u64(end - block, CHUNK_BLOCKS - block % CHUNK_BLOCKS);
+
         if (needs_region && !r) {
             env_fail(b->env, -ENOSPC,
                      "the map's region table is full (replace this replica with one that has a "
                      "larger --capacity)");
             return;
         }
+
         if (write)
             apply_data(b, g, e, large, k * to.nblocks + (uint32_t)(block - to.block[k]), block,
                        (unsigned)n);
         if (write || (r && apply_zeroes(b, g, e, r, block, (unsigned)n)))
             r->changed_at = max_u64(r->changed_at, e->slot);
+
+        /* The new contents replace any damaged ones. */
         damage_clear(b->damage, g->page, block, (unsigned)n);
     }
 }
@@ -214,7 +246,8 @@ void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
 struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uint64_t chunk)
 {
     assert(region_of(b, g, chunk));
-    /* A checkpoint frees the empty regions only of active groups (T4). */
+    /* A region of temporary blocks must be freed when it becomes empty (T4), and a checkpoint does
+     * that only for active groups. */
     if (group_is_temporary(g, chunk / REGION_CHUNKS))
         groups_touch(b->groups, b->groups->by_page[g->page]);
     env_note_change(b->env);
@@ -246,6 +279,8 @@ static void add_fact(struct blocks *b, const struct group *g, uint64_t chunk, un
     assert(through <= g->applied);
     overlay_add_fact(b->overlay, c, i, to, through);
     r->changed_at = max_u64(r->changed_at, to->pointer.birth);
+
+    /* A fact that ends before the damage was found may describe an older version of the block. */
     const struct chunk_damage *d = damage_find(b->damage, g->page, chunk);
     if (d && through >= d->since)
         damage_clear(b->damage, g->page, chunk * CHUNK_BLOCKS + i % CHUNK_BLOCKS,
@@ -274,9 +309,13 @@ void blocks_report_view(struct blocks *b, const struct group *g, uint64_t chunk,
 {
     if (blocks_refusal(b, g))
         return;
+
+    /* Only the volume itself has marks of damage. */
     for (unsigned i = 0; i < CHUNK_BLOCKS && view == VIEW_HEAD; i++)
         if (bit_get(bits, i))
             damage_mark(b->damage, g->page, chunk * CHUNK_BLOCKS + i, g->applied);
+
+    /* Each run of adjacent blocks is one report. */
     for (uint32_t first = bits_next(bits, 0, CHUNK_BLOCKS), end; first < CHUNK_BLOCKS;
          first = bits_next(bits, end, CHUNK_BLOCKS)) {
         for (end = first; end < CHUNK_BLOCKS && bit_get(bits, end);)
@@ -300,8 +339,11 @@ void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
     struct chunk_view v;
     if (blocks_refusal(b, g))
         return;
+
     blocks_view(b, g, chunk, &v);
-    /* The resync fetches the blocks of a stale chunk. */
+
+    /* A block with a change in the overlay is not affected. The resync fetches the blocks of a
+     * stale chunk. */
     for (unsigned i = 0; i < CHUNK_BLOCKS && !v.stale; i++)
         bit_assign(bits, i, !blocks_view_change(&v, i, 0));
     blocks_report(b, g, chunk, bits);
@@ -369,6 +411,7 @@ void blocks_resume(struct blocks *b)
     list_init(&ready);
     for (struct list *n; (n = list_pop_front(&b->paused));)
         list_push_back(&ready, n);
+
     for (struct list *n; (n = list_pop_front(&ready));) {
         struct blocks_op *op = container_of(n, struct blocks_op, link);
         list_push_back(&b->ops, n);

@@ -189,7 +189,7 @@ static inline int blocks_refusal_of_view(const struct blocks *b, const struct gr
 
 /* These functions implement store_read(), store_block_status() and store_snapshot_space(). */
 void blocks_read(struct blocks *b, struct store_read *r);
-void blocks_status(struct blocks *b, struct store_block_status *x);
+void blocks_status(struct blocks *b, struct store_block_status *query);
 void blocks_snapshot_space(struct blocks *b, struct store_snapshot_space *q);
 
 #endif

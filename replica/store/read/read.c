@@ -84,6 +84,7 @@ static uint64_t view_of(const struct store_read *r)
 
 /* ---- the end ---- */
 
+/* Reports the damaged blocks for repair, separately for each of the read's chunks. */
 static void report_damage(const struct reading *rd)
 {
     const struct store_read *r = rd->r;
@@ -96,10 +97,12 @@ static void report_damage(const struct reading *rd)
         blocks_report_view(rd->op.blocks, rd->op.group, first_chunk(r) + k, view_of(r), bits[k]);
 }
 
+/* Returns true if the change gives the block other contents than the data at this place. */
 static bool replaces(const struct overlay_block *change, uint64_t place)
 {
-    return change &&
-           (change->buf || change->pointer.state != POINTER_DATA || change->pointer.place != place);
+    if (!change)
+        return false;
+    return change->buf || change->pointer.state != POINTER_DATA || change->pointer.place != place;
 }
 
 /* A block that failed on disk counts as damaged unless it has been replaced in the meantime. Such a
@@ -112,6 +115,7 @@ static void note_failures(struct reading *rd, const struct fragment *f)
         struct chunk_view v;
         if (!bit_get(rd->r->bad, i))
             continue;
+
         blocks_view(rd->op.blocks, rd->op.group, block / CHUNK_BLOCKS, &v);
         v.slot = view_of(rd->r);
         uint64_t place = f->place + (i - f->first), read_at = min_u64(v.slot, rd->r->applied);
@@ -132,23 +136,28 @@ static void note_lost_blocks(struct reading *rd)
         const struct chunk_damage *d = damage_find(all, rd->op.group->page, block / CHUNK_BLOCKS);
         if (!d || !bit_get(d->lost, block % CHUNK_BLOCKS) || r->applied < d->since)
             continue;
+
+        /* Only a read that has really fetched the block, past the page cache, clears the mark. */
+        bool is_omitted = r->filter && bit_get(r->filter->omitted, i);
         if (bit_get(r->bad, i)) {
             bit_clear(r->bad, i);
             bit_clear(rd->damaged, i);
             bit_set(r->lost, i);
-        } else if (!bit_get(r->lost, i) && !r->for_client &&
-                   !(r->filter && bit_get(r->filter->omitted, i))) {
+        } else if (!bit_get(r->lost, i) && !r->for_client && !is_omitted) {
             MARK("read: a lost block is readable again");
             damage_clear(all, rd->op.group->page, block, 1);
         }
     }
 }
 
+/* Reports the damage that the read has found, sets its result, and calls the caller. */
 static void finish(struct reading *rd)
 {
     struct store_read *r = rd->r;
+
     if (rd->op.blocks->damage->chunks.n > 0 && r->buf && !r->view)
         note_lost_blocks(rd);
+
     if (bits_any(r->bad, ENTRY_MAX_BLOCKS)) {
         for (uint32_t k = 0; k < rd->n_fragments; k++)
             note_failures(rd, &rd->fragment[k]);
@@ -157,6 +166,7 @@ static void finish(struct reading *rd)
     } else if (bits_any(r->lost, ENTRY_MAX_BLOCKS)) {
         r->err = -EIO;
     }
+
     if (rd->n_fragments > 0)
         env_end_read(rd->op.blocks->env, rd->read_phase);
     blocks_op_free(&rd->op);
@@ -192,6 +202,7 @@ static bool on_cached(struct fragment *f)
         i++;
     if (i == f->n)
         return true;
+
     MARK("read: the page cache is wrong, so the disk is read");
     f->cached = false;
     read_fragment(f);
@@ -202,6 +213,9 @@ static bool on_direct(struct fragment *f)
 {
     struct store_read *r = f->reading->r;
     bool failed = f->op.result < 0;
+
+    /* After a failure, the blocks are read one by one, so that a bad sector loses only its own
+     * block. */
     if (failed && f->n > 1 && !f->single) {
         f->single = true;
     } else {
@@ -209,6 +223,7 @@ static bool on_direct(struct fragment *f)
             if (failed || !is_intact(r, f->first + f->at))
                 bit_set(r->bad, f->first + f->at);
     }
+
     if (f->at < f->n)
         read_fragment(f);
     return f->at == f->n;
@@ -227,20 +242,23 @@ static struct extent *extent_of(const struct fragment *f)
     return x->extent[f->place / x->extent_blocks];
 }
 
-/* A drive may need many seconds for each attempt at a bad sector. No repair follows if the sector
- * is in a gap, so later requests must not pass over it. */
+/* Ends a request that has read several fragments and the gaps between them. A drive may need many
+ * seconds for each attempt at a bad sector. No repair follows if the sector is in a gap, so later
+ * requests must not pass over it. */
 static void on_span(struct fragment *first)
 {
     struct reading *rd = first->reading;
     bool failed = first->op.result < 0;
     MARK_IF(failed, "read: a request with gaps fails, so its fragments are read alone");
     extent_of(first)->has_read_error |= failed;
+
     for (struct fragment *f = first; f < first + first->span; f++) {
         if (failed)
             read_fragment(f);
         else
             rd->pending -= on_direct(f);
     }
+
     if (rd->pending == 0)
         finish(rd);
 }
@@ -249,10 +267,11 @@ static void on_span(struct fragment *first)
  * read both. The page cache could keep the outdated bytes of a gap that is being written. */
 static uint64_t gap_before(const struct fragment *f)
 {
+    if (f->cached || extent_of(f) != extent_of(f - 1))
+        return UINT64_MAX;
+
     uint64_t end = f[-1].place + f[-1].n, most = extent_of(f)->has_read_error ? 0 : GAP_MAX_BLOCKS;
-    bool joins =
-        !f->cached && f->place >= end && f->place - end <= most && extent_of(f) == extent_of(f - 1);
-    return joins ? f->place - end : UINT64_MAX;
+    return f->place >= end && f->place - end <= most ? f->place - end : UINT64_MAX;
 }
 
 /* Sets the spans for gaps of at most `most` blocks in total, and returns that total. */
@@ -272,9 +291,13 @@ static uint64_t plan_spans(struct reading *rd, uint64_t most)
     return total;
 }
 
+/* Reads the fragments of a span with one request. The gaps go to the scratch buffer. */
 static void read_span(struct fragment *first)
 {
     struct reading *rd = first->reading;
+
+    /* The vectors follow the array of fragments. Each fragment has one for its data and one for its
+     * gap. */
     struct iovec *iov =
         (struct iovec *)(rd->fragment + rd->r->nblocks) + 2 * (first - rd->fragment);
     unsigned n = 0;
@@ -287,6 +310,7 @@ static void read_span(struct fragment *first)
         rd->gap_blocks += gap;
         iov[n++] = memory_of(rd->r, f->first, f->n);
     }
+
     const struct extents *x = rd->op.blocks->extents;
     dev_read_across(extents_dev(x, first->place), iov, n, extents_offset(x, first->place),
                     rd->op.scratch, &first->op);
@@ -294,6 +318,7 @@ static void read_span(struct fragment *first)
 
 static void start_scattered(struct blocks *b);
 
+/* Adapts the number of requests that the drive may have to their latency, and starts the next. */
 static void end_scattered_request(struct blocks *b, const struct fragment *f)
 {
     bool is_fast = io_iteration_now(b->env->reactor) < f->started_ns + SCATTERED_LATENCY_NS;
@@ -343,6 +368,7 @@ static struct reading *choose_scattered(const struct blocks *b)
     struct reading *best = container_of(b->scattered.next, struct reading, link);
     if (io_iteration_now(b->env->reactor) >= best->began_ns + SCATTERED_WAIT_MAX_NS)
         return best;
+
     list_for_each(l, &b->scattered) {
         struct reading *rd = container_of(l, struct reading, link);
         if (distance_to_next(rd) < distance_to_next(best))
@@ -380,8 +406,9 @@ static uint32_t first_to_read(const struct reading *rd)
     return 0;
 }
 
-/* The gaps together are no larger than the read, so a drive without seeks loses little. They take
- * no memory that other work may need. */
+/* Reads all fragments from the disk, with as few requests as possible. The gaps together are no
+ * larger than the read, so a drive without seeks loses little. They take no memory that other work
+ * may need. */
 static void read_fragments(struct reading *rd)
 {
     struct arena *arena = rd->op.blocks->env->reactor->arena;
@@ -390,20 +417,24 @@ static void read_fragments(struct reading *rd)
     uint64_t gap_blocks = plan_spans(rd, has_memory ? rd->r->nblocks : 0);
     if (gap_blocks > 0 && !(rd->op.scratch = buf_alloc(arena, gap_blocks * BLOCK_SIZE)))
         plan_spans(rd, 0);
+
     rd->gap_blocks = 0;
     rd->pending = rd->n_unstarted = rd->n_fragments;
     rd->next = first_to_read(rd);
     rd->is_scattered = !rd->fragment[0].cached && rd->fragment[0].span < rd->n_fragments;
+
     if (rd->is_scattered) {
         rd->began_ns = io_iteration_now(rd->op.blocks->env->reactor);
         list_push_back(&rd->op.blocks->scattered, &rd->link);
         start_scattered(rd->op.blocks);
         return;
     }
+
     while (rd->n_unstarted > 0)
         start_next_request(rd);
 }
 
+/* Notes that block i must be read from this place. It extends the last fragment if it can. */
 static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
 {
     const struct blocks *b = rd->op.blocks;
@@ -414,6 +445,7 @@ static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
         last->n++;
         return;
     }
+
     bool cached = r->for_client && (r->nblocks <= READ_CACHED_MAX_BLOCKS || r->to_cache) &&
                   !b->env->options.direct_reads;
     rd->fragment[rd->n_fragments++] = (struct fragment){
@@ -426,17 +458,22 @@ static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
 static bool passes_filter(struct reading *rd, uint32_t i, uint64_t birth)
 {
     const struct store_read_filter *filter = rd->r->filter;
-    if (filter && (!bit_get(filter->want, i) || birth <= filter->since ||
-                   (filter->until && birth > filter->until) || rd->n_data == filter->most))
-        return false;
+    if (filter) {
+        bool is_in_range = birth > filter->since && (!filter->until || birth <= filter->until);
+        if (!bit_get(filter->want, i) || !is_in_range || rd->n_data == filter->most)
+            return false;
+    }
+
     rd->n_data++;
     return true;
 }
 
+/* Puts block i into the result, or notes that it must be read from the disk. */
 static void take_block(struct reading *rd, uint32_t i, const struct block_state *s)
 {
     struct store_read *r = rd->r;
     r->crc[i] = s->pointer.crc;
+
     if (s->condition == BLOCK_LOST) {
         bit_set(r->lost, i);
     } else if (s->condition != BLOCK_GOOD) {
@@ -456,7 +493,8 @@ static void take_block(struct reading *rd, uint32_t i, const struct block_state 
     }
 }
 
-/* A stale block is as it was when the member fell behind, unless the resync has replaced it. */
+/* Stores the birth of block i in the filter, and makes a stale block readable if the caller accepts
+ * it. A stale block is as it was when the member fell behind, unless the resync has replaced it. */
 static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *v,
                        struct block_state *s)
 {
@@ -467,10 +505,12 @@ static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *
         s->condition = is_known ? BLOCK_GOOD : BLOCK_LOST;
         bit_set(filter->stale, i);
     }
+
     if (s->condition == BLOCK_STALE && filter->takes_stale && s->pointer.state == POINTER_DATA) {
         s->condition = BLOCK_GOOD;
         filter->exact_through = min_u64(filter->exact_through, resync->since);
     }
+
     filter->birth[i] =
         s->condition == BLOCK_GOOD
             ? s->pointer.birth
@@ -478,13 +518,15 @@ static void note_birth(struct reading *rd, uint32_t i, const struct chunk_view *
                       rd->r->applied);
 }
 
-static void take(struct reading *rd, const struct chunk_view view[2])
+/* Takes the state of all blocks at this instant, and starts the reads of those that are on disk. */
+static void take_blocks(struct reading *rd, const struct chunk_view view[2])
 {
     struct store_read *r = rd->r;
     r->applied = rd->op.group->applied;
     r->newest_birth = 0;
     if (r->filter)
         r->filter->exact_through = min_u64(r->applied, view_of(r));
+
     for (uint32_t i = 0, at = r->block % CHUNK_BLOCKS; i < r->nblocks; i++, at++) {
         struct block_state s = blocks_view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
         if (r->filter)
@@ -493,11 +535,14 @@ static void take(struct reading *rd, const struct chunk_view view[2])
             r->newest_birth = max_u64(r->newest_birth, s.pointer.birth);
         take_block(rd, i, &s);
     }
+
     map_release(&rd->op.hold);
     if (rd->n_fragments == 0) {
         finish(rd);
         return;
     }
+
+    /* The read phase keeps write-back from changing the places until this read has ended. */
     rd->read_phase = env_begin_read(rd->op.blocks->env);
     read_fragments(rd);
 }
@@ -507,6 +552,8 @@ static void on_held(struct map_hold *h)
     struct reading *rd = container_of(h, struct reading, op.hold);
     struct store_read *r = rd->r;
     struct chunk_view view[2];
+
+    /* The group or the snapshot may have been deleted during the wait. */
     r->err = blocks_refusal_of_view(rd->op.blocks, rd->op.group, view_of(r));
     if (r->err) {
         buf_unref(r->buf);
@@ -514,10 +561,11 @@ static void on_held(struct map_hold *h)
         finish(rd);
         return;
     }
+
     for (uint32_t k = 0; k < count_chunks(r); k++)
         blocks_view_at(rd->op.blocks, rd->op.group, first_chunk(r) + k, view_of(r), false,
                        &view[k]);
-    take(rd, view);
+    take_blocks(rd, view);
 }
 
 static void begin(struct blocks *b, struct group *g, struct store_read *r)
@@ -528,15 +576,17 @@ static void begin(struct blocks *b, struct group *g, struct store_read *r)
     rd->r = r;
     rd->n_fragments = rd->n_data = 0;
     memset(rd->damaged, 0, sizeof rd->damaged);
+
     for (uint32_t k = 0; k < count_chunks(r); k++) {
         blocks_view(b, g, first_chunk(r) + k, &view[k]);
         view[k].slot = view_of(r);
     }
+
     uint32_t at = r->block % CHUNK_BLOCKS, end = at + r->nblocks;
     while (at < end && blocks_view_entry_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
         at++;
     if (at == end) /* The overlay has all blocks, so the map is not needed. */
-        take(rd, view);
+        take_blocks(rd, view);
     else if (blocks_op_hold_view(&rd->op, first_chunk(r), count_chunks(r), view_of(r), 0, on_held))
         on_held(&rd->op.hold);
 }
@@ -551,12 +601,14 @@ void blocks_read(struct blocks *b, struct store_read *r)
     memset(r->lost, 0, sizeof r->lost);
     if (r->filter)
         memset(r->filter->omitted, 0, sizeof r->filter->omitted);
+
     r->err = blocks_refusal_of_view(b, g, view_of(r));
-    if (!r->err && (r->nblocks == 0 || r->nblocks > ENTRY_MAX_BLOCKS ||
-                    r->block > GROUP_BLOCKS_MAX - r->nblocks))
+    bool has_valid_length = r->nblocks > 0 && r->nblocks <= ENTRY_MAX_BLOCKS;
+    if (!r->err && (!has_valid_length || r->block > GROUP_BLOCKS_MAX - r->nblocks))
         r->err = -EINVAL;
     if (!r->err && !(r->buf = buf_alloc(b->env->reactor->arena, (size_t)r->nblocks * BLOCK_SIZE)))
         r->err = -ENOMEM;
+
     if (r->err)
         r->fn(r);
     else

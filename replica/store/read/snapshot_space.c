@@ -7,7 +7,7 @@
 #define STEP_VERSIONS 64u
 #define STEP_CHUNKS_MAX 32u
 
-struct count {
+struct space_query {
     struct blocks_op op;
     struct store_snapshot_space *q;
     uint64_t chunk; /* The first chunk of the current step. */
@@ -17,7 +17,7 @@ struct count {
     uint64_t slot[SNAPSHOTS_MAX], blocks[SNAPSHOTS_MAX];
 };
 
-static void finish(struct count *c, int err)
+static void finish(struct space_query *c, int err)
 {
     struct store_snapshot_space *q = c->q;
     const struct group_table *t = c->op.group->snapshots.table;
@@ -26,21 +26,26 @@ static void finish(struct count *c, int err)
         if (row && snapshot_has_data(row))
             q->bytes[row - t->row] = c->blocks[i] * BLOCK_SIZE;
     }
+
     q->err = err;
     blocks_op_free(&c->op);
     q->fn(q);
 }
 
-static uint32_t count_snapshot(const struct count *c, uint64_t chunk, uint64_t slot)
+/* Returns the number of the chunk's blocks that only the snapshot at this slot holds. */
+static uint32_t count_snapshot(const struct space_query *c, uint64_t chunk, uint64_t slot)
 {
     const struct views *views = c->op.group->snapshots.views;
     uint64_t previous = views_before(views, slot);
     struct chunk_view own, next;
     blocks_view_at(c->op.blocks, c->op.group, chunk, slot, false, &own);
     blocks_view_at(c->op.blocks, c->op.group, chunk, views_next(views, slot + 1), false, &next);
+
+    /* There are none if the snapshot was deleted, or shares the whole chunk with a neighbor. */
     if (views_next(views, slot) != slot || blocks_view_changed_at(&own) <= previous ||
         blocks_view_changed_at(&next) <= slot)
         return 0;
+
     uint32_t n = 0;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct pointer p = blocks_view_block(&own, i).pointer;
@@ -51,7 +56,7 @@ static uint32_t count_snapshot(const struct count *c, uint64_t chunk, uint64_t s
 }
 
 /* Returns false if all views see the same version of the held chunk. */
-static bool has_versions(const struct count *c, uint64_t chunk)
+static bool has_versions(const struct space_query *c, uint64_t chunk)
 {
     const struct blocks *b = c->op.blocks;
     const struct region *r = map_find_region(b->map, c->op.group->page, chunk / REGION_CHUNKS);
@@ -62,7 +67,7 @@ static bool has_versions(const struct count *c, uint64_t chunk)
 
 static void step(struct map_hold *h);
 
-static void end_step(struct count *c)
+static void end_step(struct space_query *c)
 {
     c->chunk += c->n_chunks;
     blocks_op_pause(&c->op, step);
@@ -70,7 +75,7 @@ static void end_step(struct count *c)
 
 static void on_leaves(struct map_hold *h)
 {
-    struct count *c = container_of(h, struct count, op.hold);
+    struct space_query *c = container_of(h, struct space_query, op.hold);
     for (uint64_t chunk = c->chunk; chunk < c->chunk + c->n_chunks; chunk++)
         for (uint32_t i = 0, n = has_versions(c, chunk) ? c->n : 0; i < n; i++)
             c->blocks[i] += count_snapshot(c, chunk, c->slot[i]);
@@ -80,14 +85,18 @@ static void on_leaves(struct map_hold *h)
 /* Skips the chunks at the start of the range that need no leaves. */
 static void on_histories(struct map_hold *h)
 {
-    struct count *c = container_of(h, struct count, op.hold);
+    struct space_query *c = container_of(h, struct space_query, op.hold);
     uint64_t end = c->chunk + c->n_chunks;
     while (c->chunk < end && !has_versions(c, c->chunk))
         c->chunk++;
+
+    /* The step covers the following chunks with versions. With many snapshots, it takes fewer of
+     * them. */
     uint32_t most = (uint32_t)max_u64(STEP_VERSIONS / c->n, 1);
     for (c->n_chunks = 0; c->chunk + c->n_chunks < end && c->n_chunks < most &&
                           has_versions(c, c->chunk + c->n_chunks);)
         c->n_chunks++;
+
     if (c->n_chunks == 0)
         end_step(c);
     else if (blocks_op_hold(&c->op, c->chunk, c->n_chunks, HOLD_ALL_VERSIONS | HOLD_ONCE,
@@ -97,7 +106,7 @@ static void on_histories(struct map_hold *h)
 
 /* Advances c->chunk into a region that has changed after the oldest snapshot. Returns false if
  * there is none. */
-static bool find_region(struct count *c)
+static bool find_region(struct space_query *c)
 {
     const struct map_group *regions = &c->op.blocks->map->group[c->op.group->page];
     for (uint32_t i = map_lower_bound(regions, c->chunk / REGION_CHUNKS); i < regions->n; i++) {
@@ -110,9 +119,10 @@ static bool find_region(struct count *c)
     return false;
 }
 
+/* Loads the histories of the next few chunks, or ends the query. */
 static void step(struct map_hold *h)
 {
-    struct count *c = container_of(h, struct count, op.hold);
+    struct space_query *c = container_of(h, struct space_query, op.hold);
     int err = blocks_refusal_if_incomplete(c->op.blocks, c->op.group);
     if (!err && c->op.blocks->env->closing)
         err = -ECANCELED;
@@ -120,6 +130,7 @@ static void step(struct map_hold *h)
         finish(c, err);
         return;
     }
+
     c->n_chunks = (uint32_t)min_u64(STEP_CHUNKS_MAX, REGION_CHUNKS - c->chunk % REGION_CHUNKS);
     if (blocks_op_hold(&c->op, c->chunk, c->n_chunks, HOLD_ALL_VERSIONS | HOLD_HEADS_ONLY,
                        on_histories))
@@ -135,8 +146,9 @@ void blocks_snapshot_space(struct blocks *b, struct store_snapshot_space *q)
         q->fn(q);
         return;
     }
-    struct count *c = blocks_op_new(b, g, sizeof *c);
-    *c = (struct count){.op = c->op, .q = q, .n = views_count(g->snapshots.views)};
+
+    struct space_query *c = blocks_op_new(b, g, sizeof *c);
+    *c = (struct space_query){.op = c->op, .q = q, .n = views_count(g->snapshots.views)};
     for (uint32_t i = 0; i < c->n; i++)
         c->slot[i] = g->snapshots.views->slot[i];
     step(&c->op.hold);

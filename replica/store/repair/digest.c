@@ -36,6 +36,7 @@ static bool chunk_crcs(const struct blocks_op *op, uint64_t chunk, uint32_t crc[
             return false;
         crc[i] = pointer_reads_zero(&s.pointer) ? CRC32C_ZERO_BLOCK : s.pointer.crc;
     }
+
     return *ret_changed_at <= op->group->applied;
 }
 
@@ -44,6 +45,7 @@ struct query {
     void *request;
 };
 
+/* Returns why the view cannot be compared, or 0. A witness lacks most blocks, so it never can. */
 static int refusal(const struct blocks *b, const struct group *g, uint64_t view)
 {
     int err = g && group_is_witness(g) ? -EAGAIN : blocks_refusal_if_incomplete(b, g);
@@ -59,6 +61,7 @@ static int begin(struct blocks *b, uint64_t group, uint64_t view, uint64_t chunk
     int err = refusal(b, g, view);
     if (err || chunk >= GROUP_BLOCKS_MAX / CHUNK_BLOCKS)
         return err ? err : -EINVAL;
+
     struct query *q = blocks_op_new(b, g, sizeof *q);
     q->request = request;
     if (blocks_op_hold_view(&q->op, chunk, n_chunks, view, HOLD_ONCE, fn))
@@ -76,6 +79,7 @@ static bool is_intact_hole(const struct blocks_op *op, uint64_t chunk, uint64_t 
     return blocks_view_is_one_hole(&v, &hole) && *ret_changed_at <= op->group->applied;
 }
 
+/* Computes the digest of each comparable chunk of the region, all at the same instant. */
 static void on_region_held(struct map_hold *h)
 {
     struct query *q = container_of(h, struct query, op.hold);
@@ -84,9 +88,12 @@ static void on_region_held(struct map_hold *h)
     d->err = refusal(q->op.blocks, q->op.group, h->view);
     d->applied = q->op.group->applied;
     d->next = scrub_next_region(q->op.blocks, q->op.group, d->region + UINT64_C(1));
+
+    /* All holes have the same digest, so it is computed once. */
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
         crc[i] = CRC32C_ZERO_BLOCK;
     uint64_t of_hole = digest_of(crc);
+
     for (unsigned i = 0; i < REGION_CHUNKS && !d->err; i++) {
         uint64_t changed_at;
         bool hole = is_intact_hole(&q->op, h->chunk + i, &changed_at);
@@ -96,6 +103,7 @@ static void on_region_held(struct map_hold *h)
         d->chunk[i] = (struct chunk_digest){.changed_at = changed_at,
                                             .digest = hole ? of_hole : digest_of(crc)};
     }
+
     blocks_op_free(&q->op);
     d->fn(d);
 }

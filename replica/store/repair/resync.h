@@ -23,13 +23,13 @@ struct resyncs {
     struct budget *budget;
     struct checkpoint *checkpoint;
     struct repairs *repairs;
-    struct list draining; /* Of struct group. */
-    struct list rounds;   /* The rounds that have begun, in that order. */
+    struct list draining;  /* Of struct group. */
+    struct list exchanges; /* The exchanges with sources that have begun, in that order. */
     uint64_t requested_bytes;
 };
 
 void resyncs_init(struct resyncs *r, struct checkpoint *checkpoint, struct repairs *repairs);
-/* Releases the rounds' buffers. Call it before blocks_free(). */
+/* Releases the exchanges' buffers. Call it before blocks_free(). */
 void resyncs_free(struct resyncs *r);
 
 /* ---- resync_begin.c ---- */
@@ -37,8 +37,8 @@ void resyncs_free(struct resyncs *r);
 void resyncs_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user);
 void resyncs_start_cancel(struct resyncs *r, struct group *g);
 int resyncs_start_check(const struct resyncs *r, const struct group *g,
-                        const struct store_resync_start *j);
-void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
+                        const struct store_resync_start *start);
+void resyncs_start(struct resyncs *r, struct group *g, const struct store_resync_start *start,
                    void (*fn)(void *user), void *user);
 void resyncs_complete(struct resyncs *r, struct group *g, struct callback done);
 /* Ends a requested completion with -ECANCELED. */
@@ -55,14 +55,14 @@ void resyncs_get_state(const struct resyncs *r, const struct group *g,
 /* ---- resync_target.c ---- */
 
 void resyncs_take_deltas(struct resyncs *r, struct store_chunks *c);
-void resyncs_stale_next(struct resyncs *r, struct store_stale *u);
-bool resyncs_round_begin(struct resyncs *r, struct store_resync *c);
-void resyncs_round_install(struct store_resync *c);
-void resyncs_round_abandon(struct store_resync *c);
+void resyncs_stale_next(struct resyncs *r, struct store_stale *query);
+bool resyncs_exchange_begin(struct resyncs *r, struct store_resync *c);
+void resyncs_exchange_install(struct store_resync *c);
+void resyncs_exchange_abandon(struct store_resync *c);
 /* Installs the group's waiting replies whose slot it has reached. */
-void resyncs_resume_rounds(struct resyncs *r, struct group *g);
-/* Ends the group's rounds with -ECANCELED. The group must be paused. */
-void resyncs_cancel_rounds(struct resyncs *r, struct group *g);
+void resyncs_resume_exchanges(struct resyncs *r, struct group *g);
+/* Ends the group's exchanges with -ECANCELED. The group must be paused. */
+void resyncs_cancel_exchanges(struct resyncs *r, struct group *g);
 
 /* ---- resync_source.c ---- */
 

@@ -22,13 +22,19 @@ uint32_t resyncs_list_regions(const struct blocks *b, const struct group *g, uin
     uint32_t n = 0;
     for (uint32_t i = map_lower_bound(regions, from); i < regions->n && n < cap; i++) {
         const struct region *r = regions->ref[i].region;
+
+        /* Temporary fragments are not listed. The target derives their regions from the listed
+         * ones. */
         if (group_is_coded(g) && group_is_temporary(g, r->row.region))
             break;
+
         struct listed_region *l = &array[n];
         *l = (struct listed_region){.region = r->row.region, .changed_at = r->changed_at};
         memcpy(l->present, r->row.present, sizeof l->present);
         add_changed(&b->overlay->active, r, l->present);
         add_changed(&b->overlay->frozen, r, l->present);
+
+        /* A region without chunks is left out. */
         n += bits_any(l->present, REGION_CHUNKS);
     }
     return n;
@@ -53,6 +59,7 @@ static void on_held(struct map_hold *h)
         bit_assign(c->deltas.zero, i, zero);
         c->deltas.changed_at[i] = zero ? hole.birth : blocks_view_changed_at(&v);
     }
+
     blocks_op_free(&q->op);
     c->fn(c);
 }
@@ -68,6 +75,7 @@ void resyncs_get_deltas(struct blocks *b, struct store_chunks *c)
         c->fn(c);
         return;
     }
+
     struct query *q = blocks_op_new(b, g, sizeof *q);
     q->c = c;
     if (blocks_op_hold(&q->op, (uint64_t)c->region * REGION_CHUNKS, REGION_CHUNKS, HOLD_HEADS_ONLY,
@@ -93,19 +101,22 @@ static bool has_birth_from(const struct chunk_view *v, uint64_t slot)
     return false;
 }
 
-/* Returns true if the search is over, because the held view has changed or the group is gone. */
+/* Returns true if the search is over, because the chunk has changed in the held view or the group
+ * is gone. Otherwise it advances to the next view. */
 static bool look_at_view(struct search *s)
 {
     struct chunk_view v;
     s->q->err = blocks_refusal_if_incomplete(s->op.blocks, s->op.group);
     if (s->q->err)
         return true;
+
     const struct views *views = s->op.group->snapshots.views;
     if (views_next(views, s->view) == s->view) { /* It may have been deleted during the wait. */
         blocks_view_at(s->op.blocks, s->op.group, s->q->block / CHUNK_BLOCKS, s->view, false, &v);
         if (has_birth_from(&v, s->q->from))
             return true;
     }
+
     s->view = views_next(views, s->view + 1);
     return false;
 }
@@ -118,6 +129,7 @@ static void search(struct search *s, bool found)
     for (; !found && s->view != VIEW_HEAD; found = look_at_view(s))
         if (!blocks_op_hold_view(&s->op, q->block / CHUNK_BLOCKS, 1, s->view, 0, on_view_held))
             return;
+
     q->view = s->view == VIEW_HEAD ? 0 : s->view;
     blocks_op_free(&s->op);
     q->fn(q);
@@ -138,6 +150,7 @@ void resyncs_find_view(struct blocks *b, struct store_find_view *q)
         q->fn(q);
         return;
     }
+
     struct search *s = blocks_op_new(b, g, sizeof *s);
     s->q = q;
     s->view = views_next(g->snapshots.views, q->from);

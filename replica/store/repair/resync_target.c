@@ -7,8 +7,8 @@
  * applied >= D >= resync_start. A local block with the source's birth and checksum is the same
  * version, and stays where it is.
  *
- * A full disk may be unable to reach D, so its rounds do not wait for it. They use the blocks that
- * were born at or before `applied`, which are the same at both slots.
+ * A full disk may be unable to reach D, so its exchanges do not wait for it. They use the blocks
+ * that were born at or before `applied`, which are the same at both slots.
  *
  * Only the caller's request knows which views and blocks of a chunk are finished. The disk records
  * only that the whole chunk is settled. After a crash, the installed blocks are found to be
@@ -58,8 +58,10 @@ static bool may_empty(const struct resyncs *r, const struct region *region,
 {
     enum budget_level level =
         region->row.heads.state == POINTER_DATA ? RESERVE_FREEING : RESERVE_CREDIT;
-    return changed_at <= v->resync_start && !v->newer && !v->older &&
-           v->head.birth <= v->resync_start && budget_spare(r->budget, level) > 0;
+
+    bool has_new_entries = changed_at > v->resync_start || v->head.birth > v->resync_start;
+    bool is_in_overlay = v->newer || v->older;
+    return !has_new_entries && !is_in_overlay && budget_spare(r->budget, level) > 0;
 }
 
 /* A rotten page of a stale chunk is not reported for repair, so the resync must fetch the chunk. A
@@ -82,6 +84,10 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
     blocks_view_map(b, g, chunk, true, &v);
     if (!v.stale)
         return false;
+
+    /* The chunk needs no blocks if it has not changed since this replica fell behind, or if it has
+     * only temporary fragments that are stable. A delta of 0 means "never written", which is a
+     * change unless the source is a witness. */
     struct region *region = map_find_region(b->map, g->page, d->c->region);
     bool is_unchanged = (changed_at > 0 || d->c->is_partial) && changed_at <= g->resync.since;
     bool is_stable = group_is_coded(g) && v.omits_through > 0 && changed_at <= v.omits_through;
@@ -97,14 +103,19 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
         env_note_change(b->env);
         return true;
     }
+
     if (is_unchanged && d->c->is_partial) /* The witness does not know the contents. */
         return false;
+
+    /* A chunk that is all zero at the source is emptied, unless a snapshot sees its data from
+     * before the trim. */
     if (!bit_get(d->c->deltas.zero, i) || !may_empty(d->resyncs, region, &v, changed_at))
         return false;
     if (view_from(g, g->resync.since + 1) < changed_at) {
         MARK("resync: a snapshot may hold what a delta would free");
         return false;
     }
+
     MARK_IF(v.head.state == POINTER_DATA, "resync: a delta frees a chunk");
     struct pointer hole = {.state = changed_at ? POINTER_HOLE : POINTER_NEVER, .birth = changed_at};
     blocks_put_chunk(b, g, chunk, &hole, g->resync.start);
@@ -120,9 +131,12 @@ static void on_delivery_held(struct map_hold *h)
     struct store_chunks *c = d->c;
     struct group *g = d->op.group;
     c->err = blocks_refusal(d->op.blocks, g);
+
+    /* Deltas from before the start of the resync could miss a change. */
     bool usable = !c->err && !g->resync.paused && c->deltas.applied >= g->resync.start;
     for (unsigned i = 0; i < REGION_CHUNKS && usable; i++)
         c->settled += take_delta(d, h->chunk + i);
+
     g->resync.unchanged_blocks += (uint64_t)c->settled * CHUNK_BLOCKS;
     blocks_op_free(&d->op);
     c->fn(c);
@@ -137,6 +151,7 @@ void resyncs_take_deltas(struct resyncs *r, struct store_chunks *c)
         c->fn(c);
         return;
     }
+
     struct delivery *d = blocks_op_new(r->blocks, g, sizeof *d);
     d->resyncs = r;
     d->c = c;
@@ -150,19 +165,19 @@ void resyncs_take_deltas(struct resyncs *r, struct store_chunks *c)
 struct scan {
     struct blocks_op op;
     struct resyncs *resyncs;
-    struct store_stale *u;
+    struct store_stale *query;
     uint64_t resync_start, chunk;
 };
 
 static void end_scan(struct scan *s, int err)
 {
-    struct store_stale *u = s->u;
-    u->err = err;
-    u->block = s->chunk * CHUNK_BLOCKS;
-    if (err == -ENOENT && u->from == 0 && !s->op.group->resync.paused)
+    struct store_stale *query = s->query;
+    query->err = err;
+    query->block = s->chunk * CHUNK_BLOCKS;
+    if (err == -ENOENT && query->from == 0 && !s->op.group->resync.paused)
         write_back_soon(s->resyncs); /* All remaining stale chunks are settled in the overlay. */
     blocks_op_free(&s->op);
-    u->fn(u);
+    query->fn(query);
 }
 
 /* Advances s->chunk to a stale chunk. Returns false if there is none. */
@@ -184,27 +199,32 @@ static bool find_chunk(struct scan *s)
 static bool scan_chunk(struct scan *s)
 {
     const struct group *g = s->op.group;
-    struct store_stale *u = s->u;
+    struct store_stale *query = s->query;
     struct chunk_view v;
     int err = blocks_refusal(s->op.blocks, g);
     if (err || g->resync.paused || g->resync.start != s->resync_start) {
         end_scan(s, err ? err : -ECANCELED);
         return true;
     }
+
     blocks_view_map(s->op.blocks, g, s->chunk, false, &v);
     bool has_snapshots = view_from(g, 0) != VIEW_HEAD;
-    u->since = v.omits_through;
-    u->from_view = g->resync.since + 1;
+    query->since = v.omits_through;
+    query->from_view = g->resync.since + 1;
+
+    /* With snapshots, a block that is valid in the volume may still be stale in an earlier view. */
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state b = blocks_view_block(&v, i);
-        bit_assign(u->want, i, b.condition == BLOCK_STALE || (v.stale && has_snapshots));
+        bit_assign(query->want, i, b.condition == BLOCK_STALE || (v.stale && has_snapshots));
         if (b.condition == BLOCK_STALE && b.pointer.state == POINTER_DATA && !g->resync.anew)
-            u->since = max_u64(u->since, b.pointer.birth);
+            query->since = max_u64(query->since, b.pointer.birth);
     }
-    if (bits_any(u->want, CHUNK_BLOCKS)) {
+
+    if (bits_any(query->want, CHUNK_BLOCKS)) {
         end_scan(s, 0);
         return true;
     }
+
     MARK_IF(v.stale, "resync: entries have overwritten a whole chunk");
     if (v.stale)
         settle(s->op.blocks, g, s->chunk);
@@ -217,7 +237,7 @@ static void on_scan_held(struct map_hold *h);
 static void scan(struct scan *s)
 {
     while (find_chunk(s)) {
-        if (s->u->chunk_only) {
+        if (s->query->chunk_only) {
             end_scan(s, 0);
             return;
         }
@@ -234,38 +254,40 @@ static void on_scan_held(struct map_hold *h)
         scan(s);
 }
 
-void resyncs_stale_next(struct resyncs *r, struct store_stale *u)
+void resyncs_stale_next(struct resyncs *r, struct store_stale *query)
 {
-    struct group *g = groups_find(r->blocks->groups, u->group);
-    u->err = blocks_refusal(r->blocks, g);
-    if (u->err) {
-        u->fn(u);
+    struct group *g = groups_find(r->blocks->groups, query->group);
+    query->err = blocks_refusal(r->blocks, g);
+    if (query->err) {
+        query->fn(query);
         return;
     }
+
     struct scan *s = blocks_op_new(r->blocks, g, sizeof *s);
     s->resyncs = r;
-    s->u = u;
+    s->query = query;
     s->resync_start = g->resync.start;
-    s->chunk = (u->from + CHUNK_BLOCKS - 1) / CHUNK_BLOCKS;
+    s->chunk = (query->from + CHUNK_BLOCKS - 1) / CHUNK_BLOCKS;
     scan(s);
 }
 
-/* ---- rounds ---- */
+/* ---- exchanges: one request to a source, and its reply ---- */
 
-struct round {
+struct exchange {
     struct blocks_op op;
     struct list link;
     struct resyncs *resyncs;
     struct store_resync *c;
     uint32_t most, reserved; /* Blocks of data, and blocks on disk. */
-    uint64_t view;           /* The local view that the round holds. */
-    bool full; /* The round only frees blocks, or replaces blocks that have a place. */
-    enum { ROUND_ASKED, ROUND_WAITING, ROUND_LOADING } state;
+    uint64_t view;           /* The local view that the exchange holds. */
+    bool full; /* The exchange only frees blocks, or replaces blocks that have a place. */
+    enum { EXCHANGE_ASKED, EXCHANGE_WAITING, EXCHANGE_LOADING } state;
     struct buf *buf; /* The data, aligned to pages from first_page on, or NULL. */
     uint32_t first_page;
 };
 
-/* Decides how many data blocks the round may have. Returns false if the caller must wait. */
+/* Decides how many data blocks the exchange may have, and sets *ret_full if the disk is full.
+ * `pages` is the need for pages of the map. Returns false if the caller must wait. */
 static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages, bool *ret_full)
 {
     /* While the store grows, writes of clients get the first new blocks. */
@@ -274,16 +296,21 @@ static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages
     *ret_full = c->most == 0 || budget_spare(r->budget, RESERVE_CREDIT) < need;
     if (!*ret_full)
         return true;
+
+    /* Blocks that are replaced in place need their reservation only until the next checkpoint. */
     if (c->most > 0 && c->in_place && !grows) {
         MARK("resync: blocks that have a place borrow from the reserve");
         c->most = (uint32_t)min_u64(c->most,
                                     minus_u64(budget_spare(r->budget, RESERVE_OVERWRITE), pages));
         return c->most > 0;
     }
-    bool others = r->requested_bytes > 0 || r->blocks->overlay->active.need > 0 ||
-                  r->checkpoint->state != CHECKPOINT_IDLE;
-    if (c->most > 0 && (grows || (others && budget_expects_space(r->budget))))
+
+    /* It is better to wait if space is about to come. */
+    bool has_pending_work = r->requested_bytes > 0 || r->blocks->overlay->active.need > 0 ||
+                            r->checkpoint->state != CHECKPOINT_IDLE;
+    if (c->most > 0 && (grows || (has_pending_work && budget_expects_space(r->budget))))
         return false;
+
     MARK("resync: the disk is full, so a round only frees blocks");
     c->most = 0;
     return budget_spare(r->budget, RESERVE_FREEING) >= pages;
@@ -291,22 +318,28 @@ static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages
 
 static bool has_memory(const struct resyncs *r, uint64_t bytes)
 {
-    const struct overlay *o = r->blocks->overlay;
+    const struct overlay *overlay = r->blocks->overlay;
     uint64_t limit = r->blocks->env->options.overlay_bytes;
-    uint64_t taken = r->requested_bytes + o->active.resynced_bytes + o->frozen.resynced_bytes;
-    return overlay_bytes(o) <= limit && (taken == 0 || taken + bytes <= limit / OVERLAY_FRACTION);
+    uint64_t taken =
+        r->requested_bytes + overlay->active.resynced_bytes + overlay->frozen.resynced_bytes;
+
+    /* A single request is always allowed, so that a small overlay does not stop the resync. */
+    return overlay_bytes(overlay) <= limit &&
+           (taken == 0 || taken + bytes <= limit / OVERLAY_FRACTION);
 }
 
-bool resyncs_round_begin(struct resyncs *r, struct store_resync *c)
+bool resyncs_exchange_begin(struct resyncs *r, struct store_resync *c)
 {
     struct group *g = groups_find(r->blocks->groups, c->group);
     if (blocks_refusal(r->blocks, g) || r->blocks->env->closing || g->resync.paused)
         return false;
+
     if (!has_memory(r, (uint64_t)c->most * BLOCK_SIZE)) {
         MARK("resync: waits for write-back");
         write_back_soon(r);
         return false;
     }
+
     bool full;
     uint32_t pages = blocks_put_pages(g);
     if (!find_space(r, c, pages, &full)) {
@@ -315,48 +348,51 @@ bool resyncs_round_begin(struct resyncs *r, struct store_resync *c)
             write_back_soon(r);
         return false;
     }
-    struct round *round = c->pending = blocks_op_new(r->blocks, g, sizeof *round);
-    *round = (struct round){.op = round->op,
-                            .resyncs = r,
-                            .c = c,
-                            .most = c->most,
-                            .reserved = c->most + pages,
-                            .full = full};
-    list_push_back(&r->rounds, &round->link);
-    r->requested_bytes += (uint64_t)round->most * BLOCK_SIZE;
-    r->budget->resync_reserved += round->reserved;
+
+    struct exchange *exchange = c->pending = blocks_op_new(r->blocks, g, sizeof *exchange);
+    *exchange = (struct exchange){.op = exchange->op,
+                                  .resyncs = r,
+                                  .c = c,
+                                  .most = c->most,
+                                  .reserved = c->most + pages,
+                                  .full = full};
+
+    list_push_back(&r->exchanges, &exchange->link);
+    r->requested_bytes += (uint64_t)exchange->most * BLOCK_SIZE;
+    r->budget->resync_reserved += exchange->reserved;
     env_kick(r->blocks->env); /* The store may have to grow. */
     return true;
 }
 
-static void round_free(struct round *round)
+static void exchange_free(struct exchange *exchange)
 {
-    struct resyncs *r = round->resyncs;
-    r->requested_bytes -= (uint64_t)round->most * BLOCK_SIZE;
-    r->budget->resync_reserved -= round->reserved;
-    round->op.group->resync.n_waiting -= round->state == ROUND_WAITING;
+    struct resyncs *r = exchange->resyncs;
+    r->requested_bytes -= (uint64_t)exchange->most * BLOCK_SIZE;
+    r->budget->resync_reserved -= exchange->reserved;
+    exchange->op.group->resync.n_waiting -= exchange->state == EXCHANGE_WAITING;
+
     env_note_room(r->blocks->env);
-    buf_unref(round->buf);
-    list_remove(&round->link);
-    blocks_op_free(&round->op);
+    buf_unref(exchange->buf);
+    list_remove(&exchange->link);
+    blocks_op_free(&exchange->op);
 }
 
 void resyncs_free(struct resyncs *r)
 {
-    list_for_each_safe(n, &r->rounds)
-        round_free(container_of(n, struct round, link));
+    list_for_each_safe(n, &r->exchanges)
+        exchange_free(container_of(n, struct exchange, link));
 }
 
-void resyncs_round_abandon(struct store_resync *c)
+void resyncs_exchange_abandon(struct store_resync *c)
 {
-    round_free(c->pending);
+    exchange_free(c->pending);
     c->pending = NULL;
 }
 
-static void end_round(struct round *round, int err)
+static void end_exchange(struct exchange *exchange, int err)
 {
-    struct store_resync *c = round->c;
-    resyncs_round_abandon(c);
+    struct store_resync *c = exchange->c;
+    resyncs_exchange_abandon(c);
     c->err = err;
     c->fn(c);
 }
@@ -365,19 +401,19 @@ static void end_round(struct round *round, int err)
 
 static bool has_data(const struct store_resync *c, unsigned i)
 {
-    return !bit_get(c->zero, i) && !bit_get(c->omitted, i) && !bit_get(c->bad, i) &&
-           !bit_get(c->lost, i) && !bit_get(c->unrecoverable, i);
+    bool is_unavailable = bit_get(c->bad, i) || bit_get(c->lost, i) || bit_get(c->unrecoverable, i);
+    return !is_unavailable && !bit_get(c->zero, i) && !bit_get(c->omitted, i);
 }
 
 /* Returns the last slot for which the reply's blocks are known to hold. */
-static uint64_t through(const struct round *round)
+static uint64_t valid_through(const struct exchange *exchange)
 {
-    const struct store_resync *c = round->c;
-    return min_u64(c->snapshot ? c->snapshot : c->blocks_slot, round->op.group->applied);
+    const struct store_resync *c = exchange->c;
+    return min_u64(c->snapshot ? c->snapshot : c->blocks_slot, exchange->op.group->applied);
 }
 
 /* Returns true if replacing `own` with a block of this birth leaves `own` to a snapshot. */
-static bool is_kept(const struct group *g, const struct pointer *own, uint64_t birth)
+static bool is_kept_by_snapshot(const struct group *g, const struct pointer *own, uint64_t birth)
 {
     return views_see(g->snapshots.views, own->birth, birth);
 }
@@ -393,92 +429,128 @@ static bool is_too_old(const struct chunk_view *v, const struct pointer *own, un
 
 enum outcome { BLOCK_KEPT, BLOCK_REPLACED, BLOCK_STILL_WANTED, BLOCK_REJECTED };
 
-/* V5: no source can read the block, so the local version stays if the sources' bound shows that it
- * is current. Otherwise the map keeps that bound, for a later repair from a former member. */
-static enum outcome decide_unavailable(const struct round *round, const struct pointer *own,
+/* Decides about a block that no source can read. The local version stays if the sources' bound on
+ * the birth shows that it is current (V5). Otherwise the map keeps that bound, for a later repair
+ * from a former member. */
+static enum outcome decide_unavailable(const struct exchange *exchange, const struct pointer *own,
                                        unsigned i, struct pointer *ret)
 {
-    const struct store_resync *c = round->c;
-    const struct region *region =
-        map_find_region(round->op.blocks->map, round->op.group->page, c->block / REGION_BLOCKS);
+    const struct store_resync *c = exchange->c;
+    const struct region *region = map_find_region(
+        exchange->op.blocks->map, exchange->op.group->page, c->block / REGION_BLOCKS);
     uint64_t bound = c->birth[i] ? c->birth[i] : UINT64_MAX;
     bool is_known = own->state != POINTER_UNKNOWN && own->state != POINTER_LOST;
     if (is_known && (bound < c->from_view || bound <= own->birth)) {
         MARK("resync: the target keeps a block that no source can read");
         return BLOCK_KEPT;
     }
+
     ret->state = bit_get(c->lost, i) ? POINTER_LOST : POINTER_UNKNOWN;
-    ret->birth = min_u64(max_u64(bound, c->from_view), min_u64(region->changed_at, through(round)));
+    ret->birth =
+        min_u64(max_u64(bound, c->from_view), min_u64(region->changed_at, valid_through(exchange)));
+    return BLOCK_REPLACED;
+}
+
+/* Decides about a block that reads as zeroes at the source, and sets the state of `to`. `same` says
+ * that the local version `own` is undamaged and has the source's birth. */
+static enum outcome decide_zero(const struct exchange *exchange, const struct chunk_view *v,
+                                const struct pointer *own, bool same, struct pointer *to)
+{
+    if (pointer_reads_zero(own) && (same || (pointer_equal(own, to) && !v->damage)))
+        return BLOCK_KEPT;
+
+    /* On a full disk, a hole that frees nothing must not take a new leaf. */
+    if (exchange->most == 0 &&
+        (!v->leaf || is_kept_by_snapshot(exchange->op.group, own, to->birth)))
+        return BLOCK_STILL_WANTED;
     return BLOCK_REPLACED;
 }
 
 /* Decides about a stale block. `page` is the index of its data, if it has any. For BLOCK_REPLACED,
  * *ret is its new state. */
-static enum outcome decide_block(const struct round *round, const struct chunk_view *v, unsigned i,
-                                 uint32_t page, struct overlay_block *ret)
+static enum outcome decide_block(const struct exchange *exchange, const struct chunk_view *v,
+                                 unsigned i, uint32_t page, struct overlay_block *ret)
 {
-    const struct store_resync *c = round->c;
-    const struct group *g = round->op.group;
+    const struct store_resync *c = exchange->c;
+    const struct group *g = exchange->op.group;
     struct pointer own = blocks_view_block(v, i).pointer, *to = &ret->pointer;
     bool same = !damage_is_bad(v->damage, i) && own.birth == c->birth[i];
     *ret = (struct overlay_block){.pointer.birth = c->birth[i]};
+
     /* The snapshot was deleted in the meantime, and the next view has a later version. */
-    if (c->snapshot && min_u64(own.birth, round->view) > c->snapshot)
+    if (c->snapshot && min_u64(own.birth, exchange->view) > c->snapshot)
         return BLOCK_KEPT;
+
     /* A temporary fragment is needless if it is stable, even if the source cannot supply it. */
-    if (group_is_coded(g) && c->birth[i] > 0 && c->birth[i] <= v->omits_through &&
-        own.state == POINTER_NEVER)
-        return BLOCK_KEPT;
-    if (group_is_coded(g) && same && own.state == POINTER_DATA && !has_data(c, i))
-        return BLOCK_KEPT; /* The source's checksum may be that of another fragment. */
+    if (group_is_coded(g)) {
+        bool is_stable = c->birth[i] > 0 && c->birth[i] <= v->omits_through;
+        if (is_stable && own.state == POINTER_NEVER)
+            return BLOCK_KEPT;
+        if (same && own.state == POINTER_DATA && !has_data(c, i))
+            return BLOCK_KEPT; /* The source's checksum may be that of another fragment. */
+    }
+
+    /* Another source may have a block that is bad at this one. */
     if (bit_get(c->bad, i) && !bit_get(c->unrecoverable, i))
         return BLOCK_STILL_WANTED;
     if (!c->snapshot && !bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))
         return BLOCK_REJECTED;
     if (bit_get(c->unrecoverable, i) || bit_get(c->lost, i))
-        return decide_unavailable(round, &own, i, to);
+        return decide_unavailable(exchange, &own, i, to);
+
+    /* A block cannot be born after the slot of the read, and a block with data has a birth. */
     if (c->birth[i] > (c->snapshot ? c->snapshot : c->blocks_slot) ||
         (c->birth[i] == 0 && !bit_get(c->zero, i)))
         return BLOCK_REJECTED;
+
+    /* A witness needs no stable block. */
     if (group_is_witness(g) && own.state == POINTER_NEVER && c->birth[i] <= g->stable)
         return BLOCK_KEPT;
+
+    /* Only a full disk installs a reply before it has applied the reply's slot. */
     if (c->birth[i] > g->applied)
         return BLOCK_STILL_WANTED;
+
+    /* Without data, the reply can only confirm the local version. */
     if (bit_get(c->omitted, i))
         return same && own.state == POINTER_DATA && own.crc == c->crc[i] ? BLOCK_KEPT
                                                                          : BLOCK_STILL_WANTED;
+
     if (bit_get(c->zero, i)) {
         to->state = c->birth[i] ? POINTER_HOLE : POINTER_NEVER;
-        if (pointer_reads_zero(&own) && (same || (pointer_equal(&own, to) && !v->damage)))
-            return BLOCK_KEPT;
-        /* On a full disk, a hole that frees nothing must not take a new leaf. */
-        return round->most == 0 && (!v->leaf || is_kept(g, &own, to->birth)) ? BLOCK_STILL_WANTED
-                                                                             : BLOCK_REPLACED;
+        return decide_zero(exchange, v, &own, same, to);
     }
-    ret->buf = round->buf;
+
+    ret->buf = exchange->buf;
     to->state = POINTER_DATA;
-    to->place = round->first_page + page;
+    to->place = exchange->first_page + page;
     to->crc = c->crc[i];
-    bool good = page < round->most && crc32c(overlay_data(ret), BLOCK_SIZE) == c->crc[i];
+    bool good = page < exchange->most && crc32c(overlay_data(ret), BLOCK_SIZE) == c->crc[i];
     return good ? BLOCK_REPLACED : BLOCK_REJECTED;
 }
 
-static void replace(struct round *round, unsigned i, const struct overlay_block *to, bool frees)
+/* Installs the source's version of block i. `frees` says that this releases the block's place. */
+static void replace(struct exchange *exchange, unsigned i, const struct overlay_block *to,
+                    bool frees)
 {
-    struct blocks *b = round->op.blocks;
-    struct group *g = round->op.group;
-    blocks_put(b, g, round->c->block + i, to, through(round));
+    struct blocks *b = exchange->op.blocks;
+    struct group *g = exchange->op.group;
+    blocks_put(b, g, exchange->c->block + i, to, valid_through(exchange));
     b->overlay->active.frees_space |= frees;
-    if (to->pointer.state == POINTER_UNKNOWN && !round->c->snapshot)
-        damage_mark(b->damage, g->page, round->c->block + i, g->resync.start);
+
+    /* A block that no source could supply becomes an ordinary damaged block. */
+    if (to->pointer.state == POINTER_UNKNOWN && !exchange->c->snapshot)
+        damage_mark(b->damage, g->page, exchange->c->block + i, g->resync.start);
+
     if (!to->buf)
         return;
     b->overlay->active.resynced_bytes += BLOCK_SIZE;
     g->resync.resynced_blocks++;
-    round->c->installed++;
+    exchange->c->installed++;
 }
 
-/* T6: a block that a witness lacks is unchanged. If it is damaged here, the witness cannot help. */
+/* A block that a witness lacks is unchanged (T6). If it is damaged here, the witness cannot help.
+ */
 static enum outcome decide_absent(struct store_resync *c, const struct chunk_view *v, unsigned i)
 {
     if (blocks_view_block(v, i).pointer.state != POINTER_UNKNOWN && !damage_is_bad(v->damage, i))
@@ -488,13 +560,15 @@ static enum outcome decide_absent(struct store_resync *c, const struct chunk_vie
     return BLOCK_STILL_WANTED;
 }
 
-/* Returns the number of blocks that were finished without data. */
-static uint32_t install_blocks(struct round *round)
+/* Decides about each wanted block, and installs those that the reply replaces. Returns the number
+ * of blocks that were finished without data. */
+static uint32_t install_blocks(struct exchange *exchange)
 {
-    struct store_resync *c = round->c;
-    const struct group *g = round->op.group;
+    struct store_resync *c = exchange->c;
+    const struct group *g = exchange->op.group;
     struct chunk_view v;
-    blocks_view_at(round->op.blocks, g, c->block / CHUNK_BLOCKS, round->view, false, &v);
+    blocks_view_at(exchange->op.blocks, g, c->block / CHUNK_BLOCKS, exchange->view, false, &v);
+
     uint32_t unchanged = 0;
     c->in_place = true;
     for (uint32_t i = 0, page = 0; i < CHUNK_BLOCKS; page += has_data(c, i++)) {
@@ -503,25 +577,35 @@ static uint32_t install_blocks(struct round *round)
             continue;
         struct block_state own = blocks_view_block(&v, i);
         bool is_absent = c->is_partial && bit_get(c->zero, i) && c->birth[i] == 0;
-        enum outcome o = own.condition != BLOCK_STALE ? BLOCK_KEPT
-                         : is_absent                  ? decide_absent(c, &v, i)
-                                                      : decide_block(round, &v, i, page, &to);
-        c->rejected |= o == BLOCK_REJECTED;
-        if (o == BLOCK_STILL_WANTED || o == BLOCK_REJECTED) {
-            uint64_t birth = bit_get(c->bad, i) ? through(round) : c->birth[i];
+        enum outcome outcome;
+        if (own.condition != BLOCK_STALE) /* It has become valid, for example through an entry. */
+            outcome = BLOCK_KEPT;
+        else if (is_absent)
+            outcome = decide_absent(c, &v, i);
+        else
+            outcome = decide_block(exchange, &v, i, page, &to);
+
+        c->rejected |= outcome == BLOCK_REJECTED;
+        if (outcome == BLOCK_STILL_WANTED || outcome == BLOCK_REJECTED) {
+            /* A full disk can fetch the remaining blocks only if each can reuse its old place. */
+            uint64_t birth = bit_get(c->bad, i) ? valid_through(exchange) : c->birth[i];
             c->in_place &= pointer_has_place(&own.pointer) && birth <= g->applied &&
-                           !is_kept(g, &own.pointer, birth);
+                           !is_kept_by_snapshot(g, &own.pointer, birth);
             continue;
         }
+
         bit_clear(c->want, i);
-        unchanged += o == BLOCK_KEPT || !to.buf;
-        MARK_IF(o == BLOCK_KEPT && own.pointer.state == POINTER_DATA,
+        unchanged += outcome == BLOCK_KEPT || !to.buf;
+        MARK_IF(outcome == BLOCK_KEPT && own.pointer.state == POINTER_DATA,
                 "resync: a block is unchanged");
-        if (o == BLOCK_KEPT)
+
+        if (outcome == BLOCK_KEPT)
             continue;
-        replace(round, i, &to, !to.buf && pointer_has_place(&own.pointer));
-        blocks_view_at(round->op.blocks, g, c->block / CHUNK_BLOCKS, round->view, false, &v);
+        replace(exchange, i, &to, !to.buf && pointer_has_place(&own.pointer));
+        /* The change has made `v` invalid. */
+        blocks_view_at(exchange->op.blocks, g, c->block / CHUNK_BLOCKS, exchange->view, false, &v);
     }
+
     MARK_IF(c->installed > 0, "resync: block range installed");
     return unchanged;
 }
@@ -534,15 +618,17 @@ static void begin_view(struct store_resync *c, uint64_t from)
     memset(c->want, 0xff, sizeof c->want);
 }
 
-/* No block of the reply's view is wanted any more. */
-static void finish_view(struct round *round)
+/* No block of the reply's view is wanted any more. The next view follows a snapshot, and the volume
+ * itself ends the chunk. */
+static void finish_view(struct exchange *exchange)
 {
-    struct store_resync *c = round->c;
-    const struct group *g = round->op.group;
+    struct store_resync *c = exchange->c;
+    const struct group *g = exchange->op.group;
     struct chunk_view v;
-    blocks_view(round->op.blocks, g, c->block / CHUNK_BLOCKS, &v);
+    blocks_view(exchange->op.blocks, g, c->block / CHUNK_BLOCKS, &v);
     if (!v.stale)
         return;
+
     /* The source may have passed over a snapshot whose deletion is not applied here. */
     if (g->applied < c->blocks_slot && c->table_version != table_version(g->snapshots.table)) {
         MARK("resync: a full disk cannot reach the source's table");
@@ -553,158 +639,174 @@ static void finish_view(struct round *round)
         begin_view(c, c->snapshot + 1);
         c->new_view = true;
     } else {
-        settle(round->op.blocks, g, c->block / CHUNK_BLOCKS);
+        settle(exchange->op.blocks, g, c->block / CHUNK_BLOCKS);
     }
 }
 
 /* Equal births prove nothing about another history, so all its versions are removed first. */
-static void wipe(struct round *round)
+static void wipe(struct exchange *exchange)
 {
-    struct blocks *b = round->op.blocks;
-    const struct group *g = round->op.group;
+    struct blocks *b = exchange->op.blocks;
+    const struct group *g = exchange->op.group;
     struct chunk_view v;
-    blocks_view(b, g, round->c->block / CHUNK_BLOCKS, &v);
-    round->c->wiped = true;
+    blocks_view(b, g, exchange->c->block / CHUNK_BLOCKS, &v);
+    exchange->c->wiped = true;
     if (!v.stale)
         return;
+
     MARK("resync: the versions of another history are removed");
     /* Its births are below `start`. A fact through `start` would make the blocks count as exact. */
-    blocks_put_chunk(b, g, round->c->block / CHUNK_BLOCKS, &(struct pointer){0},
+    blocks_put_chunk(b, g, exchange->c->block / CHUNK_BLOCKS, &(struct pointer){0},
                      g->resync.start - 1);
     b->overlay->active.frees_space = true;
 }
 
 /* Installs the blocks at one instant. */
-static void install(struct round *round)
+static void install(struct exchange *exchange)
 {
-    struct store_resync *c = round->c;
-    if (round->op.group->resync.anew && !c->wiped)
-        wipe(round);
-    uint32_t unchanged = install_blocks(round);
+    struct store_resync *c = exchange->c;
+    if (exchange->op.group->resync.anew && !c->wiped)
+        wipe(exchange);
+
+    uint32_t unchanged = install_blocks(exchange);
     bool finished = !bits_any(c->want, CHUNK_BLOCKS);
-    /* Otherwise a later request or a later view counts them. */
-    if (!c->snapshot && (round->most > 0 || c->in_place || finished))
-        round->op.group->resync.unchanged_blocks += unchanged;
+
+    /* The statistics count each block once, in its last exchange for the volume itself. */
+    if (!c->snapshot && (exchange->most > 0 || c->in_place || finished))
+        exchange->op.group->resync.unchanged_blocks += unchanged;
     if (finished)
-        finish_view(round);
-    end_round(round, 0);
+        finish_view(exchange);
+    end_exchange(exchange, 0);
 }
 
-static void set_waiting(struct round *round)
+static void set_waiting(struct exchange *exchange)
 {
-    map_release(&round->op.hold);
-    round->state = ROUND_WAITING;
-    round->op.group->resync.n_waiting++;
+    map_release(&exchange->op.hold);
+    exchange->state = EXCHANGE_WAITING;
+    exchange->op.group->resync.n_waiting++;
 }
 
-static bool is_ready(const struct round *round)
+/* Returns true if the reply may be installed. It must wait until its slot is applied, except on a
+ * full disk, which may be unable to reach that slot. */
+static bool is_ready(const struct exchange *exchange)
 {
-    const struct group *g = round->op.group;
-    const struct store_resync *c = round->c;
-    bool may_be_early = round->full && !bits_any(c->lost, CHUNK_BLOCKS) &&
+    const struct group *g = exchange->op.group;
+    const struct store_resync *c = exchange->c;
+    bool may_be_early = exchange->full && !bits_any(c->lost, CHUNK_BLOCKS) &&
                         !bits_any(c->unrecoverable, CHUNK_BLOCKS);
-    return !g->resync.paused && !round->op.blocks->env->dead &&
+    return !g->resync.paused && !exchange->op.blocks->env->dead &&
            (may_be_early || g->applied >= c->blocks_slot);
 }
 
-static void on_round_held(struct map_hold *h);
+static void on_exchange_held(struct map_hold *h);
 
 /* The reply's view may have been deleted, and a snapshot may have been taken of the head. The next
  * view then stands for it. Returns true if its pages are in memory. */
-static bool hold_view(struct round *round)
+static bool hold_view(struct exchange *exchange)
 {
-    round->view = view_from(round->op.group, round->c->compared_view);
-    return blocks_op_hold_view(&round->op, round->c->block / CHUNK_BLOCKS, 1, round->view, 0,
-                               on_round_held);
+    exchange->view = view_from(exchange->op.group, exchange->c->compared_view);
+    return blocks_op_hold_view(&exchange->op, exchange->c->block / CHUNK_BLOCKS, 1, exchange->view,
+                               0, on_exchange_held);
 }
 
-static void on_round_held(struct map_hold *h)
+static void on_exchange_held(struct map_hold *h)
 {
-    struct round *round = container_of(h, struct round, op.hold);
-    if (!is_ready(round))
-        set_waiting(round);
-    else if (round->view == view_from(round->op.group, round->c->compared_view) || hold_view(round))
-        install(round);
+    struct exchange *exchange = container_of(h, struct exchange, op.hold);
+    if (!is_ready(exchange))
+        set_waiting(exchange);
+    else if (exchange->view == view_from(exchange->op.group, exchange->c->compared_view) ||
+             hold_view(exchange))
+        install(exchange);
 }
 
-/* Ends a waiting round that is ready, or starts to read its pages of the map. */
-static void resume(struct round *round)
+/* Ends a waiting exchange that is ready, or starts to read its pages of the map. */
+static void resume(struct exchange *exchange)
 {
-    struct store_resync *c = round->c;
-    round->op.group->resync.n_waiting--;
-    round->state = ROUND_LOADING;
-    if (c->blocks_slot < round->op.group->resync.start ||
+    struct store_resync *c = exchange->c;
+    exchange->op.group->resync.n_waiting--;
+    exchange->state = EXCHANGE_LOADING;
+
+    /* The reply is older than the resync, or belongs to a view that is finished. */
+    if (c->blocks_slot < exchange->op.group->resync.start ||
         (c->snapshot && c->snapshot < c->from_view)) {
-        end_round(round, -ERANGE);
+        end_exchange(exchange, -ERANGE);
         return;
     }
-    /* `want` describes the view of the earlier rounds, and the reply may cover only those blocks.
-     */
+
+    /* `want` describes the view of the earlier replies, and this reply may cover only those
+     * blocks. */
     if (c->compared_view && c->snapshot != c->compared_snapshot) {
         MARK("resync: a later round has brought another view");
         begin_view(c, c->from_view);
         c->new_view = c->mismatched = true;
-        end_round(round, 0);
+        end_exchange(exchange, 0);
         return;
     }
+
     if (!c->compared_view)
         c->compared_view = c->snapshot ? c->snapshot : c->blocks_slot + 1;
     c->compared_snapshot = c->snapshot;
-    if (hold_view(round))
-        install(round);
+    if (hold_view(exchange))
+        install(exchange);
 }
 
 /* Write-back passes the buffer's pages to the disk without a copy, so they must be aligned. */
-static void take_data(struct round *round)
+static void take_data(struct exchange *exchange)
 {
-    const struct store_resync *c = round->c;
+    const struct store_resync *c = exchange->c;
     size_t bytes = 0;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
         bytes += has_data(c, i) ? BLOCK_SIZE : 0;
     if (bytes == 0)
         return;
+
     if (c->buf_off % BLOCK_SIZE == 0) {
-        round->buf = buf_ref(c->buf);
-        round->first_page = c->buf_off / BLOCK_SIZE;
+        exchange->buf = buf_ref(c->buf);
+        exchange->first_page = c->buf_off / BLOCK_SIZE;
         return;
     }
-    round->buf = buf_alloc_must(round->op.blocks->env->reactor->arena, bytes);
-    memcpy(round->buf->data, c->buf->data + c->buf_off, bytes);
+    exchange->buf = buf_alloc_must(exchange->op.blocks->env->reactor->arena, bytes);
+    memcpy(exchange->buf->data, c->buf->data + c->buf_off, bytes);
 }
 
-void resyncs_round_install(struct store_resync *c)
+void resyncs_exchange_install(struct store_resync *c)
 {
-    struct round *round = c->pending;
-    assert(round->state == ROUND_ASKED);
+    struct exchange *exchange = c->pending;
+    assert(exchange->state == EXCHANGE_ASKED);
     c->rejected = c->new_view = c->mismatched = false;
     c->installed = 0;
-    take_data(round);
-    set_waiting(round);
-    MARK_IF(round->op.group->applied < c->blocks_slot, "resync: block range waits until applied");
-    if (is_ready(round))
-        resume(round);
+
+    take_data(exchange);
+    set_waiting(exchange);
+    MARK_IF(exchange->op.group->applied < c->blocks_slot,
+            "resync: block range waits until applied");
+    if (is_ready(exchange))
+        resume(exchange);
 }
 
-/* Each search begins at the start, because a callback may begin or abandon other rounds. */
-static struct round *find_round(const struct resyncs *r, const struct group *g, bool ready)
+/* Each search begins at the start, because a callback may begin or abandon other exchanges. */
+static struct exchange *find_exchange(const struct resyncs *r, const struct group *g, bool ready)
 {
-    list_for_each(n, &r->rounds) {
-        struct round *round = container_of(n, struct round, link);
-        if (round->op.group == g && (!ready || (round->state == ROUND_WAITING && is_ready(round))))
-            return round;
+    list_for_each(n, &r->exchanges) {
+        struct exchange *exchange = container_of(n, struct exchange, link);
+        if (exchange->op.group != g)
+            continue;
+        if (!ready || (exchange->state == EXCHANGE_WAITING && is_ready(exchange)))
+            return exchange;
     }
     return NULL;
 }
 
-void resyncs_resume_rounds(struct resyncs *r, struct group *g)
+void resyncs_resume_exchanges(struct resyncs *r, struct group *g)
 {
-    for (struct round *round; g->resync.n_waiting > 0 && (round = find_round(r, g, true));)
-        resume(round);
+    for (struct exchange *exchange;
+         g->resync.n_waiting > 0 && (exchange = find_exchange(r, g, true));)
+        resume(exchange);
 }
 
-void resyncs_cancel_rounds(struct resyncs *r, struct group *g)
+void resyncs_cancel_exchanges(struct resyncs *r, struct group *g)
 {
-    assert(g->resync.paused); /* Otherwise a callback could begin another round. */
-    for (struct round *round; (round = find_round(r, g, false));)
-        end_round(round, -ECANCELED);
+    assert(g->resync.paused); /* Otherwise a callback could begin another exchange. */
+    for (struct exchange *exchange; (exchange = find_exchange(r, g, false));)
+        end_exchange(exchange, -ECANCELED);
 }

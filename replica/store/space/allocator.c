@@ -74,7 +74,7 @@ static enum free_kind kind_of(const struct zone *z, uint32_t slab)
 
 /* Adds the slab's free blocks to the counters, or subtracts them. Every change of a slab's kind or
  * mask lies between a call with -1 and a call with +1. */
-static void account(struct allocator *a, uint32_t slab, int sign)
+static void count_free_blocks(struct allocator *a, uint32_t slab, int sign)
 {
     struct zone *z = zone_of(a, slab);
     enum free_kind kind = kind_of(z, slab);
@@ -95,11 +95,11 @@ static bool is_empty(const struct zone *z, uint32_t unit)
 static void set_used(struct allocator *a, uint32_t slab, uint16_t mask)
 {
     struct zone *z = zone_of(a, slab);
-    account(a, slab, -1);
+    count_free_blocks(a, slab, -1);
     z->empty_units -= is_empty(z, slab / UNIT_SLABS);
     z->used[slab % ZONE_SLABS] = mask;
     z->empty_units += is_empty(z, slab / UNIT_SLABS);
-    account(a, slab, +1);
+    count_free_blocks(a, slab, +1);
 }
 
 static void set_unit(struct allocator *a, uint32_t unit, enum unit_state state)
@@ -108,13 +108,16 @@ static void set_unit(struct allocator *a, uint32_t unit, enum unit_state state)
     enum unit_state old = unit_state(a, unit);
     if (old == state)
         return;
+
+    /* Only provisioned units count as free space, so all slabs of the unit are counted again. */
     for (uint32_t i = 0; i < UNIT_SLABS; i++)
-        account(a, unit * UNIT_SLABS + i, -1);
+        count_free_blocks(a, unit * UNIT_SLABS + i, -1);
     z->empty_units -= is_empty(z, unit);
     z->unit[unit % ZONE_UNITS] = (uint8_t)state;
     z->empty_units += is_empty(z, unit);
     for (uint32_t i = 0; i < UNIT_SLABS; i++)
-        account(a, unit * UNIT_SLABS + i, +1);
+        count_free_blocks(a, unit * UNIT_SLABS + i, +1);
+
     z->units[old]--;
     a->units[old]--;
     z->units[state]++;
@@ -178,6 +181,8 @@ bool allocator_load_page(struct allocator *a, uint32_t zone, const struct bitmap
             continue;
         if (slab >= n_slabs(a))
             return false;
+
+        /* The bitmap has no states of units, but a unit with a used block was provisioned. */
         set_unit(a, slab / UNIT_SLABS, UNIT_PROVISIONED);
         set_used(a, slab, p->slab[i]);
     }
@@ -237,6 +242,7 @@ static uint32_t find_slab(struct allocator *a, enum free_kind kind)
     for (uint32_t visits = 0; a->free_blocks[kind] > 0 && visits <= a->n_zones; visits++) {
         if (slab >= n_slabs(a))
             slab = 0;
+
         const struct zone *z = zone_of(a, slab);
         uint32_t end = (uint32_t)min_u64((slab / ZONE_SLABS + 1) * ZONE_SLABS, n_slabs(a));
         for (; z->free_blocks[kind] > 0 && slab < end; slab++) {
@@ -260,6 +266,8 @@ static uint32_t choose_slab(struct allocator *a, enum allocator_stream stream)
         slab = find_slab(a, FREE_SLABS);
     if (slab == SLAB_NONE)
         slab = find_slab(a, FREE_HOLES);
+
+    /* A kept slab comes last, because a peer may still need its value. */
     if (slab == SLAB_NONE) {
         slab = find_slab(a, FREE_KEPT);
         MARK_IF(slab != SLAB_NONE, "allocator: a kept slab is reused");
@@ -271,16 +279,22 @@ uint32_t allocator_take(struct allocator *a, enum allocator_stream stream, uint3
                         uint64_t *ret_place)
 {
     assert(most > 0);
+
+    /* The stream continues in its slab while that is partly used. */
     uint32_t slab = a->open_slab[stream];
     if (slab == SLAB_NONE || kind_of(zone_of(a, slab), slab) != FREE_HOLES ||
         allocator_is_pinned(a, slab))
         slab = a->open_slab[stream] = choose_slab(a, stream);
     if (slab == SLAB_NONE)
         return 0;
+
     assert(unit_state(a, slab / UNIT_SLABS) == UNIT_PROVISIONED && used_mask(a, slab) != SLAB_FULL);
+
+    /* Take the first run of free blocks. The added bit ends the run at the end of the slab. */
     uint32_t used = used_mask(a, slab), first = (uint32_t)__builtin_ctz(~used);
     uint32_t n =
         (uint32_t)min_u64(most, (uint32_t)__builtin_ctz((used | 1u << SLAB_BLOCKS) >> first));
+
     allocator_overwrite(a, (uint64_t)slab * SLAB_BLOCKS + first);
     set_used(a, slab, (uint16_t)(used | ((1u << n) - 1) << first));
     a->on_dirty(a->user, slab / ZONE_SLABS);
@@ -316,9 +330,12 @@ bool allocator_release(struct allocator *a, uint64_t place)
 
 void allocator_promote(struct allocator *a)
 {
+    /* No checkpoint header refers to the blocks that the previous call freed any more. */
     struct zone_list aged = a->with_young;
     for (uint32_t i = 0; i < aged.n; i++)
         memset(a->zone[aged.zone[i]]->young, 0, sizeof a->zone[0]->young);
+
+    /* The pending blocks become free, but the older checkpoint header still refers to them. */
     for (uint32_t i = 0; i < a->with_pending.n; i++) {
         uint32_t number = a->with_pending.zone[i];
         struct zone *z = a->zone[number];
@@ -331,6 +348,7 @@ void allocator_promote(struct allocator *a)
         free(z->pending);
         z->pending = NULL;
     }
+
     aged.n = 0;
     a->with_young = a->with_pending;
     a->with_pending = aged;
@@ -420,7 +438,7 @@ bool allocator_take_slabs(struct allocator *a, uint32_t n, uint32_t *ret)
     return true;
 }
 
-bool allocator_claim_slab(struct allocator *a, uint32_t slab)
+bool allocator_adopt_slab(struct allocator *a, uint32_t slab)
 {
     if (slab >= n_slabs(a) || used_mask(a, slab) != 0)
         return false;
@@ -458,9 +476,9 @@ void allocator_release_slab(struct allocator *a, uint32_t slab, bool retire)
 
 static void set_kept(struct allocator *a, uint32_t slab, bool kept)
 {
-    account(a, slab, -1);
+    count_free_blocks(a, slab, -1);
     bit_assign(zone_of(a, slab)->kept, slab % ZONE_SLABS, kept);
-    account(a, slab, +1);
+    count_free_blocks(a, slab, +1);
 }
 
 static bool is_kept(const struct allocator *a, uint32_t slab)
@@ -494,6 +512,7 @@ void allocator_forget(struct allocator *a, uint32_t slab)
 
 void allocator_overwrite(struct allocator *a, uint64_t place)
 {
+    /* A value that has only a part of its slab survives a write to the rest. */
     uintptr_t n_blocks = (uintptr_t)hash_get(&a->kept_part, slab_of(place));
     if (n_blocks == 0 || place % SLAB_BLOCKS < n_blocks)
         allocator_forget(a, slab_of(place));
@@ -529,11 +548,14 @@ struct unit_range allocator_find_units(struct allocator *a, enum unit_state stat
 {
     if (a->units[state] == 0)
         return (struct unit_range){0};
+
+    /* The search skips whole zones first. */
     while (a->zone[a->lowest_zone[state]]->units[state] == 0)
         a->lowest_zone[state]++;
     struct unit_range r = {.first = a->lowest_zone[state] * ZONE_UNITS, .n = 1};
     while (unit_state(a, r.first) != state)
         r.first++;
+
     while (r.n < most && (r.first + r.n) % a->units_per_extent != 0 &&
            unit_state(a, r.first + r.n) == state)
         r.n++;
@@ -555,10 +577,12 @@ struct unit_range allocator_find_idle_units(const struct allocator *a, uint32_t 
                                             bool spare_kept)
 {
     for (uint32_t unit = a->n_units; unit-- > 0;) {
+        /* Skip the rest of a zone that has no empty unit. */
         if (a->zone[unit / ZONE_UNITS]->empty_units == 0) {
             unit -= unit % ZONE_UNITS;
             continue;
         }
+
         if (!is_idle(a, unit, spare_kept))
             continue;
         struct unit_range r = {.first = unit, .n = 1};
@@ -591,27 +615,31 @@ void allocator_check(const struct allocator *a)
     uint64_t free_count[FREE_KINDS + 1] = {0}, pending = 0, loose = 0, kept = 0;
     for (uint32_t slab = 0; slab < n_slabs(a); slab++) {
         const struct zone *z = zone_of(a, slab);
-        uint16_t used = used_mask(a, slab), p = mask_at(z->pending, slab),
-                 l = mask_at(z->loose, slab);
-        assert((p & l) == 0 && ((p | l) & ~used) == 0);
+        uint16_t used = used_mask(a, slab);
+        uint16_t pending_mask = mask_at(z->pending, slab), loose_mask = mask_at(z->loose, slab);
+        assert((pending_mask & loose_mask) == 0 && ((pending_mask | loose_mask) & ~used) == 0);
         assert(used == 0 || unit_state(a, slab / UNIT_SLABS) == UNIT_PROVISIONED);
         assert(is_kept(a, slab) == (allocator_owner(a, slab) != NULL));
+
         free_count[kind_of(z, slab)] += SLAB_BLOCKS - count_blocks(used);
-        pending += count_blocks(p);
-        loose += count_blocks(l);
+        pending += count_blocks(pending_mask);
+        loose += count_blocks(loose_mask);
         kept += is_kept(a, slab);
     }
+
     for (unsigned kind = 0; kind < FREE_KINDS; kind++) {
         uint64_t in_zones = 0;
         for (uint32_t i = 0; i < a->n_zones; i++)
             in_zones += a->zone[i]->free_blocks[kind];
         assert(a->free_blocks[kind] == free_count[kind] && in_zones == free_count[kind]);
     }
+
     for (uint32_t i = 0; i < a->n_zones; i++) {
         uint32_t empty = 0;
         for (uint32_t unit = 0; unit < ZONE_UNITS; unit++)
             empty += is_empty(a->zone[i], unit);
         assert(a->zone[i]->empty_units == empty);
     }
+
     assert(a->pending_blocks == pending && a->loose_blocks == loose && a->kept.n == kept);
 }

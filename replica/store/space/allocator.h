@@ -131,7 +131,7 @@ MUST_USE bool allocator_take_slabs(struct allocator *a, uint32_t n, uint32_t *re
  * other units, because only an empty unit can be returned to the host. */
 MUST_USE bool allocator_take_halves(struct allocator *a, uint32_t n, uint32_t *ret);
 /* Makes a slab loose to which the WAL refers at startup. Returns false if it is not free. */
-MUST_USE bool allocator_claim_slab(struct allocator *a, uint32_t slab);
+MUST_USE bool allocator_adopt_slab(struct allocator *a, uint32_t slab);
 bool allocator_is_loose(const struct allocator *a, uint64_t place);
 /* Makes a loose block mapped. Returns false if the block is not loose. */
 MUST_USE bool allocator_adopt(struct allocator *a, uint64_t place);

@@ -47,11 +47,15 @@ void extents_init(struct extents *x, struct store_env *env, struct allocator *al
                           .retry_timer.fn = on_retry_timer,
                           .timer.fn = on_timer};
     snprintf(x->folder, sizeof x->folder, "%s", setup->folder);
+
+    /* The bitmap and the capacity limit the number of extents. Without a directory, none is added.
+     */
     uint64_t most = (uint64_t)sb->meta.bitmap_pages * ZONE_BLOCKS / x->extent_blocks;
     assert(sb->n_extents <= most && allocator->n_units == 0);
     if (sb->capacity_bytes)
         most = min_u64(most, sb->capacity_bytes / sb->extent_bytes);
     x->n_max = (uint32_t)max_u64(x->dir ? most : 0, sb->n_extents);
+
     for (uint32_t i = 0; i < sb->n_extents; i++)
         add_extent(x, setup->devs[i], UNIT_UNCERTAIN);
 }
@@ -97,6 +101,7 @@ bool extents_flush(struct extents *x)
         x->n_flushing++;
         dev_flush(e->dev, &e->flush);
     }
+
     /* The flush of an allocation may be the one that reports a failed write. */
     return x->n_flushing == 0 && !(x->range.n > 0 && x->op.fn == on_allocation_durable);
 }
@@ -127,6 +132,7 @@ static void note_success(struct extents *x)
     env_note_room(x->env);
 }
 
+/* The superblock durably counts the new extent, so it may be used now. */
 static void on_counted(struct superblock_writer_request *q)
 {
     struct extents *x = container_of(q, struct extents, count);
@@ -136,6 +142,7 @@ static void on_counted(struct superblock_writer_request *q)
         env_fail(x->env, q->err, "cannot write the superblock");
         return;
     }
+
     MARK("extents: a file was added");
     add_extent(x, x->create.dev, UNIT_ABSENT);
     note_success(x);
@@ -154,6 +161,8 @@ static void on_created(struct io_op *op)
         note_failure(x, text);
         return;
     }
+
+    /* The file is used only after the superblock counts it. */
     x->count.op = SUPERBLOCK_WRITER_GROW;
     x->count.fn = on_counted;
     superblock_writer_submit(x->superblock_writer, x->env->reactor, &x->count);
@@ -172,9 +181,11 @@ static void create_if_needed(struct extents *x)
         x->create_failed = false;
         note_success(x);
     }
-    if (!needed || x->creating || x->n == x->n_max || x->allocate_failed ||
-        (x->create_failed && !may_retry(x)))
+
+    bool must_wait = x->allocate_failed || (x->create_failed && !may_retry(x));
+    if (!needed || x->creating || x->n == x->n_max || must_wait)
         return;
+
     char name[32];
     snprintf(name, sizeof name, "%s/%05u", x->folder, x->n);
     x->creating = true;
@@ -183,6 +194,7 @@ static void create_if_needed(struct extents *x)
     dev_create(x->dir, name, x->extent_blocks * BLOCK_SIZE, &x->create);
 }
 
+/* Starts `call`, which allocates or discards the units. fn receives the result. */
 static void submit_range(struct extents *x, struct unit_range range, void (*fn)(struct io_op *op),
                          void (*call)(struct dev *, uint64_t, uint64_t, struct io_op *))
 {
@@ -214,6 +226,7 @@ static void on_allocate_failed(struct extents *x, struct unit_range range, int e
         submit_range(x, range, on_unit_discarded, dev_discard);
         return;
     }
+
     if (x->allocator->units[UNIT_UNCERTAIN] > 0)
         return;
     char text[sizeof x->error];
@@ -229,12 +242,14 @@ static void on_allocation_durable(struct io_op *op)
     struct extents *x = container_of(op, struct extents, op);
     struct unit_range range = x->range;
     x->range.n = 0;
+
     /* A flush reports the failure of an earlier write only once, so it cannot be repeated. */
     if (op->result < 0) {
         env_fail(x->env, (int)op->result, "cannot flush an extent file");
         env_kick(x->env);
         return;
     }
+
     allocator_set_units(x->allocator, range, UNIT_PROVISIONED);
     x->step_units = (uint32_t)min_u64(2 * x->step_units, STEP_UNITS_MAX);
     x->allocate_failed = false;
@@ -277,6 +292,7 @@ static void on_discarded(struct io_op *op)
     struct extents *x = container_of(op, struct extents, op);
     uint64_t bytes = (uint64_t)x->range.n * UNIT_BYTES;
     if (op->result < 0) {
+        /* The host may have discarded a part of the range. No further discard is tried. */
         log_warning("cannot return free space to the file system: %s; the store keeps and reuses "
                     "that space, no action needed",
                     error_text((int)op->result));
@@ -286,6 +302,7 @@ static void on_discarded(struct io_op *op)
         MARK("extents: space was returned to the host");
         x->discarded_bytes += x->range_is_uncertain ? 0 : bytes;
     }
+
     x->range.n = 0;
     x->next_discard_ns = io_now(x->env->reactor) +
                          max_u64(bytes * NS_PER_S / EXTENTS_DISCARD_BYTES_PER_S, DISCARD_MIN_NS);
@@ -299,11 +316,14 @@ static struct unit_range choose_discard(struct extents *x, bool spare_kept)
     uint32_t most = (uint32_t)min_u64((uint64_t)x->returnable / UNIT_BLOCKS, STEP_UNITS_MAX);
     if (most > 0)
         range = allocator_find_idle_units(x->allocator, most, spare_kept);
+
     x->returnable -= (int64_t)range.n * UNIT_BLOCKS;
     x->range_is_uncertain = range.n == 0;
     /* A peer may be reading a kept slab in an uncertain unit. */
     if (range.n == 0 && x->allocator->pinned_blocks == 0)
         range = allocator_find_units(x->allocator, UNIT_UNCERTAIN, STEP_UNITS_MAX);
+
+    /* The older checkpoint header may still refer to a young unit. */
     if (range.n > 0 && allocator_is_young(x->allocator, range.first))
         range.n = 0;
     return range;
@@ -318,10 +338,12 @@ static bool waits_for_checkpoint(const struct extents *x)
 
 /* The lowest surplus of one observation may be returned during the next. Space that a workload
  * needs between two checkpoints is therefore not returned and taken again all the time. */
-static void observe(struct extents *x, int64_t surplus, uint64_t now)
+static void observe_surplus(struct extents *x, int64_t surplus, uint64_t now)
 {
     /* One step of allocation is not surplus, or it would be returned after each allocation. */
     surplus -= (int64_t)min_u64(STEP_UNITS_MAX * UNIT_BLOCKS, x->extent_blocks);
+
+    /* An observation that has lasted long enough decides how much may be returned. */
     if (x->observed_ns != 0 && now >= x->observed_ns + EXTENTS_IDLE_NS) {
         x->returnable = x->lowest_surplus > 0 ? x->lowest_surplus : 0;
         x->observed_ns = 0;
@@ -329,10 +351,16 @@ static void observe(struct extents *x, int64_t surplus, uint64_t now)
         if (waits_for_checkpoint(x))
             env_request_checkpoint(x->env);
     }
+
     if (x->observed_ns == 0 || surplus < x->lowest_surplus)
         x->lowest_surplus = surplus;
+
+    /* Space that is needed again is not returned. */
     if (x->returnable > surplus)
         x->returnable = surplus > 0 ? surplus : 0;
+
+    /* A new observation begins only if something could be returned, so an idle store has no timer.
+     */
     if (x->observed_ns == 0 && (surplus >= UNIT_BLOCKS || x->allocator->units[UNIT_UNCERTAIN] > 0))
         x->observed_ns = now;
 }
@@ -344,23 +372,29 @@ static void discard(struct extents *x, bool spare_kept, uint64_t now)
         x->next_discard_ns = now + (waits_for_checkpoint(x) ? NS_PER_S : EXTENTS_IDLE_NS);
         return;
     }
+
     allocator_set_units(x->allocator, range, UNIT_ABSENT);
     submit_range(x, range, on_discarded, dev_discard);
 }
 
+/* Observes the surplus, starts a discard if one is due, and sets the timer for the next step. */
 static void return_space(struct extents *x, int64_t surplus, bool spare_kept)
 {
     uint64_t now = io_iteration_now(x->env->reactor);
     if (x->next_discard_ns == 0)
         x->next_discard_ns = now + EXTENTS_IDLE_NS;
-    observe(x, surplus, now);
+
+    observe_surplus(x, surplus, now);
+
     /* Kept slabs become surplus when large writes have ceased, and no event reports that. */
     if (spare_kept && x->timer.heap_index == 0)
         timer_set(x->env->reactor, &x->timer, now + EXTENTS_IDLE_NS);
+
     if (x->observed_ns == 0 || x->range.n > 0 || surplus < 0)
         return;
     if (now >= x->next_discard_ns)
         discard(x, spare_kept, now);
+
     uint64_t at = min_u64(x->next_discard_ns, x->observed_ns + EXTENTS_IDLE_NS);
     if (x->range.n == 0 && (x->timer.heap_index == 0 || x->timer.at_ns > at))
         timer_set(x->env->reactor, &x->timer, at);
@@ -374,6 +408,7 @@ void extents_adjust(struct extents *x, int64_t surplus, bool spare_kept)
         x->allocate_failed = false;
         x->error[0] = x->create_failed ? x->error[0] : 0;
     }
+
     create_if_needed(x);
     if (surplus < 0 && x->range.n == 0)
         allocate(x);

@@ -26,7 +26,7 @@ struct extents_setup {
     struct dir *dir;    /* NULL if no extent may be added. */
     const char *folder; /* The extents' folder within dir. */
     unsigned shard;
-    const struct superblock *sb; /* The shard's view. */
+    const struct superblock *sb; /* From superblock_of_shard(). */
     struct superblock_writer *superblock_writer;
     struct dev *const *devs; /* sb->n_extents open devices. The array is copied. */
 };

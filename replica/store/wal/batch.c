@@ -34,33 +34,40 @@ const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n)
 }
 
 /* Checks the form of a record. Its header and body must lie within the descriptors. */
-static bool record_is_sane(const struct wal_record *r)
+static bool record_is_valid(const struct wal_record *r)
 {
     uint32_t n = r->body_bytes;
     if (r->flags & ~(uint32_t)(WAL_REFILL | WAL_ECHO))
         return false;
     if ((r->flags & WAL_REFILL) && !wal_record_is_entry(r))
         return false;
+
     switch (r->type) {
     case WAL_ENTRY: {
         if (n < sizeof(struct entry_format))
             return false;
+
         const struct entry_format *e = record_entry(r);
-        uint32_t more = n - (uint32_t)sizeof *e;
+        uint32_t tail_bytes = n - (uint32_t)sizeof *e;
         if (e->slot == 0)
             return false;
-        if (e->kind == ENTRY_WRITE)
-            return e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS && more == e->nblocks * 4 &&
-                   !(r->flags & WAL_ECHO);
-        return more == (e->kind == ENTRY_MEMBER ? MEMBER_ENTRY_TAIL_BYTES : 0);
+        if (e->kind != ENTRY_WRITE)
+            return tail_bytes == (e->kind == ENTRY_MEMBER ? MEMBER_ENTRY_TAIL_BYTES : 0);
+
+        /* A WRITE has a CRC for each block, and is never repeated as an echo. */
+        bool has_valid_length = e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS;
+        return has_valid_length && tail_bytes == e->nblocks * 4 && !(r->flags & WAL_ECHO);
     }
     case WAL_WRITE_REF: {
         if (n < sizeof(struct entry_format) || (r->flags & WAL_ECHO))
             return false;
+
         const struct entry_format *e = record_entry(r);
-        if (e->slot == 0 || e->kind != ENTRY_WRITE || e->nblocks < 1 ||
-            e->nblocks > ENTRY_MAX_BLOCKS)
+        bool has_valid_length = e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS;
+        if (e->slot == 0 || e->kind != ENTRY_WRITE || !has_valid_length)
             return false;
+
+        /* The entry is followed by a CRC for each block and a number for each slab. */
         return n - (uint32_t)sizeof *e == (e->nblocks + format_ref_slabs(e->nblocks)) * 4;
     }
     case WAL_PROMISE:
@@ -94,6 +101,7 @@ const struct wal_record *wal_cursor_next(struct wal_cursor *c)
 {
     if (c->left == 0)
         return NULL;
+
     const struct wal_record *r = (const void *)((const uint8_t *)c->batch + c->at);
     c->left--;
     c->at += wal_record_bytes(r);
@@ -120,12 +128,14 @@ static struct wal_summary *front_find(struct wal_front *f, uint64_t group, uint6
     return NULL;
 }
 
-static bool extends(const struct wal_summary *s, const struct entry_format *e)
+/* Returns true if the entry has the next slot after the summary's range, and the same ballot. */
+static bool continues_range(const struct wal_summary *s, const struct entry_format *e)
 {
     return s->last + 1 == e->slot && s->e_round == e->e_round &&
            memcmp(s->e_proposer, e->e_proposer, 16) == 0;
 }
 
+/* Adds a copy of the record to the front, as an echo. */
 static void front_echo(struct wal_front *f, const struct wal_record *r)
 {
     uint32_t n = wal_record_bytes(r);
@@ -136,36 +146,46 @@ static void front_echo(struct wal_front *f, const struct wal_record *r)
     f->n_echoes++;
 }
 
+/* Like wal_front_note(), for an entry. `space` is the number of free bytes in the front. */
 static bool front_note_entry(struct wal_front *f, const struct wal_record *r, uint32_t space)
 {
     const struct entry_format *e = record_entry(r);
     uint64_t flags = r->flags & WAL_REFILL ? WAL_SUMMARY_REFILL : 0;
+
     /* For refills, only the latest run may grow. Each further run gets its own summary. */
     struct wal_summary *s = front_find(f, e->group, flags);
-    bool grows = s && s->first != 0 && extends(s, e);
-    if (s && s->first != 0 && !grows && !flags)
-        return false; /* one contiguous range of one ballot */
-    bool adds = !s || (flags && !grows);
-    bool echoes = e->kind == ENTRY_MEMBER;
-    if ((adds ? sizeof *s : 0) + (echoes ? wal_record_bytes(r) : 0) > space)
+    bool has_range = s && s->first != 0;
+    bool grows = has_range && continues_range(s, e);
+    if (has_range && !grows && !flags)
+        return false; /* A batch holds only one contiguous range of one ballot. */
+
+    /* A MEMBER entry is repeated in full, so that its membership survives a damaged batch. */
+    bool needs_summary = !s || (flags && !grows);
+    bool needs_echo = e->kind == ENTRY_MEMBER;
+    if ((needs_summary ? sizeof *s : 0) + (needs_echo ? wal_record_bytes(r) : 0) > space)
         return false;
-    if (adds)
+
+    if (needs_summary)
         s = front_add(f, e->group, flags);
+
     if (s->first == 0) {
         s->first = e->slot;
         s->e_round = e->e_round;
         memcpy(s->e_proposer, e->e_proposer, 16);
     }
     s->last = e->slot;
-    if (echoes)
+
+    if (needs_echo)
         front_echo(f, r);
     return true;
 }
 
+/* Adds a PROMISE, COMMIT or CUT to its group's summary. */
 static void summary_note(struct wal_summary *s, const struct wal_record *r)
 {
     const struct wal_promise *promise = (const void *)wal_record_body(r);
     const struct wal_slot *at = (const void *)wal_record_body(r);
+
     if (r->type == WAL_PROMISE) {
         s->promised_round = promise->round;
         memcpy(s->promised_proposer, promise->proposer, sizeof s->promised_proposer);
@@ -196,9 +216,11 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
 {
     if (r->flags & WAL_ECHO)
         return true;
+
     uint32_t space = WAL_FRONT_MAX_BYTES - wal_front_bytes(f);
     if (wal_record_is_entry(r))
         return front_note_entry(f, r, space);
+
     uint64_t group = wal_record_group(r);
     if (r->type == WAL_GROUP || r->type == WAL_DROP || r->type == WAL_NEEDS_RESYNC ||
         r->type == WAL_QUARANTINE) {
@@ -209,11 +231,14 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
         front_echo(f, r);
         return true;
     }
+
     struct wal_summary *s = front_find(f, group, 0);
     /* A cut must precede all appends and refills of its batch, because recovery reports the cut
      * first if the batch is damaged. */
-    if (r->type == WAL_CUT && ((s && s->first != 0) || front_find(f, group, WAL_SUMMARY_REFILL)))
+    bool has_range = s && s->first != 0;
+    if (r->type == WAL_CUT && (has_range || front_find(f, group, WAL_SUMMARY_REFILL)))
         return false;
+
     if (!s && sizeof *s > space)
         return false;
     summary_note(s ? s : front_add(f, group, 0), r);
@@ -233,7 +258,9 @@ void wal_front_read(struct wal_front *f, const struct wal_batch *b)
     size_t n = b->n_summaries * sizeof f->summary[0];
     wal_front_clear(f);
     f->n_summaries = b->n_summaries;
+
     memcpy(f->summary, from, n);
+
     f->echo_bytes = b->front_bytes - (uint32_t)n;
     memcpy(f->echo, from + n, f->echo_bytes);
     for (uint32_t at = 0; at < f->echo_bytes; f->n_echoes++)
@@ -254,7 +281,7 @@ uint32_t wal_header_crc(const uint8_t salt[16], const struct wal_batch *b)
 }
 
 /* Checks the sizes and positions before any calculation uses them. */
-static bool header_is_sane(uint64_t wal_bytes, uint64_t lsn, const struct wal_batch *b)
+static bool header_is_valid(uint64_t wal_bytes, uint64_t lsn, const struct wal_batch *b)
 {
     if (b->magic != WAL_MAGIC || b->version != DISK_VERSION || b->lsn != lsn)
         return false;
@@ -264,37 +291,48 @@ static bool header_is_sane(uint64_t wal_bytes, uint64_t lsn, const struct wal_ba
         return false;
     if (b->desc_pages == 0 || b->desc_pages > WAL_DESC_PAGES_MAX)
         return false;
+
+    /* A PAD fills the rest of the ring exactly, and no other batch crosses the ring's end. */
     uint64_t bytes = wal_batch_bytes(b), rest = wal_bytes - lsn % wal_bytes;
     if (b->flags & WAL_PAD ? bytes != rest : (bytes > rest || bytes > WAL_BATCH_MAX_BYTES))
         return false;
+
+    /* The summaries lie within the front, and the front lies within the descriptors. */
     if (b->desc_bytes > b->desc_pages * BLOCK_SIZE || b->front_bytes > WAL_FRONT_MAX_BYTES ||
         sizeof *b + b->front_bytes > b->desc_bytes)
         return false;
     if (b->n_summaries > WAL_FRONT_SUMMARIES_MAX ||
         b->n_summaries * sizeof(struct wal_summary) > b->front_bytes)
         return false;
+
+    /* A START begins its incarnation, and each other batch follows its START. */
     if ((b->flags & WAL_START) ? b->start_lsn != lsn : b->start_lsn >= lsn)
         return false;
     return b->seq > 0 && b->durable_seq < b->seq && (b->prev_lsn < lsn || lsn == 0);
 }
 
-static bool records_are_sane(const struct wal_batch *b)
+/* Checks that the records fill the descriptors exactly, and account for all payload pages. */
+static bool records_are_valid(const struct wal_batch *b)
 {
     uint32_t at = (uint32_t)(sizeof *b + b->n_summaries * sizeof(struct wal_summary));
     uint32_t front_end = (uint32_t)sizeof *b + b->front_bytes;
     uint32_t pages = 0;
+
     for (uint32_t i = 0; i < b->n_records; i++) {
         if (b->desc_bytes - at < sizeof(struct wal_record))
             return false;
         const struct wal_record *r = (const void *)((const uint8_t *)b + at);
         if (r->body_bytes > WAL_RECORD_MAX_BYTES || wal_record_bytes(r) > b->desc_bytes - at ||
-            !record_is_sane(r))
+            !record_is_valid(r))
             return false;
+
+        /* The records within the front are echoes, and no others are. */
         if (!(r->flags & WAL_ECHO) != (at >= front_end))
             return false;
         at += wal_record_bytes(r);
         pages += wal_record_pages(r);
     }
+
     if (at != b->desc_bytes || at < front_end)
         return false;
     return b->flags & WAL_PAD ? at == front_end : pages == b->payload_pages;
@@ -306,13 +344,14 @@ enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint6
     const struct wal_batch *b = (const void *)p;
     if (len < BLOCK_SIZE)
         return WAL_CHECK_MORE;
-    if (!header_is_sane(wal_bytes, lsn, b))
+    if (!header_is_valid(wal_bytes, lsn, b))
         return WAL_CHECK_BAD;
+
     if ((size_t)b->desc_pages * BLOCK_SIZE > len)
         return WAL_CHECK_MORE;
     if (wal_header_crc(salt, b) != b->crc)
         return WAL_CHECK_BAD;
-    return records_are_sane(b) ? WAL_CHECK_OK : WAL_CHECK_BAD;
+    return records_are_valid(b) ? WAL_CHECK_OK : WAL_CHECK_BAD;
 }
 
 /* ---- the index ---- */
@@ -322,12 +361,13 @@ void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t 
     assert(x->n == 0 || wal_index_at(x, x->n - 1)->lsn < p->lsn);
     if (x->n == x->cap) {
         uint32_t cap = x->cap ? x->cap * 2 : 1024;
-        struct wal_index_entry *more = must_realloc(NULL, cap * sizeof *more);
+        struct wal_index_entry *larger = must_realloc(NULL, cap * sizeof *larger);
         for (uint32_t i = 0; i < x->n; i++)
-            more[i] = *wal_index_at(x, i);
+            larger[i] = *wal_index_at(x, i);
         free(x->entry);
-        *x = (struct wal_index){.entry = more, .cap = cap, .n = x->n};
+        *x = (struct wal_index){.entry = larger, .cap = cap, .n = x->n};
     }
+
     x->n++;
     *wal_index_at(x, x->n - 1) = (struct wal_index_entry){.lsn = p->lsn,
                                                           .seq = p->seq,

@@ -58,6 +58,7 @@ static void read_end(struct wal_read *rd, int err)
         e = rd->e;
         rd->e = NULL;
     }
+
     void (*fn)(void *, struct entry *, int) = rd->fn;
     void *user = rd->user;
     read_free(rd);
@@ -72,6 +73,7 @@ static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes,
         read_end(rd, -ENOMEM);
         return;
     }
+
     rd->iov = (struct iovec){rd->buf->data, bytes};
     rd->lsn = lsn;
     rd->bytes = bytes;
@@ -82,6 +84,7 @@ static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes,
 /* Returns 0, or the error that makes the data of the finished read unusable. */
 static int read_result(const struct wal_read *rd)
 {
+    /* The ring may be reused below the tail, so the data is not trusted even if it looks valid. */
     if (rd->batch_lsn < rd->w->tail.lsn)
         return -ESTALE;
     if (rd->op.result < 0)
@@ -119,18 +122,23 @@ static const struct wal_record *find_record(const struct wal_read *rd, const str
     return NULL;
 }
 
+/* Verifies the descriptors that were read, and decodes the entry into rd->e, without its payload.
+ */
 static int take_record(struct wal_read *rd)
 {
     int err = read_result(rd);
     if (err)
         return err;
+
     const struct wal *w = rd->w;
     if (wal_check_batch(w->salt, w->wal_bytes, rd->batch_lsn, rd->buf->data, rd->bytes) !=
         WAL_CHECK_OK)
         return -EBADMSG;
+
     const struct wal_record *rec = find_record(rd, (const void *)rd->buf->data);
     if (!rec)
         return -EBADMSG;
+
     size_t used;
     return entry_decode(w->reactor->arena, wal_record_body(rec), rec->body_bytes, &rd->e, &used);
 }
@@ -143,6 +151,7 @@ static void descriptors_read(struct io_op *op)
         read_end(rd, err);
         return;
     }
+
     buf_unref(rd->buf);
     rd->buf = NULL;
     read_begin(rd, rd->place.payload_lsn, entry_payload_bytes(rd->e), payload_read);
@@ -152,26 +161,30 @@ void wal_read_entry(struct wal *w, struct wal_place place,
                     void (*fn)(void *user, struct entry *e, int err), void *user)
 {
     assert(place.desc_lsn < w->durable_lsn);
+    /* The entry is in the last batch that begins below its position. */
     uint32_t i = wal_index_below(&w->index, place.desc_lsn);
     if (place.desc_lsn < w->tail.lsn || i == 0) {
         fn(user, NULL, -ESTALE);
         return;
     }
-    const struct wal_index_entry *x = wal_index_at(&w->index, i - 1);
-    if (x->desc_pages == 0) {
+
+    const struct wal_index_entry *batch = wal_index_at(&w->index, i - 1);
+    if (batch->desc_pages == 0) {
         fn(user, NULL, -EBADMSG);
         return;
     }
+
     struct wal_read *rd = calloc(1, sizeof *rd);
     if (!rd) {
         fn(user, NULL, -ENOMEM);
         return;
     }
+
     rd->w = w;
     rd->place = place;
-    rd->batch_lsn = x->lsn;
+    rd->batch_lsn = batch->lsn;
     rd->fn = fn;
     rd->user = user;
     list_push_back(&w->reads, &rd->link);
-    read_begin(rd, x->lsn, x->desc_pages * BLOCK_SIZE, descriptors_read);
+    read_begin(rd, batch->lsn, batch->desc_pages * BLOCK_SIZE, descriptors_read);
 }

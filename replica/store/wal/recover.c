@@ -3,7 +3,7 @@
  * were lost to rot (docs/internals/store.md#recovery). Rot is damage to data that was durable.
  *
  * The "walk" takes batches from the checkpoint header's tail on, as long as they are valid and
- * chained. At the first batch that is not, the "survey" searches every page of the rest of the lap
+ * chained. At the first batch that is not, the "scan" searches every page of the rest of the lap
  * for headers of this WAL. The highest durable_seq in those headers proves how far batches were
  * durable. A bad batch above that number was in flight. It is a torn tail, and the log ends before
  * it. A bad batch at or below that number was durable and has rotted. It is wrong to treat a batch
@@ -48,10 +48,10 @@
 #define BLANK_RUN_BATCHES (2 * WAL_IN_FLIGHT_MAX)
 
 /* A header of this WAL in this lap, found beyond the position where the walk first stopped. */
-struct sighting {
+struct found_header {
     uint64_t lsn, seq, prev_lsn, durable_seq, incarnation, start_lsn;
     uint32_t prev_crc;
-    bool stale;
+    bool is_cut_off; /* An earlier recovery has removed the batch from the log. */
 };
 
 struct lost_run {
@@ -80,7 +80,7 @@ struct wal_recovery {
         struct wal_cursor cursor;
         const struct wal_record *record;
         uint32_t slab, n; /* The range of the record's slabs that is being read. */
-        bool done, good, again;
+        bool done, good, is_retry;
         struct buf *buf;
     } refs;
     struct {
@@ -92,14 +92,14 @@ struct wal_recovery {
     uint32_t flush_next;
     /* Some batch refers to slabs. They must be flushed, because the data that was read from them
      * may not be durable yet. */
-    bool refers;
+    bool has_refs;
 
-    /* The survey. */
-    bool surveyed;
-    uint64_t survey_lsn;
-    struct sighting *sighting;
-    uint32_t n_sightings, cap_sightings;
-    uint64_t proven_seq;
+    /* The scan. */
+    bool scanned;
+    uint64_t scan_lsn;
+    struct found_header *found_header;
+    uint32_t n_found, cap_found;
+    uint64_t proven_seq; /* The highest durable_seq among the headers that are not cut off. */
     uint64_t max_incarnation;
     /* The header of the last batch that the checkpoint header confirms is present, though perhaps
      * damaged. */
@@ -107,7 +107,7 @@ struct wal_recovery {
     /* A page after the ring's first page looks like a header for its position, regardless of its
      * salt. */
     bool saw_header;
-    uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
+    uint64_t blank_bytes; /* length of the run of zeroes that ends at scan_lsn */
     uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
 
     /* The window, which holds the bytes that were read last. */
@@ -122,13 +122,13 @@ struct wal_recovery {
 };
 
 static void walk(struct wal_recovery *r);
-static void survey(struct wal_recovery *r);
+static void scan(struct wal_recovery *r);
 
 void wal_recovery_free(struct wal_recovery *r)
 {
     buf_unref(r->window);
     buf_unref(r->refs.buf);
-    free(r->sighting);
+    free(r->found_header);
     free(r);
 }
 
@@ -145,10 +145,13 @@ static void finish(struct wal_recovery *r, int err)
     struct why why = r->why;
     w->recovery = NULL;
     w->state = err || salvages(r) ? WAL_DEAD : WAL_RUNNING;
+
+    /* A salvage never fails. It reports that the rest of the log is unknown. */
     if (err && salvages(r)) {
         replay.on_unknown_batches(replay.user);
         err = 0;
     }
+
     wal_recovery_free(r);
     replay.on_done(replay.user, err, err ? why.text : NULL);
 }
@@ -201,6 +204,7 @@ static void window_load(struct wal_recovery *r, uint64_t lsn,
     uint64_t most = w->wal_bytes < WAL_BATCH_MAX_BYTES ? w->wal_bytes : WAL_BATCH_MAX_BYTES;
     if (!r->window)
         r->window = buf_alloc_must(w->reactor->arena, most);
+
     uint64_t rest = w->wal_bytes - lsn % w->wal_bytes;
     r->window_lsn = lsn;
     r->window_bytes = 0;
@@ -256,6 +260,7 @@ uint64_t wal_replay_lsn(const struct wal *w)
     return w->recovery->reported_lsn;
 }
 
+/* Reports the collected run of lost entries, if there is one. */
 static void report_lost(struct wal_recovery *r)
 {
     struct lost_run *l = &r->lost;
@@ -266,17 +271,21 @@ static void report_lost(struct wal_recovery *r)
     l->first = 0;
 }
 
-/* Notes an entry whose value is rotten but whose descriptor is intact. */
+/* Notes an entry whose value is rotten but whose descriptor is intact. Consecutive entries of one
+ * group and ballot are reported together. */
 static void note_lost(struct wal_recovery *r, const struct entry_format *e)
 {
     struct lost_run *l = &r->lost;
-    struct ballot b = {.round = e->e_round};
+    struct ballot b = {.counter = e->e_round};
     memcpy(b.proposer.b, e->e_proposer, sizeof b.proposer.b);
     MARK("recovery: an entry's value is rotten");
-    if (l->first && l->group == e->group && l->last + 1 == e->slot && ballot_equal(&l->e, &b)) {
+
+    bool is_next_slot = l->first && l->group == e->group && l->last + 1 == e->slot;
+    if (is_next_slot && ballot_equal(&l->e, &b)) {
         l->last = e->slot;
         return;
     }
+
     report_lost(r);
     *l = (struct lost_run){.group = e->group, .first = e->slot, .last = e->slot, .e = b};
 }
@@ -296,12 +305,14 @@ static bool report_entry(struct wal_recovery *r, const struct wal_record *rec,
         refuse(r, -EBADMSG, "the WAL entry at LSN %" PRIu64 " is malformed", place.desc_lsn);
         return false;
     }
+
     if (payload) {
         /* Copy the payload, because the window is reused and a small entry must not pin a large
          * buffer. */
         e->payload = buf_alloc_must(a, (size_t)pages * BLOCK_SIZE);
         memcpy(e->payload->data, payload, (size_t)pages * BLOCK_SIZE);
     }
+
     r->replay.on_entry(r->replay.user, e, place, wal_record_slabs(rec, &n_slabs),
                        (rec->flags & (WAL_REFILL | WAL_ECHO)) != 0);
     entry_unref(e);
@@ -369,25 +380,25 @@ static bool batch_payload_is_good(const struct wal_batch *b)
 /* ---- the slabs that a batch refers to ---- */
 
 /* A reference that was copied forward needs no check, because its slabs were durable before. */
-static bool is_to_be_read(const struct wal_record *rec)
+static bool needs_slab_check(const struct wal_record *rec)
 {
     return rec->type == WAL_WRITE_REF && !(rec->flags & WAL_REFILL);
 }
 
-static bool batch_refers(const struct wal_batch *b)
+static bool batch_needs_slab_check(const struct wal_batch *b)
 {
     struct wal_cursor c;
     const struct wal_record *rec;
     wal_cursor_init(&c, b);
     while ((rec = wal_cursor_next(&c)))
-        if (is_to_be_read(rec))
+        if (needs_slab_check(rec))
             return true;
     return false;
 }
 
 static void refs_next(struct wal_recovery *r);
 
-static void refs_over(struct wal_recovery *r, bool good)
+static void refs_end(struct wal_recovery *r, bool good)
 {
     MARK_IF(!good, "recovery: torn slab of a whole batch");
     r->refs.done = true;
@@ -397,30 +408,33 @@ static void refs_over(struct wal_recovery *r, bool good)
     walk(r);
 }
 
-static void refs_read(struct tolerant_read *v)
+/* Compares a run of slabs with the checksums in their record. One mismatch makes the batch torn. */
+static void refs_read(struct tolerant_read *read)
 {
-    struct wal_recovery *r = container_of(v, struct wal_recovery, tolerant_read);
+    struct wal_recovery *r = container_of(read, struct wal_recovery, tolerant_read);
     const struct wal_record *rec = r->refs.record;
     const struct entry_format *e = (const void *)wal_record_body(rec);
     const uint32_t *crc = (const void *)(e + 1);
-    if (v->err && !r->refs.again) {
-        r->refs.again = true; /* Retry once, because a transient error would cost a restart. */
+    if (read->err && !r->refs.is_retry) {
+        r->refs.is_retry = true; /* Retry once, because a transient error would cost a restart. */
         refs_next(r);
         return;
     }
+
     /* A page that was being written during a power failure may be unreadable. It counts as torn,
      * like a page with a wrong checksum. If the whole read fails, the entry counts as accepted and
      * its value as lost. */
-    bool unreadable = v->err != 0;
+    bool unreadable = read->err != 0;
     MARK_IF(unreadable, "recovery: a slab can't be read");
     uint32_t first = r->refs.slab * SLAB_BLOCKS;
     for (uint32_t i = 0; !unreadable && i < r->refs.n * SLAB_BLOCKS && first + i < e->nblocks; i++)
         if (crc32c(r->refs.buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[first + i]) {
-            refs_over(r, false);
+            refs_end(r, false);
             return;
         }
+
     r->refs.slab += r->refs.n;
-    r->refs.again = false;
+    r->refs.is_retry = false;
     refs_next(r);
 }
 
@@ -429,15 +443,20 @@ static void refs_next(struct wal_recovery *r)
 {
     uint32_t n = 0;
     const uint32_t *slab;
-    while (r->refs.record && (slab = wal_record_slabs(r->refs.record, &n),
-                              r->refs.slab >= n || !is_to_be_read(r->refs.record))) {
+
+    /* Skip the records that have no slab left to check. */
+    while (r->refs.record) {
+        slab = wal_record_slabs(r->refs.record, &n);
+        if (r->refs.slab < n && needs_slab_check(r->refs.record))
+            break;
         r->refs.record = wal_cursor_next(&r->refs.cursor);
         r->refs.slab = 0;
     }
     if (!r->refs.record) {
-        refs_over(r, true);
+        refs_end(r, true);
         return;
     }
+
     struct dev *dev, *next;
     uint64_t off, at;
     uint32_t i = r->refs.slab, k = 1;
@@ -447,11 +466,14 @@ static void refs_next(struct wal_recovery *r)
                r->refs.batch->lsn, slab[i]);
         return;
     }
+
+    /* One read covers the slabs that follow each other on the same device. */
     while (i + k < n && slab[i + k] == slab[i] + k &&
            r->replay.slab_place(r->replay.user, slab[i + k], &next, &at) && next == dev)
         k++;
+
     r->refs.n = k;
-    r->refers = true;
+    r->has_refs = true;
     tolerant_read_start(&r->tolerant_read, dev, off, r->refs.buf->data, (uint64_t)k * SLAB_BYTES,
                         refs_read);
 }
@@ -459,7 +481,7 @@ static void refs_next(struct wal_recovery *r)
 static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
 {
     r->refs.batch = b;
-    r->refs.done = r->refs.again = false;
+    r->refs.done = r->refs.is_retry = false;
     r->refs.buf = buf_alloc_must(r->w->reactor->arena, REF_SLABS_MAX * SLAB_BYTES);
     wal_cursor_init(&r->refs.cursor, b);
     r->refs.record = wal_cursor_next(&r->refs.cursor);
@@ -469,11 +491,14 @@ static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
 
 /* ---- a batch with rotten descriptors, reported from its successor's front ---- */
 
+/* Reports what a summary knows of the damaged batch. Its entries are lost, but its cut, promise and
+ * commit are not. */
 static void report_summary(struct wal_recovery *r, const struct wal_summary *s)
 {
     const struct wal_replay *to = &r->replay;
-    struct ballot e = {.round = s->e_round};
+    struct ballot e = {.counter = s->e_round};
     memcpy(e.proposer.b, s->e_proposer, sizeof e.proposer.b);
+
     if (s->first) {
         MARK("recovery: slots lost with their descriptors");
         r->w->stats.lost_slots += s->last - s->first + 1;
@@ -481,8 +506,11 @@ static void report_summary(struct wal_recovery *r, const struct wal_summary *s)
     } else if (s->cut) {
         to->on_cut(to->user, s->group, s->cut);
     }
+
+    /* The summary of refills has no promise and no commit. */
     if (s->flags & WAL_SUMMARY_REFILL)
         return;
+
     if (s->promised_round) {
         struct wal_promise p = {
             .group = s->group, .round = s->promised_round, .max_lease_ns = s->max_lease_ns};
@@ -507,6 +535,8 @@ static bool report_echoes(struct wal_recovery *r, const struct wal_batch *b, boo
             report_record(r, rec);
             continue;
         }
+
+        /* The echo of a MEMBER entry restores its value, which is then read from this batch. */
         uint64_t at = (uint64_t)(wal_record_body(rec) - (const uint8_t *)b);
         if (!report_entry(r, rec, (struct wal_place){.desc_lsn = b->lsn + at}, NULL))
             return false;
@@ -524,12 +554,17 @@ static bool report_gap(struct wal_recovery *r, const struct wal_batch *b)
      * which has no records. */
     r->covered = checkpoint_confirms(r, r->next.seq - 1, r->incarnation);
     r->reported_lsn = r->next.prev_lsn;
+
     if (b->flags & WAL_AFTER_PAD) { /* The rotten batch was a PAD, so nothing is lost. */
         MARK("recovery: a PAD was rotten");
         wal_front_clear(w->front);
         return true;
     }
+
     wal_front_read(w->front, b);
+
+    /* A group must exist before its summaries are reported, and a slot before its echo refills it.
+     */
     if (!report_echoes(r, b, true))
         return false;
     for (uint32_t i = 0; i < w->front->n_summaries; i++)
@@ -539,6 +574,8 @@ static bool report_gap(struct wal_recovery *r, const struct wal_batch *b)
 
 /* ---- a readable batch ---- */
 
+/* Reports the records of a batch. With `rotten`, each payload is verified, and an entry with a
+ * damaged payload is reported as lost. Returns false if recovery has failed. */
 static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
@@ -546,26 +583,31 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     const struct wal_record *rec;
     r->covered = checkpoint_confirms(r, b->seq, b->incarnation);
     r->reported_lsn = b->lsn;
+
     wal_front_clear(w->open_front);
     wal_cursor_init(&c, b);
     while ((rec = wal_cursor_next(&c))) {
+        /* An echo belongs to the previous batch, which has been reported. */
         if (rec->flags & WAL_ECHO)
             continue;
         if (!wal_front_note(w->open_front, rec)) {
             refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " is malformed", b->lsn);
             return false;
         }
+
         uint32_t pages = wal_record_pages(rec);
-        r->refers |= rec->type == WAL_WRITE_REF;
+        r->has_refs |= rec->type == WAL_WRITE_REF;
         if (rotten && !payload_is_good(rec, payload_at(b, &c))) {
             note_lost(r, (const void *)wal_record_body(rec));
             continue;
         }
         report_lost(r);
+
         if (!wal_record_is_entry(rec)) {
             report_record(r, rec);
             continue;
         }
+
         struct wal_place place = {
             .desc_lsn = b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b)};
         if (pages)
@@ -574,6 +616,8 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
             return false;
     }
     report_lost(r);
+
+    /* The START batch needs the front that describes the last batch of the log. */
     struct wal_front *f = w->front;
     w->front = w->open_front;
     w->open_front = f;
@@ -584,17 +628,23 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
 static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
+
+    /* The batch has the redo position of the checkpoint header that was current when it was
+     * written. */
     if (b->redo_lsn > r->checkpoint_redo_lsn && !salvages(r)) {
         refuse_stale_checkpoint(r, b->lsn);
         return false;
     }
+
     if (r->gap && !report_gap(r, b))
         return false;
     if (!replay_records(r, b, rotten && !salvages(r)))
         return false;
+
     w->stats.rotten_batches += rotten;
     if (!(b->flags & WAL_START))
         w->stats.recovered_seq = max_u64(w->stats.recovered_seq, b->seq);
+
     wal_index_push(&w->index, &r->next, b->desc_pages);
     r->refs.done = false;
     r->next = (struct wal_position){.lsn = b->lsn + wal_batch_bytes(b),
@@ -611,32 +661,38 @@ static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool
 
 /* ---- the walk ---- */
 
-static bool chained(const struct wal_recovery *r, const struct wal_batch *b)
+/* Returns true if b is the successor of the previous batch, and no leftover from an earlier lap or
+ * incarnation. */
+static bool is_chained(const struct wal_recovery *r, const struct wal_batch *b)
 {
     if (b->seq != r->next.seq || b->prev_lsn != r->next.prev_lsn || b->prev_crc != r->next.prev_crc)
         return false;
     if (b->lsn + wal_batch_bytes(b) > r->limit_lsn)
         return false;
+
+    /* The previous batch is unknown at the tail and after an unreadable batch. */
     if (!r->linked)
         return true;
     return b->flags & WAL_START ? b->incarnation > r->incarnation
                                 : b->incarnation == r->incarnation && b->start_lsn == r->start_lsn;
 }
 
-static void flushed(struct io_op *op);
+static void on_flushed(struct io_op *op);
 
 /* The log ends at r->next. The batches that were read may not be durable yet, so flush them and
  * then write the START batch. */
 static void walk_end(struct wal_recovery *r)
 {
     struct wal *w = r->w;
-    for (uint32_t i = 0; i < r->n_sightings; i++)
-        if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
+    for (uint32_t i = 0; i < r->n_found; i++)
+        if (!r->found_header[i].is_cut_off && r->found_header[i].lsn > r->next.lsn)
             w->stats.torn_batches++;
+
     if (salvages(r)) {
         finish(r, 0);
         return;
     }
+
     w->head = r->next;
     /* Rot in the newest batches, which no header confirms, has reached below the checkpoint's
      * position. */
@@ -644,6 +700,8 @@ static void walk_end(struct wal_recovery *r)
         w->redo_lsn = w->head.lsn;
     MARK_IF(w->head.lsn / w->wal_bytes != w->tail.lsn / w->wal_bytes, "recovery: the log wraps");
     w->incarnation = r->max_incarnation + 1;
+
+    /* The START batch must fit before the tail, with the page that closing may add. */
     uint32_t pages =
         (uint32_t)((sizeof(struct wal_batch) + wal_front_bytes(w->front) + BLOCK_SIZE - 1) /
                    BLOCK_SIZE);
@@ -653,11 +711,14 @@ static void walk_end(struct wal_recovery *r)
                w->head.lsn);
         return;
     }
-    r->op.fn = flushed;
+
+    r->op.fn = on_flushed;
     dev_flush(w->dev, &r->op);
 }
 
-static void flushed(struct io_op *op)
+/* Flushes the next device with slabs, if the log refers to any. After the last flush, it writes the
+ * START batch. */
+static void on_flushed(struct io_op *op)
 {
     struct wal_recovery *r = container_of(op, struct wal_recovery, op);
     if (op->result < 0) {
@@ -665,7 +726,7 @@ static void flushed(struct io_op *op)
                strerror((int)-op->result));
         return;
     }
-    struct dev *slabs = r->refers ? r->replay.slab_dev(r->replay.user, r->flush_next++) : NULL;
+    struct dev *slabs = r->has_refs ? r->replay.slab_dev(r->replay.user, r->flush_next++) : NULL;
     if (slabs)
         dev_flush(slabs, &r->op);
     else
@@ -684,12 +745,12 @@ void wal_started(struct wal *w)
 }
 
 /* Returns the first batch beyond r->next that no earlier recovery has cut off, or NULL. */
-static const struct sighting *find_follower(const struct wal_recovery *r)
+static const struct found_header *find_follower(const struct wal_recovery *r)
 {
-    const struct sighting *first = NULL;
-    for (uint32_t i = 0; i < r->n_sightings; i++) {
-        const struct sighting *s = &r->sighting[i];
-        if (!s->stale && s->lsn > r->next.lsn && (!first || s->lsn < first->lsn))
+    const struct found_header *first = NULL;
+    for (uint32_t i = 0; i < r->n_found; i++) {
+        const struct found_header *s = &r->found_header[i];
+        if (!s->is_cut_off && s->lsn > r->next.lsn && (!first || s->lsn < first->lsn))
             first = s;
     }
     return first;
@@ -699,15 +760,23 @@ static const struct sighting *find_follower(const struct wal_recovery *r)
  * whose front describes it. Returns false if recovery has failed. */
 static bool skip_rotten(struct wal_recovery *r)
 {
-    const struct sighting *next = NULL;
-    for (uint32_t i = 0; i < r->n_sightings && !r->gap; i++) {
-        const struct sighting *s = &r->sighting[i];
-        if (!s->stale && s->prev_lsn == r->next.lsn && s->seq == r->next.seq + 1)
+    const struct found_header *next = NULL;
+
+    /* No front describes the batch if its predecessor was unreadable too (`gap`). */
+    for (uint32_t i = 0; i < r->n_found && !r->gap; i++) {
+        const struct found_header *s = &r->found_header[i];
+        if (!s->is_cut_off && s->prev_lsn == r->next.lsn && s->seq == r->next.seq + 1)
             next = s;
     }
-    if (!next && salvages(r) && (next = find_follower(r)) &&
-        next->prev_lsn > r->checkpoint_redo_lsn)
-        r->replay.on_unknown_batches(r->replay.user);
+
+    /* A salvage continues at any later batch. The batches in between matter only from the redo
+     * position on. */
+    if (!next && salvages(r)) {
+        next = find_follower(r);
+        if (next && next->prev_lsn > r->checkpoint_redo_lsn)
+            r->replay.on_unknown_batches(r->replay.user);
+    }
+
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
         /* It is better for this replica not to serve than to forget its promises. */
@@ -718,6 +787,7 @@ static bool skip_rotten(struct wal_recovery *r)
                r->next.seq, r->next.lsn % r->w->wal_bytes);
         return false;
     }
+
     MARK("recovery: unreadable batch skipped");
     wal_index_push(&r->w->index, &r->next, 0);
     r->w->stats.rotten_batches++;
@@ -729,10 +799,10 @@ static bool skip_rotten(struct wal_recovery *r)
     return true;
 }
 
-static void survey_begin(struct wal_recovery *r)
+static void scan_begin(struct wal_recovery *r)
 {
-    r->survey_lsn = r->next.lsn;
-    survey(r);
+    r->scan_lsn = r->next.lsn;
+    scan(r);
 }
 
 /* The writer never overwrites the tail of the current checkpoint header, so a batch that does
@@ -772,6 +842,7 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
                r->next.seq, r->confirmed.seq);
         return true;
     }
+
     /* No other batch is written before the first START is durable. */
     if (r->next.lsn == 0 && r->saw_header) {
         MARK("recovery: refused, batches without a first one");
@@ -780,6 +851,8 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
                "belongs to another replica or shard");
         return true;
     }
+
+    /* A crash cannot erase so many pages (see BLANK_RUN_BATCHES). */
     if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {
         MARK("recovery: refused, the log ends in a run of zeroes");
         refuse(r, -EBADMSG,
@@ -791,6 +864,25 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
     return false;
 }
 
+/* Ends the log before the batch at r->next, which was being written during a crash. `b` is that
+ * batch's first page, and `has_descriptors` says whether its descriptors are valid. */
+static void cut_torn_tail(struct wal_recovery *r, const struct wal_batch *b, bool has_descriptors)
+{
+    MARK("recovery: torn tail cut");
+    MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
+    MARK_IF(has_descriptors, "recovery: torn batch with whole descriptors");
+    r->w->stats.torn_batches += has_descriptors || (salvages(r) && was_header(r, b));
+
+    /* An unreadable predecessor needs this batch's front. If that is lost too, skip_rotten()
+     * refuses to start. */
+    if (r->gap && !has_descriptors)
+        skip_rotten(r);
+    else if (!r->gap || report_gap(r, b))
+        walk_end(r);
+}
+
+/* Replays batch after batch until the log ends. It returns whenever it needs a read, the scan or a
+ * check of slabs, and is called again for the same batch when that has ended. */
 static void walk(struct wal_recovery *r)
 {
     for (;;) {
@@ -798,62 +890,69 @@ static void walk(struct wal_recovery *r)
             walk_end(r);
             return;
         }
+
         const struct wal_batch *b;
         size_t len;
         enum wal_check c = window_check(r, r->next.lsn, &b, &len);
-        bool ok = c == WAL_CHECK_OK && chained(r, b);
-        if (c == WAL_CHECK_MORE || (ok && !(b->flags & WAL_PAD) && wal_batch_bytes(b) > len)) {
+        bool has_descriptors = c == WAL_CHECK_OK && is_chained(r, b);
+        bool lacks_payload = has_descriptors && !(b->flags & WAL_PAD) && wal_batch_bytes(b) > len;
+        if (c == WAL_CHECK_MORE || lacks_payload) {
             window_load(r, r->next.lsn, walk);
             return;
         }
-        if (ok && reaches_beyond(r, b)) {
+        if (has_descriptors && reaches_beyond(r, b)) {
             refuse_stale_checkpoint(r, b->lsn);
             return;
         }
-        bool good = ok && (b->flags & WAL_PAD || batch_payload_is_good(b));
-        uint64_t incarnation = ok ? b->incarnation : r->linked ? r->incarnation : 0;
+
+        /* A batch is confirmed if a later header or the checkpoint header says that it was durable.
+         */
+        bool good = has_descriptors && (b->flags & WAL_PAD || batch_payload_is_good(b));
+        uint64_t incarnation = has_descriptors ? b->incarnation : r->linked ? r->incarnation : 0;
         bool confirmed =
             r->next.seq <= r->proven_seq || checkpoint_confirms(r, r->next.seq, incarnation);
-        bool refers = good && !(b->flags & WAL_PAD) && !confirmed && batch_refers(b);
-        if ((!good || refers) && !r->surveyed) {
-            survey_begin(r);
+        bool may_have_torn_slabs = good && !(b->flags & WAL_PAD) && !confirmed;
+        bool checks_slabs = may_have_torn_slabs && batch_needs_slab_check(b);
+
+        /* Only the scan can find a later header that confirms a doubtful batch. */
+        if ((!good || checks_slabs) && !r->scanned) {
+            scan_begin(r);
             return;
         }
-        if (refers && !r->refs.done) {
+        if (checks_slabs && !r->refs.done) {
             refs_begin(r, b);
             return;
         }
-        good = good && (!refers || r->refs.good);
-        bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !find_follower(r);
-        if (!good && (!confirmed || in_checkpoint)) { /* a torn tail */
+        good = good && (!checks_slabs || r->refs.good);
+
+        /* A bad batch that is not confirmed is a torn tail. The log also ends at an unreadable last
+         * batch that only the checkpoint header confirms, because the checkpoint has its effects.
+         */
+        bool is_unreadable_end =
+            !has_descriptors && r->next.seq > r->proven_seq && !find_follower(r);
+        if (!good && (!confirmed || is_unreadable_end)) {
             if (refuse_lost_end(r, checkpoint_confirms(r, r->next.seq, incarnation)))
                 return;
             MARK_IF(confirmed, "recovery: the log ends before what the checkpoint header confirms");
-            MARK("recovery: torn tail cut");
-            MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
-            MARK_IF(ok, "recovery: torn batch with whole descriptors");
-            r->w->stats.torn_batches += ok || (salvages(r) && was_header(r, b));
-            /* This refuses, because the front that describes the previous batch is lost. */
-            if (r->gap && !ok)
-                skip_rotten(r);
-            else if (!r->gap || report_gap(r, b))
-                walk_end(r);
+            cut_torn_tail(r, b, has_descriptors);
             return;
         }
-        if (ok ? !replay_batch(r, b, !good) : !skip_rotten(r))
+
+        /* The batch is intact, or it was durable and has rotted. */
+        if (has_descriptors ? !replay_batch(r, b, !good) : !skip_rotten(r))
             return;
     }
 }
 
-/* ---- the survey ---- */
+/* ---- the scan ---- */
 
-static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
+static void note_header(struct wal_recovery *r, const struct wal_batch *b)
 {
-    if (r->n_sightings == r->cap_sightings) {
-        r->cap_sightings = r->cap_sightings ? r->cap_sightings * 2 : 64;
-        r->sighting = must_realloc(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
+    if (r->n_found == r->cap_found) {
+        r->cap_found = r->cap_found ? r->cap_found * 2 : 64;
+        r->found_header = must_realloc(r->found_header, r->cap_found * sizeof r->found_header[0]);
     }
-    r->sighting[r->n_sightings++] = (struct sighting){
+    r->found_header[r->n_found++] = (struct found_header){
         .lsn = b->lsn,
         .seq = b->seq,
         .prev_lsn = b->prev_lsn,
@@ -866,7 +965,7 @@ static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
 
 static int by_incarnation(const void *a, const void *b)
 {
-    const struct sighting *x = a, *y = b;
+    const struct found_header *x = a, *y = b;
     if (x->incarnation != y->incarnation)
         return x->incarnation < y->incarnation ? -1 : 1;
     return x->lsn < y->lsn ? -1 : x->lsn > y->lsn;
@@ -875,12 +974,13 @@ static int by_incarnation(const void *a, const void *b)
 /* Marks the batches that an earlier recovery cut off: a later incarnation began at or before them.
  * Each incarnation begins after the previous incarnation, so the next higher incarnation that was
  * seen decides. */
-static void survey_end(struct wal_recovery *r)
+static void scan_end(struct wal_recovery *r)
 {
-    struct sighting *s = r->sighting;
-    uint32_t n = r->n_sightings;
+    struct found_header *s = r->found_header;
+    uint32_t n = r->n_found;
     if (n)
         qsort(s, n, sizeof *s, by_incarnation);
+
     uint64_t higher = 0, higher_start = UINT64_MAX;
     for (uint32_t i = n; i-- > 0;) {
         if (i + 1 < n && s[i + 1].incarnation != s[i].incarnation &&
@@ -888,79 +988,94 @@ static void survey_end(struct wal_recovery *r)
             higher = s[i + 1].incarnation;
             higher_start = s[i + 1].start_lsn;
         }
-        s[i].stale =
-            (higher > s[i].incarnation && higher_start <= s[i].lsn) ||
-            (r->linked && s[i].incarnation < r->incarnation) ||
-            (r->confirmed.incarnation > s[i].incarnation && r->confirmed.start_lsn <= s[i].lsn);
-        if (!s[i].stale && s[i].durable_seq > r->proven_seq)
+
+        /* The later incarnation may be known from the scan, the walk or the checkpoint header. */
+        bool cut_by_found = higher > s[i].incarnation && higher_start <= s[i].lsn;
+        bool cut_by_walked = r->linked && s[i].incarnation < r->incarnation;
+        bool cut_by_checkpoint =
+            r->confirmed.incarnation > s[i].incarnation && r->confirmed.start_lsn <= s[i].lsn;
+        s[i].is_cut_off = cut_by_found || cut_by_walked || cut_by_checkpoint;
+
+        if (!s[i].is_cut_off && s[i].durable_seq > r->proven_seq)
             r->proven_seq = s[i].durable_seq;
-        MARK_IF(s[i].stale, "recovery: batch of a cut incarnation");
+        MARK_IF(s[i].is_cut_off, "recovery: batch of a cut incarnation");
         if (s[i].incarnation > r->max_incarnation)
             r->max_incarnation = s[i].incarnation;
     }
-    r->surveyed = true;
+
+    r->scanned = true;
     walk(r);
 }
 
-/* Collects the evidence for refuse_lost_end() from the page at survey_lsn. */
-static void survey_page(struct wal_recovery *r, const uint8_t *page)
+/* Collects the evidence for refuse_lost_end() from the page at scan_lsn. */
+static void collect_evidence(struct wal_recovery *r, const uint8_t *page)
 {
     const struct wal_batch *b = (const void *)page;
-    if (b->crc == r->confirmed.crc &&
-        (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->confirmed.seq)))
+
+    /* The confirmed batch may be damaged, so its stored CRC and one more sign identify it. */
+    bool has_confirmed_position = b->lsn == r->scan_lsn && b->seq == r->confirmed.seq;
+    if (b->crc == r->confirmed.crc && (b->magic == WAL_MAGIC || has_confirmed_position))
         r->saw_confirmed = true;
+
     r->saw_header |=
-        r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
-    bool written_before = r->survey_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
+        r->scan_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->scan_lsn;
+
+    bool written_before = r->scan_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
     bool blank = written_before && page[0] == 0 && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
     r->blank_bytes = blank ? r->blank_bytes + BLOCK_SIZE : 0;
     if (r->blank_lsn == UINT64_MAX &&
         r->blank_bytes >= (uint64_t)BLANK_RUN_BATCHES * r->w->batch_max_bytes)
-        r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
+        r->blank_lsn = r->scan_lsn + BLOCK_SIZE - r->blank_bytes;
 }
 
-/* Returns true if the page at survey_lsn is a batch of a later lap than the checkpoint header's
+/* Returns true if the page at scan_lsn is a batch of a later lap than the checkpoint header's
  * tail allows. */
 static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, size_t len)
 {
     const struct wal *w = r->w;
     uint64_t lsn = ((const struct wal_batch *)(const void *)page)->lsn;
-    return lsn >= r->limit_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 &&
+    return lsn >= r->limit_lsn && (lsn - r->scan_lsn) % w->wal_bytes == 0 &&
            wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
 }
 
-static void survey(struct wal_recovery *r)
+/* Examines each page from the walk's position to the end of the lap. It collects the valid headers,
+ * and refuses to start if a batch proves that a later checkpoint existed. */
+static void scan(struct wal_recovery *r)
 {
-    while (r->survey_lsn < r->limit_lsn) {
+    while (r->scan_lsn < r->limit_lsn) {
         const struct wal_batch *b;
         size_t len;
-        enum wal_check c = window_check(r, r->survey_lsn, &b, &len);
+        enum wal_check c = window_check(r, r->scan_lsn, &b, &len);
         if (c == WAL_CHECK_MORE) {
-            window_load(r, r->survey_lsn, survey);
+            window_load(r, r->scan_lsn, scan);
             return;
         }
+
         if (c == WAL_CHECK_OK && reaches_beyond(r, b)) {
             refuse_stale_checkpoint(r, b->lsn);
             return;
         }
-        if (c == WAL_CHECK_OK && r->survey_lsn > r->next.lsn)
-            survey_note(r, b);
-        const uint8_t *page = window_at(r, r->survey_lsn, &len);
+
+        if (c == WAL_CHECK_OK && r->scan_lsn > r->next.lsn)
+            note_header(r, b);
+        const uint8_t *page = window_at(r, r->scan_lsn, &len);
         if (c == WAL_CHECK_BAD && is_laps_ahead(r, page, len)) {
             refuse_stale_checkpoint(r, ((const struct wal_batch *)(const void *)page)->lsn);
             return;
         }
-        survey_page(r, page);
+
+        collect_evidence(r, page);
         /* Advance by one page even after a valid header, because the pages of a PAD or a torn batch
          * may hold older headers. */
-        r->survey_lsn += BLOCK_SIZE;
+        r->scan_lsn += BLOCK_SIZE;
     }
-    survey_end(r);
+    scan_end(r);
 }
 
 void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_replay *replay)
 {
     assert(w->state == WAL_NEW);
+
     struct wal_recovery *r = must_calloc(1, sizeof *r);
     w->state = WAL_RECOVERING;
     w->recovery = r;
@@ -972,14 +1087,17 @@ void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_
     r->confirmed.incarnation = checkpoint->incarnation;
     r->confirmed.start_lsn = checkpoint->start_lsn;
     r->max_incarnation = checkpoint->incarnation;
+
     w->tail = (struct wal_position){.lsn = checkpoint->tail_lsn,
                                     .seq = checkpoint->tail_seq,
                                     .prev_lsn = checkpoint->tail_prev_lsn,
                                     .prev_crc = checkpoint->tail_prev_crc};
     assert(w->tail.lsn % BLOCK_SIZE == 0 && w->tail.seq > 0);
+
     r->w = w;
     r->replay = *replay;
     r->next = w->tail;
+
     /* If the newest checkpoint header is damaged, later batches may have overwritten this tail. */
     r->limit_lsn = (salvages(r) ? w->redo_lsn : w->tail.lsn) + w->wal_bytes;
     window_load(r, r->next.lsn, walk);

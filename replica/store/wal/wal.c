@@ -24,7 +24,7 @@
 
 static void wal_iteration(struct iteration_hook *h);
 
-static void on_waited(struct timer *t)
+static void on_expect_timeout(struct timer *t)
 {
     MARK("wal: an expected write comes too late"); /* The hook runs after the timers. */
 }
@@ -39,16 +39,20 @@ struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
     w->dev = dev;
     w->cb = *cb;
     memcpy(w->salt, salt, sizeof w->salt);
+
+    /* The ring and its batches consist of whole pages. A batch takes at most 1/8 of the ring. */
     w->wal_bytes = dev->size_bytes & ~(uint64_t)(BLOCK_SIZE - 1);
     uint64_t max = w->wal_bytes / 8 & ~(uint64_t)(BLOCK_SIZE - 1);
     w->batch_max_bytes = max < WAL_BATCH_MAX_BYTES ? (uint32_t)max : WAL_BATCH_MAX_BYTES;
     assert(w->batch_max_bytes >= WAL_ENTRY_OVERHEAD + BLOCK_SIZE);
+
     list_init(&w->queue);
     list_init(&w->writing);
     list_init(&w->spare);
     list_init(&w->reads);
+
     w->small_in_flight = WAL_IN_FLIGHT_MAX;
-    w->expecting.fn = on_waited;
+    w->expecting.fn = on_expect_timeout;
     w->hook.fn = wal_iteration;
     reactor_add_hook(r, &w->hook);
     return w;
@@ -56,11 +60,14 @@ struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
 
 /* ---- batches in memory ---- */
 
-static struct wal_write *write_get(struct wal *w)
+/* Returns an empty batch. Its large arrays are not initialized, because only their used parts are
+ * read. */
+static struct wal_write *batch_get(struct wal *w)
 {
     struct list *n = list_pop_front(&w->spare);
     struct wal_write *b =
         n ? container_of(n, struct wal_write, link) : must_realloc(NULL, sizeof *b);
+
     list_init(&b->link);
     b->w = w;
     b->desc = NULL;
@@ -75,7 +82,7 @@ static struct wal_write *write_get(struct wal *w)
 }
 
 /* Releases the batch's references to entries and buffers. */
-static void write_drop(struct wal_write *b)
+static void batch_release_buffers(struct wal_write *b)
 {
     for (uint32_t i = 0; i < b->n_entries; i++)
         entry_unref(b->placed[i].e);
@@ -84,9 +91,9 @@ static void write_drop(struct wal_write *b)
     b->desc = NULL;
 }
 
-static void write_put(struct wal_write *b)
+static void batch_put(struct wal_write *b)
 {
-    write_drop(b);
+    batch_release_buffers(b);
     list_push_front(&b->w->spare, &b->link);
 }
 
@@ -98,11 +105,12 @@ static void desc_reserve(struct wal_write *b, uint32_t bytes)
         bytes = BLOCK_SIZE;
     if (b->desc && bytes <= b->desc->cap)
         return;
-    struct buf *more = buf_alloc_must(b->w->reactor->arena, bytes);
+
+    struct buf *larger = buf_alloc_must(b->w->reactor->arena, bytes);
     if (b->desc)
-        memcpy(more->data, b->desc->data, b->desc_bytes);
+        memcpy(larger->data, b->desc->data, b->desc_bytes);
     buf_unref(b->desc);
-    b->desc = more;
+    b->desc = larger;
 }
 
 static void list_drop_writes(struct list *l)
@@ -110,7 +118,7 @@ static void list_drop_writes(struct list *l)
     struct list *n;
     while ((n = list_pop_front(l))) {
         struct wal_write *b = container_of(n, struct wal_write, link);
-        write_drop(b);
+        batch_release_buffers(b);
         free(b);
     }
 }
@@ -119,16 +127,19 @@ void wal_free(struct wal *w)
 {
     if (!w)
         return;
+
     reactor_remove_hook(w->reactor, &w->hook);
     timer_cancel(w->reactor, &w->expecting);
     if (w->recovery)
         wal_recovery_free(w->recovery);
     wal_reads_free(w);
+
     if (w->open)
         list_push_back(&w->queue, &w->open->link);
     list_drop_writes(&w->queue);
     list_drop_writes(&w->writing);
     list_drop_writes(&w->spare);
+
     free(w->index.entry);
     free(w->front);
     free(w->open_front);
@@ -151,7 +162,7 @@ static uint64_t ring_floor(const struct wal *w)
 }
 
 /* Gives the batch its place at the head and finishes its descriptor pages. */
-static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages,
+static void place_batch(struct wal *w, struct wal_write *b, uint32_t desc_pages,
                         uint32_t front_bytes, uint32_t n_summaries)
 {
     b->lsn = w->head.lsn;
@@ -211,15 +222,16 @@ static uint32_t pages_of(uint32_t bytes)
  * written. */
 static void close_pad(struct wal *w)
 {
-    struct wal_write *b = write_get(w);
+    struct wal_write *b = batch_get(w);
     write_front(b, w->front);
     uint32_t desc_pages = pages_of(b->desc_bytes);
     uint64_t rest = pages_to_end(w, w->head.lsn);
     assert(desc_pages <= rest);
+
     MARK("wal: wrapped");
     b->flags = WAL_PAD;
     b->payload_pages = (uint32_t)(rest - desc_pages);
-    write_place(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
+    place_batch(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
 }
 
 static void stop_expecting(struct wal *w)
@@ -228,11 +240,13 @@ static void stop_expecting(struct wal *w)
         timer_cancel(w->reactor, &w->expecting);
 }
 
-static void close_open(struct wal *w)
+/* Closes the open batch: gives it a position, queues it, and reports where its entries are. */
+static void close_open_batch(struct wal *w)
 {
     struct wal_write *b = w->open;
     w->open = NULL;
     stop_expecting(w);
+
     uint32_t desc_pages = pages_of(b->desc_bytes);
     uint64_t rest = pages_to_end(w, w->head.lsn);
     if (desc_pages + b->payload_pages > rest) {
@@ -243,9 +257,11 @@ static void close_open(struct wal *w)
         MARK("wal: page added, a PAD needs two");
         desc_pages++; /* A PAD needs two pages, so do not leave a single page. */
     }
-    assert(((uint64_t)desc_pages + b->payload_pages) * BLOCK_SIZE <= w->batch_max_bytes);
-    write_place(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
 
+    assert(((uint64_t)desc_pages + b->payload_pages) * BLOCK_SIZE <= w->batch_max_bytes);
+    place_batch(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
+
+    /* This batch's effects become the front of the next batch. */
     struct wal_front *closed = w->open_front;
     w->open_front = w->front;
     w->front = closed;
@@ -264,7 +280,7 @@ static void close_open(struct wal *w)
 /* ---- writing ---- */
 
 static void write_done(struct io_op *op);
-static void count_durable(struct wal *w);
+static void advance_durable(struct wal *w);
 
 /* Returns the work that the store has in the drive, including the batches that are being written.
  */
@@ -279,16 +295,20 @@ static uint64_t measure_load(const struct wal *w)
     return bytes;
 }
 
+/* Starts the writes of closed batches, in order, as far as the limit on writes in flight allows. */
 static void submit(struct wal *w)
 {
     while (w->in_flight < WAL_IN_FLIGHT_MAX && !list_empty(&w->queue)) {
         struct wal_write *b = container_of(w->queue.next, struct wal_write, link);
+
         /* The hook retries after the read has ended. */
         if (wal_read_conflicts(w, b->lsn, b->bytes))
             return;
+
         /* The write neither wraps, nor overwrites a batch that is durable and still kept. */
         assert(b->lsn % w->wal_bytes + b->bytes <= w->wal_bytes);
         assert(b->lsn >= w->durable_lsn && b->lsn + b->bytes <= w->tail.lsn + w->wal_bytes);
+
         list_remove(&b->link);
         list_push_back(&w->writing, &b->link);
         w->in_flight++;
@@ -324,13 +344,20 @@ static bool may_close(const struct wal *w, const struct wal_write *b)
 void wal_expect_write(struct wal *w)
 {
     struct wal_write *b = w->open;
-    if (!b || b->n_entries == 0 ||
-        (uint64_t)b->payload_pages * BLOCK_SIZE + b->barrier_bytes >= wal_flush_bytes(w))
+    if (!b || b->n_entries == 0)
         return;
+
+    /* A batch that already outweighs a flush gains little from waiting. */
+    if ((uint64_t)b->payload_pages * BLOCK_SIZE + b->barrier_bytes >= wal_flush_bytes(w))
+        return;
+
     for (uint32_t i = 0; i < b->n_entries; i++)
         if (b->placed[i].e->kind != ENTRY_WRITE || b->placed[i].e->nblocks < SLAB_BLOCKS)
             return;
+
     uint64_t now_ns = io_now(w->reactor);
+
+    /* The limit counts from the first call, so a steady stream cannot keep the batch open. */
     if (b->wait_until_ns == 0)
         b->wait_until_ns =
             now_ns + WAL_EXPECT_FLUSHES * wal_flush_bytes(w) * 1000 / w->drive_bytes_per_us;
@@ -356,7 +383,7 @@ void wal_kick(struct wal *w)
         return;
     submit(w);
     if (w->open && may_close(w, w->open) && list_empty(&w->queue)) {
-        close_open(w);
+        close_open_batch(w);
         submit(w);
     }
 }
@@ -396,24 +423,28 @@ static void note_latency(struct wal *w, const struct wal_write *b)
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 
-/* Batches complete in any order, but they are reported in sequence order (A5). */
+/* Batches complete in any order, but they are reported in sequence order, because an
+ * acknowledgement covers all earlier entries too (A5). */
 static void write_done(struct io_op *op)
 {
     struct wal_write *b = container_of(op, struct wal_write, op);
     struct wal *w = b->w;
     w->in_flight--;
     b->done = true;
-    if (w->state == WAL_DEAD ||
-        op->result != (int64_t)(b->flags & WAL_PAD ? b->iov[0].iov_len : b->bytes)) {
+
+    /* Of a PAD, only the descriptors are written. */
+    uint64_t written_bytes = b->flags & WAL_PAD ? b->iov[0].iov_len : b->bytes;
+    if (w->state == WAL_DEAD || op->result != (int64_t)written_bytes) {
         int err = op->result < 0 ? (int)op->result : -EIO;
         list_remove(&b->link);
-        write_put(b);
+        batch_put(b);
         if (w->state != WAL_DEAD)
             wal_die(w, err);
         return;
     }
+
     note_latency(w, b);
-    count_durable(w);
+    advance_durable(w);
 }
 
 struct wal_write *wal_barrier(struct wal *w, uint64_t bytes)
@@ -432,12 +463,12 @@ void wal_release(struct wal *w, struct wal_write *b)
         return;
     assert(b && b->barriers > 0);
     if (--b->barriers == 0 && b->done)
-        count_durable(w);
+        advance_durable(w);
 }
 
 /* Advances the durable position over the completed batches, up to the first gap or barrier, and
  * reports it. */
-static void count_durable(struct wal *w)
+static void advance_durable(struct wal *w)
 {
     uint64_t token = 0;
     bool has_token = false, started = false;
@@ -451,6 +482,7 @@ static void count_durable(struct wal *w)
             MARK("wal: batch done before the slabs that it refers to");
             break;
         }
+
         list_remove(&b->link);
         assert(b->seq == w->durable_seq + 1);
         w->durable_seq = b->seq;
@@ -461,8 +493,9 @@ static void count_durable(struct wal *w)
             has_token = true;
         }
         started |= (b->flags & WAL_START) != 0;
-        write_put(b);
+        batch_put(b);
     }
+
     if (started)
         wal_started(w);
     if (has_token)
@@ -474,11 +507,12 @@ void wal_start(struct wal *w)
     assert(!w->open && list_empty(&w->queue) && w->in_flight == 0);
     w->durable_lsn = w->start_lsn = w->head.lsn;
     w->durable_seq = w->head.seq - 1;
-    w->open = write_get(w);
+
+    w->open = batch_get(w);
     w->open->flags = WAL_START;
     wal_front_clear(w->open_front);
     write_front(w->open, w->front);
-    close_open(w);
+    close_open_batch(w);
     submit(w);
 }
 
@@ -495,12 +529,14 @@ static bool open_has_room(const struct wal *w, uint32_t record_bytes, uint32_t p
            b->n_entries < WAL_BATCH_ENTRIES_MAX;
 }
 
+/* Remembers an entry of the open batch, and adds its payload to the write without a copy. */
 static void open_add_entry(struct wal_write *b, struct entry *e, uint32_t pages, uint32_t body_at)
 {
     b->placed[b->n_entries++] = (struct wal_placed){entry_ref(e), body_at, b->payload_pages, pages};
     if (pages == 0)
         return;
     b->payload_pages += pages;
+
     /* Adjacent payloads in one buffer, as from a large request that was split into entries, share
      * an iovec. */
     struct iovec *last = &b->iov[b->n_iov - 1];
@@ -513,7 +549,7 @@ static void open_add_entry(struct wal_write *b, struct entry *e, uint32_t pages,
 
 static void open_begin(struct wal *w)
 {
-    w->open = write_get(w);
+    w->open = batch_get(w);
     write_front(w->open, w->front);
 }
 
@@ -542,24 +578,30 @@ static void append(struct wal *w, uint64_t token, const struct wal_record *r, st
     if (w->state == WAL_DEAD)
         return;
     assert(w->state == WAL_RUNNING);
+
     uint32_t bytes = wal_record_bytes(r), pages = wal_record_pages(r);
+
+    /* The batch must have room, and its summaries must be able to describe the record. */
     if (w->open && !(open_has_room(w, bytes, pages) && wal_front_note(w->open_front, r))) {
         MARK("wal: batch full");
-        close_open(w);
+        close_open_batch(w);
         submit(w);
         assert(!w->open); /* on_placed appends nothing */
     }
+
     if (!w->open) {
         open_begin(w);
         bool fits = open_has_room(w, bytes, pages) && wal_front_note(w->open_front, r);
         assert(fits);
     }
+
     struct wal_write *b = w->open;
     uint32_t at = b->desc_bytes;
     desc_reserve(b, at + bytes);
     memcpy(b->desc->data + at, r, bytes);
     b->desc_bytes = at + bytes;
     b->n_records++;
+
     open_take_token(w, token);
     if (e)
         open_add_entry(b, e, pages, at + (uint32_t)sizeof *r);
@@ -574,7 +616,8 @@ static void append_entry(struct wal *w, uint64_t token, struct entry *e, const u
     struct wal_record *r = (struct wal_record *)space;
     assert(sizeof *r + n <= sizeof space);
     assert(e->slot > 0 && (n_slabs > 0 || (e->kind == ENTRY_WRITE) == (e->payload != NULL)));
-    space[(sizeof *r + n - 1) / 8] = 0;
+
+    space[(sizeof *r + n - 1) / 8] = 0; /* The padding. */
     *r = (struct wal_record){.type = n_slabs ? WAL_WRITE_REF : WAL_ENTRY,
                              .flags = refill ? WAL_REFILL : 0,
                              .body_bytes = n};
@@ -614,7 +657,7 @@ static void append_slot(struct wal *w, uint64_t token, uint16_t type, uint64_t g
 void wal_append_promise(struct wal *w, uint64_t token, uint64_t group, const struct ballot *b,
                         uint64_t max_lease_ns)
 {
-    struct wal_promise p = {.group = group, .round = b->round, .max_lease_ns = max_lease_ns};
+    struct wal_promise p = {.group = group, .round = b->counter, .max_lease_ns = max_lease_ns};
     memcpy(p.proposer, b->proposer.b, sizeof p.proposer);
     append_small(w, token, WAL_PROMISE, &p, sizeof p);
 }
@@ -657,6 +700,7 @@ uint64_t wal_left(const struct wal *w)
 {
     if (w->state != WAL_RUNNING)
         return 0;
+
     uint64_t used = w->head.lsn - ring_floor(w);
     if (w->open) /* Include the page that closing may add. */
         used += ((uint64_t)pages_of(w->open->desc_bytes) + 1 + w->open->payload_pages) * BLOCK_SIZE;
@@ -692,7 +736,7 @@ uint64_t wal_durable_seq(const struct wal *w)
 struct wal_position wal_cut_position(struct wal *w)
 {
     if (w->state == WAL_RUNNING && w->open) {
-        close_open(w);
+        close_open_batch(w);
         submit(w);
     }
     return w->head;
@@ -713,9 +757,12 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
 {
     assert(tail->lsn >= w->tail.lsn && tail->lsn <= w->head.lsn);
     assert(redo_lsn >= tail->lsn && redo_lsn >= w->redo_lsn && redo_lsn <= w->head.lsn);
+
+    /* The index forgets the batches before the new tail. */
     uint32_t n = wal_index_below(&w->index, tail->lsn);
     assert(n == w->index.n ? tail->seq == w->head.seq
                            : tail->seq == wal_index_at(&w->index, n)->seq);
+
     w->index.first = (w->index.first + n) & (w->index.cap ? w->index.cap - 1 : 0);
     w->index.n -= n;
     w->tail = *tail;

@@ -21,6 +21,7 @@ static struct region *region_of(const struct batch *b, const struct batch_chunk 
     return r;
 }
 
+/* Returns true if chunk i is the batch's last chunk of its region. */
 static bool ends_region(const struct batch *b, uint32_t i)
 {
     return i + 1 == b->n_chunks || b->chunk[i + 1].changes != b->chunk[i].changes;
@@ -50,7 +51,9 @@ void batch_plan_hold(struct batch_chunk *c)
 bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c)
 {
     uint64_t through = c->changes->omits_through;
-    return through > 0 && overlay_changed_at(changes_of(c)) <= through &&
+    if (through == 0)
+        return false;
+    return overlay_changed_at(changes_of(c)) <= through &&
            map_head(b->map, region_of(b, c), c->index).birth <= through;
 }
 
@@ -59,9 +62,12 @@ bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c)
 bool batch_erases_blocks(const struct batch_chunk *c)
 {
     const struct overlay_region *r = c->changes;
-    return r->omits_through > 0 && r->number >= TEMPORARY_REGION && changes_of(c)->essential &&
-           bits_any(changes_of(c)->set, CHUNK_BLOCKS) &&
-           views_next(r->views, r->omits_through + 1) == VIEW_HEAD;
+    bool is_temporary = r->omits_through > 0 && r->number >= TEMPORARY_REGION;
+    if (!is_temporary)
+        return false;
+
+    bool is_written = changes_of(c)->essential && bits_any(changes_of(c)->set, CHUNK_BLOCKS);
+    return is_written && views_next(r->views, r->omits_through + 1) == VIEW_HEAD;
 }
 
 /* Returns true if the version may lack a block that both the previous and a later version hold.
@@ -73,13 +79,15 @@ static bool may_interrupt_sharing(const struct map *m, const struct version *v,
 {
     const struct cached_page *leaf = map_leaf(m, &v->pointer),
                              *older = dropped ? map_leaf(m, &dropped->pointer) : NULL;
+
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         const struct pointer *p = leaf ? &leaf->page->pointer[i] : &v->pointer,
                              *old = older ? &older->page->pointer[i] : NULL;
         if (p->state == POINTER_UNKNOWN)
             return true;
-        if (old && pointer_has_place(old) && !pointer_equal(old, p) &&
-            (p->state == POINTER_LOST || p->birth <= old->birth))
+
+        bool differs_from_placed_block = old && pointer_has_place(old) && !pointer_equal(old, p);
+        if (differs_from_placed_block && (p->state == POINTER_LOST || p->birth <= old->birth))
             return true;
     }
     return false;
@@ -92,6 +100,9 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
         return false;
     if (batch_erases_chunk(b, c) || batch_erases_blocks(c))
         return true;
+
+    /* The merge frees a dropped version's block if its neighbors do not hold it. If one of them has
+     * a gap, the versions beyond it must be checked too. */
     map_history(b->map, region_of(b, c), c->index, &h);
     for (uint32_t k = map_history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
         if (!map_history_is_near_unseen(&h, k, c->changes->views))
@@ -108,8 +119,11 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
 static uint32_t count_overwrites(const struct batch *b, const struct batch_chunk *c)
 {
     const struct overlay_chunk *changes = changes_of(c);
+
+    /* With several layers or with facts, only the merge can tell. */
     if (changes->n_buffered == 0 || changes->earlier || changes->facts || c->changes->anew)
         return 0;
+
     struct pointer head = map_head(b->map, region_of(b, c), c->index);
     const struct cached_page *leaf = map_leaf(b->map, &head);
     uint32_t n = 0;
@@ -141,6 +155,7 @@ uint32_t batch_take(struct batch *b, enum allocator_stream stream, uint32_t most
     b->taken_blocks += n;
     if (n > 0)
         return n;
+
     b->err = b->err ? b->err : -ENOSPC;
     *ret_place = 0;
     return most;
@@ -181,6 +196,7 @@ struct cached_page *batch_open_page(struct batch *b, const struct pointer *paren
         page_cache_pin(p);
         return p;
     }
+
     p = page_cache_new(&b->map->cache, id);
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         p->page->pointer[i] = *parent;
@@ -189,11 +205,13 @@ struct cached_page *batch_open_page(struct batch *b, const struct pointer *paren
 
 /* ---- one region ---- */
 
+/* Clears the stale mark of a chunk that the resync has finished. */
 static void settle(struct batch *b, struct region *r, unsigned chunk)
 {
     struct map_group *group = &b->map->group[r->row.group_page];
     if (!bit_get(r->row.stale, chunk))
         return;
+
     MARK("write-back: a chunk is no longer stale");
     map_set_stale(b->map, r, chunk, false);
     group->settled_chunks = minus_u64(group->settled_chunks, 1);
@@ -210,6 +228,9 @@ static struct cached_page *close_page(struct batch *b, struct cached_page *p,
         *parent = (struct pointer){0};
         return NULL;
     }
+
+    /* A page that the previous batch has placed is not in any checkpoint yet, so it keeps its
+     * place. */
     if (parent->state != POINTER_DATA || parent->place != last_place || p->rotten) {
         batch_release_page(b, p, parent);
         batch_place_page(b, p, STREAM_MAP);
@@ -217,6 +238,7 @@ static struct cached_page *close_page(struct batch *b, struct cached_page *p,
     return p;
 }
 
+/* Prepares the write of the region's page of heads. seal_region() sets its pointers. */
 static void change_heads(struct batch *b, struct region *r, struct batch_chunk *last)
 {
     struct page_id id = {r->row.group_page, r->row.region, PAGE_OF_HEADS, PAGE_LEAF};
@@ -226,6 +248,7 @@ static void change_heads(struct batch *b, struct region *r, struct batch_chunk *
                              b->last_heads_place);
 }
 
+/* The same for the page of histories, which is freed if no chunk has a history any more. */
 static void change_histories(struct batch *b, struct region *r, struct batch_chunk *first,
                              struct batch_chunk *last)
 {
@@ -235,6 +258,7 @@ static void change_histories(struct batch *b, struct region *r, struct batch_chu
     for (const struct batch_chunk *c = first; c <= last; c++)
         if (c->history_changed) /* seal_batch() sets the real pointer. */
             p->page->pointer[c->index] = (struct pointer){.birth = c->n_versions > 1};
+
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         empty &= p->page->pointer[i].birth == 0;
     last->histories = close_page(b, p, &r->row.histories, empty, b->last_histories_place);
@@ -252,21 +276,26 @@ static void prepare_region(struct batch *b, struct batch_chunk *first, struct ba
 {
     struct region *r = region_of(b, first);
     bool heads = false, histories = false, facts = false;
+
     for (struct batch_chunk *c = first; c <= last; c++) {
         if (changes_of(c)->settled)
             settle(b, r, c->index);
         if (needs_merge(changes_of(c)))
             merge_chunk(b, c, r);
+
         facts |= changes_of(c)->facts != NULL;
         heads |= c->head_changed;
         histories |= c->history_changed;
         if (!c->head_changed && !c->history_changed)
             continue;
+
+        /* A chunk is present if its head was written, or if it has a frozen version. */
         bool present = head_of(b, c)->v.pointer.state != POINTER_NEVER || c->n_versions > 1;
         heads |= present != bit_get(r->row.present, c->index);
         bit_assign(r->row.present, c->index, present);
         r->row.changed_at = max_u64(r->row.changed_at, overlay_changed_at(changes_of(c)));
     }
+
     /* If a rotten page of heads became readable again, it would lead to the blocks that were freed
      * with a dropped version, or to outdated blocks that the facts of a resync have not reached. */
     const struct cached_page *old_heads =
@@ -275,10 +304,13 @@ static void prepare_region(struct batch *b, struct batch_chunk *first, struct ba
     MARK_IF(!heads && is_rotten && histories, "write-back: rotten heads go with a version");
     MARK_IF(!heads && is_rotten && facts, "write-back: rotten heads go with an overridden fact");
     heads |= is_rotten;
+
     if (heads)
         change_heads(b, r, last);
     if (histories)
         change_histories(b, r, first, last);
+
+    /* The count is inexact after damage, but a region without histories has no such blocks. */
     if (!last->histories && r->row.histories.state == POINTER_NEVER)
         map_add_snapshot_blocks(b->map, r, -(int64_t)r->row.snapshot_blocks);
     if (heads || histories)
@@ -294,6 +326,7 @@ static void prepare_table(struct batch *b)
     for (uint32_t i = 0; i < t->n; i++)
         for (unsigned k = 0; k < TABLE_COPIES; k++)
             batch_release(b, t->place[i][k]);
+
     t->n = table_pages_count(t->next);
     for (uint32_t i = 0; i < t->n; i++)
         for (unsigned k = 0; k < TABLE_COPIES; k++)
@@ -342,15 +375,19 @@ static struct pointer seal_history(struct batch *b, const struct batch_chunk *c)
     const struct batch_version *v = &b->version[c->first_version];
     if (!c->history)
         return c->n_versions > 1 ? version_pack(&v->v) : (struct pointer){0};
+
     assert(c->n_versions <= PAGE_POINTERS + 1);
     *c->history->page = (struct map_page){0};
     for (uint32_t i = 0; i + 1 < c->n_versions; i++)
         c->history->page->pointer[i] = version_pack(&v[i].v);
+
     struct pointer p = seal_page(b, c->history);
     p.state = POINTER_HISTORY;
     return p;
 }
 
+/* Lists the writes of a region's pages. A page comes after its children, because its pointers hold
+ * their checksums. */
 static void seal_region(struct batch *b, const struct batch_chunk *first,
                         const struct batch_chunk *last)
 {
@@ -364,6 +401,7 @@ static void seal_region(struct batch *b, const struct batch_chunk *first,
         if (last->histories && c->history_changed)
             last->histories->page->pointer[c->index] = seal_history(b, c);
     }
+
     if (last->heads) {
         row->heads = seal_page(b, last->heads);
         b->last_heads_place = row->heads.place;
@@ -389,8 +427,11 @@ static int seal_batch(struct batch *b)
             first = last + 1;
         }
     }
+
     if (b->table)
         seal_table(b);
+
+    /* A place that is written twice has two owners, so the map is invalid. */
     if (b->n_writes > 1)
         qsort(b->write, b->n_writes, sizeof *b->write, by_place);
     for (uint32_t i = 1; i < b->n_writes && !b->err; i++)
@@ -403,6 +444,7 @@ int batch_prepare(struct batch *b)
 {
     uint64_t limit = b->taken_blocks + batch_need(b);
     assert(b->n_writes == 0);
+
     for (uint32_t first = 0, last = 0; last < b->n_chunks; last++) {
         if (ends_region(b, last)) {
             prepare_region(b, &b->chunk[first], &b->chunk[last]);
@@ -411,11 +453,13 @@ int batch_prepare(struct batch *b)
     }
     if (b->table)
         prepare_table(b);
+
     b->overdrawn_blocks += minus_u64(b->taken_blocks, limit);
     return seal_batch(b);
 }
 
-/* Each version that holds a block which the batch writes has a changed leaf. */
+/* Gives a block whose write has failed another place. Each version that holds the block has a
+ * changed leaf, so all pointers to it are in memory. */
 static void relocate_block(struct batch *b, struct batch_write w)
 {
     uint64_t failed = w.place;
@@ -426,17 +470,19 @@ static void relocate_block(struct batch *b, struct batch_write w)
         if (p && pointer_has_place(p) && p->place == failed)
             p->place = w.place;
     }
+
     w.failed = false;
     batch_add_write(b, &w);
 }
 
 /* A new place changes the checksums above it. Failures are rare, so all pages are written again.
- * Bad sectors are often adjacent, so each round takes its places from another slab. */
+ * Bad sectors are often adjacent, so each attempt takes its places from another slab. */
 int batch_relocate(struct batch *b)
 {
     uint32_t n = b->n_writes;
     b->n_writes = 0;
     allocator_close_slab(b->allocator, STREAM_RUNS);
+
     for (uint32_t i = 0; i < n; i++) {
         struct batch_write w = b->write[i];
         b->retired_blocks += w.failed;
@@ -450,6 +496,7 @@ int batch_relocate(struct batch *b)
             relocate_table_page(b, w.place);
         }
     }
+
     return seal_batch(b);
 }
 
@@ -469,6 +516,7 @@ void batch_clear(struct batch *b)
         unpin(c->histories);
         map_release(&c->hold);
     }
+
     free(b->table_pages);
     b->table_pages = NULL;
     b->table = NULL;

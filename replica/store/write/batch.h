@@ -6,7 +6,7 @@
  * Invariants:
  *  - A buffered block is written to its old place if no snapshot holds that. Other blocks and all
  *    changed pages of the map get places that are free in the current checkpoint header.
- *  - Each place is written at most once in a round of writes.
+ *  - Each place is written at most once in each attempt to write the batch.
  *  - A changed page stays pinned until it is written, so readers never look for it on disk. Until
  *    then they find the changed blocks in the frozen overlay.
  *  - A place that could not be written is never used again. */
@@ -85,7 +85,7 @@ uint64_t batch_need(const struct batch *b);
  * -EBADMSG if the map and the bitmap contradict each other. After an error, nothing may be written
  * any more. */
 MUST_USE int batch_prepare(struct batch *b);
-/* Gives the failed writes other places, and lists the writes of the next round. It has the same
+/* Gives the failed writes other places, and lists the writes of the next attempt. It has the same
  * results as batch_prepare(). */
 MUST_USE int batch_relocate(struct batch *b);
 /* Releases the pages and the holds, and empties the batch. */

@@ -60,14 +60,18 @@ int64_t budget_surplus(const struct budget *b)
     const struct allocator *a = allocator_of(b);
     uint64_t lead = max_u64(min_u64(LEAD_BLOCKS, b->extents->extent_blocks), LEAD_MIN_BLOCKS) +
                     (uint64_t)b->n_streams * 4 * CHARGE_MAX_BLOCKS;
+
     int64_t surplus =
         (int64_t)allocator_available(a) - (int64_t)(budget_reserved(b) + budget_reserve(b) + lead);
+
+    /* While large writes arrive, free blocks are not enough. They must be in whole slabs. */
     int64_t slabs = (int64_t)a->free_blocks[FREE_SLABS] - (int64_t)lead;
     return budget_wants_slabs(b) && slabs < surplus ? slabs : surplus;
 }
 
 /* ---- admission ---- */
 
+/* Returns the number of chunks or regions that each range of the entry touches. */
 static uint64_t count_spanned(const struct entry *e, uint64_t unit_blocks)
 {
     struct entry_ranges to = entry_ranges_of(e);
@@ -95,15 +99,21 @@ uint32_t budget_charge(const struct group *g, const struct entry *e)
         return TABLE_COPIES * (table_pages_count(g ? g->snapshots.table : NULL) + 1);
     if (!is_zeroing(e))
         return entry_charge(e);
+
     struct entry_ranges to = entry_ranges_of(e);
-    if (g && (snapshots_have_histories(&g->snapshots) || table_will_change(g) ||
-              group_is_witness(g) || group_is_coded(g)))
-        return to.n * entry_zeroing_charge(to.block[0], to.nblocks);
+    if (g) {
+        /* Such a group may need new pages of the map even for a whole chunk. */
+        bool has_snapshots = snapshots_have_histories(&g->snapshots) || table_will_change(g);
+        if (has_snapshots || group_is_witness(g) || group_is_coded(g))
+            return to.n * entry_zeroing_charge(to.block[0], to.nblocks);
+    }
+
     uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
     return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
                       count_spanned(e, REGION_BLOCKS));
 }
 
+/* Returns true if a range that begins or ends at this block covers only a part of a stale chunk. */
 static bool is_inside_stale_chunk(const struct budget *b, const struct group *g, uint64_t block)
 {
     if (!g || b->map->group[g->page].stale_chunks == 0 || block % CHUNK_BLOCKS == 0)
@@ -112,26 +122,32 @@ static bool is_inside_stale_chunk(const struct budget *b, const struct group *g,
     return r && bit_get(r->row.stale, block / CHUNK_BLOCKS % REGION_CHUNKS);
 }
 
+/* Returns the level of the reserve at which the entry must wait (see the table in budget.h). */
 static enum budget_level level_of(const struct budget *b, const struct entry *e)
 {
     const struct group *g = groups_find(b->groups, e->group);
     if (g && (g->committed.label.flags & LABEL_CATALOG))
         return RESERVE_TRIM; /* Volumes cannot be deleted without it. */
+
     if (e->kind == ENTRY_MEMBER) {
         uint32_t verb = e->u[0].table_change.verb;
         return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? RESERVE_TRIM : RESERVE_FREEING;
     }
+
     if (e->kind != ENTRY_WRITE) {
         struct entry_ranges to = entry_ranges_of(e);
+        /* A TRIM or ZERO is "lasting" if it may keep new pages of the map after the checkpoint. */
         bool lasting = g && (g->snapshots.views || group_records_zeroes(g, 0));
         for (unsigned k = 0; k < to.n; k++)
             lasting |= is_inside_stale_chunk(b, g, to.block[k]) ||
                        is_inside_stale_chunk(b, g, to.block[k] + to.nblocks);
         return lasting ? RESERVE_LASTING : RESERVE_TRIM;
     }
-    /* T9: an overwrite at a data member is a new block at a witness. */
-    return (e->flags & ENTRY_FROM_RESERVE) && !(g && group_is_witness(g)) ? RESERVE_OVERWRITE
-                                                                          : RESERVE_WRITE;
+
+    /* An overwrite at a data member is a new block at a witness, so the witness does not lend its
+     * reserve for it (T9). */
+    bool is_witness = g && group_is_witness(g);
+    return (e->flags & ENTRY_FROM_RESERVE) && !is_witness ? RESERVE_OVERWRITE : RESERVE_WRITE;
 }
 
 static uint32_t count_new_regions(const struct budget *b, const struct entry *e)
@@ -151,10 +167,14 @@ uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t 
     for (uint32_t i = 0; i < n; i++) {
         uint32_t charge = budget_charge(groups_find(b->groups, e[i]->group), e[i]);
         blocks += charge;
-        if (rows + 2 > map_free_rows(b->map) / 2) /* Otherwise the lookups cannot matter. */
+
+        /* While many rows are free, an estimate of two rows for each entry saves the lookups. */
+        if (rows + 2 > map_free_rows(b->map) / 2)
             rows += count_new_regions(b, e[i]);
         else
             rows += 2;
+
+        /* An entry that takes no space never waits. */
         if (charge > 0 &&
             (blocks > budget_spare(b, level_of(b, e[i])) || rows > map_free_rows(b->map)))
             return i;
@@ -170,11 +190,13 @@ bool budget_admits_recovered(const struct budget *b, const struct entry *e)
 
 /* ---- credits ---- */
 
+/* Moves the counts of the recently written groups on to the current second. */
 static void age_writers(struct budget *b)
 {
     uint64_t second = now_of(b) / NS_PER_S + 2; /* A group that was never written has 0. */
     if (second == b->second)
         return;
+
     b->n_earlier_writers = second == b->second + 1 ? b->n_writers : 0;
     b->n_writers = 0;
     b->second = second;
@@ -194,6 +216,7 @@ bool budget_ask_for_slabs(struct budget *b, const struct entry *e)
     return budget_spare(b, RESERVE_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
 }
 
+/* Returns the part of the blocks that each stream gets, even if it has not written recently. */
 static uint64_t least_share(const struct budget *b, uint64_t blocks)
 {
     return b->n_streams <= 1 ? blocks : blocks / 2 / b->n_streams;
@@ -238,7 +261,7 @@ bool budget_has_rows(const struct budget *b, uint64_t n)
 }
 
 /* Returns true if temporary fragments are stable, or so new that they probably will be soon. */
-static bool has_passing_fragments(const struct budget *b, const struct group *g)
+static bool has_expiring_fragments(const struct budget *b, const struct group *g)
 {
     return g->checkpoint.stable != g->stable || g->written_second > now_of(b) / NS_PER_S;
 }
@@ -255,22 +278,27 @@ static bool stays_out_of_rows(const struct budget *b)
     uint64_t n = map_free_rows(b->map);
     if (!budget_is_out_of_rows(b))
         return false;
+
+    /* The rows of temporary fragments become free when those are stable. */
     list_for_each(l, &b->groups->active) {
         const struct group *g = container_of(l, struct group, active_link);
-        if (has_passing_fragments(b, g) || g->checkpoint.image)
+        if (has_expiring_fragments(b, g) || g->checkpoint.image)
             n += count_temporary_rows(b, g);
     }
     return minus_u64(n, kept_rows(b)) * ROW_CHARGE < CHARGE_MAX_BLOCKS;
 }
 
-static uint64_t count_passing_fragments(const struct budget *b)
+/* Returns the temporary blocks that a checkpoint will probably free. They are counted only while
+ * space is low, because that takes time for each active group. */
+static uint64_t count_expiring_fragments(const struct budget *b)
 {
     uint64_t n = 0;
     if (!budget_is_low(b))
         return 0;
+
     list_for_each(l, &b->groups->active) {
         const struct group *g = container_of(l, struct group, active_link);
-        if (has_passing_fragments(b, g))
+        if (has_expiring_fragments(b, g))
             n += b->map->group[g->page].temporary_blocks;
     }
     return n;
@@ -283,20 +311,28 @@ static uint64_t best_spare(const struct budget *b, enum budget_level level)
     const struct allocator *a = allocator_of(b);
     uint64_t replaced = (uint64_t)(b->large->active.n + b->large->frozen.n) * SLAB_BLOCKS;
     return minus_u64(
-        allocator_available(a) + a->pending_blocks + replaced + count_passing_fragments(b),
+        allocator_available(a) + a->pending_blocks + replaced + count_expiring_fragments(b),
         budget_reserved(b) - overlay_need(b) + budget_reserve(b) * level / RESERVE_CREDIT);
 }
 
 bool budget_expects_space(const struct budget *b)
 {
-    bool trims = b->overlay->active.frees_space || b->overlay->frozen.frees_space;
+    /* Checkpoints free the blocks of dropped groups and deleted snapshots. */
     if (!list_empty(&b->groups->dropped) || !list_empty(&b->groups->reclaiming) ||
         b->overlay->frozen.reclaims)
         return true;
-    return !stays_out_of_rows(b) &&
-           (extents_can_grow(b->extents) ||
-            least_share(b, best_spare(b, RESERVE_CREDIT)) >= CHARGE_MAX_BLOCKS ||
-            (trims && now_of(b) >= b->trims_futile_until_ns));
+
+    /* Free blocks are of no use without free rows in the region table. */
+    if (stays_out_of_rows(b))
+        return false;
+
+    if (extents_can_grow(b->extents))
+        return true;
+    if (least_share(b, best_spare(b, RESERVE_CREDIT)) >= CHARGE_MAX_BLOCKS)
+        return true;
+
+    bool has_trims = b->overlay->active.frees_space || b->overlay->frozen.frees_space;
+    return has_trims && now_of(b) >= b->trims_futile_until_ns;
 }
 
 /* Overwrites borrow the blocks of the emergency credits until the next checkpoint header. Front
@@ -309,18 +345,21 @@ static bool is_emergency_space_lent(const struct budget *b)
     return best > eighth / 4 && budget_spare(b, RESERVE_EMERGENCY) < min_u64(eighth / 2, best / 3);
 }
 
-/* A write that follows a trim of its own volume must get the blocks which that trim frees, even if
- * earlier trims were futile. The front end limits how long its later trims prolong the wait. */
+/* Returns true if a group of the same volume has a trim that no checkpoint contains yet. A write
+ * that follows a trim of its own volume must get the blocks which that trim frees, even if earlier
+ * trims were futile. The front end limits how long its later trims prolong the wait. */
 static bool has_unsaved_trim(const struct budget *b, const struct group *g)
 {
     uint64_t volume = label_volume(&g->committed.label, group_of_key(g->id));
     if (budget_is_out_of_rows(b))
         return false;
+
     list_for_each(l, &b->groups->active) {
-        const struct group *o = container_of(l, struct group, active_link);
-        bool frozen = o->trim_phase == b->env->read_phase && b->overlay->frozen.frees_space;
-        if ((o->trim_phase > b->env->read_phase || frozen) &&
-            label_volume(&o->committed.label, group_of_key(o->id)) == volume)
+        const struct group *other = container_of(l, struct group, active_link);
+        /* The trim is in the overlay's frozen generation, or in the active one. */
+        bool frozen = other->trim_phase == b->env->read_phase && b->overlay->frozen.frees_space;
+        if ((other->trim_phase > b->env->read_phase || frozen) &&
+            label_volume(&other->committed.label, group_of_key(other->id)) == volume)
             return true;
     }
     return false;
@@ -329,11 +368,13 @@ static bool has_unsaved_trim(const struct budget *b, const struct group *g)
 void budget_credits(struct budget *b, const struct group *g, struct credits *ret)
 {
     uint64_t rows = spare_rows(b) * ROW_CHARGE;
+
     age_writers(b);
     ret->blocks = min_u64(share_of(b, g, budget_spare(b, RESERVE_CREDIT)), credit_by_rows(b, g));
     /* Few volumes use emergency credits at once, and each uses little. So they are not divided. */
     ret->emergency_blocks = (uint32_t)min_u64(min_u64(budget_spare(b, RESERVE_EMERGENCY), rows),
                                               budget_reserve(b) / RESERVE_CREDIT);
+
     ret->growing = budget_expects_space(b) || is_emergency_space_lent(b) || has_unsaved_trim(b, g);
 }
 
@@ -348,9 +389,13 @@ bool budget_is_low(const struct budget *b)
 /* In a coded group, even an overwrite needs a row, and only a checkpoint returns it. */
 static bool wants_temporary_rows(const struct budget *b)
 {
-    if (!budget_is_out_of_rows(b) ||
-        (stays_out_of_rows(b) && map_free_rows(b->map) > kept_rows(b) / 2))
+    if (!budget_is_out_of_rows(b))
         return false;
+
+    /* A checkpoint that cannot end the shortage is worth it only when the last rows run out. */
+    if (stays_out_of_rows(b) && map_free_rows(b->map) > kept_rows(b) / 2)
+        return false;
+
     list_for_each(l, &b->groups->active) {
         const struct group *g = container_of(l, struct group, active_link);
         if (g->checkpoint.stable != g->stable && !g->dropped && count_temporary_rows(b, g) > 0)
@@ -365,10 +410,16 @@ bool budget_wants_checkpoint(const struct budget *b)
     const struct overlay_generation *active = &b->overlay->active;
     if (wants_temporary_rows(b))
         return true;
+
     if ((active->n_chunks == 0 && b->large->active.n == 0) || !budget_is_low(b))
         return false;
-    return active->frees_space || b->env->caller_waits || budget_expects_space(b) ||
-           is_emergency_space_lent(b) || active->need > budget_reserve(b) / RESERVE_CREDIT;
+
+    /* Space is low, so the checkpoint starts if it frees blocks or if a request waits for it. */
+    if (active->frees_space || b->env->caller_waits || budget_expects_space(b))
+        return true;
+
+    /* It also starts when overwrites have borrowed much of the reserve. */
+    return is_emergency_space_lent(b) || active->need > budget_reserve(b) / RESERVE_CREDIT;
 }
 
 /* Writes wait while trims may free space. A stream of trims that free nothing must not make the

@@ -31,7 +31,8 @@ bool checkpoint_is_useful(const struct checkpoint *c)
     return c->env->changes != c->saved_changes || c->blocks->overlay->active.n_chunks > 0;
 }
 
-/* The blocks that large writes replace are free only after a checkpoint header. */
+/* Returns how many blocks of large writes may wait for a checkpoint. The blocks that large writes
+ * replace are free only after a checkpoint header. */
 static uint64_t loose_limit(const struct checkpoint *c)
 {
     uint64_t limit = min_u64(LOOSE_BLOCKS_MAX, c->log_space->ring_bytes / 2 / BLOCK_SIZE);
@@ -67,12 +68,14 @@ bool checkpoint_is_wanted(struct checkpoint *c)
     bool by_space = budget_wants_checkpoint(c->budget);
     bool by_memory =
         active->bytes > (c->env->caller_waits ? 0 : limit / 16) && is_short_of_memory(c);
+
     MARK_IF(by_resync, "checkpoint: wanted by a resync");
     MARK_IF(by_overlay, "checkpoint: wanted by the overlay");
     MARK_IF(by_layers, "checkpoint: wanted by many snapshots");
     MARK_IF(by_large, "checkpoint: wanted by large writes");
     MARK_IF(by_space, "checkpoint: wanted by a full disk");
     MARK_IF(by_memory, "checkpoint: wanted by memory");
+
     return by_resync || by_overlay || by_layers || by_large || by_space || by_memory ||
            has_dropped_group_to_free(c) || reclaim_is_wanted(c->blocks, c->budget) ||
            log_space_wants_checkpoint(c->log_space, checkpoint_is_useful(c));
@@ -90,10 +93,13 @@ static uint32_t erase_region(struct checkpoint *c, struct region *r)
         overlay_find_region(&overlay->active, r->row.group_page, r->row.region);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         map_set_stale(c->blocks->map, r, i, false);
+
     if (!changes && map_region_is_empty(r)) {
         map_remove_region(c->blocks->map, r);
         return 0;
     }
+
+    /* Each chunk is set to NEVER, so that write-back releases all its blocks. */
     bool histories = r->row.histories.state == POINTER_DATA;
     for (unsigned i = 0; i < REGION_CHUNKS; i++) {
         if (!bit_get(r->row.present, i) && !(changes && changes->chunk[i]))
@@ -107,6 +113,7 @@ static uint32_t erase_region(struct checkpoint *c, struct region *r)
         if (histories)
             overlay_reserve_history(overlay, r->row.group_page, number, 0);
     }
+
     return histories ? DROP_HISTORIES_WEIGHT : 1;
 }
 
@@ -120,6 +127,7 @@ static void erase_dropped_groups(struct checkpoint *c)
         const struct map_group *regions = &c->blocks->map->group[g->page];
         for (uint32_t i = regions->n; i-- > 0 && erased < most;)
             erased += erase_region(c, regions->ref[i].region);
+
         g->checkpoint.releasing = regions->n == 0 && g->users == 0;
         if (g->checkpoint.releasing)
             groups_touch(groups_of(c), g);
@@ -128,36 +136,51 @@ static void erase_dropped_groups(struct checkpoint *c)
 
 /* ---- the start ---- */
 
-/* With an older checkpoint header, the commit of a group whose resync is beginning would apply
- * local entries that were never chosen. */
+/* Records the commit of each group that the checkpoint saves or that has unapplied entries. */
 static void append_commits(struct checkpoint *c)
 {
-    groups_for_each_active(g, groups_of(c)) if ((g->dirty || g->applied < g->log.last) &&
-                                                group_commit(g) > 0 && !g->dropped &&
-                                                g->resync.starting == RESYNC_START_NONE)
-        wal_append_commit(c->wal, env_next_token(c->env), g->id, group_commit(g));
+    groups_for_each_active(g, groups_of(c)) {
+        /* With an older checkpoint header, the commit of a group whose resync is beginning would
+         * apply local entries that were never chosen. */
+        if (g->dropped || g->resync.starting != RESYNC_START_NONE)
+            continue;
+
+        if ((g->dirty || g->applied < g->log.last) && group_commit(g) > 0)
+            wal_append_commit(c->wal, env_next_token(c->env), g->id, group_commit(g));
+    }
 }
 
+/* Copies the state of a dirty group into its "image", which is the page that this checkpoint will
+ * write. The group itself continues to change meanwhile. */
 static void take_image(struct checkpoint *c, struct group *g)
 {
     g->checkpoint.frozen_applied = g->applied;
     if (!g->dirty)
         return;
+
     g->dirty = false;
     g->checkpoint.image = must_calloc(1, sizeof *g->checkpoint.image);
+
+    /* A page of zeroes is absent from meta, which frees it. */
     if (g->checkpoint.releasing)
         return;
+
+    /* The checkpoints that begin a resync must not also complete it. */
     if (g->resync.completing == COMPLETE_WANTED && g->resync.starting == RESYNC_START_NONE) {
         assert(g->resync.needed && c->blocks->map->group[g->page].stale_chunks == 0);
         g->resync.completing = COMPLETE_IN_IMAGE;
     }
+
     groups_fill_page(g, g->checkpoint.image);
+
+    /* The group's page has no room for the end of a long list of clients. */
     if (*membership_end(&g->committed) || g->uncommitted) {
         struct clients_page *p = g->checkpoint.clients = must_calloc(1, sizeof *p);
         memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
         if (g->uncommitted)
             memcpy(p->uncommitted, membership_end(g->uncommitted), sizeof p->uncommitted);
     }
+
     /* Only memory knows divergent blocks, so a restart must scrub from the beginning. */
     if (g->scrub.next > 0 && damage_has_divergent(c->blocks->damage, g->page))
         g->checkpoint.image->scrub_next = 0;
@@ -172,14 +195,19 @@ static void freeze_table(struct checkpoint *c, struct group *g)
     g->table_reserved = 0;
 }
 
+/* Freezes the overlay, and gives write-back the facts about each group as they are now. */
 static void freeze_overlay(struct checkpoint *c)
 {
     struct write_back *w = c->write_back;
     write_back_begin(w);
-    /* A drive with slow flushes may seek for each write, and clients notice no such fraction. */
+
+    /* A drive with slow flushes may seek for each write, so adjacent blocks are merged even beside
+     * clients. A write that takes a sixteenth of a flush does not delay them noticeably. */
     w->least_merged_blocks =
         (uint32_t)min_u64(wal_flush_bytes(c->wal) / 16 / BLOCK_SIZE, WRITE_BACK_MERGE_BLOCKS);
-    groups_for_each_active(g, groups_of(c)) freeze_table(c, g);
+
+    groups_for_each_active(g, groups_of(c))
+        freeze_table(c, g);
     for (uint32_t i = 0; i < w->n_regions; i++) {
         const struct group *g = groups_of(c)->by_page[w->region[i]->group_page];
         w->region[i]->views = g->snapshots.frozen_views;
@@ -193,30 +221,46 @@ void checkpoint_start(struct checkpoint *c)
     assert(c->state == CHECKPOINT_IDLE && c->env->ready && !c->env->dead);
     c->state = CHECKPOINT_COMMIT;
     c->env->checkpoint_requested = false;
+
+    /* These steps add work to the overlay, so they precede the freeze. */
     erase_dropped_groups(c);
-    groups_for_each_active(g, groups_of(c)) stable_begin_checkpoint(c->blocks, g);
+    groups_for_each_active(g, groups_of(c))
+        stable_begin_checkpoint(c->blocks, g);
     reclaim_step(c->blocks, c->budget);
+
+    /* Fix the position in the WAL, and the state of the groups at that position. */
     append_commits(c);
     log_space_cut(c->log_space);
-    groups_for_each_active(g, groups_of(c)) take_image(c, g);
+    groups_for_each_active(g, groups_of(c))
+        take_image(c, g);
     c->saved_changes = c->env->changes;
     c->token = c->env->token;
+
+    /* Write-back waits for the reads that have begun until now. */
     c->env->read_phase++;
     assert(c->env->n_reads[c->env->read_phase & 1] == 0); /* Only two phases have reads. */
+
+    /* These limits set the pace of write-back. */
     c->wal_room = min_u64(log_space_checkpoint_bytes(c->log_space), wal_room(c->wal) / 2);
     c->slabs_taken = c->large->taken_blocks;
     c->slab_room = loose_limit(c) / 2;
+
     large_freeze(c->large);
     freeze_overlay(c);
 }
 
 /* ---- write-back ---- */
 
+/* Returns true if a slow write-back would make requests wait. */
 static bool is_short_of_room(const struct checkpoint *c)
 {
-    return c->env->caller_waits || log_space_is_short(c->log_space) || is_short_of_memory(c) ||
-           overlay_bytes(c->blocks->overlay) > c->env->options.overlay_bytes / 4 * 3 ||
-           budget_is_low(c->budget) || c->large->taken_blocks - c->slabs_taken > c->slab_room;
+    if (c->env->caller_waits || log_space_is_short(c->log_space) || is_short_of_memory(c))
+        return true;
+
+    bool overlay_is_nearly_full =
+        overlay_bytes(c->blocks->overlay) > c->env->options.overlay_bytes / 4 * 3;
+    bool has_used_slab_room = c->large->taken_blocks - c->slabs_taken > c->slab_room;
+    return overlay_is_nearly_full || budget_is_low(c->budget) || has_used_slab_room;
 }
 
 static struct throttle_input throttle_input_of(const struct checkpoint *c)
@@ -227,9 +271,12 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
     bool has_resynced = o->frozen.resynced_bytes > 0;
     bool has_clients =
         env_has_clients(c->env) || (has_resynced && background_has_clients(&c->env->background));
+
+    /* Peers keep their logs for the beginning of a resync only for a limited time. */
+    bool must_hurry = c->env->closing || c->n_urgent > 0;
+
     return (struct throttle_input){
-        /* Peers keep their logs for the beginning of a resync only for a limited time. */
-        .gentle = has_clients && !c->env->closing && c->n_urgent == 0 && !is_short_of_room(c),
+        .gentle = has_clients && !must_hurry && !is_short_of_room(c),
         .resync_waits = !list_empty(&groups_of(c)->resyncing),
         .resync_is_urgent = c->resync_is_urgent,
         .resync_floor_bytes_per_s = has_resynced ? c->resync_floor_bytes_per_s : 0,
@@ -241,24 +288,30 @@ static struct throttle_input throttle_input_of(const struct checkpoint *c)
 
 /* ---- the checkpoint header ---- */
 
+/* Begins the commit of meta. It fills in the checkpoint header, and completes the groups' pages
+ * with their new floors and the places of their tables. */
 static void begin_header(struct checkpoint *c)
 {
     struct batch *batch = &c->write_back->batch;
     /* Everything that the header will refer to has been written and flushed. */
     assert(c->blocks->overlay->frozen.regions.n == 0 && list_empty(&c->write_back->tables));
     assert(c->write_back->in_flight == 0 && c->extents->n_flushing == 0);
+
     struct root *header = meta_commit_begin(c->meta);
     header->retired_blocks += batch->retired_blocks + large_release_frozen(c->large);
     header->replaced_pages += batch->replaced_pages;
     batch->retired_blocks = batch->replaced_pages = 0;
     log_space_fill_header(c->log_space, header);
-    groups_for_each_active(g, groups_of(c))
-    {
+
+    groups_for_each_active(g, groups_of(c)) {
         g->checkpoint.next_floor = log_space_next_floor(c->log_space, g);
         if (g->checkpoint.image && !g->dropped)
             g->checkpoint.image->floor = slot_index_pos(&g->log, g->checkpoint.next_floor);
+
+        /* The table is written, so its reservation ends. */
         groups_of(c)->reserved_blocks -= g->frozen_table_reserved;
         g->frozen_table_reserved = 0;
+
         if (!g->checkpoint.image)
             continue;
         assert(g->checkpoint.image->floor.slot <= g->checkpoint.image->applied.slot);
@@ -269,14 +322,17 @@ static void begin_header(struct checkpoint *c)
     }
 }
 
+/* Frees the group's image, and raises its floor now that the checkpoint header is durable. */
 static void finish_group(struct checkpoint *c, struct group *g)
 {
     free(g->checkpoint.image);
     free(g->checkpoint.clients);
     g->checkpoint.image = NULL;
     g->checkpoint.clients = NULL;
+
     log_space_end_copies(g);
     stable_end_checkpoint(c->blocks, g);
+
     if (g->checkpoint.next_floor <= g->log.base.slot)
         return;
     struct log_pos floor = slot_index_pos(&g->log, g->checkpoint.next_floor);
@@ -284,6 +340,7 @@ static void finish_group(struct checkpoint *c, struct group *g)
     c->on_floor(c->user, g);
 }
 
+/* The checkpoint header is durable, so the space that only its predecessor needed becomes free. */
 static void finish(struct checkpoint *c)
 {
     struct groups *groups = groups_of(c);
@@ -291,9 +348,13 @@ static void finish(struct checkpoint *c)
     budget_on_checkpoint(c->budget);
     overlay_end_frozen(c->blocks->overlay);
     log_space_trim(c->log_space);
+
     c->state = CHECKPOINT_IDLE;
     c->n_done++;
-    groups_for_each_active(g, groups) finish_group(c, g);
+    groups_for_each_active(g, groups)
+        finish_group(c, g);
+
+    /* A group that is clean and has an empty log costs later checkpoints no time. */
     list_for_each_safe(n, &groups->active) {
         struct group *g = container_of(n, struct group, active_link);
         log_space_note_group(c->log_space, g);
@@ -303,6 +364,7 @@ static void finish(struct checkpoint *c)
         else if (!g->dirty && slot_index_length(&g->log) == 0)
             list_remove(n);
     }
+
     env_note_room(c->env);
     c->on_checkpoint(c->user);
 }
@@ -332,24 +394,31 @@ static void await_flushes_of_slabs(struct checkpoint *c)
 void checkpoint_advance(struct checkpoint *c)
 {
     const struct store_env *env = c->env;
+
+    /* Write-back needs durable COMMIT records, and must not change a place that an earlier read
+     * uses. */
     if (c->state == CHECKPOINT_COMMIT && env->durable_token >= c->token &&
         env->n_reads[(env->read_phase - 1) & 1] == 0) {
         confirm_large_writes(c);
         c->state = CHECKPOINT_WRITE_BACK;
     }
+
     if (c->state == CHECKPOINT_WRITE_BACK) {
         struct throttle_input input = throttle_input_of(c);
         if (write_back_advance(c->write_back, &input))
             c->state = CHECKPOINT_FLUSH;
     }
+
     if (c->state == CHECKPOINT_FLUSH && extents_flush(c->extents)) {
         await_flushes_of_slabs(c);
         c->state = CHECKPOINT_CONFIRM;
     }
+
     if (c->state == CHECKPOINT_CONFIRM && env->durable_token >= c->token) {
         begin_header(c);
         c->state = CHECKPOINT_META;
     }
+
     if (c->state == CHECKPOINT_META && meta_commit_advance(c->meta))
         finish(c);
 }

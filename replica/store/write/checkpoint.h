@@ -9,6 +9,7 @@
  *    again.
  *  - FLUSH: flush the extents. Pages of the map are flushed together with the data, because nothing
  *    refers to either before the checkpoint header does.
+ *  - CONFIRM: wait for the records of large writes that the checkpoint header depends on.
  *  - META: write the changed pages of meta, and then the checkpoint header. Only then do released
  *    blocks become free, may the WAL before the new tail be overwritten, and do the logs' floors
  *    rise.

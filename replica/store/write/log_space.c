@@ -4,9 +4,10 @@
 
 #include "base/util/mark.h"
 
-#define for_each_unapplied(i, g)                                                      \
-    for (uint64_t i##_slot = (g)->applied + 1; i##_slot <= (g)->log.last; i##_slot++) \
-        for (struct slot_info *i = slot_at(&(g)->log, i##_slot); i; i = NULL)
+/* Visits the struct slot_info of each slot above `applied`. The inner loop only declares it. */
+#define for_each_unapplied(info, g)                                                            \
+    for (uint64_t info##_slot = (g)->applied + 1; info##_slot <= (g)->log.last; info##_slot++) \
+        for (struct slot_info *info = slot_at(&(g)->log, info##_slot); info; info = NULL)
 
 static bool ring_is_small(const struct log_space *l)
 {
@@ -36,18 +37,20 @@ uint64_t log_space_checkpoint_bytes(const struct log_space *l)
 
 /* Returns the WAL space for a copy of the entry. The batch header is not counted, because many
  * entries share it. */
-static uint64_t copy_bytes(const struct slot_info *i)
+static uint64_t copy_bytes(const struct slot_info *info)
 {
-    return sizeof(struct wal_record) + entry_encoded_bytes(i->entry) +
-           (i->large ? i->large->n * sizeof i->large->slab[0] : entry_payload_bytes(i->entry));
+    return sizeof(struct wal_record) + entry_encoded_bytes(info->entry) +
+           (info->large ? info->large->n * sizeof info->large->slab[0]
+                        : entry_payload_bytes(info->entry));
 }
 
 /* Returns the WAL space for copies of all unapplied entries before LSN `limit`. */
 static uint64_t bytes_before(const struct log_space *l, uint64_t limit)
 {
     uint64_t bytes = 0;
-    groups_for_each_active(g, l->groups) for_each_unapplied(i, g) bytes +=
-        i->entry && i->place.desc_lsn < limit ? copy_bytes(i) : 0;
+    groups_for_each_active(g, l->groups)
+        for_each_unapplied(info, g)
+            bytes += info->entry && info->place.desc_lsn < limit ? copy_bytes(info) : 0;
     return bytes;
 }
 
@@ -57,8 +60,10 @@ static uint64_t bytes_before(const struct log_space *l, uint64_t limit)
 static uint64_t first_unwritten(const struct log_space *l)
 {
     uint64_t first = UINT64_MAX;
-    groups_for_each_active(g, l->groups) for_each_unapplied(i, g) if (i->large && i->large->write)
-        first = min_u64(first, i->place.desc_lsn);
+    groups_for_each_active(g, l->groups)
+        for_each_unapplied(info, g)
+            if (info->large && info->large->write)
+                first = min_u64(first, info->place.desc_lsn);
     return first;
 }
 
@@ -112,8 +117,9 @@ bool log_space_is_short(const struct log_space *l)
 void log_space_note_group(struct log_space *l, const struct group *g)
 {
     uint64_t length = slot_index_length(&g->log), applied = g->applied - g->log.base.slot;
-    l->long_log |= (length > STORE_SLOTS_MAX / 2 && applied >= 256) ||
-                   (g->log.n_runs > RUNS_MAX / 4 * 3 && applied > 0);
+    bool has_many_slots = length > STORE_SLOTS_MAX / 2 && applied >= 256;
+    bool has_many_runs = g->log.n_runs > RUNS_MAX / 4 * 3 && applied > 0;
+    l->long_log |= has_many_slots || has_many_runs;
     l->very_long_log |= length > STORE_SLOTS_MAX / 4 * 3;
 }
 
@@ -121,9 +127,11 @@ void log_space_note_group(struct log_space *l, const struct group *g)
  * checkpoint then copies forward some of the entries between the gaps. */
 static bool is_full_of_gaps(const struct log_space *l, uint64_t live, bool changed)
 {
-    if (wal_room(l->wal) >= l->ring_bytes / 8 || live <= l->ring_bytes / 4 ||
-        (l->futile && !changed))
+    if (wal_room(l->wal) >= l->ring_bytes / 8 || live <= l->ring_bytes / 4)
         return false;
+    if (l->futile && !changed) /* Another checkpoint would achieve nothing either. */
+        return false;
+
     return live - l->ring_bytes / 4 > bytes_before(l, UINT64_MAX) &&
            first_unwritten(l) == UINT64_MAX;
 }
@@ -132,8 +140,12 @@ bool log_space_wants_checkpoint(const struct log_space *l, bool changed)
 {
     uint64_t head = wal_head_lsn(l->wal), live = head - l->redo_lsn;
     uint64_t step = log_space_checkpoint_bytes(l);
+
+    /* `live` is the part of the WAL that recovery needs. When it is long, checkpoints follow each
+     * other sooner. */
     bool by_wal = live > step && head - l->started_lsn > (live > live_max(l) ? step / 4 : step);
     bool by_gaps = !by_wal && is_full_of_gaps(l, live, changed);
+
     MARK_IF(by_wal, "checkpoint: wanted by the WAL");
     MARK_IF(by_gaps, "checkpoint: wanted by a log full of gaps");
     MARK_IF(l->long_log, "checkpoint: wanted by a long log");
@@ -145,16 +157,18 @@ bool log_space_wants_checkpoint(const struct log_space *l, bool changed)
 static void copy_group_forward(struct log_space *l, struct group *g, uint64_t limit)
 {
     for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
-        struct slot_info *i = slot_at(&g->log, slot);
-        if (!i->entry || i->place.desc_lsn >= limit)
+        struct slot_info *info = slot_at(&g->log, slot);
+        if (!info->entry || info->place.desc_lsn >= limit)
             continue;
-        MARK_IF(i->large, "checkpoint: reference copied forward");
+
+        MARK_IF(info->large, "checkpoint: reference copied forward");
         MARK("checkpoint: entry copied forward");
-        if (i->large)
-            wal_append_ref(l->wal, env_next_token(l->env), i->entry, i->large->slab, true);
+        if (info->large)
+            wal_append_ref(l->wal, env_next_token(l->env), info->entry, info->large->slab, true);
         else
-            wal_append_entry(l->wal, env_next_token(l->env), i->entry, true);
-        i->copied = true; /* The new place cannot be read before it is durable. */
+            wal_append_entry(l->wal, env_next_token(l->env), info->entry, true);
+
+        info->copied = true; /* The new place cannot be read before it is durable. */
         if (!g->checkpoint.copied_first)
             g->checkpoint.copied_first = slot;
         g->checkpoint.copied_last = slot;
@@ -167,6 +181,7 @@ static uint64_t limit_for(const struct log_space *l, uint64_t limit, uint64_t by
 {
     if (bytes_before(l, limit) <= bytes)
         return limit;
+
     MARK("checkpoint: some of what waits is copied forward");
     uint64_t fits = l->tail_lsn;
     while (limit - fits > 1) {
@@ -194,24 +209,27 @@ static void copy_forward(struct log_space *l)
 {
     if (l->cut.lsn < live_max(l))
         return;
+
     /* Copying the entries after an unwritten entry would gain nothing. */
     uint64_t limit = min_u64(l->cut.lsn - live_max(l), first_unwritten(l));
     limit = limit_for(l, limit, copies_max(l));
-    groups_for_each_active(g, l->groups) copy_group_forward(l, g, limit);
+    groups_for_each_active(g, l->groups)
+        copy_group_forward(l, g, limit);
 }
 
 void log_space_end_copies(struct group *g)
 {
     uint64_t slot = max_u64(g->checkpoint.copied_first, g->log.base.slot + 1);
-    for (; g->checkpoint.copied_first && slot <= g->checkpoint.copied_last && slot <= g->log.last;
-         slot++) {
-        struct slot_info *i = slot_at(&g->log, slot);
-        i->copied = false;
+    uint64_t last = min_u64(g->checkpoint.copied_last, g->log.last);
+    for (; g->checkpoint.copied_first && slot <= last; slot++) {
+        struct slot_info *info = slot_at(&g->log, slot);
+        info->copied = false;
         if (slot <= g->applied) {
-            entry_unref(i->entry);
-            i->entry = NULL;
+            entry_unref(info->entry);
+            info->entry = NULL;
         }
     }
+
     g->checkpoint.copied_first = g->checkpoint.copied_last = 0;
 }
 
@@ -229,6 +247,7 @@ static struct wal_position batch_of(const struct log_space *l, uint64_t lsn)
             break;
         p = next;
     }
+
     assert(p.lsn <= lsn);
     return p;
 }
@@ -244,18 +263,17 @@ static struct wal_position redo_position(struct log_space *l)
 {
     uint64_t low = l->cut.lsn;
     l->barrier_lsn = UINT64_MAX;
-    groups_for_each_active(g, l->groups)
-    {
-        for_each_unapplied(i, g)
-        {
-            if (i->state != SLOT_VALUE || i->copied)
+    groups_for_each_active(g, l->groups) {
+        for_each_unapplied(info, g) {
+            if (info->state != SLOT_VALUE || info->copied)
                 continue;
-            if (i->place.desc_lsn >= l->redo_lsn)
-                low = min_u64(low, i->place.desc_lsn);
+            if (info->place.desc_lsn >= l->redo_lsn)
+                low = min_u64(low, info->place.desc_lsn);
             else
-                l->barrier_lsn = min_u64(l->barrier_lsn, i->place.desc_lsn);
+                l->barrier_lsn = min_u64(l->barrier_lsn, info->place.desc_lsn);
         }
     }
+
     MARK_IF(l->barrier_lsn < low, "checkpoint: an entry before the redo position holds the tail");
     MARK_IF(low < l->cut.lsn, "checkpoint: redo before the cut");
     return low == l->cut.lsn ? l->cut : batch_of(l, low);
@@ -279,6 +297,7 @@ static struct wal_position tail_position(const struct log_space *l)
     uint64_t spare = minus_u64(l->ring_bytes / 4 * 3, wal_head_lsn(l->wal) - l->redo.lsn);
     MARK_IF(spare < keep_bytes(l), "checkpoint: log for peers gives way");
     uint64_t tail = minus_u64(l->redo.lsn, min_u64(spare, keep_bytes(l)));
+
     if (l->barrier_lsn != UINT64_MAX)
         tail = min_u64(tail, batch_of(l, l->barrier_lsn).lsn);
     return wal_position_at(l->wal, max_u64(tail, l->tail_lsn));
@@ -289,14 +308,17 @@ void log_space_fill_header(struct log_space *l, struct root *header)
     struct wal_stats wal;
     wal_get_stats(l->wal, &wal);
     l->tail = tail_position(l);
+
     assert(l->tail.lsn <= l->redo.lsn && l->redo.lsn <= l->cut.lsn);
     assert(l->cut.lsn <= wal.durable_lsn); /* The header confirms the batches before the cut. */
+
     header->tail_lsn = l->tail.lsn;
     header->tail_seq = l->tail.seq;
     header->tail_prev_lsn = l->tail.prev_lsn;
     header->tail_prev_crc = l->tail.prev_crc;
     header->redo_lsn = l->redo.lsn;
     header->redo_seq = l->redo.seq;
+
     /* The slabs that this checkpoint header maps or frees may be overwritten, so recovery must not
      * check them for these batches. */
     header->durable_seq = l->cut.seq - 1;
@@ -321,15 +343,16 @@ static uint64_t floor_by_tail(const struct log_space *l, struct group *g)
     uint64_t floor = g->log.base.slot;
     g->checkpoint.oldest_lsn = UINT64_MAX;
     for (uint64_t slot = g->checkpoint.frozen_applied; slot > floor; slot--) {
-        const struct slot_info *i = slot_at(&g->log, slot);
-        if (i->state != SLOT_VALUE || i->place.desc_lsn < l->tail.lsn)
+        const struct slot_info *info = slot_at(&g->log, slot);
+        if (info->state != SLOT_VALUE || info->place.desc_lsn < l->tail.lsn)
             return slot;
-        g->checkpoint.oldest_lsn = min_u64(g->checkpoint.oldest_lsn, i->place.desc_lsn);
+        g->checkpoint.oldest_lsn = min_u64(g->checkpoint.oldest_lsn, info->place.desc_lsn);
     }
     return floor;
 }
 
-/* Values in slabs are limited to as many bytes as those in the WAL. */
+/* Returns a floor above each large write whose value is gone. The log also keeps only as many bytes
+ * in slabs as it keeps in the WAL. */
 static uint64_t floor_by_slabs(const struct log_space *l, const struct group *g, uint64_t floor)
 {
     uint64_t bytes = 0;
@@ -349,10 +372,13 @@ uint64_t log_space_next_floor(const struct log_space *l, struct group *g)
 {
     if (g->dropped || (!g->checkpoint.image && g->checkpoint.oldest_lsn >= l->tail.lsn))
         return g->log.base.slot;
+
     uint64_t floor = floor_by_tail(l, g);
     if (!g->checkpoint.image)
         return floor;
     floor = floor_by_slabs(l, g, floor);
+
+    /* The log must also stay well below its limits on slots and on runs of ballots. */
     uint64_t wanted = minus_u64(g->log.last, STORE_SLOTS_MAX / 4);
     if (g->log.n_runs > RUNS_MAX / 2)
         wanted = max_u64(wanted, g->log.run[g->log.n_runs - RUNS_MAX / 2].first);

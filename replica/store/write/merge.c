@@ -16,7 +16,7 @@ struct merge_version {
     struct pointer old;
     struct overlay_state now;
     /* The blocks with NO_PLACE that this version is the first to hold, and their changes. */
-    uint64_t homeless[CHUNK_BLOCKS / 64];
+    uint64_t unplaced[CHUNK_BLOCKS / 64];
     const struct overlay_block *source[CHUNK_BLOCKS];
 };
 
@@ -84,9 +84,7 @@ static uint32_t skip_versions(struct merge *m, const struct history *h)
     return n;
 }
 
-/* A rotten leaf is replaced at once. If it became readable again, it would point to blocks that
- * this merge has released. It would also lack the facts that its substitute's births have
- * overridden, and show outdated blocks after a resync. */
+/* Fills m->version from the chunk's history, and pins the leaves that the hold has loaded. */
 static void load_versions(struct merge *m, const struct history *h)
 {
     const struct map_hold *hold = &m->c->hold;
@@ -95,14 +93,23 @@ static void load_versions(struct merge *m, const struct history *h)
         bool is_head = k + 1 == h->n;
         v->v = h->version[k];
         v->unseen = !map_history_is_seen(h, k, m->views);
-        v->loaded = v->v.pointer.state != POINTER_DATA || hold->versions == VERSIONS_ALL ||
-                    (is_head && hold->view == VIEW_HEAD) ||
+
+        /* This repeats the choice of the hold (VERSIONS_UNSEEN). */
+        bool is_requested = hold->versions == VERSIONS_ALL || (is_head && hold->view == VIEW_HEAD);
+        v->loaded = v->v.pointer.state != POINTER_DATA || is_requested ||
                     map_history_is_near_unseen(h, k, m->views);
         if (v->loaded && (v->leaf = map_leaf(m->b->map, &v->v.pointer)))
             page_cache_pin(v->leaf);
-        v->changed = v->leaf && v->leaf->rotten && (h->n > 1 || (m->changes && m->changes->facts));
+
+        /* A rotten leaf is replaced at once. If it became readable again, it would point to blocks
+         * that this merge has released. It would also lack the facts that its substitute's births
+         * have overridden, and show outdated blocks after a resync. */
+        bool has_facts = m->changes && m->changes->facts;
+        v->changed = v->leaf && v->leaf->rotten && (h->n > 1 || has_facts);
         if (m->changes && m->changes->rewrite)
             v->changed |= is_head || (v->leaf && v->leaf->bad_on_disk);
+
+        /* A frozen version now ends at the last snapshot that still sees it. */
         if (!is_head && !v->unseen)
             v->v.until = views_before(m->views, v->v.until + 1);
         m->history_changed |= v->unseen || v->v.until != h->version[k].until;
@@ -117,12 +124,15 @@ static void split_at(struct merge *m, uint64_t slot)
     uint32_t k = m->n - 1;
     while (k > 0 && m->version[k - 1].v.until >= until)
         k--;
+
+    /* No version has views on both sides of the slot, or the version does not change. */
     if (until <= m->older_until || m->version[k].v.until == until)
         return;
     if (!m->version[k].loaded) { /* The history names a slot that was never applied. */
         m->b->err = -EBADMSG;
         return;
     }
+
     MARK_IF(k + 1 == m->n, "write-back: a head is frozen");
     MARK_IF(k + 1 < m->n, "write-back: a frozen version is split");
     struct merge_version *newer = insert_version(m, k + 1), *older = newer - 1;
@@ -131,6 +141,7 @@ static void split_at(struct merge *m, uint64_t slot)
     newer->changed = older->changed || older->leaf;
     older->v.until = until;
     m->history_changed = true;
+
     if (!older->leaf)
         return;
     older->changed |= older->leaf->rotten;
@@ -147,8 +158,9 @@ static const struct merge_version *version_at(const struct merge *m, uint64_t vi
     return v;
 }
 
-/* The view of a fact may have been deleted since. The next view then has the same block, or the
- * birth is above the slot and the fact does not affect any view. */
+/* Returns the birth that block i has at the slot, for a LOST fact without one. The view of a fact
+ * may have been deleted since. The next view then has the same block, or the birth is above the
+ * slot and the fact does not affect any view. */
 static uint64_t birth_at(void *user, unsigned i, uint64_t slot)
 {
     const struct merge *m = user;
@@ -167,6 +179,8 @@ static bool straddles(const struct merge *m, unsigned list, uint64_t through)
     return false;
 }
 
+/* A fact applies from its birth on. It ends after `through` in the views that have a newer block.
+ */
 static void split_for_facts(struct merge *m)
 {
     const struct overlay_facts *facts = m->changes->facts;
@@ -211,10 +225,10 @@ static bool is_buffered(const struct merge_version *v)
 /* Returns true if a version still holds the old block of `v`, which is its first holder. */
 static bool is_held(const struct merge *m, const struct merge_version *v)
 {
+    /* An older version that is skipped or not loaded holds each block that was born within it. */
     if (v->old.birth <= m->older_until)
         return true;
-    for_each_version(w, m)
-    {
+    for_each_version(w, m) {
         if (!w->loaded && w < v && v->old.birth <= w->v.until)
             return true;
         if (is_merged(w) && pointer_has_place(&w->now.pointer) &&
@@ -227,8 +241,7 @@ static bool is_held(const struct merge *m, const struct merge_version *v)
 /* A repaired block keeps its place, which heals all versions that share it. */
 static uint64_t place_of_same_data(const struct merge *m, const struct pointer *p)
 {
-    for_each_version(v, m)
-    {
+    for_each_version(v, m) {
         if (v->loaded && has_same_data(&v->old, p))
             return v->old.place;
     }
@@ -243,7 +256,9 @@ static void share_place(struct merge *m, struct merge_version *v, uint64_t place
             w->now.pointer.place = place;
 }
 
-/* After a crash, the older checkpoint header has a lower stable slot, and shows the block in that
+/* Returns true if the old block of `v` is erased as stable although a snapshot sees it. Its place
+ * must not be overwritten for `heir` then. After a crash, the older checkpoint header has a lower
+stable slot, and shows the block in that
  * snapshot again. The WAL could not restore it there. */
 static bool is_erased_from_snapshot(const struct merge *m, const struct merge_version *v,
                                     const struct merge_version *heir)
@@ -256,19 +271,21 @@ static void reuse_places(struct merge *m)
 {
     struct merge_version *heir = m->version;
     uint64_t last = NO_PLACE;
-    for_each_version(v, m)
-    {
+    for_each_version(v, m) {
         if (!v->loaded || !pointer_has_place(&v->old) || v->old.place == last)
             continue;
         last = v->old.place;
         if ((is_merged(v) && pointer_equal(&v->now.pointer, &v->old)) || is_held(m, v))
             continue;
+
+        /* The place goes to the first new block that has none yet, and is released otherwise. */
         while (heir <= head_of(m) && !(is_buffered(heir) && heir->now.pointer.place == NO_PLACE))
             heir++;
         if (heir <= head_of(m) && !is_erased_from_snapshot(m, v, heir)) {
             share_place(m, heir, last);
             continue;
         }
+
         MARK_IF(v->unseen, "write-back: a block of a deleted snapshot is freed");
         MARK_IF(!v->unseen && v->now.source, "write-back: a large write replaces a block");
         MARK_IF(!v->unseen && !v->now.source, "write-back: a block is freed");
@@ -293,12 +310,14 @@ static void store_block(struct merge *m, struct merge_version *v, unsigned i)
 {
     struct batch *b = m->b;
     uint64_t place = v->now.pointer.place;
+    /* A block of a large write is on disk already. A buffered block is written to the place that it
+     * has inherited, or waits for place_blocks(). */
     if (!v->now.source->buf) {
         if (!allocator_adopt(b->allocator, place) && !b->err)
             b->err = -EBADMSG;
         m->blocks++;
     } else if (place == NO_PLACE) {
-        bit_set(v->homeless, i);
+        bit_set(v->unplaced, i);
         v->source[i] = v->now.source;
         m->blocks++;
     } else {
@@ -307,10 +326,11 @@ static void store_block(struct merge *m, struct merge_version *v, unsigned i)
     }
 }
 
+/* Merges the changes of block i into all versions. */
 static void merge_block(struct merge *m, unsigned i)
 {
-    for_each_version(v, m)
-    {
+    /* Compute the old and the new state in each version. */
+    for_each_version(v, m) {
         v->old = pointer_of(v, i);
         v->now = (struct overlay_state){.pointer = v->old};
         if (is_merged(v))
@@ -318,15 +338,18 @@ static void merge_block(struct merge *m, unsigned i)
         if (is_merged(v) && m->erases_through > 0 && v->now.pointer.birth <= m->erases_through)
             v->now = (struct overlay_state){0};
     }
-    for_each_version(v, m)
-    {
+
+    /* A buffered block gets the place of the same data, or else a place that has become unused. */
+    for_each_version(v, m) {
         if (is_buffered(v))
             v->now.pointer.place = place_of_same_data(m, &v->now.pointer);
     }
+
     reuse_places(m);
+
+    /* Update the leaves. Neighboring versions may share a new block, which is stored only once. */
     const struct pointer *last = NULL;
-    for_each_version(v, m)
-    {
+    for_each_version(v, m) {
         const struct pointer *p = &v->now.pointer;
         if (!v->now.source && pointer_equal(p, &v->old))
             continue;
@@ -338,15 +361,18 @@ static void merge_block(struct merge *m, unsigned i)
         v->leaf->page->pointer[i] = *p;
         v->changed = true;
     }
+
     const struct merge_version *head = head_of(m);
     m->head_blocks += pointer_has_place(&head->now.pointer) - pointer_has_place(&head->old);
 }
 
+/* Merges the changed blocks. Facts, erasures, fills and dropped versions may affect any block. */
 static void merge_blocks(struct merge *m)
 {
     uint64_t touched[CHUNK_BLOCKS / 64] = {0};
     bool all = m->erases_through > 0 || (m->changes && m->changes->facts);
-    for_each_version(v, m) all |= v->unseen;
+    for_each_version(v, m)
+        all |= v->unseen;
     for (const struct overlay_chunk *layer = m->changes; layer; layer = layer->earlier) {
         all |= layer->filled;
         for (unsigned w = 0; w < ARRAY_LEN(touched); w++)
@@ -354,27 +380,30 @@ static void merge_blocks(struct merge *m)
     }
     if (all)
         memset(touched, 0xff, sizeof touched);
+
     bits_for_each(i, touched, CHUNK_BLOCKS)
         merge_block(m, i);
 }
 
 /* ---- new places ---- */
 
+/* Gives a new block its place, also in the later versions that share it, and lists its write. */
 static void place_block(struct merge *m, struct merge_version *v, unsigned i, uint64_t place)
 {
-    struct pointer homeless = v->leaf->page->pointer[i];
+    struct pointer unplaced = v->leaf->page->pointer[i];
     for (struct merge_version *w = v; w <= head_of(m); w++)
-        if (w->leaf && pointer_equal(&w->leaf->page->pointer[i], &homeless))
+        if (w->leaf && pointer_equal(&w->leaf->page->pointer[i], &unplaced))
             w->leaf->page->pointer[i].place = place;
     write_block(m, &v->leaf->page->pointer[i], i, v->source[i]);
 }
 
+/* Takes free places for the version's new blocks, so that adjacent blocks stay adjacent on disk. */
 static void place_blocks(struct merge *m, struct merge_version *v)
 {
     uint32_t i = 0;
-    while ((i = bits_next(v->homeless, i, CHUNK_BLOCKS)) < CHUNK_BLOCKS) {
+    while ((i = bits_next(v->unplaced, i, CHUNK_BLOCKS)) < CHUNK_BLOCKS) {
         uint32_t end = i + 1;
-        while (end < CHUNK_BLOCKS && bit_get(v->homeless, end))
+        while (end < CHUNK_BLOCKS && bit_get(v->unplaced, end))
             end++;
         enum allocator_stream stream = end - i >= SLAB_BLOCKS ? STREAM_RUNS : STREAM_BLOCKS;
         while (i < end) {
@@ -402,6 +431,7 @@ static bool equals_successor(const struct merge *m, const struct merge_version *
     const struct merge_version *next = v + 1;
     while (next->unseen)
         next++;
+
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct pointer own = pointer_of(v, i), other = pointer_of(next, i);
         if (!pointer_equal(&own, &other))
@@ -410,17 +440,23 @@ static bool equals_successor(const struct merge *m, const struct merge_version *
     return true;
 }
 
+/* Adds a merged version to the batch, unless it is dropped. A changed leaf gets a new place. */
 static void close_version(struct merge *m, struct merge_version *v)
 {
     struct batch *b = m->b;
     bool dropped = v->unseen || equals_successor(m, v);
     MARK_IF(v->unseen, "write-back: a version is dropped");
     struct batch_version result = {.v = v->v};
+
+    /* The old page is not needed any more. If the leaf is uniform, its first pointer replaces it.
+     */
     if (v->leaf && (dropped || v->changed)) {
         batch_release_page(b, v->leaf, &v->v.pointer);
         result.v.pointer = v->leaf->page->pointer[0];
     }
-    if (v->leaf && !dropped && v->changed && !is_uniform(v->leaf->page)) {
+
+    bool keeps_changed_leaf = v->leaf && !dropped && v->changed;
+    if (keeps_changed_leaf && !is_uniform(v->leaf->page)) {
         result.leaf = v->leaf;
         result.v.pointer = (struct pointer){.state = POINTER_DATA};
         batch_place_page(b, v->leaf, STREAM_MAP);
@@ -428,6 +464,7 @@ static void close_version(struct merge *m, struct merge_version *v)
         MARK_IF(v->changed && !dropped, "write-back: a chunk needs no leaf");
         page_cache_unpin(v->leaf);
     }
+
     if (v == head_of(m))
         m->c->head_changed = v->changed;
     else
@@ -436,7 +473,7 @@ static void close_version(struct merge *m, struct merge_version *v)
         add_result(m, &result);
 }
 
-/* A rotten history is replaced at once, because the head may change without being frozen. */
+/* Decides whether the chunk's history must be written, and takes a page for it if it needs one. */
 static void close_history(struct merge *m, const struct region *r)
 {
     struct batch *b = m->b;
@@ -444,14 +481,22 @@ static void close_history(struct merge *m, const struct region *r)
     struct pointer old = map_history_pointer(b->map, r, c->index);
     struct cached_page *page = old.state == POINTER_HISTORY ? map_leaf(b->map, &old) : NULL;
     const struct cached_page *histories = old.birth ? map_leaf(b->map, &r->row.histories) : NULL;
-    c->history_changed = m->history_changed || (page && page->rotten) ||
-                         (histories && (histories->rotten || (m->changes && m->changes->rewrite)));
+
+    /* A rotten history is replaced at once, because the head may change without being frozen. */
+    bool is_rotten = (page && page->rotten) || (histories && histories->rotten);
+    bool must_rewrite = histories && m->changes && m->changes->rewrite;
+    c->history_changed = m->history_changed || is_rotten || must_rewrite;
+
     if (!c->history_changed)
         return;
+
     if (page)
         batch_release_page(b, page, &old);
+
+    /* A single frozen version is stored in the region's page of histories. */
     if (c->n_versions <= 2)
         return;
+
     m->id.role = PAGE_HISTORY;
     c->history = page_cache_new(&b->map->cache, &m->id);
     batch_place_page(b, c->history, STREAM_MAP);
@@ -478,8 +523,12 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r)
                       .id = {r->row.group_page, r->row.region, c->hold.chunk, PAGE_LEAF}};
     struct history h;
     map_history(b->map, r, c->index, &h);
+
     if (changes_nothing(&m, &h.version[h.n - 1].pointer))
         m.changes = NULL;
+
+    /* A stable chunk is erased by a change that sets all blocks to NEVER. Without views, its frozen
+     * versions are dropped too. */
     struct overlay_chunk erasure = {.filled = true};
     if (c->hold.versions == VERSIONS_ALL && batch_erases_chunk(b, c)) {
         MARK_IF(h.n > 1, "witness: a stable chunk is erased with its history");
@@ -488,13 +537,17 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r)
     } else if (c->hold.versions == VERSIONS_ALL && batch_erases_blocks(c)) {
         m.erases_through = c->changes->omits_through;
     }
+
     c->first_version = b->n_versions;
     load_versions(&m, &h);
     split_versions(&m);
     merge_blocks(&m);
-    for_each_version(v, &m) place_blocks(&m, v);
-    for_each_version(v, &m) close_version(&m, v);
+    for_each_version(v, &m)
+        place_blocks(&m, v);
+    for_each_version(v, &m)
+        close_version(&m, v);
     close_history(&m, r);
+
     map_add_used(b->map, r, m.head_blocks);
     map_add_snapshot_blocks(b->map, r, m.blocks - m.head_blocks);
 }

@@ -20,9 +20,9 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r);
 
 /* ---- Helpers from batch.c. They record the first error in b->err. ---- */
 
-/* T4: returns true if the chunk is kept only until it is stable, and all its births are stable. */
+/* Returns true if the chunk is kept only until it is stable, and all its births are stable (T4). */
 bool batch_erases_chunk(const struct batch *b, const struct batch_chunk *c);
-/* E5: returns true if the stable temporary fragments of the chunk are erased one by one. A busy
+/* Returns true if the stable temporary fragments of the chunk are erased one by one (E5). A busy
  * chunk is never stable as a whole. */
 bool batch_erases_blocks(const struct batch_chunk *c);
 /* Like allocator_take(), but it always returns places. They are never written after an error. */

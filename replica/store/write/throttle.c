@@ -58,8 +58,9 @@ static uint64_t due_by_room(const struct throttle *t)
     return t->total_bytes * t->input.room_used / THROTTLE_ALL;
 }
 
-/* The rate exceeds the floor of a resync, because the other steps of a checkpoint take time too. */
-static uint64_t due(const struct throttle *t)
+/* Returns the bytes that should be written by now. The rate exceeds the floor of a resync, because
+ * the other steps of a checkpoint take time too. */
+static uint64_t bytes_due(const struct throttle *t)
 {
     uint64_t ns = minus_u64(io_iteration_now(t->env->reactor), t->began_ns);
     uint64_t rate = max_u64(LEAST_BYTES_PER_S, 2 * t->input.resync_floor_bytes_per_s);
@@ -70,8 +71,9 @@ static uint64_t due(const struct throttle *t)
 
 static bool is_due(struct throttle *t)
 {
-    if (!t->input.gentle || t->done_bytes < due(t))
+    if (!t->input.gentle || t->done_bytes < bytes_due(t))
         return true;
+
     if (t->timer.heap_index == 0)
         timer_set(t->env->reactor, &t->timer, io_now(t->env->reactor) + TICK_NS);
     return false;
@@ -84,7 +86,8 @@ static unsigned depth(const struct throttle *t)
     unsigned most = t->env->options.write_back_depth, n = 1;
     if (!t->input.gentle)
         return most;
-    uint64_t lag = minus_u64(t->input.resync_waits ? due(t) : due_by_room(t), t->done_bytes);
+
+    uint64_t lag = minus_u64(t->input.resync_waits ? bytes_due(t) : due_by_room(t), t->done_bytes);
     for (; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;
@@ -102,13 +105,17 @@ static bool is_piece_full(const struct throttle *t)
 
 bool throttle_allows_write(struct throttle *t, unsigned n_in_flight)
 {
+    /* A turn of background work allows a whole piece at full depth. */
     if (t->piece.state == PIECE_RUNNING && !is_piece_full(t) &&
         n_in_flight < t->env->options.write_back_depth)
         return true;
+
     if (t->piece.state == PIECE_IDLE && throttle_takes_turns(t)) {
         t->piece.is_urgent = t->input.resync_is_urgent;
         background_submit(&t->env->background, &t->piece);
     }
+
+    /* Outside its turns, write-back keeps the ordinary pace. */
     return n_in_flight < depth(t) && is_due(t);
 }
 
@@ -123,8 +130,11 @@ void throttle_note_idle(struct throttle *t)
 {
     if (t->piece.state != PIECE_RUNNING)
         return;
+
     background_end(&t->env->background, &t->piece);
     uint64_t ns = io_iteration_now(t->env->reactor) - t->piece.started_ns;
+
+    /* The next piece is adjusted so that it takes about PIECE_NS. */
     if (ns > PIECE_NS && t->piece.bytes > BACKGROUND_PIECE_BYTES)
         t->piece.bytes /= 2;
     else if (ns < PIECE_NS / 2 && is_piece_full(t) && t->piece.bytes < PIECE_MAX_BYTES)

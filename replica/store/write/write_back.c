@@ -20,7 +20,7 @@ static const struct limits in_turns = {64, 4096, 4, WRITE_BACK_MERGE_BLOCKS};
 /* A write with this many pieces of memory is copied into one buffer. Each piece costs the disk's
  * driver about as much as copying a page. */
 #define GATHER_PIECES 8u
-#define ROUNDS_MAX 5u
+#define ATTEMPTS_MAX 5u
 /* A batch takes no more chunks once it holds this many pages of histories for each chunk that it
  * may have. */
 #define PAST_PAGES_PER_CHUNK 8u
@@ -78,7 +78,8 @@ void write_back_begin(struct write_back *w)
 
 /* ---- collecting and loading a batch ---- */
 
-/* The chunks of earlier batches have left the overlay, so each region is taken from its start. */
+/* Fills the batch with the next frozen chunks, up to its limits. The chunks of earlier batches have
+ * left the overlay, so each region is taken from its start. */
 static void collect(struct write_back *w)
 {
     struct batch *b = &w->batch;
@@ -96,6 +97,8 @@ static void collect(struct write_back *w)
     }
 }
 
+/* The chunk's hold is ready. Its pages may show that the merge needs all versions, which are then
+ * loaded too. */
 static void note_loaded(struct batch_chunk *c)
 {
     struct map_hold *h = &c->hold;
@@ -107,6 +110,7 @@ static void note_loaded(struct batch_chunk *c)
         if (!map_hold(w->batch.map, h))
             return;
     }
+
     w->n_past += h->n_past;
     w->n_loading--;
 }
@@ -130,16 +134,21 @@ static bool should_pause(struct write_back *w)
         may_recover = true;
         may_be_last_copy |= map_hold_may_be_last_copy(h);
     }
+
     if (!may_recover)
         return false;
+
     uint64_t now_ns = io_now(w->env->reactor), wait_ns = w->env->options.map_wait_ns;
     if (!w->first_pause_ns)
         w->first_pause_ns = now_ns;
     uint64_t waited_ns = now_ns - w->first_pause_ns;
+
+    /* Each read error gets a short time to pass. Only a possible last copy gets the long wait. */
     if (waited_ns < SHORT_WAIT_NS)
         return true;
     if (!may_be_last_copy)
         return false;
+
     if (!w->has_warned)
         log_error("this disk cannot read a page of a volume's map, and no other disk has supplied "
                   "its blocks; writes may wait while it tries again for %u s, and then this disk "
@@ -149,11 +158,13 @@ static bool should_pause(struct write_back *w)
     return waited_ns < wait_ns;
 }
 
+/* Returns true if write-back pauses. The holds are released, so that the pages are read again. */
 static bool pause_for_unreadable_page(struct write_back *w)
 {
     struct batch *b = &w->batch;
     if (!should_pause(w))
         return false;
+
     MARK("write-back: waits for an unreadable page");
     for (uint32_t i = 0; i < b->n_chunks; i++)
         map_release(&b->chunk[i].hold);
@@ -168,11 +179,14 @@ static bool load(struct write_back *w)
     struct batch *b = &w->batch;
     while (w->next_load < b->n_chunks && w->n_loading < limits_of(w)->loads) {
         struct batch_chunk *c = &b->chunk[w->next_load];
+
+        /* Histories can take much memory. The remaining chunks then go to the next batch. */
         if (w->n_past > limits_of(w)->chunks * PAST_PAGES_PER_CHUNK) {
             w->next_region = c->region_index;
             b->n_chunks = w->next_load;
             break;
         }
+
         w->next_load++;
         w->n_loading++;
         batch_plan_hold(c);
@@ -180,10 +194,12 @@ static bool load(struct write_back *w)
         if (map_hold(b->map, &c->hold))
             note_loaded(c);
     }
+
     return w->next_load == b->n_chunks && w->n_loading == 0 && !pause_for_unreadable_page(w);
 }
 
-static bool check(struct write_back *w, int err)
+/* Returns true if the batch's result is 0, and fails the store otherwise. */
+static bool succeeds(struct write_back *w, int err)
 {
     if (err)
         env_fail(w->env, err,
@@ -198,12 +214,13 @@ static bool prepare(struct write_back *w)
 {
     const struct allocator *a = w->extents->allocator;
     bool retries = w->extents->allocate_failed && !w->env->closing;
-    if (allocator_available(a) < batch_need(&w->batch) &&
-        (a->pinned_blocks > 0 || extents_can_grow(w->extents) || retries)) {
+    bool may_get_blocks = a->pinned_blocks > 0 || extents_can_grow(w->extents) || retries;
+    if (allocator_available(a) < batch_need(&w->batch) && may_get_blocks) {
         MARK("write-back: waits for free blocks");
         return false;
     }
-    return check(w, batch_prepare(&w->batch));
+
+    return succeeds(w, batch_prepare(&w->batch));
 }
 
 /* ---- writing ---- */
@@ -217,9 +234,11 @@ static void on_written(struct io_op *io)
         write->failed = io->result < 0;
         *(write->block < 0 ? &w->map_bytes : &w->written_bytes) += write->failed ? 0 : BLOCK_SIZE;
     }
+
     MARK_IF(io->result < 0, "write-back: a write fails");
     if (io->result < 0)
         w->write_error = (int)io->result;
+
     buf_unref(op->gathered);
     op->gathered = NULL;
     op->n = 0;
@@ -228,13 +247,15 @@ static void on_written(struct io_op *io)
     env_kick(w->env);
 }
 
-/* Returns the new number of pieces. */
+/* Copies many small pieces of memory into one buffer (see GATHER_PIECES). Returns the new number of
+ * pieces. */
 static unsigned gather(struct write_back *w, struct write_back_op *op, unsigned n_pieces)
 {
     size_t at = 0;
     if (n_pieces < GATHER_PIECES ||
         !(op->gathered = buf_alloc(w->env->reactor->arena, (size_t)op->n * BLOCK_SIZE)))
         return n_pieces;
+
     MARK("write-back: small pieces are put together");
     for (unsigned i = 0; i < n_pieces; at += op->iov[i++].iov_len)
         memcpy(op->gathered->data + at, op->iov[i].iov_base, op->iov[i].iov_len);
@@ -257,22 +278,27 @@ static void submit(struct write_back *w)
     const struct batch *b = &w->batch;
     struct write_back_op *op = w->op;
     uint64_t most =
-        w->rounds > 0 ? 1 : max_u64(limits_of(w)->merged_blocks, w->least_merged_blocks);
+        w->failed_attempts > 0 ? 1 : max_u64(limits_of(w)->merged_blocks, w->least_merged_blocks);
     unsigned n_pieces = 0;
     uint32_t data_bytes = 0;
     assert(b->err == 0 && w->in_flight < WRITE_BACK_DEPTH_MAX);
+
     while (op->n > 0)
         op++;
     op->op.fn = on_written;
     op->write_back = w;
     op->first = w->next_write;
+
     for (; w->next_write < b->n_writes && op->n < most; op->n++) {
         const struct batch_write *write = &b->write[w->next_write];
         /* Readers must find a changed page of the map in memory until it is written. */
         assert(!write->page || (write->page->pins > 0 && write->page->self.place == write->place));
+
         if (op->n > 0 &&
             (!extents_adjacent(w->extents, write[-1].place, write->place) || is_pinned(w, write)))
             break;
+
+        /* Blocks that are also adjacent in memory share a vector. */
         if (op->n > 0 && write[-1].data + BLOCK_SIZE == write->data)
             op->iov[n_pieces - 1].iov_len += BLOCK_SIZE;
         else
@@ -280,13 +306,14 @@ static void submit(struct write_back *w)
         data_bytes += write->block < 0 ? 0 : BLOCK_SIZE;
         w->next_write++;
     }
+
     throttle_note_write(&w->throttle, op->n * BLOCK_SIZE, data_bytes);
     w->in_flight++;
     extents_write(w->extents, b->write[op->first].place, op->iov, gather(w, op, n_pieces), &op->op);
 }
 
-/* Returns true when all writes of the round have ended. */
-static bool write_round(struct write_back *w)
+/* Submits the writes that may start now. Returns true when all writes of the attempt have ended. */
+static bool advance_attempt(struct write_back *w)
 {
     const struct batch *b = &w->batch;
     while (w->next_write < b->n_writes && throttle_allows_write(&w->throttle, w->in_flight) &&
@@ -298,15 +325,17 @@ static bool write_round(struct write_back *w)
 /* Returns true when all of the batch is written. */
 static bool write_batch(struct write_back *w)
 {
-    while (write_round(w)) {
+    while (advance_attempt(w)) {
         int err = w->write_error;
         w->next_write = 0;
         w->write_error = 0;
         if (!err)
             return true;
-        if (++w->rounds == ROUNDS_MAX)
+
+        /* The failed writes get other places, and the next attempt begins. */
+        if (++w->failed_attempts == ATTEMPTS_MAX)
             env_fail(w->env, err, "cannot write to an extent file");
-        if (w->env->dead || !check(w, batch_relocate(&w->batch)))
+        if (w->env->dead || !succeeds(w, batch_relocate(&w->batch)))
             break;
     }
     return false;
@@ -321,17 +350,21 @@ static void end_batch(struct write_back *w)
         free(b->table->next);
         b->table->next = NULL;
     }
+
     batch_clear(b);
-    w->next_load = w->n_past = w->rounds = 0;
+    w->next_load = w->n_past = w->failed_attempts = 0;
     env_note_room(w->env);
 }
 
+/* Returns true when the frozen generation and the tables are written. */
 static bool advance(struct write_back *w)
 {
     if (w->state == WRITE_BACK_WRITE && write_batch(w)) {
         end_batch(w);
         w->state = WRITE_BACK_COLLECT;
     }
+
+    /* The tables of snapshots follow the last chunk, each in its own batch. */
     bool after_chunks = w->state == WRITE_BACK_COLLECT && w->next_region == w->n_regions;
     if (after_chunks && !list_empty(&w->tables)) {
         w->batch.table = container_of(list_pop_front(&w->tables), struct table_pages, link);
@@ -342,14 +375,16 @@ static bool advance(struct write_back *w)
         w->region = NULL;
         return true;
     }
+
     if (w->state == WRITE_BACK_COLLECT && throttle_allows(&w->throttle)) {
         collect(w);
         w->state = WRITE_BACK_LOAD;
     }
+
     if (w->state == WRITE_BACK_LOAD && load(w) && !w->env->dead && prepare(w)) {
         w->state = WRITE_BACK_WRITE;
         /* A batch without writes ends in the next iteration, so that clients are served first. */
-        if (write_round(w))
+        if (advance_attempt(w))
             env_kick(w->env);
     }
     return false;

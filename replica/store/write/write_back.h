@@ -43,8 +43,8 @@ struct write_back {
     uint64_t first_pause_ns; /* When this write-back paused first, or 0. */
     bool has_warned;         /* The log already has the error about the unreadable page. */
     uint32_t next_write, in_flight;
-    unsigned rounds;
-    int write_error; /* Of the current round. */
+    unsigned failed_attempts;
+    int write_error; /* Of the current attempt to write the batch. */
     struct write_back_op op[WRITE_BACK_DEPTH_MAX];
     uint64_t written_bytes, map_bytes; /* Totals of data and of map pages since the start. */
 };

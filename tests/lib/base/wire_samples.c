@@ -51,7 +51,7 @@ static struct uuid some_uuid(void)
 
 static struct ballot some_ballot(void)
 {
-    return (struct ballot){next_random() % BALLOT_ROUND_MAX | 1, some_uuid()};
+    return (struct ballot){next_random() % BALLOT_COUNTER_MAX | 1, some_uuid()};
 }
 
 static struct log_pos some_pos(void)
@@ -489,9 +489,9 @@ static void make_scrub_samples(void)
     m = sample(MSG_CRCS_REPLY);
     m->u.crcs_reply.status = SOURCE_BUSY;
     m->u.crcs_reply.block = 79 * ENTRY_MAX_BLOCKS;
-    static const struct log_history history = {
-        .n = 2,
-        .run = {{.e.round = 1, .first = 1, .last = 9}, {.e.round = 4, .first = 20, .last = 20}}};
+    static const struct log_history history = {.n = 2,
+                                               .run = {{.e.counter = 1, .first = 1, .last = 9},
+                                                       {.e.counter = 4, .first = 20, .last = 20}}};
     m = sample(MSG_HISTORY);
     m->u.history.outvoted = 1;
     m->u.history.log = &history;

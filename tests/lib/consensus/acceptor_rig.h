@@ -29,16 +29,16 @@ struct rig {
     unsigned n_pool;
 };
 
-static struct ballot ballot(uint64_t round, char who)
+static struct ballot ballot(uint64_t counter, char who)
 {
-    struct ballot b = {.round = round};
-    if (round)
+    struct ballot b = {.counter = counter};
+    if (counter)
         memset(b.proposer.b, who, sizeof b.proposer.b);
     return b;
 }
 
-#define A(round) ballot(round, 'a')
-#define B(round) ballot(round, 'b')
+#define A(counter) ballot(counter, 'a')
+#define B(counter) ballot(counter, 'b')
 
 static struct log_pos pos(uint64_t slot, struct ballot e)
 {

@@ -48,14 +48,14 @@ static struct uuid me(void)
     return u;
 }
 
-static struct ballot mine(uint64_t round)
+static struct ballot mine(uint64_t counter)
 {
-    return (struct ballot){.round = round, .proposer = me()};
+    return (struct ballot){.counter = counter, .proposer = me()};
 }
 
-static struct ballot other(uint64_t round)
+static struct ballot other(uint64_t counter)
 {
-    struct ballot b = {.round = round};
+    struct ballot b = {.counter = counter};
     memset(b.proposer.b, 0x22, sizeof b.proposer.b);
     return b;
 }

@@ -36,7 +36,7 @@ static bool converged(const struct px_cluster *c, const struct px_front *f)
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (c->node[n].up && membership_has_voter(&f->p->committed, &c->node[n].identity) &&
             (c->node[n].needs_resync || c->node[n].a.told != f->p->chosen ||
-             f->link_of[n] == PROPOSER_NOBODY ||
+             f->link_of[n] == PROPOSER_NO_LINK ||
              f->p->replica[f->link_of[n]].stream != STREAM_OPEN))
             return false;
     return true;
@@ -143,9 +143,9 @@ const char *px_log_text(const struct px_cluster *c, unsigned n, char *buf, size_
 {
     const struct acceptor *a = &c->node[n].a;
     size_t at =
-        (size_t)snprintf(buf, cap, "%" PRIu64 "@%" PRIu64, a->log.base.slot, a->log.base.e.round);
+        (size_t)snprintf(buf, cap, "%" PRIu64 "@%" PRIu64, a->log.base.slot, a->log.base.e.counter);
     for (uint32_t i = 0; i < a->log.n && at < cap; i++)
         at += (size_t)snprintf(buf + at, cap - at, " %" PRIu64 "-%" PRIu64 "@%" PRIu64,
-                               a->log.run[i].first, a->log.run[i].last, a->log.run[i].e.round);
+                               a->log.run[i].first, a->log.run[i].last, a->log.run[i].e.counter);
     return buf;
 }

@@ -127,7 +127,7 @@ struct px_front {
     uint32_t incarnation;
     struct px_conn *conn[PX_NODES_MAX];
     uint8_t link_of[PX_NODES_MAX],
-        node_of[PROPOSER_REPLICAS_MAX]; /* PROPOSER_NOBODY: no link leads there */
+        node_of[PROPOSER_REPLICAS_MAX]; /* PROPOSER_NO_LINK: no link leads there */
     bool want_session;
     uint32_t disconnect;          /* nodes whose connections are to be dropped after the step */
     uint32_t want;                /* nodes that are to get a link after the step */

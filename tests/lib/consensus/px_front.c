@@ -120,7 +120,7 @@ void px_on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
         break;
     case PROPOSER_STATE:
         TRACE(c, "front %u state %d ballot %" PRIu64 " chosen %" PRIu64, f->index, f->p->state,
-              f->p->ballot.round, f->p->chosen);
+              f->p->ballot.counter, f->p->chosen);
         if (f->p->state == PROPOSER_FENCED) {
             f->fenced = true;
             c->n_fenced++;
@@ -191,7 +191,7 @@ void px_front_step(struct px_cluster *c, unsigned i, struct proposer_event ev)
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (f->want >> n & 1) {
             f->want &= ~(1u << n);
-            if (f->link_of[n] != PROPOSER_NOBODY)
+            if (f->link_of[n] != PROPOSER_NO_LINK)
                 continue;
             c->n_wanted++;
             add_link(c, i, n, false);
@@ -203,7 +203,7 @@ static void add_link(struct px_cluster *c, unsigned i, unsigned n, bool learner)
 {
     struct px_front *f = &c->front[i];
     uint32_t link = f->link_of[n];
-    if (link == PROPOSER_NOBODY)
+    if (link == PROPOSER_NO_LINK)
         for (link = 0;
              link < f->p->params.n_replicas && !uuid_is_zero(&f->p->params.identity[link]);)
             link++;
@@ -237,8 +237,8 @@ void px_front_start_knowing(struct px_cluster *c, unsigned i, uint32_t mask)
     f->want_session = false;
     f->disconnect = f->want = 0;
     f->incarnation++;
-    memset(f->link_of, PROPOSER_NOBODY, sizeof f->link_of);
-    memset(f->node_of, PROPOSER_NOBODY, sizeof f->node_of);
+    memset(f->link_of, PROPOSER_NO_LINK, sizeof f->link_of);
+    memset(f->node_of, PROPOSER_NO_LINK, sizeof f->node_of);
     struct proposer_params p = {.group = PX_GROUP,
                                 .lease_ns = c->lease_ns,
                                 .beat_ns = PX_BEAT_NS,
@@ -302,7 +302,7 @@ void px_front_detach(struct px_cluster *c, unsigned i)
 void px_connect(struct px_cluster *c, unsigned f, unsigned n)
 {
     if (!c->front[f].alive || c->front[f].conn[n] || !c->node[n].up ||
-        c->front[f].link_of[n] == PROPOSER_NOBODY)
+        c->front[f].link_of[n] == PROPOSER_NO_LINK)
         return;
     struct px_conn *k = calloc(1, sizeof *k);
     *k = (struct px_conn){.id = ++c->next_conn,

@@ -172,7 +172,7 @@ bool px_conn_to_node(struct px_cluster *c, struct px_conn *k)
         return false;
     list_remove(&x->link);
     TRACE(c, "%u -> node %u (%u): msg %u ballot %" PRIu64, k->front, k->node, k->id, x->m.type,
-          x->m.ballot.round);
+          x->m.ballot.counter);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = k->id, .msg = &x->m};
     if (x->m.type == MSG_READ)
         node_read(c, k, &x->m);
@@ -191,7 +191,7 @@ bool px_conn_to_front(struct px_cluster *c, struct px_conn *k)
     struct px_msg *x = container_of(k->to_front.next, struct px_msg, link);
     list_remove(&x->link);
     TRACE(c, "node %u -> %u (%u): msg %u ballot %" PRIu64, k->node, k->front, k->id, x->m.type,
-          x->m.ballot.round);
+          x->m.ballot.counter);
     unsigned f = k->front, n = k->node;
     px_front_step(c, f,
                   (struct proposer_event){

@@ -46,11 +46,11 @@ void px_wipe(struct px_cluster *c, unsigned n)
     for (unsigned f = 0; f < c->n_fronts; f++) {
         struct px_front *x = &c->front[f];
         px_disconnect(c, f, n);
-        uint32_t link = x->alive ? x->link_of[n] : PROPOSER_NOBODY;
+        uint32_t link = x->alive ? x->link_of[n] : PROPOSER_NO_LINK;
         x->sound[n] = 0;
-        if (link == PROPOSER_NOBODY)
+        if (link == PROPOSER_NO_LINK)
             continue;
-        x->link_of[n] = PROPOSER_NOBODY;
+        x->link_of[n] = PROPOSER_NO_LINK;
         px_front_step(c, f, (struct proposer_event){.type = PROPOSER_REMOVE_LINK, .link = link});
     }
     d->floor = (struct log_pos){0};

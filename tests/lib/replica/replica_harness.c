@@ -525,31 +525,31 @@ void rr_create(struct rr *rr, struct rr_probe *p)
     rr_create_with(p, &members);
 }
 
-struct ballot rr_ballot(uint64_t round)
+struct ballot rr_ballot(uint64_t counter)
 {
-    struct ballot b = {.round = round};
-    if (round)
-        memset(b.proposer.b, 0x70 + (int)(round % 8), 16);
+    struct ballot b = {.counter = counter};
+    if (counter)
+        memset(b.proposer.b, 0x70 + (int)(counter % 8), 16);
     return b;
 }
 
-void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns)
+void rr_prepare(struct rr_probe *p, uint64_t counter, uint64_t lease_ns)
 {
     struct msg m = {
-        .type = MSG_PREPARE, .ballot = rr_ballot(round), .u.prepare = {.lease_ns = lease_ns}};
+        .type = MSG_PREPARE, .ballot = rr_ballot(counter), .u.prepare = {.lease_ns = lease_ns}};
     strcpy(m.u.prepare.name, "frontend-1");
     rr_say(p, m);
     rr_take(p, MSG_PROMISE);
 }
 
-void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at)
+void rr_open(struct rr_probe *p, uint64_t counter, struct log_pos at)
 {
-    struct msg m = {.type = MSG_OPEN, .ballot = rr_ballot(round), .u.open = {.at = at}};
+    struct msg m = {.type = MSG_OPEN, .ballot = rr_ballot(counter), .u.open = {.at = at}};
     rr_say(p, m);
     assert_int_equal(rr_take(p, MSG_OPENED)->m.u.opened.m, at.slot);
 }
 
-struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block,
+struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t counter, uint64_t block,
                        uint32_t nblocks, uint8_t fill)
 {
     struct arena *a = sim_reactor_io(rr->others)->arena;
@@ -561,26 +561,26 @@ struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t bl
         entry_crcs(e)[i] = crc32c(b->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE);
     e->group = RR_GROUP;
     e->slot = slot;
-    e->e = rr_ballot(round);
+    e->e = rr_ballot(counter);
     return e;
 }
 
-void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e, uint64_t commit)
+void rr_accept(struct rr_probe *p, uint64_t counter, struct entry *e, uint64_t commit)
 {
     if (p->group)
         e->group = p->group;
     rr_say(p, (struct msg){.type = MSG_ACCEPT,
-                           .ballot = rr_ballot(round),
+                           .ballot = rr_ballot(counter),
                            .u.accept = {.commit = commit, .entry = e}});
     entry_unref(e);
 }
 
-void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit)
+void rr_beat(struct rr_probe *p, uint64_t counter, uint64_t commit)
 {
     rr_say(p, (struct msg){
                   .type = MSG_BEAT,
-                  .ballot = rr_ballot(round),
-                  .u.beat = {.commit = {.slot = commit, .e = rr_ballot(commit ? round : 0)}}});
+                  .ballot = rr_ballot(counter),
+                  .u.beat = {.commit = {.slot = commit, .e = rr_ballot(commit ? counter : 0)}}});
 }
 
 struct applying {
@@ -658,7 +658,7 @@ static void source_serve(struct rr_probe *p, const struct msg *m)
     }
     assert_int_equal(m->u.hello.role, ROLE_REPLICA);
     struct msg hello = {.type = MSG_HELLO,
-                        .ballot.round = rr->source_features,
+                        .ballot.counter = rr->source_features,
                         .u.hello = {.version = WIRE_VERSION,
                                     .role = ROLE_REPLICA,
                                     .cluster = rr->cluster,
@@ -731,20 +731,20 @@ bool rr_status_has(struct rr *rr, const char *text)
     return has;
 }
 
-void rr_create_stream(struct rr_probe *p, uint64_t round, uint64_t lease_ns)
+void rr_create_stream(struct rr_probe *p, uint64_t counter, uint64_t lease_ns)
 {
     rr_create(p->rr, p);
-    rr_prepare(p, round, lease_ns);
-    rr_open(p, round, (struct log_pos){0});
+    rr_prepare(p, counter, lease_ns);
+    rr_open(p, counter, (struct log_pos){0});
 }
 
-struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t round, enum entry_kind kind,
+struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t counter, enum entry_kind kind,
                             uint32_t nblocks)
 {
     struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
     e->group = RR_GROUP;
     e->slot = slot;
-    e->e = rr_ballot(round);
+    e->e = rr_ballot(counter);
     return e;
 }
 

@@ -119,22 +119,22 @@ void rr_create(struct rr *rr, struct rr_probe *p);
 /* Unless `p` is a manager, both functions send CREATE on a connection of their own. */
 void rr_create_with(struct rr_probe *p, const struct membership *members);
 struct membership rr_founders(const struct rr *rr);
-void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
-void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at);
+void rr_prepare(struct rr_probe *p, uint64_t counter, uint64_t lease_ns);
+void rr_open(struct rr_probe *p, uint64_t counter, struct log_pos at);
 /* Creates the group, gets a promise, and opens a stream at slot 0. */
-void rr_create_stream(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
-struct ballot rr_ballot(uint64_t round);
+void rr_create_stream(struct rr_probe *p, uint64_t counter, uint64_t lease_ns);
+struct ballot rr_ballot(uint64_t counter);
 /* Returns a write whose bytes are all `fill`. */
-struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block,
+struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t counter, uint64_t block,
                        uint32_t nblocks, uint8_t fill);
 /* Returns an entry without a payload, at block 0. */
-struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t round, enum entry_kind kind,
+struct entry *rr_bare_entry(struct rr *rr, uint64_t slot, uint64_t counter, enum entry_kind kind,
                             uint32_t nblocks);
 /* Runs until the slot is acknowledged, and returns the credits of that answer. */
 struct credits rr_accepted(struct rr_probe *p, uint64_t slot);
-void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
+void rr_accept(struct rr_probe *p, uint64_t counter, struct entry *e,
                uint64_t commit); /* takes the reference */
-void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
+void rr_beat(struct rr_probe *p, uint64_t counter, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);
 /* Sends a command for the member of RR_GROUP. */

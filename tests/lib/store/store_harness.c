@@ -33,8 +33,8 @@ static void on_group(void *user, const struct store_group_state *s)
     g->found = true;
     g->found_log = (struct paxos_log){.cap = RUNS_MAX, .run = g->found_runs};
     paxos_log_copy(&g->found_log, s->log);
-    g->found_promised = s->promised.round;
-    struct ballot promised = t_ballot(s->promised.round);
+    g->found_promised = s->promised.counter;
+    struct ballot promised = t_ballot(s->promised.counter);
     assert_true(ballot_equal(&promised, &s->promised));
     g->found_commit = s->commit;
     g->found_needs_resync = s->needs_resync;
@@ -588,7 +588,7 @@ void t_note_resync_start(struct store_test *t, unsigned index, uint64_t slot,
     if (n > 0 && g->last > slot)
         t_model_add_op(g, (struct t_op){.type = T_CUT, .slot = slot + 1});
     struct t_op op = {
-        .type = T_RESYNC_START, .slot = slot, .round = g->committed, .spec = g->n_specs, .n = n};
+        .type = T_RESYNC_START, .slot = slot, .counter = g->committed, .spec = g->n_specs, .n = n};
     for (uint32_t i = 0; i < n; i++)
         t_model_add_spec(g, &missed[i]);
     t_model_add_op(g, op);
@@ -613,14 +613,14 @@ void t_cut(struct store_test *t, unsigned index, uint64_t slot)
     store_cut(t->store, g->id, slot, t_model_add_op(g, (struct t_op){.type = T_CUT, .slot = slot}));
 }
 
-void t_promise(struct store_test *t, unsigned index, uint64_t round)
+void t_promise(struct store_test *t, unsigned index, uint64_t counter)
 {
     struct t_group *g = &t->group[index];
     if (t->crashed)
         return;
-    struct ballot b = t_ballot(round);
-    uint64_t seq = t_model_add_op(g, (struct t_op){.type = T_PROMISE, .round = round});
-    store_promise(t->store, g->id, &b, round, seq);
+    struct ballot b = t_ballot(counter);
+    uint64_t seq = t_model_add_op(g, (struct t_op){.type = T_PROMISE, .counter = counter});
+    store_promise(t->store, g->id, &b, counter, seq);
 }
 
 void t_refill(struct store_test *t, unsigned index, uint64_t slot)

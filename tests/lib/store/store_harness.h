@@ -44,11 +44,11 @@ struct t_spec {
 
 enum t_op_type { T_APPEND, T_CUT, T_PROMISE, T_REFILL, T_CREATE, T_RESYNC_START };
 
-/* T_RESYNC_START moves the committed slot from `round` to `slot`. The n specs from `spec` on are
+/* T_RESYNC_START moves the committed slot from `counter` to `slot`. The n specs from `spec` on are
  * the last entries up to `slot`, which the replica has missed. */
 struct t_op {
     enum t_op_type type;
-    uint64_t seq, slot, round;
+    uint64_t seq, slot, counter;
     uint32_t spec, n;
 };
 
@@ -194,7 +194,7 @@ void t_cut(struct store_test *t, unsigned g, uint64_t slot);
 void t_note_resync_start(struct store_test *t, unsigned g, uint64_t slot,
                          const struct t_spec *missed, uint32_t n);
 void t_resync_start_is_durable(struct store_test *t, unsigned g);
-void t_promise(struct store_test *t, unsigned g, uint64_t round);
+void t_promise(struct store_test *t, unsigned g, uint64_t counter);
 void t_refill(struct store_test *t, unsigned g, uint64_t slot);
 void t_commit(struct store_test *t, unsigned g, uint64_t slot); /* At most the durable slots. */
 void t_commit_all(struct store_test *t);                        /* It calls t_settle() first. */
@@ -293,7 +293,7 @@ void t_check_views(struct store_test *t, unsigned g, uint64_t chunk);
 /* ---- The model (store_model.c) ---- */
 
 void t_pattern(uint64_t content, uint8_t *to);
-struct ballot t_ballot(uint64_t round);
+struct ballot t_ballot(uint64_t counter);
 struct membership t_membership(uint64_t id);
 struct entry *t_make_entry(struct store_test *t, const struct t_group *g, const struct t_spec *s);
 uint32_t t_model_add_spec(struct t_group *g, const struct t_spec *s);

@@ -15,11 +15,11 @@ void t_pattern(uint64_t content, uint8_t *to)
         memcpy(to + i, &x, 8);
 }
 
-struct ballot t_ballot(uint64_t round)
+struct ballot t_ballot(uint64_t counter)
 {
-    struct ballot b = {.round = round};
-    if (round)
-        memset(b.proposer.b, 1 + (int)(round % 200), sizeof b.proposer.b);
+    struct ballot b = {.counter = counter};
+    if (counter)
+        memset(b.proposer.b, 1 + (int)(counter % 200), sizeof b.proposer.b);
     return b;
 }
 
@@ -198,7 +198,7 @@ static void perform(struct t_group *g, const struct t_op *o)
     else if (o->type == T_CUT)
         g->last = o->slot - 1;
     else if (o->type == T_PROMISE)
-        g->promised = o->round;
+        g->promised = o->counter;
     else if (o->type == T_RESYNC_START)
         for (uint32_t i = 0; i < o->n; i++)
             set_slot(g, o->slot - o->n + 1 + i, o->spec + i);
@@ -234,7 +234,7 @@ static bool explains_found_log(struct t_group *g, uint32_t n)
     for (uint64_t slot = g->found_log.base.slot; slot <= g->last; slot++) {
         struct ballot e;
         if (!paxos_log_at(&g->found_log, slot, &e) ||
-            e.round != (slot ? g->spec[g->log[slot]].e : 0))
+            e.counter != (slot ? g->spec[g->log[slot]].e : 0))
             return false;
     }
     return true;
@@ -254,7 +254,7 @@ void t_model_recover(struct t_group *g)
                      (int)durable);
     for (uint32_t i = g->n_ops; i-- > n;)
         if (g->op[i].type == T_RESYNC_START)
-            g->committed = g->op[i].round;
+            g->committed = g->op[i].counter;
     g->n_ops = n;
     g->durable_seq = g->seq = n ? g->op[n - 1].seq : 0;
     g->durable_last = g->last;

@@ -19,16 +19,16 @@ static struct rec *list_add(struct rec **list, uint32_t *n, uint32_t *cap)
     return r;
 }
 
-static struct uuid proposer(uint64_t round)
+static struct uuid proposer(uint64_t counter)
 {
     struct uuid u;
-    memset(u.b, 1 + (int)(round % 200), sizeof u.b);
+    memset(u.b, 1 + (int)(counter % 200), sizeof u.b);
     return u;
 }
 
-static struct ballot ballot(uint64_t round)
+static struct ballot ballot(uint64_t counter)
 {
-    return (struct ballot){round, proposer(round)};
+    return (struct ballot){counter, proposer(counter)};
 }
 
 static uint64_t mix(uint64_t x)
@@ -123,11 +123,11 @@ void t_refill(struct wal_test *t, uint32_t i)
     entry_unref(e);
 }
 
-void t_promise(struct wal_test *t, uint64_t group, uint64_t round, uint64_t lease)
+void t_promise(struct wal_test *t, uint64_t group, uint64_t counter, uint64_t lease)
 {
     *list_add(&t->rec, &t->n, &t->cap) =
-        (struct rec){.type = WAL_PROMISE, .group = group, .e = round, .id = lease};
-    struct ballot b = ballot(round);
+        (struct rec){.type = WAL_PROMISE, .group = group, .e = counter, .id = lease};
+    struct ballot b = ballot(counter);
     wal_append_promise(t->wal, t->n, group, &b, lease);
 }
 
@@ -236,7 +236,7 @@ static void on_placed(void *user, const struct entry *e, struct wal_place place)
         t->placed++;
     if (t->placed < t->n) {
         struct rec *r = &t->rec[t->placed++];
-        assert_true(r->group == e->group && r->slot == e->slot && r->e == e->e.round &&
+        assert_true(r->group == e->group && r->slot == e->slot && r->e == e->e.counter &&
                     r->id == entry_id(e));
         r->place = place;
         return;
@@ -291,10 +291,10 @@ static void got_entry(void *user, struct entry *e, struct wal_place place, const
                       bool refill)
 {
     struct rec *r = got(user, WAL_ENTRY, e->group, e->slot);
-    struct ballot b = ballot(e->e.round);
+    struct ballot b = ballot(e->e.counter);
     assert_true(ballot_equal(&b, &e->e));
     check_content(e);
-    r->e = e->e.round;
+    r->e = e->e.counter;
     r->id = entry_id(e);
     r->blocks = e->nblocks;
     r->kind = e->kind;
@@ -308,7 +308,7 @@ static void got_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, u
     assert_true(first > 0 && first <= last);
     for (uint64_t s = first; s <= last; s++) {
         struct rec *r = got(user, REC_LOST, group, s);
-        r->e = e->round;
+        r->e = e->counter;
         r->id = s == first ? cut : 0;
     }
 }
@@ -600,7 +600,7 @@ void t_read(struct wal_test *t, uint32_t i)
     struct rec back = {.type = WAL_ENTRY,
                        .group = rd.e->group,
                        .slot = rd.e->slot,
-                       .e = rd.e->e.round,
+                       .e = rd.e->e.counter,
                        .id = entry_id(rd.e),
                        .blocks = rd.e->nblocks,
                        .kind = rd.e->kind,

@@ -20,7 +20,7 @@ enum { REC_LOST = 100 }; /* besides enum wal_record_type */
 struct rec {
     unsigned type;
     uint64_t group, slot;
-    uint64_t e;  /* an entry's round; a promise's round */
+    uint64_t e;  /* an entry's counter; a promise's counter */
     uint64_t id; /* an entry's content, or cut of a LOST; a promise's lease; a group's size */
     uint32_t blocks;
     uint8_t kind;
@@ -92,7 +92,7 @@ void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint
 void t_entry(struct wal_test *t, uint64_t group, uint32_t blocks); /* the next WRITE of a group */
 void t_refill(struct wal_test *t,
               uint32_t rec); /* appends a copy of record number rec as a refill */
-void t_promise(struct wal_test *t, uint64_t group, uint64_t round, uint64_t lease);
+void t_promise(struct wal_test *t, uint64_t group, uint64_t counter, uint64_t lease);
 void t_cut(struct wal_test *t, uint64_t group, uint64_t slot);
 void t_slot(struct wal_test *t, enum wal_record_type type, uint64_t group, uint64_t slot);
 void t_group(struct wal_test *t, uint64_t group, uint64_t size);

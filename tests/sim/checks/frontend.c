@@ -87,7 +87,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
         GROUP_FAIL(
             grp,
             "space: %s assigns slot %llu under ballot %llu, and no quorum has given credit for it",
-            host, LLU(e->f.slot), LLU(ballot->round));
+            host, LLU(e->f.slot), LLU(ballot->counter));
 }
 
 static void on_open(struct ck_group *grp, const char *host, uint32_t conn,
@@ -153,12 +153,12 @@ static void on_read(struct ck_group *grp, struct ck_view *to, const char *host, 
             grp,
             "reads: %s reads at watermark %llu under ballot %llu, whose session start %llu is "
             "not chosen below it",
-            host, LLU(r->watermark), LLU(b.round), LLU(own->session_slot));
+            host, LLU(r->watermark), LLU(b.counter), LLU(own->session_slot));
     if (ballot_compare(&grp->serving, &b) > 0 && !uuid_equal(&grp->serving.proposer, &b.proposer) &&
         ck_leases_hold(grp))
         GROUP_FAIL(grp,
                    "leases: %s reads under ballot %llu, and a session of ballot %llu has begun",
-                   host, LLU(b.round), LLU(grp->serving.round));
+                   host, LLU(b.counter), LLU(grp->serving.counter));
 }
 
 void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host, uint32_t conn,

@@ -408,7 +408,7 @@ void ck_message(struct checks *ck, const char *host, const struct ck_stream *s,
 void ck_committed_is_chosen(struct ck_view *v, uint64_t slot, const char *what);
 static inline struct ballot ck_ballot_of(const struct wire_header *h)
 {
-    struct ballot b = {.round = h->ballot_round};
+    struct ballot b = {.counter = h->ballot_round};
     memcpy(b.proposer.b, h->ballot_proposer, 16);
     return b;
 }

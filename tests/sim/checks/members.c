@@ -203,14 +203,14 @@ void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck
             grp,
             "membership: %s begins a session of ballot %llu without promises of a majority of "
             "the voters of slot %llu",
-            host, LLU(b->b.round), LLU(m->slot));
+            host, LLU(b->b.counter), LLU(m->slot));
     const struct membership *open = ck_members_open(grp, b);
     if (open && !is_majority(grp, open, b->promised))
         GROUP_FAIL(
             grp,
             "membership: %s begins a session of ballot %llu without promises of a majority of "
             "the voters that its log proposes in slot %llu",
-            host, LLU(b->b.round), LLU(open->slot));
+            host, LLU(b->b.counter), LLU(open->slot));
 }
 
 void ck_members_kept(struct ck_view *v, const struct group_page *g)

@@ -75,8 +75,7 @@ static void sample_loose(struct checks *ck, const struct sim_shard *shard)
     for (unsigned k = 0; k < ARRAY_LEN(lists); k++)
         for (uint32_t i = 0; i < lists[k]->n; i++)
             known += count_loose(s, lists[k]->slab[i].slab);
-    groups_for_each_active(g, &s->groups)
-    {
+    groups_for_each_active(g, &s->groups) {
         for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
             const struct large_value *v = slot_at(&g->log, slot)->large;
             for (uint32_t i = 0; v && i < v->n; i++)
@@ -289,7 +288,7 @@ static void sample_lease(struct ck_group *grp, const struct frontend *f)
             grp,
             "leases: %s believes that it can read under ballot %llu, for longer than a quorum "
             "keeps others away",
-            f->host, LLU(p->ballot.round));
+            f->host, LLU(p->ballot.counter));
 }
 
 void ck_sample_leases(struct ck_group *grp)

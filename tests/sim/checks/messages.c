@@ -32,7 +32,7 @@ static void session_begins(struct ck_group *grp, struct ck_ballot *b)
             GROUP_FAIL(grp,
                        "leases: the session of ballot %llu begins while %s can still read under "
                        "ballot %llu",
-                       LLU(b->b.round), f->host, LLU(p->ballot.round));
+                       LLU(b->b.counter), f->host, LLU(p->ballot.counter));
     }
 }
 
@@ -58,7 +58,7 @@ static uint64_t acknowledged_value(struct ck_group *grp, const struct ck_ballot 
                 grp,
                 "agreement: a quorum acknowledged slot %llu under ballot %llu with different "
                 "values",
-                LLU(slot), LLU(b->b.round));
+                LLU(slot), LLU(b->b.counter));
         hash = h ? h : hash;
     }
     return hash ? hash : ck_sent(b, slot); /* every replica that had it is damaged */
@@ -112,14 +112,14 @@ static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
     if (ballot_compare(b, &v->answered) < 0) {
         VIEW_FAIL(
             v, "promises regress: it sends %s under ballot %llu after an answer under ballot %llu",
-            what, LLU(b->round), LLU(v->answered.round));
+            what, LLU(b->counter), LLU(v->answered.counter));
         return false;
     }
     v->answered = *b;
     if (ballot_compare(&v->promised, b) < 0 && !v->disk->damaged) {
         VIEW_FAIL(
             v, "durability: it sends %s under ballot %llu, and the promise that is durable is %llu",
-            what, LLU(b->round), LLU(v->promised.round));
+            what, LLU(b->counter), LLU(v->promised.counter));
         return false;
     }
     return true;
@@ -167,7 +167,7 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
             VIEW_FAIL(v,
                       "durability: its PROMISE of ballot %llu lists slot %llu of ballot %llu, "
                       "which was never durable there",
-                      LLU(b.round), LLU(run[i].last), LLU(run[i].e.round));
+                      LLU(b.counter), LLU(run[i].last), LLU(run[i].e.counter));
             return;
         }
     }
@@ -212,7 +212,7 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
     if (g->acceptor.n_pending + 1 < ACCEPTOR_PENDING_MAX && g->acceptor.log.n < RUNS_MAX)
         VIEW_FAIL(
             v, "space: it refuses an entry of ballot %llu that follows slot %llu in an open stream",
-            LLU(b.round), LLU(paxos_log_last(&g->acceptor.log).slot));
+            LLU(b.counter), LLU(paxos_log_last(&g->acceptor.log).slot));
 }
 
 /* A stream begins where both logs have an entry of the same ballot (A3). The next acknowledgement
@@ -242,7 +242,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     if (o->at.slot < v->commit && !v->disk->damaged && !may_be_of_before)
         VIEW_FAIL(v,
                   "its stream of ballot %llu is opened at slot %llu, and %llu are committed there",
-                  LLU(b.round), LLU(o->at.slot), LLU(v->commit));
+                  LLU(b.counter), LLU(o->at.slot), LLU(v->commit));
 }
 
 /* The acknowledged log must equal the proposer's, in each slot that was sent and at the start of
@@ -259,7 +259,7 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
                       "matching: it acknowledges slot %llu under ballot %llu, and holds in slot "
                       "%llu something else "
                       "than that ballot's proposer",
-                      LLU(through), LLU(b->round), LLU(s));
+                      LLU(through), LLU(b->counter), LLU(s));
             return;
         }
     }
@@ -276,7 +276,7 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
                       "matching: its stream of ballot %llu was opened at slot %llu, where its log "
                       "holds an entry of "
                       "another ballot than was asked for",
-                      LLU(b->round), LLU(m));
+                      LLU(b->counter), LLU(m));
 }
 
 static void on_accepted(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
@@ -294,7 +294,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
         VIEW_FAIL(v,
                   "durability: it acknowledges slot %llu under ballot %llu, and its durable log "
                   "ends at %llu",
-                  LLU(a->through), LLU(b.round), LLU(v->last));
+                  LLU(a->through), LLU(b.counter), LLU(v->last));
         return;
     }
     /* The proposer's log has every entry that its ballot or a lower one has chosen. */

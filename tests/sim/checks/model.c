@@ -505,7 +505,7 @@ void model_apply(struct model *m, const uint8_t *entry)
     memcpy(&f, entry, sizeof f);
     m->all->tick++;
     m->chosen = f.slot;
-    m->chosen_e.round = f.e_round;
+    m->chosen_e.counter = f.e_round;
     memcpy(m->chosen_e.proposer.b, f.e_proposer, sizeof f.e_proposer);
     if (f.kind == ENTRY_WRITE || f.kind == ENTRY_TRIM || f.kind == ENTRY_ZERO)
         apply_range(m, &f, entry + sizeof f);

@@ -67,7 +67,7 @@ static void note_sent(struct ck_group *grp, struct ck_ballot *b, uint64_t slot, 
 {
     uint64_t was = ck_sent(b, slot);
     if (was && was != hash)
-        GROUP_FAIL(grp, "ballot %llu sends two different values for slot %llu", LLU(b->b.round),
+        GROUP_FAIL(grp, "ballot %llu sends two different values for slot %llu", LLU(b->b.counter),
                    LLU(slot));
     if (was)
         return;
@@ -113,7 +113,7 @@ bool ck_entry_parse(const uint8_t *p, size_t len, struct ck_entry *ret)
         bytes += MEMBER_ENTRY_TAIL_BYTES;
     if (len < bytes || ret->f.slot == 0 || ret->f.slot > UINT32_MAX)
         return false;
-    ret->e.round = ret->f.e_round;
+    ret->e.counter = ret->f.e_round;
     memcpy(ret->e.proposer.b, ret->f.e_proposer, 16);
     ret->data = p;
     ret->bytes = bytes;
@@ -154,7 +154,7 @@ void ck_proposed(struct ck_group *grp, const struct ck_entry *e, const struct ba
         ck_member_sent(ck_ballot(grp, b), e);
     if (n && n->hash != e->hash) {
         GROUP_FAIL(grp, "slot %llu was proposed twice under ballot %llu, with different contents",
-                   LLU(e->f.slot), LLU(e->e.round));
+                   LLU(e->f.slot), LLU(e->e.counter));
         return;
     }
     if (n || e->f.slot <= grp->names_floor)
@@ -164,13 +164,13 @@ void ck_proposed(struct ck_group *grp, const struct ck_entry *e, const struct ba
             grp,
             "slot %llu is proposed again under ballot %llu as of ballot %llu, whose proposer "
             "never proposed it",
-            LLU(e->f.slot), LLU(b->round), LLU(e->e.round));
+            LLU(e->f.slot), LLU(b->counter), LLU(e->e.counter));
     else if (e->f.slot <= grp->chosen_through &&
              ck_slot(grp, e->f.slot)->chosen_ballot != ck_ballot_index(grp, b) &&
              ballot_compare(&grp->ballot[ck_slot(grp, e->f.slot)->chosen_ballot]->b, b) < 0)
         GROUP_FAIL(grp,
                    "agreement: slot %llu is chosen, and ballot %llu proposes something new for it",
-                   LLU(e->f.slot), LLU(b->round));
+                   LLU(e->f.slot), LLU(b->counter));
     else
         name_new(grp, e);
 }
@@ -181,11 +181,11 @@ struct ck_name *ck_seen(struct ck_group *grp, const struct ck_entry *e, const ch
     struct ck_name *n = ck_name_find(grp, e);
     if (!n && e->f.slot > grp->names_floor)
         GROUP_FAIL(grp, "%s %s slot %llu of ballot %llu, which was never proposed", who, what,
-                   LLU(e->f.slot), LLU(e->e.round));
+                   LLU(e->f.slot), LLU(e->e.counter));
     else if (n && n->hash != e->hash)
         GROUP_FAIL(grp,
                    "%s %s slot %llu of ballot %llu with other contents than it was proposed with",
-                   who, what, LLU(e->f.slot), LLU(e->e.round));
+                   who, what, LLU(e->f.slot), LLU(e->e.counter));
     return n;
 }
 

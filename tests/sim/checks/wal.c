@@ -222,11 +222,11 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
 
 static void take_promise(struct ck_view *v, const struct wal_batch *b, const struct wal_promise *p)
 {
-    struct ballot was = v->promised, is = {.round = p->round};
+    struct ballot was = v->promised, is = {.counter = p->round};
     memcpy(is.proposer.b, p->proposer, 16);
     if (ballot_compare(&is, &was) < 0 && !v->disk->damaged)
-        VIEW_FAIL(v, "its promise regresses from round %llu to %llu in the WAL", LLU(was.round),
-                  LLU(is.round));
+        VIEW_FAIL(v, "its promise regresses from round %llu to %llu in the WAL", LLU(was.counter),
+                  LLU(is.counter));
     if (p->max_lease_ns < v->max_lease_ns && !v->disk->damaged)
         VIEW_FAIL(v, "the largest lease shrinks to %llu ns in the WAL", LLU(p->max_lease_ns));
     v->promised = is;
@@ -457,7 +457,7 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
         "checker: a resync start to an entry that a later ballot chose");
     if (g->applied.slot == g->resync_start && !was_chosen(grp, &g->applied)) {
         VIEW_FAIL(v, "begins a resync at slot %llu of ballot %llu, which is not the chosen entry",
-                  LLU(g->resync_start), LLU(g->applied.e.round));
+                  LLU(g->resync_start), LLU(g->applied.e.counter));
         return;
     }
     v->resync_start = g->resync_start;
@@ -500,14 +500,14 @@ static void check_header(struct ck_view *v, const struct root *r)
     if (v->dropped || v->disk->damaged || v->group->cluster->broken)
         return;
     if (!g) {
-        if (v->promised.round && r->tail_lsn > v->promised_lsn)
+        if (v->promised.counter && r->tail_lsn > v->promised_lsn)
             VIEW_FAIL(v, "checkpoint %llu has no page for the group", LLU(r->checkpoint));
         return;
     }
     ck_members_kept(v, g);
     if (v->promised_lsn < r->tail_lsn && ballot_compare(&g->promised, &v->promised) < 0)
         VIEW_FAIL(v, "checkpoint %llu forgets the promise of round %llu", LLU(r->checkpoint),
-                  LLU(v->promised.round));
+                  LLU(v->promised.counter));
     if (v->promised_lsn < r->tail_lsn && g->max_lease_ns < v->max_lease_ns)
         VIEW_FAIL(v, "checkpoint %llu forgets the largest lease", LLU(r->checkpoint));
     if (g->applied.slot > v->commit)

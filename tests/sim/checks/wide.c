@@ -69,7 +69,7 @@ void ck_wide_sent(struct ck_group *grp, const struct frontend *f, const struct w
     const struct ck_group *lead = f ? lead_of(grp) : NULL;
     const struct proposer *p = lead ? peek_proposer(f, grp->id) : NULL;
     struct ballot ballot = ck_ballot_of(h);
-    if (!p || ballot.round == 0 || !ballot_equal(&p->ballot, &ballot))
+    if (!p || ballot.counter == 0 || !ballot_equal(&p->ballot, &ballot))
         return;
     struct ck_ballot *b = ck_ballot(grp, &ballot);
     if (h->type == MSG_OPEN)

@@ -301,8 +301,7 @@ static void unconfirmed_in_memory(const struct store *st, uint64_t proven_lsn,
 {
     for (uint32_t i = 0; i < st->allocator.n_units * (UNIT_BLOCKS / SLAB_BLOCKS); i++)
         set_unconfirmed(s, i, allocator_is_loose(&st->allocator, (uint64_t)i * SLAB_BLOCKS));
-    groups_for_each_active(g, &st->groups)
-    {
+    groups_for_each_active(g, &st->groups) {
         for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++) {
             const struct slot_info *i = slot_at(&g->log, slot);
             bool proven = i->large && !i->large->write && large_is_intact(&st->large, i->large) &&

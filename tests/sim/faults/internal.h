@@ -32,7 +32,7 @@ struct scene {
     bool held;                 /* The replies are delayed. */
     uint64_t until_ns;         /* The deadline for the awaited state. */
     unsigned frontend;
-    uint64_t round; /* The round of its ballot when the scene began. */
+    uint64_t counter; /* The counter of its ballot when the scene began. */
     struct fault_rng g;
 };
 

@@ -184,7 +184,7 @@ static void answers_arrive(struct fault_action *a)
 {
     struct faults *f = a->faults;
     const struct proposer *p = proposer_of(f, f->scene.frontend);
-    if (p && p->ballot.round != f->scene.round)
+    if (p && p->ballot.counter != f->scene.counter)
         fault_count(f, FAULT_LATE_ANSWERS);
     faults_release(f, f->scene.victim, frontend_host(f, f->scene.frontend));
     end_in(f, 3 * lease_of(f) + fault_draw_log(&f->scene.g, 10 * NS_PER_MS, 200 * NS_PER_MS));
@@ -195,7 +195,7 @@ static void answers_watch_again(struct fault_action *a)
 {
     struct faults *f = a->faults;
     const struct proposer *p = proposer_of(f, f->scene.frontend);
-    if (p && p->ballot.round != f->scene.round &&
+    if (p && p->ballot.counter != f->scene.counter &&
         p->state == (f->scene.left ? PROPOSER_SERVING : PROPOSER_STARTING))
         fault_later(f, fault_draw(&f->scene.g, 0, 2 * NS_PER_MS), answers_arrive, 0, 0, 0);
     else if (p && now(f) < f->scene.until_ns)
@@ -231,7 +231,7 @@ static bool play_answers(struct faults *f)
     if (!p)
         return false;
     s->frontend = fe->index;
-    s->round = p->ballot.round;
+    s->counter = p->ballot.counter;
     s->left = fault_draw(&s->g, 0, 3) > 0;
     unsigned host = frontend_host(f, fe->index);
     uint64_t lease_ns = lease_of(f), ns = 2 * lease_ns + fault_draw(&s->g, 0, 50 * NS_PER_MS),
@@ -254,7 +254,7 @@ static struct frontend *find_next(struct faults *f, enum proposer_state state)
 {
     for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         const struct proposer *p = proposer_of(f, i);
-        if (p && p->ballot.round > f->scene.round && p->state >= state &&
+        if (p && p->ballot.counter > f->scene.counter && p->state >= state &&
             p->state <= PROPOSER_SERVING)
             return &f->run->cluster->frontend[i];
     }
@@ -345,7 +345,7 @@ static bool play_tails(struct faults *f)
     assign_roles(f, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
     if (!p)
         return false;
-    s->round = p->ballot.round;
+    s->counter = p->ballot.counter;
     s->left = fault_chance(&s->g, 2);
     struct fault_rng g = s->g;
     uint64_t late_ns = fault_draw_log(&g, 2 * NS_PER_MS, 6 * lease_of(f));

@@ -122,7 +122,7 @@ static void force(struct workload *w)
     struct msg m = {
         .type = MSG_FORCE,
         .group = SIM_GROUP,
-        .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->lead->proposer_id}};
+        .ballot = {.counter = BALLOT_COUNTER_MAX, .proposer = f->volume->lead->proposer_id}};
     m.u.force.expiry_ns = draw(w->run, 1, 3000) * NS_PER_MS;
     c->forced = f;
     c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_LIFETIME_NS;

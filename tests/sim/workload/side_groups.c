@@ -55,7 +55,7 @@ struct side_groups {
 
 static void fill_block(const struct client *c, uint64_t slot, uint64_t block, uint8_t *to)
 {
-    uint64_t words[] = {SIDE_MAGIC, c->generation, c->entry[slot].e.round, slot, block};
+    uint64_t words[] = {SIDE_MAGIC, c->generation, c->entry[slot].e.counter, slot, block};
     memcpy(memset(to, 0, BLOCK_SIZE), words, sizeof words);
 }
 
@@ -88,7 +88,7 @@ static void create(struct client *c)
 {
     c->life = CREATING;
     c->generation++;
-    c->ballot.round = c->sent = c->acked = 0;
+    c->ballot.counter = c->sent = c->acked = 0;
     c->wanted = fault_draw_log(&c->g, 2, ENTRIES_MAX / 2);
     c->has_stream = c->is_read = false;
     ask(c, (struct msg){
@@ -101,7 +101,7 @@ static void create(struct client *c)
 
 static void prepare(struct client *c)
 {
-    c->ballot.round++;
+    c->ballot.counter++;
     ask(c, (struct msg){.type = MSG_PREPARE});
 }
 

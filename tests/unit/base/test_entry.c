@@ -28,7 +28,7 @@ static void stamp(struct entry *e)
 {
     e->group = 0x1122334455667788;
     e->slot = 77;
-    e->e.round = 3;
+    e->e.counter = 3;
     for (unsigned i = 0; i < 16; i++)
         e->e.proposer.b[i] = (uint8_t)(i + 1);
 }

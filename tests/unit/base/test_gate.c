@@ -303,7 +303,7 @@ static void boot_beside_a_fast_thief(const char *accused)
     boot("ABC");
 }
 
-TEST(a_round_waits_for_the_informed_hosts)
+TEST(a_poll_waits_for_the_informed_hosts)
 {
     boot_beside_a_fast_thief("");
     watch(C, D, 10, BOOK_GATE_OPEN);
@@ -372,7 +372,7 @@ TEST(an_isolated_daemon_serves_and_takes_no_records)
     watch(D, E, 10, BOOK_GATE_OPEN);
 }
 
-TEST(a_suspended_daemon_needs_a_round)
+TEST(a_suspended_daemon_needs_a_poll)
 {
     install(4, 0);
     boot("ABCD");
@@ -438,7 +438,7 @@ TEST(the_highest_version_does_not_pin_an_address)
 
 /* ---- the operator ---- */
 
-TEST(a_minority_still_runs_a_round_and_ends_with_half)
+TEST(a_minority_still_runs_a_poll_and_ends_with_half)
 {
     install(7, 0);
     note_removal("A", E);

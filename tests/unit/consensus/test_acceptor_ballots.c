@@ -107,12 +107,12 @@ TEST(test_another_identity_or_group_is_refused)
     m.group = GROUP + 1;
     step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = 1, .msg = &m});
     assert_int_equal(sent(r, MSG_NACK)->msg.u.holder.unknown, 1);
-    assert_int_equal(r->a.promised.round, 0);
+    assert_int_equal(r->a.promised.counter, 0);
     m.group = GROUP;
-    m.ballot.round = UINT64_MAX; /* nothing could ever outbid it */
+    m.ballot.counter = UINT64_MAX; /* nothing could ever outbid it */
     step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = 1, .msg = &m});
     assert_null(sent(r, MSG_PROMISE));
-    assert_int_equal(r->a.promised.round, 0);
+    assert_int_equal(r->a.promised.counter, 0);
 }
 
 /* ---- A2, A3: Open ---- */
@@ -254,7 +254,7 @@ TEST(test_lease_keeps_others_out_until_it_ends)
     assert_non_null(n);
     assert_int_equal(n->msg.u.holder.remaining_ns, 1);
     assert_string_equal(n->msg.u.holder.holder_name, "front");
-    assert_int_equal(r->a.promised.round, 1);
+    assert_int_equal(r->a.promised.counter, 1);
     prepare(r, A(3), LEASE); /* its holder may */
     assert_non_null(sent(r, MSG_PROMISE));
     all_durable(r);

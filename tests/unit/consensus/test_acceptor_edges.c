@@ -367,7 +367,7 @@ TEST(malformed_logs_are_told_from_logs)
     runs[0].last = UINT64_MAX - 1;
     assert_false(paxos_runs_valid(&base, 1, runs));
     runs[0] = (struct run){
-        .e = A(BALLOT_ROUND_MAX + 1), .first = 6, .last = 9}; /* nothing could outbid it */
+        .e = A(BALLOT_COUNTER_MAX + 1), .first = 6, .last = 9}; /* nothing could outbid it */
     assert_false(paxos_runs_valid(&base, 1, runs));
     assert_false(paxos_runs_valid(&base, RUNS_MAX + 1, runs));
     for (uint32_t i = 0; i <= LOST_MAX; i++)

@@ -183,7 +183,7 @@ static void step_change(struct px_cluster *c, unsigned f)
     uint32_t voters = px_voter_mask(c, &p->committed), mask = voters;
     unsigned n = (unsigned)px_random(c, c->n_nodes), out = (unsigned)px_random(c, c->n_nodes);
     bool learns =
-        c->front[f].link_of[n] != PROPOSER_NOBODY && p->replica[c->front[f].link_of[n]].learner;
+        c->front[f].link_of[n] != PROPOSER_NO_LINK && p->replica[c->front[f].link_of[n]].learner;
     if (!(voters >> n & 1) && !learns) {
         px_learn(c, f, n);
         return;
@@ -254,7 +254,7 @@ static void fail(const struct px_cluster *c, const char *what)
         fprintf(stderr,
                 "  node %u: promised %" PRIu64 " commit %" PRIu64 " told %" PRIu64
                 " durable %" PRIu64 " lost %u stream %d match %d/%" PRIu64 "%s: %s\n",
-                n, a->promised.round, a->commit, a->told, a->durable, a->n_lost, (int)a->stream,
+                n, a->promised.counter, a->commit, a->told, a->durable, a->n_lost, (int)a->stream,
                 a->match_valid, a->match, c->node[n].needs_resync ? " needs resync" : "",
                 px_log_text(c, n, buf, sizeof buf));
     }
@@ -265,7 +265,7 @@ static void fail(const struct px_cluster *c, const char *what)
         fprintf(stderr,
                 "  front %u: alive %d state %d ballot %" PRIu64 " floor %" PRIu64 " chosen %" PRIu64
                 " next %" PRIu64 " missing %" PRIu64 "\n",
-                f, c->front[f].alive, p->state, p->ballot.round, p->floor, p->chosen, p->next,
+                f, c->front[f].alive, p->state, p->ballot.counter, p->floor, p->chosen, p->next,
                 p->n_missing);
         for (unsigned n = 0; n < c->n_nodes; n++)
             fprintf(stderr,

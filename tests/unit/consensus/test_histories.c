@@ -396,7 +396,7 @@ TEST(test_9_no_accept_behind_the_promise)
         }
     while (px_to_node(c, 1, 1)) {
     } /* the Prepare; not durable */
-    assert_int_equal(c->node[1].a.promised.round, c->front[1].p->ballot.round);
+    assert_int_equal(c->node[1].a.promised.counter, c->front[1].p->ballot.counter);
     while (px_to_node(c, 0, 1)) {
     } /* the old write */
     while (px_to_node(c, 0, 0)) {
@@ -430,7 +430,7 @@ TEST(test_10_ballots_are_never_reused)
     px_front_kill(c, 0);
     attach(c, 0, ALL);
     assert_true(ballot_compare(&c->front[0].p->ballot, &old) > 0);
-    assert_true(c->front[0].p->ballot.round > old.round);
+    assert_true(c->front[0].p->ballot.counter > old.counter);
     assert_false(uuid_equal(&c->front[0].p->ballot.proposer, &old.proposer));
     all_equal(c, 0);
 }

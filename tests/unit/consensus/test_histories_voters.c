@@ -88,7 +88,7 @@ TEST(test_a_change_survives_the_death_of_its_proposer_at_any_point)
         acked(c, x);
         assert_true(node_has(c, 2, w) && node_has(c, 2, x));
         if (now) {
-            assert_true(c->front[1].link_of[3] != PROPOSER_NOBODY);
+            assert_true(c->front[1].link_of[3] != PROPOSER_NO_LINK);
             px_crash(c, 1, 0);
             px_disconnect(c, 1, 1);
             uint32_t y = px_write(c, 1);

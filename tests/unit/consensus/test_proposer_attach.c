@@ -27,7 +27,7 @@ TEST(test_a_healthy_holder_is_not_disturbed)
     query_ack(r, 0, NULL, 0, other(4));
     query_ack(r, 2, NULL, 0, other(4));
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
-    assert_int_equal(r->p.ballot.round, 5); /* above everything heard */
+    assert_int_equal(r->p.ballot.counter, 5); /* above everything heard */
 }
 
 TEST(test_no_majority_to_ask)
@@ -76,8 +76,8 @@ TEST(test_losers_release_and_back_off)
         tick(r, r->p.retry_at_ns - r->now);
         query_ack(r, 0, NULL, 0, zero);
         query_ack(r, 1, NULL, 0, zero);
-        assert_int_equal(r->p.ballot.round,
-                         10 + i); /* a round is never used twice (wrong rule 10) */
+        assert_int_equal(r->p.ballot.counter,
+                         10 + i); /* a counter is never used twice (wrong rule 10) */
         nack(r, 1, NULL, 0, other(10 + (uint64_t)i));
     }
     assert_true(r->p.retry_at_ns - r->now > 4 * first);
@@ -125,7 +125,7 @@ static void lose(struct rig *r, struct entry **e)
     tick(r, 100 * MS);
     query_ack(r, 0, NULL, 0, other(7));
     query_ack(r, 1, NULL, 0, other(7));
-    assert_int_equal(r->p.ballot.round, 8);
+    assert_int_equal(r->p.ballot.counter, 8);
 }
 
 TEST(test_own_writes_found_and_not_found)

@@ -420,7 +420,7 @@ TEST(test_a_log_of_as_many_sessions_as_there_are_runs)
     for (uint64_t commit = 0;; commit = 1) {
         for (unsigned i = 0; i < 2; i++)
             query_ack(r, i, NULL, 0, other(RUNS_MAX));
-        assert_int_equal(r->p.ballot.round, RUNS_MAX + 1 + commit);
+        assert_int_equal(r->p.ballot.counter, RUNS_MAX + 1 + commit);
         for (unsigned i = 0; i < 2; i++) {
             struct msg m = answer(r, MSG_PROMISE);
             m.u.promise.commit = commit ? pos(commit, other(commit)) : pos(0, zero);

@@ -58,22 +58,22 @@ TEST(answers_about_something_else_are_no_answers)
     assert_int_equal(r->p.replica[0].acked, 0);
 }
 
-/* A round that nothing could outbid would shut the group for ever. */
-TEST(rounds_beyond_all_bounds_are_damage)
+/* A counter that nothing could outbid would shut the group for ever. */
+TEST(counters_beyond_all_bounds_are_damage)
 {
     struct rig *r = *state;
     for (unsigned i = 0; i < N; i++)
         up(r, i);
     step(r, (struct proposer_event){.type = PROPOSER_ATTACH});
-    query_ack(r, 0, NULL, 0, other(BALLOT_ROUND_MAX + 1));
+    query_ack(r, 0, NULL, 0, other(BALLOT_COUNTER_MAX + 1));
     assert_int_equal(find(r, PROPOSER_DISCONNECT)->link, 0);
     query_ack(r, 1, NULL, 0, zero);
     query_ack(r, 2, NULL, 0, zero);
-    assert_int_equal(r->p.ballot.round, 1);
+    assert_int_equal(r->p.ballot.counter, 1);
     nack(r, 1, NULL, 0, other(UINT64_MAX));
     assert_int_equal(find(r, PROPOSER_DISCONNECT)->link, 1);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
-    assert_int_equal(r->p.max_round, 1);
+    assert_int_equal(r->p.max_counter, 1);
 }
 
 TEST(an_unknown_group_is_asked_again_later)
@@ -470,7 +470,7 @@ static void lost_ballot(struct rig *r)
     tick(r, 100 * MS);
     query_ack(r, 0, NULL, 0, other(7));
     query_ack(r, 1, NULL, 0, other(7));
-    assert_int_equal(r->p.ballot.round, 8);
+    assert_int_equal(r->p.ballot.counter, 8);
 }
 
 TEST(own_writes_that_others_know_to_be_chosen_are_done)

@@ -319,9 +319,9 @@ static bool holds(const char *frontend)
     return volume_at(frontend) && volume_has_lease(volume_at(frontend));
 }
 
-static uint64_t lead_round(void)
+static uint64_t lead_counter(void)
 {
-    return member_on("d1", db)->promised.round;
+    return member_on("d1", db)->promised.counter;
 }
 
 /* Adds a span whose groups avoid this disk. */
@@ -352,10 +352,10 @@ TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part)
     cut("fe1 fe2", "d2 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(20), 0);
-    uint64_t round = lead_round();
+    uint64_t counter = lead_counter();
     pass_s(60);
     assert_true(holds("fe3"));
-    assert_int_equal(lead_round(), round);
+    assert_int_equal(lead_counter(), counter);
     repair_network();
     pass_s(15);
     assert_true(holds("fe1"));
@@ -365,12 +365,12 @@ TEST(a_holder_hands_over_to_a_front_end_that_reaches_the_part)
 TEST(a_part_that_no_front_end_reaches_moves_nothing)
 {
     spread_and_attach();
-    uint64_t round = lead_round();
+    uint64_t counter = lead_counter();
     power_off("d2 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(90), -1);
     expect_problem("no_majority", "", "");
-    assert_int_equal(lead_round(), round);
+    assert_int_equal(lead_counter(), counter);
     cut("fe1", "d4");
     start("d4");
     assert_int_equal(await_reply(30), 0);
@@ -385,10 +385,10 @@ TEST(two_front_ends_that_each_lack_a_part_do_not_alternate)
     cut("fe2", "d3 d4");
     assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(25), 0);
-    uint64_t round = lead_round();
+    uint64_t counter = lead_counter();
     assert_int_equal(write_bytes(2 * FAR_BYTES, BLOCK_SIZE), -1);
     assert_int_equal(await_reply(60), -1);
-    assert_int_equal(lead_round(), round);
+    assert_int_equal(lead_counter(), counter);
     start("fe3");
     assert_int_equal(await_reply(60), 0);
     assert_true(holds("fe3"));

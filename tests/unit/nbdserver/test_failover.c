@@ -424,7 +424,7 @@ TEST(clients_of_both_see_one_disk)
     uint32_t cells[SHARED_BYTES / 4];
     struct nbd_client *clients[4] = {0};
     struct history *h = history_new(ARRAY_LEN(cells));
-    history_session(h, now_ns(), 1, &(struct ballot){.round = 1});
+    history_session(h, now_ns(), 1, &(struct ballot){.counter = 1});
     for (unsigned n = 0; n < ARRAY_LEN(sent); pass_ms(draw(50))) {
         uint32_t k = draw(4), first = draw(ARRAY_LEN(cells)),
                  count = 1 + draw(ARRAY_LEN(cells) - first);

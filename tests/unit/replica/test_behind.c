@@ -42,13 +42,13 @@ TEST(only_changed_blocks_are_fetched_and_they_are_durable)
     fall_behind();
     const unsigned *listings = count_messages("d3", PEERS, MSG_REGIONS);
     const unsigned *deltas = count_messages("d3", PEERS, MSG_CHUNKS);
-    const unsigned *rounds = count_messages("d3", PEERS, MSG_BLOCKS);
+    const unsigned *exchanges = count_messages("d3", PEERS, MSG_BLOCKS);
     power_off("fe1");
     start("d3");
     expect_complete_copy();
     assert_int_equal(sent_blocks, MISSED_BLOCKS);
     assert_true(*listings == 1 && *deltas == 1);
-    assert_in_range(*rounds, 3, 6); /* At most two for each chunk. */
+    assert_in_range(*exchanges, 3, 6); /* At most two for each chunk. */
     struct store_resync_state st;
     store_resync_state(daemon_named("d3")->machine->replica->store, db, &st);
     assert_int_equal(st.resynced_bytes, MISSED_BLOCKS * BLOCK_SIZE);
@@ -58,7 +58,7 @@ TEST(only_changed_blocks_are_fetched_and_they_are_durable)
     expect_complete_copy();
 }
 
-/* A round that reserved a whole chunk would let only one chunk into the overlay. */
+/* An exchange that reserved a whole chunk would let only one chunk into the overlay. */
 TEST(sparse_chunks_are_fetched_in_parallel_from_both_peers)
 {
     power_off("d3");
@@ -90,10 +90,10 @@ TEST(requests_are_few_and_small_while_sources_without_shares_have_clients)
     start("d3");
     while (sent_blocks < MISSED_BLOCKS)
         assert_true(sim_step(cluster->world));
-    const unsigned *rounds = hold("d3", PEERS, MSG_BLOCKS);
+    const unsigned *exchanges = hold("d3", PEERS, MSG_BLOCKS);
     sim_run_for(cluster->world, NS_PER_S / 2);
     assert_int_equal(most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(*rounds, 1, RESYNC_GENTLE_ROUNDS);
+    assert_in_range(*exchanges, 1, RESYNC_GENTLE_EXCHANGES);
     release_messages();
     expect_complete_copy();
 }
@@ -112,13 +112,13 @@ TEST(a_gentle_pace_limits_the_requests_of_all_resyncs_together)
     wrap_logs();
     power_off("fe1");
     select_messages_of(0);
-    const unsigned *rounds = hold("d3", "d1", MSG_BLOCKS);
+    const unsigned *exchanges = hold("d3", "d1", MSG_BLOCKS);
     start("d3");
     pace_give_way(&daemon_named("d3")->machine->replica->pace, UINT64_MAX);
     cut("d3", "d2");
-    await_message(rounds);
+    await_message(exchanges);
     pass_s(3);
-    assert_int_equal(*rounds, RESYNC_GENTLE_ROUNDS);
+    assert_int_equal(*exchanges, RESYNC_GENTLE_EXCHANGES);
     release_messages();
     expect_complete_copy();
 }

@@ -230,7 +230,7 @@ TEST(unsafe_recoveries_are_refused)
     struct recovery_partner good = replica_as_partner(member_on("d2"));
     struct recovery_partner ahead = good, diverged = good, unproven = good;
     ahead.commit.slot += 100;
-    diverged.commit.e.round++;
+    diverged.commit.e.counter++;
     unproven.commit = (struct log_pos){0};
     unproven.recoveries++;
     assert_int_equal(check("d1", good), 0);

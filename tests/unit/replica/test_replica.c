@@ -257,12 +257,12 @@ TEST(the_status_says_who_holds_the_volume_and_how_far_it_is)
 
 /* ---- reads ---- */
 
-static void say_read(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block,
+static void say_read(struct rr_probe *p, uint64_t counter, uint64_t cookie, uint64_t block,
                      uint32_t n, uint64_t watermark)
 {
     rr_say(p, (struct msg){.type = MSG_READ,
                            .cookie = cookie,
-                           .ballot = rr_ballot(round),
+                           .ballot = rr_ballot(counter),
                            .u.read = {.block = block, .nblocks = n, .watermark = watermark}});
 }
 
@@ -274,7 +274,7 @@ static struct rr_got *take_data(struct rr_probe *p, uint64_t cookie, enum data_s
     return g;
 }
 
-/* Three writes, all committed, under round 3: blocks 10..11 are 1, 12..13 zero, 14 is 2, 15 is 3.
+/* Three writes, all committed, under counter 3: blocks 10..11 are 1, 12..13 zero, 14 is 2, 15 is 3.
  */
 static struct rr_probe *written(struct rr *rr)
 {
@@ -329,13 +329,13 @@ TEST(reads_return_the_blocks_with_their_checksums)
     rr_free(rr);
 }
 
-static void say_block_status(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block,
+static void say_block_status(struct rr_probe *p, uint64_t counter, uint64_t cookie, uint64_t block,
                              uint32_t n, uint64_t watermark)
 {
     rr_say(p, (struct msg){
                   .type = MSG_BLOCK_STATUS,
                   .cookie = cookie,
-                  .ballot = rr_ballot(round),
+                  .ballot = rr_ballot(counter),
                   .u.read = {.block = block, .nblocks = n, .most = 5, .watermark = watermark}});
 }
 
@@ -412,7 +412,7 @@ TEST(blocks_are_given_to_other_replicas)
     struct rr_got *g = take_blocks(peer, 51, SOURCE_OK);
     assert_int_equal(g->m.u.blocks_reply.at.slot, 3);
     assert_true(ballot_equal(&g->m.u.blocks_reply.at.e,
-                             &(struct ballot){.round = 3, .proposer = rr_ballot(3).proposer}));
+                             &(struct ballot){.counter = 3, .proposer = rr_ballot(3).proposer}));
     assert_int_equal(g->zero[0], 0xc);
     assert_int_equal(g->bad[0] | g->lost[0], 0);
     assert_int_equal(g->data_len, 4 * BLOCK_SIZE);
@@ -641,21 +641,21 @@ TEST(starts_that_fail_do_not_fill_the_log)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(32, 1000 * NS_PER_S, &p);
-    uint64_t round = 4;
+    uint64_t counter = 4;
     rr_run(rr, 2 * NS_PER_S); /* the lease */
-    for (; rr->replica->server.n_refused == 0; round++) {
-        rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(round)});
+    for (; rr->replica->server.n_refused == 0; counter++) {
+        rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(counter)});
         rr_run(rr, 10 * NS_PER_MS);
-        assert_true(round < 5000);
+        assert_true(counter < 5000);
     }
-    assert_true(round > 500 && rr_take(p, MSG_NACK)->m.u.holder.full);
-    assert_int_equal(rr_group(rr)->acceptor.promised.round, round - 2);
+    assert_true(counter > 500 && rr_take(p, MSG_NACK)->m.u.holder.full);
+    assert_int_equal(rr_group(rr)->acceptor.promised.counter, counter - 2);
     rr_crash(rr, SIM_KILL);
     sim_disk_timing(rr->meta)->write_ns = (struct sim_range){NS_PER_MS, NS_PER_MS};
     rr_start_ok(rr);
     rr_run(rr, 20 * NS_PER_S);
     p = rr_greet(rr, ROLE_FRONTEND);
-    rr_prepare(p, round, NS_PER_S);
+    rr_prepare(p, counter, NS_PER_S);
     rr_free(rr);
 }
 
@@ -737,11 +737,11 @@ TEST(fetch_gives_the_entry_that_was_named_only)
     struct rr *rr = rr_begin(10);
     struct rr_probe *p = written(rr);
     static const struct {
-        uint64_t slot, round;
+        uint64_t slot, counter;
         bool found;
     } asked[] = {{2, 3, true}, {2, 2, false}, {4, 3, false}, {0, 0, false}};
     for (unsigned i = 0; i < ARRAY_LEN(asked); i++) {
-        struct log_pos at = {.slot = asked[i].slot, .e = rr_ballot(asked[i].round)};
+        struct log_pos at = {.slot = asked[i].slot, .e = rr_ballot(asked[i].counter)};
         rr_say(p,
                (struct msg){
                    .type = MSG_FETCH, .cookie = i, .ballot = rr_ballot(3), .u.fetch = {.at = at}});

@@ -3,7 +3,7 @@
 #include "replica/server/accept_backlog.h"
 #include "tests/lib/replica/replica_harness.h"
 
-#define ROUND 3u
+#define COUNTER 3u
 #define BLOCKS 16u
 #define FILL 0x5a /* The fuzzer's blocks have it too. */
 #define SOON_NS (20 * NS_PER_MS)
@@ -31,15 +31,15 @@ static struct rr_probe *begin(uint64_t features)
     rr->source_features = features;
     rr_source(rr, 1, note_pull);
     struct rr_probe *holder = rr_greet(rr, ROLE_FRONTEND);
-    rr_create_stream(holder, ROUND, 0);
+    rr_create_stream(holder, COUNTER, 0);
     return holder;
 }
 
 static void chain(struct rr_probe *holder, uint64_t slot, struct uuid passing)
 {
-    struct entry *e = rr_entry(holder->rr, slot, ROUND, 0, BLOCKS, FILL);
+    struct entry *e = rr_entry(holder->rr, slot, COUNTER, 0, BLOCKS, FILL);
     rr_say(holder, (struct msg){.type = MSG_CHAINED,
-                                .ballot = rr_ballot(ROUND),
+                                .ballot = rr_ballot(COUNTER),
                                 .u.chained = {0, passing, CHAIN_TRANSFER_MAX_NS, e}});
     entry_unref(e);
     rr_run(holder->rr, SOON_NS);
@@ -47,7 +47,7 @@ static void chain(struct rr_probe *holder, uint64_t slot, struct uuid passing)
 
 static void pass(struct rr *rr, uint64_t slot, uint8_t fill)
 {
-    struct entry *e = rr_entry(rr, slot, ROUND, 0, BLOCKS, fill);
+    struct entry *e = rr_entry(rr, slot, COUNTER, 0, BLOCKS, fill);
     rr_say(
         pulls.connection,
         (struct msg){.type = MSG_PULLED, .cookie = pulls.cookie[slot], .u.catchup_entry.entry = e});
@@ -73,7 +73,7 @@ TEST(entries_keep_their_order_and_count_as_backlog)
     struct rr_probe *holder = begin(HELLO_CHAINS);
     struct rr *rr = holder->rr;
     chain(holder, 1, rr->member[1]);
-    rr_accept(holder, ROUND, rr_entry(rr, 2, ROUND, 0, 1, FILL), 0);
+    rr_accept(holder, COUNTER, rr_entry(rr, 2, COUNTER, 0, 1, FILL), 0);
     chain(holder, 3, rr->member[1]);
     assert_true(rr->replica->backlogs->bytes > 2 * BLOCKS * BLOCK_SIZE);
 
@@ -97,7 +97,7 @@ TEST(blocks_that_arrive_after_a_higher_promise_are_refused)
 {
     struct rr_probe *holder = begin(HELLO_CHAINS);
     chain(holder, 1, holder->rr->member[1]);
-    rr_prepare(rr_greet(holder->rr, ROLE_FRONTEND), ROUND + 1, 0);
+    rr_prepare(rr_greet(holder->rr, ROLE_FRONTEND), COUNTER + 1, 0);
     pass(holder->rr, 1, FILL);
     end_refused(holder);
 }

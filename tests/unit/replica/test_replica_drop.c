@@ -96,7 +96,7 @@ TEST(the_id_can_be_used_again_at_once)
     rr_command(tool, MEMBER_DROP);
     rr_create(rr, tool);
     for (unsigned life = 0; life < 2; life++) {
-        assert_int_equal(rr_group(rr)->acceptor.promised.round, life);
+        assert_int_equal(rr_group(rr)->acceptor.promised.counter, life);
         p = rr_greet(rr, ROLE_FRONTEND);
         rr_prepare(p, 1, 0);
         say_read(p, MSG_READ, 0);

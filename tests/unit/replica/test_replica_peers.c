@@ -376,7 +376,7 @@ TEST(a_connection_carries_one_piece_at_a_time)
 
 /* ---- committed logs that contradict each other ---- */
 
-/* The replica commits slots 1 to 3 under round 1. */
+/* The replica commits slots 1 to 3 under counter 1. */
 static struct rr_probe *commit_own_log(struct rr *rr)
 {
     rr_start_ok(rr);
@@ -388,7 +388,7 @@ static struct rr_probe *commit_own_log(struct rr *rr)
     return p;
 }
 
-/* A source that has committed an entry of round 3 at slot 2. */
+/* A source that has committed an entry of counter 3 at slot 2. */
 static void serve_other_log(struct rr_probe *p, const struct msg *m)
 {
     if (m->type == MSG_HISTORY) {
@@ -422,7 +422,7 @@ TEST(a_replica_that_both_peers_contradict_stops_voting)
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
     rr_take(p, MSG_NACK);
-    assert_int_equal(rr_group(rr)->acceptor.promised.round, 1);
+    assert_int_equal(rr_group(rr)->acceptor.promised.counter, 1);
     rr_free(rr);
 }
 
@@ -437,7 +437,7 @@ TEST(one_contradicting_peer_is_reported_and_outvotes_no_replica)
     assert_true(rr_status_has(rr, "log_diverged") && rr_status_has(rr, "\"diverged\""));
     assert_false(rr_group(rr)->acceptor.needs_resync);
     rr_prepare(rr_greet(rr, ROLE_FRONTEND), 9, 0);
-    assert_int_equal(rr_group(rr)->acceptor.promised.round, 9);
+    assert_int_equal(rr_group(rr)->acceptor.promised.counter, 9);
     rr_free(rr);
 }
 

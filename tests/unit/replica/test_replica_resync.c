@@ -131,7 +131,7 @@ TEST(a_resync_yields_to_a_waiting_catchup)
     tell_target(rr);
     expect_complete(rr);
     assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS + 1); /* With the catch-up. */
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_EXCHANGES + 1); /* With the catch-up. */
     rr_free(rr);
 }
 

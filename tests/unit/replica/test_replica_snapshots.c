@@ -4,7 +4,7 @@
 #include "replica/admin/inventory.h"
 #include "replica/resync/behind.h"
 
-#define ROUND 3u
+#define COUNTER 3u
 
 static struct rr *rr;
 static struct rr_probe *holder;
@@ -19,8 +19,8 @@ static void begin(uint64_t seed, uint8_t label_flags)
     members.size_blocks = RR_BLOCKS;
     members.label = (struct label){.name = "vol0", .n_replicas = 3, .flags = label_flags};
     rr_create_with(holder, &members);
-    rr_prepare(holder, ROUND, 0);
-    rr_open(holder, ROUND, (struct log_pos){0});
+    rr_prepare(holder, COUNTER, 0);
+    rr_open(holder, COUNTER, (struct log_pos){0});
     last = 0;
 }
 
@@ -28,8 +28,8 @@ static void append(struct entry *e, bool committed)
 {
     e->group = RR_GROUP;
     e->slot = ++last;
-    e->e = rr_ballot(ROUND);
-    rr_accept(holder, ROUND, e, last - !committed);
+    e->e = rr_ballot(COUNTER);
+    rr_accept(holder, COUNTER, e, last - !committed);
     if (committed)
         rr_applied(rr, last);
     else
@@ -38,7 +38,7 @@ static void append(struct entry *e, bool committed)
 
 static void write_block(uint64_t block, uint8_t fill)
 {
-    append(rr_entry(rr, 0, ROUND, block, 1, fill), true);
+    append(rr_entry(rr, 0, COUNTER, block, 1, fill), true);
 }
 
 static struct entry *new_entry(enum entry_kind kind, uint64_t block, uint32_t nblocks)
@@ -61,7 +61,7 @@ static struct snapshot_ref take(bool committed)
     struct table_change c = {.verb = TABLE_SNAPSHOT, .id = {{1, (uint8_t)last}}};
     snprintf(c.name, sizeof c.name, "s%u", (unsigned)last);
     change(&c, committed);
-    return (struct snapshot_ref){c.id, {last, rr_ballot(ROUND)}};
+    return (struct snapshot_ref){c.id, {last, rr_ballot(COUNTER)}};
 }
 
 /* The reader has a connection of its own, and no ballot. */
@@ -144,7 +144,7 @@ TEST(a_member_without_the_slot_is_behind_and_asks_its_peers)
     write_block(0, 0xa1);
     wire_peer_close(&holder->peer);
     rr_source(rr, 1, NULL);
-    struct snapshot_ref ref = {{{1}}, {9, rr_ballot(ROUND)}};
+    struct snapshot_ref ref = {{{1}}, {9, rr_ballot(COUNTER)}};
     expect_refusal(ref, DATA_BEHIND);
     assert_int_equal(ask_table(ref.at, false)->status, SOURCE_BEHIND);
     assert_int_not_equal(behind_state(rr_group(rr))->catchup, CATCHUP_IDLE);
@@ -156,9 +156,9 @@ TEST(only_the_newer_history_calls_a_snapshot_gone)
 {
     begin(4, 0);
     write_block(0, 0xa1);
-    expect_refusal((struct snapshot_ref){{{1}}, {9, rr_ballot(ROUND - 1)}}, DATA_GONE);
-    expect_refusal((struct snapshot_ref){{{1}}, {1, rr_ballot(ROUND - 1)}}, DATA_GONE);
-    expect_refusal((struct snapshot_ref){{{1}}, {1, rr_ballot(ROUND + 1)}}, DATA_BEHIND);
+    expect_refusal((struct snapshot_ref){{{1}}, {9, rr_ballot(COUNTER - 1)}}, DATA_GONE);
+    expect_refusal((struct snapshot_ref){{{1}}, {1, rr_ballot(COUNTER - 1)}}, DATA_GONE);
+    expect_refusal((struct snapshot_ref){{{1}}, {1, rr_ballot(COUNTER + 1)}}, DATA_BEHIND);
     rr_free(rr);
 }
 
@@ -191,7 +191,7 @@ TEST(no_table_is_served_while_the_voters_change)
 TEST(no_table_is_served_until_a_lost_commit_is_back)
 {
     begin(12, 0);
-    append(rr_entry(rr, 0, ROUND, 0, 2, 0xa1), true);
+    append(rr_entry(rr, 0, COUNTER, 0, 2, 0xa1), true);
     take(true);
     write_block(0, 0xa2);
     rr_crash(rr, SIM_POWER);
@@ -201,12 +201,12 @@ TEST(no_table_is_served_until_a_lost_commit_is_back)
     assert_int_equal(ask_table((struct log_pos){0}, false)->status, SOURCE_BEHIND);
 
     holder = rr_greet(rr, ROLE_FRONTEND);
-    rr_open(holder, ROUND, (struct log_pos){0});
-    rr_accept(holder, ROUND, rr_entry(rr, 1, ROUND, 0, 2, 0xa1), 1);
+    rr_open(holder, COUNTER, (struct log_pos){0});
+    rr_accept(holder, COUNTER, rr_entry(rr, 1, COUNTER, 0, 2, 0xa1), 1);
     rr_applied(rr, 1);
     assert_int_equal(ask_table((struct log_pos){0}, false)->status, SOURCE_BEHIND);
 
-    ask_table((struct log_pos){2, rr_ballot(ROUND)}, false);
+    ask_table((struct log_pos){2, rr_ballot(COUNTER)}, false);
     const struct table_reply *r = ask_table((struct log_pos){0}, false);
     assert_int_equal(r->status, SOURCE_OK);
     assert_int_equal(table_reply_table(r)->n_rows, 1);

@@ -77,7 +77,7 @@ TEST(a_failed_check_silences_all_shards_and_quarantines_the_members)
             rr_say(p, (struct msg){.type = MSG_CHECK, .u.check = {stamp}});
         rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(1)});
         rr_refused(p, "went back in time");
-        assert_int_equal(rr_group(rr)->acceptor.promised.round, 0);
+        assert_int_equal(rr_group(rr)->acceptor.promised.counter, 0);
         rr_say(other, (struct msg){.type = MSG_STATUS});
         rr_refused(other, "went back in time");
         rr_run(rr, NS_PER_S);
@@ -127,10 +127,10 @@ TEST(only_the_unused_start_of_a_cloned_host_is_ignored)
     }
 }
 
-static void tell(struct rr_probe *p, uint64_t round, uint64_t batch)
+static void tell(struct rr_probe *p, uint64_t counter, uint64_t batch)
 {
     struct peer_stamps stamps = {.peer[0] = {rr->member[1], {1, 77, batch}}};
-    rr_say(p, (struct msg){.type = MSG_STAMPS, .ballot = rr_ballot(round), .u.stamps = &stamps});
+    rr_say(p, (struct msg){.type = MSG_STAMPS, .ballot = rr_ballot(counter), .u.stamps = &stamps});
 }
 
 TEST(a_member_saves_the_newest_stamps_of_the_current_holder)

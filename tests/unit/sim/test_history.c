@@ -11,7 +11,7 @@ struct step {
     enum { END, WRITE, ZERO, REFUSED_WRITE, READ, SESSION } kind;
     uint32_t session;
     uint64_t began, answered;
-    uint32_t value; /* The write that a READ sees, or the round of a SESSION's ballot. */
+    uint32_t value; /* The write that a READ sees, or the counter of a SESSION's ballot. */
 };
 
 struct example {
@@ -89,10 +89,10 @@ static const struct example invalid[] = {
 static bool is_linearizable(const struct step *s)
 {
     struct history *h = history_new(1);
-    history_session(h, 0, 1, &(struct ballot){.round = 1});
+    history_session(h, 0, 1, &(struct ballot){.counter = 1});
     for (; s->kind != END; s++) {
         if (s->kind == SESSION) {
-            history_session(h, s->began, s->session, &(struct ballot){.round = s->value});
+            history_session(h, s->began, s->session, &(struct ballot){.counter = s->value});
         } else if (s->kind == READ) {
             history_read(h, s->began, s->answered, s->session, 0, 1, &s->value);
         } else {
@@ -127,7 +127,7 @@ TEST(cells_are_checked_separately)
 {
     for (uint32_t cell = 1; cell <= 2; cell++) {
         struct history *h = history_new(4);
-        history_session(h, 0, 1, &(struct ballot){.round = 1});
+        history_session(h, 0, 1, &(struct ballot){.counter = 1});
         uint32_t a = history_write(h, 1, 1, 0, 4, false), b = history_write(h, 2, 1, 1, 2, false);
         history_written(h, 10, a);
         history_written(h, 11, b);

@@ -484,7 +484,7 @@ static struct recovery_partner parse_partner(json_t *status)
 {
     json_t *o = json_object_get(status, "partner");
     struct recovery_partner p = {
-        .commit = {json_count(o, "slot"), {.round = json_count(o, "round")}},
+        .commit = {json_count(o, "slot"), {.counter = json_count(o, "round")}},
         .recoveries = json_count(status, "recoveries")};
     bool is_valid = uuid_parse(json_text_or(o, "identity", ""), &p.identity) == 0 &&
                     uuid_parse(json_text_or(o, "proposer", ""), &p.commit.e.proposer) == 0;

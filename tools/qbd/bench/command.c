@@ -26,9 +26,8 @@ static struct bench_arguments {
     char uri[LOCAL_URI_MAX];
 } args = {.o = {.read_percent = 70, .connections = 1}};
 
-#define WORKLOADS                                                                  \
-    "read|write|mixed|seq-read|seq-write|unaligned" /* In the order of this table. \
-                                                     */
+/* The names are in the order of the table below. */
+#define WORKLOADS "read|write|mixed|seq-read|seq-write|unaligned"
 static const struct workload {
     const char *name;
     bool reads, writes, sequential;
@@ -122,6 +121,7 @@ static void apply_workload(struct bench_options *o, const struct workload *w)
     o->writes = w->writes;
     o->sequential = w->sequential;
     o->unaligned = w->unaligned;
+
     if (!o->block_bytes)
         o->block_bytes = w->block_bytes;
     if (!o->depth)
@@ -133,17 +133,23 @@ static void apply_workload(struct bench_options *o, const struct workload *w)
 static void check_arguments(const struct bench_arguments *a)
 {
     const struct bench_options *o = &a->o;
+
     if (a->cluster.given && o->uri)
         options_fail("specify a URI or --dir, not both");
     if (a->volume && o->uri)
         options_fail("omit --volume, because a URI already names its export");
-    if (!a->volume && !a->cluster.local && !o->uri && !o->check)
+    bool names_volume = a->volume || a->cluster.local || o->uri;
+    if (!names_volume && !o->check)
         options_fail("specify the volume by its name, with --dir DIR, or with a URI such as "
                      "nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0");
-    if ((o->verify || o->check) && !o->journal_path)
+
+    bool uses_journal = o->verify || o->check;
+    bool has_journal_option = o->journal_path || o->journal_sync || o->resume || o->zeroed;
+    if (uses_journal && !o->journal_path)
         options_fail("--%s needs --journal FILE", o->verify ? "verify" : "check");
-    if (!o->verify && !o->check && (o->journal_path || o->journal_sync || o->resume || o->zeroed))
+    if (!uses_journal && has_journal_option)
         options_fail("--journal, --journal-sync, --resume and --zeroed need --verify or --check");
+
     if (o->check && (a->given & LOAD))
         options_fail("--check runs no workload; it accepts only --journal, --json, "
                      "--reconnect and the volume");
@@ -155,6 +161,7 @@ static void check_arguments(const struct bench_arguments *a)
                      o->workload);
     if (o->unaligned && (!o->verify || o->journal_sync))
         options_fail("--workload unaligned needs --verify, and does not support --journal-sync");
+
     if (o->hangup_s > 0 && o->reconnect_s == 0)
         options_fail("--hangup needs --reconnect");
     if (o->timeline && !o->json)
@@ -173,14 +180,16 @@ static int find_local_uri(struct bench_arguments *a, struct why *why)
     bool exists;
     if (local_dir_locate(&d, a->cluster.host_dir, &exists, why) < 0 || local_dir_load(&d, why) < 0)
         return -1;
+
     if (!a->volume)
         a->volume = d.volume;
+
     int err = local_uri(&d, a->volume, a->uri, why);
     cluster_close(&d.cluster);
     return err;
 }
 
-/* A run may reconnect at any time. */
+/* They stay open until the program exits, because a run may reconnect at any time. */
 static struct pinned_tls credentials;
 
 static void close_credentials(void)
@@ -194,18 +203,23 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
 {
     struct cluster_handle c;
     struct node n;
+
     if (cluster_open(&c, &a->cluster, why) < 0)
         return -1;
     cluster_refresh(&c);
+
+    /* Try this host's front end first, and then the others. */
     int err = why_set(why, "the cluster has no front end");
     for (int remote = 0; remote <= 1; remote++)
         for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
             if ((strcmp(n.host, c.host) != 0) == remote)
                 err = client_nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
+
     const char *tls = err ? NULL : pinned_tls_open(&credentials, c.api.tls_dir, NULL, why);
     atexit(close_credentials);
     if (tls)
         client_nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
+
     cluster_close(&c);
     return tls ? 0 : -1;
 }
@@ -213,23 +227,28 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
 static int find_uri(struct bench_arguments *a, struct why *why)
 {
     /* Without a volume, --check uses the URI in the journal. */
-    if (a->o.uri || (a->o.check && !a->volume && !(a->cluster.given && a->cluster.local))) {
+    bool names_volume = a->volume || (a->cluster.given && a->cluster.local);
+    if (a->o.uri || (a->o.check && !names_volume)) {
         a->o.volume_name = a->o.uri;
         return 0;
     }
+
     if ((a->cluster.local ? find_local_uri(a, why) : find_holder_uri(a, why)) < 0)
         return -1;
+
     a->o.uri = a->uri;
     a->o.volume_name = a->volume;
     a->o.is_uri_temporary = !a->cluster.local;
     return 0;
 }
 
+/* Checks the options against the export, and rounds the tested range down to whole requests. */
 static int fit_to_export(struct bench_options *o, struct why *why)
 {
     struct bench_export e;
     if (bench_look(o, &e, why) < 0)
         return -1;
+
     if (o->writes && e.read_only)
         return why_set(why, "%s is read-only", o->volume_name);
     if (o->flush && !e.can_flush)
@@ -237,12 +256,14 @@ static int fit_to_export(struct bench_options *o, struct why *why)
                        o->volume_name);
     if (o->fua && !e.can_fua)
         return why_set(why, "the server of %s does not support FUA; omit --fua", o->volume_name);
+
     if (o->block_bytes % e.block_min || o->offset % e.block_min)
         return why_set(
             why, "%s accepts only multiples of %" PRIu64 " bytes; change --block-size or --offset",
             o->volume_name, e.block_min);
     if (o->verify && (o->block_bytes % BLOCK_SIZE || o->offset % BLOCK_SIZE))
         return why_set(why, "with --verify, --block-size and --offset must be multiples of 4 KiB");
+
     if (o->offset >= e.size || (o->size && o->size > e.size - o->offset))
         return why_set(why, "%s has only %" PRIu64 " bytes; reduce --offset or --size",
                        o->volume_name, e.size);
@@ -250,25 +271,31 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     if (o->size < o->block_bytes)
         return why_set(why, "the tested range is smaller than one block of %s",
                        units_size(o->block_bytes).s);
-    uint64_t n = o->size / o->block_bytes, wanted = 2 * (uint64_t)o->connections * o->depth;
+
+    uint64_t n = o->size / o->block_bytes;
     o->size = n * o->block_bytes;
+
     if (o->unaligned && e.block_min > 1)
         return why_set(why, "%s does not accept unaligned requests", o->volume_name);
-    if (o->verify && n < wanted)
+
+    uint64_t min_positions = 2 * (uint64_t)o->connections * o->depth;
+    if (o->verify && n < min_positions)
         return why_set(
             why,
             "--verify does not overlap writes, so %" PRIu64
             " blocks are too few for %u requests in flight; increase --size or reduce --depth",
             n, o->connections * o->depth);
+
     return 0;
 }
 
 /* Refuses a writing workload without --overwrite, and describes the data that it would destroy. */
-static int ask_consent(const struct bench_options *o, struct why *why)
+static int require_overwrite(const struct bench_options *o, struct why *why)
 {
     char what[256];
     if (!o->writes || o->overwrite)
         return 0;
+
     if (bench_describe(o, what, sizeof what, why) < 0)
         return -1;
     return why_set(why,
@@ -281,9 +308,12 @@ static int resume_journal(const struct bench_options *o, struct journal *j, stru
 {
     if (journal_open(j, o->journal_path, why) < 0)
         return -1;
-    if (j->same_boot && j->h->offset == o->offset && j->h->size == o->size &&
-        j->h->unaligned == o->unaligned)
+
+    bool is_same_load =
+        j->h->offset == o->offset && j->h->size == o->size && j->h->unaligned == o->unaligned;
+    if (j->same_boot && is_same_load)
         return 0;
+
     journal_close(j);
     return why_set(why,
                    "cannot resume %s: it records another range or workload, or this machine has "
@@ -301,31 +331,39 @@ static int begin_journal(const struct bench_options *o, struct journal *j, struc
         .zeroed = o->zeroed,
         .created_s = (uint64_t)time(NULL),
     };
+
     if (bench_look(o, &e, why) < 0)
         return -1;
     h.volume_bytes = e.size;
     if (snprintf(h.uri, sizeof h.uri, "%s", o->uri) >= (int)sizeof h.uri)
         return why_set(why, "the URI is too long");
+
     struct uuid run;
     command_random_uuid(&run);
     memcpy(&h.run, run.b, sizeof h.run);
     return journal_create(j, o->journal_path, &h, why);
 }
 
-static int load(const struct bench_options *o, struct why *why)
+/* Runs the workload, and prints its report. A run that has failed midway is reported too. */
+static int run_workload(const struct bench_options *o, struct why *why)
 {
     static struct bench_result r;
     struct journal j = {.fd = -1};
     if (o->verify && (o->resume ? resume_journal(o, &j, why) : begin_journal(o, &j, why)) < 0)
         return -1;
+
     int err = bench_run(o, o->verify ? &j : NULL, &r, why);
     if (!err && o->verify)
         err = journal_sync(&j, why);
     if (o->verify)
         journal_close(&j);
+
     if (!err)
         err = bench_report(o, &r, why);
-    return err ? err : r.error.text[0] ? why_set(why, "%s", r.error.text) : 0;
+    if (err)
+        return err;
+
+    return r.error.text[0] ? why_set(why, "%s", r.error.text) : 0;
 }
 
 int command_bench(int argc, char **argv)
@@ -340,29 +378,36 @@ int command_bench(int argc, char **argv)
             "--overwrite.\vAfter a run with --verify, qbd bench VOLUME --check --journal FILE "
             "checks that every acknowledged write is stored, even if processes were killed during "
             "the run."};
+
     struct bench_options *o = &args.o;
     struct why why;
-    struct uuid chance;
-    command_random_uuid(&chance);
-    memcpy(&o->seed, chance.b, sizeof o->seed);
+
+    /* Draw the default seed before --seed can replace it. */
+    struct uuid random_bytes;
+    command_random_uuid(&random_bytes);
+    memcpy(&o->seed, random_bytes.b, sizeof o->seed);
+
     const char *target = *cluster_parse_options(line, argc, argv, &args.cluster);
-    if (target && strchr(target, ':'))
+    if (target && strchr(target, ':')) /* A volume's name has no colon. */
         o->uri = target;
     else if (target)
         args.volume = target;
+
     apply_workload(o, &workloads[args.workload]);
     check_arguments(&args);
+
     int err = find_uri(&args, &why);
     if (!err && o->check) {
         err = bench_check(o, &why);
         if (err >= 0)
             return err;
     }
+
     if (!err)
         err = fit_to_export(o, &why);
     if (!err)
-        err = ask_consent(o, &why);
+        err = require_overwrite(o, &why);
     if (!err)
-        err = load(o, &why);
+        err = run_workload(o, &why);
     return command_end(argv[0], err, &why);
 }

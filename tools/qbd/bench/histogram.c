@@ -17,6 +17,7 @@ uint32_t histogram_bucket(uint64_t value)
 {
     if (value >> HISTOGRAM_BITS_MAX)
         return HISTOGRAM_BUCKETS - 1;
+
     uint32_t shift = shift_of(value);
     return shift * HISTOGRAM_STEPS + (uint32_t)(value >> shift);
 }
@@ -49,12 +50,15 @@ uint64_t histogram_percentile(const struct histogram *h, double percent)
     assert(percent >= 0 && percent <= 100);
     if (h->n == 0)
         return 0;
+
     double wanted = percent / 100 * (double)h->n;
     uint64_t rank = (uint64_t)wanted, below = 0;
     if ((double)rank < wanted || rank == 0)
         rank++; /* Round up, to a rank of at least 1. */
     if (rank > h->n)
         rank = h->n;
+
+    /* Find the bucket that contains the value with that rank. */
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) {
         below += h->bucket[i];
         if (below < rank)
@@ -62,6 +66,7 @@ uint64_t histogram_percentile(const struct histogram *h, double percent)
         uint64_t last = histogram_bucket_last(i);
         return last < h->max ? last : h->max;
     }
+
     return h->max;
 }
 

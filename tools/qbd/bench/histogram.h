@@ -14,8 +14,8 @@
 #include "base/util/types.h"
 
 #define HISTOGRAM_STEPS 64u /* a resolution of 1.6 % */
-#define HISTOGRAM_BITS_MAX \
-    44u /* 2^44 ns is almost five hours. Longer durations count in the last bucket. */
+/* 2^44 ns is almost five hours. Longer durations count in the last bucket. */
+#define HISTOGRAM_BITS_MAX 44u
 #define HISTOGRAM_BUCKETS (2 * HISTOGRAM_STEPS + (HISTOGRAM_BITS_MAX - 7) * HISTOGRAM_STEPS)
 
 struct histogram {

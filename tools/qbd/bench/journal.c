@@ -38,6 +38,7 @@ static int map(struct journal *j, size_t bytes, const char *path, struct why *wh
     void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, j->fd, 0);
     if (p == MAP_FAILED)
         return why_set(why, "cannot map %s: %s", path, strerror(errno));
+
     j->h = p;
     j->entry = (struct journal_entry *)((uint8_t *)p + HEADER_BYTES);
     j->map_bytes = bytes;
@@ -66,9 +67,9 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
                        path);
     if (j->fd < 0)
         return why_set(why, "cannot create %s: %s", path, strerror(errno));
-    /*
-     * Allocate the space now. On a full file system, a store into a mapped hole kills the process.
-     */
+
+    /* Allocate the space now. On a full file system, a store into a mapped hole kills the
+     * process. */
     int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h));
     if (err)
         why_set(why, "cannot create %s: %s", path, strerror(err));
@@ -77,6 +78,7 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
         unlink(path);
         return -1;
     }
+
     *j->h = *h;
     j->h->version = VERSION;
     read_boot_id(j->h->boot_id);
@@ -91,22 +93,30 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
 
 static bool header_is_sane(const struct journal_header *h, uint64_t file_bytes)
 {
-    return memcmp(h->magic, MAGIC, sizeof h->magic) == 0 && h->version == VERSION && h->size > 0 &&
-           h->size % BLOCK_SIZE == 0 && h->offset % BLOCK_SIZE == 0 && h->size <= h->volume_bytes &&
-           h->offset <= h->volume_bytes - h->size && file_bytes == bytes_of(h) &&
-           memchr(h->uri, 0, sizeof h->uri) && memchr(h->boot_id, 0, sizeof h->boot_id);
+    if (memcmp(h->magic, MAGIC, sizeof h->magic) != 0 || h->version != VERSION)
+        return false;
+
+    bool is_aligned = h->size % BLOCK_SIZE == 0 && h->offset % BLOCK_SIZE == 0;
+    bool is_in_volume = h->size <= h->volume_bytes && h->offset <= h->volume_bytes - h->size;
+    if (h->size == 0 || !is_aligned || !is_in_volume || file_bytes != bytes_of(h))
+        return false;
+
+    /* Both strings must be terminated. */
+    return memchr(h->uri, 0, sizeof h->uri) && memchr(h->boot_id, 0, sizeof h->boot_id);
 }
 
 int journal_open(struct journal *j, const char *path, struct why *why)
 {
     struct stat st;
     char boot_id[40];
+
     *j = (struct journal){.fd = open(path, O_RDWR | O_CLOEXEC)};
     if (j->fd < 0 || fstat(j->fd, &st) < 0) {
         why_set(why, "cannot open %s: %s", path, strerror(errno));
         journal_close(j);
         return -1;
     }
+
     bool has_header = st.st_size >= (off_t)HEADER_BYTES;
     if (has_header && map(j, (size_t)st.st_size, path, why) < 0) {
         journal_close(j);
@@ -117,8 +127,12 @@ int journal_open(struct journal *j, const char *path, struct why *why)
         journal_close(j);
         return -1;
     }
+
     read_boot_id(boot_id);
     j->same_boot = strcmp(boot_id, j->h->boot_id) == 0;
+
+    /* A restart may have lost the newest entries. Only whole blocks have stamps that identify such
+     * writes. */
     if (!j->same_boot && j->h->unaligned) {
         journal_close(j);
         return why_set(why,
@@ -138,6 +152,7 @@ void journal_close(struct journal *j)
     *j = (struct journal){.fd = -1};
 }
 
+/* The finalizer of SplitMix64, which turns a number into a pseudorandom one. */
 static uint64_t mix(uint64_t x)
 {
     x = (x ^ x >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
@@ -149,12 +164,15 @@ uint64_t journal_address(const struct journal *j, uint64_t segment)
 {
     if (!j->h->unaligned)
         return j->h->offset + segment * BLOCK_SIZE;
+
     uint64_t block = segment / JOURNAL_SEGMENTS_PER_BLOCK, x = mix(j->h->run + block);
-    /* The second segment is short, often a single byte. Half of the last segments begin at a sector
-     * border. */
+
+    /* The borders are pseudorandom, but follow from the run and the block. The second segment is
+     * short, often a single byte. Half of the last segments begin at a sector border. */
     uint64_t border[JOURNAL_SEGMENTS_PER_BLOCK] = {0, 1 + x % 1024};
     border[2] = border[1] + 1 + (x >> 10) % (1u << (x >> 20) % 11);
     border[3] = x >> 63 ? 2560 + (x >> 40) % 3 * 512 : 2049 + (x >> 40) % 2047;
+
     return j->h->offset + block * BLOCK_SIZE + border[segment % JOURNAL_SEGMENTS_PER_BLOCK];
 }
 
@@ -171,6 +189,7 @@ unsigned journal_pending(const struct journal *j, uint64_t segment)
 uint64_t journal_issue(struct journal *j, uint64_t first, uint64_t n, bool zeroes)
 {
     assert(first + n <= journal_segments(j->h, j->h->size));
+
     uint64_t seq = zeroes ? JOURNAL_ZEROES : ++j->h->last_seq;
     for (uint64_t i = first; i < first + n; i++) {
         unsigned used = journal_pending(j, i);
@@ -180,6 +199,7 @@ uint64_t journal_issue(struct journal *j, uint64_t first, uint64_t n, bool zeroe
     return seq;
 }
 
+/* Makes `seq` the only content that the segment may have. */
 static void resolve(struct journal *j, uint64_t segment, uint64_t seq)
 {
     struct journal_entry *e = &j->entry[segment];
@@ -213,6 +233,7 @@ void journal_stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t
     struct stamp_format s = {.magic = STAMP_MAGIC, .run = run, .address = address, .seq = seq};
     uint64_t x = run ^ address * UINT64_C(0x9e3779b97f4a7c15) ^ seq * UINT64_C(0xbf58476d1ce4e5b9);
     memcpy(block, &s, sizeof s);
+
     /* Pseudorandom data cannot be compressed or mistaken for the data of another write. */
     for (size_t i = sizeof s; i < BLOCK_SIZE; i += sizeof x) {
         x ^= x << 13;
@@ -220,6 +241,7 @@ void journal_stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t
         x ^= x << 17;
         memcpy(block + i, &x, sizeof x);
     }
+
     s.crc = crc32c(block, BLOCK_SIZE);
     memcpy(block, &s, sizeof s);
 }
@@ -235,10 +257,12 @@ struct stamp_read journal_stamp_look(const uint8_t *block, uint64_t run, uint64_
     memcpy(&s, block, sizeof s);
     if (s.magic != STAMP_MAGIC)
         return (struct stamp_read){.kind = is_zero(block) ? STAMP_ZEROES : STAMP_NONE};
+
     uint32_t crc = s.crc;
     s.crc = 0;
     if (crc32c_extend(crc32c(&s, sizeof s), block + sizeof s, BLOCK_SIZE - sizeof s) != crc)
         return (struct stamp_read){.kind = STAMP_NONE};
+
     enum stamp_verdict kind = s.run != run           ? STAMP_OTHER_RUN
                               : s.address != address ? STAMP_MISPLACED
                                                      : STAMP_OF_RUN;
@@ -275,6 +299,7 @@ void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8
         memset(to, 0, len);
         return;
     }
+
     for (uint64_t n; len > 0; to += n, address += n, len -= n) {
         uint64_t skip = address % BLOCK_SIZE;
         n = BLOCK_SIZE - skip < len ? BLOCK_SIZE - skip : len;
@@ -295,11 +320,13 @@ bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *dat
     return memcmp(data, want, len) == 0;
 }
 
-/* A part of a block has no readable stamp, so its data is compared with that of recent writes. */
+/* Finds out which write the data is from. A part of a block has no readable stamp, so its data is
+ * compared with that of recent writes. */
 static struct stamp_read identify(const struct journal *j, uint64_t segment, const uint8_t *data)
 {
     if (!j->h->unaligned)
         return journal_stamp_look(data, j->h->run, journal_address(j, segment));
+
     if (journal_holds(j, segment, data, JOURNAL_ZEROES))
         return (struct stamp_read){.kind = STAMP_ZEROES};
     for (uint64_t seq = j->h->last_seq; seq > 0 && j->h->last_seq - seq < SEARCH_MAX; seq--)
@@ -316,6 +343,7 @@ static bool allows_unrecorded(const struct journal *j, uint64_t segment, const u
     bool unknown = e->acked == 0 && !j->h->zeroed;
     if (j->h->unaligned)
         return unknown;
+
     struct stamp_read s = identify(j, segment, data);
     if (s.kind == STAMP_OF_RUN) /* A restart of this machine may have lost the newest entries. */
         return !j->same_boot && s.seq > e->acked && s.seq > e->pending[0];
@@ -327,6 +355,8 @@ bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, cha
     const struct journal_entry *e = &j->entry[segment];
     uint64_t acked = e->acked == 0 && j->h->zeroed ? JOURNAL_ZEROES : e->acked;
     unsigned pending = journal_pending(j, segment);
+
+    /* The segment may hold the acknowledged write, or any pending write. */
     for (unsigned i = 0; i <= pending; i++) {
         uint64_t seq = i == 0 ? acked : e->pending[i - 1];
         if (seq == 0 || !journal_holds(j, segment, data, seq))
@@ -335,15 +365,18 @@ bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, cha
             resolve(j, segment, seq);
         return true;
     }
+
     if (allows_unrecorded(j, segment, data))
         return true;
     if (cap == 0)
         return false;
+
     char got[128], later[64] = "";
     struct stamp_read s = identify(j, segment, data);
     describe(&s, got, sizeof got);
     if (pending)
         snprintf(later, sizeof later, " (and %u more sent)", pending);
+
     if (acked == 0)
         snprintf(buf, cap, "no write was acknowledged%s, but the volume contains %s", later, got);
     else if (acked == JOURNAL_ZEROES)

@@ -11,12 +11,11 @@
  * machine that runs the load can lose the newest entries; journal_sync() prevents that.
  *
  * Invariants:
- *   - A segment has at most one request in flight.
- *   - A write is recorded as pending before it is sent. It stays pending if its reply never
- * arrives.
- *   - A segment must hold the last acknowledged write, or a pending write that was issued after it.
- *   - In an unaligned journal a read resolves the pending writes: the segment must keep the
- * contents that were read. */
+ * - A segment has at most one request in flight.
+ * - A write is recorded as pending before it is sent. It stays pending if its reply never arrives.
+ * - A segment must hold the last acknowledged write, or a pending write that was issued after it.
+ * - In an unaligned journal a read resolves the pending writes: the segment must keep the contents
+ *   that were read. */
 #ifndef QBD_TOOLS_QBD_BENCH_JOURNAL_H
 #define QBD_TOOLS_QBD_BENCH_JOURNAL_H
 

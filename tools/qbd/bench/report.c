@@ -46,6 +46,7 @@ static json_t *histogram_json(const struct histogram *h)
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) {
         if (!h->bucket[i])
             continue;
+
         uint64_t last = histogram_bucket_last(i);
         json_array_append_new(
             a, json_pack("[f, I]", us(last < h->max ? last : h->max), (json_int_t)h->bucket[i]));
@@ -58,11 +59,13 @@ static json_t *side_json(const struct bench_side *s, double seconds)
     const struct histogram *h = &s->latency;
     double n = seconds > 0 ? (double)h->n / seconds : 0,
            bytes = seconds > 0 ? (double)s->bytes / seconds : 0;
+
     json_t *latency =
         json_pack("{s:f, s:f, s:f, s:f, s:f, s:f, s:f}", "min", us(h->min), "mean",
                   histogram_mean(h) / 1000, "p50", us(histogram_percentile(h, 50)), "p90",
                   us(histogram_percentile(h, 90)), "p99", us(histogram_percentile(h, 99)), "p99.9",
                   us(histogram_percentile(h, 99.9)), "max", us(h->max));
+
     return json_pack("{s:I, s:I, s:f, s:f, s:o, s:o}", "ops", (json_int_t)h->n, "bytes",
                      (json_int_t)s->bytes, "iops", n, "bytes_per_second", bytes, "latency_us",
                      latency, "histogram_us", histogram_json(h));
@@ -90,9 +93,11 @@ static int report_json(const struct bench_options *o, const struct bench_result 
                   (json_int_t)r->reconnects, "interrupted", r->interrupted);
     if (!out)
         return why_set(why, "out of memory");
+
     for (unsigned k = 0; k < BENCH_KINDS; k++)
         if (r->side[k].latency.n)
             json_object_set_new(out, side_name[k], side_json(&r->side[k], r->seconds));
+
     if (o->hangup_s > 0)
         json_object_set_new(out, "hangups", json_integer((json_int_t)r->hangups));
     if (o->timeline) {
@@ -106,11 +111,10 @@ static int report_json(const struct bench_options *o, const struct bench_result 
         json_object_set_new(out, "journal", json_string(o->journal_path));
     if (r->error.text[0])
         json_object_set_new(out, "error", json_string(r->error.text));
-    int err =
-        json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0
-            ? -1
-            : 0;
-    return err ? why_set(why, "cannot write the report: %s", strerror(errno)) : 0;
+
+    if (json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0)
+        return why_set(why, "cannot write the report: %s", strerror(errno));
+    return 0;
 }
 
 /*
@@ -120,29 +124,33 @@ static int report_json(const struct bench_options *o, const struct bench_result 
 static void print_histogram(const struct histogram *h)
 {
     static const unsigned step[] = {1, 2, 5};
-    uint64_t most = 0, decade = 1000, n_of[64], from_of[64];
+    uint64_t max_count = 0, decade = 1000, row_count[64], row_from_ns[64];
     unsigned n = 0;
-    for (uint64_t from = 0; from <= h->max && n < ARRAY_LEN(n_of); n++) {
+
+    for (uint64_t from = 0; from <= h->max && n < ARRAY_LEN(row_count); n++) {
         uint64_t to = n == 0 ? 1000 : decade * step[n % 3];
         if (n % 3 == 2)
             decade *= 10;
         uint64_t begin = histogram_bucket_first(histogram_bucket(from)),
                  end = histogram_bucket_first(histogram_bucket(to));
-        from_of[n] = from;
-        n_of[n] = histogram_between(h, begin, end);
-        most = n_of[n] > most ? n_of[n] : most;
+        row_from_ns[n] = from;
+        row_count[n] = histogram_between(h, begin, end);
+        max_count = row_count[n] > max_count ? row_count[n] : max_count;
         from = to;
     }
+
+    /* Leave out the empty rows at the beginning. */
     unsigned first = 0;
-    while (first < n && n_of[first] == 0)
+    while (first < n && row_count[first] == 0)
         first++;
+
     for (unsigned i = first; i < n; i++) {
         char bar[BAR_MAX + 1];
-        unsigned len = (unsigned)((n_of[i] * BAR_MAX + most - 1) / most);
+        unsigned len = (unsigned)((row_count[i] * BAR_MAX + max_count - 1) / max_count);
         memset(bar, '#', len);
         bar[len] = '\0';
-        printf("  from %9.0f us %12" PRIu64 "  %6.2f %%  %s\n", us(from_of[i]), n_of[i],
-               100.0 * (double)n_of[i] / (double)h->n, bar);
+        printf("  from %9.0f us %12" PRIu64 "  %6.2f %%  %s\n", us(row_from_ns[i]), row_count[i],
+               100.0 * (double)row_count[i] / (double)h->n, bar);
     }
 }
 
@@ -151,33 +159,37 @@ static void add_side(struct text_table *t, const char *name, const struct bench_
 {
     static const double percentiles[] = {50, 90, 99, 99.9};
     const struct histogram *h = &s->latency;
+
     text_table_add(t, "%s", name);
     text_table_add(t, "%" PRIu64, h->n);
     text_table_add(t, "%.0f", (double)h->n / seconds);
     text_table_add(t, "%.1f", mib(s->bytes) / seconds);
     text_table_add(t, "%.0f", us(h->min));
     text_table_add(t, "%.0f", histogram_mean(h) / 1000);
+
     for (size_t i = 0; i < ARRAY_LEN(percentiles); i++)
         text_table_add(t, "%.0f", us(histogram_percentile(h, percentiles[i])));
     text_table_add(t, "%.0f", us(h->max));
 }
 
-static void print_what(const struct bench_options *o, const struct bench_result *r)
+static void print_workload(const struct bench_options *o, const struct bench_result *r)
 {
+    const char *operations = o->reads ? "reads" : "writes";
+    if (o->reads && o->writes)
+        operations = "reads and writes";
+    const char *pattern = o->sequential ? "sequential" : "random";
+    if (o->unaligned)
+        pattern = "random, unaligned, up to";
+
     printf("%s: %s of %s, %s %s blocks over %s, %u connection%s with %u request%s each",
-           o->workload,
-           o->reads && o->writes ? "reads and writes"
-           : o->reads            ? "reads"
-                                 : "writes",
-           o->volume_name,
-           o->unaligned    ? "random, unaligned, up to"
-           : o->sequential ? "sequential"
-                           : "random",
-           units_size(o->block_bytes).s, units_size(o->size).s, o->connections,
-           o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
+           o->workload, operations, o->volume_name, pattern, units_size(o->block_bytes).s,
+           units_size(o->size).s, o->connections, o->connections == 1 ? "" : "s", o->depth,
+           o->depth == 1 ? "" : "s");
+
     if (o->rate > 0)
         printf(", target rate %.0f /s", o->rate);
     printf(", %.1f s\n", r->seconds);
+
     if (o->writes)
         printf("A write counts as complete when %s.\n",
                o->flush ? "the flush after it is acknowledged"
@@ -197,9 +209,11 @@ int bench_report(const struct bench_options *o, const struct bench_result *r, st
         {"MAX_us", NULL, COLUMN_HIGH},   {0}};
     if (o->json)
         return report_json(o, r, why);
+
     bool any = false;
-    print_what(o, r);
+    print_workload(o, r);
     putchar('\n');
+
     struct text_table table = text_table_new(columns);
     for (unsigned k = 0; k < BENCH_KINDS; k++)
         if (r->side[k].latency.n && r->seconds > 0) {
@@ -209,19 +223,23 @@ int bench_report(const struct bench_options *o, const struct bench_result *r, st
     text_table_print(&table);
     if (!any)
         printf("no request completed\n");
+
     for (unsigned k = 0; k < BENCH_FLUSH; k++)
         if (r->side[k].latency.n) {
             printf("\n%s latency\n", side_name[k]);
             print_histogram(&r->side[k].latency);
         }
+
     if (r->reconnects)
         printf("\n%" PRIu64 " connections were reopened.\n", r->reconnects);
     if (r->lost || r->unanswered)
         printf("%" PRIu64 " requests were never answered.\n", r->lost + r->unanswered);
+
     if (o->verify)
         printf("\nTo verify that every acknowledged write is stored, run: qbd bench --check "
                "--journal %s%s%s\n",
                o->journal_path, o->is_uri_temporary ? " " : "",
                o->is_uri_temporary ? o->volume_name : "");
+
     return 0; /* outcome_check_stdout reports a failed write */
 }

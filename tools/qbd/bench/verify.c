@@ -27,17 +27,20 @@ static struct nbd_handle *open_export(const struct bench_options *o, const char 
         nbd = nbd_create();
         if (nbd && nbd_set_uri_allow_local_file(nbd, true) == 0 && nbd_connect_uri(nbd, uri) == 0)
             break;
+
         why_set(why, "cannot connect to %s: %s", uri, nbd_get_error());
         nbd_close(nbd);
         if (o->reconnect_s == 0 || difftime(time(NULL), begin) > o->reconnect_s)
             return NULL;
     }
+
     int64_t size = nbd_get_size(nbd), block_min = nbd_get_block_size(nbd, LIBNBD_SIZE_MINIMUM);
     if (size < 0) {
         why_set(why, "%s: %s", uri, nbd_get_error());
         nbd_close(nbd);
         return NULL;
     }
+
     *e = (struct bench_export){
         .size = (uint64_t)size,
         .block_min = block_min > 0 ? (uint64_t)block_min : 1,
@@ -104,29 +107,36 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
     struct bench_export e;
     struct nbd_handle *nbd = open_export(o, o->uri, &e, why);
     uint8_t *head = malloc(HEAD_BYTES);
-    unsigned used = 0, asked = 0;
+    unsigned n_with_data = 0, n_sampled = 0;
     int err = nbd && head ? 0 : -1;
     uint64_t len = e.size < HEAD_BYTES ? e.size : HEAD_BYTES;
     const char *found = NULL;
+
+    /* Look for the signature of a known format at the start of the volume. */
     if (!err && nbd_pread(nbd, head, len, 0, 0) < 0)
         err = why_set(why, "cannot read %s: %s", o->uri, nbd_get_error());
     if (!err)
         found = recognize(head, len);
-    for (uint64_t i = 0; !err && i < SAMPLES && o->size >= SAMPLES * BLOCK_SIZE; i++, asked++) {
+
+    /* Sample blocks evenly over the tested range, to show whether it is in use. */
+    for (uint64_t i = 0; !err && i < SAMPLES && o->size >= SAMPLES * BLOCK_SIZE; i++, n_sampled++) {
         uint64_t at = (o->offset + o->size / SAMPLES * i) / BLOCK_SIZE * BLOCK_SIZE;
         if (nbd_pread(nbd, head, BLOCK_SIZE, at, 0) < 0)
             err = why_set(why, "cannot read %s: %s", o->uri, nbd_get_error());
-        used += !all_zero(head, BLOCK_SIZE);
+        n_with_data += !all_zero(head, BLOCK_SIZE);
     }
+
     if (!err) {
         int n = snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
                          units_size(o->size).s, o->volume_name, o->offset, o->offset + o->size - 1);
-        if (asked)
+        if (n_sampled)
             n += snprintf(buf + n, cap - (size_t)n,
-                          "; %u blocks were sampled, and %u of them contain data", asked, used);
+                          "; %u blocks were sampled, and %u of them contain data", n_sampled,
+                          n_with_data);
         if (found)
             snprintf(buf + n, cap - (size_t)n, "; the volume begins with %s", found);
     }
+
     free(head);
     if (nbd)
         close_export(nbd);
@@ -137,9 +147,13 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
 
 struct check {
     struct journal *j;
-    uint64_t acked, uncertain, appeared, blocks, wrong;
+    /* In segments: with an acknowledged write, with an unanswered one, and with the data of the
+     * latest unanswered one. */
+    uint64_t acked, uncertain, appeared;
+    uint64_t blocks, wrong; /* The blocks that were read, and those with wrong data. */
 };
 
+/* Checks each segment of a block. Only the first wrong segment of a block is printed. */
 static void check_block(struct check *c, uint64_t block, const uint8_t *data)
 {
     struct journal *j = c->j;
@@ -151,15 +165,18 @@ static void check_block(struct check *c, uint64_t block, const uint8_t *data)
         const uint8_t *got = data + address % BLOCK_SIZE;
         unsigned pending = journal_pending(j, i);
         bool shown = good && c->wrong < FAILURES_SHOWN;
+
         c->acked += j->entry[i].acked != 0;
         c->uncertain += pending > 0;
         c->appeared += pending > 0 && journal_holds(j, i, got, j->entry[i].pending[pending - 1]);
+
         if (journal_check(j, i, got, text, shown ? sizeof text : 0))
             continue;
         if (shown)
             fprintf(stderr, "qbd bench: byte %" PRIu64 ": %s\n", address, text);
         good = false;
     }
+
     c->blocks++;
     c->wrong += !good;
 }
@@ -171,6 +188,7 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
     uint8_t *buf = malloc(PIECE_BYTES);
     if (!buf)
         return why_set(why, "out of memory");
+
     int err = 0;
     for (uint64_t at = 0; !err && at < h->size; at += PIECE_BYTES) {
         uint64_t n = h->size - at < PIECE_BYTES ? h->size - at : PIECE_BYTES;
@@ -180,6 +198,7 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
         for (uint64_t i = 0; !err && i < n; i += BLOCK_SIZE)
             check_block(c, (at + i) / BLOCK_SIZE, buf + i);
     }
+
     free(buf);
     return err;
 }
@@ -195,6 +214,7 @@ static void report_check(const struct bench_options *o, const struct check *c)
                c->blocks, c->wrong);
         return;
     }
+
     printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good",
            c->j->h->acked, units_size(c->blocks * BLOCK_SIZE).s);
     if (c->uncertain)
@@ -215,6 +235,7 @@ int bench_check(const struct bench_options *o, struct why *why)
     struct bench_export e;
     if (journal_open(&j, o->journal_path, why) < 0)
         return -1;
+
     struct check c = {.j = &j};
     struct nbd_handle *nbd = open_export(o, o->uri ? o->uri : j.h->uri, &e, why);
     int err = nbd ? 0 : -1;
@@ -223,12 +244,14 @@ int bench_check(const struct bench_options *o, struct why *why)
                       "the volume has %" PRIu64
                       " bytes, but the journal %s is for a volume of %" PRIu64 " bytes",
                       e.size, o->journal_path, j.h->volume_bytes);
+
     if (!err)
         err = check_range(&c, nbd, why);
     if (!err) {
         report_check(o, &c);
         err = c.wrong ? 1 : 0;
     }
+
     if (nbd)
         close_export(nbd);
     journal_close(&j);

@@ -48,7 +48,7 @@ TEST(every_front_end_exports_a_snapshot)
     TEXT_SET(o.membership.label.attached_to, "host-7");
     o.membership.label.token++;
     assert_int_equal(run_command(0, &o), 0);
-    uint64_t round = rig->replica[0].acceptor->promised.round;
+    uint64_t round = rig->replica[0].acceptor->promised.counter;
 
     assert_true(enter(&a, 1, "vol0@a") & NBD_FLAG_READ_ONLY);
     enter(&b, 2, "+id=7+snapshot=" ID_OF_A);
@@ -60,7 +60,7 @@ TEST(every_front_end_exports_a_snapshot)
     expect_reply(&a, true, NBD_CMD_CACHE, 2, 0);
     expect_alive(&a, true);
     assert_true(list_empty(&front[1].service.volumes));
-    assert_int_equal(rig->replica[0].acceptor->promised.round, round);
+    assert_int_equal(rig->replica[0].acceptor->promised.counter, round);
     expect_refusal(1, "vol0@c", NBD_REP_ERR_UNKNOWN, "has no snapshot c");
     expect_refusal(1, "vol0+snapshot=61", NBD_REP_ERR_UNKNOWN, "malformed");
     expect_refusal(1, "vol0@a+standby", NBD_REP_ERR_UNKNOWN, "no holder");

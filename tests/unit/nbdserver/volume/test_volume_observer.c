@@ -70,7 +70,7 @@ TEST(a_label_above_the_level_of_the_build_is_not_opened)
     for (unsigned i = 0; i < REPLICAS; i++)
         rig->replica[i].acceptor->committed.label.level = (uint8_t)(LEVEL_MAX + 1);
     sim_run_for(rig->world, WATCH_NS);
-    assert_int_equal(rig->replica[0].acceptor->promised.round, 0);
+    assert_int_equal(rig->replica[0].acceptor->promised.counter, 0);
     rig_free(rig);
 }
 

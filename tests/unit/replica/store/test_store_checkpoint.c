@@ -151,8 +151,8 @@ TEST(too_many_uncommitted_entries_leave_room_for_a_session)
     uint64_t done = t_stats(t).checkpoints_done;
     t_run(t, 1000 * NS_PER_S);
     assert_true(!store_has_room(t->store) && t_stats(t).checkpoints_done == done);
-    for (uint64_t round = 1; round < 20000; round++) {
-        t_promise(t, 1, round);
+    for (uint64_t counter = 1; counter < 20000; counter++) {
+        t_promise(t, 1, counter);
         t_settle(t);
         assert_true(wal_room(t->store->wal) >
                     t->wal_bytes / 64); /* The margin for the start of a session. */

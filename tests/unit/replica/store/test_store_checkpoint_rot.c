@@ -92,8 +92,8 @@ TEST(the_original_replaces_a_lost_copy)
         t_append_anyway(t, 0, ENTRY_WRITE, t->group[0].last * 16 % 2900, 64);
         t_settle(t);
     }
-    for (uint64_t round = 1; wal_left(t->store->wal) > 3u << 19; round++) {
-        t_promise(t, 1, round);
+    for (uint64_t counter = 1; wal_left(t->store->wal) > 3u << 19; counter++) {
+        t_promise(t, 1, counter);
         t_settle(t);
     }
     t_crash(t, SIM_KILL);

@@ -68,10 +68,10 @@ TEST(the_page_names_the_first_runs_above_the_applied_slot)
         slot_index_add_ballot(&g->log, 1 + i, &(struct ballot){1 + i / 3, other});
     g->applied = 4;
     struct group_page p = page_of(g);
-    assert_true(p.applied.slot == 4 && p.applied.e.round == 2 && p.floor.slot == 0);
+    assert_true(p.applied.slot == 4 && p.applied.e.counter == 2 && p.floor.slot == 0);
     assert_int_equal(p.n_tail, GROUP_TAIL_RUNS);
-    assert_true(p.tail[0].first == 5 && p.tail[0].last == 6 && p.tail[0].e.round == 2);
-    assert_true(p.tail[1].first == 7 && p.tail[1].last == 9 && p.tail[1].e.round == 3);
+    assert_true(p.tail[0].first == 5 && p.tail[0].last == 6 && p.tail[0].e.counter == 2);
+    assert_true(p.tail[1].first == 7 && p.tail[1].last == 9 && p.tail[1].e.counter == 3);
     g->applied = g->log.last;
     assert_int_equal(page_of(g).n_tail, 0);
 }

@@ -315,9 +315,9 @@ TEST(invalid_places_are_refused)
     page.slab[SLABS % ARRAY_LEN(page.slab)] = 1;
     assert_false(allocator_load_page(&t.a, ZONES - 1, &page));
     assert_false(allocator_load_page(&t.a, ZONES, &page));
-    assert_false(allocator_claim_slab(&t.a, SLABS));
-    assert_true(allocator_claim_slab(&t.a, SLABS - 1));
-    assert_false(allocator_claim_slab(&t.a, SLABS - 1));
+    assert_false(allocator_adopt_slab(&t.a, SLABS));
+    assert_true(allocator_adopt_slab(&t.a, SLABS - 1));
+    assert_false(allocator_adopt_slab(&t.a, SLABS - 1));
     assert_false(allocator_release(&t.a, BLOCKS - 1));
     /* The slab number of this place would be valid if it were cut to 32 bits. */
     uint64_t far = (UINT64_C(1) << 32) * SLAB_BLOCKS + BLOCKS - 1;

@@ -204,7 +204,7 @@ static void restart(const uint32_t *slab, unsigned n)
     rig_crash(&rig, rig_random(&rig, 2) ? SIM_POWER : SIM_KILL);
     rig_start(&rig);
     for (unsigned i = 0; i < n; i++)
-        assert_true(allocator_claim_slab(&rig.allocator, slab[i]));
+        assert_true(allocator_adopt_slab(&rig.allocator, slab[i]));
 }
 
 TEST(used_blocks_survive_and_provisioned_blocks_can_be_written)
