@@ -31,6 +31,7 @@ SATURATING = Job("randwrite", "4k", 32)
 LARGE_READS = Job("read", "1M", 8)
 
 WRITES_64K, FIRST_WRITES = "64 KiB writes per second, QD1", "1 MiB first writes, QD8, MiB/s"
+SENT = "bytes that the holder sends for each byte of those"
 LATER_READS = "1 MiB reads after those writes, QD8, MiB/s"
 IDLE = "rebuild without clients"
 LIGHT, BUSY = "rebuild beside the light client", "rebuild beside the saturating client"
@@ -59,6 +60,7 @@ class Subject:
             self.system = Ceph(stack, None, hosts, hardware.SWITCH_ADDRESS, args.drives)
         else:
             hosts = [(hardware.Machine(stack), mount_with_delays(drive)) for drive in self.drives]
+            self.holder = hosts[0][0]
             programs = args.bin if name == "qbd" else args.baseline
             self.system = Qbd(stack, None, programs, args.disk_options, hosts)
             self.system.qbd("cluster", "set", "rebalance", "off")
@@ -115,7 +117,11 @@ def requests(title, job, s, **limit):
 
 
 def fill(s):
+    is_qbd = isinstance(s.system, Qbd)
+    before = s.holder.sent_bytes() if is_qbd else 0
     yield from requests(FIRST_WRITES, Job("write", "1M", 8), s, time_based=0, runtime=0)
+    if is_qbd:
+        yield s.table, SENT, (s.holder.sent_bytes() - before) / (s.args.size << 20)
 
 
 def neighbor(s):
@@ -259,10 +265,9 @@ def for_each(function, items):
             raise failure
 
 
-def measure_rows(args):
-    names = ["qbd", *(["baseline"] if args.baseline else [])]
-    names += [name for name in ("Ceph", "bare") if name.lower() in args.systems]
-    subjects, figures, began = {}, {name: {} for name in names}, time.monotonic()
+def measure_round(args, figures):
+    """Adds one figure to each list in figures[system][table, title]."""
+    names, subjects, began = list(figures), {}, time.monotonic()
 
     def measure(rows, name):
         s = subjects[name]
@@ -270,25 +275,36 @@ def measure_rows(args):
             is_possible = row not in REBUILD_ROWS or isinstance(s.system, Qbd)
             if row == "write-large" or (row in args.rows and is_possible):
                 for table, title, figure in ROWS[row](s):
-                    figures[name][table, title] = figure
+                    figures[name].setdefault((table, title), []).append(figure)
                     took_s = time.monotonic() - began
                     sys.stderr.write(f"[{took_s:3.0f} s] {name}: {title}: {figure:.2f}\n")
 
     def prepare(name):
         subjects[name] = Subject(stacks[name], args, name)
-        measure(["write-large"], name)
 
     with contextlib.ExitStack() as stack:
         stacks = {name: stack.enter_context(contextlib.ExitStack()) for name in names}
-        try:
-            for_each(prepare, names)
-            # The reads of an SSD need the whole CPU, so the systems take turns.
-            for group in [[name] for name in names] if args.drives == "ssd" else [names]:
-                for_each(functools.partial(measure, READ_ROWS), group)
-            for_each(functools.partial(measure, WRITE_ROWS | REBUILD_ROWS), names)
-        finally:  # An interrupted run still shows its complete rows.
-            for key in list(figures["qbd"]):
-                yield Line(*key, {n: [figures[n][key]] for n in names if key in figures[n]})
+        for_each(prepare, names)
+
+        # Large writes, and the reads of an SSD, need much of the CPU, so the systems take turns.
+        for name in names:
+            measure(["write-large"], name)
+        for group in [[name] for name in names] if args.drives == "ssd" else [names]:
+            for_each(functools.partial(measure, READ_ROWS), group)
+        for_each(functools.partial(measure, WRITE_ROWS | REBUILD_ROWS), names)
+
+
+def measure_rows(args):
+    """Each round has new drives, because the rows depend on the order of the earlier writes."""
+    names = ["qbd", *(["baseline"] if args.baseline else [])]
+    names += [name for name in ("Ceph", "bare") if name.lower() in args.systems]
+    figures = {name: {} for name in names}
+    try:
+        for _ in range(args.rounds):
+            measure_round(args, figures)
+    finally:  # An interrupted run still shows its complete rows.
+        for key in list(figures["qbd"]):
+            yield Line(*key, {n: figures[n][key] for n in names if key in figures[n]})
 
 
 def judge(drives, tables):
@@ -298,10 +314,13 @@ def judge(drives, tables):
     def value(title, name="qbd"):
         return lines[title].value(name) if title in lines else math.nan
 
-    # The front end sends two copies of each write over its link.
-    link = {FIRST_WRITES: LINK_MIB_PER_S / 2}
+    share_of_link = value(FIRST_WRITES) / LINK_MIB_PER_S
+    yield Aim(f"{FIRST_WRITES}, against the link", share_of_link, 0.55 if drives == "hdd" else 0.85)
+    if drives == "ssd":
+        yield Aim(SENT, value(SENT), most=1.2)
+
     for title in lines:
-        possible = min(value(title, "bare"), link.get(title, math.inf))
+        possible = min(value(title, "bare"), LINK_MIB_PER_S if title == FIRST_WRITES else math.inf)
         ceph = Aim(f"{title}, against Ceph", divide(value(title), value(title, "Ceph")), 1.5)
         limit = Aim(f"{title}, against the drive or link", divide(value(title), possible), 0.9)
         yield limit if limit.is_met() and not ceph.is_met() else ceph

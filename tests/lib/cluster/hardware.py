@@ -7,6 +7,7 @@ when the script ends, even by SIGKILL. Each class also registers its orderly end
 import collections
 import ctypes
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -133,3 +134,7 @@ class Machine:
         limit = "root tbf rate 1gbit burst 256k latency 10ms".split()
         run(["tc", "qdisc", "add", "dev", port, *limit])
         run([*self.prefix, "tc", "qdisc", "add", "dev", "eth0", *limit])
+
+    def sent_bytes(self):
+        (link,) = json.loads(run([*self.prefix, *"ip -json -stats link show eth0".split()]).stdout)
+        return link["stats64"]["tx"]["bytes"]
