@@ -127,6 +127,25 @@ def crash_during_a_start_blocks_nothing(a, b, c):
     wait_until_healthy(b)
 
 
+def interrupted_start_exposes_no_manual_attachment(a, b, c):
+    """No other start replaces the record. Pacemaker runs a stop, or a probe after a reboot."""
+    probe = "OCF_RESKEY_CRM_meta_interval=0"
+    a.run(f"{RECORD} --update {a.name}")
+    agent(a, "stop")
+    a.run("qbd attach db")
+    require_untouched(a, b)
+
+    a.run(f"{RECORD} --update {a.name}; qbd attach db")
+    agent(a, "monitor", NOT_RUNNING, variables=probe)
+    require_untouched(a, b)
+
+    a.run(f"{RECORD} --update {a.name}; qbd attach db --tag pacemaker; rm /dev/qbd/db")
+    agent(a, "monitor", NOT_RUNNING, variables=probe)
+    record = a.run(f"{RECORD} --query --quiet").stdout.strip()
+    require(record == f"{a.name}/{attachments(a)[a.name]}", record)
+    agent(a, "stop")
+
+
 def abandoned_start_fences_nothing(a, b, c):
     """The host b is cut off during its start, and returns after a has started the volume."""
     start = f"{CALL} OCF_RESKEY_CRM_meta_timeout=1200000 {AGENT} start"
@@ -175,6 +194,7 @@ STEPS = [
     old_id_fences_nothing,
     monitor_restores_the_record,
     crash_during_a_start_blocks_nothing,
+    interrupted_start_exposes_no_manual_attachment,
     abandoned_start_fences_nothing,
     damaged_file_on_an_idle_host_blocks_nothing,
     stop_needs_no_manager,
