@@ -173,7 +173,7 @@ class Machine(VM):
     def _result(self, quiet=False):
         status, _, output = self.request(self.script_limit_s * SCALE).partition(" ")
         output = base64.b64decode(output).decode(errors="replace")
-        if status or not quiet:
+        if status != "0" or not quiet:
             print(output, end="", flush=True)
         return int(status), output
 

@@ -9,6 +9,7 @@ The services start on host-1, and their clients run on host-2. host-1 is cut off
 services move back to it, and it reboots. Each client must then find all that was acknowledged.
 """
 import os
+import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 import deb
 from hosts import SMALL, Host, ip, make_host
 from machine import SMALL_EXT4, Machine
-from pacemaker import IGNORE_LOAD, IS_IDLE, Node, Status, need, replace, steps
+from pacemaker import IS_IDLE, Node, Status, need, replace, steps
 from qbdtest import main, require, say, wait_until
 from service_clients import CLIENTS
 
@@ -41,6 +42,7 @@ class Guest(Machine):
     append = Machine.append + tuple(
         f"systemd.mask={unit}.service" for unit in ("networking", "systemd-logind", "logd")
     )
+    append += ("tsc=reliable",)  # After a long pause, Linux would choose a much slower clock.
 
     def follow(self, script):
         """The guest has no mirror, so `apt install` only checks that it has the packages."""
@@ -66,12 +68,12 @@ class Rig:
 
     def wait_for_services(self, guest, online=("host-1", "host-2")):
         def have_settled():
-            is_idle = self.second.sh(f"{IS_IDLE} || true", quiet=True)
             status = self.second.status()
             hosts = {status.host_of(client.group) for client in self.clients}
-            return is_idle and status.online == set(online) and hosts == {guest.name}
+            are_running = status.online == set(online) and hosts == {guest.name}
+            return are_running and self.second.sh(f"{IS_IDLE} || true", quiet=True)
 
-        wait_until(f"the services run on {guest.name}", have_settled, 300, pause=5)
+        wait_until(f"the services run on {guest.name}", have_settled, 300, pause=15)
 
     def wait_for_clients(self):
         for client in self.clients:
@@ -111,7 +113,7 @@ def pacemaker_starts(rig):
 
     on_both(rig.guests, set_up)
     wait_until("both hosts are online", lambda: len(rig.second.status().online) == 2, 100, 5)
-    rig.first.sh(settings + IGNORE_LOAD)
+    rig.first.sh(replace(settings, "timeout=5m", "timeout=20m"))
 
 
 def agent_passes_ocf_tester(rig):
@@ -119,12 +121,15 @@ def agent_passes_ocf_tester(rig):
 
 
 def services_start(rig):
-    rig.second.sh("crm node standby host-2")
+    rig.second.sh(replace(steps("Reboot or upgrade a host")[0], "host-1", "host-2"))
     for client in rig.clients:
         script = replace(steps(client.heading)[1], " 10G", " 512M")
+        script = script.replace("mkfs.ext4", "mkfs.ext4 -N 4096")  # SMALL_EXT4 gives too few files.
+        # A monitor takes up to 15 s in the emulator, so the guide's intervals would leave no time.
+        script = re.sub(r"interval=\d+s", "interval=15m", script)
         rig.first.follow(script.replace("192.0.2.21", "192.0.2.12"))
     rig.wait_for_services(rig.first)
-    rig.second.sh("crm node online host-2")
+    rig.second.sh("crm_standby --node host-2 --delete")
     rig.wait_for_services(rig.first)
     require(not rig.second.status().failures, "an action has failed")
 

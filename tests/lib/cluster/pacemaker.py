@@ -16,8 +16,6 @@ CONFINED = "system {\nsched_rr: no\nmove_to_root_cgroup: no\n}\n"
 CONFINED += "resources {\nwatchdog_device: off\n}\n"
 # crmadmin never returns if the node that it asks has just failed.
 IS_IDLE = "timeout 20 sh -c 'crmadmin --status $(crmadmin -qD)' 2>&1 | grep S_IDLE"
-# Otherwise Pacemaker runs one action at a time while the test's machine is busy.
-IGNORE_LOAD = "crm_attribute --name load-threshold --update 0%"
 
 
 def need(*programs):
@@ -47,7 +45,9 @@ class Status:
 
     def __init__(self, text):
         self.xml = ElementTree.fromstring(text[text.index("<pacemaker-result") :])
-        self.online = {n.get("name") for n in self.xml.findall("nodes/node[@online='true']")}
+        # A node that runs only corosync is listed as online and pending.
+        nodes = self.xml.findall("nodes/node[@online='true'][@pending='false']")
+        self.online = {node.get("name") for node in nodes}
         self.failures = [f.attrib for f in self.xml.findall("failures/failure")]
 
     def host_of(self, group):

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from hosts import Host, enter_network, ip, make_host, make_switch
-from pacemaker import IGNORE_LOAD, Node, Status, need, steps
+from pacemaker import Node, Status, need, steps
 from qbdtest import BIN, eventually, main, wait_until
 
 SOURCE = Path(__file__).resolve().parents[3]
@@ -87,7 +87,7 @@ def make_hosts(t):
         host.start_pacemaker()
 
     wait_until("three nodes are online", lambda: len(hosts[0].status().online) == 3, 60, 1)
-    hosts[0].run(steps("Set up Pacemaker")[2] + IGNORE_LOAD)
+    hosts[0].run(steps("Set up Pacemaker")[2])
     eventually(lambda: hosts[0].qbd("volume", "create", "db", "256M"))
     wait_until_healthy(hosts[0])
     return hosts
