@@ -2,20 +2,33 @@
 /* See activity.h. */
 #include "replica/server/activity.h"
 
+#include "replica/server/connection.h"
 #include "replica/server/read.h"
 
 /* Less than this in a socket's queue may be small messages, which do not show a full link. */
 #define BLOCKS_UNSENT_BYTES (16u << 10)
+
+/* A peer also gets the blocks of chained writes. Background work must not pay for those. */
+static uint64_t count_background_unsent(const struct connection *s)
+{
+    const struct conn *conn = s->caller.peer.conn;
+    return minus_u64(conn_unsent(conn), conn->queued_bytes - s->background_end);
+}
 
 /* Returns whether blocks for peers, or for front ends, wait for the network. */
 static unsigned link_activity(const struct replica *r)
 {
     unsigned flags = 0;
     list_for_each(l, &r->server.callers) {
-        const struct caller *c = container_of(l, struct caller, link);
-        const struct conn *conn = c->peer.conn;
-        if (conn && !conn->is_local && conn_unsent(conn) >= BLOCKS_UNSENT_BYTES)
-            flags |= c->role == ROLE_REPLICA ? BACKGROUND_SENDS : CLIENTS_SEND;
+        const struct connection *s = container_of(l, struct connection, caller.link);
+        const struct conn *conn = s->caller.peer.conn;
+        if (!conn || conn->is_local || conn_unsent(conn) < BLOCKS_UNSENT_BYTES)
+            continue;
+
+        if (s->caller.role != ROLE_REPLICA)
+            flags |= CLIENTS_SEND;
+        else if (count_background_unsent(s) >= BLOCKS_UNSENT_BYTES)
+            flags |= BACKGROUND_SENDS;
     }
     return flags;
 }

@@ -79,6 +79,7 @@ static void send_value(struct transfer *transfer, struct connection *s, struct s
     struct entry *e = v->entry;
     struct msg m = {.type = MSG_CATCHUP_ENTRY, .u.catchup_entry.entry = e};
     server_reply(s->caller.server, transfer->to, m);
+    connection_note_background(s);
 
     transfer->sent = (struct log_pos){.slot = e->slot, .e = e->e};
 

@@ -23,6 +23,7 @@ struct connection {
     struct list parked_reads;   /* They wait while the caller is congested (read.c). */
     struct list waiting_blocks; /* Its BLOCKS that wait for their turn (source.c). */
     struct transfer_queue transfers;
+    uint64_t background_end;   /* queued_bytes after the last blocks of a resync or a catch-up. */
     bool inventory_continues;  /* Its last INVENTORY_REPLY did not have all rows. */
     bool inventory_is_routine; /* That of its last INVENTORY. */
     bool checked;              /* It has sent a CHECK. */
@@ -32,6 +33,13 @@ struct connection {
 static inline struct connection *connection_of_caller(struct caller *c)
 {
     return container_of(c, struct connection, caller);
+}
+
+/* Call it after sending blocks for a peer's resync or catch-up (F19). */
+static inline void connection_note_background(struct connection *s)
+{
+    if (s->caller.peer.conn)
+        s->background_end = s->caller.peer.conn->queued_bytes;
 }
 
 /* Returns the live member that the message is meant for, or NULL. */

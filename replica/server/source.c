@@ -258,6 +258,7 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
     served->replica->stats.blocks_served++;
     if (s->caller.peer.conn)
         wire_send(s->caller.peer.conn, &m, segs, n);
+    connection_note_background(s);
 }
 
 static void end_blocks(struct served_blocks *served)

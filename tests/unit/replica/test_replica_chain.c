@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The last voter of a chained write. The holder and the passing voter are scripted. */
+/* One voter of a chained write. The holder and the other voter are scripted. */
 #include "replica/server/accept_backlog.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -139,5 +139,51 @@ TEST(a_member_is_dropped_during_a_pull)
     rr_drop(rr);
     pass(rr, 1, FILL);
     rr_expect_nothing_left(rr);
+    rr_free(rr);
+}
+
+/* ---- the passing voter ---- */
+
+#define LARGE_BLOCKS 64u
+#define LARGE_ENTRIES 32u /* They exceed the buffers of a connection. */
+
+static bool background_sends(struct rr *rr)
+{
+    const struct background_clients *c = &store_background(rr->replica->store)->clients;
+    return c->activity(c->user, true) & BACKGROUND_SENDS;
+}
+
+/* Returns a voter that reads nothing, so that its replies wait as they do on a full link. */
+static struct rr_probe *connect_slow_voter(struct rr *rr, struct caller **ret_caller)
+{
+    struct rr_probe *voter = rr_greet(rr, ROLE_REPLICA);
+    *ret_caller = container_of(rr->replica->server.callers.prev, struct caller, link);
+    (*ret_caller)->identity = rr->disk[1].identity;
+    wire_peer_pause(&voter->peer, true);
+    return voter;
+}
+
+TEST(background_work_does_not_pay_for_passed_blocks)
+{
+    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr *rr = holder->rr;
+    struct caller *caller;
+    struct rr_probe *voter = connect_slow_voter(rr, &caller);
+
+    struct log_pos at = {.e = rr_ballot(ROUND)};
+    while (at.slot++ < LARGE_ENTRIES && caller->replies.all_bytes == 0) {
+        rr_say(voter, (struct msg){.type = MSG_PULL, .cookie = at.slot, .u.fetch.at = at});
+        rr_accept(holder, ROUND, rr_entry(rr, at.slot, ROUND, 0, LARGE_BLOCKS, FILL), at.slot - 1);
+        rr_accepted(holder, at.slot);
+        rr_beat(holder, ROUND, at.slot);
+        rr_applied(rr, at.slot);
+    }
+    assert_true(caller->replies.all_bytes > 0);
+    assert_false(background_sends(rr));
+
+    at.slot--;
+    rr_ask_blocks(voter, LARGE_ENTRIES + 1, 0, LARGE_BLOCKS, at);
+    rr_run(rr, NS_PER_S);
+    assert_true(background_sends(rr));
     rr_free(rr);
 }
