@@ -19,6 +19,11 @@ static void *item_of(const struct field *list, const void *s, size_t i)
     return i ? items + i * list->item_bytes : items;
 }
 
+static bool *exists_of(const struct field *inner, const void *s)
+{
+    return (bool *)((char *)s + inner->exists_offset);
+}
+
 /* Returns NULL for a field that is left out. */
 static json_t *encode(const struct field *f, const void *from)
 {
@@ -37,7 +42,12 @@ static json_t *encode(const struct field *f, const void *from)
     case FIELD_TEXT:
         return *(const char *const *)at ? json_lossy_string(*(const char *const *)at) : NULL;
     case FIELD_UUID:
-        return json_string(uuid_format(at, text));
+        return f->optional && uuid_is_zero(at) ? NULL : json_string(uuid_format(at, text));
+    case FIELD_STRUCT:
+        return *exists_of(f, from) ? fields_encode(f->item, at) : NULL;
+    case FIELD_JSON_OBJECT:
+    case FIELD_JSON_ARRAY:
+        return json_deep_copy(*(json_t *const *)at);
     case FIELD_LIST:
         break;
     }
@@ -57,6 +67,27 @@ json_t *fields_encode(const struct field *table, const void *from)
     return o;
 }
 
+static bool decode_name(const struct field *f, const json_t *value, unsigned *ret)
+{
+    const char *text = json_string_value(value);
+    for (unsigned i = 1; text && f->names[i]; i++) {
+        if (strcmp(text, f->names[i]) == 0) {
+            *ret = i;
+            return true;
+        }
+    }
+
+    bool is_missing = !value || json_is_null(value) || (text && !*text);
+    *ret = is_missing ? 0 : f->unknown;
+    return false;
+}
+
+static bool decode_json(const json_t *value, json_type type, json_t **ret)
+{
+    *ret = value && json_typeof(value) == type ? (json_t *)value : NULL;
+    return *ret != NULL;
+}
+
 /* Returns false if the value is NULL or wrong. A bad key in a list's item goes to *bad_key. */
 static bool decode(const struct field *f, const json_t *value, void *to, const char **bad_key)
 {
@@ -64,7 +95,7 @@ static bool decode(const struct field *f, const json_t *value, void *to, const c
     const char *text = json_string_value(value);
     switch (f->type) {
     case FIELD_FLAG:
-        *(bool *)at = json_is_true(value);
+        *(bool *)at = f->is_true_if_missing ? !json_is_false(value) : json_is_true(value);
         return json_is_boolean(value);
     case FIELD_INT:
         *(int *)at = (int)json_integer_value(value);
@@ -75,15 +106,19 @@ static bool decode(const struct field *f, const json_t *value, void *to, const c
             *(int64_t *)at = json_integer_value(value);
         return json_is_integer(value);
     case FIELD_NAME:
-        for (unsigned i = 1; text && f->names[i]; i++)
-            if (strcmp(text, f->names[i]) == 0)
-                *(unsigned *)at = i;
-        return *(unsigned *)at != 0;
+        return decode_name(f, value, at);
     case FIELD_TEXT:
         *(const char **)at = text ? text : f->optional ? f->otherwise : "";
         return text != NULL;
     case FIELD_UUID:
         return text && uuid_parse(text, at) == 0;
+    case FIELD_STRUCT:
+        *exists_of(f, to) = json_is_object(value);
+        return fields_decode(f->item, value, at) == NULL;
+    case FIELD_JSON_OBJECT:
+        return decode_json(value, JSON_OBJECT, at);
+    case FIELD_JSON_ARRAY:
+        return decode_json(value, JSON_ARRAY, at);
     case FIELD_LIST:
         break;
     }
@@ -105,6 +140,59 @@ const char *fields_decode(const struct field *table, const json_t *json, void *t
             bad_key = f->key ? f->key : "item";
     }
     return bad_key;
+}
+
+/* Returns true if decode() gives this value to a missing member. */
+static bool has_value_of_missing(const struct field *f, const void *s)
+{
+    const void *at = (const char *)s + f->offset;
+    switch (f->type) {
+    case FIELD_FLAG:
+        return *(const bool *)at == f->is_true_if_missing;
+    case FIELD_INT:
+    case FIELD_NAME:
+        return *(const unsigned *)at == 0;
+    case FIELD_INT64:
+    case FIELD_COUNT:
+        return *(const uint64_t *)at == 0;
+    case FIELD_TEXT: {
+        const char *text = *(const char *const *)at, *missing = f->optional ? f->otherwise : "";
+        return !text || (missing && strcmp(text, missing) == 0);
+    }
+    case FIELD_UUID:
+        return uuid_is_zero(at);
+    case FIELD_STRUCT:
+        return !*exists_of(f, s);
+    case FIELD_JSON_OBJECT:
+    case FIELD_JSON_ARRAY:
+        return !*(json_t *const *)at;
+    case FIELD_LIST:
+        break;
+    }
+    return *count_of(f, s) == 0;
+}
+
+static json_t *encode_or_null(const struct field *f, const void *s)
+{
+    if (has_value_of_missing(f, s))
+        return json_null();
+
+    /* encode() would cut a long text. */
+    const void *at = (const char *)s + f->offset;
+    json_t *whole = f->type == FIELD_TEXT ? json_string(*(const char *const *)at) : NULL;
+    return whole ? whole : encode(f, s);
+}
+
+json_t *fields_diff(const struct field *table, const void *before, const void *after)
+{
+    json_t *changes = json_object();
+    for (const struct field *f = table; f->type; f++) {
+        /* An unknown value of an enum has no name, so it is NULL here. */
+        json_auto_t *old = encode_or_null(f, before), *new = encode_or_null(f, after);
+        if (new && !json_equal(old, new))
+            json_object_set(changes, f->key, new);
+    }
+    return changes;
 }
 
 void fields_free(const struct field *table, void *decoded)

@@ -14,18 +14,24 @@ enum field_type {
     FIELD_NAME,
     FIELD_TEXT,
     FIELD_UUID,
-    FIELD_LIST
+    FIELD_LIST,
+    FIELD_STRUCT,
+    FIELD_JSON_OBJECT, /* A json_t * that the struct does not own, or NULL if it is missing. */
+    FIELD_JSON_ARRAY   /* Likewise. */
 };
 
 struct field {
     const char *key; /* NULL stands for an item of a list that is no object. */
     enum field_type type;
     size_t offset;
-    bool optional; /* It may be missing. It is left out if it is the int 0 or a NULL text. */
+    /* It may be missing. It is left out if it is the int 0, the zero UUID or a NULL text. */
+    bool optional;
+    bool is_true_if_missing;  /* For a flag. */
     const char *otherwise;    /* The value of a missing optional text. A required one becomes "". */
     const char *const *names; /* Of an enum's values from 1 on. They end with NULL. */
-    const struct field *item; /* The table for the items of a list. */
-    size_t item_bytes, count_offset;
+    unsigned unknown; /* The enum's value for an unknown name: 0, or the index of that NULL. */
+    const struct field *item; /* The table for the items of a list, or for an inner struct. */
+    size_t item_bytes, count_offset, exists_offset;
 };
 
 /* These macros begin a row of a table. A list is a pointer `member` and a size_t `n_member`. */
@@ -39,12 +45,22 @@ struct field {
     key, FIELD_LIST, offsetof(struct s, member), .item = table,                                 \
                                                  .item_bytes = sizeof *((struct s *)0)->member, \
                                                  .count_offset = offsetof(struct s, n_##member)
+/* An inner struct has a bool `exists`, and is left out if that is false. It has no lists. */
+#define FIELD_STRUCT_OF(table, key, s, member)     \
+    key, FIELD_STRUCT, offsetof(struct s, member), \
+        .item = table, .exists_offset = offsetof(struct s, member.exists)
+/* For a json_t *, and for an enum that is stored as its number (FIELD_INT). */
+#define FIELD_AS(type, key, s, member) key, type, .offset = offsetof(struct s, member)
 
 /* Returns a new JSON value. Bytes of a text that are not UTF-8 become '?'. */
 json_t *fields_encode(const struct field *table, const void *from);
 /* Fills a zeroed struct, whose texts then belong to `json`. Unknown keys are ignored. Returns NULL,
  * or a key that is missing or has a wrong value. All other fields are decoded in either case. */
 const char *fields_decode(const struct field *table, const json_t *json, void *to);
+/* Returns a new object with the members in which two structs differ. A member is null if `after`
+ * has the value of a missing one. An inner struct changes as a whole. An enum never changes to its
+ * value `unknown`. */
+json_t *fields_diff(const struct field *table, const void *before, const void *after);
 /* Frees the lists of a decoded or zeroed struct. */
 void fields_free(const struct field *table, void *decoded);
 

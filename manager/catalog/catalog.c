@@ -105,6 +105,14 @@ json_t *catalog_get(const struct catalog *c, const char *kind, const char *key)
     return json_object_get(catalog_all(c, kind), key);
 }
 
+json_t *catalog_next(const struct catalog *c, const char *kind, struct catalog_cursor *at)
+{
+    json_t *all = catalog_all(c, kind);
+    void *present = at->has_begun ? at->next : json_object_iter(all);
+    *at = (struct catalog_cursor){.has_begun = true, .next = json_object_iter_next(all, present)};
+    return json_object_iter_value(present);
+}
+
 bool catalog_is_durable(const struct catalog *c, const char *kind, const char *key)
 {
     uint32_t block = block_of(c, kind, key);

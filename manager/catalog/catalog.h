@@ -5,24 +5,22 @@
  * memory. A change is visible at once, and changes become durable in the order of the calls. Call
  * catalog_sync() before acting on a change.
  *
- *   kind      key       other members
- *   settings  cluster   version, level, and each setting that was changed
- *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps,
- *                       drive, class
- *   host      name      rack, role, removed, maintenance, restarting, and for the last two
- *                       MARK_by and MARK_s (manager/watch/leftovers.c)
- *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
- *                       base, trash_age_s, health, reservation (manager/space/admission.c)
- *   uncreated identity  recoveries, claimed (manager/control/founders.c)
- *   schedule  id/name   see manager/schedule/schedule.h
- *   template  name      see manager/schedule/template.h
- *   restore   job id    see manager/schedule/restore_job.h
- *   mirror, site        see manager/control/mirror.h
- *   token     any       defined by the routes that join hosts
- *   watch     cluster   led_s, outage_s (manager/watch/outage.c)
- *   user      name      see manager/login/sessions.h
+ * Each kind has a struct and a table of its fields, in the files KIND_record.h and KIND_record.c of
+ * this folder. manager/schedule/schedule.h has those of a schedule, and manager/history/ defines
+ * the pages of events and of samples. A kind has those of these functions that it needs:
  *
- * manager/history/ defines the kinds of events, condition and capacity. */
+ *   KIND_record_decode()   Returns the struct for a record's JSON, which may be NULL.
+ *   KIND_record_get()      Returns the struct for a key. `exists` is false if there is no record.
+ *   KIND_record_next()     Like catalog_next(). It returns false after the last record.
+ *   KIND_record_changes()  Returns the changes for catalog_update() that lead to the given struct.
+ *   KIND_record_save()     Creates or changes the record. It fails like catalog_update().
+ *
+ * A missing member reads as "", 0, false or NULL, unless the struct says otherwise. The texts and
+ * the JSON in a struct belong to the catalog, and are valid until the record changes.
+ *
+ * To change a record, get its struct, set some fields, and save it under the same key before
+ * anything else changes that record. Only the fields that differ are written. The members and
+ * values of a later version therefore survive. */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H
 
@@ -41,6 +39,16 @@ json_t *catalog_get(const struct catalog *c, const char *kind, const char *key);
 /* Returns an object that maps the keys of one kind to their records, or NULL. Use
  * json_object_foreach_safe() if the loop deletes the current record. */
 json_t *catalog_all(const struct catalog *c, const char *kind);
+
+/* A position among the records of one kind. A zeroed struct is the start. */
+struct catalog_cursor {
+    bool has_begun;
+    void *next;
+};
+
+/* Returns the next record of a kind, or NULL after the last one. Between two calls, the caller may
+ * change any record, and delete the one that it has just got. */
+json_t *catalog_next(const struct catalog *c, const char *kind, struct catalog_cursor *at);
 
 /* Creates a record or changes some of its members, and keeps all others. A member that is null in
  * `changes` is removed. The call takes the reference to `changes`. Returns 0, -ENOSPC if the

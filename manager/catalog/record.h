@@ -7,6 +7,7 @@
 
 #include "base/proto/membership.h"
 #include "base/io/io.h"
+#include "base/status/fields.h"
 #include "base/util/json.h"
 
 /* Returns 0, or -EMSGSIZE if the record does not fit. */
