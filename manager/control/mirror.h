@@ -18,18 +18,16 @@
  *   peer_every_s, peer_error                  what the other site has reported
  *
  * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause,
- * mirror_awaits_offer (mirror_awaits_offer()) and mirror_lost (mirror_lost_ranges()).
- *
- * The key of a site is its name. Its members are token, rate_bytes and addresses (with commas). */
+ * mirror_awaits_offer (mirror_awaits_offer()) and mirror_lost (mirror_lost_ranges()). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
 #define QBD_MANAGER_CONTROL_MIRROR_H
 
 #include "base/proto/mirror.h"
 #include "base/proto/permit.h"
+#include "manager/catalog/site_record.h"
 #include "manager/control/control.h"
 
 #define MIRROR_KIND "mirror"
-#define SITE_KIND "site"
 #define ROLE_BIT(role) (1u << MIRROR_##role)
 
 /* Returns the conditions as whose owner a mirror acts. With force, it ends the attachments. */

@@ -302,17 +302,17 @@ static void adopt_secondaries(struct manager *m, const json_t *record)
 /* The other site's managers change over the years, so each listing has their present keys. */
 static void update_site(struct api_request *rq, const char *name)
 {
-    const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
+    struct site_record site = site_record_get(rq->catalog, name);
     struct join_token old, present;
     char text[JOIN_TOKEN_TEXT_MAX];
-    if (join_token_parse(stored, &old) ||
+    if (join_token_parse(site.token, &old) ||
         join_token_parse(json_text(rq->body, "managers"), &present) ||
         !uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
         return;
     memcpy(present.secret, old.secret, sizeof old.secret);
     join_token_format(&present, text);
-    if (strcmp(text, stored) != 0)
-        (void)!catalog_update(rq->catalog, SITE_KIND, name, json_pack("{ss}", "token", text));
+    site.token = text;
+    (void)!site_record_save(rq->catalog, name, &site);
 }
 
 static void take_report(struct api_request *rq, const json_t *record, struct mirror_state *s)
@@ -388,7 +388,7 @@ static void take_lost_ranges(struct api_request *rq, const json_t *record)
 
 static uint64_t site_rate_bytes(const struct api_request *rq, const struct mirror_state *s)
 {
-    return json_count(catalog_get(rq->catalog, SITE_KIND, s->turn.site), "rate_bytes");
+    return site_record_get(rq->catalog, s->turn.site).rate_bytes;
 }
 
 static void reply_turn(struct api_request *rq, const struct mirror_state *s, bool has_turn,

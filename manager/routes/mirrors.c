@@ -23,18 +23,18 @@ static bool check_level(struct api_request *rq)
 
 /* ---- sites ---- */
 
-static json_t *describe_site(const json_t *record)
+static json_t *describe_site(const struct site_record *site)
 {
     struct join_token t = {0};
     char cluster[37];
-    const char *fixed = json_text(record, "addresses");
-    json_int_t rate_bytes = (json_int_t)json_count(record, "rate_bytes");
+    const char *fixed = site->addresses;
+    json_int_t rate_bytes = (json_int_t)site->rate_bytes;
     json_t *addresses = json_array();
-    (void)!join_token_parse(json_text(record, "token"), &t);
+    (void)!join_token_parse(site->token, &t);
     (void)!join_token_set_addresses(&t, fixed);
     for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(addresses, json_lossy_string(t.manager[i]));
-    return json_pack("{ss ss so so sb}", "name", json_text(record, "key"), "cluster",
+    return json_pack("{ss ss so so sb}", "name", site->name, "cluster",
                      uuid_format(&t.cluster, cluster), "addresses", addresses, "rate_bytes",
                      rate_bytes ? json_integer(rate_bytes) : json_null(), "has_fixed_addresses",
                      *fixed != '\0');
@@ -55,25 +55,31 @@ static json_t *request_addresses(struct api_request *rq)
             end = stpcpy(stpcpy(end, i ? "," : ""), address);
     }
     if (is_valid && join_token_set_addresses(&(struct join_token){0}, list))
-        return json_text_or_null(list);
+        return json_string(list);
     api_fail(rq, 400, "invalid", JOIN_ADDRESSES_RULE);
     return NULL;
 }
 
-static const json_t *request_site(struct api_request *rq)
+static bool request_site(struct api_request *rq, struct site_record *ret)
 {
-    const json_t *record = catalog_get(rq->catalog, SITE_KIND, rq->argument);
-    if (!record)
+    *ret = site_record_get(rq->catalog, rq->argument);
+    if (!ret->exists)
         api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
-    return record;
+    return ret->exists;
+}
+
+static void reply_site(struct api_request *rq, const char *name)
+{
+    struct site_record site = site_record_get(rq->catalog, name);
+    api_reply_when_durable(rq, 200, describe_site(&site));
 }
 
 void route_list_sites(struct api_request *rq)
 {
-    const char *name;
-    json_t *list = json_array(), *record;
-    json_object_foreach(catalog_all(rq->catalog, SITE_KIND), name, record)
-        json_array_append_new(list, describe_site(record));
+    struct site_record site;
+    json_t *list = json_array();
+    for (struct catalog_cursor at = {0}; site_record_next(rq->catalog, &at, &site);)
+        json_array_append_new(list, describe_site(&site));
     api_reply(rq, 200, list);
 }
 
@@ -97,7 +103,11 @@ void route_add_site(struct api_request *rq)
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
-    const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
+
+    struct site_record site = site_record_get(rq->catalog, name);
+    const char *stored = site.token;
+    site.token = text;
+    site.addresses = json_string_value(addresses);
     if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
                  "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
@@ -108,11 +118,9 @@ void route_add_site(struct api_request *rq)
         api_fail(rq, 409, "name_taken",
                  "site %s is another cluster; to replace it, run `qbd site remove %s` first", name,
                  name);
-    } else if (request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, name,
-                                                       json_pack("{ss sO}", "token", text,
-                                                                 "addresses", addresses)))) {
+    } else if (request_check_stored(rq, site_record_save(rq->catalog, name, &site))) {
         restart_mirrors_of(rq, name);
-        api_reply_when_durable(rq, 200, describe_site(catalog_get(rq->catalog, SITE_KIND, name)));
+        reply_site(rq, name);
     }
 }
 
@@ -120,7 +128,8 @@ void route_change_site(struct api_request *rq)
 {
     json_t *given = NULL;
     json_int_t rate_bytes = 0;
-    if (!request_site(rq) ||
+    struct site_record site;
+    if (!request_site(rq, &site) ||
         !request_unpack(rq, "{s?o s?I}", "addresses", &given, "rate_bytes", &rate_bytes))
         return;
     if (rate_bytes != 0 && rate_bytes < RATE_MIN_BYTES) {
@@ -130,23 +139,26 @@ void route_change_site(struct api_request *rq)
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
-    json_t *changes = json_pack("{sO* sO*}", "addresses", given ? addresses : NULL, "rate_bytes",
-                                json_object_get(rq->body, "rate_bytes"));
-    bool moves = given && strcmp(json_text(changes, "addresses"),
-                                 json_text(request_site(rq), "addresses")) != 0;
-    if (!request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, rq->argument, changes)))
+
+    bool moves = given && strcmp(json_string_value(addresses), site.addresses) != 0;
+    if (moves)
+        site.addresses = json_string_value(addresses);
+    if (json_object_get(rq->body, "rate_bytes"))
+        site.rate_bytes = (uint64_t)rate_bytes;
+    if (!request_check_stored(rq, site_record_save(rq->catalog, rq->argument, &site)))
         return;
     if (moves)
         restart_mirrors_of(rq, rq->argument);
-    api_reply_when_durable(rq, 200, describe_site(request_site(rq)));
+    reply_site(rq, rq->argument);
 }
 
 void route_remove_site(struct api_request *rq)
 {
-    const json_t *record = request_site(rq);
-    if (!record || !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
+    struct site_record site;
+    if (!request_site(rq, &site) ||
+        !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
         return;
-    json_t *reply = describe_site(record);
+    json_t *reply = describe_site(&site);
     catalog_delete(rq->catalog, SITE_KIND, rq->argument);
     restart_mirrors_of(rq, rq->argument);
     api_reply_when_durable(rq, 200, reply);
@@ -343,7 +355,7 @@ static bool has_token_for(const struct api_request *rq, const char *site)
 static int check_offer(struct api_request *rq, const struct selection *s, const char *site,
                        struct why *why)
 {
-    if (!catalog_get(rq->catalog, SITE_KIND, site) && !has_token_for(rq, site))
+    if (!site_record_get(rq->catalog, site).exists && !has_token_for(rq, site))
         return why_set(why, "there is no site %s; run `qbd cluster token --role site --name %s`",
                        site, site);
     if (s->volumes.missing)
@@ -363,7 +375,7 @@ static int check_offer(struct api_request *rq, const struct selection *s, const 
 static int check_fetch(struct api_request *rq, const struct selection *s, const char *site,
                        struct why *why)
 {
-    if (!catalog_get(rq->catalog, SITE_KIND, site))
+    if (!site_record_get(rq->catalog, site).exists)
         return why_set(why, "there is no site %s; run `qbd site add %s TOKEN`", site, site);
     for (unsigned i = 0; i < s->volumes.n; i++)
         if (managed_label(s->volumes.at[i])->mirror_role == MIRROR_PRIMARY)
@@ -551,7 +563,7 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
     if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
         (s->record && is_primary))
         return set_order(rq, s, "promote", why);
-    if (!catalog_get(rq->catalog, SITE_KIND, json_text(s->record, "site")))
+    if (!site_record_get(rq->catalog, json_text(s->record, "site")).exists)
         return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
                             "mirror add`, or use --force");
     if (s->volumes.roles & ROLE_BIT(PRIMARY))

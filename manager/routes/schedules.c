@@ -71,7 +71,7 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
  * primary. The lack of an error proves nothing, because a stopped mirror makes no attempt. */
 static bool mirror_is_known_to_work(const struct manager *m, const json_t *record, uint64_t since_s)
 {
-    bool has_site = catalog_get(m->term.catalog, SITE_KIND, json_text(record, "site"));
+    bool has_site = site_record_get(m->term.catalog, json_text(record, "site")).exists;
     if (!has_site || *json_text(record, "error"))
         return false;
 

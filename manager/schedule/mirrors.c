@@ -299,7 +299,7 @@ static void reap(struct mirrors *all, struct mirror_state *s)
 }
 
 static void start_run(struct mirrors *all, struct mirror_state *s, const json_t *record,
-                      const json_t *site)
+                      const struct site_record *site)
 {
     struct manager *m = all->manager;
     struct why why, variable;
@@ -313,7 +313,7 @@ static void start_run(struct mirrors *all, struct mirror_state *s, const json_t 
     s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
                                       is_primary ? PEER_ROLE_NS / 2 : UINT64_MAX);
     /* Other users of the host can read the arguments of a process, but not its environment. */
-    why_set(&variable, "QBD_SITE=%s %s", json_text(site, "token"), json_text(site, "addresses"));
+    why_set(&variable, "QBD_SITE=%s %s", site->token, site->addresses);
     struct launch launch = {.noun = "mirror",
                             .arguments = {"run", s->run.text},
                             .variable = variable.text,
@@ -350,14 +350,14 @@ static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
 {
     struct manager *m = all->manager;
     const json_t *record = record_of(all, s);
-    const json_t *site = catalog_get(m->term.catalog, SITE_KIND, json_text(record, "site"));
+    struct site_record site = site_record_get(m->term.catalog, json_text(record, "site"));
     bool has_order = *json_text(record, "order");
     if (s->due_ns > manager_now(m))
         manager_wake(m, &all->timer, s->due_ns);
     else if (has_order && !catalog_is_durable(m->term.catalog, MIRROR_KIND, s->key))
         wake(all, POLL_NS);
-    else if (has_order || (site && has_room && wants_round(m, s, record)))
-        start_run(all, s, record, site);
+    else if (has_order || (site.exists && has_room && wants_round(m, s, record)))
+        start_run(all, s, record, &site);
 }
 
 /* A mirror whose run has ended goes to the end of the list, so that it cannot starve the others. */
@@ -572,7 +572,7 @@ static json_t *find_cause(const struct manager *m, const json_t *record,
                            "mirror promote --force`, or delete it");
     if (sends && *json_text(record, "peer_error"))
         return json_sprintf("site %s reports: %s", site, json_text(record, "peer_error"));
-    if (!sends && !catalog_get(m->term.catalog, SITE_KIND, site))
+    if (!sends && !site_record_get(m->term.catalog, site).exists)
         return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
     if (!is_behind)
         return json_null();
@@ -601,7 +601,7 @@ static json_t *find_way_back_error(const struct manager *m, const json_t *record
     const char *site = json_text(record, "site");
     if (roles != ROLE_BIT(PRIMARY) || !json_count(record, "synced_ms"))
         return json_null();
-    if (!catalog_get(m->term.catalog, SITE_KIND, site))
+    if (!site_record_get(m->term.catalog, site).exists)
         return json_sprintf("this cluster has no token for site %s", site);
     return json_text_or_null(json_flag(record, "is_one_way") ? json_text(record, "error") : "");
 }

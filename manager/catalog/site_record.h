@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The record of another cluster with which this one has mirrors (docs/internals/mirror.md). */
+#ifndef QBD_MANAGER_CATALOG_SITE_RECORD_H
+#define QBD_MANAGER_CATALOG_SITE_RECORD_H
+
+#include "manager/catalog/catalog.h"
+#include "manager/catalog/record.h"
+
+#define SITE_KIND "site"
+
+struct site_record {
+    bool exists;
+    const char *name;      /* The key. */
+    const char *token;     /* The other site has issued it (base/api/join_token.h). */
+    const char *addresses; /* Separated by commas. They replace those in the token. */
+    uint64_t rate_bytes;   /* The limit for the rounds in each second, or 0. */
+};
+
+extern const struct field site_record_fields[];
+
+/* catalog.h describes these functions. */
+struct site_record site_record_decode(const json_t *json);
+struct site_record site_record_get(const struct catalog *c, const char *key);
+bool site_record_next(const struct catalog *c, struct catalog_cursor *at, struct site_record *ret);
+MUST_USE int site_record_save(struct catalog *c, const char *key, const struct site_record *record);
+
+#endif
