@@ -6,10 +6,10 @@
 #include "base/proto/layout.h"
 #include "manager/control/rules.h"
 
-struct managed_volume *mirror_volume(const struct manager *m, const json_t *record,
+struct managed_volume *mirror_volume(const struct manager *m, const struct mirror_record *record,
                                      const char *name)
 {
-    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
     return v && v->record_state == RECORD_LIVE && managed_has_label(v) &&
                    label_is_visible(managed_label(v)) && rule_knows_format(&v->first) &&
@@ -18,10 +18,10 @@ struct managed_volume *mirror_volume(const struct manager *m, const json_t *reco
                : NULL;
 }
 
-struct managed_volume *mirror_deleted_volume(const struct manager *m, const json_t *record,
-                                             const char *name)
+struct managed_volume *mirror_deleted_volume(const struct manager *m,
+                                             const struct mirror_record *record, const char *name)
 {
-    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
     return v && (v->record_state == RECORD_DELETED || managed_is_hidden(v) ||
                  mirror_has_deleted_claim(record, managed_label(v), id))
@@ -30,10 +30,10 @@ struct managed_volume *mirror_deleted_volume(const struct manager *m, const json
 }
 
 /* A record has the marked name itself only for the promotion of a former secondary. */
-bool mirror_has_deleted_claim(const json_t *record, const struct label *label, uint64_t id)
+bool mirror_has_deleted_claim(const struct mirror_record *record, const struct label *label,
+                              uint64_t id)
 {
-    return claim_is_deleted(label, id) &&
-           !json_object_get(json_object_get(record, "volumes"), label->name);
+    return claim_is_deleted(label, id) && !json_object_get(record->volumes, label->name);
 }
 
 enum mirror_pause mirror_pause_of(const struct managed_volume *v)
@@ -73,17 +73,17 @@ int mirror_set_lost_ranges(struct managed_volume *v, const json_t *ranges)
 }
 
 /* A record without a site exists only for an order, which has named its volumes. */
-bool mirror_has_left_behind(const json_t *record, const struct managed_volume *v)
+bool mirror_has_left_behind(const struct mirror_record *record, const struct managed_volume *v)
 {
-    return *json_text(record, "site") && mirror_pause_of(v) == PAUSE_ALONE;
+    return *record->site && mirror_pause_of(v) == PAUSE_ALONE;
 }
 
-struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *record)
+struct mirror_volumes mirror_volumes(const struct manager *m, const struct mirror_record *record)
 {
     struct mirror_volumes all = {0};
     const char *name;
     json_t *id;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record->volumes, name, id) {
         struct managed_volume *v = mirror_volume(m, record, name);
         if (mirror_deleted_volume(m, record, name)) {
             all.n_deleted++;
@@ -99,26 +99,20 @@ struct mirror_volumes mirror_volumes(const struct manager *m, const json_t *reco
     return all;
 }
 
-json_t *mirror_of(const struct managed_volume *v)
+struct mirror_record mirror_of(const struct managed_volume *v)
 {
-    struct group_key own = group_key(v->id);
-    const char *key, *name;
-    json_t *record, *id, *all = catalog_all(v->manager->term.catalog, MIRROR_KIND);
-    json_object_foreach(all, key, record) {
-        json_t *volumes = json_object_get(record, "volumes");
-        json_object_foreach(volumes, name, id)
-            if (json_is_string(id) && strcmp(json_string_value(id), own.text) == 0)
-                return record;
-    }
-    return NULL;
+    return mirror_record_of_volume(v->manager->term.catalog, v->id);
 }
 
 bool mirror_is_in_round(const struct managed_volume *v)
 {
     unsigned role = managed_label(v)->mirror_role;
+    if (role == MIRROR_PRIMARY)
+        return false;
+
+    struct mirror_record record = mirror_of(v);
     return role == MIRROR_RECEIVING ||
-           (role != MIRROR_PRIMARY &&
-            (mirror_volumes(v->manager, mirror_of(v)).roles & ROLE_BIT(RECEIVING)));
+           (mirror_volumes(v->manager, &record).roles & ROLE_BIT(RECEIVING));
 }
 
 /* An acknowledged write is in the log of one voter of each majority. */

@@ -26,8 +26,9 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
         conditions &= ~CONDITION(IS_SHARED);
     /* A deleted claim pauses in its mirror, except during the promotion of a former secondary. That
      * must be able to finish, because the mirror prevents the rename that would keep the volume. */
-    const json_t *record = label_is_visible(label) ? mirror_of(v) : NULL;
-    if (record && !mirror_has_deleted_claim(record, label, v->id))
+    struct mirror_record record = mirror_of(v);
+    if (label_is_visible(label) && record.exists &&
+        !mirror_has_deleted_claim(&record, label, v->id))
         conditions |= CONDITION(IS_MIRRORED);
     else if (claim_is_deleted(label, v->id))
         conditions |= CONDITION(IS_DELETED_CLAIM);

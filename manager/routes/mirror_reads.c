@@ -38,7 +38,8 @@ static json_t *describe_rows(const struct group_table *t, uint32_t owner)
     return rows;
 }
 
-static json_t *describe_volume(const struct operation *op, const struct managed_volume *v)
+static json_t *describe_volume(const struct operation *op, const struct mirror_record *record,
+                               const struct managed_volume *v)
 {
     const struct label *l = managed_label(v);
     uint64_t recoveries = 0;
@@ -56,7 +57,7 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
     json_object_set_new(o, "lost", json_deep_copy(mirror_lost_ranges(v)));
     json_put_count(o, "history_room",
                    schedule_room(v->manager->term.catalog, group_key(v->id).text, MIRROR_HISTORY));
-    json_put_flag(o, "is_left_behind", mirror_has_left_behind(mirror_of(v), v));
+    json_put_flag(o, "is_left_behind", mirror_has_left_behind(record, v));
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
     json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
@@ -72,7 +73,7 @@ static json_t *describe_volume(const struct operation *op, const struct managed_
 }
 
 /* Returns false if the operation has ended, or continues later. */
-static bool is_ready(struct operation *op, const json_t *record, const char *name,
+static bool is_ready(struct operation *op, const struct mirror_record *record, const char *name,
                      operation_step_fn *again)
 {
     struct managed_volume *v = mirror_volume(op->manager, record, name);
@@ -96,30 +97,32 @@ static void reply_listing(struct operation *op)
 {
     const struct listing *l = container_of(op, struct listing, op);
     struct manager *m = op->manager;
-    json_t *record = catalog_get(m->term.catalog, MIRROR_KIND, l->key), *id;
+    json_t *stored = catalog_get(m->term.catalog, MIRROR_KIND, l->key), *id;
+    struct mirror_record record = mirror_record_decode(stored);
     json_auto_t *volumes = json_object();
     json_auto_t *deleted = json_array();
     struct join_token token = {0};
     char text[JOIN_TOKEN_TEXT_MAX];
     const char *name;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record.volumes, name, id) {
         if (json_string_length(id) == 0)
             continue;
-        if (mirror_deleted_volume(m, record, name)) {
+        if (mirror_deleted_volume(m, &record, name)) {
             json_array_append_new(deleted, json_string(name));
             continue;
         }
-        if (!is_ready(op, record, name, reply_listing))
+        if (!is_ready(op, &record, name, reply_listing))
             return;
-        json_object_set_new(volumes, name, describe_volume(op, mirror_volume(m, record, name)));
+        json_object_set_new(volumes, name,
+                            describe_volume(op, &record, mirror_volume(m, &record, name)));
     }
     json_t *reply = json_pack("{so sO sI}", "volumes", volumes, "deleted", deleted, "now_ms",
                               (json_int_t)l->began_ms);
     volumes = NULL;
-    json_put_flag(reply, "has_order", *json_text(record, "order"));
+    json_put_flag(reply, "has_order", record.order != ORDER_NONE);
     if (!op->rq->site[0]) {
-        json_object_set_new(reply, "mirror", json_deep_copy(record));
-        json_put_count(reply, "every_s", mirror_every_s(m, record));
+        json_object_set_new(reply, "mirror", json_deep_copy(stored));
+        json_put_count(reply, "every_s", mirror_every_s(m, &record));
         json_put_text(reply, "cluster", uuid_format(book_cluster(m->book), text));
     } else if (principals_fill_token(m, NULL, &token)) {
         join_token_format(&token, text);
@@ -128,10 +131,10 @@ static void reply_listing(struct operation *op)
     api_reply(op->rq, 200, reply);
 }
 
-void mirror_step_list(struct api_request *rq, const json_t *record)
+void mirror_step_list(struct api_request *rq, const struct mirror_record *record)
 {
     struct listing *l = operation_start(rq, sizeof *l, "list the volumes of the mirror");
-    TEXT_SET(l->key, json_text(record, "key"));
+    TEXT_SET(l->key, record->key);
     l->began_ms = io_wall_clock(rq->manager->reactor) / NS_PER_MS;
     operation_refresh(&l->op, COLLECT_ROWS, reply_listing);
 }

@@ -16,13 +16,13 @@
  * minutes. Two for each interval are more than the history gains, so a waiting round catches up. */
 static uint64_t count_spare_history(const struct managed_volume *v, const struct schedule *history)
 {
-    const json_t *record = mirror_of(v);
-    if (!record)
+    struct mirror_record record = mirror_of(v);
+    if (!record.exists)
         return 0;
 
     uint64_t pause_s = max_u64(history->every_s / 2, 1);
-    uint64_t since_s = max_u64(mirror_state(v->manager->mirrors, record)->gave_up_s,
-                               minus_u64(json_count(record, "synced_ms") / 1000, pause_s));
+    uint64_t since_s = max_u64(mirror_state(v->manager->mirrors, &record)->gave_up_s,
+                               minus_u64(record.synced_ms / 1000, pause_s));
     return minus_u64(record_now_s(v->manager->reactor), since_s) / pause_s;
 }
 
@@ -104,8 +104,8 @@ static void judge_round(struct operation *op)
 {
     struct api_request *rq = op->rq;
     struct manager *m = op->manager;
-    const json_t *record = mirrors_find_run(m->mirrors, json_text(rq->body, "run"));
-    if (!record) {
+    struct mirror_record record = mirrors_find_run(m->mirrors, json_text(rq->body, "run"));
+    if (!record.exists) {
         api_fail(rq, 409, "refused", "an order, a new leader or a removal has ended this run");
         return;
     }
@@ -115,12 +115,12 @@ static void judge_round(struct operation *op)
     const char *name;
     json_t *stated;
     json_object_foreach(json_object_get(rq->body, "needs"), name, stated) {
-        struct managed_volume *v = mirror_volume(m, record, name);
+        struct managed_volume *v = mirror_volume(m, &record, name);
         if (v && job.n_needs < MIRROR_VOLUMES_MAX)
             needs[job.n_needs++] = read_need(v, stated);
     }
 
-    struct mirror_state *s = mirror_state(m->mirrors, record);
+    struct mirror_state *s = mirror_state(m->mirrors, &record);
     bool is_dry_run = json_flag(rq->body, "dry_run");
     struct shortfall lack = is_dry_run ? admission_check(m, &job) : admission_request(m, &job);
     if (!lack.disk) {

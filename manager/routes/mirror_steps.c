@@ -96,8 +96,8 @@ static int roll_back(struct change *c, struct membership *m)
     m->label.rewrite = LABEL_REWRITE_ROLLBACK;
     m->label.rollback_to = row_of(c)->ref.at.slot;
 
-    const json_t *record = mirror_of(c->group->volume);
-    bool is_forced = json_text_is(record, "order", "promote") && json_flag(record, "force");
+    struct mirror_record record = mirror_of(c->group->volume);
+    bool is_forced = record.order == ORDER_PROMOTE && record.force;
     m->label.rollback_room_bytes = admission_room_for_rollback(c->group->volume, is_forced);
     return 0;
 }
@@ -134,7 +134,7 @@ static int promote_volume(struct change *c, struct membership *m)
     return 0;
 }
 
-static const json_t *find_run(const struct api_request *rq)
+static struct mirror_record find_run(const struct api_request *rq)
 {
     return mirrors_find_run(rq->manager->mirrors, json_text(rq->body, "run"));
 }
@@ -146,7 +146,7 @@ static int edit_with_token(struct change *c, struct membership *m)
     const struct step *s = c->user;
     if (m->label.token == s->token) /* An earlier attempt has taken effect. */
         return 0;
-    if (!find_run(s->op.rq))
+    if (!find_run(s->op.rq).exists)
         return change_refuse(c, -EINVAL, "another run has replaced this one");
     if (m->label.token != strtoull(json_text(s->op.rq->body, "token"), NULL, 16))
         return change_refuse(c, -EINVAL, "it has changed meanwhile; try again");
@@ -165,7 +165,7 @@ static int check_primary(struct change *c, const struct membership *m)
                : change_refuse(c, -EACCES, "it is not a primary");
 }
 
-static bool is_being_cloned(const struct change *c, const json_t *record)
+static bool is_being_cloned(const struct change *c, const struct mirror_record *record)
 {
     struct manager *m = c->group->manager;
     const struct group_table *t = c->group->volume->snapshots;
@@ -181,11 +181,12 @@ static int delete_snapshot(struct change *c, struct membership *m)
     const struct snapshot_row *row = row_of(c);
     if (rq->site[0] && check_primary(c, m) < 0)
         return -EACCES;
-    if (!rq->site[0] && !find_run(rq))
+    struct mirror_record record = find_run(rq);
+    if (!rq->site[0] && !record.exists)
         return change_refuse(c, -EINVAL, "another run has replaced this one");
     if (row && row->owner != MIRROR_OWNER_ROUND && row->owner != MIRROR_OWNER_PARTIAL)
         return change_refuse(c, -EACCES, "the snapshot does not belong to the mirror");
-    if (row && row->state != SNAPSHOT_HIDDEN && (rq->site[0] || !is_being_cloned(c, find_run(rq))))
+    if (row && row->state != SNAPSHOT_HIDDEN && (rq->site[0] || !is_being_cloned(c, &record)))
         c->table_change = (struct table_change){
             .verb = snapshot_has_data(row) ? TABLE_HIDE : TABLE_DELETE, .id = s->id};
     return 0;
@@ -201,7 +202,8 @@ static void reply_changed(struct operation *op)
                         s->edit == delete_snapshot ? NULL : json_sprintf("%" PRIx64, s->token)));
 }
 
-static void change_volume(struct api_request *rq, const json_t *record, struct managed_volume *v)
+static void change_volume(struct api_request *rq, const struct mirror_record *record,
+                          struct managed_volume *v)
 {
     static const struct {
         const char *name, *action;
@@ -233,7 +235,7 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
     s->edit = steps[i].edit;
     mirror_state(rq->manager->mirrors, record)->has_promoted |= s->edit == promote_volume;
     s->token = manager_draw_token(rq->manager);
-    s->op.change.flags = s->edit != demote_volume || json_flag(record, "force") ? COMMAND_FORCE : 0;
+    s->op.change.flags = s->edit != demote_volume || record->force ? COMMAND_FORCE : 0;
     s->op.change.only_checks = json_flag(rq->body, "dry_run");
     s->op.change.owned = mirror_owned_conditions(s->op.change.flags & COMMAND_FORCE);
     s->op.change.needs_snapshots = true;
@@ -243,8 +245,8 @@ static void change_volume(struct api_request *rq, const json_t *record, struct m
 }
 
 /* Returns NULL after it has ended the request. */
-static struct managed_volume *find_volume(struct api_request *rq, const json_t *record,
-                                          const char *name)
+static struct managed_volume *find_volume(struct api_request *rq,
+                                          const struct mirror_record *record, const char *name)
 {
     struct managed_volume *v = mirror_volume(rq->manager, record, name);
     if (!v)
@@ -252,7 +254,7 @@ static struct managed_volume *find_volume(struct api_request *rq, const json_t *
     return v;
 }
 
-static void use_volume(struct api_request *rq, const json_t *record)
+static void use_volume(struct api_request *rq, const struct mirror_record *record)
 {
     struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
     if (v && (step_is(rq, "changes") || step_is(rq, "hashes") || step_is(rq, "blocks")))
@@ -269,34 +271,37 @@ static void note_peer(struct mirror_state *s, const struct api_request *rq, cons
     s->peer_is_primary = json_flag(rq->body, key);
 }
 
-static void note_round(struct mirror_state *s, const struct api_request *rq, json_t *changes)
+static void note_round(struct mirror_state *s, const struct api_request *rq,
+                       struct mirror_record *record)
 {
     uint64_t now_ms = io_wall_clock(rq->manager->reactor) / NS_PER_MS;
     if (!json_count(rq->body, "synced_ms"))
         return;
     s->active_ns = manager_now(rq->manager);
-    json_put_count(changes, "synced_ms", min_u64(json_count(rq->body, "synced_ms"), now_ms));
-    json_object_set_new(changes, "has_new_volumes", json_null());
-    json_put_count(changes, "round_bytes", json_count(rq->body, "bytes"));
+    record->synced_ms = min_u64(json_count(rq->body, "synced_ms"), now_ms);
+    record->has_new_volumes = false;
+    record->round_bytes = json_count(rq->body, "bytes");
 }
 
 /* ---- the steps of a local run ---- */
 
 /* Enters the secondaries that a run has created. A primary with the same name is not taken. */
-static void adopt_secondaries(struct manager *m, const json_t *record)
+static void adopt_secondaries(struct manager *m, const struct mirror_record *record)
 {
-    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    json_auto_t *volumes = json_deep_copy(record->volumes);
     const char *name;
     json_t *id;
     json_object_foreach(volumes, name, id) {
         const struct managed_volume *v =
             json_string_length(id) ? NULL : managed_name_owner(m, name);
         if (v && v->record_state == RECORD_LIVE &&
-            managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v))
+            managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v).exists)
             json_string_set(id, group_key(v->id).text);
     }
-    if (!json_equal(volumes, json_object_get(record, "volumes")))
-        mirror_update(m, record, json_pack("{sO}", "volumes", volumes));
+
+    struct mirror_record changed = *record;
+    changed.volumes = volumes;
+    mirror_update(m, &changed);
 }
 
 /* The other site's managers change over the years, so each listing has their present keys. */
@@ -315,12 +320,14 @@ static void update_site(struct api_request *rq, const char *name)
     (void)!site_record_save(rq->catalog, name, &site);
 }
 
-static void take_report(struct api_request *rq, const json_t *record, struct mirror_state *s)
+static void take_report(struct api_request *rq, const struct mirror_record *record,
+                        struct mirror_state *s)
 {
     struct manager *m = rq->manager;
-    json_t *changes = json_object(), *memory = json_object_get(rq->body, "memory");
-    update_site(rq, json_text(record, "site"));
-    note_round(s, rq, changes);
+    struct mirror_record changed = *record;
+    json_t *memory = json_object_get(rq->body, "memory");
+    update_site(rq, record->site);
+    note_round(s, rq, &changed);
     for (size_t i = 0; i < json_array_size(json_object_get(rq->body, "current")); i++) {
         const char *name =
             json_string_value(json_array_get(json_object_get(rq->body, "current"), i));
@@ -331,30 +338,33 @@ static void take_report(struct api_request *rq, const json_t *record, struct mir
         }
     }
     if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
-        json_object_set_new(changes, "memory", json_deep_copy(memory));
+        changed.memory = memory;
     if (*json_text(rq->body, "difference"))
         events_add(m->reactor, rq->catalog,
                    &(struct event){.severity = "warning",
                                    .code = "mirror_differs",
                                    .message = json_text(rq->body, "difference")});
-    mirror_update(m, record, changes);
+    mirror_update(m, &changed);
+
+    struct mirror_record saved = find_run(rq);
     if (step_is(rq, "end"))
-        mirror_end_run(m->mirrors, find_run(rq), json_text(rq->body, "error"));
+        mirror_end_run(m->mirrors, &saved, json_text(rq->body, "error"));
     api_reply(rq, 200, json_object());
 }
 
 /* Y13: the next round leaves out all volumes but those in `remaining`. The other site has those in
  * `deleted` in its trash, and no longer lists the rest. */
-static void take_pause(struct api_request *rq, const json_t *record)
+static void take_pause(struct api_request *rq, const struct mirror_record *record)
 {
     struct manager *m = rq->manager;
     const json_t *remaining = json_object_get(rq->body, "remaining");
-    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    json_auto_t *volumes = json_deep_copy(record->volumes);
     const char *name;
     json_t *id;
     json_object_foreach(volumes, name, id) {
-        struct managed_volume *v = mirror_volume(m, find_run(rq), name);
-        struct managed_volume *deleted = mirror_deleted_volume(m, find_run(rq), name);
+        struct mirror_record present = find_run(rq); /* mirror_take_out() changes it. */
+        struct managed_volume *v = mirror_volume(m, &present, name);
+        struct managed_volume *deleted = mirror_deleted_volume(m, &present, name);
         if (json_has_text(remaining, name) || (!v && !deleted))
             continue;
 
@@ -367,13 +377,13 @@ static void take_pause(struct api_request *rq, const json_t *record)
         } else if (may_return) {
             mirror_set_pause(v ? v : deleted, PAUSE_ALONE);
         } else {
-            mirror_take_out(m, find_run(rq), name);
+            mirror_take_out(m, &present, name);
         }
     }
     api_reply_when_durable(rq, 200, json_object());
 }
 
-static void take_lost_ranges(struct api_request *rq, const json_t *record)
+static void take_lost_ranges(struct api_request *rq, const struct mirror_record *record)
 {
     struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
     const json_t *ranges = json_object_get(rq->body, "ranges");
@@ -407,7 +417,7 @@ static void ask_for_turn(struct api_request *rq, struct mirror_state *s)
 }
 
 static const struct inventory_node *find_stopping_disk(const struct manager *m,
-                                                       const json_t *record)
+                                                       const struct mirror_record *record)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
     const struct inventory_node *disk = NULL;
@@ -417,8 +427,8 @@ static const struct inventory_node *find_stopping_disk(const struct manager *m,
 }
 
 /* Clients or healing may have taken the space of an admitted round. */
-static void take_progress(struct api_request *rq, const json_t *record, struct mirror_state *s,
-                          uint64_t new_bytes)
+static void take_progress(struct api_request *rq, const struct mirror_record *record,
+                          struct mirror_state *s, uint64_t new_bytes)
 {
     struct list *turns = &rq->manager->mirrors->turns;
     unsigned wait_ms = turn_pay(turns, &s->turn, s->heard_ns, new_bytes, site_rate_bytes(rq, s));
@@ -436,13 +446,13 @@ static void take_progress(struct api_request *rq, const json_t *record, struct m
 
 void route_run_step(struct api_request *rq)
 {
-    const json_t *record = find_run(rq);
+    struct mirror_record record = find_run(rq);
     rq->without_event = true;
-    if (!record) {
+    if (!record.exists) {
         api_fail(rq, 409, "refused", "an order, a new leader or a removal has ended this run");
         return;
     }
-    struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+    struct mirror_state *s = mirror_state(rq->manager->mirrors, &record);
     uint64_t old_bytes = s->run_bytes;
     s->heard_ns = manager_now(rq->manager);
     if (json_count(rq->body, "bytes") > s->run_bytes) {
@@ -451,26 +461,27 @@ void route_run_step(struct api_request *rq)
     }
     note_peer(s, rq, "peer_is_primary");
     if (step_is(rq, "list")) {
-        adopt_secondaries(rq->manager, record);
-        mirror_step_list(rq, find_run(rq));
+        adopt_secondaries(rq->manager, &record);
+        record = find_run(rq);
+        mirror_step_list(rq, &record);
     } else if (step_is(rq, "create")) {
         json_object_del(rq->body, "step");
         json_object_del(rq->body, "run");
         route_create_volume(rq);
     } else if (step_is(rq, "pause")) {
-        take_pause(rq, record);
+        take_pause(rq, &record);
     } else if (step_is(rq, "lost")) {
-        take_lost_ranges(rq, record);
+        take_lost_ranges(rq, &record);
     } else if (step_is(rq, "progress") && json_object_get(rq->body, "needs")) {
         mirror_step_admit(rq);
     } else if (step_is(rq, "progress")) {
-        take_progress(rq, record, s, s->run_bytes - old_bytes);
+        take_progress(rq, &record, s, s->run_bytes - old_bytes);
     } else if (step_is(rq, "turn")) {
         ask_for_turn(rq, s);
     } else if (step_is(rq, "report") || step_is(rq, "end")) {
-        take_report(rq, record, s);
+        take_report(rq, &record, s);
     } else {
-        use_volume(rq, record);
+        use_volume(rq, &record);
     }
 }
 
@@ -483,14 +494,14 @@ static int check_site_snapshot(struct change *c, const struct membership *m)
     return check_primary(c, m);
 }
 
-static void take_snapshots(struct api_request *rq, const json_t *record)
+static void take_snapshots(struct api_request *rq, const struct mirror_record *record)
 {
     struct managed_volume *volumes[MIRROR_VOLUMES_MAX];
     unsigned n = 0;
     char title[NAME_MAX_BYTES];
     const char *name;
     json_t *id;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record->volumes, name, id) {
         if (n == MIRROR_VOLUMES_MAX || !json_has_text(json_object_get(rq->body, "volumes"), name))
             continue;
         volumes[n] = find_volume(rq, record, name);
@@ -502,7 +513,8 @@ static void take_snapshots(struct api_request *rq, const json_t *record)
 }
 
 /* A round counts only if it covers all volumes that this site has offered. */
-static void take_site_report(struct api_request *rq, const json_t *record, struct mirror_state *s)
+static void take_site_report(struct api_request *rq, const struct mirror_record *record,
+                             struct mirror_state *s)
 {
     struct why error;
     const char *name;
@@ -511,70 +523,76 @@ static void take_site_report(struct api_request *rq, const json_t *record, struc
     if (volumes.n == 0 || (volumes.roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE))))
         return;
     why_set(&error, "%s", json_text(rq->body, "error"));
-    json_object_foreach(json_object_get(record, "volumes"), name, id)
+    json_object_foreach(record->volumes, name, id)
         if (!json_has_text(json_object_get(rq->body, "volumes"), name) &&
             !mirror_deleted_volume(rq->manager, record, name))
             why_set(&error,
                     "its mirror lacks volume %s; give both sites the same list with `qbd mirror "
                     "add`, or undelete the volume there",
                     name);
-    json_t *changes = json_pack("{so}", "peer_error", mirror_error(error.text));
-    json_put_count(changes, "peer_every_s",
-                   min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S));
+
+    struct mirror_error kept = mirror_error(error.text);
+    struct mirror_record changed = *record;
+    changed.peer_error = kept.text;
+    changed.peer_every_s = min_u64(json_count(rq->body, "every_s"), MIRROR_EVERY_MAX_S);
     if (!error.text[0])
-        note_round(s, rq, changes);
+        note_round(s, rq, &changed);
     else
-        mirror_count_failure(record, changes);
-    mirror_update(rq->manager, record, changes);
+        mirror_count_failure(&changed);
+    mirror_update(rq->manager, &changed);
 }
 
 /* Y7: from now on, this site cannot take its demotion back without the other one. */
-static void hand_over(struct api_request *rq, const json_t *record)
+static void hand_over(struct api_request *rq, const struct mirror_record *record)
 {
-    if (*json_text(record, "order")) {
+    if (record->order != ORDER_NONE) {
         api_fail(rq, 409, "refused", "it is calling the switch off, or its demotion is unfinished");
         return;
     }
-    mirror_update(rq->manager, record, json_pack("{sn}", "may_call_off"));
+
+    struct mirror_record changed = *record;
+    changed.may_call_off = false;
+    mirror_update(rq->manager, &changed);
     api_reply_when_durable(rq, 200, json_object());
 }
 
-/* Returns the mirror that offers all volumes of the request to the caller, or NULL. For a listing,
- * some of them suffice, so that the caller can learn of a shorter list. */
-static const json_t *find_offer(const struct api_request *rq)
+/* Finds the mirror that offers all volumes of the request to the caller, if there is one. For a
+ * listing, some of them suffice, so that the caller can learn of a shorter list. */
+static bool find_offer(const struct api_request *rq, struct mirror_record *ret)
 {
     const json_t *names = json_object_get(rq->body, "volumes");
-    const char *key, *name;
-    json_t *record, *id, *found = NULL;
+    struct mirror_record record;
+    const char *name;
+    json_t *id;
     size_t n_found = 0;
-    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record) {
-        json_t *volumes = json_object_get(record, "volumes");
+    for (struct catalog_cursor at = {0}; mirror_record_next(rq->catalog, &at, &record);) {
         size_t n = 0;
-        json_object_foreach(json_text_is(record, "site", rq->site) ? volumes : NULL, name, id)
+        json_object_foreach(strcmp(record.site, rq->site) == 0 ? record.volumes : NULL, name, id)
             n += json_has_text(names, name);
         if (n > n_found) {
-            found = record;
+            *ret = record;
             n_found = n;
         }
     }
-    return n_found == json_array_size(names) || step_is(rq, "list") ? found : NULL;
+    return n_found > 0 && (n_found == json_array_size(names) || step_is(rq, "list"));
 }
 
 /* Returns false after it has ended the request. The many reads of a round have no limit. */
-static bool admit_step(struct api_request *rq, enum site_step step, const json_t *record,
-                       struct mirror_state *s)
+static bool admit_step(struct api_request *rq, enum site_step step,
+                       const struct mirror_record *record, struct mirror_state *s)
 {
     if (step == SITE_CHANGES || step == SITE_BLOCKS) {
         s->active_ns = manager_now(rq->manager);
         return true;
     }
 
-    const json_t *ids = json_object_get(record, "volumes");
+    const json_t *ids = record->volumes;
     return rights_check_rate(rq, step == SITE_DELETE ? json_text(ids, json_text(rq->body, "volume"))
                                                      : s->key);
 }
 
-static void take_mirror_step(struct api_request *rq, enum site_step step, const json_t *record)
+static void take_mirror_step(struct api_request *rq, enum site_step step,
+                             const struct mirror_record *record)
 {
     struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
     note_peer(s, rq, "is_primary");
@@ -624,9 +642,9 @@ void route_site_step(struct api_request *rq)
     }
 
     bool is_short = json_array_size(json_object_get(rq->body, "volumes")) <= MIRROR_VOLUMES_MAX;
-    const json_t *record = is_short ? find_offer(rq) : NULL;
-    if (record)
-        take_mirror_step(rq, step, record);
+    struct mirror_record record;
+    if (is_short && find_offer(rq, &record))
+        take_mirror_step(rq, step, &record);
     else if (step == SITE_LIST)
         api_reply(rq, 200, json_pack("{s{} ss}", "volumes", "name", rq->site));
     else

@@ -85,11 +85,10 @@ void route_list_sites(struct api_request *rq)
 
 static void restart_mirrors_of(struct api_request *rq, const char *site)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
-        if (json_text_is(record, "site", site))
-            mirror_restart(rq->manager->mirrors, record);
+    struct mirror_record record;
+    for (struct catalog_cursor at = {0}; mirror_record_next(rq->catalog, &at, &record);)
+        if (strcmp(record.site, site) == 0)
+            mirror_restart(rq->manager->mirrors, &record);
 }
 
 void route_add_site(struct api_request *rq)
@@ -167,39 +166,42 @@ void route_remove_site(struct api_request *rq)
 /* ---- the list in a request ---- */
 
 struct selection {
-    json_t *record;  /* The mirror that has some of the volumes, or NULL. */
-    json_t *changes; /* For the record. Its member `volumes` has the listed volumes. */
+    struct mirror_record record;  /* The mirror that has some of the volumes. It may not exist. */
+    struct mirror_record listed;  /* It has only the listed volumes, and owns that object. */
+    struct mirror_record changed; /* The record after the request. */
+    struct snapshot_id_text order_id; /* The text to which changed.order_id points. */
     struct mirror_volumes volumes;
     bool is_named; /* The list has more than the former names of deleted volumes. */
 };
 
-static json_t *find_by_name(const struct api_request *rq, const char *name)
+static struct mirror_record find_by_name(const struct api_request *rq, const char *name)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
-        if (json_object_get(json_object_get(record, "volumes"), name))
-            return record;
-    return NULL;
+    struct mirror_record record;
+    struct catalog_cursor at = {0};
+    while (mirror_record_next(rq->catalog, &at, &record))
+        if (json_object_get(record.volumes, name))
+            break;
+    return record;
 }
 
 static int select_volume(struct api_request *rq, struct selection *s, const char *name,
                          struct why *why)
 {
-    json_t *volumes = json_object_get(s->changes, "volumes");
+    json_t *volumes = s->listed.volumes;
     if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
     const struct managed_volume *v = managed_name_user(rq->manager, name);
+    struct mirror_record own = v ? mirror_of(v) : mirror_record_decode(NULL);
     bool is_deleted =
-        v && mirror_of(v) &&
-        (managed_is_hidden(v) || mirror_has_deleted_claim(mirror_of(v), managed_label(v), v->id));
-    json_t *record = is_deleted ? mirror_of(v) : find_by_name(rq, name);
-    if (record && s->record && record != s->record)
+        v && own.exists &&
+        (managed_is_hidden(v) || mirror_has_deleted_claim(&own, managed_label(v), v->id));
+    struct mirror_record record = is_deleted ? own : find_by_name(rq, name);
+    if (record.exists && s->record.exists && strcmp(record.key, s->record.key) != 0)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
     if (json_object_get(volumes, name))
         return why_set(why, "the list has volume %s twice", name);
-    const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, record, name);
-    s->record = record ? record : s->record;
+    const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, &record, name);
+    s->record = record.exists ? record : s->record;
     s->is_named |= v || !deleted;
     if (is_deleted || (deleted && !v))
         return 0;
@@ -210,15 +212,15 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                        name, managed_is_hidden(deleted) ? "delete" : "rename",
                        managed_name(deleted), managed_is_hidden(deleted) ? "--now" : "NAME");
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
-    if (v ? mirror_of(v) != record : *json_text(json_object_get(record, "volumes"), name) != '\0')
+    if (v ? strcmp(own.key, record.key) != 0 : *json_text(record.volumes, name) != '\0')
         return why_set(why,
                        "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
                        "take that out first",
                        name);
-    if (v && !record && json_object_get(managed_record(v), "new_name"))
+    if (v && !record.exists && json_object_get(managed_record(v), "new_name"))
         return why_set(why, "volume %s is being renamed; try again later", name);
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
-    if (v && !mirror_volume(rq->manager, s->changes, name))
+    if (v && !mirror_volume(rq->manager, &s->listed, name))
         return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
     return 0;
 }
@@ -226,11 +228,11 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
 /* A deleted volume stays in its list, whether the request names it or not. */
 static int keep_deleted(struct api_request *rq, struct selection *s, struct why *why)
 {
-    json_t *volumes = json_object_get(s->changes, "volumes"), *id;
+    json_t *volumes = s->listed.volumes, *id;
     size_t bytes = 0;
     const char *name;
-    json_object_foreach(json_object_get(s->record, "volumes"), name, id)
-        if (mirror_deleted_volume(rq->manager, s->record, name))
+    json_object_foreach(s->record.volumes, name, id)
+        if (mirror_deleted_volume(rq->manager, &s->record, name))
             json_object_set_new(volumes, name, json_copy(id));
     json_object_foreach(volumes, name, id)
         bytes += strlen(name) + sizeof(struct group_key) + strlen("'':'',") - 1;
@@ -245,7 +247,9 @@ static int keep_deleted(struct api_request *rq, struct selection *s, struct why 
 static int select_all(struct api_request *rq, struct selection *s, struct why *why)
 {
     const json_t *names = json_object_get(rq->body, "volumes");
-    *s = (struct selection){.changes = json_pack("{s{}}", "volumes")};
+    *s = (struct selection){.record = mirror_record_decode(NULL),
+                            .listed = mirror_record_decode(NULL)};
+    s->listed.volumes = json_object();
     if (json_array_size(names) < 1 || json_array_size(names) > MIRROR_VOLUMES_MAX)
         return why_set(why, "a mirror has 1 to %u volumes", MIRROR_VOLUMES_MAX);
     for (size_t i = 0; i < json_array_size(names); i++)
@@ -254,7 +258,9 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
     if (!s->is_named)
         return why_set(why, "volume %s was deleted; see `qbd mirror list`",
                        json_string_value(json_array_get(names, 0)));
-    s->volumes = mirror_volumes(rq->manager, s->changes);
+    s->volumes = mirror_volumes(rq->manager, &s->listed);
+    s->changed = s->record;
+    s->changed.volumes = s->listed.volumes;
     return keep_deleted(rq, s, why);
 }
 
@@ -263,14 +269,14 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 {
     const char *name;
     json_t *id;
-    if (!s->record)
+    if (!s->record.exists)
         return 0;
-    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
-        if (!json_object_get(json_object_get(s->record, "volumes"), name))
+    json_object_foreach(s->listed.volumes, name, id)
+        if (!json_object_get(s->record.volumes, name))
             return why_set(
                 why, "the mirror has no volume %s; leave it out, or run `qbd mirror add`", name);
-    json_object_del(s->changes, "volumes");
-    s->volumes = mirror_volumes(rq->manager, s->record);
+    s->changed.volumes = s->record.volumes;
+    s->volumes = mirror_volumes(rq->manager, &s->record);
     if (s->volumes.n == 0 && !s->volumes.missing)
         return why_set(
             why,
@@ -280,9 +286,10 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 
 /* The volumes that an addition has left out keep their data. The only ones of a new mirror are
  * behind no others. The other site may not offer the added ones yet. */
-static void follow_list(struct manager *m, const json_t *old_volumes, const json_t *record)
+static void follow_list(struct manager *m, const json_t *old_volumes,
+                        const struct mirror_record *record)
 {
-    json_t *volumes = json_object_get(record, "volumes"), *id;
+    json_t *volumes = record->volumes, *id;
     const char *name;
     json_object_foreach((json_t *)old_volumes, name, id)
         if (json_string_length(id) && !json_object_get(volumes, name))
@@ -298,7 +305,7 @@ static void follow_list(struct manager *m, const json_t *old_volumes, const json
     }
 }
 
-/* Ends the request. `decide` checks the selection, and completes its changes. */
+/* Ends the request. `decide` checks the selection, and completes s->changed. */
 static void change_mirror(struct api_request *rq,
                           int (*decide)(struct api_request *rq, struct selection *s,
                                         struct why *why))
@@ -307,21 +314,25 @@ static void change_mirror(struct api_request *rq,
     struct selection s;
     struct why why;
     char key[NAME_MAX_BYTES];
-    if (select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0) {
-        json_decref(s.changes);
+    bool is_refused = select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0;
+    json_auto_t *listed_volumes = s.listed.volumes;
+    if (is_refused) {
         api_fail(rq, 409, "refused", "%s", why.text);
         return;
     }
-    TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
-    json_auto_t *old_volumes = json_deep_copy(json_object_get(s.record, "volumes"));
-    json_object_update_new(s.changes, json_pack("{sn sn sn}", "error", "order_error", "failures"));
-    json_auto_t *changes = s.changes;
+
+    TEXT_SET(key, s.record.exists ? s.record.key : group_key(manager_draw_token(m)).text);
+    json_auto_t *old_volumes = json_deep_copy(s.record.volumes);
+    s.changed.error = s.changed.order_error = "";
+    s.changed.failures = 0;
+    json_auto_t *changes = mirror_record_changes(rq->catalog, key, &s.changed);
     if (!proposal_store(rq, MIRROR_KIND, key, changes))
         return;
-    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
-    follow_list(m, old_volumes, record);
-    mirror_restart(m->mirrors, record);
-    api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, record));
+
+    struct mirror_record record = mirror_record_get(rq->catalog, key);
+    follow_list(m, old_volumes, &record);
+    mirror_restart(m->mirrors, &record);
+    api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, &record));
 }
 
 static int check_action(const struct selection *s, bool force, enum volume_action action,
@@ -389,32 +400,32 @@ static int check_fetch(struct api_request *rq, const struct selection *s, const 
 static int decide_addition(struct api_request *rq, struct selection *s, struct why *why)
 {
     bool offers = json_object_get(rq->body, "to");
-    const char *site = json_text(rq->body, offers ? "to" : "from"),
-               *old_site = json_text(s->record, "site"), *name;
+    const char *site = json_text(rq->body, offers ? "to" : "from"), *old_site = s->record.site,
+               *name;
     json_t *id;
-    if (*json_text(s->record, "order"))
+    if (s->record.order != ORDER_NONE)
         return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
     if (check_action(s, false, ACTION_MIRROR, why) < 0)
         return -1;
     if (*old_site && strcmp(old_site, site) != 0)
         return why_set(why, "the mirror is with site %s; remove it first", old_site);
-    if (!s->record && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
+    if (!s->record.exists && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
         return why_set(why, "the cluster has %u mirrors; put several volumes into one",
                        MIRRORS_MAX);
     if ((offers ? check_offer : check_fetch)(rq, s, site, why) < 0)
         return -1;
-    json_put_text(s->changes, "site", site);
-    if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure"))
-        json_object_update_new(
-            s->changes,
-            json_pack("{so? so?}", "replicas", json_copy(json_object_get(rq->body, "replicas")),
-                      "erasure", json_copy(json_object_get(rq->body, "erasure"))));
-    json_object_set_new(s->changes, "class", json_copy(json_object_get(rq->body, "class")));
+
+    s->changed.site = site;
+    if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure")) {
+        s->changed.replicas = json_count(rq->body, "replicas");
+        s->changed.erasure = json_text_or(rq->body, "erasure", NULL);
+    }
+    s->changed.disk_class = json_text_or(rq->body, "class", s->record.disk_class);
     if (json_object_get(rq->body, "every_seconds"))
-        json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
-    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
-        if (!json_object_get(json_object_get(s->record, "volumes"), name))
-            json_put_flag(s->changes, "has_new_volumes", true);
+        s->changed.every_s = json_count(rq->body, "every_seconds");
+    json_object_foreach(s->listed.volumes, name, id)
+        if (!json_object_get(s->record.volumes, name))
+            s->changed.has_new_volumes = true;
     return 0;
 }
 
@@ -442,35 +453,34 @@ void route_add_mirror(struct api_request *rq)
 
 void route_remove_mirror(struct api_request *rq)
 {
-    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, rq->argument);
-    if (!record) {
+    struct mirror_record record = mirror_record_get(rq->catalog, rq->argument);
+    if (!record.exists) {
         api_fail(rq, 404, "not_found", "there is no such mirror; see `qbd mirror list`");
         return;
     }
     if (!proposal_check(rq, (struct proposal){.kind = MIRROR_KIND, .key = rq->argument}))
         return;
-    json_t *reply = mirror_describe(rq->manager->mirrors, record);
-    mirror_restart(rq->manager->mirrors, record);
+    json_t *reply = mirror_describe(rq->manager->mirrors, &record);
+    mirror_restart(rq->manager->mirrors, &record);
     catalog_delete(rq->catalog, MIRROR_KIND, rq->argument);
     api_reply_when_durable(rq, 200, reply);
 }
 
 /* ---- orders ---- */
 
-static int set_order(struct api_request *rq, struct selection *s, const char *order,
+static int set_order(struct api_request *rq, struct selection *s, enum mirror_order order,
                      struct why *why)
 {
-    bool force = json_flag(rq->body, "force"), repeats = json_text_is(s->record, "order", order);
+    bool force = json_flag(rq->body, "force"), repeats = s->record.order == order;
     struct uuid id;
     /* A promotion does without the secondaries that are not created yet. */
-    if (s->volumes.missing &&
-        (s->volumes.n == 0 || !*json_text(s->record, "site") || strcmp(order, "promote") != 0 ||
-         *json_text(json_object_get(s->record, "volumes"), s->volumes.missing)))
+    if (s->volumes.missing && (s->volumes.n == 0 || !*s->record.site || order != ORDER_PROMOTE ||
+                               *json_text(s->record.volumes, s->volumes.missing)))
         return why_set(why,
                        "there is no volume %s; see `qbd mirror list`, and take a lost volume out "
                        "with `qbd mirror add`",
                        s->volumes.missing);
-    if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
+    if (s->record.order != ORDER_NONE && !repeats && (!force || order != ORDER_PROMOTE))
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
     for (unsigned i = 0; i < s->volumes.n; i++) {
         const struct managed_volume *v = s->volumes.at[i];
@@ -479,10 +489,11 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
                            managed_name(v));
     }
     io_random(rq->manager->reactor, &id, sizeof id);
-    json_put_text(s->changes, "order", order);
-    json_put_flag(s->changes, "force", force || (repeats && json_flag(s->record, "force")));
+    s->order_id = snapshot_id_text(&id);
+    s->changed.order = order;
+    s->changed.force = force || (repeats && s->record.force);
     if (!repeats)
-        json_put_text(s->changes, "order_id", snapshot_id_text(&id).s);
+        s->changed.order_id = s->order_id.s;
     return 0;
 }
 
@@ -490,13 +501,13 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
 {
     if (select_mirror(rq, s, why) < 0)
         return -1;
-    if (!*json_text(s->record, "site"))
+    if (!*s->record.site)
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
         return -1;
     if (s->volumes.roles == ROLE_BIT(PRIMARY))
-        json_put_flag(s->changes, "may_call_off", true);
-    return set_order(rq, s, "demote", why);
+        s->changed.may_call_off = true;
+    return set_order(rq, s, ORDER_DEMOTE, why);
 }
 
 /* Returns true if `a` has ended a round that `b` has only begun. */
@@ -518,7 +529,7 @@ static int check_companions(const struct manager *m, const struct selection *s, 
         bool is_listed = false, is_torn = false;
         if (managed_label(other)->mirror_role == MIRROR_PRIMARY ||
             !label_is_visible(managed_label(other)) || !rule_has_majority(&other->first, 0) ||
-            mirror_of(other))
+            mirror_of(other).exists)
             continue;
         if (!managed_knows_snapshots(other) && manager_now(m) < m->term.started_ns + TABLES_NS)
             return why_set(why, "the leader is still reading the snapshots of volume %s; try again",
@@ -542,7 +553,7 @@ static int check_companions(const struct manager *m, const struct selection *s, 
 static int check_named(const struct selection *s, struct why *why)
 {
     for (unsigned i = 0; i < s->volumes.n; i++)
-        if (!mirror_has_left_behind(s->record, s->volumes.at[i]))
+        if (!mirror_has_left_behind(&s->record, s->volumes.at[i]))
             return 0;
     return s->volumes.missing
                ? 0
@@ -557,34 +568,36 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
 {
     if (check_named(s, why) < 0)
         return -1;
-    if ((s->record ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
+    if ((s->record.exists ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
         return -1;
     bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
-    if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
-        (s->record && is_primary))
-        return set_order(rq, s, "promote", why);
-    if (!site_record_get(rq->catalog, json_text(s->record, "site")).exists)
+    if (json_flag(rq->body, "force") || s->record.order == ORDER_PROMOTE ||
+        (s->record.exists && is_primary))
+        return set_order(rq, s, ORDER_PROMOTE, why);
+    if (!site_record_get(rq->catalog, s->record.site).exists)
         return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
                             "mirror add`, or use --force");
     if (s->volumes.roles & ROLE_BIT(PRIMARY))
         return why_set(why, "only some of the volumes are primaries; demote all, or use --force");
-    return set_order(rq, s, "promote", why);
+    return set_order(rq, s, ORDER_PROMOTE, why);
 }
 
 static int end_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
     struct manager *m = rq->manager;
     struct why text;
-    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) || mirror_state(m->mirrors, s->record)->has_promoted)
+    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) ||
+        mirror_state(m->mirrors, &s->record)->has_promoted)
         return why_set(why, "the promotion has begun to change the roles; wait for it, and then "
                             "run `qbd mirror demote`");
-    json_auto_t *shown = mirror_describe(m->mirrors, s->record);
+    json_auto_t *shown = mirror_describe(m->mirrors, &s->record);
     why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
     events_add(
         m->reactor, rq->catalog,
         &(struct event){.severity = "info", .code = "mirror_order_ended", .message = text.text});
     rq->without_event = true;
-    json_object_update_new(s->changes, json_pack("{sn sn}", "order", "force"));
+    s->changed.order = ORDER_NONE;
+    s->changed.force = false;
     return 0;
 }
 
@@ -593,15 +606,15 @@ static int decide_cancellation(struct api_request *rq, struct selection *s, stru
 {
     if (select_mirror(rq, s, why) < 0)
         return -1;
-    if (json_flag(s->record, "calls_off"))
-        return set_order(rq, s, "promote", why);
-    if (json_text_is(s->record, "order", "promote"))
+    if (s->record.calls_off)
+        return set_order(rq, s, ORDER_PROMOTE, why);
+    if (s->record.order == ORDER_PROMOTE)
         return end_promotion(rq, s, why);
-    if (!*json_text(s->record, "site") || s->volumes.roles != ROLE_BIT(DEMOTED))
+    if (!*s->record.site || s->volumes.roles != ROLE_BIT(DEMOTED))
         return why_set(why, "this site is neither demoted nor being promoted, so there is nothing "
                             "to cancel; see `qbd mirror list`");
-    json_put_flag(s->changes, "calls_off", true);
-    return set_order(rq, s, "promote", why);
+    s->changed.calls_off = true;
+    return set_order(rq, s, ORDER_PROMOTE, why);
 }
 
 void route_demote_mirror(struct api_request *rq)

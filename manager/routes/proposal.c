@@ -279,20 +279,21 @@ static bool admits_site(const struct outlook *o, const json_t *tokens, const cha
     return false;
 }
 
-static bool will_be_primary(const json_t *mirror, const struct label *label)
+static bool will_be_primary(const struct mirror_record *mirror, const struct label *label)
 {
-    const char *order = json_text(mirror, "order");
-    return *order ? strcmp(order, "promote") == 0 : label->mirror_role == MIRROR_PRIMARY;
+    return mirror->order != ORDER_NONE ? mirror->order == ORDER_PROMOTE
+                                       : label->mirror_role == MIRROR_PRIMARY;
 }
 
 /* The secondary fetches. A primary therefore needs a token for the other site, and a secondary
  * needs the record of that site. */
-static void describe_mirror(struct outlook *o, const json_t *mirror, const json_t *tokens)
+static void describe_mirror(struct outlook *o, const struct mirror_record *mirror,
+                            const json_t *tokens)
 {
-    const char *site = json_text(mirror, "site"), *name;
+    const char *site = mirror->site, *name;
     const char *offers_to = admits_site(o, tokens, site) ? site : "";
     const char *fetches_from = find_record(o, SITE_KIND, site) ? site : "";
-    json_t *id, *volumes = json_object_get(mirror, "volumes");
+    json_t *id, *volumes = mirror->volumes;
     json_object_foreach(volumes, name, id) {
         json_t *subject = json_is_string(id) ? find_live_subject(o, json_string_value(id)) : NULL;
         if (!subject)
@@ -315,10 +316,12 @@ static void describe_mirror(struct outlook *o, const json_t *mirror, const json_
 static void describe_mirrors(struct outlook *o)
 {
     json_auto_t *mirrors = list_records(o, MIRROR_KIND), *tokens = list_records(o, "token");
-    json_t *mirror;
+    json_t *json;
     const char *key;
-    json_object_foreach(mirrors, key, mirror)
-        describe_mirror(o, mirror, tokens);
+    json_object_foreach(mirrors, key, json) {
+        struct mirror_record mirror = mirror_record_decode(json);
+        describe_mirror(o, &mirror, tokens);
+    }
 }
 
 /* ---- the cluster ---- */

@@ -124,7 +124,7 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
 void changes_list(struct api_request *rq, const struct managed_volume *v, const char *snapshot,
                   const char *since, uint64_t first_block);
 /* The steps that only read, for a run or for the other site. */
-void mirror_step_list(struct api_request *rq, const json_t *record);
+void mirror_step_list(struct api_request *rq, const struct mirror_record *record);
 void mirror_step_read(struct api_request *rq, const struct managed_volume *v);
 
 /* ---- mirror_space.c ---- */

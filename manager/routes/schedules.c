@@ -69,14 +69,15 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
 
 /* Returns true if the mirror is known to work, so that an unchanged secondary means an unchanged
  * primary. The lack of an error proves nothing, because a stopped mirror makes no attempt. */
-static bool mirror_is_known_to_work(const struct manager *m, const json_t *record, uint64_t since_s)
+static bool mirror_is_known_to_work(const struct manager *m, const struct mirror_record *record,
+                                    uint64_t since_s)
 {
-    bool has_site = site_record_get(m->term.catalog, json_text(record, "site")).exists;
-    if (!has_site || *json_text(record, "error"))
+    bool has_site = site_record_get(m->term.catalog, record->site).exists;
+    if (!has_site || *record->error)
         return false;
 
-    uint64_t synced_s = json_count(record, "synced_ms") / 1000;
-    bool next_round_is_due = record_now_s(m->reactor) >= synced_s + json_count(record, "every_s");
+    uint64_t synced_s = record->synced_ms / 1000;
+    bool next_round_is_due = record_now_s(m->reactor) >= synced_s + record->every_s;
     return synced_s >= since_s || !next_round_is_due;
 }
 
@@ -91,7 +92,8 @@ static bool host_awaits_round(void *user, const char *key, uint64_t since_s)
     const struct snapshot_row *newest = mirror_newest_row(v->snapshots);
     bool is_secondary = managed_label(v)->mirror_role == MIRROR_COMPLETE;
     bool is_unchanged = is_secondary && newest && newest->created_at < since_s;
-    return is_unchanged && !mirror_is_known_to_work(user, mirror_of(v), since_s);
+    struct mirror_record mirror = mirror_of(v);
+    return is_unchanged && !mirror_is_known_to_work(user, &mirror, since_s);
 }
 
 static bool host_is_flattening(void *user, const char *key)

@@ -268,8 +268,9 @@ void route_renew_snapshot(struct api_request *rq)
     if (!v || !request_unpack(rq, "{}"))
         return;
     leftovers_renew(v, rq->second_argument);
-    if (mirror_of(v))
-        mirror_state(rq->manager->mirrors, mirror_of(v))->used_ns = manager_now(rq->manager);
+    struct mirror_record mirror = mirror_of(v);
+    if (mirror.exists)
+        mirror_state(rq->manager->mirrors, &mirror)->used_ns = manager_now(rq->manager);
     api_reply(rq, 200, json_object());
 }
 

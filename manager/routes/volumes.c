@@ -323,7 +323,7 @@ static void find_referrers(const struct operation *op, struct referrers *ret)
     *ret = (struct referrers){.has_claim = (label->flags & LABEL_CSI) && label_is_visible(label) &&
                                            !claim_is_deleted(label, v->id)};
     TEXT_SET(ret->volume, managed_name(v));
-    TEXT_SET(ret->site, json_text(mirror_of(v), "site"));
+    TEXT_SET(ret->site, mirror_of(v).site);
     json_array_foreach(schedules, i, schedule)
         if (used < sizeof ret->schedules)
             used += (size_t)snprintf(ret->schedules + used, sizeof ret->schedules - used, "%s%s",
@@ -359,20 +359,20 @@ static void warn_of_referrers(const struct referrers *r, const char *fate, json_
 /* The other site still uses the former name, so a volume that returns under a new name leaves. */
 static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings)
 {
-    const json_t *record = mirror_of(op->volume);
+    struct mirror_record record = mirror_of(op->volume);
     const char *name;
     json_t *id;
     if (claim_is_deleted(managed_label(op->volume), op->volume->id))
         return;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record.volumes, name, id) {
         if (group_key_parse(json_string_value(id)) != op->volume->id ||
             strcmp(name, managed_name(op->volume)) == 0)
             continue;
         json_array_append_new(warnings,
                               json_sprintf("with its new name, the volume has left its mirror with "
                                            "site %s; see `qbd mirror add`",
-                                           json_text(record, "site")));
-        mirror_take_out(op->manager, record, name);
+                                           record.site));
+        mirror_take_out(op->manager, &record, name);
         return;
     }
 }

@@ -21,19 +21,18 @@
 /* After this time without progress, a primary frees its snapshots, and a run is ended. */
 #define ABANDONED_NS (3600 * NS_PER_S)
 #define PEER_ROLE_NS (120 * NS_PER_S) /* The other site's role counts for this long. */
-#define ERROR_BYTES 280
 #define FAILURES_MAX 3u
 #define MIRROR_LONG_OUTAGE_S (48 * 3600u)
 #define HISTORY_SPAN_MIN_S 3600u
 
-static json_t *record_of(const struct mirrors *all, const struct mirror_state *s)
+static struct mirror_record record_of(const struct mirrors *all, const struct mirror_state *s)
 {
-    return catalog_get(all->manager->term.catalog, MIRROR_KIND, s->key);
+    return mirror_record_get(all->manager->term.catalog, s->key);
 }
 
-struct mirror_state *mirror_state(struct mirrors *all, const json_t *record)
+struct mirror_state *mirror_state(struct mirrors *all, const struct mirror_record *record)
 {
-    const char *key = json_text(record, "key");
+    const char *key = record->key;
     list_for_each(l, &all->states)
         if (strcmp(container_of(l, struct mirror_state, link)->key, key) == 0)
             return container_of(l, struct mirror_state, link);
@@ -51,44 +50,44 @@ static uint64_t waited_ns(const struct mirror_state *s, uint64_t now_ns)
     return now_ns - max_u64(s->reset_ns, s->active_ns);
 }
 
-json_t *mirrors_find_run(struct mirrors *all, const char *run)
+struct mirror_record mirrors_find_run(struct mirrors *all, const char *run)
 {
     list_for_each(l, &all->states) {
         struct mirror_state *s = container_of(l, struct mirror_state, link);
         if (*run && strcmp(s->run.text, run) == 0)
             return record_of(all, s);
     }
-    return NULL;
+    return mirror_record_decode(NULL);
 }
 
-void mirror_update(struct manager *m, const json_t *record, json_t *changes)
+void mirror_update(struct manager *m, const struct mirror_record *record)
 {
     char key[NAME_MAX_BYTES];
-    TEXT_SET(key, json_text(record, "key"));
-    if (catalog_update(m->term.catalog, MIRROR_KIND, key, changes) < 0)
+    TEXT_SET(key, record->key);
+    if (mirror_record_save(m->term.catalog, key, record) < 0)
         log_error("the record of the mirror %s is too long; remove the mirror and add it again",
                   key);
 }
 
-void mirror_count_failure(const json_t *record, json_t *changes)
+void mirror_count_failure(struct mirror_record *record)
 {
-    json_put_count(changes, "failures", min_u64(json_count(record, "failures") + 1, FAILURES_MAX));
+    record->failures = min_u64(record->failures + 1, FAILURES_MAX);
 }
 
-json_t *mirror_error(const char *text)
+struct mirror_error mirror_error(const char *text)
 {
-    char kept[ERROR_BYTES];
-    snprintf(kept, sizeof kept, "%.*s", ERROR_BYTES - 1, text);
-    for (char *c = kept; *c; c++)
+    struct mirror_error kept;
+    TEXT_SET(kept.text, text);
+    for (char *c = kept.text; *c; c++)
         if (*c < ' ' || *c > '~' || *c == '"' || *c == '\\')
             *c = '?';
-    return json_text_or_null(kept);
+    return kept;
 }
 
-uint64_t mirror_every_s(const struct manager *m, const json_t *record)
+uint64_t mirror_every_s(const struct manager *m, const struct mirror_record *record)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
-    uint64_t own_s = json_count(record, "every_s"), peer_s = json_count(record, "peer_every_s");
+    uint64_t own_s = record->every_s, peer_s = record->peer_every_s;
     uint64_t every_s = own_s && (volumes.roles != ROLE_BIT(PRIMARY) || !peer_s) ? own_s : peer_s;
     uint64_t n_parts = 0;
     for (unsigned i = 0; i < volumes.n; i++)
@@ -131,15 +130,18 @@ void mirror_release(struct managed_volume *v)
         mirror_set_pause(v, PAUSE_ALONE);
 }
 
-void mirror_take_out(struct manager *m, const json_t *record, const char *name)
+void mirror_take_out(struct manager *m, const struct mirror_record *record, const char *name)
 {
     char key[NAME_MAX_BYTES];
-    json_auto_t *volumes = json_deep_copy(json_object_get(record, "volumes"));
+    json_auto_t *volumes = json_deep_copy(record->volumes);
     uint64_t id = group_key_parse(json_text(volumes, name));
-    TEXT_SET(key, json_text(record, "key"));
+    TEXT_SET(key, record->key);
     json_object_del(volumes, name);
+
+    struct mirror_record changed = *record;
+    changed.volumes = volumes;
     if (json_object_size(volumes) > 0)
-        mirror_update(m, record, json_pack("{sO}", "volumes", volumes));
+        mirror_update(m, &changed);
     else
         catalog_delete(m->term.catalog, MIRROR_KIND, key);
     mirror_release(id ? managed_peek(m, id) : NULL);
@@ -147,20 +149,23 @@ void mirror_take_out(struct manager *m, const json_t *record, const char *name)
 
 /* The record becomes invalid. */
 static void take_out_if(struct mirrors *all, const struct mirror_state *s,
-                        bool (*leaves)(const struct manager *m, const json_t *record,
+                        bool (*leaves)(const struct manager *m, const struct mirror_record *record,
                                        const char *name))
 {
-    json_auto_t *volumes = json_incref(json_object_get(record_of(all, s), "volumes"));
+    json_auto_t *volumes = json_incref(record_of(all, s).volumes);
     const char *name;
     json_t *id;
-    json_object_foreach(volumes, name, id)
-        if (leaves(all->manager, record_of(all, s), name))
-            mirror_take_out(all->manager, record_of(all, s), name);
+    json_object_foreach(volumes, name, id) {
+        struct mirror_record record = record_of(all, s);
+        if (leaves(all->manager, &record, name))
+            mirror_take_out(all->manager, &record, name);
+    }
 }
 
-static bool is_destroyed(const struct manager *m, const json_t *record, const char *name)
+static bool is_destroyed(const struct manager *m, const struct mirror_record *record,
+                         const char *name)
 {
-    uint64_t id = group_key_parse(json_text(json_object_get(record, "volumes"), name));
+    uint64_t id = group_key_parse(json_text(record->volumes, name));
     const struct managed_volume *v = mirror_deleted_volume(m, record, name);
     if (!v) /* The manager forgets a destroyed volume when no disk reports it any more. */
         return id && !managed_peek(m, id);
@@ -169,17 +174,18 @@ static bool is_destroyed(const struct manager *m, const json_t *record, const ch
 }
 
 /* Y13: a volume that has missed an order would return with the opposite role. */
-static bool has_missed_demotion(const struct manager *m, const json_t *record, const char *name)
+static bool has_missed_demotion(const struct manager *m, const struct mirror_record *record,
+                                const char *name)
 {
     return mirror_deleted_volume(m, record, name);
 }
 
-static bool has_missed_promotion(const struct manager *m, const json_t *record, const char *name)
+static bool has_missed_promotion(const struct manager *m, const struct mirror_record *record,
+                                 const char *name)
 {
     const struct managed_volume *v = mirror_volume(m, record, name);
     return v ? managed_label(v)->mirror_role != MIRROR_PRIMARY
-             : mirror_deleted_volume(m, record, name) ||
-                   !*json_text(json_object_get(record, "volumes"), name);
+             : mirror_deleted_volume(m, record, name) || !*json_text(record->volumes, name);
 }
 
 /* ---- runs ---- */
@@ -197,7 +203,7 @@ static void stop_run(struct mirrors *all, struct mirror_state *s)
         all->launcher->stop(s->child, true);
 }
 
-void mirror_restart(struct mirrors *all, const json_t *record)
+void mirror_restart(struct mirrors *all, const struct mirror_record *record)
 {
     struct mirror_state *s = mirror_state(all, record);
     stop_run(all, s);
@@ -206,10 +212,10 @@ void mirror_restart(struct mirrors *all, const json_t *record)
     wake(all, 0);
 }
 
-static void end_order(struct mirrors *all, const json_t *record, const char *error, json_t *changes)
+static void end_order(struct mirrors *all, struct mirror_record *record, const char *error)
 {
     struct manager *m = all->manager;
-    bool promotes = json_text_is(record, "order", "promote");
+    bool promotes = record->order == ORDER_PROMOTE;
     json_auto_t *shown = mirror_describe(all, record);
     struct why text;
     why_set(&text, "the %s of %s has %s%s", promotes ? "promotion" : "demotion",
@@ -218,65 +224,71 @@ static void end_order(struct mirrors *all, const json_t *record, const char *err
                &(struct event){.severity = *error ? "warning" : "info",
                                .code = "mirror_order_ended",
                                .message = text.text});
-    json_object_update_new(changes, json_pack("{sn sn sn sn sn}", "order", "force", "calls_off",
-                                              "error", "peer_error"));
-    if (promotes && json_flag(record, "force") && !*error)
-        json_object_set_new(changes, "synced_ms", json_null());
+
+    if (promotes && record->force && !*error)
+        record->synced_ms = 0;
+    record->order = ORDER_NONE;
+    record->force = record->calls_off = false;
+    record->error = record->peer_error = "";
     mirror_restart(all, record);
 }
 
 /* Y14: a failure counts only if the other site has called since an earlier one. A dead link or site
  * has its own warning. */
-static void note_way_back(struct mirror_state *s, uint64_t now_ns, bool has_failed, json_t *changes)
+static void note_way_back(struct mirror_state *s, uint64_t now_ns, bool has_failed,
+                          struct mirror_record *record)
 {
     if (!has_failed) {
         s->failed_ns = s->called_ns = 0;
-        json_object_set_new(changes, "is_one_way", json_null());
+        record->is_one_way = false;
     } else if (!s->failed_ns) {
         s->failed_ns = now_ns;
         s->called_ns = 0;
     } else if (s->called_ns && s->called_ns < s->began_ns) {
-        json_put_flag(changes, "is_one_way", true);
+        record->is_one_way = true;
     }
 }
 
 /* An order that has failed is repeated only if it has changed some roles. Otherwise it could take
  * effect long after the operator has given up. */
-void mirror_end_run(struct mirrors *all, const json_t *record, const char *error)
+void mirror_end_run(struct mirrors *all, const struct mirror_record *record, const char *error)
 {
     struct manager *m = all->manager;
     struct mirror_state *s = mirror_state(all, record);
     struct mirror_volumes volumes = mirror_volumes(m, record);
-    bool has_switched = *json_text(record, "order") && !*error,
-         promotes = json_text_is(record, "order", "promote");
-    json_t *changes = json_pack("{so sI}", "error", mirror_error(error), "received_bytes",
-                                (json_int_t)(json_count(record, "received_bytes") + s->run_bytes));
+    bool has_order = record->order != ORDER_NONE, promotes = record->order == ORDER_PROMOTE;
+    bool has_switched = has_order && !*error;
+    struct mirror_error kept = mirror_error(error);
+    struct mirror_record changed = *record;
+    changed.error = kept.text;
+    changed.received_bytes += s->run_bytes;
+
     for (unsigned i = 0; i < volumes.n; i++)
         admission_end_round(volumes.at[i]);
     s->run = (struct group_key){""};
     s->run_bytes = 0;
     turn_end(&s->turn);
+
     if (*error)
         s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
     if (*error && !(volumes.roles & ROLE_BIT(PRIMARY)))
-        mirror_count_failure(record, changes);
-    note_way_back(s, manager_now(m),
-                  *error && volumes.roles == ROLE_BIT(PRIMARY) && !*json_text(record, "order"),
-                  changes);
+        mirror_count_failure(&changed);
+    note_way_back(s, manager_now(m), *error && volumes.roles == ROLE_BIT(PRIMARY) && !has_order,
+                  &changed);
     if (s->peer_is_primary) /* Y7: a forced promotion asks for no hand-over. */
-        json_object_set_new(changes, "may_call_off", json_null());
-    if (*error && !*json_text(record, "error"))
-        log_warning("a run of the mirror with site %s has failed: %s", json_text(record, "site"),
-                    error);
-    if (*json_text(record, "order"))
-        json_object_set_new(changes, "order_error", mirror_error(error));
-    if (*json_text(record, "order") && !(*error && has_mixed_roles(&volumes)))
-        end_order(all, record, error, changes);
-    mirror_update(m, record, changes);
+        changed.may_call_off = false;
+    if (*error && !*record->error)
+        log_warning("a run of the mirror with site %s has failed: %s", record->site, error);
+
+    if (has_order)
+        changed.order_error = kept.text;
+    if (has_order && !(*error && has_mixed_roles(&volumes)))
+        end_order(all, &changed, error);
+    mirror_update(m, &changed);
+
     if (has_switched)
         take_out_if(all, s, promotes ? has_missed_promotion : has_missed_demotion);
-    if (!*error && record_of(all, s) &&
-        !*json_text(record_of(all, s), "site")) /* It existed only for its order. */
+    if (!*error && !*record_of(all, s).site) /* It existed only for its order. */
         catalog_delete(m->term.catalog, MIRROR_KIND, s->key);
 }
 
@@ -294,12 +306,16 @@ static void reap(struct mirrors *all, struct mirror_state *s)
     s->child = NULL;
     turn_end(&s->turn);
     s->ended_ns = manager_now(all->manager);
-    if (s->run.text[0] && record_of(all, s))
-        mirror_end_run(all, record_of(all, s), why.text[0] ? why.text : "the run has ended early");
+    if (!s->run.text[0]) /* The run has reported its end, or the term is over. */
+        return;
+
+    struct mirror_record record = record_of(all, s);
+    if (record.exists)
+        mirror_end_run(all, &record, why.text[0] ? why.text : "the run has ended early");
 }
 
-static void start_run(struct mirrors *all, struct mirror_state *s, const json_t *record,
-                      const struct site_record *site)
+static void start_run(struct mirrors *all, struct mirror_state *s,
+                      const struct mirror_record *record, const struct site_record *site)
 {
     struct manager *m = all->manager;
     struct why why, variable;
@@ -307,7 +323,7 @@ static void start_run(struct mirrors *all, struct mirror_state *s, const json_t 
     s->run = group_key(manager_draw_token(m));
     s->run_bytes = 0;
     s->has_promoted = false;
-    TEXT_SET(s->turn.site, json_text(record, "site"));
+    TEXT_SET(s->turn.site, record->site);
     s->began_ns = s->heard_ns = manager_now(m);
     /* Y14: a primary runs to learn the role and the managers of the other site. */
     s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
@@ -338,10 +354,11 @@ static bool gives_way(const struct manager *m, const struct mirror_state *s,
     return false;
 }
 
-static bool wants_round(const struct manager *m, const struct mirror_state *s, const json_t *record)
+static bool wants_round(const struct manager *m, const struct mirror_state *s,
+                        const struct mirror_record *record)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
-    if (volumes.n_deleted == json_object_size(json_object_get(record, "volumes")))
+    if (volumes.n_deleted == json_object_size(record->volumes))
         return false;
     return !gives_way(m, s, &volumes);
 }
@@ -349,15 +366,20 @@ static bool wants_round(const struct manager *m, const struct mirror_state *s, c
 static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
 {
     struct manager *m = all->manager;
-    const json_t *record = record_of(all, s);
-    struct site_record site = site_record_get(m->term.catalog, json_text(record, "site"));
-    bool has_order = *json_text(record, "order");
+    struct mirror_record record = record_of(all, s);
+    struct site_record site = site_record_get(m->term.catalog, record.site);
+
+    /* A run could not carry this order out, and its end would count as the end of the order. */
+    if (record.order == ORDER_UNKNOWN)
+        return;
+
+    bool has_order = record.order != ORDER_NONE;
     if (s->due_ns > manager_now(m))
         manager_wake(m, &all->timer, s->due_ns);
     else if (has_order && !catalog_is_durable(m->term.catalog, MIRROR_KIND, s->key))
         wake(all, POLL_NS);
-    else if (has_order || (site.exists && has_room && wants_round(m, s, record)))
-        start_run(all, s, record, &site);
+    else if (has_order || (site.exists && has_room && wants_round(m, s, &record)))
+        start_run(all, s, &record, &site);
 }
 
 /* A mirror whose run has ended goes to the end of the list, so that it cannot starve the others. */
@@ -369,7 +391,7 @@ static unsigned reap_all(struct mirrors *all)
         struct mirror_state *s = container_of(l, struct mirror_state, link);
         if (s->run.text[0] && !manager_leads(m))
             continue; /* The next tick or the end of the term decides. */
-        if (s->run.text[0] && !record_of(all, s))
+        if (s->run.text[0] && !record_of(all, s).exists)
             stop_run(all, s);
         if (!s->child)
             continue;
@@ -396,7 +418,7 @@ static void on_timer(struct timer *timer)
             wake(all, POLL_NS);
             continue;
         }
-        if (!m->term.leading || !record_of(all, s)) {
+        if (!m->term.leading || !record_of(all, s).exists) {
             list_remove(l);
             list_remove(&s->turn.link);
             free(s);
@@ -417,17 +439,17 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
     if (!row || !managed_knows_snapshots(v) || !managed_is_wanted(v) || v->n_operations ||
         group_is_busy(&v->first) || now_ns < v->first.retry_ns || !rule_has_majority(&v->first, 0))
         return;
-    const json_t *record = mirror_of(v);
-    if (!record || waited_ns(mirror_state(all, record), now_ns) > ABANDONED_NS ||
+    struct mirror_record record = mirror_of(v);
+    if (!record.exists || waited_ns(mirror_state(all, &record), now_ns) > ABANDONED_NS ||
         shortage_refuses_snapshot(v))
         change_table(v, &(struct table_change){.verb = TABLE_BOOKMARK, .id = row->ref.id});
 }
 
-static void keep_reservations(struct manager *m, const json_t *record)
+static void keep_reservations(struct manager *m, const struct mirror_record *record)
 {
     const char *name;
     json_t *id;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record->volumes, name, id) {
         struct managed_volume *v = mirror_volume(m, record, name);
         if (v)
             admission_keep_round(v);
@@ -439,16 +461,15 @@ void mirrors_tick(struct mirrors *all)
     struct manager *m = all->manager;
     uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS;
     struct managed_volume *v;
-    const char *key;
-    json_t *record;
-    void *next;
-    json_object_foreach_safe(catalog_all(m->term.catalog, MIRROR_KIND), next, key, record)
-    {
-        const struct mirror_state *s = mirror_state(all, record);
+    struct mirror_record record;
+    for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
+        const struct mirror_state *s = mirror_state(all, &record);
         if (s->run.text[0])
-            keep_reservations(m, record);
-        if (json_count(record, "synced_ms") > now_ms) /* The wall clock has gone back. */
-            mirror_update(m, record, json_pack("{sI}", "synced_ms", (json_int_t)now_ms));
+            keep_reservations(m, &record);
+        if (record.synced_ms > now_ms) { /* The wall clock has gone back. */
+            record.synced_ms = now_ms;
+            mirror_update(m, &record);
+        }
         take_out_if(all, s, is_destroyed);
     }
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
@@ -517,14 +538,14 @@ static void add_unreadable(const struct managed_volume *v, const char *name, jso
                                              (json_int_t)json_count(range, "length")));
 }
 
-static json_t *describe_volumes(const struct manager *m, const json_t *record,
+static json_t *describe_volumes(const struct manager *m, const struct mirror_record *record,
                                 const struct mirror_volumes *volumes)
 {
     char list[MIRROR_VOLUMES_MAX * NAME_MAX_BYTES + 1] = "";
     json_t *names = json_array(), *diverged = json_array(), *missing = json_array();
     json_t *paused = json_array(), *unreadable = json_array(), *id;
     const char *name;
-    json_object_foreach(json_object_get(record, "volumes"), name, id) {
+    json_object_foreach(record->volumes, name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
         const struct managed_volume *deleted = mirror_deleted_volume(m, record, name);
         /* Another volume may have the former name of a deleted one. */
@@ -556,22 +577,24 @@ static json_t *describe_volumes(const struct manager *m, const json_t *record,
 }
 
 /* Returns why the mirror makes no progress, or null. */
-static json_t *find_cause(const struct manager *m, const json_t *record,
+static json_t *find_cause(const struct manager *m, const struct mirror_record *record,
                           const struct mirror_state *s, unsigned roles, bool is_behind)
 {
-    const char *site = json_text(record, "site"), *error = json_text(record, "error");
+    const char *site = record->site, *error = record->error;
     bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
     bool is_active = s->active_ns && manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
+    if (record->order == ORDER_UNKNOWN)
+        return json_string("a later version of qbd has given its order; upgrade the managers");
     /* A large round may take hours, and may then fail for the same reason. */
     if (*error && s->turn.is_large && is_active)
         return json_sprintf("a round is fetching data; the one before it has failed: %s", error);
-    if (*error && (roles != ROLE_BIT(PRIMARY) || *json_text(record, "order")))
+    if (*error && (roles != ROLE_BIT(PRIMARY) || record->order != ORDER_NONE))
         return json_string(error);
     if (!*site)
         return json_string("it is a secondary without a mirror; run `qbd mirror add`, run `qbd "
                            "mirror promote --force`, or delete it");
-    if (sends && *json_text(record, "peer_error"))
-        return json_sprintf("site %s reports: %s", site, json_text(record, "peer_error"));
+    if (sends && *record->peer_error)
+        return json_sprintf("site %s reports: %s", site, record->peer_error);
     if (!sends && !site_record_get(m->term.catalog, site).exists)
         return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
     if (!is_behind)
@@ -596,44 +619,46 @@ static json_t *estimate_age(const struct mirror_volumes *volumes, uint64_t now_s
 }
 
 /* Y14: returns why this primary could not follow the other site after a switch, or null. */
-static json_t *find_way_back_error(const struct manager *m, const json_t *record, unsigned roles)
+static json_t *find_way_back_error(const struct manager *m, const struct mirror_record *record,
+                                   unsigned roles)
 {
-    const char *site = json_text(record, "site");
-    if (roles != ROLE_BIT(PRIMARY) || !json_count(record, "synced_ms"))
+    const char *site = record->site;
+    if (roles != ROLE_BIT(PRIMARY) || !record->synced_ms)
         return json_null();
     if (!site_record_get(m->term.catalog, site).exists)
         return json_sprintf("this cluster has no token for site %s", site);
-    return json_text_or_null(json_flag(record, "is_one_way") ? json_text(record, "error") : "");
+    return json_text_or_null(record->is_one_way ? record->error : "");
 }
 
 /* Y10: the runs count the blocks that a promotion would have to undo. */
-static void add_undo(json_t *o, const json_t *record, const struct mirror_volumes *volumes)
+static void add_undo(json_t *o, const struct mirror_record *record,
+                     const struct mirror_volumes *volumes)
 {
     bool is_in_round = volumes->roles & ROLE_BIT(RECEIVING);
-    const json_t *memory = is_in_round ? json_object_get(record, "memory") : NULL;
+    const json_t *memory = is_in_round ? record->memory : NULL;
     json_put_count(o, "undo_need_bytes", json_count(memory, "trimmed"));
     json_put_count(o, "undo_freed_bytes", json_count(memory, "written"));
 }
 
 /* Y12: the state comes from the clock, because the last result stays good when nothing runs. */
-static json_t *describe(const struct manager *m, const json_t *record, const struct mirror_state *s)
+static json_t *describe(const struct manager *m, const struct mirror_record *record,
+                        const struct mirror_state *s)
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
-    uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS,
-             synced_ms = json_count(record, "synced_ms");
+    uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS, synced_ms = record->synced_ms;
     uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
     uint64_t lag_s =
         synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000 : waited_ns(s, now_ns) / NS_PER_S;
-    bool is_starting = !synced_ms || json_flag(record, "has_new_volumes");
+    bool is_starting = !synced_ms || record->has_new_volumes;
     /* Rounds that always fail make progress too, but must not count as a start forever. */
-    bool keeps_failing = is_starting && json_count(record, "failures") >= FAILURES_MAX;
-    bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*json_text(record, "site");
+    bool keeps_failing = is_starting && record->failures >= FAILURES_MAX;
+    bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*record->site;
     bool is_paused = is_all_paused(&volumes);
     bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
                    now_ns - s->peer_ns < PEER_ROLE_NS;
     json_t *o = describe_volumes(m, record, &volumes);
-    json_object_set_new(o, "id", json_text_or_null(json_text(record, "key")));
-    json_object_set_new(o, "site", json_text_or_null(json_text(record, "site")));
+    json_object_set_new(o, "id", json_text_or_null(record->key));
+    json_object_set_new(o, "site", json_text_or_null(record->site));
     json_put_text(o, "state",
                   has_two       ? "two_primaries"
                   : is_paused   ? "paused"
@@ -649,15 +674,15 @@ static json_t *describe(const struct manager *m, const json_t *record, const str
                             : estimate_age(&volumes, now_ms / 1000));
     add_undo(o, record, &volumes);
     json_put_count(o, "every_seconds", every_s);
-    json_put_count(o, "round_bytes", json_count(record, "round_bytes"));
-    json_put_count(o, "received_bytes", json_count(record, "received_bytes") + s->run_bytes);
+    json_put_count(o, "round_bytes", record->round_bytes);
+    json_put_count(o, "received_bytes", record->received_bytes + s->run_bytes);
     json_object_set_new(o, "error",
                         is_paused && !volumes.n_alone
                             ? json_null()
                             : find_cause(m, record, s, volumes.roles, is_behind));
     json_object_set_new(o, "way_back_error", find_way_back_error(m, record, volumes.roles));
-    json_object_set_new(o, "order", json_text_or_null(json_text(record, "order")));
-    json_object_set_new(o, "order_error", json_text_or_null(json_text(record, "order_error")));
+    json_object_set_new(o, "order", json_text_or_null(record->order_name));
+    json_object_set_new(o, "order_error", json_text_or_null(record->order_error));
     return o;
 }
 
@@ -679,7 +704,7 @@ static uint64_t estimate_outage_bytes(const struct managed_volume *v, struct inv
 
 /* The blocks of a round would distort the figures, so the earlier ones stay until it ends. *survey
  * is taken at its first use, and the caller frees it. */
-static void add_room(json_t *o, struct manager *m, const json_t *record,
+static void add_room(json_t *o, struct manager *m, const struct mirror_record *record,
                      struct space_survey **survey)
 {
     struct mirror_state *s = mirror_state(m->mirrors, record);
@@ -706,7 +731,7 @@ static void add_room(json_t *o, struct manager *m, const json_t *record,
     json_put_count(o, "outage_bytes", s->room.outage_bytes);
 }
 
-json_t *mirror_describe(struct mirrors *all, const json_t *record)
+json_t *mirror_describe(struct mirrors *all, const struct mirror_record *record)
 {
     return describe(all->manager, record, mirror_state(all, record));
 }
@@ -715,28 +740,29 @@ json_t *mirrors_describe(struct mirrors *all)
 {
     const struct manager *m = all->manager;
     const struct managed_volume *v;
-    const char *key;
-    json_t *list = json_array(), *record;
+    struct mirror_record record;
+    json_t *list = json_array();
     struct space_survey *survey = NULL;
-    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record) {
-        json_t *described = mirror_describe(all, record);
-        add_room(described, all->manager, record, &survey);
+    for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
+        json_t *described = mirror_describe(all, &record);
+        add_room(described, all->manager, &record, &survey);
         json_array_append_new(list, described);
     }
     admission_survey_free(survey);
 
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         bool is_primary = managed_label(v)->mirror_role == MIRROR_PRIMARY;
-        if ((is_primary ? !mirror_lost_ranges(v) : v->n_operations > 0) || mirror_of(v))
+        if ((is_primary ? !mirror_lost_ranges(v) : v->n_operations > 0) || mirror_of(v).exists)
             continue;
 
-        json_auto_t *alone =
-            json_pack("{s{ss}}", "volumes", managed_name(v), group_key(v->id).text);
-        if (!mirror_volume(m, alone, managed_name(v)))
+        json_auto_t *volumes = json_pack("{ss}", managed_name(v), group_key(v->id).text);
+        struct mirror_record alone = mirror_record_decode(NULL);
+        alone.volumes = volumes;
+        if (!mirror_volume(m, &alone, managed_name(v)))
             continue;
 
         /* A primary needs no mirror. It is listed only for its unreadable ranges. */
-        json_t *shown = describe(m, alone, &(struct mirror_state){0});
+        json_t *shown = describe(m, &alone, &(struct mirror_state){0});
         if (is_primary)
             json_object_update_new(shown, json_pack("{ss sn}", "state", "ok", "error"));
         json_array_append_new(list, shown);

@@ -19,6 +19,10 @@ struct mirror_room {
     uint64_t room_bytes, outage_bytes;
 };
 
+struct mirror_error {
+    char text[280];
+};
+
 /* What the leader knows about a mirror besides its record. */
 struct mirror_state {
     struct list link;
@@ -61,29 +65,29 @@ void mirrors_tick(struct mirrors *all);  /* Call it about once a second while th
 void mirrors_abort(struct mirrors *all); /* Ends all runs at the end of a term. */
 
 /* Finds or adds the state of a mirror. It is valid until the caller returns to the loop. */
-struct mirror_state *mirror_state(struct mirrors *all, const json_t *record);
-/* Returns the record of the mirror whose present run has this id, or NULL. */
-json_t *mirrors_find_run(struct mirrors *all, const char *run);
+struct mirror_state *mirror_state(struct mirrors *all, const struct mirror_record *record);
+/* Returns the record of the mirror whose present run has this id. It may not exist. */
+struct mirror_record mirrors_find_run(struct mirrors *all, const char *run);
 /* Ends the present run, and starts another one soon. */
-void mirror_restart(struct mirrors *all, const json_t *record);
+void mirror_restart(struct mirrors *all, const struct mirror_record *record);
 /* Records the end of the present run. `error` is "" after a success. The record becomes invalid. */
-void mirror_end_run(struct mirrors *all, const json_t *record, const char *error);
-/* Like catalog_update(). The bounds of all members make it fit. The record becomes invalid. */
-void mirror_update(struct manager *m, const json_t *record, json_t *changes);
+void mirror_end_run(struct mirrors *all, const struct mirror_record *record, const char *error);
+/* Like mirror_record_save(). The bounds of all members make it fit. The record becomes invalid. */
+void mirror_update(struct manager *m, const struct mirror_record *record);
 /* Takes a volume out of the list and out of the history, and removes a mirror that has no other
  * volume. The volume keeps its data and its snapshots. The record becomes invalid. */
-void mirror_take_out(struct manager *m, const json_t *record, const char *name);
+void mirror_take_out(struct manager *m, const struct mirror_record *record, const char *name);
 /* The same for a volume that the caller has already taken out of the record. `v` may be NULL. */
 void mirror_release(struct managed_volume *v);
-/* Adds a failed round to the changes of the record. */
-void mirror_count_failure(const json_t *record, json_t *changes);
-/* Returns a text from a run or from the other site as a record stores it, or null for "". */
-json_t *mirror_error(const char *text);
-uint64_t mirror_every_s(const struct manager *m, const json_t *record);
+/* Counts a failed round. The caller saves the record. */
+void mirror_count_failure(struct mirror_record *record);
+/* Returns a text from a run or from the other site as a record stores it. */
+struct mirror_error mirror_error(const char *text);
+uint64_t mirror_every_s(const struct manager *m, const struct mirror_record *record);
 
 /* These functions return a Mirror (openapi.json), and an array of them. The array also has each
  * secondary, and each primary with unreadable ranges, that has no mirror. */
-json_t *mirror_describe(struct mirrors *all, const json_t *record);
+json_t *mirror_describe(struct mirrors *all, const struct mirror_record *record);
 json_t *mirrors_describe(struct mirrors *all);
 
 #endif

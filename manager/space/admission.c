@@ -362,10 +362,9 @@ static bool job_has_volume(const struct job *job, const struct managed_volume *v
 static void count_other_histories(struct forecast *f, const struct job *job)
 {
     const struct manager *m = f->survey->manager;
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(m->term.catalog, MIRROR_KIND), key, record) {
-        struct mirror_volumes volumes = mirror_volumes(m, record);
+    struct mirror_record record;
+    for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
+        struct mirror_volumes volumes = mirror_volumes(m, &record);
         for (unsigned i = 0; i < volumes.n; i++) {
             const struct managed_volume *v = volumes.at[i];
             if (managed_label(v)->mirror_role != MIRROR_PRIMARY && !job_has_volume(job, v))

@@ -138,10 +138,9 @@ static void add_mirror(void)
 
 static void remove_mirror(void)
 {
-    const json_t *record = find_db() ? mirror_of(find_db()) : NULL;
-    if (!record)
+    if (!find_db() || !mirror_of(find_db()).exists)
         return;
-    operator_set("mirror", json_text(record, "key"));
+    operator_set("mirror", mirror_of(find_db()).key);
     db_try("DELETE /v1/mirrors/$mirror");
 }
 

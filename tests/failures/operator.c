@@ -101,7 +101,8 @@ static struct manager *await_leader(void)
 
 static void await_run(void)
 {
-    for (unsigned i = 0; !mirrors_find_run(await_leader()->mirrors, operator_expand("$run")); i++) {
+    for (unsigned i = 0; !mirrors_find_run(await_leader()->mirrors, operator_expand("$run")).exists;
+         i++) {
         if (i == 10 * PATIENCE_S)
             cell_fail("the mirror starts no run");
         sim_run_for(cluster->world, NS_PER_S / 10);

@@ -42,7 +42,7 @@ struct run {
     const char *id;
     json_t *replies; /* It keeps the replies into which the other fields point. */
     json_t *listing[2];
-    json_t *record; /* Of the mirror (manager/control/mirror.h). */
+    json_t *record; /* Of the mirror (manager/catalog/mirror_record.h). */
     json_t *names;  /* An array of the names of the volumes that take part. */
     json_t *memory;
     unsigned n;

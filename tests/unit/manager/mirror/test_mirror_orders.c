@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Promotions and demotions of a mirror (docs/internals/mirror.md). */
 #include "base/proto/nbd.h"
+#include "manager/schedule/mirrors.h"
 #include "tests/lib/manager/mirror_steps.h"
 
 EACH_TEST(WITH(mirror_setup, mirror_teardown));
@@ -51,6 +52,23 @@ TEST(a_switch_that_is_called_off_makes_no_second_primary)
 }
 
 #define CANCEL "POST /v1/mirrors/promote {'volumes':['wal'],'cancel':true}"
+
+TEST(an_order_of_a_later_version_gets_no_run)
+{
+    const char *key = json_text(mirror_at(B), "id");
+    struct manager *m = daemon_named(leader())->frontend->manager;
+    struct mirror_record record = mirror_record_get(m->term.catalog, key);
+    struct mirror_state *runs = mirror_state(m->mirrors, &record);
+    mirror_restart(m->mirrors, &record);
+    assert_int_equal(
+        catalog_update(m->term.catalog, "mirror", key, json_pack("{ss}", "order", "swap")), 0);
+
+    pass_s(20);
+    assert_string_equal(runs->run.text, "");
+    assert_string_equal(json_text(mirror_at(B), "order"), "swap");
+    expect_words(json_text(mirror_at(B), "error"), "a later version");
+    expect_words(refusal_of(B, "POST /v1/mirrors/promote {" LIST "}"), "unfinished");
+}
 
 TEST(a_switch_is_called_off_without_the_link)
 {
