@@ -38,7 +38,7 @@ static void on_book(struct caller *c, const struct msg *request)
 static void add_found(struct find_reply *reply, const struct managed_volume *v, const char *name)
 {
     const struct label *label = v ? managed_label(v) : NULL;
-    if (!v || (label->flags & LABEL_CATALOG) || v->record_state == RECORD_DELETED)
+    if (!v || (label->flags & LABEL_CATALOG) || v->record.state == RECORD_DELETED)
         return;
     if (!managed_has_label(v))
         reply->unsure = *name != '\0';
@@ -52,7 +52,7 @@ static void add_by_id(struct find_reply *reply, const struct managed_group *g)
 {
     if (g && g->index == 0)
         add_found(reply, g->volume, "");
-    else if (g && g->membership.n_voters > 0 && g->volume->record_state != RECORD_DELETED)
+    else if (g && g->membership.n_voters > 0 && g->volume->record.state != RECORD_DELETED)
         reply->found[reply->n++] = (struct found_group){g->id, g->membership};
 }
 

@@ -92,7 +92,7 @@ bool request_has_flag(const struct api_request *rq, const char *key)
 static struct managed_volume *find_volume(struct api_request *rq, const char *id)
 {
     struct managed_volume *v = managed_find(rq->manager, group_key_parse(id));
-    if (v && v->record_state == RECORD_LIVE)
+    if (v && v->record.state == RECORD_LIVE)
         return v;
     api_fail(rq, 404, "not_found", "there is no volume with the id %.64s; see `qbd volume list`",
              id);

@@ -31,8 +31,8 @@ bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin)
     if (!clone || managed_is_reported(clone))
         return !clone;
     /* The record of a creation that was given up has no name. */
-    return !managed_record(clone) || (clone->record_state == RECORD_CREATING &&
-                                      !json_object_get(managed_record(clone), "name"));
+    return !clone->record.exists ||
+           (clone->record.state == RECORD_CREATING && !*clone->record.name);
 }
 
 /* ---- the names of clones ---- */
@@ -151,7 +151,9 @@ static int discard_own_data(struct change *c, struct membership *m)
 
 static void forget_origin(struct managed_volume *clone)
 {
-    int err = managed_update_record(clone, json_pack("{sn}", "base"));
+    struct volume_record record = clone->record;
+    record.base = "";
+    int err = managed_update_record(clone, &record);
     assert(err == 0); /* The record exists, and becomes shorter. */
     managed_wake(clone, 0);
 }
@@ -217,8 +219,11 @@ static void release_base(struct managed_volume *v, struct managed_volume *origin
 static void keep_base(struct managed_volume *v, struct managed_volume *origin)
 {
     const struct clone_base *base = &managed_label(v)->base;
-    if (managed_record(v) && managed_recorded_origin(v) != base->group &&
-        managed_update_record(v, json_pack("{ss}", "base", group_key(base->group).text)) < 0)
+    struct group_key origin_key = group_key(base->group);
+    struct volume_record record = v->record;
+    record.base = origin_key.text;
+    if (record.exists && managed_recorded_origin(v) != base->group &&
+        managed_update_record(v, &record) < 0)
         managed_wake(v, v->manager->timing.command_ns);
     if (!origin)
         return;

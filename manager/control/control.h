@@ -24,6 +24,7 @@
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
+#include "manager/catalog/volume_record.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
 #include "manager/control/leader.h"
@@ -53,8 +54,6 @@ struct snapshots_query {
     bool was_behind;
     struct space_sum *sum; /* Set while the further groups are asked for their space. */
 };
-
-enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
 
 /* The disk of a group's newest former member, until it has freed that space. */
 struct freeing {
@@ -117,9 +116,6 @@ struct volume_user {
     const char *announced; /* The code of the last event during that time, or NULL. */
 };
 
-/* A draft is filled by a restore or an import. */
-enum job_kind { JOB_NONE, JOB_DRAFT, JOB_ROUND, JOB_FLATTEN, JOB_ROLLBACK };
-
 /* The job that writes to a volume, and its reservation. Only manager/space/ uses the fields. */
 struct volume_job {
     enum job_kind kind;
@@ -139,7 +135,8 @@ struct managed_volume {
     struct manager *manager;
     uint64_t id;
     struct managed_group first;
-    enum record_state record_state; /* A copy, because a search of the catalog is slow. */
+    /* Its present record, because a search of the catalog is slow. Only managed.c sets it. */
+    struct volume_record record;
     bool orphan;
     enum health_level health; /* At the last look of manager/watch/observer.c. */
     unsigned n_operations;    /* The API requests that work on the volume. */
@@ -382,12 +379,6 @@ uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);
 
 /* ---- group.c ---- */
 
-/* An operator's request to move a member between two disks. `to` may be zero. */
-struct requested_move {
-    bool exists;
-    struct uuid from, to;
-};
-
 /* Visits the lead group, and then the listed and the unlisted further groups. */
 #define for_each_group(g, v) for (__typeof__(&(v)->first) g = &(v)->first; g; g = g->next)
 
@@ -416,7 +407,6 @@ const struct inventory_member *group_members(const struct managed_group *g);
 bool group_is_busy(const struct managed_group *g);
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk);
 bool group_lists_disk(const struct managed_group *g, const struct uuid *disk);
-struct requested_move group_move(const struct managed_group *g);
 
 /* ---- managed.c: volumes ---- */
 
@@ -465,11 +455,10 @@ bool managed_needs_base(const struct managed_volume *v);
 bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin);
 const char *managed_name(const struct managed_volume *v);
 
-json_t *managed_record(const struct managed_volume *v);
 /* Returns the volume that may have a pin for this one according to the record, or 0. */
 uint64_t managed_recorded_origin(const struct managed_volume *v);
-/* Like catalog_update(), and maintains the owners of names. */
-MUST_USE int managed_update_record(struct managed_volume *v, json_t *changes);
+/* Like volume_record_save() for a changed copy of v->record. It maintains the owners of names. */
+MUST_USE int managed_update_record(struct managed_volume *v, const struct volume_record *record);
 MUST_USE int managed_write_tombstone(struct managed_volume *v);
 void managed_delete_record(struct managed_volume *v);
 /* Returns the volume whose record owns the name, or NULL. */

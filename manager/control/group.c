@@ -118,7 +118,8 @@ void group_learn(struct managed_group *g, const struct membership *committed)
         return;
     const struct label *was = &g->membership.label, *is = &committed->label;
     bool has_new_spans = g->index == 0 && memcmp(was->span, is->span, sizeof is->span) != 0;
-    if (g->index > 0 && !membership_same_voters(&g->membership, committed) && group_move(g).exists)
+    if (g->index > 0 && !membership_same_voters(&g->membership, committed) &&
+        g->volume->record.move.exists)
         managed_wake(g->volume, 0);
     if (g->index == 0 && (was->rewrite != is->rewrite || was->rollback_from != is->rollback_from)) {
         memset(&g->volume->progress, 0, sizeof g->volume->progress);
@@ -169,11 +170,4 @@ bool group_lists_disk(const struct managed_group *g, const struct uuid *disk)
         if (uuid_same_disk(&g->membership.learner[i], disk))
             return true;
     return group_votes_on(g, disk);
-}
-
-struct requested_move group_move(const struct managed_group *g)
-{
-    json_t *move = json_object_get(managed_record(g->volume), "move");
-    return (struct requested_move){move != NULL, record_decode_id(json_object_get(move, "from")),
-                                   record_decode_id(json_object_get(move, "to"))};
 }

@@ -6,23 +6,15 @@
 #include "manager/control/control.h"
 #include "nbdserver/volume/volume.h"
 
-static const char *const name_fields[] = {"name", "new_name"};
-
 void managed_wake(struct managed_volume *v, uint64_t delay_ns)
 {
     group_wake(&v->first, delay_ns);
 }
 
 /* Only this file changes the records of volumes, and it calls this function after each change. */
-static void read_record_state(struct managed_volume *v)
+static void read_record(struct managed_volume *v)
 {
-    json_t *record = managed_record(v);
-    const char *state = json_text(record, "state");
-    v->record_state = !record                          ? RECORD_NONE
-                      : strcmp(state, "live") == 0     ? RECORD_LIVE
-                      : strcmp(state, "creating") == 0 ? RECORD_CREATING
-                      : strcmp(state, "deleted") == 0  ? RECORD_DELETED
-                                                       : RECORD_UNKNOWN;
+    v->record = volume_record_get(v->manager->term.catalog, group_key(v->id).text);
 }
 
 struct managed_volume *managed_get(struct manager *m, uint64_t id)
@@ -33,7 +25,7 @@ struct managed_volume *managed_get(struct manager *m, uint64_t id)
         v = must_calloc(1, sizeof *v);
         *v = (struct managed_volume){.manager = m, .id = id};
         group_init(&v->first, v, id);
-        read_record_state(v);
+        read_record(v);
         hash_put(&m->term.volumes, id, v);
         managed_wake(v, 0);
     }
@@ -66,7 +58,7 @@ bool managed_is_wanted(const struct managed_volume *v)
     if (managed_label(v)->flags & LABEL_CATALOG)
         return v->id == v->manager->term.group;
     return managed_has_label(v) && !v->orphan && managed_label(v)->state != LABEL_DELETED &&
-           v->record_state != RECORD_DELETED;
+           v->record.state != RECORD_DELETED;
 }
 
 bool managed_is_reported(const struct managed_volume *v)
@@ -79,7 +71,7 @@ bool managed_is_reported(const struct managed_volume *v)
 
 bool managed_is_missing(const struct managed_volume *v)
 {
-    return !group_reports(&v->first) && v->record_state == RECORD_LIVE;
+    return !group_reports(&v->first) && v->record.state == RECORD_LIVE;
 }
 
 bool managed_is_hidden(const struct managed_volume *v)
@@ -89,8 +81,7 @@ bool managed_is_hidden(const struct managed_volume *v)
 
 const char *managed_name(const struct managed_volume *v)
 {
-    const char *name =
-        managed_has_label(v) ? managed_label(v)->name : json_text(managed_record(v), "name");
+    const char *name = managed_has_label(v) ? managed_label(v)->name : v->record.name;
     return !*name && v->first.next ? v->first.next->membership.label.name : name;
 }
 
@@ -98,7 +89,7 @@ bool managed_needs_base(const struct managed_volume *v)
 {
     const struct label *label = managed_label(v);
     return managed_has_label(v) && label->base.group && label->state == LABEL_LIVE &&
-           v->record_state != RECORD_DELETED;
+           v->record.state != RECORD_DELETED;
 }
 
 bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin)
@@ -109,23 +100,19 @@ bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_
 
 /* ---- records and names ---- */
 
-json_t *managed_record(const struct managed_volume *v)
-{
-    return catalog_get(v->manager->term.catalog, "volume", group_key(v->id).text);
-}
-
 uint64_t managed_recorded_origin(const struct managed_volume *v)
 {
-    return group_key_parse(json_text(managed_record(v), "base"));
+    return group_key_parse(v->record.base);
 }
 
 static void claim_names(const struct managed_volume *v)
 {
     json_t *names = v->manager->term.names;
-    if (v->record_state == RECORD_DELETED)
+    if (v->record.state == RECORD_DELETED)
         return;
-    for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
-        const char *name = json_text(managed_record(v), name_fields[i]);
+    const char *owned[] = {v->record.name, v->record.new_name};
+    for (size_t i = 0; i < ARRAY_LEN(owned); i++) {
+        const char *name = owned[i];
         if (*name && !json_object_get(names, name))
             json_put_count(names, name, v->id);
     }
@@ -134,21 +121,22 @@ static void claim_names(const struct managed_volume *v)
 static void release_names(const struct managed_volume *v)
 {
     json_t *names = v->manager->term.names;
-    for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
-        const char *name = json_text(managed_record(v), name_fields[i]);
+    const char *owned[] = {v->record.name, v->record.new_name};
+    for (size_t i = 0; i < ARRAY_LEN(owned); i++) {
+        const char *name = owned[i];
         if (json_count(names, name) == v->id)
             json_object_del(names, name);
     }
 }
 
-int managed_update_record(struct managed_volume *v, json_t *changes)
+int managed_update_record(struct managed_volume *v, const struct volume_record *record)
 {
     assert(v->manager->term.leading);
     for_each_group(g, v)
         g->surveyed_until_ns = 0;
     release_names(v);
-    int err = catalog_update(v->manager->term.catalog, "volume", group_key(v->id).text, changes);
-    read_record_state(v);
+    int err = volume_record_save(v->manager->term.catalog, group_key(v->id).text, record);
+    read_record(v);
     claim_names(v);
     return err;
 }
@@ -156,11 +144,17 @@ int managed_update_record(struct managed_volume *v, json_t *changes)
 int managed_write_tombstone(struct managed_volume *v)
 {
     uint64_t origin = managed_label(v)->base.group;
-    json_t *changes = json_pack("{ss ss sn sn sn}", "state", "deleted", "name", managed_name(v),
-                                "new_name", "members", "move");
-    if (origin && v->record_state != RECORD_DELETED)
-        json_object_set_new(changes, "base", json_string(group_key(origin).text));
-    int err = managed_update_record(v, changes);
+    struct group_key origin_key = group_key(origin);
+    struct volume_record record = v->record;
+    record.state = RECORD_DELETED;
+    record.name = managed_name(v);
+    record.new_name = "";
+    record.members = NULL;
+    record.move.exists = false;
+    if (origin && v->record.state != RECORD_DELETED)
+        record.base = origin_key.text;
+
+    int err = managed_update_record(v, &record);
     if (err == 0) {
         v->first.settled_ns = manager_now(v->manager);
         v->orphan = false;
@@ -172,8 +166,8 @@ int managed_write_tombstone(struct managed_volume *v)
 void managed_delete_record(struct managed_volume *v)
 {
     release_names(v);
-    catalog_delete(v->manager->term.catalog, "volume", group_key(v->id).text);
-    read_record_state(v);
+    catalog_delete(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text);
+    read_record(v);
     managed_wake(v, 0);
 }
 
@@ -191,7 +185,7 @@ struct managed_volume *managed_name_user(struct manager *m, const char *name)
         struct managed_volume *labeled = managed_get(m, reports->id);
         const struct label *label = managed_label(labeled);
         if (label->state == LABEL_LIVE && !(label->flags & LABEL_CATALOG) &&
-            strcmp(label->name, name) == 0 && labeled->record_state != RECORD_DELETED)
+            strcmp(label->name, name) == 0 && labeled->record.state != RECORD_DELETED)
             v = labeled;
     }
     return v;
@@ -200,7 +194,7 @@ struct managed_volume *managed_name_user(struct manager *m, const char *name)
 void managed_load_all(struct manager *m)
 {
     assert(m->term.leading && !m->term.names);
-    json_t *records = catalog_all(m->term.catalog, "volume"), *record;
+    json_t *records = catalog_all(m->term.catalog, VOLUME_KIND), *record;
     const char *key;
     m->term.names = json_object();
     json_object_foreach(records, key, record) {

@@ -11,7 +11,7 @@ struct managed_volume *mirror_volume(const struct manager *m, const struct mirro
 {
     uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
-    return v && v->record_state == RECORD_LIVE && managed_has_label(v) &&
+    return v && v->record.state == RECORD_LIVE && managed_has_label(v) &&
                    label_is_visible(managed_label(v)) && rule_knows_format(&v->first) &&
                    strcmp(managed_label(v)->name, name) == 0
                ? v
@@ -23,7 +23,7 @@ struct managed_volume *mirror_deleted_volume(const struct manager *m,
 {
     uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
-    return v && (v->record_state == RECORD_DELETED || managed_is_hidden(v) ||
+    return v && (v->record.state == RECORD_DELETED || managed_is_hidden(v) ||
                  mirror_has_deleted_claim(record, managed_label(v), id))
                ? v
                : NULL;
@@ -38,38 +38,41 @@ bool mirror_has_deleted_claim(const struct mirror_record *record, const struct l
 
 enum mirror_pause mirror_pause_of(const struct managed_volume *v)
 {
-    return managed_label(v)->mirror_role == MIRROR_PRIMARY
-               ? PAUSE_NONE
-               : (enum mirror_pause)json_count(managed_record(v), "mirror_pause");
+    return managed_label(v)->mirror_role == MIRROR_PRIMARY ? PAUSE_NONE : v->record.mirror_pause;
 }
 
 void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause)
 {
-    if (v->record_state == RECORD_LIVE && json_count(managed_record(v), "mirror_pause") != pause &&
-        managed_update_record(
-            v, json_pack("{so}", "mirror_pause", pause ? json_integer(pause) : json_null())) < 0)
+    if (v->record.state != RECORD_LIVE || v->record.mirror_pause == pause)
+        return;
+
+    struct volume_record record = v->record;
+    record.mirror_pause = pause;
+    if (managed_update_record(v, &record) < 0)
         log_error("cannot record whether the mirror of volume %s pauses", managed_name(v));
 }
 
 bool mirror_awaits_offer(const struct managed_volume *v)
 {
-    return json_flag(managed_record(v), "mirror_awaits_offer");
+    return v->record.mirror_awaits_offer;
 }
 
 void mirror_set_awaits_offer(struct managed_volume *v, bool awaits)
 {
-    if (v->record_state != RECORD_LIVE || mirror_awaits_offer(v) == awaits)
+    if (v->record.state != RECORD_LIVE || mirror_awaits_offer(v) == awaits)
         return;
 
-    json_t *changes = json_pack("{so}", "mirror_awaits_offer", awaits ? json_true() : json_null());
-    if (managed_update_record(v, changes) < 0)
+    struct volume_record record = v->record;
+    record.mirror_awaits_offer = awaits;
+    if (managed_update_record(v, &record) < 0)
         log_error("cannot record whether volume %s is new in its mirror", managed_name(v));
 }
 
-int mirror_set_lost_ranges(struct managed_volume *v, const json_t *ranges)
+int mirror_set_lost_ranges(struct managed_volume *v, json_t *ranges)
 {
-    json_t *stored = json_array_size(ranges) > 0 ? json_deep_copy(ranges) : json_null();
-    return managed_update_record(v, json_pack("{so}", "mirror_lost", stored));
+    struct volume_record record = v->record;
+    record.mirror_lost = json_array_size(ranges) > 0 ? ranges : NULL;
+    return managed_update_record(v, &record);
 }
 
 /* A record without a site exists only for an order, which has named its volumes. */

@@ -1,9 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The volumes of mirrors, and the rules that protect a mirror's snapshots
- * (docs/internals/mirror.md).
- *
- * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause,
- * mirror_awaits_offer (mirror_awaits_offer()) and mirror_lost (mirror_lost_ranges()). */
+ * (docs/internals/mirror.md). */
 #ifndef QBD_MANAGER_CONTROL_MIRROR_H
 #define QBD_MANAGER_CONTROL_MIRROR_H
 
@@ -20,13 +17,6 @@ static inline uint32_t mirror_owned_conditions(bool force)
 {
     return CONDITIONS_OF_MIRROR | (force ? CONDITION(IS_ATTACHED) | CONDITION(IS_SHARED) : 0);
 }
-
-/* Y13: the other site no longer offers a paused secondary, or it has left its list. */
-enum mirror_pause {
-    PAUSE_NONE = 0,
-    PAUSE_WITH_OTHERS = 1, /* No volume of its mirror has had a round since. */
-    PAUSE_ALONE = 2,       /* The others have gone on, so it shows an older instant. */
-};
 
 /* The local volumes of a mirror. It is valid until the caller returns to the loop. */
 struct mirror_volumes {
@@ -55,10 +45,10 @@ void mirror_set_pause(struct managed_volume *v, enum mirror_pause pause);
  * `offset` and `length` in bytes. */
 static inline const json_t *mirror_lost_ranges(const struct managed_volume *v)
 {
-    return json_object_get(managed_record(v), "mirror_lost");
+    return v->record.mirror_lost;
 }
 /* Copies the ranges, which may be NULL. Fails like managed_update_record(). */
-MUST_USE int mirror_set_lost_ranges(struct managed_volume *v, const json_t *ranges);
+MUST_USE int mirror_set_lost_ranges(struct managed_volume *v, json_t *ranges);
 /* Y13: an operator has added this existing secondary to a list, and it has had no round since. */
 bool mirror_awaits_offer(const struct managed_volume *v);
 void mirror_set_awaits_offer(struct managed_volume *v, bool awaits);

@@ -77,7 +77,7 @@ static uint32_t disk_index(const struct manager *m, struct uuid identity)
 /* M15: a diverged voter may have the only copy of acknowledged writes. */
 static bool awaits_operator(const struct managed_group *g, const struct inventory_member *voter)
 {
-    struct uuid from = group_move(g).from;
+    struct uuid from = g->volume->record.move.from;
     return (voter->row.flags & MEMBER_DIVERGED) && !uuid_same_disk(&from, &voter->row.identity) &&
            !disk_facts(g->manager, voter->disk).draining;
 }
@@ -119,12 +119,11 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     const struct membership *ms = &g->membership;
     const struct inventory_group *reports = group_reports(g);
     const struct label *label = managed_label(g->volume);
-    struct requested_move move = group_move(g);
+    struct requested_move move = g->volume->record.move;
     *p = (struct plan_group){
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
         .witness_bytes = reports ? inventory_witness_bytes(reports) : 0,
-        .was_moved = move.exists ||
-                     json_count(managed_record(g->volume), "disks_at_move") >= s->input.n_disks,
+        .was_moved = move.exists || g->volume->record.disks_at_move >= s->input.n_disks,
         .is_catalog = label->flags & LABEL_CATALOG,
         .busy = !may_move(g),
         .n_wanted = label->n_replicas,

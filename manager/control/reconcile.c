@@ -36,15 +36,24 @@ static void await_listings(struct managed_group *g)
     }
 }
 
-static void update_record(struct managed_volume *v, json_t *changes)
+static void update_record(struct managed_volume *v, const struct volume_record *record)
 {
     struct manager *m = v->manager;
-    if (managed_update_record(v, changes) == 0)
+    if (managed_update_record(v, record) == 0)
         return;
     if (error_filter_admits(&m->errors, manager_now(m), "catalog full"))
         log_warning("the catalog has no room for volume %s; delete unused volumes",
                     managed_name(v));
     managed_wake(v, m->timing.command_ns);
+}
+
+/* The record then owns only this name, or none if it is "". */
+static void record_name(struct managed_volume *v, const char *name)
+{
+    struct volume_record record = v->record;
+    record.name = name;
+    record.new_name = "";
+    update_record(v, &record);
 }
 
 /* ---- forgetting ---- */
@@ -130,7 +139,7 @@ static bool settle_name(struct managed_volume *v)
         managed_delete_record(owner);
     else if (!group_is_busy(&owner->first) && rule_has_majority(&owner->first, 0) &&
              strcmp(other->name, name) != 0)
-        update_record(owner, json_pack("{ss sn}", "name", other->name, "new_name"));
+        record_name(owner, other->name);
     else if (waited || (other->state == LABEL_LIVE && strcmp(other->name, name) == 0))
         rename_duplicate(v);
     check_again(v);
@@ -161,20 +170,28 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
     const char *name = managed_label(v)->name;
     if (!settle_name(v))
         return;
-    if (!managed_record(v)) {
+    if (!v->record.exists) {
         MARK("manager: a volume is adopted");
         log_info("volume %s is not in the catalog; adopting it", name);
     }
-    if (v->record_state != RECORD_LIVE || managed_name_owner(v->manager, name) != v ||
-        !json_text_is(managed_record(v), "name", name))
-        update_record(v, json_pack("{ss ss sn}", "name", name, "state", "live", "members"));
-    if (json_object_get(managed_record(v), "new_name") && !is_changing(reports))
-        update_record(v, json_pack("{sn}", "new_name"));
+    if (v->record.state != RECORD_LIVE || managed_name_owner(v->manager, name) != v ||
+        strcmp(v->record.name, name) != 0) {
+        struct volume_record record = v->record;
+        record.name = name;
+        record.state = RECORD_LIVE;
+        record.members = NULL;
+        update_record(v, &record);
+    }
+    if (*v->record.new_name && !is_changing(reports))
+        record_name(v, v->record.name);
 
-    struct requested_move move = group_move(&v->first);
+    struct requested_move move = v->record.move;
     const struct inventory_node *target = inventory_find_node(v->manager->inventory, &move.to);
-    if (move.exists && (!votes_on(v, &move.from) || (target && inventory_is_removed(target))))
-        update_record(v, json_pack("{sn}", "move"));
+    if (move.exists && (!votes_on(v, &move.from) || (target && inventory_is_removed(target)))) {
+        struct volume_record record = v->record;
+        record.move.exists = false;
+        update_record(v, &record);
+    }
 }
 
 /* M12: the compare-and-swap fails if the volume has become live after all. */
@@ -198,15 +215,15 @@ static void give_up_creation(struct managed_volume *v)
         if (managed_write_tombstone(v) < 0)
             check_again(v);
     } else {
-        if (json_object_get(managed_record(v), "name"))
-            update_record(v, json_pack("{sn}", "name"));
+        if (*v->record.name)
+            record_name(v, "");
         await_listings(&v->first);
     }
 }
 
 static void reconcile_record(struct managed_volume *v, const struct inventory_group *reports)
 {
-    enum record_state record = v->record_state;
+    enum record_state record = v->record.state;
     uint8_t state = managed_label(v)->state;
     bool majority = rule_has_majority(&v->first, 0);
     bool unfinished = record == RECORD_CREATING && (state == LABEL_CREATING || !reports);
@@ -216,7 +233,7 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
     if (record == RECORD_DELETED) {
         if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
             managed_delete_record(v);
-        else if (!catalog_is_durable(v->manager->term.catalog, "volume", group_key(v->id).text))
+        else if (!catalog_is_durable(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text))
             check_again(v);
         else
             await_listings(&v->first);
@@ -422,7 +439,7 @@ static void reconcile_volume(struct managed_volume *v)
         group_wake(g, 0);
     if (!may_act(&v->first))
         return;
-    if (!managed_is_reported(v) && !managed_record(v)) {
+    if (!managed_is_reported(v) && !v->record.exists) {
         hash_remove(&m->term.volumes, v->id);
         free_volume(v);
         return;

@@ -67,7 +67,7 @@ const struct managed_group *rule_find_stalled_further(const struct managed_volum
 bool rule_knows_format(const struct managed_group *g)
 {
     return g->membership.label.level <= LEVEL_MAX && managed_label(g->volume)->level <= LEVEL_MAX &&
-           g->volume->record_state != RECORD_UNKNOWN;
+           g->volume->record.state != RECORD_UNKNOWN;
 }
 
 bool rule_awaits_fence(const struct managed_group *g)
@@ -119,7 +119,7 @@ bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_me
 {
     uint64_t volume = label_volume(&member->row.membership.label, member->row.group);
     return !(member->row.membership.label.flags & LABEL_CATALOG) &&
-           !catalog_get(m->term.catalog, "volume", group_key(volume).text) &&
+           !volume_record_get(m->term.catalog, group_key(volume).text).exists &&
            member->shard->listed_ns >= m->last_catalog.complete_since_ns;
 }
 
@@ -189,7 +189,7 @@ static bool further_stays_unlisted(const struct managed_group *g)
 static bool further_has_no_volume(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
-    if (g->index == 0 || v->record_state == RECORD_LIVE || v->n_operations ||
+    if (g->index == 0 || v->record.state == RECORD_LIVE || v->n_operations ||
         group_reports(&v->first) || !rule_all_disks_reported(g))
         return false;
     for_each_group(each, v)
@@ -217,7 +217,7 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
     if (inventory_is_removed(disk))
         return false;
     if (g->membership.n_voters == 0)
-        return g->index != LAYOUT_NO_INDEX && g->volume->record_state == RECORD_LIVE &&
+        return g->index != LAYOUT_NO_INDEX && g->volume->record.state == RECORD_LIVE &&
                (!disk->up || (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST));
     if (rule_creation_has_no_data(&g->volume->first))
         return false;
@@ -256,7 +256,7 @@ bool rule_may_open_elsewhere(const struct managed_group *g)
 
 bool rule_creation_has_failed(const struct managed_group *g)
 {
-    json_t *recorded = json_object_get(managed_record(g->volume), "members");
+    json_t *recorded = g->volume->record.members;
     bool reported = g->membership.n_voters > 0;
     size_t n = reported ? g->membership.n_voters : json_array_size(recorded), n_absent = 0;
     if (g->volume->n_operations || (reported && g->membership.label.state != LABEL_CREATING))
@@ -274,7 +274,7 @@ bool rule_creation_has_no_data(const struct managed_group *g)
 {
     unsigned n_without = count_voters(g, MEMBER_UNUSED, NULL);
     if (g->volume->n_operations || g->membership.label.state != LABEL_CREATING ||
-        g->volume->record_state == RECORD_LIVE)
+        g->volume->record.state == RECORD_LIVE)
         return false;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct uuid *voter = &g->membership.voter[i];
@@ -289,9 +289,9 @@ bool rule_creation_has_no_data(const struct managed_group *g)
  * label. */
 bool rule_volume_is_deleted(const struct managed_volume *v)
 {
-    enum record_state state = v->record_state;
+    enum record_state state = v->record.state;
     if (state == RECORD_DELETED)
-        return catalog_is_durable(v->manager->term.catalog, "volume", group_key(v->id).text);
+        return catalog_is_durable(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text);
     return state == RECORD_NONE && managed_label(v)->state == LABEL_DELETED;
 }
 

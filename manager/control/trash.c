@@ -49,7 +49,7 @@ void trash_put(const struct managed_volume *v, struct label *label)
 
 static bool is_in_trash(const struct managed_volume *v)
 {
-    return label_is_in_trash(managed_label(v)) && v->record_state == RECORD_LIVE;
+    return label_is_in_trash(managed_label(v)) && v->record.state == RECORD_LIVE;
 }
 
 bool trash_may_purge(const struct managed_volume *v)
@@ -70,7 +70,7 @@ bool trash_can_free(const struct managed_volume *v)
 {
     if (!v || v->orphan)
         return false;
-    if (managed_label(v)->state == LABEL_DELETED || v->record_state == RECORD_DELETED)
+    if (managed_label(v)->state == LABEL_DELETED || v->record.state == RECORD_DELETED)
         return true;
     bool can = managed_is_hidden(v) && rule_has_majority(&v->first, 0);
     for (unsigned i = 0; can && i < table_n_pins(v->snapshots); i++)
@@ -261,7 +261,7 @@ void trash_notice(struct managed_volume *v)
     v->manager->term.may_have_trash = true;
     if (v->trash.token == token)
         return;
-    json_t *saved = json_object_get(managed_record(v), "trash_age_s");
+    json_t *saved = v->record.trash_age_s;
     v->trash.token = token;
     v->trash.seen_ns = manager_now(v->manager);
     v->trash.age_ns = json_count(saved, group_key(token).text) * NS_PER_S;
@@ -283,10 +283,11 @@ uint64_t trash_left_ns(const struct managed_volume *v)
 
 static void save_age(struct managed_volume *v)
 {
-    int err = managed_update_record(v, json_pack("{s{sI}}", "trash_age_s",
-                                                 group_key(managed_label(v)->token).text,
-                                                 (json_int_t)(trash_age_ns(v) / NS_PER_S)));
-    if (err < 0)
+    json_auto_t *age = json_pack("{sI}", group_key(managed_label(v)->token).text,
+                                 (json_int_t)(trash_age_ns(v) / NS_PER_S));
+    struct volume_record record = v->record;
+    record.trash_age_s = age;
+    if (managed_update_record(v, &record) < 0)
         log_warning("cannot save the age of %s, which may stay longer in the trash",
                     managed_name(v));
 }

@@ -11,7 +11,7 @@
 
 bool user_wants_locality(const struct managed_volume *v)
 {
-    return !json_is_false(json_object_get(managed_record(v), "locality"));
+    return v->record.locality;
 }
 
 static void watch_volume(struct managed_volume *v, json_t *running_hosts, uint64_t elapsed_ns,

@@ -77,7 +77,10 @@ static void on_live(struct operation *op)
 {
     struct managed_volume *v = op->volume;
     log_info("volume %s was created with id %" PRIu64, managed_name(v), v->id);
-    int err = managed_update_record(v, json_pack("{ss sn}", "state", "live", "members"));
+    struct volume_record record = v->record;
+    record.state = RECORD_LIVE;
+    record.members = NULL;
+    int err = managed_update_record(v, &record);
     assert(err == 0); /* The record exists, and becomes shorter. */
     operation_refresh_members(op, on_reported);
 }
@@ -167,15 +170,19 @@ static void write_record(struct creation *c)
         return;
     }
     struct managed_volume *v = managed_get(c->op.manager, c->op.allocation->first_group);
-    json_t *members = json_array();
+    json_auto_t *members = json_array();
     c->first = allocation_membership(c->op.allocation, 0);
     for (unsigned i = 0; i < c->first.n_voters; i++)
         json_array_append_new(members, record_encode_id(&c->first.voter[i]));
-    json_t *record = json_pack("{ss ss so}", "name", c->first.label.name, "state", "creating",
-                               "members", members);
+
+    struct group_key origin_key = group_key(c->origin);
+    struct volume_record record = v->record;
+    record.name = c->first.label.name;
+    record.state = RECORD_CREATING;
+    record.members = members;
     if (c->origin)
-        json_object_set_new(record, "base", json_string(group_key(c->origin).text));
-    if (!request_check_stored(c->op.rq, managed_update_record(v, record)))
+        record.base = origin_key.text;
+    if (!request_check_stored(c->op.rq, managed_update_record(v, &record)))
         return;
     group_learn(&v->first, &c->first);
     operation_claim(&c->op, v);
@@ -203,7 +210,7 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
     if (v->orphan)
         operation_fail(&c->op, 409, "name_taken",
                        "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
-    else if (v->record_state != RECORD_LIVE || v->n_operations || ms->label.state != LABEL_LIVE ||
+    else if (v->record.state != RECORD_LIVE || v->n_operations || ms->label.state != LABEL_LIVE ||
              strcmp(managed_name(v), c->first.label.name) != 0)
         operation_retry(&c->op, begin, "an earlier request for this name is not finished");
     else if (ms->n_voters == 0)
@@ -363,7 +370,7 @@ static void start_clone(struct creation *c, json_t *from)
     }
     c->origin = group_key_parse(id);
     const struct managed_volume *origin = managed_find(c->op.manager, c->origin);
-    if (origin && origin->record_state == RECORD_LIVE)
+    if (origin && origin->record.state == RECORD_LIVE)
         operation_fetch_snapshots(&c->op, origin, false, choose_base);
     else
         operation_fail(&c->op, 404, "not_found",

@@ -43,15 +43,18 @@ void route_report_backup(struct api_request *rq)
     rq->without_event = is_scheduled && rq->role == API_OPERATOR;
 
     /* The backup of an old snapshot does not replace that of a newer one. */
-    const json_t *recorded = json_object_get(managed_record(v), "last_backup");
-    if ((uint64_t)created_s < json_count(recorded, "created_s")) {
+    if ((uint64_t)created_s < v->record.last_backup.created_s) {
         api_reply(rq, 200, json_object());
         return;
     }
 
     const char *host = rq->host ? rq->host : rq->manager->self.host;
-    json_t *changes = json_pack("{s{ss ss ss sI}}", "last_backup", "snapshot", snapshot, "target",
-                                target, "host", host, "created_s", created_s);
-    if (request_check_stored(rq, managed_update_record(v, changes)))
+    struct volume_record record = v->record;
+    record.last_backup = (struct last_backup){.exists = true,
+                                              .snapshot = snapshot,
+                                              .target = target,
+                                              .host = host,
+                                              .created_s = (uint64_t)created_s};
+    if (request_check_stored(rq, managed_update_record(v, &record)))
         api_reply_when_durable(rq, 200, json_object());
 }

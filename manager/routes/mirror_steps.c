@@ -294,7 +294,7 @@ static void adopt_secondaries(struct manager *m, const struct mirror_record *rec
     json_object_foreach(volumes, name, id) {
         const struct managed_volume *v =
             json_string_length(id) ? NULL : managed_name_owner(m, name);
-        if (v && v->record_state == RECORD_LIVE &&
+        if (v && v->record.state == RECORD_LIVE &&
             managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v).exists)
             json_string_set(id, group_key(v->id).text);
     }
@@ -386,10 +386,10 @@ static void take_pause(struct api_request *rq, const struct mirror_record *recor
 static void take_lost_ranges(struct api_request *rq, const struct mirror_record *record)
 {
     struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
-    const json_t *ranges = json_object_get(rq->body, "ranges");
+    json_t *ranges = json_object_get(rq->body, "ranges");
     if (!v)
         return;
-    if (v->record_state != RECORD_LIVE || mirror_set_lost_ranges(v, ranges) < 0)
+    if (v->record.state != RECORD_LIVE || mirror_set_lost_ranges(v, ranges) < 0)
         api_fail(rq, 503, "unavailable", "cannot record the unreadable ranges of volume %s",
                  managed_name(v));
     else

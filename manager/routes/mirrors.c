@@ -217,7 +217,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                        "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
                        "take that out first",
                        name);
-    if (v && !record.exists && json_object_get(managed_record(v), "new_name"))
+    if (v && !record.exists && *v->record.new_name)
         return why_set(why, "volume %s is being renamed; try again later", name);
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
     if (v && !mirror_volume(rq->manager, &s->listed, name))

@@ -359,15 +359,17 @@ static void start_move(struct operation *op)
         operation_retry(op, start_move, "another command is changing it");
         return;
     }
-    json_t *changes =
-        json_pack("{s{so so*}}", "move", "from", record_encode_id(&from->node.identity), "to",
-                  to ? record_encode_id(&to->node.identity) : NULL);
+
+    struct volume_record record = v->record;
+    record.move = (struct requested_move){.exists = true, .from = from->node.identity};
+    if (to)
+        record.move.to = to->node.identity;
     /* The planner would otherwise spread the volume over the same disks again. */
-    json_put_count(changes, "disks_at_move", rq->manager->inventory->disks.n);
+    record.disks_at_move = rq->manager->inventory->disks.n;
     bool ends_locality = takes_local_copy(v, from, to);
     if (ends_locality)
-        json_put_flag(changes, "locality", false);
-    if (!request_check_stored(rq, managed_update_record(v, changes)))
+        record.locality = false;
+    if (!request_check_stored(rq, managed_update_record(v, &record)))
         return;
     json_t *reply = describe(rq->manager, from, v, false), *warnings = json_array();
     if (ends_locality)
@@ -394,7 +396,7 @@ static void reply_move(struct operation *op)
     const struct managed_volume *v = request_volume(op->rq);
     if (!v)
         return;
-    struct uuid from = group_move(&v->first).from;
+    struct uuid from = v->record.move.from;
     api_reply(op->rq, 200,
               describe(v->manager, inventory_find_node(v->manager->inventory, &from), v, false));
 }
@@ -408,6 +410,11 @@ void route_get_move(struct api_request *rq)
 void route_cancel_move(struct api_request *rq)
 {
     struct managed_volume *v = request_volume(rq);
-    if (v && request_check_stored(rq, managed_update_record(v, json_pack("{sn}", "move"))))
+    if (!v)
+        return;
+
+    struct volume_record record = v->record;
+    record.move.exists = false;
+    if (request_check_stored(rq, managed_update_record(v, &record)))
         api_reply_when_durable(rq, 200, describe(rq->manager, NULL, v, false));
 }

@@ -356,7 +356,7 @@ static void describe_all_copies(struct outlook *o)
     describe_catalog(o);
     describe_cluster(o);
     for (uint32_t i = 0; (v = managed_next(o->manager, &i));)
-        if (v->record_state == RECORD_LIVE && v->id != o->manager->term.group)
+        if (v->record.state == RECORD_LIVE && v->id != o->manager->term.group)
             describe_volume(o, v);
 }
 

@@ -103,7 +103,7 @@ static bool check_volume_count(struct api_request *rq, const char *party)
 {
     if (rq->route->handle != route_create_volume)
         return true;
-    size_t n_volumes = json_object_size(catalog_all(rq->catalog, "volume"));
+    size_t n_volumes = json_object_size(catalog_all(rq->catalog, VOLUME_KIND));
     size_t n_schedules = json_object_size(catalog_all(rq->catalog, SCHEDULE_KIND));
     if (n_volumes >= DELEGATED_VOLUMES_MAX)
         api_fail(rq, 507, "no_space",
@@ -199,7 +199,7 @@ static const struct managed_volume *find_subject(const struct api_request *rq, s
                              : json_text(json_object_get(rq->body, "from"), "volume_id");
     const struct managed_volume *v =
         rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
-    return v && v->record_state == RECORD_LIVE ? v : NULL;
+    return v && v->record.state == RECORD_LIVE ? v : NULL;
 }
 
 static bool changes_credentials(const struct api_request *rq)

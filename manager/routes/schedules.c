@@ -21,7 +21,7 @@ static struct catalog *host_catalog(void *user)
 /* A schedule from a template exists before its volume can have a snapshot. */
 static bool is_unfinished(const struct managed_volume *v)
 {
-    return v->record_state == RECORD_CREATING || label_is(managed_label(v), IS_RESTORING);
+    return v->record.state == RECORD_CREATING || label_is(managed_label(v), IS_RESTORING);
 }
 
 /* A volume that has only lost its record keeps its schedule, because it is adopted again (M13). */
@@ -29,7 +29,7 @@ static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
-    if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
+    if (!v || v->record.state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
         claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v) || is_unfinished(v))
         return NULL;
     return managed_name(v);
@@ -38,7 +38,7 @@ static const char *host_volume_name(void *user, const char *key)
 static const char *host_paused_name(void *user, const char *key)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
-    if (!v || v->record_state == RECORD_DELETED)
+    if (!v || v->record.state == RECORD_DELETED)
         return NULL;
     const struct label *label = managed_label(v);
     if (label_is_in_trash(label))

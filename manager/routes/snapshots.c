@@ -454,7 +454,7 @@ void route_list_snapshots(struct api_request *rq)
     l->volumes = json_array();
     l->rows = json_array();
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)
-        if (managed_label(v)->table_version && v->record_state == RECORD_LIVE &&
+        if (managed_label(v)->table_version && v->record.state == RECORD_LIVE &&
             !label_is_in_trash(managed_label(v)))
             json_array_append_new(l->volumes,
                                   json_pack("{ss sI}", "name", managed_name(v), "id", v->id));

@@ -100,7 +100,7 @@ static json_t *render_volumes(struct api_request *rq, const struct view *view)
         return render_all_volumes(rq, view);
     const char *name = json_text(rq->query, "name");
     const struct managed_volume *v = managed_name_owner(rq->manager, name);
-    if (!v || v->record_state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
+    if (!v || v->record.state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
         return json_array();
     return json_pack("[o]", view_volume(view, v));
 }

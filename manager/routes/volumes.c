@@ -410,18 +410,31 @@ static void refresh_and_reply(struct operation *op)
     operation_refresh(op, COLLECT_ROWS, reply_altered);
 }
 
+static int record_rename(struct managed_volume *v, const char *name)
+{
+    struct volume_record record = v->record;
+    record.name = name;
+    record.new_name = "";
+    record.claim_age_s = 0;
+    return managed_update_record(v, &record);
+}
+
+static int record_locality(struct managed_volume *v, bool locality)
+{
+    struct volume_record record = v->record;
+    record.locality = locality;
+    return managed_update_record(v, &record);
+}
+
 /* The record has the setting locality, because a label of format level 1 has no room for it. */
 static void on_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
-    if (a->name && managed_update_record(op->volume, json_pack("{ss sn sn}", "name", a->name,
-                                                               "new_name", "claim_age_s")))
+    if (a->name && record_rename(op->volume, a->name))
         operation_fail(op, 507, "no_space", "its record is too long");
     else if (!asks_for(a, "locality"))
         refresh_and_reply(op);
-    else if (request_check_stored(
-                 op->rq,
-                 managed_update_record(op->volume, json_pack("{sb}", "locality", a->locality))))
+    else if (request_check_stored(op->rq, record_locality(op->volume, a->locality)))
         operation_sync(op, refresh_and_reply);
 }
 
@@ -435,15 +448,16 @@ static void send_alteration(struct operation *op)
 static void reserve_name(struct alteration *a)
 {
     struct managed_volume *v = a->op.volume, *user = managed_name_user(v->manager, a->name);
-    const char *pending = json_text(managed_record(v), "new_name");
+    const char *pending = v->record.new_name;
+    struct volume_record record = v->record;
+    record.new_name = a->name;
     if (user && user != v)
         operation_fail(&a->op, 409, "name_taken",
                        "a volume named %s already exists; choose another name", a->name);
     else if (*pending && strcmp(pending, a->name) != 0)
         operation_fail(&a->op, 409, "refused", "it is being renamed to %s; try again later",
                        pending);
-    else if (request_check_stored(a->op.rq,
-                                  managed_update_record(v, json_pack("{ss}", "new_name", a->name))))
+    else if (request_check_stored(a->op.rq, managed_update_record(v, &record)))
         operation_sync(&a->op, send_alteration);
 }
 
@@ -482,7 +496,7 @@ static bool check_hosts(struct alteration *a)
         a->replicas > wanted.n_replicas || (a->replicas == 2 && wanted.n_replicas != 2);
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
-    struct uuid from = group_move(&v->first).from;
+    struct uuid from = v->record.move.from;
     if (a->replicas > wanted.n_replicas && progress_move_excludes(v, &from, g.n_wanted)) {
         operation_fail(
             &a->op, 409, "refused",
@@ -607,8 +621,10 @@ static void on_deleted(struct operation *op)
         reply_deleted(op->rq, v, &d->referrers);
         return;
     }
-    json_t *changes = json_pack("{ss sn}", "name", managed_name(v), "new_name");
-    if (!request_check_stored(op->rq, managed_update_record(v, changes)))
+    struct volume_record record = v->record;
+    record.name = managed_name(v);
+    record.new_name = "";
+    if (!request_check_stored(op->rq, managed_update_record(v, &record)))
         return;
     const struct label *label = managed_label(v);
     const struct inventory_node *full = shortage_find_disk(v);
@@ -672,7 +688,7 @@ static void delete_volume(struct operation *op)
 void route_delete_volume(struct api_request *rq)
 {
     struct managed_volume *v = find_argument(rq);
-    if (v && v->record_state == RECORD_DELETED) {
+    if (v && v->record.state == RECORD_DELETED) {
         reply_deleted(rq, v, NULL);
     } else if (request_volume(rq)) {
         struct operation *op =
@@ -698,9 +714,12 @@ static const struct managed_volume *find_pinned(const struct manager *m, uint64_
 static void delete_orphan_pin(struct api_request *rq, const struct managed_volume *origin)
 {
     struct managed_volume *v = managed_get(rq->manager, group_key_parse(rq->argument));
-    json_t *record = json_pack("{ss ss ss}", "state", "deleted", "name", rq->argument, "base",
-                               group_key(origin->id).text);
-    if (request_check_stored(rq, managed_update_record(v, record)))
+    struct group_key origin_key = group_key(origin->id);
+    struct volume_record record = v->record;
+    record.state = RECORD_DELETED;
+    record.name = rq->argument;
+    record.base = origin_key.text;
+    if (request_check_stored(rq, managed_update_record(v, &record)))
         reply_deleted(rq, v, NULL);
 }
 

@@ -24,13 +24,14 @@ struct outlook {
 
 static uint64_t age_s(const struct managed_volume *v)
 {
-    return json_count(managed_record(v), "claim_age_s") +
-           (manager_now(v->manager) - v->claim.counted_ns) / NS_PER_S;
+    return v->record.claim_age_s + (manager_now(v->manager) - v->claim.counted_ns) / NS_PER_S;
 }
 
 static void save_age(struct managed_volume *v)
 {
-    if (managed_update_record(v, json_pack("{sI}", "claim_age_s", (json_int_t)age_s(v))) == 0)
+    struct volume_record record = v->record;
+    record.claim_age_s = age_s(v);
+    if (managed_update_record(v, &record) == 0)
         v->claim.counted_ns = manager_now(v->manager);
 }
 
@@ -147,7 +148,7 @@ void claims_tick(struct manager *m)
 {
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        if (v->record_state == RECORD_LIVE && claim_is_deleted(managed_label(v), v->id))
+        if (v->record.state == RECORD_LIVE && claim_is_deleted(managed_label(v), v->id))
             tend(v);
         else
             v->claim.counted_ns = v->claim.check_ns = 0;

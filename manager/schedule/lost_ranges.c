@@ -38,7 +38,7 @@ struct lost_ranges {
 
 static bool is_primary(const struct managed_volume *v)
 {
-    return v && v->record_state == RECORD_LIVE && managed_has_label(v) &&
+    return v && v->record.state == RECORD_LIVE && managed_has_label(v) &&
            managed_label(v)->mirror_role == MIRROR_PRIMARY;
 }
 

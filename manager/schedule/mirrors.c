@@ -169,7 +169,7 @@ static bool is_destroyed(const struct manager *m, const struct mirror_record *re
     const struct managed_volume *v = mirror_deleted_volume(m, record, name);
     if (!v) /* The manager forgets a destroyed volume when no disk reports it any more. */
         return id && !managed_peek(m, id);
-    return v->record_state == RECORD_DELETED ||
+    return v->record.state == RECORD_DELETED ||
            (managed_is_hidden(v) && !label_is_in_trash(managed_label(v)));
 }
 

@@ -22,15 +22,11 @@
 #define DRAFT_SILENT_POLLS 30u
 #define ROUND_SILENT_POLLS 5u
 
-static const struct {
-    const char *name;       /* In the volume's record. */
-    enum space_claim claim; /* Its limit applies to the fill after the job. */
-} kinds[] = {
-    [JOB_NONE] = {"", SPACE_FOR_WRITES},
-    [JOB_DRAFT] = {"draft", SPACE_FOR_VOLUME},
-    [JOB_ROUND] = {"round", SPACE_FOR_SNAPSHOT},
-    [JOB_FLATTEN] = {"flatten", SPACE_FOR_WRITES},
-    [JOB_ROLLBACK] = {"rollback", SPACE_FOR_WRITES},
+/* The limit of this claim applies to the fill after the job. */
+static const enum space_claim claims[] = {
+    [JOB_NONE] = SPACE_FOR_WRITES,     [JOB_DRAFT] = SPACE_FOR_VOLUME,
+    [JOB_ROUND] = SPACE_FOR_SNAPSHOT,  [JOB_FLATTEN] = SPACE_FOR_WRITES,
+    [JOB_ROLLBACK] = SPACE_FOR_WRITES,
 };
 
 /* ---- reservations ---- */
@@ -47,20 +43,20 @@ uint64_t admission_stored_bytes(const struct managed_volume *v)
 /* A job of an earlier leader gets as much time for a sign of life as a new one. */
 static void load_reservation(struct managed_volume *v)
 {
-    if (v->job.is_loaded || v->record_state != RECORD_LIVE)
+    if (v->job.is_loaded || v->record.state != RECORD_LIVE)
         return;
     v->job.is_loaded = true;
 
-    const json_t *saved = json_object_get(managed_record(v), "reservation");
-    for (enum job_kind kind = JOB_DRAFT; saved && kind < ARRAY_LEN(kinds); kind++) {
-        if (!json_text_is(saved, "job", kinds[kind].name))
-            continue;
-        v->job.kind = kind;
-        v->job.is_forced = json_flag(saved, "force");
-        v->job.peak_bytes = json_count(saved, "peak_bytes");
-        v->job.stored_bytes = json_count(saved, "stored_bytes");
-        v->job.seen_ns = manager_now(v->manager);
-    }
+    /* This version cannot tell whether an unknown job still runs, so it holds no space for it. */
+    const struct reservation *saved = &v->record.reservation;
+    if (saved->job == JOB_NONE || saved->job == JOB_UNKNOWN)
+        return;
+
+    v->job.kind = saved->job;
+    v->job.is_forced = saved->is_forced;
+    v->job.peak_bytes = saved->peak_bytes;
+    v->job.stored_bytes = saved->stored_bytes;
+    v->job.seen_ns = manager_now(v->manager);
 }
 
 /* A round needs no record, because it ends with the leader's term. */
@@ -76,14 +72,17 @@ static void set_reservation(struct managed_volume *v, enum job_kind kind, bool i
                                  .seen_ns = manager_now(v->manager)};
 
     bool is_durable = kind != JOB_NONE && kind != JOB_ROUND;
-    bool has_record = json_object_get(managed_record(v), "reservation");
-    if (v->record_state != RECORD_LIVE || (!is_durable && !has_record))
+    bool has_record = v->record.reservation.exists;
+    if (v->record.state != RECORD_LIVE || (!is_durable && !has_record))
         return;
-    json_t *saved = is_durable ? json_pack("{ss sb sI sI}", "job", kinds[kind].name, "force",
-                                           is_forced, "peak_bytes", (json_int_t)peak_bytes,
-                                           "stored_bytes", (json_int_t)stored_bytes)
-                               : json_null();
-    if (managed_update_record(v, json_pack("{so}", "reservation", saved)) < 0)
+
+    struct volume_record record = v->record;
+    record.reservation = (struct reservation){.exists = is_durable,
+                                              .job = kind,
+                                              .is_forced = is_forced,
+                                              .peak_bytes = peak_bytes,
+                                              .stored_bytes = stored_bytes};
+    if (managed_update_record(v, &record) < 0)
         log_warning("cannot record the space that volume %s has reserved, so another leader would "
                     "not know it",
                     managed_name(v));
@@ -456,7 +455,7 @@ static struct shortfall judge(const struct space_survey *s, const struct job *jo
                 worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_WRITES));
             } else {
                 worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_JOB));
-                worst = worse_of(worst, judge_final(&f, g, kinds[job->kind].claim));
+                worst = worse_of(worst, judge_final(&f, g, claims[job->kind]));
             }
         }
     }

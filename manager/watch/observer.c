@@ -167,15 +167,17 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
         return false;
     for (uint32_t i = 0, n = 0; (v = managed_next(m, &i));) {
         const struct inventory_group *g = group_reports(&v->first);
-        if (v->record_state != RECORD_LIVE || !label_is_visible(managed_label(v)))
+        if (v->record.state != RECORD_LIVE || !label_is_visible(managed_label(v)))
             continue;
         enum health_level before = v->health;
         v->health = g ? health_volume_level(in, g) : HEALTH_ERROR;
-        if (v->health == json_count(managed_record(v), "health"))
+        if (v->health == v->record.health)
             continue;
         is_unsettled = true;
+        struct volume_record record = v->record;
+        record.health = v->health;
         if (v->health != before || n++ >= HEALTH_EVENTS_PER_LOOK ||
-            managed_update_record(v, json_pack("{si}", "health", v->health)) < 0)
+            managed_update_record(v, &record) < 0)
             continue;
         struct why text;
         why_set(&text, "volume %s is %s%s", managed_name(v), health_volume_level_name(v->health),

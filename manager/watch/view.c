@@ -61,13 +61,12 @@ static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
 static json_t *describe_last_backup(void *user, uint64_t group)
 {
     const struct managed_volume *v = managed_peek(user, group);
-    const json_t *backup = v ? json_object_get(managed_record(v), "last_backup") : NULL;
-    if (!backup)
+    if (!v || !v->record.last_backup.exists)
         return json_null();
 
-    return json_pack("{ss ss ss so}", "snapshot", json_text(backup, "snapshot"), "target",
-                     json_text(backup, "target"), "host", json_text(backup, "host"), "created_at",
-                     record_show_time(json_count(backup, "created_s")));
+    const struct last_backup *backup = &v->record.last_backup;
+    return json_pack("{ss ss ss so}", "snapshot", backup->snapshot, "target", backup->target,
+                     "host", backup->host, "created_at", record_show_time(backup->created_s));
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */

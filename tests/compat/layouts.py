@@ -26,7 +26,7 @@ HEADERS = {
     "base/proto/traffic.h": r"\w+",
     "base/wire/wire.h": "wire_header",
     "manager/api/request.h": "api_role",  # A forwarded request has its number.
-    "manager/control/mirror.h": "mirror_pause",  # The catalog has its number.
+    "manager/catalog/volume_record.h": "mirror_pause",  # The catalog has its number.
     "replica/store/disk/format.h": r"(?!version )\w+",
 }
 

@@ -25,7 +25,7 @@ const struct membership *db_membership(void)
 {
     static const struct membership deleted = {.label = {.name = "db", .state = LABEL_DELETED}};
     const struct managed_volume *v = find_db();
-    return v && v->record_state != RECORD_DELETED ? &v->first.membership : &deleted;
+    return v && v->record.state != RECORD_DELETED ? &v->first.membership : &deleted;
 }
 
 uint32_t db_conditions(void)

@@ -153,7 +153,7 @@ TEST(the_parts_move_through_the_holder_of_the_volume)
     }
     assert_int_equal(write_bytes(SIM_MIB, BLOCK_SIZE), 0);
     assert_string_equal(json_text(show(), "holder"), "fe2");
-    assert_null(json_object_get(managed_record(managed_peek(manager(), db)), "move"));
+    assert_false(managed_peek(manager(), db)->record.move.exists);
 }
 
 TEST(all_parts_get_the_replicas_and_the_class_of_the_lead)

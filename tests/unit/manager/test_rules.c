@@ -29,7 +29,8 @@ static int set_up(void **state)
         (struct manager){.reactor = r,
                          .inventory = rig.inventory,
                          .term = {.leading = true, .catalog = catalog_open(r, &volume.x, &cb)}};
-    managed = (struct managed_volume){.manager = &manager, .id = RIG_GROUP};
+    managed = (struct managed_volume){
+        .manager = &manager, .id = RIG_GROUP, .record = volume_record_decode(NULL)};
     *group = (struct managed_group){.manager = &manager, .volume = &managed, .id = RIG_GROUP};
     return 0;
 }
@@ -58,6 +59,13 @@ static void report(unsigned disk, struct membership m, uint64_t durable_slot, ui
                                           .flags = flags,
                                           .durable_slot = durable_slot,
                                           .membership = m});
+}
+
+static void record_deletion(void)
+{
+    struct volume_record record = managed.record;
+    record.state = RECORD_DELETED;
+    assert_int_equal(managed_update_record(&managed, &record), 0);
 }
 
 TEST(a_voter_is_dropped_when_a_majority_durably_knows_its_successor)
@@ -150,7 +158,7 @@ TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks)
 {
     sim_run_for(world, NS_PER_S);
     assert_int_equal(verdict(0), KEEP);
-    assert_int_equal(managed_update_record(&managed, json_pack("{ss}", "state", "deleted")), 0);
+    record_deletion();
     assert_int_equal(verdict(0), KEEP);
     sim_run_for(world, NS_PER_S);
     assert_int_equal(verdict(0), MEMBER_DROP);
@@ -170,7 +178,7 @@ TEST(a_row_without_a_record_is_outdated_unless_the_catalog_is_newer)
     manager.last_catalog.complete_since_ns = member->shard->listed_ns + 1;
     assert_false(rule_row_may_be_outdated(&manager, member));
     manager.last_catalog.complete_since_ns = 0;
-    assert_int_equal(managed_update_record(&managed, json_pack("{ss}", "state", "deleted")), 0);
+    record_deletion();
     assert_false(rule_row_may_be_outdated(&manager, member));
     sim_run_for(world, NS_PER_S);
 }
@@ -236,7 +244,7 @@ static struct membership report_code(void)
 TEST(former_fragments_stay_while_only_one_voter_is_complete)
 {
     struct membership m = report_code();
-    managed.record_state = RECORD_LIVE;
+    managed.record.state = RECORD_LIVE;
     report(3, m, 5, MEMBER_COMPLETE);
     rig_fail(0);
     assert_int_equal(verdict(3), VERIFY);
