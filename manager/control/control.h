@@ -23,6 +23,7 @@
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"
+#include "manager/catalog/host_record.h"
 #include "manager/catalog/record.h"
 #include "manager/catalog/volume_record.h"
 #include "manager/view/health/health.h"

@@ -42,8 +42,8 @@ static const char *class_of(json_t *record, const struct inventory_node *disk)
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
 {
     json_t *record = node_record(m, &disk->node.identity);
-    json_t *host = catalog_get(m->term.catalog, "host", disk->node.host);
-    const char *rack = json_text(host, "rack");
+    struct host_record host = host_record_get(m->term.catalog, disk->node.host);
+    const char *rack = host.rack ? host.rack : "";
     return (struct health_disk){
         .draining = json_flag(record, "draining"),
         .lost = json_flag(record, "lost"),
@@ -53,7 +53,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
         .n_incidents = incidents_count(disk_incidents(record), record_now_s(m->reactor)),
         .usual_incidents = m->term.usual_incidents,
         .incident = json_text(record, "incident"),
-        .maintenance = json_flag(host, "maintenance") || json_flag(host, "restarting"),
+        .maintenance = host.maintenance.is_set || host.restarting.is_set,
         .drive = json_object_get(record, "drive"),
         .disk_class = class_of(record, disk),
         .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};

@@ -33,10 +33,12 @@ void node_save(struct manager *m, const struct node *n, json_t *changes)
 /* The rack of the join applies until an operator sets another one, and again in a new catalog. */
 static void take_rack(struct manager *m, const struct node *n)
 {
-    if (n->principal.rack[0] && !principal_is_operator(n) &&
-        !json_object_get(catalog_get(m->term.catalog, "host", n->host), "rack") &&
-        catalog_update(m->term.catalog, "host", n->host,
-                       json_pack("{ss}", "rack", n->principal.rack)) < 0)
+    struct host_record host = host_record_get(m->term.catalog, n->host);
+    if (!n->principal.rack[0] || principal_is_operator(n) || host.rack)
+        return;
+
+    host.rack = n->principal.rack;
+    if (host_record_save(m->term.catalog, n->host, &host) < 0)
         warn_full(m, n);
 }
 
@@ -131,10 +133,9 @@ void nodes_load(struct manager *m)
 
 const char *nodes_restarting_host(const struct catalog *c)
 {
-    const char *name;
-    json_t *record, *hosts = catalog_all(c, "host");
-    json_object_foreach(hosts, name, record)
-        if (json_flag(record, "restarting") && !json_flag(record, "removed"))
-            return name;
+    struct host_record host;
+    for (struct catalog_cursor at = {0}; host_record_next(c, &at, &host);)
+        if (host.restarting.is_set && !host.is_removed)
+            return host.name;
     return NULL;
 }

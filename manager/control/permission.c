@@ -13,7 +13,7 @@ static bool gives_tokens_back(const struct manager *m, const char *host)
 {
     struct node n;
     return !principal_find_host(m->book, host, &n) || n.principal.role != PRINCIPAL_CLIENT ||
-           json_flag(catalog_get(m->term.catalog, "host", host), "reports");
+           host_record_get(m->term.catalog, host).has_reported;
 }
 
 uint32_t permission_conditions(const struct managed_volume *v, const struct label *label)

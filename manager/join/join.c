@@ -284,8 +284,8 @@ static bool check_reinstallation(struct api_request *rq, const json_t *token, st
 
 static const char *rack_of(const struct api_request *rq, const struct node *host)
 {
-    const json_t *record = catalog_get(rq->catalog, "host", host->name);
-    return json_object_get(record, "rack") ? json_text(record, "rack") : host->principal.rack;
+    const char *rack = host_record_get(rq->catalog, host->name).rack;
+    return rack ? rack : host->principal.rack;
 }
 
 /* A storage host runs a manager if one is missing, or if all others are in one other rack. qbd host

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that change and remove hosts, and take their reports. */
 #include "base/rpc/principal.h"
+#include "base/util/uuid.h"
 #include "manager/control/revocation.h"
 #include "manager/routes/routes.h"
 #include "base/rpc/findings.h"
@@ -27,19 +28,36 @@ static void fail_unknown(struct api_request *rq)
     api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
 }
 
+/* Returns the changes of the host's record. */
+static json_t *requested_changes(const struct api_request *rq)
+{
+    struct host_record record = host_record_get(rq->catalog, rq->argument);
+    record.rack = json_text_or(rq->body, "rack", record.rack);
+
+    struct party caller = request_party(rq);
+    if (json_flag(rq->body, "maintenance")) {
+        record.maintenance =
+            (struct host_mark){true, caller.text, record_now_s(rq->manager->reactor)};
+    } else if (json_object_get(rq->body, "maintenance")) {
+        record.maintenance = (struct host_mark){0};
+        /* This releases the turn of a host that cannot finish its restart. */
+        record.restarting.is_set = false;
+    }
+
+    struct node host;
+    char id[37];
+    if (json_object_get(rq->body, "manages_volumes")) {
+        bool may_manage = json_flag(rq->body, "manages_volumes") &&
+                          principal_find_host(rq->manager->book, rq->argument, &host);
+        record.manages_volumes = may_manage ? uuid_format(&host.identity, id) : "";
+    }
+    return host_record_changes(rq->catalog, rq->argument, &record);
+}
+
 static void store_changes(struct api_request *rq)
 {
-    struct node host;
-    json_auto_t *changes = json_deep_copy(rq->body);
-    json_object_del(changes, "force");
-    /* This releases the turn of a host that cannot finish its restart. */
-    if (json_is_false(json_object_get(changes, "maintenance")))
-        json_object_set_new(changes, "restarting", json_null());
-    if (json_flag(changes, "manages_volumes") &&
-        principal_find_host(rq->manager->book, rq->argument, &host))
-        json_object_set_new(changes, "manages_volumes", record_encode_id(&host.identity));
-    leftovers_sign(rq, "maintenance", changes);
-    if (!proposal_store(rq, "host", rq->argument, changes))
+    json_auto_t *changes = requested_changes(rq);
+    if (!proposal_store(rq, HOST_KIND, rq->argument, changes))
         return;
     struct view v;
     view_take(rq->manager, &v);
@@ -55,7 +73,7 @@ static void take_turn(struct operation *op)
     struct view v;
     view_take(op->manager, &v);
     bool needs_turn = json_flag(rq->body, "maintenance") && !json_flag(rq->body, "force") &&
-                      !json_flag(json_object_get(v.in.host_records, host), "maintenance") &&
+                      !host_record_get(op->manager->term.catalog, host).maintenance.is_set &&
                       !health_host_is_down(&v.in, host);
     json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
     json_auto_t *verdict = health_ok_to_stop(&v.in, host);
@@ -143,9 +161,9 @@ static bool waits_for_client_hosts(const struct operation *op, const char *host)
     if (!removal_may_wait(op))
         return false;
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);) {
-        const json_t *record = catalog_get(m->term.catalog, "host", n.host);
-        if (n.principal.role == PRINCIPAL_CLIENT && health_knows_managers(m->book, record, "") &&
-            !health_knows_managers(m->book, record, host))
+        struct host_record record = host_record_get(m->term.catalog, n.host);
+        if (n.principal.role == PRINCIPAL_CLIENT && health_knows_managers(m->book, &record, "") &&
+            !health_knows_managers(m->book, &record, host))
             return true;
     }
     return false;
@@ -172,8 +190,9 @@ static void remove_host(struct operation *op)
                        "host that stays");
         return;
     }
-    json_t *changes = json_pack("{sb}", "removed", true);
-    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes)))
+    struct host_record record = host_record_get(m->term.catalog, host);
+    record.is_removed = true;
+    if (!request_check_stored(rq, host_record_save(m->term.catalog, host, &record)))
         return;
     log_info("host %s was removed from the cluster", host);
     json_t *removal = remove_nodes(m, host);
@@ -187,7 +206,7 @@ void route_remove_host(struct api_request *rq)
 {
     if (has_nodes(rq->manager->book, rq->argument) ||
         book_host_is_removed(rq->manager->book, rq->argument) ||
-        catalog_get(rq->catalog, "host", rq->argument))
+        host_record_get(rq->catalog, rq->argument).exists)
         operation_refresh(
             operation_start(rq, sizeof(struct operation), "remove host %s", rq->argument),
             COLLECT_HEALTH, remove_host);
@@ -258,9 +277,11 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes, js
                                   findings ? known_findings(findings) : NULL));
     /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
      * next report tries again. */
-    if (json_object_size(volumes) > 0 &&
-        !json_flag(catalog_get(m->term.catalog, "host", host), "reports"))
-        (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sb}", "reports", true));
+    struct host_record record = host_record_get(m->term.catalog, host);
+    if (json_object_size(volumes) > 0 && !record.has_reported) {
+        record.has_reported = true;
+        (void)!host_record_save(m->term.catalog, host, &record);
+    }
 }
 
 /* The host checks the drives of these disks. */
@@ -284,8 +305,12 @@ static void keep_managers(struct manager *m, const char *host, json_t *reported)
         struct uuid key = record_decode_id(json_array_get(reported, i));
         json_array_append_new(keys, record_encode_id(&key));
     }
-    if (!json_equal(keys, json_object_get(catalog_get(m->term.catalog, "host", host), "managers")))
-        (void)!catalog_update(m->term.catalog, "host", host, json_pack("{sO}", "managers", keys));
+
+    struct host_record record = host_record_get(m->term.catalog, host);
+    if (json_equal(keys, record.managers))
+        return;
+    record.managers = keys;
+    (void)!host_record_save(m->term.catalog, host, &record);
 }
 
 void route_report_attachments(struct api_request *rq)

@@ -94,7 +94,8 @@ static struct disk_outlook foresee_disk(const struct outlook *o, const struct in
     if (!*class)
         class = disk_facts(o->manager, disk).disk_class;
 
-    struct disk_outlook d = {.rack = json_text(find_record(o, "host", disk->node.host), "rack")};
+    const char *rack = host_record_decode(find_record(o, HOST_KIND, disk->node.host)).rack;
+    struct disk_outlook d = {.rack = rack ? rack : ""};
     d.is_member = !inventory_is_removed(disk) && disk != o->proposal->removed_disk;
     d.stays = d.is_member && !json_flag(record, "draining") && !json_flag(record, "lost");
     d.takes_data = d.stays && !class_is_witness(class);

@@ -15,21 +15,19 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
 {
     const char *host = rq->argument;
     json_t *known = health_host(&v->in, host);
-    json_auto_t *changes = json_pack("{s:o?}", "restarting", restarting ? json_true() : NULL);
-    leftovers_sign(rq, "restarting", changes);
+    struct host_record record = host_record_get(rq->manager->term.catalog, host);
+    rq->without_event = restarting == record.restarting.is_set;
 
-    uint64_t life_s = restarting ? json_count(rq->body, "life_seconds") : 0;
-    json_object_set_new(changes, "restarting_life_s",
-                        life_s > 0 ? json_integer((json_int_t)life_s) : json_null());
+    struct party caller = request_party(rq);
+    struct host_mark signed_mark = {true, caller.text, record_now_s(rq->manager->reactor)};
+    record.restarting = restarting ? signed_mark : (struct host_mark){0};
+    record.restarting_life_s = restarting ? json_count(rq->body, "life_seconds") : 0;
 
-    rq->without_event =
-        restarting == json_flag(catalog_get(rq->manager->term.catalog, "host", host), "restarting");
     if (!known)
         api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
     else if (obstacle)
         api_fail(rq, 409, "refused", "%s", json_string_value(obstacle));
-    else if (request_check_stored(
-                 rq, catalog_update(rq->manager->term.catalog, "host", host, json_incref(changes))))
+    else if (request_check_stored(rq, host_record_save(rq->manager->term.catalog, host, &record)))
         api_reply_when_durable(rq, 200,
                                json_pack("{s:s, s:b}", "name", host, "restarting", restarting));
     json_decref(known);
@@ -39,14 +37,12 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
 /* A host under maintenance may still answer while it shuts down. Returns a message or NULL. */
 static json_t *other_maintenance(const struct api_request *rq)
 {
-    const char *name;
-    json_t *record, *hosts = catalog_all(rq->manager->term.catalog, "host");
-    json_object_foreach(hosts, name, record)
-        if (json_flag(record, "maintenance") && !json_flag(record, "removed") &&
-            strcmp(name, rq->argument) != 0)
+    struct host_record host;
+    for (struct catalog_cursor at = {0}; host_record_next(rq->manager->term.catalog, &at, &host);)
+        if (host.maintenance.is_set && !host.is_removed && strcmp(host.name, rq->argument) != 0)
             return json_sprintf("host %s is under maintenance and may stop at any time; end that "
                                 "with `qbd host maintenance %s off`",
-                                name, name);
+                                host.name, host.name);
     return NULL;
 }
 
@@ -102,18 +98,18 @@ void restart_tick(struct manager *m)
 
     char host[NAME_MAX_BYTES];
     TEXT_SET(host, restarting);
-    const json_t *record = catalog_get(c, "host", host);
-    uint64_t life_s = json_count(record, "restarting_life_s");
-    uint64_t since_s = json_count(record, "restarting_s"), now_s = record_now_s(m->reactor);
+    struct host_record record = host_record_get(c, host);
+    uint64_t life_s = record.restarting_life_s;
+    uint64_t since_s = record.restarting.since_s, now_s = record_now_s(m->reactor);
 
     /* The turn also ends if the clock of an earlier leader was far ahead. */
     uint64_t age_s = max_u64(now_s, since_s) - min_u64(now_s, since_s);
     if (life_s == 0 || age_s < life_s)
         return;
 
-    json_t *changes = json_pack("{sn sn sn sn}", "restarting", "restarting_by", "restarting_s",
-                                "restarting_life_s");
-    if (catalog_update(c, "host", host, changes) < 0)
+    record.restarting = (struct host_mark){0};
+    record.restarting_life_s = 0;
+    if (host_record_save(c, host, &record) < 0)
         return;
 
     struct why message;

@@ -131,9 +131,12 @@ bool rights_is_client_host(const struct book *book, const char *name)
 bool rights_may_elevate(const struct api_request *rq, const struct api_route *route)
 {
     struct node n;
-    return route->manages_volumes && rq->role == API_CLIENT && rq->catalog && rq->key &&
-           principal_find(rq->manager->book, rq->key, &n) &&
-           health_key_manages_volumes(catalog_all(rq->catalog, "host"), &n);
+    bool may_apply = route->manages_volumes && rq->role == API_CLIENT && rq->catalog && rq->key;
+    if (!may_apply || !principal_find(rq->manager->book, rq->key, &n))
+        return false;
+
+    struct host_record host = host_record_get(rq->catalog, n.host);
+    return health_key_manages_volumes(&host, &n);
 }
 
 static bool elevate(struct api_request *rq, const struct managed_volume *v)

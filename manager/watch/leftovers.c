@@ -177,32 +177,19 @@ static void survey_join(struct survey *s, const struct node *host)
 
 /* ---- maintenance and restarts ---- */
 
-void leftovers_sign(const struct api_request *rq, const char *mark, json_t *changes)
-{
-    if (!json_object_get(changes, mark))
-        return;
-    json_object_update_new(
-        changes,
-        json_flag(changes, mark)
-            ? json_pack("{ss sI}", key_of(mark, "by").text, request_party(rq).text,
-                        key_of(mark, "s").text, (json_int_t)record_now_s(rq->manager->reactor))
-            : json_pack("{sn sn}", key_of(mark, "by").text, key_of(mark, "s").text));
-}
-
 /* These deadlines may be longer than a term, so they use the date in the record. A mark of version
  * 0.2 has none. */
-static void survey_mark(struct survey *s, json_t *host, const char *mark, enum leftover_kind kind,
-                        unsigned deadline_s)
+static void survey_mark(struct survey *s, const struct host_record *host,
+                        const struct host_mark *mark, enum leftover_kind kind, unsigned deadline_s)
 {
-    if (!json_flag(host, mark) || json_flag(host, "removed"))
+    if (!mark->is_set || host->is_removed)
         return;
-    const char *name = json_text(host, "key");
-    uint64_t now_s = record_now_s(s->manager->reactor),
-             since_s = json_count(host, key_of(mark, "s").text);
-    json_t *entry = note(s, key_of(mark, name).text, kind, name, deadline_s);
-    json_put_text(entry, "owner", json_text_or(host, key_of(mark, "by").text, "an operator"));
-    if (since_s && since_s <= now_s)
-        json_put_count(entry, "age_s", now_s - since_s);
+    uint64_t now_s = record_now_s(s->manager->reactor);
+    struct why key = key_of(kind == LEFTOVER_RESTART ? "restarting" : "maintenance", host->name);
+    json_t *entry = note(s, key.text, kind, host->name, deadline_s);
+    json_put_text(entry, "owner", *mark->by ? mark->by : "an operator");
+    if (mark->since_s && mark->since_s <= now_s)
+        json_put_count(entry, "age_s", now_s - mark->since_s);
 }
 
 void leftovers_tick(struct manager *m)
@@ -210,11 +197,10 @@ void leftovers_tick(struct manager *m)
     struct survey s = {.manager = m, .found = json_object()};
     struct managed_volume *v;
     struct node n;
-    const char *name;
-    json_t *host, *hosts = catalog_all(m->term.catalog, "host");
-    json_object_foreach(hosts, name, host) {
-        survey_mark(&s, host, "maintenance", LEFTOVER_MAINTENANCE, MAINTENANCE_DEADLINE_S);
-        survey_mark(&s, host, "restarting", LEFTOVER_RESTART, RESTART_DEADLINE_S);
+    struct host_record host;
+    for (struct catalog_cursor at = {0}; host_record_next(m->term.catalog, &at, &host);) {
+        survey_mark(&s, &host, &host.maintenance, LEFTOVER_MAINTENANCE, MAINTENANCE_DEADLINE_S);
+        survey_mark(&s, &host, &host.restarting, LEFTOVER_RESTART, RESTART_DEADLINE_S);
     }
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
         survey_join(&s, &n);

@@ -154,7 +154,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.restarting = nodes_restarting_host(m->term.catalog);
     view->in.leftovers = m->leftovers;
     view->in.host_reports = m->host_reports;
-    view->in.host_records = catalog_all(m->term.catalog, "host");
+    view->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
     view->in.late_hosts = late_hosts(m, true);
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;

@@ -34,8 +34,6 @@ json_t *view_page(const struct manager *m, const struct uuid *manager);
 void leftovers_tick(struct manager *m);
 /* Restarts the deadline of a temporary snapshot. It ignores any other snapshot. */
 void leftovers_renew(const struct managed_volume *v, const char *snapshot_id);
-/* Adds the owner and the time of the mark "maintenance" or "restarting" to a host's changes. */
-void leftovers_sign(const struct api_request *rq, const char *mark, json_t *changes);
 
 /* ---- outage.c ---- */
 

@@ -66,8 +66,7 @@ static bool attached_host_is_down(const struct health_input *in, const char *hos
 {
     if (is_polled(in, host))
         return health_host_is_down(in, host);
-    return json_is_true(json_object_get(json_object_get(in->host_records, host), "reports")) &&
-           sends_no_reports(in, host);
+    return health_host_record(in, host).has_reported && sends_no_reports(in, host);
 }
 
 bool health_owner_is_down(const struct health_input *in, const struct label *label)

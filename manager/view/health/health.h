@@ -10,6 +10,7 @@
 #define QBD_MANAGER_VIEW_HEALTH_HEALTH_H
 
 #include "base/proto/table.h"
+#include "manager/view/health/host_record.h"
 #include "manager/view/health/judgment.h"
 #include "manager/view/health/problems.h"
 
@@ -66,7 +67,7 @@ struct health_input {
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
     json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
-    json_t *host_records;    /* A host -> its record in the catalog. */
+    json_t *host_records;    /* A host -> its record, for host_record_decode(). */
     /* What commands have begun and not ended. Each value has `kind` (enum leftover_kind),
      * `subject`, `owner`, `age_s` and `deadline_s`, which is the age from which it is a problem. */
     json_t *leftovers;
@@ -141,7 +142,7 @@ json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
 /* Returns true if the client host with this entry of the book may manage volumes. The host's record
  * names the entry, so the right ends with the key. */
-bool health_key_manages_volumes(const json_t *host_records, const struct node *key);
+bool health_key_manages_volumes(const struct host_record *host, const struct node *key);
 
 /* Says whether every volume and the catalog keep a majority without this host and those under
  * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
@@ -152,7 +153,8 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host);
 json_t *health_remote_client_warnings(const struct daemon_status *s);
 /* Returns true if half of the managers that a client host has last reported still exist, not
  * counting that of the host `without`. It is also true if the host's record has no such report. */
-bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without);
+bool health_knows_managers(const struct book *book, const struct host_record *host,
+                           const char *without);
 /* Returns true if no daemon of a storage host is known to run. */
 bool health_host_is_down(const struct health_input *in, const char *host);
 /* Returns what the host of a silent disk reports about its drive, or NULL. The text lives as long

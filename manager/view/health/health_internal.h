@@ -194,4 +194,9 @@ json_t *health_host_versions(const struct health_input *in);
  * `upgrade_unfinished`, or NULL. */
 json_t *health_add_versions(const struct health_input *in, json_t *status);
 
+static inline struct host_record health_host_record(const struct health_input *in, const char *host)
+{
+    return host_record_decode(json_object_get(in->host_records, host));
+}
+
 #endif

@@ -48,12 +48,11 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
         json_object_set_new(host, "maintenance", json_true());
 }
 
-bool health_key_manages_volumes(const json_t *host_records, const struct node *key)
+bool health_key_manages_volumes(const struct host_record *host, const struct node *key)
 {
     char id[37];
     return key->principal.role == PRINCIPAL_CLIENT && !(key->flags & NODE_REMOVED) &&
-           json_text_is(json_object_get(host_records, key->host), "manages_volumes",
-                        uuid_format(&key->identity, id));
+           strcmp(host->manages_volumes, uuid_format(&key->identity, id)) == 0;
 }
 
 /* Returns an object whose keys are the hosts' names. Only the book has the client hosts. */
@@ -72,6 +71,7 @@ static json_t *hosts_by_name(const struct health_input *in)
                                           "used_bytes", 0));
         const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
         json_t *host = json_object_get(hosts, node.host);
+        struct host_record record = health_host_record(in, node.host);
         char key[PKI_DIGEST_TEXT_BYTES];
         if (principal_runs_manager(in->inventory->book, &node))
             set_text(host, "manager_key", pki_digest_text((const void *)node.principal.key, key));
@@ -80,8 +80,7 @@ static json_t *hosts_by_name(const struct health_input *in)
         else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))
             set_text(host, "role", "storage");
         else if (node.principal.role == PRINCIPAL_CLIENT)
-            json_put_flag(host, "manages_volumes",
-                          health_key_manages_volumes(in->host_records, &node));
+            json_put_flag(host, "manages_volumes", health_key_manages_volumes(&record, &node));
     }
     return hosts;
 }
@@ -223,10 +222,10 @@ static json_t *stop_message(const char *host, const char *proviso, json_t *names
                         coded);
 }
 
-static bool is_under_maintenance(const json_t *host)
+static bool is_under_maintenance(const struct health_input *in, const char *host)
 {
-    return json_is_true(json_object_get(host, "maintenance")) &&
-           !json_is_true(json_object_get(host, "removed"));
+    struct host_record record = health_host_record(in, host);
+    return record.maintenance.is_set && !record.is_removed;
 }
 
 /* R2: a host that boots serves only if half of the storage hosts answer it. */
@@ -239,8 +238,7 @@ static bool leaves_half(const struct health_input *in, const char *host)
     for (uint32_t i = 0; i < round.n_hosts; i++) {
         bool is_up =
             json_number_or(json_object_get(hosts, round.host[i].name), "daemons_up", 0) > 0;
-        n_others += is_up && !round.host[i].is_own &&
-                    !is_under_maintenance(json_object_get(in->host_records, round.host[i].name));
+        n_others += is_up && !round.host[i].is_own && !is_under_maintenance(in, round.host[i].name);
         counts |= is_up && round.host[i].is_own;
     }
     bool is_enough = !counts || round_is_half(&round, n_others);
@@ -287,7 +285,7 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host)
     }
     json_t *record;
     json_object_foreach(in->host_records, other, record)
-        if (is_under_maintenance(record) && strcmp(other, host) != 0 && !leaves_half(in, host))
+        if (is_under_maintenance(in, other) && strcmp(other, host) != 0 && !leaves_half(in, host))
             return json_sprintf("%s must not stop while %s is under maintenance, because fewer "
                                 "than half of the storage hosts would run; when that host is back, "
                                 "run `qbd host maintenance %s off`",

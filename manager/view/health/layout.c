@@ -56,9 +56,10 @@ static void check_spread(const struct health_input *in, struct problems *p)
     }
 }
 
-bool health_knows_managers(const struct book *book, const json_t *host_record, const char *without)
+bool health_knows_managers(const struct book *book, const struct host_record *host,
+                           const char *without)
 {
-    const json_t *keys = json_object_get(host_record, "managers");
+    const json_t *keys = host->managers;
     size_t n_left = 0;
     for (size_t i = 0; i < json_array_size(keys); i++) {
         const char *text = json_string_value(json_array_get(keys, i));
@@ -81,7 +82,8 @@ static void check_client_host(const struct health_input *in, const char *host, s
         "HOST` prints both values for a host with a manager. If %s is gone, run `qbd host remove "
         "%s`.",
         host, host, host);
-    if (!health_knows_managers(in->inventory->book, json_object_get(in->host_records, host), ""))
+    struct host_record record = health_host_record(in, host);
+    if (!health_knows_managers(in->inventory->book, &record, ""))
         problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
                      "this client host has not followed a change of the managers, so it may trust "
                      "removed hosts and find no manager");

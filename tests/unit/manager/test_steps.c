@@ -145,6 +145,12 @@ TEST(maintenance_takes_the_turn_to_stop)
     assert_false(may_stop("h2"));
 }
 
+TEST(a_change_without_a_body_leaves_a_host_as_it_is)
+{
+    ask("PATCH /v1/hosts/h2 {'maintenance':true}");
+    assert_true(json_flag(ask("PATCH /v1/hosts/h2"), "maintenance"));
+}
+
 /* ---- leftovers ---- */
 
 static void backdate(const char *key, uint64_t by_s)
