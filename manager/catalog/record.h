@@ -27,6 +27,12 @@ struct group_key group_key(uint64_t id);
 /* Returns 0 if the text is not such a key. */
 uint64_t group_key_parse(const char *text);
 
+/* The party that has created or changed a record (manager/control/revocation.h). */
+struct record_author {
+    const char *name; /* "host NAME" or "user NAME". */
+    const char *key;  /* The digest of a host's key. It is "" for a user, and from version 0.2. */
+};
+
 /* Records store times as seconds since 1970, because they must outlast a leader. */
 static inline uint64_t record_now_s(struct reactor *r)
 {

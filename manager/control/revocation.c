@@ -15,86 +15,85 @@ struct creator {
     char text[sizeof "host " + NAME_MAX_BYTES];
 };
 
-static bool find_key(const struct book *book, const json_t *text, struct node *ret)
+static bool find_key(const struct book *book, const char *text, struct node *ret)
 {
     struct pki_digest key;
-    return json_is_string(text) && pki_digest_parse(json_string_value(text), &key) &&
-           principal_find(book, &key, ret);
+    return text && pki_digest_parse(text, &key) && principal_find(book, &key, ret);
 }
 
 /* The token of a reinstallation outlives the old key, so that the new key can repeat its join. */
-static bool has_replaced(const struct book *book, const json_t *token, const struct node *old)
+static bool has_replaced(const struct book *book, const struct token_record *token,
+                         const struct node *old)
 {
     struct node n;
-    return find_key(book, json_object_get(token, "public_key"), &n) && !(n.flags & NODE_REMOVED) &&
+    return find_key(book, token->public_key, &n) && !(n.flags & NODE_REMOVED) &&
            strcmp(n.name, old->name) == 0;
 }
 
-static bool ends_with(const struct book *book, const json_t *token, const json_t *key)
+static bool ends_with(const struct book *book, const struct token_record *token, const char *key)
 {
     struct node n;
     return find_key(book, key, &n) && (n.flags & NODE_REMOVED) && !has_replaced(book, token, &n);
 }
 
-bool revocation_ends_token(const struct book *book, const json_t *token)
+bool revocation_ends_token(const struct book *book, const struct token_record *token)
 {
-    const char *creator = json_text(token, "created_by");
+    const char *creator = token->created_by.name;
     size_t len = strlen("host "), i;
     json_t *key;
     /* The replacement of a host must not stop the mirrors. The removal lists the site instead. */
-    if (json_text_is(token, "role", "site"))
+    if (token->role == TOKEN_SITE)
         return false;
     /* A joining host would send its secret to the thief of such a key. */
-    json_array_foreach(json_object_get(token, "manager_keys"), i, key)
-        if (ends_with(book, token, key))
+    json_array_foreach(token->manager_keys, i, key)
+        if (ends_with(book, token, json_string_value(key)))
             return true;
     /* A removed host knows the secret, and could use it again under another name. */
-    json_array_foreach(json_object_get(token, "earlier_keys"), i, key)
-        if (ends_with(book, token, key))
+    json_array_foreach(token->earlier_keys, i, key)
+        if (ends_with(book, token, json_string_value(key)))
             return true;
-    if (json_count(token, "uses") > 1 &&
-        ends_with(book, token, json_object_get(token, "public_key")))
+    if (token->n_uses > 1 && ends_with(book, token, token->public_key))
         return true;
-    return ends_with(book, token, json_object_get(token, "created_by_key")) ||
+    return ends_with(book, token, token->created_by.key) ||
            (strncmp(creator, "host ", len) == 0 && book_host_is_removed(book, creator + len));
 }
 
-static bool is_named(const struct creator *c, const json_t *record, const char *by,
-                     const char *by_key)
+static bool is_named(const struct creator *c, struct record_author author)
 {
     struct node n;
-    if (!json_text_is(record, by, c->text))
+    if (strcmp(author.name, c->text) != 0)
         return false;
     if (!c->key)
         return true;
     /* Version 0.2 writes no key, and leaves the key of an earlier author in the record. */
-    if (!find_key(c->book, json_object_get(record, by_key), &n) ||
-        strcmp(n.name, c->key->name) != 0)
+    if (!find_key(c->book, author.key, &n) || strcmp(n.name, c->key->name) != 0)
         return !principal_is_operator(c->key);
     return uuid_equal(&n.identity, &c->key->identity) || principal_is_operator_of(&n, c->key);
 }
 
 static bool has_made(const struct creator *c, const json_t *record)
 {
-    return is_named(c, record, "created_by", "created_by_key") ||
-           is_named(c, record, "password_by", "password_by_key");
+    return is_named(c, (struct record_author){json_text(record, "created_by"),
+                                              json_text(record, "created_by_key")}) ||
+           is_named(c, (struct record_author){json_text(record, "password_by"),
+                                              json_text(record, "password_by_key")});
 }
 
 static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
-    const char *id;
-    json_t *ids = json_object_get(removal, "revoked_tokens");
-    size_t first = json_array_size(ids);
-    json_t *token, *all = catalog_all(catalog, "token");
-    json_object_foreach(all, id, token)
-        if (json_text_is(token, "role", "site") && has_made(c, token))
+    struct token_record token;
+    for (struct catalog_cursor at = {0}; token_record_next(catalog, &at, &token);) {
+        bool is_creator = is_named(c, token.created_by);
+        if (token.role == TOKEN_SITE && is_creator) {
             json_array_append_new(json_object_get(removal, "admitted"),
-                                  json_sprintf("site %s (token %s)", json_text(token, "name"), id));
-        else if (revocation_ends_token(c->book, token) ||
-                 (has_made(c, token) && !(c->key && has_replaced(c->book, token, c->key))))
-            json_array_append_new(ids, json_string(id));
-    for (size_t i = first; i < json_array_size(ids); i++)
-        catalog_delete(catalog, "token", json_string_value(json_array_get(ids, i)));
+                                  json_sprintf("site %s (token %s)", token.name, token.id));
+        } else if (revocation_ends_token(c->book, &token) ||
+                   (is_creator && !(c->key && has_replaced(c->book, &token, c->key)))) {
+            json_array_append_new(json_object_get(removal, "revoked_tokens"),
+                                  json_string(token.id));
+            catalog_delete(catalog, TOKEN_KIND, token.id);
+        }
+    }
 }
 
 static void list_made(json_t *records, const struct creator *c, json_t *names)

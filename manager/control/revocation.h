@@ -7,7 +7,7 @@
 #define QBD_MANAGER_CONTROL_REVOCATION_H
 
 #include "base/rpc/book.h"
-#include "manager/catalog/catalog.h"
+#include "manager/catalog/token_record.h"
 
 struct manager;
 
@@ -21,6 +21,6 @@ void revocation_of_key(struct manager *m, const struct node *key, json_t *remova
 void revocation_of_user(struct manager *m, const char *name, json_t *removal);
 /* Returns true if the book has revoked a key on which the token depends. The book may have spread a
  * revocation whose changes of the catalog were lost in a crash. */
-bool revocation_ends_token(const struct book *book, const json_t *token);
+bool revocation_ends_token(const struct book *book, const struct token_record *token);
 
 #endif

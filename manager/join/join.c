@@ -212,33 +212,32 @@ void route_add_client(struct api_request *rq)
                                                 json_copy(certificate)));
 }
 
-static bool token_admits(struct api_request *rq, const json_t *token, const struct applicant *a,
-                         bool storage)
+static bool token_admits(struct api_request *rq, const struct token_record *token,
+                         const struct applicant *a, bool storage)
 {
     const struct manager *m = rq->manager;
     struct node known;
     bool is_new = !principal_find(m->book, &a->key, &known);
     bool repeats = tokens_has_admitted(token, a->public_key) &&
                    (is_new || strcmp(known.name, a->request.name) == 0);
-    const char *name = a->request.name, *only = json_text(token, "name");
+    const char *name = a->request.name, *only = token->name;
     rq->without_event = repeats;
     if (!storage && !json_text_is(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
-    else if (!json_text_is(token, "role", "storage") &&
-             (storage || !json_text_is(token, "role", "client")))
+    else if (token->role != TOKEN_STORAGE && (storage || token->role != TOKEN_CLIENT))
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
-                 json_text(token, "role"), json_text(rq->body, "role"));
+                 token->role_name, json_text(rq->body, "role"));
     else if (tokens_uses_left(token) == 0 && !repeats)
         api_fail(
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
-            json_text(token, "used_by"));
+            token->used_by);
     else if (*only && strcmp(only, name) != 0)
         api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
                  only);
     else if (!*only && is_new &&
-             rights_name_is_promised(rq->manager, name, json_text_is(token, "role", "client")))
+             rights_name_is_promised(rq->manager, name, token->role == TOKEN_CLIENT))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its own; create "
                  "one with qbd cluster token --role %s --name %s",
@@ -257,14 +256,13 @@ static bool any_answers(const struct inventory_nodes *nodes, const char *host)
 }
 
 /* Sets a->replaces. Only a token that was created for the present key's host can replace it. */
-static bool check_reinstallation(struct api_request *rq, const json_t *token, struct applicant *a,
-                                 bool storage)
+static bool check_reinstallation(struct api_request *rq, const struct token_record *token,
+                                 struct applicant *a, bool storage)
 {
     const struct manager *m = rq->manager;
     const char *name = a->request.name;
     struct host_history host = tokens_host_history(m->book, name);
-    a->replaces = host.exists && json_text_is(token, "name", name) &&
-                  json_count(token, "n_keys") == host.n_keys &&
+    a->replaces = host.exists && strcmp(token->name, name) == 0 && token->n_keys == host.n_keys &&
                   !principal_find(m->book, &a->key, &(struct node){0});
     if (a->replaces && host.is_storage && !storage)
         api_fail(rq, 403, "forbidden",
@@ -373,11 +371,15 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
         entry->principal.role = PRINCIPAL_MANAGER;
     json_auto_t *certificate = sign(rq, a, entry);
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
-    if (!certificate || !use_token(rq, a, token_id) ||
-        !principals_record(rq, entry, catalog_get(rq->catalog, "token", token_id)))
+    if (!certificate || !use_token(rq, a, token_id))
         return;
+    struct token_record token = token_record_get(rq->catalog, token_id);
+    if (!principals_record(rq, entry, &token))
+        return;
+
+    /* principals_record() may have deleted the token, if it depends on a revoked key. */
     json_t *removal = NULL;
-    if (json_text_is(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
+    if (strcmp(token_record_get(rq->catalog, token_id).name, entry->name) == 0)
         removal = revoke_former_self(rq->manager, entry);
     const char *role = manages ? "manager" : json_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
@@ -396,11 +398,14 @@ void route_join(struct api_request *rq)
     struct node entry;
     char token_id[NAME_MAX_BYTES];
     bool storage = json_text_is(rq->body, "role", "storage");
-    json_t *token = tokens_find(rq, json_text(rq->body, "secret"));
-    TEXT_SET(token_id, json_text(token, "key"));
-    if (token && take_applicant(rq, json_text(rq->body, "host"), &a) &&
-        token_admits(rq, token, &a, storage) && check_dns_name(rq, &a, storage) &&
-        check_reinstallation(rq, token, &a, storage) &&
+    struct token_record token;
+    if (!tokens_find(rq, json_text(rq->body, "secret"), &token))
+        return;
+
+    TEXT_SET(token_id, token.id);
+    if (take_applicant(rq, json_text(rq->body, "host"), &a) &&
+        token_admits(rq, &token, &a, storage) && check_dns_name(rq, &a, storage) &&
+        check_reinstallation(rq, &token, &a, storage) &&
         take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
         admit_host(rq, &a, &entry, token_id);
 }

@@ -38,85 +38,73 @@ static int64_t now_s(const struct manager *m)
     return (int64_t)(io_wall_clock(m->reactor) / NS_PER_S);
 }
 
-static bool is_expired(const json_t *record, int64_t at_s)
+static bool is_expired(const struct token_record *record, int64_t at_s)
 {
-    json_int_t expires_s = json_integer_value(json_object_get(record, "expires_s"));
-    return expires_s && expires_s <= at_s;
-}
-
-static bool is_site(const char *role)
-{
-    return strcmp(role, "site") == 0;
+    return record->expires_s && record->expires_s <= at_s;
 }
 
 /* Such a token admits a program to the API, and lets no host join. */
-static bool is_bearer(const char *role)
+static bool is_bearer(enum token_role role)
 {
-    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0 || is_site(role);
+    return role == TOKEN_VIEWER || role == TOKEN_OPERATOR || role == TOKEN_SITE;
 }
 
 /* The members used_by and public_key describe the latest host, and earlier_keys has the others. A
  * leader of version 0.2 therefore admits no second host. */
-unsigned tokens_uses_left(const json_t *token)
+unsigned tokens_uses_left(const struct token_record *token)
 {
-    uint64_t n_uses = max_u64(json_count(token, "uses"), 1);
-    uint64_t n_used = json_array_size(json_object_get(token, "earlier_keys")) +
-                      (json_object_get(token, "used_by") != NULL);
+    uint64_t n_uses = max_u64(token->n_uses, 1);
+    uint64_t n_used = json_array_size(token->earlier_keys) + (token->used_by != NULL);
     return (unsigned)(n_uses - min_u64(n_used, n_uses));
 }
 
-bool tokens_has_admitted(const json_t *token, const char *public_key)
+bool tokens_has_admitted(const struct token_record *token, const char *public_key)
 {
-    return json_text_is(token, "public_key", public_key) ||
-           json_has_text(json_object_get(token, "earlier_keys"), public_key);
+    return (token->public_key && strcmp(token->public_key, public_key) == 0) ||
+           json_has_text(token->earlier_keys, public_key);
 }
 
 int tokens_use(struct catalog *c, const char *id, const char *host, const char *public_key)
 {
-    const json_t *token = catalog_get(c, "token", id);
-    if (tokens_has_admitted(token, public_key))
+    struct token_record token = token_record_get(c, id);
+    if (tokens_has_admitted(&token, public_key))
         return 0;
-    assert(tokens_uses_left(token) > 0);
-    json_t *earlier = json_array();
-    json_array_extend(earlier, json_object_get(token, "earlier_keys"));
-    json_array_append(earlier, json_object_get(token, "public_key"));
-    return catalog_update(c, "token", id,
-                          json_pack("{ss ss so}", "used_by", host, "public_key", public_key,
-                                    "earlier_keys", earlier));
+    assert(tokens_uses_left(&token) > 0);
+
+    json_auto_t *earlier = json_array();
+    json_array_extend(earlier, token.earlier_keys);
+    if (token.public_key)
+        json_array_append_new(earlier, json_string(token.public_key));
+    token.earlier_keys = earlier;
+    token.used_by = host;
+    token.public_key = public_key;
+    return token_record_save(c, id, &token);
 }
 
-static json_t *describe(const json_t *record)
+static json_t *describe(const struct token_record *record)
 {
     char expires[32];
     struct tm tm;
-    time_t at = json_integer_value(json_object_get(record, "expires_s"));
+    time_t at = record->expires_s;
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s, s:o*}", "id", json_text(record, "key"),
-                     "role", json_text(record, "role"), "expires_at", ends ? expires : NULL,
-                     "used_by", json_string_value(json_object_get(record, "used_by")), "name",
-                     json_string_value(json_object_get(record, "name")), "created_by",
-                     json_text(record, "created_by"), "uses_left",
-                     is_bearer(json_text(record, "role")) ? NULL
-                                                          : json_integer(tokens_uses_left(record)));
+    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s, s:o*}", "id", record->id, "role",
+                     record->role_name, "expires_at", ends ? expires : NULL, "used_by",
+                     record->used_by, "name", *record->name ? record->name : NULL, "created_by",
+                     record->created_by.name, "uses_left",
+                     is_bearer(record->role) ? NULL : json_integer(tokens_uses_left(record)));
 }
 
 static bool is_full(const struct catalog *c)
 {
-    return json_object_size(catalog_all(c, "token")) >= TOKENS_MAX;
+    return json_object_size(catalog_all(c, TOKEN_KIND)) >= TOKENS_MAX;
 }
 
 static void forget_expired(struct catalog *c, int64_t at_s)
 {
-    const char *key;
-    void *next;
-    json_t *record, *all = catalog_all(c, "token");
-    json_object_foreach_safe(all, next, key, record)
-    {
-        char id[ID_BYTES];
-        TEXT_SET(id, key);
-        if (is_expired(record, is_full(c) ? at_s : at_s - KEEP_EXPIRED_S))
-            catalog_delete(c, "token", id);
-    }
+    struct token_record record;
+    for (struct catalog_cursor at = {0}; token_record_next(c, &at, &record);)
+        if (is_expired(&record, is_full(c) ? at_s : at_s - KEEP_EXPIRED_S))
+            catalog_delete(c, TOKEN_KIND, record.id);
 }
 
 struct host_history tokens_host_history(const struct book *book, const char *name)
@@ -142,14 +130,15 @@ static json_t *keys_to_json(const struct join_token *t)
     return keys;
 }
 
-static void add_token(struct api_request *rq, const char *role, const char *name, int64_t life_s)
+static void add_token(struct api_request *rq, enum token_role role, const char *name,
+                      int64_t life_s)
 {
     const struct manager *m = rq->manager;
     char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
-    struct join_token t = {.storage = strcmp(role, "storage") == 0};
+    struct join_token t = {.storage = role == TOKEN_STORAGE};
     struct host_history host = tokens_host_history(m->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
-    if (!principals_fill_token(m, is_site(role) ? NULL : name, &t)) {
+    if (!principals_fill_token(m, role == TOKEN_SITE ? NULL : name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
@@ -159,43 +148,51 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     join_token_secret(&t, secret);
     join_token_format(&t, text);
     struct secret_hash hash = hash_secret(secret);
-    json_int_t expires_s = life_s ? now_s(m) + life_s : 0;
     forget_expired(rq->catalog, now_s(m));
-    if (is_full(rq->catalog) ||
-        catalog_update(rq->catalog, "token", hash.id,
-                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i, s:s, s:o*, s:o*}", "created_by",
-                                 request_party(rq).text, "name", name, "hash", hash.text, "role",
-                                 role, "expires_s", expires_s, "n_keys", (int)host.n_keys,
-                                 "created_by_key", request_party(rq).key, "manager_keys",
-                                 is_bearer(role) ? NULL : keys_to_json(&t), "uses",
-                                 json_copy(json_object_get(rq->body, "uses")))) < 0) {
+
+    struct party caller = request_party(rq);
+    json_auto_t *manager_keys = is_bearer(role) ? NULL : keys_to_json(&t);
+    struct token_record record = token_record_get(rq->catalog, hash.id);
+    record.hash = hash.text;
+    record.role = role;
+    record.name = name;
+    record.expires_s = life_s ? now_s(m) + life_s : 0;
+    record.created_by = (struct record_author){caller.text, caller.key};
+    record.n_uses = json_count(rq->body, "uses");
+    record.n_keys = host.n_keys;
+    record.manager_keys = manager_keys;
+    if (is_full(rq->catalog) || token_record_save(rq->catalog, hash.id, &record) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
                  "--revoke");
         return;
     }
-    json_t *reply = describe(catalog_get(rq->catalog, "token", hash.id));
+
+    record = token_record_get(rq->catalog, hash.id);
+    json_t *reply = describe(&record);
     json_object_set_new(reply, "token",
-                        json_string(is_bearer(role) && !is_site(role) ? secret : text));
+                        json_string(is_bearer(role) && role != TOKEN_SITE ? secret : text));
     api_reply_when_durable(rq, 201, reply);
 }
 
 void route_create_token(struct api_request *rq)
 {
-    const char *role = "storage", *name = NULL;
+    const char *role_name = "storage", *name = NULL;
     json_int_t life_s = 0, n_uses = 1;
-    if ((rq->body && json_unpack(rq->body, "{s?s, s?s, s?I, s?I !}", "role", &role, "name", &name,
-                                 "life_seconds", &life_s, "uses", &n_uses) < 0) ||
-        life_s < 0 || life_s > LIFE_MAX_S)
+    bool is_valid =
+        !rq->body || json_unpack(rq->body, "{s?s, s?s, s?I, s?I !}", "role", &role_name, "name",
+                                 &name, "life_seconds", &life_s, "uses", &n_uses) == 0;
+    enum token_role role = token_role_parse(role_name);
+    if (!is_valid || life_s < 0 || life_s > LIFE_MAX_S)
         api_fail(rq, 400, "invalid",
                  "a token takes only a role, a name, uses and life_seconds, which must not exceed "
                  "10 years");
-    else if (name && (!parse_is_valid_name(name) || (is_bearer(role) && !is_site(role))))
+    else if (name && (!parse_is_valid_name(name) || (is_bearer(role) && role != TOKEN_SITE)))
         api_fail(rq, 400, "invalid",
                  "only a token for a host or a site can have a name; " NAME_RULE);
-    else if (is_site(role) && !name)
+    else if (role == TOKEN_SITE && !name)
         api_fail(rq, 400, "invalid", "a token for a site needs the name of that site; add --name");
-    else if (is_site(role) && book_settings(rq->manager->book).level < MIRROR_LEVEL)
+    else if (role == TOKEN_SITE && book_settings(rq->manager->book).level < MIRROR_LEVEL)
         api_fail(rq, 409, "refused", "a mirror needs format level 2; run `qbd cluster upgrade`");
     else if (n_uses < 1 || n_uses > USES_MAX)
         api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
@@ -204,7 +201,7 @@ void route_create_token(struct api_request *rq)
                  "only a token for hosts, without a name, has a number of uses");
     else if (is_bearer(role))
         add_token(rq, role, name, life_s);
-    else if (strcmp(role, "storage") == 0 || strcmp(role, "client") == 0)
+    else if (role == TOKEN_STORAGE || role == TOKEN_CLIENT)
         add_token(rq, role, name, life_s ? life_s : JOIN_LIFE_S);
     else
         api_fail(rq, 400, "invalid",
@@ -213,52 +210,53 @@ void route_create_token(struct api_request *rq)
 
 void route_list_tokens(struct api_request *rq)
 {
-    const char *key;
-    json_t *record, *list = json_array(), *all = catalog_all(rq->catalog, "token");
-    json_object_foreach(all, key, record) {
-        if (!is_expired(record, now_s(rq->manager)))
-            json_array_append_new(list, describe(record));
-    }
+    struct token_record record;
+    json_t *list = json_array();
+    for (struct catalog_cursor at = {0}; token_record_next(rq->catalog, &at, &record);)
+        if (!is_expired(&record, now_s(rq->manager)))
+            json_array_append_new(list, describe(&record));
     api_reply(rq, 200, list);
 }
 
 void route_revoke_token(struct api_request *rq)
 {
-    if (!catalog_get(rq->catalog, "token", rq->argument)) {
+    if (!token_record_get(rq->catalog, rq->argument).exists) {
         api_fail(rq, 404, "not_found",
                  "no token has this id; qbd cluster token --list shows the ids");
         return;
     }
-    if (proposal_store(rq, "token", rq->argument, NULL))
+    if (proposal_store(rq, TOKEN_KIND, rq->argument, NULL))
         api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
 }
 
-json_t *tokens_find(struct api_request *rq, const char *secret)
+bool tokens_find(struct api_request *rq, const char *secret, struct token_record *ret)
 {
     /* The time of the comparison depends only on the hash, which does not reveal the secret. */
     struct secret_hash hash = hash_secret(secret);
-    json_t *record = catalog_get(rq->catalog, "token", hash.id);
-    if (!json_text_is(record, "hash", hash.text) ||
-        revocation_ends_token(rq->manager->book, record))
+    *ret = token_record_get(rq->catalog, hash.id);
+    if (strcmp(ret->hash, hash.text) != 0 || revocation_ends_token(rq->manager->book, ret))
         api_fail(rq, 401, "token_unknown",
                  "the cluster does not know this token, or it was revoked, or a manager, its "
                  "creator or a host that has used it was removed; create a new one with qbd "
                  "cluster token");
-    else if (is_expired(record, now_s(rq->manager)))
+    else if (is_expired(ret, now_s(rq->manager)))
         api_fail(rq, 401, "token_expired",
                  "the token has expired; create a new one with qbd cluster token");
     else
-        return record;
-    return NULL;
+        return true;
+    return false;
 }
 
 void route_check_token(struct api_request *rq)
 {
     rq->without_event = true;
-    json_t *record = tokens_find(rq, json_text(rq->body, "token"));
-    if (is_bearer(json_text(record, "role")))
-        api_reply(rq, 200, describe(record));
-    else if (record)
+    struct token_record record;
+    if (!tokens_find(rq, json_text(rq->body, "token"), &record))
+        return;
+
+    if (is_bearer(record.role))
+        api_reply(rq, 200, describe(&record));
+    else
         api_fail(
             rq, 403, "forbidden",
             "this token can only join a host; create one with qbd cluster token --role viewer");

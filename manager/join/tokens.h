@@ -3,15 +3,16 @@
 #ifndef QBD_MANAGER_JOIN_TOKENS_H
 #define QBD_MANAGER_JOIN_TOKENS_H
 
+#include "manager/catalog/token_record.h"
 #include "manager/join/join.h"
 
-/* Returns the record of the unexpired token with this secret, or fails the request. */
-json_t *tokens_find(struct api_request *rq, const char *secret);
+/* Finds the unexpired token with this secret, or fails the request. */
+bool tokens_find(struct api_request *rq, const char *secret, struct token_record *ret);
 
 /* Returns the number of further hosts that a join token admits. */
-unsigned tokens_uses_left(const json_t *token);
+unsigned tokens_uses_left(const struct token_record *token);
 /* Returns true if this key has joined with the token, and may therefore repeat its request. */
-bool tokens_has_admitted(const json_t *token, const char *public_key);
+bool tokens_has_admitted(const struct token_record *token, const char *public_key);
 /* Records that a host joins with the token. Returns the result of catalog_update(). */
 MUST_USE int tokens_use(struct catalog *c, const char *id, const char *host,
                         const char *public_key);

@@ -354,10 +354,9 @@ void route_list_mirrors(struct api_request *rq)
 
 static bool has_token_for(const struct api_request *rq, const char *site)
 {
-    const char *id;
-    json_t *token;
-    json_object_foreach(catalog_all(rq->catalog, "token"), id, token)
-        if (json_text_is(token, "role", "site") && json_text_is(token, "name", site))
+    struct token_record token;
+    for (struct catalog_cursor at = {0}; token_record_next(rq->catalog, &at, &token);)
+        if (token.role == TOKEN_SITE && strcmp(token.name, site) == 0)
             return true;
     return false;
 }

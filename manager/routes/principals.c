@@ -90,17 +90,18 @@ void principals_announce_and_reply(struct api_request *rq, const char *name, uns
     operation_sync(&a->op, announce);
 }
 
-bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token)
+bool principals_record(struct api_request *rq, const struct node *entry,
+                       const struct token_record *token)
 {
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
     struct party caller = request_party(rq);
     json_t *changes = json_pack("{so}", "node", book_node_to_json(entry));
     if (is_new)
-        json_object_update_new(
-            changes,
-            json_pack("{ss ss}", "created_by", token ? json_text(token, "created_by") : caller.text,
-                      "created_by_key", token ? json_text(token, "created_by_key") : caller.key));
+        json_object_update_new(changes, json_pack("{ss ss}", "created_by",
+                                                  token ? token->created_by.name : caller.text,
+                                                  "created_by_key",
+                                                  token ? token->created_by.key : caller.key));
     if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
         return false;
     book_merge(m->book, entry);

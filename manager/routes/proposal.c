@@ -12,6 +12,7 @@
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
+#include "manager/catalog/token_record.h"
 #include "manager/control/mirror.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/schedule/template.h"
@@ -269,12 +270,12 @@ static void describe_template(struct outlook *o, const char *name)
 static bool admits_site(const struct outlook *o, const json_t *tokens, const char *site)
 {
     const char *id;
-    json_t *token;
-    json_object_foreach((json_t *)tokens, id, token) {
-        uint64_t expires_s = json_count(token, "expires_s");
-        bool has_expired = expires_s && expires_s <= record_now_s(o->manager->reactor);
-        if (json_text_is(token, "role", "site") && json_text_is(token, "name", site) &&
-            !has_expired)
+    json_t *json;
+    int64_t now_s = (int64_t)record_now_s(o->manager->reactor);
+    json_object_foreach((json_t *)tokens, id, json) {
+        struct token_record token = token_record_decode(json);
+        bool has_expired = token.expires_s && token.expires_s <= now_s;
+        if (token.role == TOKEN_SITE && strcmp(token.name, site) == 0 && !has_expired)
             return true;
     }
     return false;
@@ -316,7 +317,7 @@ static void describe_mirror(struct outlook *o, const struct mirror_record *mirro
 
 static void describe_mirrors(struct outlook *o)
 {
-    json_auto_t *mirrors = list_records(o, MIRROR_KIND), *tokens = list_records(o, "token");
+    json_auto_t *mirrors = list_records(o, MIRROR_KIND), *tokens = list_records(o, TOKEN_KIND);
     json_t *json;
     const char *key;
     json_object_foreach(mirrors, key, json) {

@@ -4,6 +4,7 @@
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
 #include "base/api/join_token.h"
+#include "manager/catalog/token_record.h"
 #include "manager/control/rules.h"
 #include "manager/routes/proposal.h"
 #include "manager/routes/router.h"
@@ -20,7 +21,8 @@ void principals_announce_and_reply(struct api_request *rq, const char *name, uns
                                    json_t *json);
 /* Adds or updates a principal, whose creator is the caller or that of `token`, unless it is NULL.
  * It ends the request if it returns false. */
-bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token);
+bool principals_record(struct api_request *rq, const struct node *entry,
+                       const struct token_record *token);
 
 /* Sets all but the secret of a zeroed token. The manager of the host `name`, which may be NULL, is
  * the last resort. Returns false if other hosts cannot reach the API. */

@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See token_record.h. */
+#include "manager/catalog/token_record.h"
+
+static const char *const roles[] = {
+    [TOKEN_STORAGE] = "storage",   [TOKEN_CLIENT] = "client", [TOKEN_VIEWER] = "viewer",
+    [TOKEN_OPERATOR] = "operator", [TOKEN_SITE] = "site",     [TOKEN_UNKNOWN] = NULL,
+};
+
+const struct field token_record_fields[] = {
+    {FIELD("key", token_record, id)},
+    {FIELD("hash", token_record, hash)},
+    {FIELD("role", token_record, role), .names = roles, .unknown = TOKEN_UNKNOWN},
+    {FIELD("role", token_record, role_name)},
+    {FIELD("name", token_record, name)},
+    {FIELD("expires_s", token_record, expires_s)},
+    {FIELD("created_by", token_record, created_by.name)},
+    {FIELD("created_by_key", token_record, created_by.key)},
+    {FIELD("uses", token_record, n_uses)},
+    {FIELD("n_keys", token_record, n_keys)},
+    {FIELD_AS(FIELD_JSON_ARRAY, "manager_keys", token_record, manager_keys)},
+    {FIELD("used_by", token_record, used_by), .optional = true},
+    {FIELD("public_key", token_record, public_key), .optional = true},
+    {FIELD_AS(FIELD_JSON_ARRAY, "earlier_keys", token_record, earlier_keys)},
+    {0},
+};
+
+struct token_record token_record_decode(const json_t *json)
+{
+    struct token_record record = {.exists = json != NULL};
+    fields_decode(token_record_fields, json, &record);
+    return record;
+}
+
+struct token_record token_record_get(const struct catalog *c, const char *key)
+{
+    return token_record_decode(catalog_get(c, TOKEN_KIND, key));
+}
+
+bool token_record_next(const struct catalog *c, struct catalog_cursor *at, struct token_record *ret)
+{
+    *ret = token_record_decode(catalog_next(c, TOKEN_KIND, at));
+    return ret->exists;
+}
+
+int token_record_save(struct catalog *c, const char *key, const struct token_record *record)
+{
+    struct token_record stored = token_record_get(c, key);
+    return catalog_update(c, TOKEN_KIND, key, fields_diff(token_record_fields, &stored, record));
+}
+
+enum token_role token_role_parse(const char *name)
+{
+    enum token_role role = TOKEN_STORAGE;
+    while (role < TOKEN_UNKNOWN && strcmp(roles[role], name) != 0)
+        role++;
+    return role;
+}
