@@ -3,7 +3,7 @@
  *
  * The inventory lives as long as the manager. All other knowledge belongs to one term of
  * leadership, and is forgotten when that term ends. Except for those of leader.c, the functions
- * are only for use during a term. The caller owns returned JSON, unless it is a record.
+ * are only for use during a term. The caller owns returned JSON.
  *
  * Each line of files calls only itself and the lines below it:
  *
@@ -24,6 +24,7 @@
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/host_record.h"
+#include "manager/catalog/node_record.h"
 #include "manager/catalog/record.h"
 #include "manager/catalog/volume_record.h"
 #include "manager/view/health/health.h"
@@ -356,10 +357,11 @@ void nodes_load(struct manager *m);
 void nodes_register(struct manager *m); /* Copies the book to the catalog. */
 /* Returns the host that has the turn to restart, or NULL. The name belongs to the catalog. */
 const char *nodes_restarting_host(const struct catalog *c);
-/* Like catalog_get() and catalog_update() for a node's record. node_save() only logs an error. */
-json_t *node_record(const struct manager *m, const struct uuid *identity);
-MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
-void node_save(struct manager *m, const struct node *n, json_t *changes);
+/* Like node_record_get() and node_record_save(). node_save() only logs an error. */
+struct node_record node_record(const struct manager *m, const struct uuid *identity);
+MUST_USE int node_update(struct manager *m, const struct uuid *identity,
+                         const struct node_record *record);
+void node_save(struct manager *m, const struct node *n, const struct node_record *record);
 void node_remove(struct manager *m, const struct uuid *identity);
 /* Removes a host's key, and adds the consequences to `removal` (revocation.h). */
 void node_revoke(struct manager *m, const struct node *key, json_t *removal);
@@ -372,7 +374,7 @@ void disk_watch_tick(struct manager *m);
  * once the leader has decided whether this disk replaces it or is a copy of it (M18). */
 struct inventory_node *disk_unchecked_former(const struct manager *m,
                                              const struct inventory_node *disk);
-struct incidents disk_incidents(const json_t *record);
+struct incidents disk_incidents(const struct node_record *record);
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */

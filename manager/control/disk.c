@@ -6,7 +6,7 @@ struct inventory_node *disk_unchecked_former(const struct manager *m,
                                              const struct inventory_node *disk)
 {
     struct uuid former = inventory_disk_summary(disk).former_identity;
-    if (uuid_is_zero(&former) || json_flag(node_record(m, &disk->node.identity), "former"))
+    if (uuid_is_zero(&former) || node_record(m, &disk->node.identity).has_checked_former)
         return NULL;
     struct inventory_node *old = inventory_find_node(m->inventory, &former);
     return old && old != disk && !inventory_is_removed(old) ? old : NULL;
@@ -26,36 +26,37 @@ static bool disk_is_overdue(const struct manager *m, const struct inventory_node
     return since_ns && manager_now(m) - since_ns >= settings_heal_after_ns(m);
 }
 
-struct incidents disk_incidents(const json_t *record)
+struct incidents disk_incidents(const struct node_record *record)
 {
-    return (struct incidents){(uint32_t)json_count(record, "incidents"),
-                              json_count(record, "incident_s")};
+    return (struct incidents){(uint32_t)record->n_incidents, record->incident_s};
 }
 
-static const char *class_of(json_t *record, const struct inventory_node *disk)
+static const char *class_of(const struct node_record *record, const struct inventory_node *disk)
 {
-    const char *saved = json_text_or(json_object_get(record, "drive"), "class", NULL);
-    return json_text_or(record, "class",
-                        disk->drive.disk_class[0] ? disk->drive.disk_class : saved);
+    if (record->disk_class)
+        return record->disk_class;
+    return disk->drive.disk_class[0] ? disk->drive.disk_class : record->drive.disk_class;
 }
 
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
 {
-    json_t *record = node_record(m, &disk->node.identity);
+    struct node_record record = node_record(m, &disk->node.identity);
     struct host_record host = host_record_get(m->term.catalog, disk->node.host);
     const char *rack = host.rack ? host.rack : "";
     return (struct health_disk){
-        .draining = json_flag(record, "draining"),
-        .lost = json_flag(record, "lost"),
+        .draining = record.is_draining,
+        .lost = record.is_lost,
         .gone = disk_is_gone(m, disk),
         .overdue = disk_is_overdue(m, disk),
         .unchecked = disk_unchecked_former(m, disk) != NULL,
-        .n_incidents = incidents_count(disk_incidents(record), record_now_s(m->reactor)),
+        .n_incidents = incidents_count(disk_incidents(&record), record_now_s(m->reactor)),
         .usual_incidents = m->term.usual_incidents,
-        .incident = json_text(record, "incident"),
+        .incident = record.incident,
         .maintenance = host.maintenance.is_set || host.restarting.is_set,
-        .drive = json_object_get(record, "drive"),
-        .disk_class = class_of(record, disk),
+        .directory = record.drive.directory,
+        .device = record.drive.device,
+        .serial = record.drive.serial,
+        .disk_class = class_of(&record, disk),
         .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
 }
 

@@ -18,17 +18,18 @@
 static void save_stamps(struct manager *m, const struct inventory_node *disk,
                         struct managed_disk *d)
 {
-    json_t *saved = json_object_get(node_record(m, &disk->node.identity), "stamps");
+    struct node_record record = node_record(m, &disk->node.identity);
     bool due = manager_now(m) - d->stamps_saved_ns >= m->timing.stamps_ns;
     for (uint32_t i = 0; i < disk->n_shards; i++)
         due |= disk->shard[i].stamp.incarnation >
-               catalog_stamp_decode(json_array_get(saved, i)).incarnation;
+               catalog_stamp_decode(json_array_get(record.stamps, i)).incarnation;
     if (!due)
         return;
-    json_t *stamps = json_array();
+    json_auto_t *stamps = json_array();
     for (uint32_t i = 0; i < disk->n_shards; i++)
         json_array_append_new(stamps, catalog_stamp_encode(&disk->shard[i].stamp));
-    node_save(m, &disk->node, json_pack("{so}", "stamps", stamps));
+    record.stamps = stamps;
+    node_save(m, &disk->node, &record);
     d->stamps_saved_ns = manager_now(m);
 }
 
@@ -36,22 +37,31 @@ static void save_stamps(struct manager *m, const struct inventory_node *disk,
 static void save_drive(struct manager *m, const struct inventory_node *disk)
 {
     const struct drive *d = &disk->drive;
-    json_t *saved = json_object_get(node_record(m, &disk->node.identity), "drive");
-    if (!d->directory[0] || (saved && (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST)))
+    struct node_record record = node_record(m, &disk->node.identity);
+    const struct node_drive *saved = &record.drive;
+    if (!d->directory[0] ||
+        (saved->exists && (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST)))
         return;
-    json_t *drive = json_pack("{so so so ss}", "directory", json_lossy_string(d->directory),
-                              "device", json_lossy_string(d->device), "serial",
-                              json_lossy_string(d->serial), "class", d->disk_class);
-    if (!json_equal(drive, saved))
-        node_save(m, &disk->node, json_pack("{sO}", "drive", drive));
-    json_decref(drive);
+
+    bool is_same_drive = strcmp(saved->directory, d->directory) == 0 &&
+                         strcmp(saved->device, d->device) == 0 &&
+                         strcmp(saved->serial, d->serial) == 0;
+    if (is_same_drive && saved->disk_class && strcmp(saved->disk_class, d->disk_class) == 0)
+        return;
+
+    record.drive = (struct node_drive){.exists = true,
+                                       .directory = d->directory,
+                                       .device = d->device,
+                                       .serial = d->serial,
+                                       .disk_class = d->disk_class};
+    node_save(m, &disk->node, &record);
 }
 
 static void send_class(struct manager *m, const struct inventory_node *disk)
 {
-    const char *name = json_text(node_record(m, &disk->node.identity), "class");
+    const char *name = node_record(m, &disk->node.identity).disk_class;
     for (uint32_t i = 0; i < disk->n_shards; i++)
-        TEXT_SET(collector_notice(m->collector, disk, i)->disk_class, name);
+        TEXT_SET(collector_notice(m->collector, disk, i)->disk_class, name ? name : "");
 }
 
 /* M18: a disk that went back in time replaces its former self, unless that one still answers. */
@@ -73,7 +83,9 @@ static void check_former(struct manager *m, const struct inventory_node *disk,
     if (!answers) {
         MARK("manager: a restored disk replaces its former identity");
         log_warning("disk %s has gone back in time; replacing all its replicas", old->node.name);
-        node_save(m, &old->node, json_pack("{sb sb}", "lost", true, "replaced", true));
+        struct node_record former = node_record(m, &old->node.identity);
+        former.is_lost = former.is_replaced = true;
+        node_save(m, &old->node, &former);
     } else if (disk_count_groups(m, &disk->node.identity) == 0) {
         MARK("manager: a copied disk is refused");
         struct why text;
@@ -86,7 +98,10 @@ static void check_former(struct manager *m, const struct inventory_node *disk,
             &(struct event){.severity = "warning", .code = "copy_refused", .message = text.text});
         node_remove(m, &disk->node.identity);
     }
-    node_save(m, &disk->node, json_pack("{sb}", "former", true));
+
+    struct node_record record = node_record(m, &disk->node.identity);
+    record.has_checked_former = true;
+    node_save(m, &disk->node, &record);
 }
 
 /* Returns a phrase or NULL. An outage that ends with an orderly restart is no incident. */
@@ -120,12 +135,16 @@ static void check_incidents(struct manager *m, const struct inventory_node *disk
     d->was_cut_off = false;
     if (!incident || disk_facts(m, disk).maintenance)
         return;
-    struct incidents past = disk_incidents(node_record(m, &disk->node.identity));
+    struct node_record record = node_record(m, &disk->node.identity);
+    struct incidents past = disk_incidents(&record);
     struct incidents all = incidents_add(past, record_now_s(m->reactor));
-    if (all.n != past.n || all.last_s != past.last_s)
-        node_save(m, &disk->node,
-                  json_pack("{sI sI ss}", "incidents", (json_int_t)all.n, "incident_s",
-                            (json_int_t)all.last_s, "incident", incident));
+    if (all.n == past.n && all.last_s == past.last_s)
+        return;
+
+    record.n_incidents = all.n;
+    record.incident_s = all.last_s;
+    record.incident = incident;
+    node_save(m, &disk->node, &record);
 }
 
 static void follow_judgment(struct manager *m, const struct inventory_node *disk,
@@ -190,8 +209,8 @@ static void watch_disk(struct manager *m, const struct inventory_node *disk, str
             memset(d->limit, 0, sizeof d->limit);
         for (uint32_t i = 0; i < disk->n_shards; i++)
             note_limit(&disk->shard[i].summary, manager_now(m), &d->limit[i]);
-    } else if (json_flag(node_record(m, identity), "replaced") &&
-               disk_count_groups(m, identity) == 0 && !rule_find_last_copy(m, disk)) {
+    } else if (node_record(m, identity).is_replaced && disk_count_groups(m, identity) == 0 &&
+               !rule_find_last_copy(m, disk)) {
         node_remove(m, identity);
     }
     check_incidents(m, disk, d);
@@ -208,11 +227,12 @@ static uint32_t median_of_incidents(const struct manager *m)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
     uint32_t *counts = must_calloc(disks->n + 1, sizeof *counts), n = 0;
-    for (uint32_t i = 0; i < disks->n; i++)
-        if (!inventory_is_removed(disks->at[i]))
-            counts[n++] =
-                incidents_count(disk_incidents(node_record(m, &disks->at[i]->node.identity)),
-                                record_now_s(m->reactor));
+    for (uint32_t i = 0; i < disks->n; i++) {
+        if (inventory_is_removed(disks->at[i]))
+            continue;
+        struct node_record record = node_record(m, &disks->at[i]->node.identity);
+        counts[n++] = incidents_count(disk_incidents(&record), record_now_s(m->reactor));
+    }
     qsort(counts, n, sizeof *counts, compare_counts);
     /* The lower median keeps two bad disks out of four from excusing each other. */
     uint32_t median = counts[n > 0 ? (n - 1) / 2 : 0];

@@ -5,24 +5,25 @@
  * every host that is down for a late one. */
 #include "manager/control/control.h"
 
-#include "base/util/uuid.h"
 #include "manager/control/rules.h"
 
 #define PATIENCE_NS (10 * NS_PER_S)
 
 static bool lacks_removals(const struct manager *m, const struct uuid *daemon)
 {
-    char key[37];
-    json_t *record = catalog_get(m->term.catalog, "node", uuid_format(daemon, key));
-    return record && json_count(record, "removals") != book_removals(m->book);
+    struct node_record record = node_record(m, daemon);
+    return record.exists && record.removals != book_removals(m->book);
 }
 
 void late_note_informed(struct manager *m, const struct uuid *daemon)
 {
+    if (!manager_leads(m) || !lacks_removals(m, daemon))
+        return;
+
     /* The record exists, so the catalog has room for it. */
-    if (manager_leads(m) && lacks_removals(m, daemon))
-        (void)!node_update(m, daemon,
-                           json_pack("{sI}", "removals", (json_int_t)book_removals(m->book)));
+    struct node_record record = node_record(m, daemon);
+    record.removals = book_removals(m->book);
+    (void)!node_update(m, daemon, &record);
 }
 
 /* Returns an object whose keys are the hosts with a late daemon of the selected kinds. */

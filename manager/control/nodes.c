@@ -6,16 +6,16 @@
 #include "manager/control/control.h"
 #include "manager/control/revocation.h"
 
-json_t *node_record(const struct manager *m, const struct uuid *identity)
+struct node_record node_record(const struct manager *m, const struct uuid *identity)
 {
     char key[37];
-    return catalog_get(m->term.catalog, "node", uuid_format(identity, key));
+    return node_record_get(m->term.catalog, uuid_format(identity, key));
 }
 
-int node_update(struct manager *m, const struct uuid *identity, json_t *changes)
+int node_update(struct manager *m, const struct uuid *identity, const struct node_record *record)
 {
     char key[37];
-    return catalog_update(m->term.catalog, "node", uuid_format(identity, key), changes);
+    return node_record_save(m->term.catalog, uuid_format(identity, key), record);
 }
 
 static void warn_full(struct manager *m, const struct node *n)
@@ -24,10 +24,18 @@ static void warn_full(struct manager *m, const struct node *n)
         log_warning("the catalog has no room for %s; delete unused volumes", n->name);
 }
 
-void node_save(struct manager *m, const struct node *n, json_t *changes)
+void node_save(struct manager *m, const struct node *n, const struct node_record *record)
 {
-    if (node_update(m, &n->identity, changes) < 0)
+    if (node_update(m, &n->identity, record) < 0)
         warn_full(m, n);
+}
+
+static void save_entry(struct manager *m, const struct node *n)
+{
+    json_auto_t *entry = book_node_to_json(n);
+    struct node_record record = node_record(m, &n->identity);
+    record.node = entry;
+    node_save(m, n, &record);
 }
 
 /* The rack of the join applies until an operator sets another one, and again in a new catalog. */
@@ -46,11 +54,10 @@ static void take_rack(struct manager *m, const struct node *n)
  * records, not even from the catalog. */
 static void merge_records(struct manager *m)
 {
-    json_t *records = catalog_all(m->term.catalog, "node"), *record;
-    const char *key;
+    struct node_record record;
     struct node n;
-    json_object_foreach(records, key, record)
-        if (!book_node_from_json(json_object_get(record, "node"), &n))
+    for (struct catalog_cursor at = {0}; node_record_next(m->term.catalog, &at, &record);)
+        if (!book_node_from_json(record.node, &n))
             book_take(m->book, &n, BOOK_HEARSAY);
     m->term.has_loaded_nodes = book_gate_state(book_gate(m->book)) == BOOK_GATE_OPEN;
 }
@@ -62,7 +69,7 @@ static void revoke_key(struct manager *m, const struct node *key, json_t *remova
     revocation_of_key(m, key, removal);
     for (uint32_t i = 0; book_get(m->book, i, &n); i++)
         if (uuid_equal(&n.identity, &key->identity) || principal_is_operator_of(&n, key))
-            node_save(m, &n, json_pack("{so}", "node", book_node_to_json(&n)));
+            save_entry(m, &n);
 }
 
 /* R8: a revocation has the same consequences if it comes through the book, as that of qbd cluster
@@ -73,8 +80,7 @@ static void follow_revocations(struct manager *m)
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (n.principal.role < PRINCIPAL_STORAGE ||
             !principal_find(m->book, (const void *)n.principal.key, &key) ||
-            !(key.flags & NODE_REMOVED) ||
-            json_flag(json_object_get(node_record(m, &n.identity), "node"), "removed"))
+            !(key.flags & NODE_REMOVED) || json_flag(node_record(m, &n.identity).node, "removed"))
             continue;
         json_auto_t *removal = revocation_new(key.name);
         revoke_key(m, &key, removal);
@@ -93,9 +99,9 @@ void nodes_register(struct manager *m)
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n))
             take_rack(m, &n);
-        else if (!node_record(m, &n.identity) && !(n.flags & NODE_REMOVED))
+        else if (!node_record(m, &n.identity).exists && !(n.flags & NODE_REMOVED))
             log_info("%s on host %s has joined the cluster", n.name, n.host);
-        node_save(m, &n, json_pack("{so}", "node", book_node_to_json(&n)));
+        save_entry(m, &n);
     }
 }
 
@@ -115,16 +121,14 @@ void node_revoke(struct manager *m, const struct node *key, json_t *removal)
 
 void nodes_load(struct manager *m)
 {
-    json_t *records = catalog_all(m->term.catalog, "node"), *record;
-    const char *key;
+    struct node_record record;
     merge_records(m);
-    json_object_foreach(records, key, record) {
+    for (struct catalog_cursor at = {0}; node_record_next(m->term.catalog, &at, &record);) {
         struct node n;
-        if (book_node_from_json(json_object_get(record, "node"), &n))
+        if (book_node_from_json(record.node, &n))
             continue;
-        json_t *stamps = json_object_get(record, "stamps");
         for (uint32_t i = 0; n.role == ROLE_REPLICA && i < INVENTORY_SHARDS_MAX; i++) {
-            struct stamp stamp = catalog_stamp_decode(json_array_get(stamps, i));
+            struct stamp stamp = catalog_stamp_decode(json_array_get(record.stamps, i));
             if (stamp.incarnation)
                 collector_seed_stamp(m->collector, &n.identity, i, &stamp);
         }

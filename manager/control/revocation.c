@@ -96,24 +96,30 @@ static void delete_tokens(struct catalog *catalog, const struct creator *c, json
     }
 }
 
-static void list_made(json_t *records, const struct creator *c, json_t *names)
+static void list_users(const struct catalog *catalog, const struct creator *c, json_t *names)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(records, key, record) {
-        const json_t *node = json_object_get(record, "node");
-        const char *name = node ? json_text(node, "name") : key;
-        bool is_itself = !node && !c->key && strcmp(name, c->text + strlen("user ")) == 0;
-        if (!json_flag(node, "removed") && !is_itself && has_made(c, record))
+    const char *name;
+    json_t *user;
+    json_object_foreach(catalog_all(catalog, USER_KIND), name, user) {
+        bool is_itself = !c->key && strcmp(name, c->text + strlen("user ")) == 0;
+        if (!is_itself && has_made(c, user))
             json_array_append_new(names, json_string(name));
     }
+}
+
+static void list_admitted(const struct catalog *catalog, const struct creator *c, json_t *names)
+{
+    struct node_record record;
+    for (struct catalog_cursor at = {0}; node_record_next(catalog, &at, &record);)
+        if (!json_flag(record.node, "removed") && is_named(c, record.created_by))
+            json_array_append_new(names, json_string(json_text(record.node, "name")));
 }
 
 static void revoke_creator(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
     delete_tokens(catalog, c, removal);
-    list_made(catalog_all(catalog, USER_KIND), c, json_object_get(removal, "users"));
-    list_made(catalog_all(catalog, "node"), c, json_object_get(removal, "admitted"));
+    list_users(catalog, c, json_object_get(removal, "users"));
+    list_admitted(catalog, c, json_object_get(removal, "admitted"));
 }
 
 static struct why join_names(const json_t *names)

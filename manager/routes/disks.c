@@ -14,14 +14,13 @@ static bool check_expected(struct api_request *rq, const struct inventory_node *
 }
 
 /* Like node_update(). It ends the request if it returns false. */
-static bool update_disk(struct api_request *rq, const struct inventory_node *disk, json_t *changes)
+static bool update_disk(struct api_request *rq, const struct inventory_node *disk,
+                        const struct node_record *record)
 {
     char key[37];
-    json_auto_t *owned = changes;
     uuid_format(&disk->node.identity, key);
-    return proposal_check(rq, (struct proposal){.kind = "node", .key = key, .changes = changes}) &&
-           request_check_stored(rq,
-                                node_update(rq->manager, &disk->node.identity, json_incref(owned)));
+    json_auto_t *changes = node_record_changes(rq->manager->term.catalog, key, record);
+    return proposal_store(rq, NODE_KIND, key, changes);
 }
 
 void route_change_disk(struct api_request *rq)
@@ -35,7 +34,9 @@ void route_change_disk(struct api_request *rq)
         api_fail(rq, 400, "invalid", "cannot change disk %s: " CLASS_RULE, disk->node.name);
         return;
     }
-    if (!update_disk(rq, disk, json_pack("{ss}", "class", name)))
+    struct node_record record = node_record(rq->manager, &disk->node.identity);
+    record.disk_class = name;
+    if (!update_disk(rq, disk, &record))
         return;
     view_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_disk(&v.in, disk));
@@ -70,10 +71,14 @@ static void set_mark(struct operation *op, const struct inventory_node *disk, bo
 {
     struct manager *m = op->manager;
     const char *mark = is_lost(op) ? "lost" : "draining";
-    json_t *changes = json_pack("{sb}", mark, on);
+    struct node_record record = node_record(m, &disk->node.identity);
+    if (is_lost(op))
+        record.is_lost = on;
+    else
+        record.is_draining = on;
     if (!on) /* Otherwise the manager would go on emptying an unreliable disk. */
-        json_object_set_new(changes, "incidents", json_null());
-    if (!update_disk(op->rq, disk, changes))
+        record.n_incidents = 0;
+    if (!update_disk(op->rq, disk, &record))
         return;
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
     api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, is_lost(op)));

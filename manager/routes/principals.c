@@ -96,13 +96,13 @@ bool principals_record(struct api_request *rq, const struct node *entry,
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
     struct party caller = request_party(rq);
-    json_t *changes = json_pack("{so}", "node", book_node_to_json(entry));
+    json_auto_t *encoded = book_node_to_json(entry);
+    struct node_record record = node_record(m, &entry->identity);
+    record.node = encoded;
     if (is_new)
-        json_object_update_new(changes, json_pack("{ss ss}", "created_by",
-                                                  token ? token->created_by.name : caller.text,
-                                                  "created_by_key",
-                                                  token ? token->created_by.key : caller.key));
-    if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
+        record.created_by =
+            token ? token->created_by : (struct record_author){caller.text, caller.key};
+    if (!request_check_stored(rq, node_update(m, &entry->identity, &record)))
         return false;
     book_merge(m->book, entry);
     nodes_register(m);

@@ -90,15 +90,16 @@ static const struct label *label_of(const struct outlook *o, const struct manage
 static struct disk_outlook foresee_disk(const struct outlook *o, const struct inventory_node *disk)
 {
     char id[37];
-    const json_t *record = find_record(o, "node", uuid_format(&disk->node.identity, id));
-    const char *class = json_text(record, "class");
-    if (!*class)
+    struct node_record record =
+        node_record_decode(find_record(o, NODE_KIND, uuid_format(&disk->node.identity, id)));
+    const char *class = record.disk_class;
+    if (!class)
         class = disk_facts(o->manager, disk).disk_class;
 
     const char *rack = host_record_decode(find_record(o, HOST_KIND, disk->node.host)).rack;
     struct disk_outlook d = {.rack = rack ? rack : ""};
     d.is_member = !inventory_is_removed(disk) && disk != o->proposal->removed_disk;
-    d.stays = d.is_member && !json_flag(record, "draining") && !json_flag(record, "lost");
+    d.stays = d.is_member && !record.is_draining && !record.is_lost;
     d.takes_data = d.stays && !class_is_witness(class);
     return d;
 }

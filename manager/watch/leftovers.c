@@ -169,9 +169,10 @@ static void survey_join(struct survey *s, const struct node *host)
     if (!manages && (has_daemon(&m->inventory->frontends, host->host) ||
                      has_daemon(&m->inventory->disks, host->host)))
         return;
-    json_t *record = catalog_get(m->term.catalog, "node", uuid_format(&host->identity, id));
-    json_t *entry = note(s, id, LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
-    json_put_text(entry, "owner", json_text_or(record, "created_by", "an operator"));
+    const char *owner = node_record(m, &host->identity).created_by.name;
+    json_t *entry =
+        note(s, uuid_format(&host->identity, id), LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
+    json_put_text(entry, "owner", *owner ? owner : "an operator");
     json_put_flag(entry, "manages", manages);
 }
 

@@ -381,8 +381,9 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     health_count(o, "volumes", n_volumes);
     static const char *const keys[] = {"directory", "device", "serial"};
     struct health_disk marks = disk_marks(in, disk);
+    const char *texts[] = {marks.directory, marks.device, marks.serial};
     for (size_t i = 0; i < ARRAY_LEN(keys); i++)
-        json_object_set_new(o, keys[i], json_text_or_null(json_text_or(marks.drive, keys[i], "")));
+        json_object_set_new(o, keys[i], json_text_or_null(texts[i] ? texts[i] : ""));
     json_object_set_new(o, "class", json_text_or_null(marks.disk_class ? marks.disk_class : ""));
     if (disk->up) {
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));

@@ -16,11 +16,11 @@ struct health_disk {
     bool gone;      /* It has been silent for heal-after. */
     bool overdue;   /* It has been impaired for heal-after. */
     bool unchecked; /* It has gone back in time, and may be the copy of another disk (M18). */
-    uint32_t n_incidents, usual_incidents; /* Its own, and the median of all disks. */
-    const char *incident;                  /* A phrase about the last one. */
-    const char *rack;                      /* May be NULL. */
-    json_t *drive;          /* Its last known directory, device and serial, or NULL. */
-    const char *disk_class; /* NULL if it is unknown. */
+    uint32_t n_incidents, usual_incidents;   /* Its own, and the median of all disks. */
+    const char *incident;                    /* A phrase about the last one. */
+    const char *rack;                        /* May be NULL. */
+    const char *directory, *device, *serial; /* Its last known ones. They may be NULL. */
+    const char *disk_class;                  /* NULL if it is unknown. */
 };
 
 /* The first state that applies is the disk's state (docs/reference/health.md#disk-states). */
