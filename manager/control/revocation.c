@@ -5,9 +5,9 @@
 #include <stdio.h>
 
 #include "base/rpc/principal.h"
+#include "manager/catalog/user_record.h"
 #include "manager/control/control.h"
 #include "manager/history/events.h"
-#include "manager/login/sessions.h"
 
 struct creator {
     const struct book *book;
@@ -71,14 +71,6 @@ static bool is_named(const struct creator *c, struct record_author author)
     return uuid_equal(&n.identity, &c->key->identity) || principal_is_operator_of(&n, c->key);
 }
 
-static bool has_made(const struct creator *c, const json_t *record)
-{
-    return is_named(c, (struct record_author){json_text(record, "created_by"),
-                                              json_text(record, "created_by_key")}) ||
-           is_named(c, (struct record_author){json_text(record, "password_by"),
-                                              json_text(record, "password_by_key")});
-}
-
 static void delete_tokens(struct catalog *catalog, const struct creator *c, json_t *removal)
 {
     struct token_record token;
@@ -98,12 +90,11 @@ static void delete_tokens(struct catalog *catalog, const struct creator *c, json
 
 static void list_users(const struct catalog *catalog, const struct creator *c, json_t *names)
 {
-    const char *name;
-    json_t *user;
-    json_object_foreach(catalog_all(catalog, USER_KIND), name, user) {
-        bool is_itself = !c->key && strcmp(name, c->text + strlen("user ")) == 0;
-        if (!is_itself && has_made(c, user))
-            json_array_append_new(names, json_string(name));
+    struct user_record user;
+    for (struct catalog_cursor at = {0}; user_record_next(catalog, &at, &user);) {
+        bool is_itself = !c->key && strcmp(user.name, c->text + strlen("user ")) == 0;
+        if (!is_itself && (is_named(c, user.created_by) || is_named(c, user.password_by)))
+            json_array_append_new(names, json_string(user.name));
     }
 }
 

@@ -3,7 +3,6 @@
 #include "manager/login/sessions.h"
 
 #include "base/tls/pki.h"
-#include "manager/catalog/record.h"
 
 static_assert(SESSION_TOKEN_DIGITS + 1 == PKI_DIGEST_TEXT_BYTES, "a token is a digest's text");
 
@@ -15,12 +14,12 @@ static struct session_token digest_of(const void *data, size_t len)
     return result;
 }
 
-static json_t *user_of(const json_t *session, struct reactor *r, const struct catalog *c)
+static struct user_record user_of(const json_t *session, struct reactor *r, const struct catalog *c)
 {
-    json_t *user = catalog_get(c, USER_KIND, json_text(session, "user"));
-    bool valid = io_now(r) < json_count(session, "expires_ns") &&
-                 json_text_is(user, "hash", json_text(session, "hash"));
-    return valid ? user : NULL;
+    struct user_record user = user_record_get(c, json_text(session, "user"));
+    bool valid =
+        io_now(r) < json_count(session, "expires_ns") && json_text_is(session, "hash", user.hash);
+    return valid ? user : user_record_decode(NULL);
 }
 
 /* Forgets the sessions that have ended, and makes room for another one of this user. */
@@ -33,7 +32,7 @@ static void make_room(struct sessions *s, struct reactor *r, const struct catalo
     unsigned n = 0;
     json_object_foreach_safe(s->by_digest, next, key, session)
     {
-        if (!user_of(session, r, c))
+        if (!user_of(session, r, c).exists)
             json_object_del(s->by_digest, key);
         else if (json_text_is(session, "user", user) && n++ == 0)
             oldest = key;
@@ -52,14 +51,14 @@ struct session_token sessions_begin(struct sessions *s, struct reactor *r, const
         s->by_digest = json_object();
     make_room(s, r, c, user);
     json_object_set_new(s->by_digest, digest_of(token.text, strlen(token.text)).text,
-                        json_pack("{ss ss sI}", "user", user, "hash",
-                                  json_text(catalog_get(c, USER_KIND, user), "hash"), "expires_ns",
+                        json_pack("{ss ss sI}", "user", user, "hash", user_record_get(c, user).hash,
+                                  "expires_ns",
                                   (json_int_t)(io_now(r) + (uint64_t)SESSION_LIFE_S * NS_PER_S)));
     return token;
 }
 
-json_t *sessions_find(const struct sessions *s, struct reactor *r, const struct catalog *c,
-                      const char *token)
+struct user_record sessions_find(const struct sessions *s, struct reactor *r,
+                                 const struct catalog *c, const char *token)
 {
     return user_of(json_object_get(s->by_digest, digest_of(token, strlen(token)).text), r, c);
 }

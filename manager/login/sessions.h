@@ -7,11 +7,8 @@
 #ifndef QBD_MANAGER_LOGIN_SESSIONS_H
 #define QBD_MANAGER_LOGIN_SESSIONS_H
 
-#include "manager/catalog/catalog.h"
+#include "manager/catalog/user_record.h"
 
-/* The record of a user has its name as the key, and the members role, hash, created_s,
- * created_by and password_by. */
-#define USER_KIND "user"
 #define SESSION_TOKEN_DIGITS 64u
 #define SESSION_LIFE_S (12 * 3600u)
 /* A further login ends the user's oldest session. */
@@ -29,9 +26,9 @@ struct sessions {
 /* Begins a session of a user of the catalog, and returns its secret token. */
 struct session_token sessions_begin(struct sessions *s, struct reactor *r, const struct catalog *c,
                                     const char *user);
-/* Returns the record of the token's user, or NULL if the token has no valid session. */
-json_t *sessions_find(const struct sessions *s, struct reactor *r, const struct catalog *c,
-                      const char *token);
+/* Returns the record of the token's user. `exists` is false if it has no valid session. */
+struct user_record sessions_find(const struct sessions *s, struct reactor *r,
+                                 const struct catalog *c, const char *token);
 void sessions_end(struct sessions *s, const char *token);
 void sessions_clear(struct sessions *s);
 

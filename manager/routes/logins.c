@@ -48,22 +48,29 @@ void logins_free(struct logins *l)
     free(l);
 }
 
-/* Returns API_ANONYMOUS unless a user can have this role. */
-static enum api_role parse_role(const char *role)
+static enum api_role api_role_of(enum user_role role)
 {
-    if (strcmp(role, "operator") == 0)
-        return API_OPERATOR;
-    if (strcmp(role, "csi") == 0)
+    switch (role) {
+    case USER_VIEWER:
+        return API_VIEWER;
+    case USER_CSI:
         return API_CSI;
-    return strcmp(role, "viewer") == 0 ? API_VIEWER : API_ANONYMOUS;
+    case USER_OPERATOR:
+        return API_OPERATOR;
+    case USER_NONE:
+    case USER_UNKNOWN:
+        break;
+    }
+    return API_ANONYMOUS;
 }
 
 void logins_identify(struct api_request *rq)
 {
     struct manager *m = rq->manager;
-    const json_t *user = sessions_find(&m->logins->sessions, m->reactor, rq->catalog, rq->session);
-    rq->role = parse_role(json_text(user, "role"));
-    TEXT_SET(rq->user_name, json_text(user, "key"));
+    struct user_record user =
+        sessions_find(&m->logins->sessions, m->reactor, rq->catalog, rq->session);
+    rq->role = api_role_of(user.role);
+    TEXT_SET(rq->user_name, user.name);
 }
 
 /* Returns true if rq->password.hash is ready. Otherwise it ends this pass of the request. */
@@ -94,7 +101,7 @@ static json_t *describe_session(const struct api_request *rq, const char *name)
 {
     char cluster[37];
     return json_pack("{ss ss ss so}", "name", name, "role",
-                     json_text(catalog_get(rq->catalog, USER_KIND, name), "role"), "cluster",
+                     user_record_get(rq->catalog, name).role_name, "cluster",
                      uuid_format(book_cluster(rq->manager->book), cluster), "managers",
                      describe_managers(rq->manager));
 }
@@ -127,14 +134,14 @@ static bool admit_attempt(struct api_request *rq)
 }
 
 /* An unknown name is not recorded, because it may be a password in the wrong field. */
-static void refuse_login(struct api_request *rq, const json_t *user)
+static void refuse_login(struct api_request *rq, const struct user_record *user)
 {
     struct manager *m = rq->manager;
     struct logins *l = m->logins;
     struct why text;
     if (throttle_take(&l->failure_events, "", manager_now(m))) {
         why_set(&text, "a login as %s from %s has failed",
-                user ? json_text(user, "key") : "an unknown user", rq->address);
+                user->exists ? user->name : "an unknown user", rq->address);
         if (l->n_unrecorded_failures)
             why_append(&text, "%" PRIu64 " more have failed since the last such event",
                        l->n_unrecorded_failures);
@@ -172,16 +179,16 @@ void route_log_in(struct api_request *rq)
     if (!request_unpack(rq, "{ss ss}", "name", &name, "password", &password) ||
         (!rq->password.hash[0] && !admit_attempt(rq)))
         return;
-    const json_t *user = catalog_get(rq->catalog, USER_KIND, name);
+    struct user_record user = user_record_get(rq->catalog, name);
     char expected[sizeof rq->password.hash];
-    TEXT_SET(expected, json_text(user, "hash"));
+    TEXT_SET(expected, user.hash);
     /* An unknown name costs a hash too, so that the time does not reveal which names exist. */
     if (strlen(password) <= PASSWORD_MAX_BYTES && !request_hash(rq, password, expected))
         return;
     if (expected[0] && CRYPTO_memcmp(expected, rq->password.hash, sizeof expected) == 0)
         accept_login(rq, name);
     else
-        refuse_login(rq, user);
+        refuse_login(rq, &user);
 }
 
 static bool request_check_session(struct api_request *rq)
@@ -209,37 +216,38 @@ void route_log_out(struct api_request *rq)
 
 /* ---- users ---- */
 
-static json_t *describe_user(const json_t *user)
+static json_t *describe_user(const struct user_record *user)
 {
-    return json_pack("{ss ss ss so}", "name", json_text(user, "key"), "role",
-                     json_text(user, "role"), "created_by", json_text(user, "created_by"),
-                     "created_at", record_show_time(json_count(user, "created_s")));
+    return json_pack("{ss ss ss so}", "name", user->name, "role", user->role_name, "created_by",
+                     user->created_by.name, "created_at", record_show_time(user->created_s));
 }
 
 void route_list_users(struct api_request *rq)
 {
-    const char *name;
-    json_t *user, *list = json_array(), *all = catalog_all(rq->catalog, USER_KIND);
-    json_object_foreach(all, name, user)
-        json_array_append_new(list, describe_user(user));
+    struct user_record user;
+    json_t *list = json_array();
+    for (struct catalog_cursor at = {0}; user_record_next(rq->catalog, &at, &user);)
+        json_array_append_new(list, describe_user(&user));
     api_reply(rq, 200, health_sort(list));
 }
 
-/* Sets the password of a user, and applies `changes`, whose reference it takes. */
+/* Saves the record of a user with the hash of this password. */
 static void store_user(struct api_request *rq, unsigned status, const char *name,
-                       const char *password, json_t *changes)
+                       const char *password, struct user_record user)
 {
     if (strlen(password) < PASSWORD_MIN_BYTES || strlen(password) > PASSWORD_MAX_BYTES) {
         api_fail(rq, 400, "invalid", "a password must have %u to %u characters", PASSWORD_MIN_BYTES,
                  PASSWORD_MAX_BYTES);
-    } else if (request_hash(rq, password, "")) {
-        json_object_set_new(changes, "hash", json_string(rq->password.hash));
-        if (request_check_stored(
-                rq, catalog_update(rq->catalog, USER_KIND, name, json_incref(changes))))
-            api_reply_when_durable(rq, status,
-                                   describe_user(catalog_get(rq->catalog, USER_KIND, name)));
+        return;
     }
-    json_decref(changes);
+    if (!request_hash(rq, password, ""))
+        return;
+
+    user.hash = rq->password.hash;
+    if (!request_check_stored(rq, user_record_save(rq->catalog, name, &user)))
+        return;
+    user = user_record_get(rq->catalog, name);
+    api_reply_when_durable(rq, status, describe_user(&user));
 }
 
 void route_add_user(struct api_request *rq)
@@ -248,24 +256,27 @@ void route_add_user(struct api_request *rq)
     if (!request_unpack(rq, "{ss ss ss}", "name", &name, "password", &password, "role", &role) ||
         !request_check_name(rq, "user", name))
         return;
-    if (parse_role(role) == API_ANONYMOUS)
+
+    struct party caller = request_party(rq);
+    struct user_record user = user_record_get(rq->catalog, name);
+    user.role = user_role_parse(role);
+    user.created_by = (struct record_author){caller.text, caller.key};
+    user.created_s = record_now_s(rq->manager->reactor);
+    if (user.role == USER_UNKNOWN)
         api_fail(rq, 400, "invalid", "the role of a user must be operator, csi or viewer");
-    else if (catalog_get(rq->catalog, USER_KIND, name))
+    else if (user.exists)
         api_fail(rq, 409, "name_taken",
                  "the user %s exists; `qbd user password %s` sets another password", name, name);
     else if (json_object_size(catalog_all(rq->catalog, USER_KIND)) >= USERS_MAX)
         api_fail(rq, 507, "no_space", "a cluster can have at most %u users; delete one first",
                  USERS_MAX);
     else
-        store_user(rq, 201, name, password,
-                   json_pack("{ss ss ss sI}", "role", role, "created_by_key", request_party(rq).key,
-                             "created_by", request_party(rq).text, "created_s",
-                             (json_int_t)record_now_s(rq->manager->reactor)));
+        store_user(rq, 201, name, password, user);
 }
 
 static bool request_check_user(struct api_request *rq)
 {
-    if (catalog_get(rq->catalog, USER_KIND, rq->argument))
+    if (user_record_get(rq->catalog, rq->argument).exists)
         return true;
     api_fail(rq, 404, "not_found", "there is no user %s; see `qbd user list`", rq->argument);
     return false;
@@ -274,10 +285,13 @@ static bool request_check_user(struct api_request *rq)
 void route_set_password(struct api_request *rq)
 {
     const char *password;
-    if (request_check_user(rq) && request_unpack(rq, "{ss}", "password", &password))
-        store_user(rq, 200, rq->argument, password,
-                   json_pack("{ss ss}", "password_by_key", request_party(rq).key, "password_by",
-                             request_party(rq).text));
+    if (!request_check_user(rq) || !request_unpack(rq, "{ss}", "password", &password))
+        return;
+
+    struct party caller = request_party(rq);
+    struct user_record user = user_record_get(rq->catalog, rq->argument);
+    user.password_by = (struct record_author){caller.text, caller.key};
+    store_user(rq, 200, rq->argument, password, user);
 }
 
 void route_delete_user(struct api_request *rq)

@@ -16,7 +16,7 @@ static struct session_token log_in(const char *user)
 
 static const char *user_of(struct session_token token)
 {
-    return json_text(sessions_find(&sessions, t.reactor, t.catalog, token.text), "key");
+    return sessions_find(&sessions, t.reactor, t.catalog, token.text).name;
 }
 
 TEST(a_session_expires_although_it_is_used)
