@@ -10,9 +10,8 @@
  * Invariant: a voter gets at most one CREATE, because a second one could erase its promises (M7).
  * A leader durably claims the record first, and only that term may use the claim. */
 #include "base/util/uuid.h"
+#include "manager/catalog/uncreated_record.h"
 #include "manager/control/rules.h"
-
-#define KIND "uncreated"
 
 struct founder_key {
     char text[37];
@@ -27,42 +26,39 @@ static struct founder_key key_of(struct uuid member)
 }
 
 /* A recovery of the catalog may have lost the claim. */
-static bool is_unclaimed(const struct manager *m, const json_t *record)
+static bool is_unclaimed(const struct manager *m, const struct uncreated_record *record)
 {
-    return record && !json_flag(record, "claimed") &&
-           json_count(record, "recoveries") == m->term.recoveries;
+    return record->exists && !record->is_claimed && record->recoveries == m->term.recoveries;
 }
 
 int founder_reserve(struct manager *m, struct uuid *voter)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(m->term.catalog, KIND), key, record) {
+    struct uncreated_record record;
+    for (struct catalog_cursor at = {0}; uncreated_record_next(m->term.catalog, &at, &record);) {
         struct uuid shared;
-        if (uuid_parse(key, &shared) == 0 && uuid_same_disk(&shared, voter) &&
-            is_unclaimed(m, record)) {
+        if (uuid_parse(record.identity, &shared) == 0 && uuid_same_disk(&shared, voter) &&
+            is_unclaimed(m, &record)) {
             memcpy(voter->b, shared.b, MEMBER_POSITION_BYTE);
             return 0;
         }
     }
-    return catalog_update(m->term.catalog, KIND, key_of(*voter).text,
-                          json_pack("{sI}", "recoveries", (json_int_t)m->term.recoveries));
+
+    record = uncreated_record_get(m->term.catalog, key_of(*voter).text);
+    record.recoveries = m->term.recoveries;
+    return uncreated_record_save(m->term.catalog, key_of(*voter).text, &record);
 }
 
 void founders_prune(struct manager *m)
 {
-    const char *key;
-    json_t *record;
-    void *next;
-    json_object_foreach_safe(catalog_all(m->term.catalog, KIND), next, key, record)
-    {
+    struct uncreated_record record;
+    for (struct catalog_cursor at = {0}; uncreated_record_next(m->term.catalog, &at, &record);) {
         struct uuid shared;
         struct node disk;
-        bool is_removed = uuid_parse(key, &shared) == 0 && book_find(m->book, &shared, &disk) &&
-                          (disk.flags & NODE_REMOVED);
-        if ((is_removed || !is_unclaimed(m, record)) &&
-            catalog_is_durable(m->term.catalog, KIND, key))
-            catalog_delete(m->term.catalog, KIND, key);
+        bool is_removed = uuid_parse(record.identity, &shared) == 0 &&
+                          book_find(m->book, &shared, &disk) && (disk.flags & NODE_REMOVED);
+        if ((is_removed || !is_unclaimed(m, &record)) &&
+            catalog_is_durable(m->term.catalog, UNCREATED_KIND, record.identity))
+            catalog_delete(m->term.catalog, UNCREATED_KIND, record.identity);
     }
 }
 
@@ -71,8 +67,11 @@ static bool is_uncreated(const struct managed_group *g, const struct uuid *voter
     const struct manager *m = g->manager;
     struct founder_key key = key_of(*voter);
     const json_t *sent = json_object_get(m->term.founders, key.text);
-    return sent ? !json_object_get(sent, group_key(g->id).text)
-                : is_unclaimed(m, catalog_get(m->term.catalog, KIND, key.text));
+    if (sent)
+        return !json_object_get(sent, group_key(g->id).text);
+
+    struct uncreated_record record = uncreated_record_get(m->term.catalog, key.text);
+    return is_unclaimed(m, &record);
 }
 
 /* A disk counts as unreliable for a day. Meanwhile, a witness would fill up for an absent copy. */
@@ -107,11 +106,14 @@ static bool claim(struct manager *m, const char *key)
     if (!term->founders)
         term->founders = json_object();
     if (!json_object_get(term->founders, key)) {
-        if (catalog_update(term->catalog, KIND, key, json_pack("{sb}", "claimed", true)) < 0)
+        struct uncreated_record record = uncreated_record_get(term->catalog, key);
+        record.is_claimed = true;
+        if (uncreated_record_save(term->catalog, key, &record) < 0)
             return false;
         json_object_set_new(term->founders, key, json_object());
     }
-    return !catalog_get(term->catalog, KIND, key) || catalog_is_durable(term->catalog, KIND, key);
+    return !uncreated_record_get(term->catalog, key).exists ||
+           catalog_is_durable(term->catalog, UNCREATED_KIND, key);
 }
 
 /* The voter begins with an empty log, so its label must lack all that the entries have added. */
