@@ -8,11 +8,11 @@
 #include <stdlib.h>
 
 #include "base/util/must.h"
+#include "manager/catalog/watch_record.h"
 #include "manager/history/conditions.h"
 #include "manager/view/inventory/reach.h"
 #include "manager/watch/watch.h"
 
-#define WATCH_KIND "watch"
 #define ACCOUNT_KEPT_NS (20 * NS_PER_S) /* After a manager has begun to lead. */
 #define PAUSE_NS (10 * NS_PER_S)        /* A longer time between two ticks is not watched. */
 #define RENEW_S 60u
@@ -141,32 +141,38 @@ static const json_t *choose_account(const struct outage_watch *w)
     return w->account;
 }
 
-static bool store(struct manager *m, const char *key, uint64_t at_s)
+static bool store_led(struct manager *m, uint64_t at_s)
 {
-    return catalog_update(m->term.catalog, WATCH_KIND, "cluster",
-                          json_pack("{sI}", key, (json_int_t)at_s)) == 0;
+    struct watch_record stored = watch_record_get(m->term.catalog);
+    stored.led_s = at_s;
+    return watch_record_save(m->term.catalog, &stored) == 0;
+}
+
+static bool store_outage(struct manager *m, uint64_t at_s)
+{
+    struct watch_record stored = watch_record_get(m->term.catalog);
+    stored.outage_s = at_s;
+    return watch_record_save(m->term.catalog, &stored) == 0;
 }
 
 static void record(struct outage_watch *w, uint64_t now_s)
 {
     struct manager *m = w->manager;
-    const json_t *stored = catalog_get(m->term.catalog, WATCH_KIND, "cluster");
+    struct watch_record stored = watch_record_get(m->term.catalog);
     const json_t *account =
         manager_now(m) - w->leaderless_ns < ACCOUNT_KEPT_NS ? choose_account(w) : NULL;
-    uint64_t led_s = json_count(stored, "led_s"), told_s = json_count(stored, "outage_s");
+    uint64_t led_s = stored.led_s, told_s = stored.outage_s;
     uint64_t since_s = json_count(account, "since_s"), until_s = json_count(account, "until_s");
     uint64_t n = json_count(account, "volumes");
     struct why text;
     /* A stored time may be in the future, if a clock was wrong. */
-    if ((now_s < led_s || now_s >= led_s + RENEW_S) && store(m, "led_s", now_s) &&
-        now_s > led_s + GAP_S)
+    if ((now_s < led_s || now_s >= led_s + RENEW_S) && store_led(m, now_s) && now_s > led_s + GAP_S)
         add_event(m,
                   (struct event){.severity = "warning",
                                  .code = "log_gap",
                                  .message = "no manager led the cluster, so events may be missing"},
                   led_s, now_s);
-    if (!account || (since_s <= told_s && told_s <= until_s + GAP_S) ||
-        !store(m, "outage_s", until_s))
+    if (!account || (since_s <= told_s && told_s <= until_s + GAP_S) || !store_outage(m, until_s))
         return;
     why_set(&text,
             "%" PRIu64 " %s unavailable and no manager led; disks that did not answer %s: %s", n,
