@@ -450,9 +450,10 @@ static void start_restore(struct api_request *rq)
         return;
     }
     snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
-    json_t *record = json_pack("{so sI}", "request", json_deep_copy(rq->body), "created_s",
-                               (json_int_t)record_now_s(rq->manager->reactor));
-    if (request_check_stored(rq, catalog_update(rq->catalog, RESTORE_KIND, id, record)))
+    struct restore_record record = restore_record_get(rq->catalog, id);
+    record.request = rq->body;
+    record.created_s = record_now_s(rq->manager->reactor);
+    if (request_check_stored(rq, restore_record_save(rq->catalog, id, &record)))
         api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
 }
 

@@ -237,15 +237,15 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
     return job;
 }
 
-struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs, const json_t *record)
+struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs,
+                                           const struct restore_record *record)
 {
-    struct backup_job *job =
-        backup_job_add(jobs, json_deep_copy(json_object_get(record, "request")), 0);
+    struct backup_job *job = backup_job_add(jobs, json_deep_copy(record->request), 0);
     TEXT_SET(job->run, job->id);
-    TEXT_SET(job->id, json_text(record, "key"));
-    job->created_s = json_count(record, "created_s");
+    TEXT_SET(job->id, record->id);
+    job->created_s = record->created_s;
     snprintf(job->variable, sizeof job->variable, "QBD_RESTORE_RUN=%.16s %.63s", job->run,
-             json_text(record, "checkpoint"));
+             record->checkpoint);
     return job;
 }
 

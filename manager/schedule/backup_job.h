@@ -9,6 +9,7 @@
 
 #include "base/proto/membership.h"
 #include "base/io/io.h"
+#include "manager/catalog/restore_record.h"
 #include "manager/schedule/launcher.h"
 
 /* It limits the jobs of the API that make progress, and the stalled jobs of each target. */
@@ -81,7 +82,8 @@ MUST_USE int backup_request_check(json_t *request, struct why *why);
  * Without BACKUP_SCHEDULED, the result is valid until the next iteration of the reactor. */
 struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags);
 /* Queues a new run of the job with this record (restore_job.h). */
-struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs, const json_t *record);
+struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs,
+                                           const struct restore_record *record);
 /* A running job ends later, and may still succeed. Does nothing if the job has ended. */
 void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason);
 /* Gives up a scheduled or recorded job, and cancels it unless it has ended. */

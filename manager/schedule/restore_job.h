@@ -1,13 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Keeps unfinished restore jobs in the catalog, so that each leader runs them
- * (docs/internals/backup-format.md#restore-jobs). The key of a record is the job's id. Its members
- * are request, created_s and checkpoint, which is a text that one run leaves for the next one. */
+ * (docs/internals/backup-format.md#restore-jobs). */
 #ifndef QBD_MANAGER_SCHEDULE_RESTORE_JOB_H
 #define QBD_MANAGER_SCHEDULE_RESTORE_JOB_H
 
 #include "manager/schedule/scheduler.h"
-
-#define RESTORE_KIND "restore"
 
 /* Queues a job for each record without one, and deletes the records of the jobs that have ended. */
 void restore_jobs_reconcile(struct scheduler *s, struct catalog *c);
