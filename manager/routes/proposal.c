@@ -217,17 +217,19 @@ static void add_schedule(json_t *subject, const char *name, json_t *settings)
     json_object_set(json_object_get(subject, "schedules"), name, settings);
 }
 
-/* Returns the template that the schedule follows, or NULL. */
-static const json_t *find_template(const struct outlook *o, const struct schedule *s)
+/* Returns the template that the schedule follows. It may not exist. */
+static struct template_record find_template(const struct outlook *o, const struct schedule *s)
 {
-    const json_t *template = find_record(o, TEMPLATE_KIND, s->name);
-    return *s->template_tag && json_text_is(template, "tag", s->template_tag) ? template : NULL;
+    struct template_record template =
+        template_record_decode(find_record(o, TEMPLATE_KIND, s->name));
+    bool is_followed = *s->template_tag && strcmp(template.tag, s->template_tag) == 0;
+    return is_followed ? template : template_record_decode(NULL);
 }
 
 /* A schedule that follows a template is about to get the template's settings. */
 static json_t *settings_of(const struct outlook *o, const struct schedule *s)
 {
-    json_t *settings = json_copy(json_object_get(find_template(o, s), "request"));
+    json_t *settings = json_copy(find_template(o, s).request);
     if (!settings)
         settings =
             json_pack("{so sI sI ss ss}", "every", json_sprintf("%" PRIu64 "s", s->every_s), "keep",
@@ -249,7 +251,7 @@ static void describe_schedules(struct outlook *o, const char *template)
         if (!schedule_read(record, &s))
             continue;
         json_auto_t *settings = settings_of(o, &s);
-        o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s) &&
+        o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s).exists &&
                            find_live_subject(o, s.volume.text);
         for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
             add_schedule(find_live_subject(o, schedule_volume(&s, i).text), s.name, settings);
@@ -260,7 +262,7 @@ static void describe_schedules(struct outlook *o, const char *template)
  * from them, because they cannot be created then. */
 static void describe_template(struct outlook *o, const char *name)
 {
-    json_t *request = json_object_get(find_record(o, TEMPLATE_KIND, name), "request");
+    json_t *request = template_record_decode(find_record(o, TEMPLATE_KIND, name)).request;
     json_t *subject = json_pack("{ss}", "title", "new volumes of the template");
     add_schedule(subject, name, request);
     json_object_set_new(o->state, "template", subject);

@@ -4,14 +4,14 @@
 
 #include <inttypes.h>
 
-static bool follows(const json_t *schedule, const json_t *template)
+static bool follows(const json_t *schedule, const struct template_record *template)
 {
-    return template && json_text_is(schedule, "template_tag", json_text(template, "tag"));
+    return template->exists && json_text_is(schedule, "template_tag", template->tag);
 }
 
 /* It is schedule_check_room() for all volumes of a template, in one pass over the schedules. */
-static int check_room(const struct catalog *c, const json_t *template, uint64_t keep,
-                      struct why *why)
+static int check_room(const struct catalog *c, const struct template_record *template,
+                      uint64_t keep, struct why *why)
 {
     json_auto_t *taken = json_object();
     json_t *record;
@@ -22,7 +22,7 @@ static int check_room(const struct catalog *c, const json_t *template, uint64_t 
             continue;
         for (unsigned i = 0; i < schedule_count_volumes(&s); i++) {
             struct group_key id = schedule_volume(&s, i);
-            struct schedule_key own = schedule_key(id.text, json_text(template, "key"));
+            struct schedule_key own = schedule_key(id.text, template->name);
             uint64_t n = json_count(taken, id.text) + s.keep + SCHEDULE_EXTRA_SNAPSHOTS;
             json_put_count(taken, id.text, n);
             if (n + keep > SCHEDULE_KEEP_MAX &&
@@ -39,27 +39,31 @@ static int check_room(const struct catalog *c, const json_t *template, uint64_t 
 json_t *template_configure(const struct catalog *c, const char *name, json_t *request,
                            uint64_t random, struct why *why)
 {
-    const json_t *old = catalog_get(c, TEMPLATE_KIND, name);
+    struct template_record record = template_record_get(c, name);
     if (json_object_get(request, "volume_ids")) {
         why_set(why, "a template takes no volume_ids");
         return NULL;
     }
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, why);
-    if (!settings || check_room(c, old, json_count(settings, "keep"), why) < 0)
+    if (!settings || check_room(c, &record, json_count(settings, "keep"), why) < 0)
         return NULL;
-    return json_pack("{so so* sI}", "request", json_deep_copy(request), "tag",
-                     old ? NULL : json_sprintf("%016" PRIx64, random), "version",
-                     (json_int_t)json_count(old, "version") + 1);
+
+    char tag[17];
+    snprintf(tag, sizeof tag, "%016" PRIx64, random);
+    if (!record.exists)
+        record.tag = tag;
+    record.request = request;
+    record.version++;
+    return template_record_changes(c, name, &record);
 }
 
-static json_t *apply(const json_t *template, const struct schedule *old, uint64_t now_s,
-                     uint64_t random, struct why *why)
+static json_t *apply(const struct template_record *template, const struct schedule *old,
+                     uint64_t now_s, uint64_t random, struct why *why)
 {
-    json_t *changes =
-        schedule_configure(old, json_object_get(template, "request"), now_s, random, why);
+    json_t *changes = schedule_configure(old, template->request, now_s, random, why);
     if (changes) {
-        json_put_text(changes, "template_tag", json_text(template, "tag"));
-        json_put_count(changes, "template_version", json_count(template, "version"));
+        json_put_text(changes, "template_tag", template->tag);
+        json_put_count(changes, "template_version", template->version);
     }
     return changes;
 }
@@ -67,9 +71,9 @@ static json_t *apply(const json_t *template, const struct schedule *old, uint64_
 json_t *template_apply(const struct catalog *c, const char *name, const struct schedule *old,
                        uint64_t now_s, uint64_t random, struct why *why)
 {
-    const json_t *template = catalog_get(c, TEMPLATE_KIND, name);
-    if (template)
-        return apply(template, old, now_s, random, why);
+    struct template_record template = template_record_get(c, name);
+    if (template.exists)
+        return apply(&template, old, now_s, random, why);
     why_set(why,
             "there is no schedule template with the name %s; see `qbd schedule list --templates`, "
             "or create it with `qbd schedule set --template %s`",
@@ -77,43 +81,41 @@ json_t *template_apply(const struct catalog *c, const char *name, const struct s
     return NULL;
 }
 
-static const json_t *template_of(const struct catalog *c, const struct schedule *s)
+static struct template_record template_of(const struct catalog *c, const struct schedule *s)
 {
-    const json_t *template = catalog_get(c, TEMPLATE_KIND, s->name);
-    return json_text_is(template, "tag", s->template_tag) ? template : NULL;
+    struct template_record template = template_record_get(c, s->name);
+    return strcmp(template.tag, s->template_tag) == 0 ? template : template_record_decode(NULL);
 }
 
 bool template_has_changed(const struct catalog *c, const struct schedule *s)
 {
-    return *s->template_tag && json_count(template_of(c, s), "version") != s->template_version;
+    return *s->template_tag && template_of(c, s).version != s->template_version;
 }
 
 json_t *template_follow(const struct catalog *c, const struct schedule *s, uint64_t now_s)
 {
-    const json_t *template = template_of(c, s);
+    struct template_record template = template_of(c, s);
     struct why why;
-    if (!template)
+    if (!template.exists)
         return json_pack("{sn sn}", "template_tag", "template_version");
-    json_t *changes = apply(template, s, now_s, 0, &why);
+    json_t *changes = apply(&template, s, now_s, 0, &why);
     /* A later version of qbd has set the template. The old settings still protect the volume. */
-    return changes
-               ? changes
-               : json_pack("{sI}", "template_version", (json_int_t)json_count(template, "version"));
+    return changes ? changes : json_pack("{sI}", "template_version", (json_int_t) template.version);
 }
 
 json_t *template_describe(const struct catalog *c, const char *name)
 {
     static const char *const optional[] = {"at", "target", "key_file", "rate_bytes",
                                            "keep_backups"};
-    const json_t *template = catalog_get(c, TEMPLATE_KIND, name);
-    json_t *request = json_object_get(template, "request"), *record;
+    struct template_record template = template_record_get(c, name);
+    json_t *request = template.request, *record;
     json_int_t n_volumes = 0;
     const char *key;
     struct why why;
-    if (!template)
+    if (!template.exists)
         return NULL;
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record)
-        n_volumes += follows(record, template);
+        n_volumes += follows(record, &template);
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, &why);
     json_t *o = json_pack("{ss ss sI sI}", "name", name, "every", json_text(request, "every"),
                           "keep", (json_int_t)json_count(request, "keep"), "volumes", n_volumes);

@@ -1,19 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The record of a template, from which a volume gets a schedule with the same name
- * (docs/internals/cluster.md#schedules). Its kind is "template", its key is its name, and it has:
- *
- *   request  the SCHEDULE_REQUEST (openapi.json), without volume_ids
- *   tag      random digits, which tell it from an earlier template with this name
- *   version  the number of times that it was set
+/* A template, from which a volume gets a schedule with the same name
+ * (docs/internals/cluster.md#schedules).
  *
  * A schedule follows the template whose tag it has. It has its own copy of the settings, so it
  * outlives the template. */
 #ifndef QBD_MANAGER_SCHEDULE_TEMPLATE_H
 #define QBD_MANAGER_SCHEDULE_TEMPLATE_H
 
+#include "manager/catalog/template_record.h"
 #include "manager/schedule/schedule.h"
-
-#define TEMPLATE_KIND "template"
 
 /* Returns the changes of the record for an untrusted request, or NULL if that is not valid or if a
  * volume lacks the room for its snapshots. A new template takes its tag from `random`. */
