@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See conditions.h. A condition's record has the event of its end, in the form of pack_event(). */
+/* See conditions.h. An event that waits has the form of a condition's record. */
 #include "manager/history/conditions.h"
 
 #include <stdio.h>
@@ -26,8 +26,10 @@ static json_t *pack_event(const char *severity, const char *code, const char *te
 {
     char message[EVENT_MESSAGE_BYTES];
     TEXT_SET(message, text);
-    return json_pack("{ss so so ss}", "severity", severity, "code", json_lossy_string(code),
-                     "message", json_lossy_string(message), "volume_id", group_key(volume).text);
+    struct group_key id = group_key(volume);
+    struct condition_record event = {
+        .severity = severity, .code = code, .message = message, .volume_id = id.text};
+    return fields_encode(condition_record_fields, &event);
 }
 
 void conditions_note(struct conditions *all, const struct condition *one)
@@ -44,7 +46,7 @@ void conditions_note(struct conditions *all, const struct condition *one)
 
 bool conditions_have(struct catalog *c, const char *code, const char *subject)
 {
-    return catalog_get(c, CONDITION_KIND, key_of(code, subject).text);
+    return condition_record_get(c, key_of(code, subject).text).exists;
 }
 
 void conditions_drop(struct catalog *c, const char *code, const char *subject)
@@ -57,7 +59,7 @@ void conditions_drop(struct catalog *c, const char *code, const char *subject)
 /* `queue` maps each code to an array of its events. */
 static void enqueue(json_t *queue, json_t *event)
 {
-    const char *code = json_text(event, "code");
+    const char *code = condition_record_decode(event).code;
     if (!json_object_get(queue, code))
         json_object_set_new(queue, code, json_array());
     json_array_append(json_object_get(queue, code), event);
@@ -68,19 +70,17 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
     size_t n = json_array_size(events);
     bool merges = n > CONDITION_EVENTS_MAX;
     for (size_t i = 0; i < (merges ? 1 : n); i++) {
-        const json_t *e = json_array_get(events, i);
+        struct condition_record e = condition_record_decode(json_array_get(events, i));
         struct why text;
         if (merges)
-            why_set(&text, "%.400s (and %zu more events of this kind)", json_text(e, "message"),
-                    n - 1);
+            why_set(&text, "%.400s (and %zu more events of this kind)", e.message, n - 1);
         else
-            why_set(&text, "%s", json_text(e, "message"));
-        events_add(
-            r, c,
-            &(struct event){.severity = json_text(e, "severity"),
-                            .code = json_text(e, "code"),
-                            .message = text.text,
-                            .volume_id = merges ? 0 : group_key_parse(json_text(e, "volume_id"))});
+            why_set(&text, "%s", e.message);
+        events_add(r, c,
+                   &(struct event){.severity = e.severity,
+                                   .code = e.code,
+                                   .message = text.text,
+                                   .volume_id = merges ? 0 : group_key_parse(e.volume_id)});
     }
 }
 
@@ -94,15 +94,16 @@ static bool take_present(struct conditions *all, struct catalog *c, const char *
         json_object_set_new(all->recent, key, json_object());
     json_t *recent = json_object_get(all->recent, key);
     json_put_count(recent, "last_ns", now_ns);
-    if (catalog_get(c, CONDITION_KIND, key))
+    if (condition_record_get(c, key).exists)
         return false;
     if (!json_object_get(recent, "first_ns"))
         json_put_count(recent, "first_ns", now_ns);
     if (!json_flag(one, "urgent") && now_ns < json_count(recent, "first_ns") + CONDITION_DELAY_NS)
         return true;
     /* Without its record, the event would be repeated at each update. */
+    struct condition_record end = condition_record_decode(json_object_get(one, "end"));
     if (json_object_size(catalog_all(c, CONDITION_KIND)) < CONDITIONS_MAX &&
-        catalog_update(c, CONDITION_KIND, key, json_incref(json_object_get(one, "end"))) == 0) {
+        condition_record_save(c, key, &end) == 0) {
         json_put_count(recent, "n_begun", json_count(recent, "n_begun") + 1);
         enqueue(queue, json_object_get(one, "begin"));
     }

@@ -7,9 +7,9 @@
 #ifndef QBD_MANAGER_HISTORY_CONDITIONS_H
 #define QBD_MANAGER_HISTORY_CONDITIONS_H
 
+#include "manager/catalog/condition_record.h"
 #include "manager/history/events.h"
 
-#define CONDITION_KIND "condition"
 #define CONDITIONS_MAX 512u
 /* A condition that is not urgent must last this long, because many are gone within a moment. */
 #define CONDITION_DELAY_NS (2 * NS_PER_S)
