@@ -26,6 +26,7 @@
 #include "manager/catalog/host_record.h"
 #include "manager/catalog/node_record.h"
 #include "manager/catalog/record.h"
+#include "manager/catalog/settings_record.h"
 #include "manager/catalog/volume_record.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
@@ -345,8 +346,9 @@ MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
 json_t *settings_describe(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);
-/* Like catalog_update() for the record of the settings. */
+/* These functions store checked changes, and the format level. They fail like catalog_update(). */
 MUST_USE int settings_update(struct manager *m, json_t *changes);
+MUST_USE int settings_set_level(struct manager *m, unsigned level);
 /* Copies the durable settings into the address book. */
 void settings_publish(struct manager *m);
 

@@ -10,18 +10,6 @@
 #include "base/util/parse.h"
 #include "manager/control/control.h"
 
-enum setting_id {
-    HEAL_AFTER,
-    REBALANCE,
-    FLOOR,
-    CEILING,
-    REQUIRE_TLS,
-    ENCRYPT_DATA,
-    LEASE,
-    KEEP_TRASH,
-    N_SETTINGS
-};
-
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
 #define DAY_NS (86400 * NS_PER_S)
 #define DEFAULT_CLIENTS "default-clients" /* The only setting that is not a number. */
@@ -33,15 +21,15 @@ static const struct setting {
     uint64_t min, max;
     const char *rule;
 } settings[N_SETTINGS] = {
-    [HEAL_AFTER] = {"heal-after", DURATION, NS_PER_S, INT64_MAX,
-                    "at least 1s, with a unit, such as 15m"},
-    [REBALANCE] = {"rebalance", SWITCH, 0, 1, "on or off"},
-    [FLOOR] = {"resync-floor", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
-    [CEILING] = {"resync-ceiling", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
-    [REQUIRE_TLS] = {"require-tls", SWITCH, 0, 1, "on or off"},
-    [ENCRYPT_DATA] = {"encrypt-data", SWITCH, 0, 1, "on or off"},
-    [LEASE] = {"lease", DURATION, 100 * NS_PER_MS, 600 * NS_PER_S, "from 100ms to 10m"},
-    [KEEP_TRASH] = {"keep-trash", DURATION, 0, 366 * DAY_NS, "from 0s to 366d"},
+    [SETTING_HEAL_AFTER] = {"heal-after", DURATION, NS_PER_S, INT64_MAX,
+                            "at least 1s, with a unit, such as 15m"},
+    [SETTING_REBALANCE] = {"rebalance", SWITCH, 0, 1, "on or off"},
+    [SETTING_FLOOR] = {"resync-floor", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
+    [SETTING_CEILING] = {"resync-ceiling", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
+    [SETTING_REQUIRE_TLS] = {"require-tls", SWITCH, 0, 1, "on or off"},
+    [SETTING_ENCRYPT_DATA] = {"encrypt-data", SWITCH, 0, 1, "on or off"},
+    [SETTING_LEASE] = {"lease", DURATION, 100 * NS_PER_MS, 600 * NS_PER_S, "from 100ms to 10m"},
+    [SETTING_KEEP_TRASH] = {"keep-trash", DURATION, 0, 366 * DAY_NS, "from 0s to 366d"},
 };
 
 static bool parse(const struct setting *s, const char *text, uint64_t *ret)
@@ -71,41 +59,44 @@ static json_t *format(const struct setting *s, uint64_t value)
                       : json_sprintf("%" PRIu64 "m", value / 60);
 }
 
-static json_t *record_of(const struct manager *m)
+static struct settings_record record_of(const struct manager *m)
 {
-    return catalog_get(m->term.catalog, "settings", "cluster");
+    return settings_record_get(m->term.catalog);
 }
 
 static uint64_t value_of(const struct manager *m, enum setting_id id)
 {
     struct cluster_settings shared = book_settings(m->book);
-    uint64_t values[N_SETTINGS] = {
-        [HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,       [REBALANCE] = 1,
-        [FLOOR] = shared.resync_floor_bytes_per_s,  [CEILING] = shared.resync_ceiling_bytes_per_s,
-        [REQUIRE_TLS] = book_requires_tls(m->book), [ENCRYPT_DATA] = book_encrypts_data(m->book),
-        [LEASE] = shared.lease_ms * NS_PER_MS,      [KEEP_TRASH] = DAY_NS};
-    parse(&settings[id], json_text(record_of(m), settings[id].name), &values[id]);
+    uint64_t values[N_SETTINGS] = {[SETTING_HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,
+                                   [SETTING_REBALANCE] = 1,
+                                   [SETTING_FLOOR] = shared.resync_floor_bytes_per_s,
+                                   [SETTING_CEILING] = shared.resync_ceiling_bytes_per_s,
+                                   [SETTING_REQUIRE_TLS] = book_requires_tls(m->book),
+                                   [SETTING_ENCRYPT_DATA] = book_encrypts_data(m->book),
+                                   [SETTING_LEASE] = shared.lease_ms * NS_PER_MS,
+                                   [SETTING_KEEP_TRASH] = DAY_NS};
+    parse(&settings[id], record_of(m).text[id], &values[id]);
     return values[id];
 }
 
 uint64_t settings_heal_after_ns(const struct manager *m)
 {
-    return value_of(m, HEAL_AFTER);
+    return value_of(m, SETTING_HEAL_AFTER);
 }
 
 uint32_t settings_keep_trash_s(const struct manager *m)
 {
-    return (uint32_t)(value_of(m, KEEP_TRASH) / NS_PER_S);
+    return (uint32_t)(value_of(m, SETTING_KEEP_TRASH) / NS_PER_S);
 }
 
 bool settings_rebalance(const struct manager *m)
 {
-    return value_of(m, REBALANCE);
+    return value_of(m, SETTING_REBALANCE);
 }
 
 const char *settings_default_clients(const struct manager *m)
 {
-    return json_text(record_of(m), DEFAULT_CLIENTS);
+    return record_of(m).default_clients;
 }
 
 int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES],
@@ -126,7 +117,7 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
     if (!json_is_string(value))
         return why_set(why, "the value of " DEFAULT_CLIENTS " must be a string");
     json_t *clients = client_list_split(json_string_value(value));
-    int err = settings_check_clients(clients, value_of(m, REQUIRE_TLS), list, why);
+    int err = settings_check_clients(clients, value_of(m, SETTING_REQUIRE_TLS), list, why);
     json_decref(clients);
     return err ? err : json_string_set(value, list);
 }
@@ -135,7 +126,7 @@ json_t *settings_describe(const struct manager *m)
 {
     json_t *all = json_object();
     for (enum setting_id id = 0; id < N_SETTINGS; id++) {
-        const char *text = json_text(record_of(m), settings[id].name);
+        const char *text = record_of(m).text[id];
         json_object_set_new(all, settings[id].name,
                             *text ? json_string(text) : format(&settings[id], value_of(m, id)));
     }
@@ -145,8 +136,9 @@ json_t *settings_describe(const struct manager *m)
 
 int settings_check(const struct manager *m, json_t *changes, struct why *why)
 {
-    uint64_t values[N_SETTINGS] = {
-        [FLOOR] = value_of(m, FLOOR), [CEILING] = value_of(m, CEILING), [ENCRYPT_DATA] = 1};
+    uint64_t values[N_SETTINGS] = {[SETTING_FLOOR] = value_of(m, SETTING_FLOOR),
+                                   [SETTING_CEILING] = value_of(m, SETTING_CEILING),
+                                   [SETTING_ENCRYPT_DATA] = 1};
     const char *key;
     json_t *value;
     json_object_foreach(changes, key, value) {
@@ -166,44 +158,60 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
             continue;
         return -EINVAL;
     }
-    if (values[CEILING] && values[FLOOR] > values[CEILING])
+    if (values[SETTING_CEILING] && values[SETTING_FLOOR] > values[SETTING_CEILING])
         why_set(why, "resync-floor must not be above resync-ceiling");
-    else if (values[REQUIRE_TLS] && !m->tls)
+    else if (values[SETTING_REQUIRE_TLS] && !m->tls)
         why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
-    else if (!values[ENCRYPT_DATA] && book_settings(m->book).level < TLS_SCOPE_CONTROL_LEVEL)
+    else if (!values[SETTING_ENCRYPT_DATA] &&
+             book_settings(m->book).level < TLS_SCOPE_CONTROL_LEVEL)
         why_set(why, "turning encrypt-data off needs format level 2; run `qbd cluster upgrade`");
     else
         return 0;
     return -EINVAL;
 }
 
+static int save(struct manager *m, struct settings_record *record)
+{
+    record->version = max_u64(book_settings(m->book).version, record->version) + 1;
+    return settings_record_save(m->term.catalog, record);
+}
+
 int settings_update(struct manager *m, json_t *changes)
 {
-    uint64_t version = max_u64(book_settings(m->book).version, json_count(record_of(m), "version"));
-    json_put_count(changes, "version", version + 1);
-    return catalog_update(m->term.catalog, "settings", "cluster", changes);
+    struct settings_record record = record_of(m);
+    for (enum setting_id id = 0; id < N_SETTINGS; id++)
+        record.text[id] = json_text_or(changes, settings[id].name, record.text[id]);
+    record.default_clients = json_text_or(changes, DEFAULT_CLIENTS, record.default_clients);
+    return save(m, &record);
+}
+
+int settings_set_level(struct manager *m, unsigned level)
+{
+    struct settings_record record = record_of(m);
+    record.level = level;
+    return save(m, &record);
 }
 
 static enum tls_scope tls_scope_of(const struct manager *m)
 {
-    if (value_of(m, REQUIRE_TLS))
+    if (value_of(m, SETTING_REQUIRE_TLS))
         return TLS_SCOPE_ALL;
-    return value_of(m, ENCRYPT_DATA) ? TLS_SCOPE_HOSTS : TLS_SCOPE_CONTROL;
+    return value_of(m, SETTING_ENCRYPT_DATA) ? TLS_SCOPE_HOSTS : TLS_SCOPE_CONTROL;
 }
 
 void settings_publish(struct manager *m)
 {
-    json_t *record = record_of(m);
-    if (record && !catalog_is_durable(m->term.catalog, "settings", "cluster"))
+    struct settings_record record = record_of(m);
+    if (record.exists && !catalog_is_durable(m->term.catalog, SETTINGS_KIND, "cluster"))
         return;
     struct cluster_settings old = book_settings(m->book);
     struct cluster_settings s = {
         .generation = m->term.generation,
-        .version = max_u64(old.version, json_count(record, "version")),
-        .resync_floor_bytes_per_s = value_of(m, FLOOR),
-        .resync_ceiling_bytes_per_s = value_of(m, CEILING),
-        .lease_ms = (uint32_t)(value_of(m, LEASE) / NS_PER_MS),
-        .level = (uint16_t)max_u64(old.level, json_count(record, "level")),
+        .version = max_u64(old.version, record.version),
+        .resync_floor_bytes_per_s = value_of(m, SETTING_FLOOR),
+        .resync_ceiling_bytes_per_s = value_of(m, SETTING_CEILING),
+        .lease_ms = (uint32_t)(value_of(m, SETTING_LEASE) / NS_PER_MS),
+        .level = (uint16_t)max_u64(old.level, record.level),
         .require_tls = tls_scope_of(m),
     };
     if (memcmp(&s, &old, sizeof s) == 0)

@@ -164,8 +164,8 @@ void route_change_settings(struct api_request *rq)
     if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)
         api_fail(rq, 400, "invalid", "%s", why.text);
     else if (expect_verify(rq, settings_describe(rq->manager)) &&
-             proposal_check(rq, (struct proposal){"settings", "cluster", .changes = rq->body}) &&
-             request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
+             proposal_check(rq, (struct proposal){SETTINGS_KIND, "cluster", .changes = rq->body}) &&
+             request_check_stored(rq, settings_update(rq->manager, rq->body)))
         api_reply_when_durable(rq, 200, settings_describe(rq->manager));
 }
 
@@ -211,7 +211,7 @@ void route_upgrade(struct api_request *rq)
         return;
     }
     level = level > previous ? level : previous;
-    if (request_check_stored(rq, settings_update(m, json_pack("{si}", "level", level))))
+    if (request_check_stored(rq, settings_set_level(m, (unsigned)level)))
         api_reply_when_durable(rq, 200,
                                json_pack("{si si}", "level", level, "previous_level", previous));
 }

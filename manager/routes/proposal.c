@@ -340,7 +340,7 @@ static uint64_t setting_s(const json_t *settings, const char *name)
 static void describe_cluster(struct outlook *o)
 {
     json_auto_t *settings = settings_describe(o->manager), *racks = json_object();
-    if (changes_kind(o, "settings"))
+    if (changes_kind(o, SETTINGS_KIND))
         json_object_update(settings, o->changed);
     for (uint32_t i = 0; i < o->manager->inventory->disks.n; i++)
         if (o->disks[i].takes_data && *o->disks[i].rack)
