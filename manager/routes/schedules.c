@@ -304,8 +304,9 @@ void route_set_schedule(struct api_request *rq)
         json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
 
     struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
-    if (!proposal_check(
-            rq, (struct proposal){SCHEDULE_KIND, own.text, changes, .former_key = key.text}))
+    struct proposal proposal = {SCHEDULE_KIND, own.text, changes,
+                                .former_key = exists ? key.text : ""};
+    if (!proposal_check(rq, proposal))
         return;
 
     if (!exists) /* An unreadable record must not leave any of its members. */

@@ -20,16 +20,21 @@ static bool is_pruning(const struct backup_run *run)
     return json_text_is(run->job->request, "action", "prune");
 }
 
-static void update(struct scheduler *s, const struct backup_run *run, json_t *changes)
+static struct schedule record_of(const struct scheduler *s, const struct backup_run *run)
 {
-    schedule_update(s->catalog, run->ref.key.text, changes);
+    return schedule_get(s->catalog, run->ref.key.text);
+}
+
+static void save(struct scheduler *s, const struct backup_run *run, const struct schedule *record)
+{
+    schedule_save(s->catalog, run->ref.key.text, record);
 }
 
 static void note_failure(struct scheduler *s, const struct backup_run *run, const struct why *why)
 {
     struct schedule schedule;
     if (scheduler_find(s, &run->ref, &schedule))
-        scheduler_note_failure(s, &schedule, "backup_error", "backup_retry_s", why);
+        scheduler_note_failure(s, &schedule, true, why);
 }
 
 /* ---- the backup ---- */
@@ -76,9 +81,11 @@ static bool target_was_used(const struct scheduler *s, const struct schedule *sc
 {
     const char *key;
     json_t *record;
-    json_object_foreach(catalog_all(s->catalog, SCHEDULE_KIND), key, record)
-        if (json_text_is(record, "target", schedule->target) && !json_count(record, "target_s"))
+    json_object_foreach(catalog_all(s->catalog, SCHEDULE_KIND), key, record) {
+        struct schedule other = schedule_decode(record);
+        if (strcmp(other.target, schedule->target) == 0 && !other.target_s)
             return true;
+    }
     return false;
 }
 
@@ -144,9 +151,11 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
     run->volume = 0;
     if (run->has_backup) {
         prune(s, run, schedule);
-        update(s, run,
-               json_pack("{ss sI sn}", "backup", run->snapshot, "backup_s",
-                         (json_int_t)run->snapshot_s, "target_s"));
+        struct schedule record = record_of(s, run);
+        record.backup = run->snapshot;
+        record.backup_s = run->snapshot_s;
+        record.target_s = 0;
+        save(s, run, &record);
         return;
     }
     run->has_stalled = false; /* The following error must stay. */
@@ -172,18 +181,20 @@ static bool take_findings(struct scheduler *s, struct backup_run *run,
     bool is_last = run->volume + 1 == schedule_count_volumes(schedule);
     if (is_intact && !is_last)
         return true;
-    json_t *changes = json_pack("{sI sI sI sI}", "verified_parts",
-                                (json_int_t)(is_last ? run->last_part : schedule->verified_parts),
-                                "verified_s", (json_int_t)record_now_s(s->jobs.reactor),
-                                "n_damaged", (json_int_t)run->n_damaged, "n_unswept",
-                                (json_int_t)(run->is_unswept ? schedule->n_unswept + 1 : 0));
+
+    struct schedule record = record_of(s, run);
+    if (is_last)
+        record.verified_parts = run->last_part;
+    record.verified_s = record_now_s(s->jobs.reactor);
+    record.n_damaged = run->n_damaged;
+    record.n_unswept = run->is_unswept ? schedule->n_unswept + 1 : 0;
     if (!run->is_unswept)
-        json_object_set_new(changes, "pruned", json_string(run->snapshot));
-    if (!is_intact)
-        json_object_update_new(changes,
-                               json_pack("{ss? sn}", "backup",
-                                         schedule_owns(schedule, good) ? good : NULL, "backup_s"));
-    update(s, run, changes);
+        record.pruned = run->snapshot;
+    if (!is_intact) {
+        record.backup = schedule_owns(schedule, good) ? good : "";
+        record.backup_s = 0;
+    }
+    save(s, run, &record);
     return is_intact;
 }
 
@@ -206,9 +217,11 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
         prune(s, run, schedule);
         return;
     } else if (run->has_backup) {
-        update(
-            s, run,
-            json_pack("{ss sn sn}", "finished", run->snapshot, "backup_retry_s", "backup_error"));
+        struct schedule record = record_of(s, run);
+        record.finished = run->snapshot;
+        record.backup_retry_s = 0;
+        record.backup_error = "";
+        save(s, run, &record);
         s->backup_is_done = true;
     }
     backup_run_end(s, run);
@@ -224,7 +237,9 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
     bool is_stalled = backup_job_is_stalled(&s->jobs, run->job);
     if (!is_stalled && run->has_stalled) {
         run->has_stalled = false;
-        update(s, run, json_pack("{sn}", "backup_error"));
+        struct schedule record = record_of(s, run);
+        record.backup_error = "";
+        save(s, run, &record);
     }
     if (!is_stalled)
         return;

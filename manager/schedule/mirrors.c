@@ -117,8 +117,13 @@ static void leave_history(struct catalog *c, const char *id)
         return;
     struct schedule_key heir =
         schedule_key(json_string_value(json_array_get(rest, 0)), MIRROR_HISTORY);
-    if (strcmp(heir.text, key.text) == 0 || schedule_move(c, key, heir) == 0)
-        schedule_update(c, heir.text, json_pack("{so}", "list", schedule_encode_list(rest)));
+    if (strcmp(heir.text, key.text) != 0 && schedule_move(c, key, heir) < 0)
+        return;
+
+    struct schedule_list list = schedule_encode_list(rest);
+    s = schedule_get(c, heir.text);
+    s.list = list.text;
+    schedule_save(c, heir.text, &s);
 }
 
 void mirror_release(struct managed_volume *v)

@@ -16,7 +16,6 @@
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
 
-#define ERROR_BYTES 600
 #define RETRY_MAX_S 900u
 #define LATE_S 300u /* A schedule is overdue when its snapshot is this late. */
 #define SKEW_S 5u   /* The clocks of two managers may differ by this much without any effect. */
@@ -37,7 +36,7 @@ struct group_key schedule_key_volume(const char *key)
     return volume;
 }
 
-static const struct field record_fields[] = {
+const struct field schedule_fields[] = {
     {FIELD("key", schedule, key)},
     {FIELD("every_s", schedule, every_s)},
     {FIELD("keep", schedule, keep)},
@@ -76,19 +75,24 @@ static const struct field record_fields[] = {
     {0},
 };
 
-static struct schedule decode(const json_t *record)
+struct schedule schedule_decode(const json_t *record)
 {
     struct schedule s = {0};
-    fields_decode(record_fields, record, &s); /* A missing member is "" or 0. */
+    fields_decode(schedule_fields, record, &s); /* A missing member is "" or 0. */
     s.volume = schedule_key_volume(s.key);
     const char *slash = s.key + strlen(s.volume.text);
     s.name = *slash == '/' ? slash + 1 : "";
     return s;
 }
 
+struct schedule schedule_get(const struct catalog *c, const char *key)
+{
+    return schedule_decode(catalog_get(c, SCHEDULE_KIND, key));
+}
+
 bool schedule_read(const json_t *record, struct schedule *ret)
 {
-    struct schedule s = decode(record);
+    struct schedule s = schedule_decode(record);
     if (!group_key_parse(s.volume.text) || !parse_is_valid_name(s.name) ||
         (*s.target && s.keep_backups == 0) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
         s.keep == 0 || strspn(s.tag, "0123456789abcdef") != SCHEDULE_TAG_DIGITS ||
@@ -103,7 +107,7 @@ struct schedule schedule_read_for_display(const json_t *record)
     struct schedule s;
     if (schedule_read(record, &s))
         return s;
-    s = decode(record);
+    s = schedule_decode(record);
     s.due_s = 0;
     s.error = "it does not run, because version " QBD_VERSION
               " cannot read its settings; upgrade the managers, or set the schedule again";
@@ -121,6 +125,12 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes)
         log_error("the schedule %s does not fit into its record; delete "
                   "it and set it again",
                   key);
+}
+
+void schedule_save(struct catalog *c, const char *key, const struct schedule *changed)
+{
+    struct schedule stored = schedule_get(c, key);
+    schedule_update(c, key, fields_diff(schedule_fields, &stored, changed));
 }
 
 /* ---- several volumes ---- */
@@ -170,7 +180,8 @@ struct schedule_key schedule_find_key(const struct catalog *c, const char *volum
     json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
     const char *key;
     json_object_foreach(all, key, record)
-        if (schedule_record_covers(record, volume_id) && strcmp(decode(record).name, name) == 0)
+        if (schedule_record_covers(record, volume_id) &&
+            strcmp(schedule_decode(record).name, name) == 0)
             return schedule_key(schedule_key_volume(key).text, name);
     return schedule_key(volume_id, name);
 }
@@ -239,7 +250,7 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
     json_t *ids = NULL;
     const char *every;
     uint64_t every_ns;
-    *s = (struct schedule){.target = "", .key_file = "", .at = ""};
+    s->target = s->key_file = s->at = "";
     if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s s?o}", "every",
                        &every, "keep", &keep, "target", &s->target, "key_file", &s->key_file,
                        "rate_bytes", &rate_bytes, "keep_backups", &keep_backups, "at", &s->at,
@@ -271,18 +282,6 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
     return check_backup(s, request, why);
 }
 
-/* The first run begins at once, even with a time of day, because it shows whether all works. */
-static json_t *first_run(struct schedule s, uint64_t now_s, uint64_t random)
-{
-    char tag[SCHEDULE_TAG_DIGITS + 1];
-    snprintf(tag, sizeof tag, "%0*x", SCHEDULE_TAG_DIGITS, (unsigned)random & 0xffffff);
-    s.tag = tag;
-    if (!*s.at)
-        return json_pack("{ss sI}", "tag", tag, "due_s", (json_int_t)now_s);
-    return json_pack("{ss sI so sI}", "tag", tag, "due_s", (json_int_t)align(&s, now_s + s.every_s),
-                     "pending", schedule_new_name(&s, now_s), "pending_s", (json_int_t)now_s);
-}
-
 /* Returns due_s after a change of the interval or of the time of day. */
 static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_t now_s)
 {
@@ -290,61 +289,71 @@ static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_
     return max_u64(next_s, last_s ? align(s, min_u64(last_s, now_s) + s->every_s) : 0);
 }
 
-json_t *schedule_encode_list(const json_t *ids)
+struct schedule_list schedule_encode_list(const json_t *ids)
 {
-    char list[SNAPSHOT_VOLUMES_MAX * sizeof(struct group_key) + 1] = "", *end = list;
+    struct schedule_list list = {""};
+    char *end = list.text;
     size_t n = json_array_size(ids);
     assert(n <= SNAPSHOT_VOLUMES_MAX);
     for (size_t i = 0; n > 1 && i < n; i++) {
         uint64_t id = group_key_parse(json_string_value(json_array_get(ids, i)));
         end = stpcpy(stpcpy(end, group_key(id).text), ",");
     }
-    return json_text_or_null(list);
+    return list;
 }
 
-/* A changed list gets a run at once, because a new volume lacks the last snapshot. */
-static void configure_list(json_t *changes, const struct schedule *old, const json_t *ids,
-                           uint64_t now_s)
+/* The record of the former target says nothing about the new one. */
+static void begin_target(struct schedule *s, uint64_t now_s)
 {
-    json_object_set_new(changes, "list", schedule_encode_list(ids));
-    if (old && strcmp(old->list, json_text(changes, "list")) != 0)
-        json_object_update_new(changes,
-                               json_pack("{so sI sn sn}", "pending", schedule_new_name(old, now_s),
-                                         "pending_s", (json_int_t)now_s, "snapshot", "finished"));
+    s->target_s = now_s;
+    s->backup = s->finished = s->backup_error = "";
+    s->backup_s = s->verified_parts = s->verified_s = s->n_damaged = s->n_unswept = 0;
 }
 
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why)
 {
-    struct schedule s;
+    struct schedule before = old ? *old : schedule_decode(NULL), s = before;
     if (parse_request(request, &s, why) < 0)
         return NULL;
-    /* The operator may have removed the cause of a failure, so the next attempt does not wait. */
-    json_t *changes = json_pack("{sI sI so so so sn sn}", "every_s", (json_int_t)s.every_s, "keep",
-                                (json_int_t)s.keep, "target", json_text_or_null(s.target),
-                                "key_file", json_text_or_null(s.key_file), "rate_bytes",
-                                number_or_null(s.rate_bytes), "retry_s", "backup_retry_s");
-    json_object_update_new(changes,
-                           json_pack("{so so sn}", "keep_backups", number_or_null(s.keep_backups),
-                                     "at", json_text_or_null(s.at), "pruned"));
-    json_object_update_new(changes, json_pack("{sn sn}", "template_tag", "template_version"));
-    if (!old)
-        json_object_update_new(changes, first_run(s, now_s, random));
-    else if (old->every_s != s.every_s || strcmp(old->at, s.at) != 0)
-        json_object_set_new(changes, "due_s",
-                            number_or_null(changed_due_s(&s, old->snapshot_s, now_s)));
-    if (!old || strcmp(old->target, s.target) != 0)
-        json_object_update_new(changes, json_pack("{sI sn sn sn sn sn sn sn sn}", "target_s",
-                                                  (json_int_t)now_s, "backup", "backup_s",
-                                                  "finished", "backup_error", "verified_parts",
-                                                  "verified_s", "n_damaged", "n_unswept"));
 
+    /* The operator may have removed the cause of a failure, so the next attempt does not wait. */
+    s.retry_s = s.backup_retry_s = 0;
+    s.pruned = s.template_tag = "";
+    s.template_version = 0;
+
+    char tag[SCHEDULE_TAG_DIGITS + 1];
+    snprintf(tag, sizeof tag, "%0*x", SCHEDULE_TAG_DIGITS, (unsigned)random & 0xffffff);
+    if (!old) {
+        s.tag = tag;
+        s.due_s = *s.at ? align(&s, now_s + s.every_s) : now_s;
+    } else if (old->every_s != s.every_s || strcmp(old->at, s.at) != 0) {
+        s.due_s = changed_due_s(&s, old->snapshot_s, now_s);
+    }
+
+    if (!old || strcmp(old->target, s.target) != 0)
+        begin_target(&s, now_s);
     bool leaves_backups =
         old && *old->target && !old->target_s && strcmp(old->target, s.target) != 0;
     if (leaves_backups)
-        json_put_count(changes, "left_backups", max_u64(old->left_backups, old->keep_backups));
+        s.left_backups = max_u64(old->left_backups, old->keep_backups);
 
-    configure_list(changes, old, json_object_get(request, "volume_ids"), now_s);
+    struct schedule_list list = schedule_encode_list(json_object_get(request, "volume_ids"));
+    bool has_new_list = old && strcmp(old->list, list.text) != 0;
+    s.list = list.text;
+    if (has_new_list)
+        s.snapshot = s.finished = "";
+
+    /* The first run begins at once, even with a time of day, because it shows whether all works. A
+     * changed list gets a run at once, because a new volume lacks the last snapshot. */
+    struct schedule_name name = schedule_new_name(&s, now_s);
+    if (has_new_list || (!old && *s.at)) {
+        s.pending = name.text;
+        s.pending_s = now_s;
+    }
+
+    json_t *changes = fields_diff(schedule_fields, &before, &s);
+    json_put_count(changes, "keep", s.keep);
     return changes;
 }
 
@@ -362,10 +371,10 @@ static struct room find_room(const struct catalog *c, const char *key, const cha
     json_object_foreach(all, other, record) {
         if (!schedule_record_covers(record, volume_id) || strcmp(other, key) == 0)
             continue;
-        room.is_name_taken |= strcmp(decode(record).name, key + strcspn(key, "/") + 1) == 0;
+        struct schedule s = schedule_decode(record);
+        room.is_name_taken |= strcmp(s.name, key + strcspn(key, "/") + 1) == 0;
         room.n_others++;
-        room.n_snapshots -=
-            min_u64(room.n_snapshots, json_count(record, "keep") + SCHEDULE_EXTRA_SNAPSHOTS);
+        room.n_snapshots -= min_u64(room.n_snapshots, s.keep + SCHEDULE_EXTRA_SNAPSHOTS);
     }
     return room;
 }
@@ -394,12 +403,16 @@ int schedule_check_room(const struct catalog *c, const char *key, const char *vo
 
 /* ---- names and times ---- */
 
-json_t *schedule_new_name(const struct schedule *s, uint64_t now_s)
+struct schedule_name schedule_new_name(const struct schedule *s, uint64_t now_s)
 {
     char text[32];
     struct tm tm = record_utc_time(now_s);
     strftime(text, sizeof text, "%Y%m%d-%H%M%S", &tm);
-    return json_sprintf(SNAPSHOT_SCHEDULE_PREFIX "%s-%s", text, s->tag);
+
+    struct schedule_name name;
+    snprintf(name.text, sizeof name.text, SNAPSHOT_SCHEDULE_PREFIX "%s-%.*s", text,
+             SCHEDULE_TAG_DIGITS, s->tag);
+    return name;
 }
 
 bool schedule_owns(const struct schedule *s, const char *name)
@@ -418,12 +431,10 @@ json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
 
 /* A past event moves with a step of the clock, so that its age stays right. If it lies in the
  * future all the same, its age is unknown, and it gets the time unknown_s. */
-static void follow_clock(json_t *changes, const char *key, uint64_t at_s, uint64_t now_s,
-                         uint64_t back_s, uint64_t unknown_s)
+static uint64_t follow_clock(uint64_t at_s, uint64_t now_s, uint64_t back_s, uint64_t unknown_s)
 {
     uint64_t moved_s = at_s > back_s && at_s - back_s <= now_s + SKEW_S ? at_s - back_s : unknown_s;
-    if (at_s && moved_s != at_s)
-        json_object_set_new(changes, key, number_or_null(moved_s));
+    return at_s ? moved_s : 0;
 }
 
 /* The next run never comes early, or a clock that keeps jumping would use up the retention. */
@@ -434,14 +445,15 @@ json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t
     bool is_far = s->due_s > now_s + 2 * s->every_s;
     if (!back_s && !is_far && last_s <= now_s + SKEW_S)
         return NULL;
-    json_t *changes = json_object();
+
+    struct schedule moved = *s;
     if (is_far)
-        json_object_set_new(changes, "due_s", number_or_null(align(s, now_s + s->every_s)));
-    follow_clock(changes, "pending_s", s->pending_s, now_s, back_s, 0);
-    follow_clock(changes, "snapshot_s", s->snapshot_s, now_s, back_s, 0);
-    follow_clock(changes, "backup_s", s->backup_s, now_s, back_s, 0);
-    follow_clock(changes, "target_s", s->target_s, now_s, back_s, now_s);
-    return changes;
+        moved.due_s = align(s, now_s + s->every_s);
+    moved.pending_s = follow_clock(s->pending_s, now_s, back_s, 0);
+    moved.snapshot_s = follow_clock(s->snapshot_s, now_s, back_s, 0);
+    moved.backup_s = follow_clock(s->backup_s, now_s, back_s, 0);
+    moved.target_s = follow_clock(s->target_s, now_s, back_s, now_s);
+    return fields_diff(schedule_fields, s, &moved);
 }
 
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s)
@@ -464,14 +476,14 @@ bool schedule_may_retry(const struct schedule *s, uint64_t retry_s, uint64_t now
 
 /* ---- descriptions ---- */
 
-json_t *schedule_error(const struct why *why)
+struct schedule_error schedule_error(const struct why *why)
 {
-    char text[ERROR_BYTES];
-    TEXT_SET(text, why->text);
+    struct schedule_error error;
+    TEXT_SET(error.text, why->text);
     /* JSON would need two bytes for each of these characters. */
-    for (char *c = text; (c = strpbrk(c, "\"\\"));)
+    for (char *c = error.text; (c = strpbrk(c, "\"\\"));)
         *c = *c == '"' ? '\'' : '/';
-    return json_lossy_string(text);
+    return error;
 }
 
 static json_t *interval_to_json(uint64_t every_s)

@@ -79,6 +79,22 @@ struct schedule {
     const char *backup_error;
 };
 
+extern const struct field schedule_fields[];
+
+/* Texts for the members of a record. */
+struct schedule_name {
+    char text[NAME_MAX_BYTES];
+};
+struct schedule_list {
+    char text[SNAPSHOT_VOLUMES_MAX * sizeof(struct group_key) + 1];
+};
+struct schedule_error {
+    char text[600];
+};
+
+/* These functions check nothing, and accept a missing record. Their result must not be run. */
+struct schedule schedule_decode(const json_t *record);
+struct schedule schedule_get(const struct catalog *c, const char *key);
 /* Returns false if the record is NULL or not valid. The result lasts until the record changes. */
 bool schedule_read(const json_t *record, struct schedule *ret);
 bool schedule_find(const struct catalog *c, const char *key, struct schedule *ret);
@@ -86,8 +102,8 @@ bool schedule_find(const struct catalog *c, const char *key, struct schedule *re
 unsigned schedule_count_volumes(const struct schedule *s);
 struct group_key schedule_volume(const struct schedule *s, unsigned i);
 json_t *schedule_volume_ids(const struct schedule *s); /* The caller owns the array. */
-/* Returns the record's member `list` for at most SNAPSHOT_VOLUMES_MAX ids. One id gives null. */
-json_t *schedule_encode_list(const json_t *ids);
+/* Returns the record's member `list` for at most SNAPSHOT_VOLUMES_MAX ids. One id gives "". */
+struct schedule_list schedule_encode_list(const json_t *ids);
 bool schedule_record_covers(const json_t *record, const char *volume_id);
 /* Returns the key of the schedule with this name that covers the volume, or that of a new one. */
 struct schedule_key schedule_find_key(const struct catalog *c, const char *volume_id,
@@ -98,10 +114,12 @@ MUST_USE int schedule_move(struct catalog *c, struct schedule_key from, struct s
 struct schedule schedule_read_for_display(const json_t *record);
 /* Changes an existing record like catalog_update(). The bounds of all members make it fit. */
 void schedule_update(struct catalog *c, const char *key, json_t *changes);
+/* Likewise, for a struct that the caller has just read and changed (see catalog.h). */
+void schedule_save(struct catalog *c, const char *key, const struct schedule *changed);
 
 /* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (openapi.json), or NULL if
  * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. The
- * caller has checked `volume_ids`. */
+ * caller has checked `volume_ids`. The changes always have `keep`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
 /* Returns how many snapshots the volume's schedule with this name may keep beside its other ones.
@@ -121,7 +139,7 @@ bool schedule_is_ok(const struct schedule *s, uint64_t now_s);
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s);
 
 /* The names of the schedule's snapshots are "auto-DATE-TIME-TAG", in UTC. */
-json_t *schedule_new_name(const struct schedule *s, uint64_t now_s);
+struct schedule_name schedule_new_name(const struct schedule *s, uint64_t now_s);
 bool schedule_owns(const struct schedule *s, const char *name);
 /* Returns the pattern by which `qbd backup prune` selects the schedule's backups of a volume. */
 json_t *schedule_backup_pattern(const struct schedule *s, unsigned volume,
@@ -134,6 +152,6 @@ uint64_t schedule_retry_s(const struct schedule *s, uint64_t now_s);
 /* Returns true if that time has come, or if the clock has gone back since the failure. */
 bool schedule_may_retry(const struct schedule *s, uint64_t retry_s, uint64_t now_s);
 /* Returns an error as a record stores it. */
-json_t *schedule_error(const struct why *why);
+struct schedule_error schedule_error(const struct why *why);
 
 #endif

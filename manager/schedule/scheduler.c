@@ -69,17 +69,25 @@ bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref, s
            strcmp(ret->tag, ref->tag) == 0 && schedule_ref(ret).list_hash == ref->list_hash;
 }
 
-void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
-                            const char *error_key, const char *retry_key, const struct why *why)
+void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule, bool is_backup,
+                            const struct why *why)
 {
     struct schedule_key key = schedule_ref(schedule).key;
     uint64_t retry_s = schedule_retry_s(schedule, record_now_s(s->jobs.reactor));
-    if (!*json_text(catalog_get(s->catalog, SCHEDULE_KIND, key.text), error_key))
+    struct schedule record = schedule_get(s->catalog, key.text);
+    if (!*(is_backup ? record.backup_error : record.error))
         log_warning("the schedule %s of volume %s has failed: %s", schedule->name,
                     s->host.volume_name(s->host.user, schedule->volume.text), why->text);
-    schedule_update(
-        s->catalog, key.text,
-        json_pack("{so sI}", error_key, schedule_error(why), retry_key, (json_int_t)retry_s));
+
+    struct schedule_error error = schedule_error(why);
+    if (is_backup) {
+        record.backup_error = error.text;
+        record.backup_retry_s = retry_s;
+    } else {
+        record.error = error.text;
+        record.retry_s = retry_s;
+    }
+    schedule_save(s->catalog, key.text, &record);
 }
 
 static void nominate(struct shortlist *l, const struct schedule *schedule, uint64_t since_s)
@@ -162,10 +170,13 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
         schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
     /* This adds one run, and leaves the time of the next regular run as it is. */
-    if (!due && !*c->pending && has_lost_snapshot(s, c))
-        schedule_update(s->catalog, schedule_ref(c).key.text,
-                        json_pack("{so sI}", "pending", schedule_new_name(c, now_s), "pending_s",
-                                  (json_int_t)now_s));
+    if (!due && !*c->pending && has_lost_snapshot(s, c)) {
+        struct schedule_name name = schedule_new_name(c, now_s);
+        struct schedule changed = *c;
+        changed.pending = name.text;
+        changed.pending_s = now_s;
+        schedule_save(s->catalog, schedule_ref(c).key.text, &changed);
+    }
 }
 
 /* Corrects the times in the record, and reads it again. Returns false if that fails. */
@@ -218,8 +229,9 @@ static bool follow_volumes(struct scheduler *s, const json_t *record)
     }
     if (json_array_size(remaining) == schedule_count_volumes(&c))
         return false;
-    schedule_update(s->catalog, key.text,
-                    json_pack("{so}", "list", schedule_encode_list(remaining)));
+    struct schedule_list list = schedule_encode_list(remaining);
+    c.list = list.text;
+    schedule_save(s->catalog, key.text, &c);
     return true;
 }
 

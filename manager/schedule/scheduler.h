@@ -127,9 +127,9 @@ struct schedule_ref schedule_ref(const struct schedule *s);
 /* Returns false if the schedule was deleted, or if its volumes have changed. */
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,
                     struct schedule *ret);
-/* Stores a failure in the members `error_key` and `retry_key`, and logs it if it is the first. */
-void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
-                            const char *error_key, const char *retry_key, const struct why *why);
+/* Stores the failure of a backup or of a snapshot, and logs it if it is the first. */
+void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule, bool is_backup,
+                            const struct why *why);
 
 void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
                         const struct schedule *schedule);

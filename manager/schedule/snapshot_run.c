@@ -18,9 +18,14 @@
 
 typedef void step_fn(struct snapshot_run *run, const struct schedule *s);
 
-static void update(struct snapshot_run *run, json_t *changes)
+static struct schedule record_of(const struct snapshot_run *run)
 {
-    schedule_update(run->scheduler->catalog, run->ref.key.text, changes);
+    return schedule_get(run->scheduler->catalog, run->ref.key.text);
+}
+
+static void save(struct snapshot_run *run, const struct schedule *record)
+{
+    schedule_save(run->scheduler->catalog, run->ref.key.text, record);
 }
 
 static uint64_t now_s(const struct snapshot_run *run)
@@ -93,12 +98,17 @@ static bool succeeded(struct snapshot_run *run, const char *harmless)
 
 static void finish(struct snapshot_run *run, const struct schedule *s)
 {
-    if (run->why.text[0])
-        scheduler_note_failure(run->scheduler, s, "error", "retry_s", &run->why);
-    else if (run->defers)
-        update(run, json_pack("{sI}", "retry_s", (json_int_t)now_s(run)));
-    else
-        update(run, json_pack("{sn sn sn sn}", "pending", "pending_s", "retry_s", "error"));
+    struct schedule record = record_of(run);
+    if (run->why.text[0]) {
+        scheduler_note_failure(run->scheduler, s, false, &run->why);
+    } else if (run->defers) {
+        record.retry_s = now_s(run);
+        save(run, &record);
+    } else {
+        record.pending = record.error = "";
+        record.pending_s = record.retry_s = 0;
+        save(run, &record);
+    }
     snapshot_run_end(run);
 }
 
@@ -148,8 +158,11 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
                strcmp(run->old_bookmark, id) != 0) {
         call(run, "DELETE", run->old_bookmark, NULL, on_bookmark_deleted);
     } else {
-        if (is_base)
-            update(run, json_pack("{ss}", "bookmark", id));
+        if (is_base) {
+            struct schedule record = record_of(run);
+            record.bookmark = id;
+            save(run, &record);
+        }
         call(run, "DELETE", id,
              json_pack("{ss ss*}", "deferred", "true", "bookmark", is_base ? "true" : NULL),
              on_deleted);
@@ -216,8 +229,12 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
             break;
     }
     size_t n = json_array_size(run->expired);
-    if (s->n_forced && !s->forced_keep)
-        update(run, json_pack("{sI si}", "forced_keep", (json_int_t)n, "n_forced", 1));
+    if (s->n_forced && !s->forced_keep) {
+        struct schedule record = record_of(run);
+        record.forced_keep = n;
+        record.n_forced = 1;
+        save(run, &record);
+    }
     if (!scheduler_find(run->scheduler, &run->ref, &changed))
         return;
     const struct scheduler_host *host = &run->scheduler->host;
@@ -233,17 +250,18 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
 static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
 {
     bool is_new = run->rq.response.status == 201;
-    json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
-                                (json_int_t)(is_new ? now_s(run) : s->pending_s));
+    struct schedule record = record_of(run);
+    record.snapshot = s->pending;
+    record.snapshot_s = is_new ? now_s(run) : s->pending_s;
 
     /* Y17: the snapshots of a secondary grow only by rounds, which delete them if they need to. */
     const struct scheduler_host *host = &run->scheduler->host;
     bool is_secondary = host->is_secondary && host->is_secondary(host->user, s->volume.text);
     if (!is_secondary && (run->forced || (!is_new && s->n_forced)))
-        json_put_count(changes, "n_forced", s->n_forced + 1);
+        record.n_forced = s->n_forced + 1;
     else
-        json_object_update_new(changes, json_pack("{sn sn}", "n_forced", "forced_keep"));
-    update(run, changes);
+        record.n_forced = record.forced_keep = 0;
+    save(run, &record);
 }
 
 static step_fn on_taken;
@@ -272,14 +290,19 @@ static void on_taken(struct snapshot_run *run, const struct schedule *s)
         order(run, s);
     } else if (*s->list && strcmp(reply_error(run, "code"), "name_taken") == 0) {
         /* That snapshot does not belong to this list, so the next tick tries another name. */
-        update(run, json_pack("{so}", "pending", schedule_new_name(s, now_s(run))));
+        struct schedule_name name = schedule_new_name(s, now_s(run));
+        struct schedule record = record_of(run);
+        record.pending = name.text;
+        save(run, &record);
         snapshot_run_end(run);
     } else if (!succeeded(run, "name_taken")) {
         call(run, "GET", "", NULL, on_listed);
     } else if (run->rq.response.status != 201 && !run->resumed) {
         /* The clock has gone back to the time of an earlier run. */
-        update(run, json_pack("{sn sI}", "pending", "due_s",
-                              (json_int_t)(*s->at ? s->due_s : now_s(run) + 1)));
+        struct schedule record = record_of(run);
+        record.pending = "";
+        record.due_s = *s->at ? s->due_s : now_s(run) + 1;
+        save(run, &record);
         snapshot_run_end(run);
     } else {
         note_snapshot(run, s);
@@ -291,8 +314,11 @@ static void on_taken(struct snapshot_run *run, const struct schedule *s)
 static void note_unchanged(struct snapshot_run *run, const struct schedule *s)
 {
     const struct scheduler_host *host = &run->scheduler->host;
-    if (*s->target && !host->awaits_round(host->user, s->volume.text, 0))
-        update(run, json_pack("{sI}", "unchanged_s", (json_int_t)now_s(run)));
+    if (*s->target && !host->awaits_round(host->user, s->volume.text, 0)) {
+        struct schedule record = record_of(run);
+        record.unchanged_s = now_s(run);
+        save(run, &record);
+    }
 }
 
 static void defer(struct snapshot_run *run, const struct schedule *s)
@@ -338,10 +364,15 @@ void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
         *run = (struct snapshot_run){0};
         return;
     }
-    if (!run->resumed)
-        update(run, json_pack("{so sI sI sn}", "pending", schedule_new_name(schedule, at_s),
-                              "pending_s", (json_int_t)at_s, "due_s",
-                              (json_int_t)schedule_next_due_s(schedule, at_s), "retry_s"));
+    if (!run->resumed) {
+        struct schedule_name name = schedule_new_name(schedule, at_s);
+        struct schedule record = record_of(run);
+        record.pending = name.text;
+        record.pending_s = at_s;
+        record.due_s = schedule_next_due_s(schedule, at_s);
+        record.retry_s = 0;
+        save(run, &record);
+    }
     catalog_sync(s->catalog, on_synced, run);
 }
 

@@ -4,9 +4,9 @@
 
 #include <inttypes.h>
 
-static bool follows(const json_t *schedule, const struct template_record *template)
+static bool follows(const struct schedule *s, const struct template_record *template)
 {
-    return template->exists && json_text_is(schedule, "template_tag", template->tag);
+    return template->exists && strcmp(s->template_tag, template->tag) == 0;
 }
 
 /* It is schedule_check_room() for all volumes of a template, in one pass over the schedules. */
@@ -18,15 +18,18 @@ static int check_room(const struct catalog *c, const struct template_record *tem
     const char *key;
     struct schedule s;
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
-        if (follows(record, template) || !schedule_read(record, &s))
+        if (!schedule_read(record, &s) || follows(&s, template))
             continue;
         for (unsigned i = 0; i < schedule_count_volumes(&s); i++) {
             struct group_key id = schedule_volume(&s, i);
             struct schedule_key own = schedule_key(id.text, template->name);
             uint64_t n = json_count(taken, id.text) + s.keep + SCHEDULE_EXTRA_SNAPSHOTS;
             json_put_count(taken, id.text, n);
-            if (n + keep > SCHEDULE_KEEP_MAX &&
-                follows(catalog_get(c, SCHEDULE_KIND, own.text), template))
+            if (n + keep <= SCHEDULE_KEEP_MAX)
+                continue;
+
+            struct schedule namesake = schedule_get(c, own.text);
+            if (follows(&namesake, template))
                 return why_set(why,
                                "the other schedules of the volume with the id %s leave no room "
                                "for %u snapshots; keep fewer",
@@ -96,11 +99,16 @@ json_t *template_follow(const struct catalog *c, const struct schedule *s, uint6
 {
     struct template_record template = template_of(c, s);
     struct why why;
-    if (!template.exists)
-        return json_pack("{sn sn}", "template_tag", "template_version");
-    json_t *changes = apply(&template, s, now_s, 0, &why);
-    /* A later version of qbd has set the template. The old settings still protect the volume. */
-    return changes ? changes : json_pack("{sI}", "template_version", (json_int_t) template.version);
+    json_t *changes = template.exists ? apply(&template, s, now_s, 0, &why) : NULL;
+    if (changes)
+        return changes;
+
+    /* The template was deleted, or a later version of qbd has set it. The old settings still
+     * protect the volume. */
+    struct schedule changed = *s;
+    changed.template_tag = template.tag;
+    changed.template_version = template.version;
+    return fields_diff(schedule_fields, s, &changed);
 }
 
 json_t *template_describe(const struct catalog *c, const char *name)
@@ -114,8 +122,10 @@ json_t *template_describe(const struct catalog *c, const char *name)
     struct why why;
     if (!template.exists)
         return NULL;
-    json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record)
-        n_volumes += follows(record, &template);
+    json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
+        struct schedule s = schedule_decode(record);
+        n_volumes += follows(&s, &template);
+    }
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, &why);
     json_t *o = json_pack("{ss ss sI sI}", "name", name, "every", json_text(request, "every"),
                           "keep", (json_int_t)json_count(request, "keep"), "volumes", n_volumes);

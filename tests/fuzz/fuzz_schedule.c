@@ -10,11 +10,11 @@
 
 static void check_schedule(const struct schedule *s)
 {
-    json_t *name = schedule_new_name(s, s->due_s), *described = schedule_describe(s, "db", NOW_S);
-    MUST(schedule_owns(s, json_string_value(name)) && described);
+    struct schedule_name name = schedule_new_name(s, s->due_s);
+    json_t *described = schedule_describe(s, "db", NOW_S);
+    MUST(schedule_owns(s, name.text) && described);
     MUST(s->due_s > NOW_S || schedule_next_due_s(s, NOW_S) > NOW_S);
     json_decref(schedule_follow_clock(s, NOW_S, 60));
-    json_decref(name);
     json_decref(described);
 }
 
@@ -27,8 +27,8 @@ static void check_schedule_request(json_t *request, const struct why *error)
     if (!record)
         return;
     json_object_set_new(record, "key", json_string("1/default"));
-    json_object_set_new(record, "error", schedule_error(error));
-    json_object_set_new(record, "backup_error", schedule_error(error));
+    json_put_text(record, "error", schedule_error(error).text);
+    json_put_text(record, "backup_error", schedule_error(error).text);
     MUST(schedule_read(record, &s) && catalog_record_encode(record, block) == 0);
     check_schedule(&s);
     json_decref(record);
