@@ -86,7 +86,7 @@ unit_tests(manager/view collector USES qbd_view qbd_sim)
 unit_tests(manager/view health health_witness inventory metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
-unit_tests(manager catalog events logins USES catalog_rig)
+unit_tests(manager catalog events logins records USES catalog_rig)
 unit_tests(manager advice full_disks outages outcomes parts last_copy two_copies USES cluster_rig)
 unit_tests(manager jobs USES cluster_rig)
 unit_tests(manager attachments coded_volumes locality steps USES cluster_rig)
