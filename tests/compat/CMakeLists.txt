@@ -3,6 +3,8 @@
 if(CMOCKA_FOUND AND LIBNBD_FOUND)
   add_executable(compat-messages messages.c)
   target_link_libraries(compat-messages PRIVATE wire_samples)
+  add_executable(compat-records records.c)
+  target_link_libraries(compat-records PRIVATE qbd_manager)
 
   python_test(compat/formats 120 test_formats.py)
   python_test(compat/stored_cluster 900 test_stored_cluster.py)
