@@ -3,7 +3,7 @@
  *
  * The inventory lives as long as the manager. All other knowledge belongs to one term of
  * leadership, and is forgotten when that term ends. Except for those of leader.c, the functions
- * are only for use during a term. The caller owns returned JSON, unless it is a record.
+ * are only for use during a term. The caller owns returned JSON.
  *
  * Each line of files calls only itself and the lines below it:
  *
@@ -23,7 +23,11 @@
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"
+#include "manager/catalog/host_record.h"
+#include "manager/catalog/node_record.h"
 #include "manager/catalog/record.h"
+#include "manager/catalog/settings_record.h"
+#include "manager/catalog/volume_record.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
 #include "manager/control/leader.h"
@@ -53,8 +57,6 @@ struct snapshots_query {
     bool was_behind;
     struct space_sum *sum; /* Set while the further groups are asked for their space. */
 };
-
-enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
 
 /* The disk of a group's newest former member, until it has freed that space. */
 struct freeing {
@@ -117,9 +119,6 @@ struct volume_user {
     const char *announced; /* The code of the last event during that time, or NULL. */
 };
 
-/* A draft is filled by a restore or an import. */
-enum job_kind { JOB_NONE, JOB_DRAFT, JOB_ROUND, JOB_FLATTEN, JOB_ROLLBACK };
-
 /* The job that writes to a volume, and its reservation. Only manager/space/ uses the fields. */
 struct volume_job {
     enum job_kind kind;
@@ -139,7 +138,8 @@ struct managed_volume {
     struct manager *manager;
     uint64_t id;
     struct managed_group first;
-    enum record_state record_state; /* A copy, because a search of the catalog is slow. */
+    /* Its present record, because a search of the catalog is slow. Only managed.c sets it. */
+    struct volume_record record;
     bool orphan;
     enum health_level health; /* At the last look of manager/watch/observer.c. */
     unsigned n_operations;    /* The API requests that work on the volume. */
@@ -346,8 +346,9 @@ MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
 json_t *settings_describe(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);
-/* Like catalog_update() for the record of the settings. */
+/* These functions store checked changes, and the format level. They fail like catalog_update(). */
 MUST_USE int settings_update(struct manager *m, json_t *changes);
+MUST_USE int settings_set_level(struct manager *m, unsigned level);
 /* Copies the durable settings into the address book. */
 void settings_publish(struct manager *m);
 
@@ -358,10 +359,11 @@ void nodes_load(struct manager *m);
 void nodes_register(struct manager *m); /* Copies the book to the catalog. */
 /* Returns the host that has the turn to restart, or NULL. The name belongs to the catalog. */
 const char *nodes_restarting_host(const struct catalog *c);
-/* Like catalog_get() and catalog_update() for a node's record. node_save() only logs an error. */
-json_t *node_record(const struct manager *m, const struct uuid *identity);
-MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
-void node_save(struct manager *m, const struct node *n, json_t *changes);
+/* Like node_record_get() and node_record_save(). node_save() only logs an error. */
+struct node_record node_record(const struct manager *m, const struct uuid *identity);
+MUST_USE int node_update(struct manager *m, const struct uuid *identity,
+                         const struct node_record *record);
+void node_save(struct manager *m, const struct node *n, const struct node_record *record);
 void node_remove(struct manager *m, const struct uuid *identity);
 /* Removes a host's key, and adds the consequences to `removal` (revocation.h). */
 void node_revoke(struct manager *m, const struct node *key, json_t *removal);
@@ -374,19 +376,13 @@ void disk_watch_tick(struct manager *m);
  * once the leader has decided whether this disk replaces it or is a copy of it (M18). */
 struct inventory_node *disk_unchecked_former(const struct manager *m,
                                              const struct inventory_node *disk);
-struct incidents disk_incidents(const json_t *record);
+struct incidents disk_incidents(const struct node_record *record);
 struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);
 
 /* ---- group.c ---- */
-
-/* An operator's request to move a member between two disks. `to` may be zero. */
-struct requested_move {
-    bool exists;
-    struct uuid from, to;
-};
 
 /* Visits the lead group, and then the listed and the unlisted further groups. */
 #define for_each_group(g, v) for (__typeof__(&(v)->first) g = &(v)->first; g; g = g->next)
@@ -416,7 +412,6 @@ const struct inventory_member *group_members(const struct managed_group *g);
 bool group_is_busy(const struct managed_group *g);
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk);
 bool group_lists_disk(const struct managed_group *g, const struct uuid *disk);
-struct requested_move group_move(const struct managed_group *g);
 
 /* ---- managed.c: volumes ---- */
 
@@ -465,11 +460,10 @@ bool managed_needs_base(const struct managed_volume *v);
 bool managed_lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin);
 const char *managed_name(const struct managed_volume *v);
 
-json_t *managed_record(const struct managed_volume *v);
 /* Returns the volume that may have a pin for this one according to the record, or 0. */
 uint64_t managed_recorded_origin(const struct managed_volume *v);
-/* Like catalog_update(), and maintains the owners of names. */
-MUST_USE int managed_update_record(struct managed_volume *v, json_t *changes);
+/* Like volume_record_save() for a changed copy of v->record. It maintains the owners of names. */
+MUST_USE int managed_update_record(struct managed_volume *v, const struct volume_record *record);
 MUST_USE int managed_write_tombstone(struct managed_volume *v);
 void managed_delete_record(struct managed_volume *v);
 /* Returns the volume whose record owns the name, or NULL. */

@@ -23,18 +23,18 @@ static bool check_level(struct api_request *rq)
 
 /* ---- sites ---- */
 
-static json_t *describe_site(const json_t *record)
+static json_t *describe_site(const struct site_record *site)
 {
     struct join_token t = {0};
     char cluster[37];
-    const char *fixed = json_text(record, "addresses");
-    json_int_t rate_bytes = (json_int_t)json_count(record, "rate_bytes");
+    const char *fixed = site->addresses;
+    json_int_t rate_bytes = (json_int_t)site->rate_bytes;
     json_t *addresses = json_array();
-    (void)!join_token_parse(json_text(record, "token"), &t);
+    (void)!join_token_parse(site->token, &t);
     (void)!join_token_set_addresses(&t, fixed);
     for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(addresses, json_lossy_string(t.manager[i]));
-    return json_pack("{ss ss so so sb}", "name", json_text(record, "key"), "cluster",
+    return json_pack("{ss ss so so sb}", "name", site->name, "cluster",
                      uuid_format(&t.cluster, cluster), "addresses", addresses, "rate_bytes",
                      rate_bytes ? json_integer(rate_bytes) : json_null(), "has_fixed_addresses",
                      *fixed != '\0');
@@ -55,35 +55,40 @@ static json_t *request_addresses(struct api_request *rq)
             end = stpcpy(stpcpy(end, i ? "," : ""), address);
     }
     if (is_valid && join_token_set_addresses(&(struct join_token){0}, list))
-        return json_text_or_null(list);
+        return json_string(list);
     api_fail(rq, 400, "invalid", JOIN_ADDRESSES_RULE);
     return NULL;
 }
 
-static const json_t *request_site(struct api_request *rq)
+static bool request_site(struct api_request *rq, struct site_record *ret)
 {
-    const json_t *record = catalog_get(rq->catalog, SITE_KIND, rq->argument);
-    if (!record)
+    *ret = site_record_get(rq->catalog, rq->argument);
+    if (!ret->exists)
         api_fail(rq, 404, "not_found", "there is no site %s; see `qbd site list`", rq->argument);
-    return record;
+    return ret->exists;
+}
+
+static void reply_site(struct api_request *rq, const char *name)
+{
+    struct site_record site = site_record_get(rq->catalog, name);
+    api_reply_when_durable(rq, 200, describe_site(&site));
 }
 
 void route_list_sites(struct api_request *rq)
 {
-    const char *name;
-    json_t *list = json_array(), *record;
-    json_object_foreach(catalog_all(rq->catalog, SITE_KIND), name, record)
-        json_array_append_new(list, describe_site(record));
+    struct site_record site;
+    json_t *list = json_array();
+    for (struct catalog_cursor at = {0}; site_record_next(rq->catalog, &at, &site);)
+        json_array_append_new(list, describe_site(&site));
     api_reply(rq, 200, list);
 }
 
 static void restart_mirrors_of(struct api_request *rq, const char *site)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
-        if (json_text_is(record, "site", site))
-            mirror_restart(rq->manager->mirrors, record);
+    struct mirror_record record;
+    for (struct catalog_cursor at = {0}; mirror_record_next(rq->catalog, &at, &record);)
+        if (strcmp(record.site, site) == 0)
+            mirror_restart(rq->manager->mirrors, &record);
 }
 
 void route_add_site(struct api_request *rq)
@@ -97,7 +102,11 @@ void route_add_site(struct api_request *rq)
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
-    const char *stored = json_text(catalog_get(rq->catalog, SITE_KIND, name), "token");
+
+    struct site_record site = site_record_get(rq->catalog, name);
+    const char *stored = site.token;
+    site.token = text;
+    site.addresses = json_string_value(addresses);
     if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
                  "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
@@ -108,11 +117,9 @@ void route_add_site(struct api_request *rq)
         api_fail(rq, 409, "name_taken",
                  "site %s is another cluster; to replace it, run `qbd site remove %s` first", name,
                  name);
-    } else if (request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, name,
-                                                       json_pack("{ss sO}", "token", text,
-                                                                 "addresses", addresses)))) {
+    } else if (request_check_stored(rq, site_record_save(rq->catalog, name, &site))) {
         restart_mirrors_of(rq, name);
-        api_reply_when_durable(rq, 200, describe_site(catalog_get(rq->catalog, SITE_KIND, name)));
+        reply_site(rq, name);
     }
 }
 
@@ -120,7 +127,8 @@ void route_change_site(struct api_request *rq)
 {
     json_t *given = NULL;
     json_int_t rate_bytes = 0;
-    if (!request_site(rq) ||
+    struct site_record site;
+    if (!request_site(rq, &site) ||
         !request_unpack(rq, "{s?o s?I}", "addresses", &given, "rate_bytes", &rate_bytes))
         return;
     if (rate_bytes != 0 && rate_bytes < RATE_MIN_BYTES) {
@@ -130,23 +138,26 @@ void route_change_site(struct api_request *rq)
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
-    json_t *changes = json_pack("{sO* sO*}", "addresses", given ? addresses : NULL, "rate_bytes",
-                                json_object_get(rq->body, "rate_bytes"));
-    bool moves = given && strcmp(json_text(changes, "addresses"),
-                                 json_text(request_site(rq), "addresses")) != 0;
-    if (!request_check_stored(rq, catalog_update(rq->catalog, SITE_KIND, rq->argument, changes)))
+
+    bool moves = given && strcmp(json_string_value(addresses), site.addresses) != 0;
+    if (moves)
+        site.addresses = json_string_value(addresses);
+    if (json_object_get(rq->body, "rate_bytes"))
+        site.rate_bytes = (uint64_t)rate_bytes;
+    if (!request_check_stored(rq, site_record_save(rq->catalog, rq->argument, &site)))
         return;
     if (moves)
         restart_mirrors_of(rq, rq->argument);
-    api_reply_when_durable(rq, 200, describe_site(request_site(rq)));
+    reply_site(rq, rq->argument);
 }
 
 void route_remove_site(struct api_request *rq)
 {
-    const json_t *record = request_site(rq);
-    if (!record || !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
+    struct site_record site;
+    if (!request_site(rq, &site) ||
+        !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
         return;
-    json_t *reply = describe_site(record);
+    json_t *reply = describe_site(&site);
     catalog_delete(rq->catalog, SITE_KIND, rq->argument);
     restart_mirrors_of(rq, rq->argument);
     api_reply_when_durable(rq, 200, reply);
@@ -155,39 +166,42 @@ void route_remove_site(struct api_request *rq)
 /* ---- the list in a request ---- */
 
 struct selection {
-    json_t *record;  /* The mirror that has some of the volumes, or NULL. */
-    json_t *changes; /* For the record. Its member `volumes` has the listed volumes. */
+    struct mirror_record record;  /* The mirror that has some of the volumes. It may not exist. */
+    struct mirror_record listed;  /* It has only the listed volumes, and owns that object. */
+    struct mirror_record changed; /* The record after the request. */
+    struct snapshot_id_text order_id; /* The text to which changed.order_id points. */
     struct mirror_volumes volumes;
     bool is_named; /* The list has more than the former names of deleted volumes. */
 };
 
-static json_t *find_by_name(const struct api_request *rq, const char *name)
+static struct mirror_record find_by_name(const struct api_request *rq, const char *name)
 {
-    const char *key;
-    json_t *record;
-    json_object_foreach(catalog_all(rq->catalog, MIRROR_KIND), key, record)
-        if (json_object_get(json_object_get(record, "volumes"), name))
-            return record;
-    return NULL;
+    struct mirror_record record;
+    struct catalog_cursor at = {0};
+    while (mirror_record_next(rq->catalog, &at, &record))
+        if (json_object_get(record.volumes, name))
+            break;
+    return record;
 }
 
 static int select_volume(struct api_request *rq, struct selection *s, const char *name,
                          struct why *why)
 {
-    json_t *volumes = json_object_get(s->changes, "volumes");
+    json_t *volumes = s->listed.volumes;
     if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
     const struct managed_volume *v = managed_name_user(rq->manager, name);
+    struct mirror_record own = v ? mirror_of(v) : mirror_record_decode(NULL);
     bool is_deleted =
-        v && mirror_of(v) &&
-        (managed_is_hidden(v) || mirror_has_deleted_claim(mirror_of(v), managed_label(v), v->id));
-    json_t *record = is_deleted ? mirror_of(v) : find_by_name(rq, name);
-    if (record && s->record && record != s->record)
+        v && own.exists &&
+        (managed_is_hidden(v) || mirror_has_deleted_claim(&own, managed_label(v), v->id));
+    struct mirror_record record = is_deleted ? own : find_by_name(rq, name);
+    if (record.exists && s->record.exists && strcmp(record.key, s->record.key) != 0)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
     if (json_object_get(volumes, name))
         return why_set(why, "the list has volume %s twice", name);
-    const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, record, name);
-    s->record = record ? record : s->record;
+    const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, &record, name);
+    s->record = record.exists ? record : s->record;
     s->is_named |= v || !deleted;
     if (is_deleted || (deleted && !v))
         return 0;
@@ -198,15 +212,15 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                        name, managed_is_hidden(deleted) ? "delete" : "rename",
                        managed_name(deleted), managed_is_hidden(deleted) ? "--now" : "NAME");
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
-    if (v ? mirror_of(v) != record : *json_text(json_object_get(record, "volumes"), name) != '\0')
+    if (v ? strcmp(own.key, record.key) != 0 : *json_text(record.volumes, name) != '\0')
         return why_set(why,
                        "a mirror knows another volume by the name %s; see `qbd mirror list`, and "
                        "take that out first",
                        name);
-    if (v && !record && json_object_get(managed_record(v), "new_name"))
+    if (v && !record.exists && *v->record.new_name)
         return why_set(why, "volume %s is being renamed; try again later", name);
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
-    if (v && !mirror_volume(rq->manager, s->changes, name))
+    if (v && !mirror_volume(rq->manager, &s->listed, name))
         return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
     return 0;
 }
@@ -214,11 +228,11 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
 /* A deleted volume stays in its list, whether the request names it or not. */
 static int keep_deleted(struct api_request *rq, struct selection *s, struct why *why)
 {
-    json_t *volumes = json_object_get(s->changes, "volumes"), *id;
+    json_t *volumes = s->listed.volumes, *id;
     size_t bytes = 0;
     const char *name;
-    json_object_foreach(json_object_get(s->record, "volumes"), name, id)
-        if (mirror_deleted_volume(rq->manager, s->record, name))
+    json_object_foreach(s->record.volumes, name, id)
+        if (mirror_deleted_volume(rq->manager, &s->record, name))
             json_object_set_new(volumes, name, json_copy(id));
     json_object_foreach(volumes, name, id)
         bytes += strlen(name) + sizeof(struct group_key) + strlen("'':'',") - 1;
@@ -233,7 +247,9 @@ static int keep_deleted(struct api_request *rq, struct selection *s, struct why 
 static int select_all(struct api_request *rq, struct selection *s, struct why *why)
 {
     const json_t *names = json_object_get(rq->body, "volumes");
-    *s = (struct selection){.changes = json_pack("{s{}}", "volumes")};
+    *s = (struct selection){.record = mirror_record_decode(NULL),
+                            .listed = mirror_record_decode(NULL)};
+    s->listed.volumes = json_object();
     if (json_array_size(names) < 1 || json_array_size(names) > MIRROR_VOLUMES_MAX)
         return why_set(why, "a mirror has 1 to %u volumes", MIRROR_VOLUMES_MAX);
     for (size_t i = 0; i < json_array_size(names); i++)
@@ -242,7 +258,9 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
     if (!s->is_named)
         return why_set(why, "volume %s was deleted; see `qbd mirror list`",
                        json_string_value(json_array_get(names, 0)));
-    s->volumes = mirror_volumes(rq->manager, s->changes);
+    s->volumes = mirror_volumes(rq->manager, &s->listed);
+    s->changed = s->record;
+    s->changed.volumes = s->listed.volumes;
     return keep_deleted(rq, s, why);
 }
 
@@ -251,14 +269,14 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 {
     const char *name;
     json_t *id;
-    if (!s->record)
+    if (!s->record.exists)
         return 0;
-    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
-        if (!json_object_get(json_object_get(s->record, "volumes"), name))
+    json_object_foreach(s->listed.volumes, name, id)
+        if (!json_object_get(s->record.volumes, name))
             return why_set(
                 why, "the mirror has no volume %s; leave it out, or run `qbd mirror add`", name);
-    json_object_del(s->changes, "volumes");
-    s->volumes = mirror_volumes(rq->manager, s->record);
+    s->changed.volumes = s->record.volumes;
+    s->volumes = mirror_volumes(rq->manager, &s->record);
     if (s->volumes.n == 0 && !s->volumes.missing)
         return why_set(
             why,
@@ -268,9 +286,10 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
 
 /* The volumes that an addition has left out keep their data. The only ones of a new mirror are
  * behind no others. The other site may not offer the added ones yet. */
-static void follow_list(struct manager *m, const json_t *old_volumes, const json_t *record)
+static void follow_list(struct manager *m, const json_t *old_volumes,
+                        const struct mirror_record *record)
 {
-    json_t *volumes = json_object_get(record, "volumes"), *id;
+    json_t *volumes = record->volumes, *id;
     const char *name;
     json_object_foreach((json_t *)old_volumes, name, id)
         if (json_string_length(id) && !json_object_get(volumes, name))
@@ -286,7 +305,7 @@ static void follow_list(struct manager *m, const json_t *old_volumes, const json
     }
 }
 
-/* Ends the request. `decide` checks the selection, and completes its changes. */
+/* Ends the request. `decide` checks the selection, and completes s->changed. */
 static void change_mirror(struct api_request *rq,
                           int (*decide)(struct api_request *rq, struct selection *s,
                                         struct why *why))
@@ -295,21 +314,25 @@ static void change_mirror(struct api_request *rq,
     struct selection s;
     struct why why;
     char key[NAME_MAX_BYTES];
-    if (select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0) {
-        json_decref(s.changes);
+    bool is_refused = select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0;
+    json_auto_t *listed_volumes = s.listed.volumes;
+    if (is_refused) {
         api_fail(rq, 409, "refused", "%s", why.text);
         return;
     }
-    TEXT_SET(key, s.record ? json_text(s.record, "key") : group_key(manager_draw_token(m)).text);
-    json_auto_t *old_volumes = json_deep_copy(json_object_get(s.record, "volumes"));
-    json_object_update_new(s.changes, json_pack("{sn sn sn}", "error", "order_error", "failures"));
-    json_auto_t *changes = s.changes;
+
+    TEXT_SET(key, s.record.exists ? s.record.key : group_key(manager_draw_token(m)).text);
+    json_auto_t *old_volumes = json_deep_copy(s.record.volumes);
+    s.changed.error = s.changed.order_error = "";
+    s.changed.failures = 0;
+    json_auto_t *changes = mirror_record_changes(rq->catalog, key, &s.changed);
     if (!proposal_store(rq, MIRROR_KIND, key, changes))
         return;
-    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, key);
-    follow_list(m, old_volumes, record);
-    mirror_restart(m->mirrors, record);
-    api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, record));
+
+    struct mirror_record record = mirror_record_get(rq->catalog, key);
+    follow_list(m, old_volumes, &record);
+    mirror_restart(m->mirrors, &record);
+    api_reply_when_durable(rq, 200, mirror_describe(m->mirrors, &record));
 }
 
 static int check_action(const struct selection *s, bool force, enum volume_action action,
@@ -331,10 +354,9 @@ void route_list_mirrors(struct api_request *rq)
 
 static bool has_token_for(const struct api_request *rq, const char *site)
 {
-    const char *id;
-    json_t *token;
-    json_object_foreach(catalog_all(rq->catalog, "token"), id, token)
-        if (json_text_is(token, "role", "site") && json_text_is(token, "name", site))
+    struct token_record token;
+    for (struct catalog_cursor at = {0}; token_record_next(rq->catalog, &at, &token);)
+        if (token.role == TOKEN_SITE && strcmp(token.name, site) == 0)
             return true;
     return false;
 }
@@ -343,7 +365,7 @@ static bool has_token_for(const struct api_request *rq, const char *site)
 static int check_offer(struct api_request *rq, const struct selection *s, const char *site,
                        struct why *why)
 {
-    if (!catalog_get(rq->catalog, SITE_KIND, site) && !has_token_for(rq, site))
+    if (!site_record_get(rq->catalog, site).exists && !has_token_for(rq, site))
         return why_set(why, "there is no site %s; run `qbd cluster token --role site --name %s`",
                        site, site);
     if (s->volumes.missing)
@@ -363,7 +385,7 @@ static int check_offer(struct api_request *rq, const struct selection *s, const 
 static int check_fetch(struct api_request *rq, const struct selection *s, const char *site,
                        struct why *why)
 {
-    if (!catalog_get(rq->catalog, SITE_KIND, site))
+    if (!site_record_get(rq->catalog, site).exists)
         return why_set(why, "there is no site %s; run `qbd site add %s TOKEN`", site, site);
     for (unsigned i = 0; i < s->volumes.n; i++)
         if (managed_label(s->volumes.at[i])->mirror_role == MIRROR_PRIMARY)
@@ -377,32 +399,32 @@ static int check_fetch(struct api_request *rq, const struct selection *s, const 
 static int decide_addition(struct api_request *rq, struct selection *s, struct why *why)
 {
     bool offers = json_object_get(rq->body, "to");
-    const char *site = json_text(rq->body, offers ? "to" : "from"),
-               *old_site = json_text(s->record, "site"), *name;
+    const char *site = json_text(rq->body, offers ? "to" : "from"), *old_site = s->record.site,
+               *name;
     json_t *id;
-    if (*json_text(s->record, "order"))
+    if (s->record.order != ORDER_NONE)
         return why_set(why, "a promotion or demotion of the mirror is unfinished; wait for it");
     if (check_action(s, false, ACTION_MIRROR, why) < 0)
         return -1;
     if (*old_site && strcmp(old_site, site) != 0)
         return why_set(why, "the mirror is with site %s; remove it first", old_site);
-    if (!s->record && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
+    if (!s->record.exists && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
         return why_set(why, "the cluster has %u mirrors; put several volumes into one",
                        MIRRORS_MAX);
     if ((offers ? check_offer : check_fetch)(rq, s, site, why) < 0)
         return -1;
-    json_put_text(s->changes, "site", site);
-    if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure"))
-        json_object_update_new(
-            s->changes,
-            json_pack("{so? so?}", "replicas", json_copy(json_object_get(rq->body, "replicas")),
-                      "erasure", json_copy(json_object_get(rq->body, "erasure"))));
-    json_object_set_new(s->changes, "class", json_copy(json_object_get(rq->body, "class")));
+
+    s->changed.site = site;
+    if (json_object_get(rq->body, "replicas") || json_object_get(rq->body, "erasure")) {
+        s->changed.replicas = json_count(rq->body, "replicas");
+        s->changed.erasure = json_text_or(rq->body, "erasure", NULL);
+    }
+    s->changed.disk_class = json_text_or(rq->body, "class", s->record.disk_class);
     if (json_object_get(rq->body, "every_seconds"))
-        json_put_count(s->changes, "every_s", json_count(rq->body, "every_seconds"));
-    json_object_foreach(json_object_get(s->changes, "volumes"), name, id)
-        if (!json_object_get(json_object_get(s->record, "volumes"), name))
-            json_put_flag(s->changes, "has_new_volumes", true);
+        s->changed.every_s = json_count(rq->body, "every_seconds");
+    json_object_foreach(s->listed.volumes, name, id)
+        if (!json_object_get(s->record.volumes, name))
+            s->changed.has_new_volumes = true;
     return 0;
 }
 
@@ -430,35 +452,34 @@ void route_add_mirror(struct api_request *rq)
 
 void route_remove_mirror(struct api_request *rq)
 {
-    const json_t *record = catalog_get(rq->catalog, MIRROR_KIND, rq->argument);
-    if (!record) {
+    struct mirror_record record = mirror_record_get(rq->catalog, rq->argument);
+    if (!record.exists) {
         api_fail(rq, 404, "not_found", "there is no such mirror; see `qbd mirror list`");
         return;
     }
     if (!proposal_check(rq, (struct proposal){.kind = MIRROR_KIND, .key = rq->argument}))
         return;
-    json_t *reply = mirror_describe(rq->manager->mirrors, record);
-    mirror_restart(rq->manager->mirrors, record);
+    json_t *reply = mirror_describe(rq->manager->mirrors, &record);
+    mirror_restart(rq->manager->mirrors, &record);
     catalog_delete(rq->catalog, MIRROR_KIND, rq->argument);
     api_reply_when_durable(rq, 200, reply);
 }
 
 /* ---- orders ---- */
 
-static int set_order(struct api_request *rq, struct selection *s, const char *order,
+static int set_order(struct api_request *rq, struct selection *s, enum mirror_order order,
                      struct why *why)
 {
-    bool force = json_flag(rq->body, "force"), repeats = json_text_is(s->record, "order", order);
+    bool force = json_flag(rq->body, "force"), repeats = s->record.order == order;
     struct uuid id;
     /* A promotion does without the secondaries that are not created yet. */
-    if (s->volumes.missing &&
-        (s->volumes.n == 0 || !*json_text(s->record, "site") || strcmp(order, "promote") != 0 ||
-         *json_text(json_object_get(s->record, "volumes"), s->volumes.missing)))
+    if (s->volumes.missing && (s->volumes.n == 0 || !*s->record.site || order != ORDER_PROMOTE ||
+                               *json_text(s->record.volumes, s->volumes.missing)))
         return why_set(why,
                        "there is no volume %s; see `qbd mirror list`, and take a lost volume out "
                        "with `qbd mirror add`",
                        s->volumes.missing);
-    if (*json_text(s->record, "order") && !repeats && (!force || strcmp(order, "promote") != 0))
+    if (s->record.order != ORDER_NONE && !repeats && (!force || order != ORDER_PROMOTE))
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
     for (unsigned i = 0; i < s->volumes.n; i++) {
         const struct managed_volume *v = s->volumes.at[i];
@@ -467,10 +488,11 @@ static int set_order(struct api_request *rq, struct selection *s, const char *or
                            managed_name(v));
     }
     io_random(rq->manager->reactor, &id, sizeof id);
-    json_put_text(s->changes, "order", order);
-    json_put_flag(s->changes, "force", force || (repeats && json_flag(s->record, "force")));
+    s->order_id = snapshot_id_text(&id);
+    s->changed.order = order;
+    s->changed.force = force || (repeats && s->record.force);
     if (!repeats)
-        json_put_text(s->changes, "order_id", snapshot_id_text(&id).s);
+        s->changed.order_id = s->order_id.s;
     return 0;
 }
 
@@ -478,13 +500,13 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
 {
     if (select_mirror(rq, s, why) < 0)
         return -1;
-    if (!*json_text(s->record, "site"))
+    if (!*s->record.site)
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
         return -1;
     if (s->volumes.roles == ROLE_BIT(PRIMARY))
-        json_put_flag(s->changes, "may_call_off", true);
-    return set_order(rq, s, "demote", why);
+        s->changed.may_call_off = true;
+    return set_order(rq, s, ORDER_DEMOTE, why);
 }
 
 /* Returns true if `a` has ended a round that `b` has only begun. */
@@ -506,7 +528,7 @@ static int check_companions(const struct manager *m, const struct selection *s, 
         bool is_listed = false, is_torn = false;
         if (managed_label(other)->mirror_role == MIRROR_PRIMARY ||
             !label_is_visible(managed_label(other)) || !rule_has_majority(&other->first, 0) ||
-            mirror_of(other))
+            mirror_of(other).exists)
             continue;
         if (!managed_knows_snapshots(other) && manager_now(m) < m->term.started_ns + TABLES_NS)
             return why_set(why, "the leader is still reading the snapshots of volume %s; try again",
@@ -530,7 +552,7 @@ static int check_companions(const struct manager *m, const struct selection *s, 
 static int check_named(const struct selection *s, struct why *why)
 {
     for (unsigned i = 0; i < s->volumes.n; i++)
-        if (!mirror_has_left_behind(s->record, s->volumes.at[i]))
+        if (!mirror_has_left_behind(&s->record, s->volumes.at[i]))
             return 0;
     return s->volumes.missing
                ? 0
@@ -545,34 +567,36 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
 {
     if (check_named(s, why) < 0)
         return -1;
-    if ((s->record ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
+    if ((s->record.exists ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
         return -1;
     bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
-    if (json_flag(rq->body, "force") || json_text_is(s->record, "order", "promote") ||
-        (s->record && is_primary))
-        return set_order(rq, s, "promote", why);
-    if (!catalog_get(rq->catalog, SITE_KIND, json_text(s->record, "site")))
+    if (json_flag(rq->body, "force") || s->record.order == ORDER_PROMOTE ||
+        (s->record.exists && is_primary))
+        return set_order(rq, s, ORDER_PROMOTE, why);
+    if (!site_record_get(rq->catalog, s->record.site).exists)
         return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
                             "mirror add`, or use --force");
     if (s->volumes.roles & ROLE_BIT(PRIMARY))
         return why_set(why, "only some of the volumes are primaries; demote all, or use --force");
-    return set_order(rq, s, "promote", why);
+    return set_order(rq, s, ORDER_PROMOTE, why);
 }
 
 static int end_promotion(struct api_request *rq, struct selection *s, struct why *why)
 {
     struct manager *m = rq->manager;
     struct why text;
-    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) || mirror_state(m->mirrors, s->record)->has_promoted)
+    if ((s->volumes.roles & ROLE_BIT(PRIMARY)) ||
+        mirror_state(m->mirrors, &s->record)->has_promoted)
         return why_set(why, "the promotion has begun to change the roles; wait for it, and then "
                             "run `qbd mirror demote`");
-    json_auto_t *shown = mirror_describe(m->mirrors, s->record);
+    json_auto_t *shown = mirror_describe(m->mirrors, &s->record);
     why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
     events_add(
         m->reactor, rq->catalog,
         &(struct event){.severity = "info", .code = "mirror_order_ended", .message = text.text});
     rq->without_event = true;
-    json_object_update_new(s->changes, json_pack("{sn sn}", "order", "force"));
+    s->changed.order = ORDER_NONE;
+    s->changed.force = false;
     return 0;
 }
 
@@ -581,15 +605,15 @@ static int decide_cancellation(struct api_request *rq, struct selection *s, stru
 {
     if (select_mirror(rq, s, why) < 0)
         return -1;
-    if (json_flag(s->record, "calls_off"))
-        return set_order(rq, s, "promote", why);
-    if (json_text_is(s->record, "order", "promote"))
+    if (s->record.calls_off)
+        return set_order(rq, s, ORDER_PROMOTE, why);
+    if (s->record.order == ORDER_PROMOTE)
         return end_promotion(rq, s, why);
-    if (!*json_text(s->record, "site") || s->volumes.roles != ROLE_BIT(DEMOTED))
+    if (!*s->record.site || s->volumes.roles != ROLE_BIT(DEMOTED))
         return why_set(why, "this site is neither demoted nor being promoted, so there is nothing "
                             "to cancel; see `qbd mirror list`");
-    json_put_flag(s->changes, "calls_off", true);
-    return set_order(rq, s, "promote", why);
+    s->changed.calls_off = true;
+    return set_order(rq, s, ORDER_PROMOTE, why);
 }
 
 void route_demote_mirror(struct api_request *rq)

@@ -90,18 +90,19 @@ void principals_announce_and_reply(struct api_request *rq, const char *name, uns
     operation_sync(&a->op, announce);
 }
 
-bool principals_record(struct api_request *rq, const struct node *entry, const json_t *token)
+bool principals_record(struct api_request *rq, const struct node *entry,
+                       const struct token_record *token)
 {
     struct manager *m = rq->manager;
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
     struct party caller = request_party(rq);
-    json_t *changes = json_pack("{so}", "node", book_node_to_json(entry));
+    json_auto_t *encoded = book_node_to_json(entry);
+    struct node_record record = node_record(m, &entry->identity);
+    record.node = encoded;
     if (is_new)
-        json_object_update_new(
-            changes,
-            json_pack("{ss ss}", "created_by", token ? json_text(token, "created_by") : caller.text,
-                      "created_by_key", token ? json_text(token, "created_by_key") : caller.key));
-    if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
+        record.created_by =
+            token ? token->created_by : (struct record_author){caller.text, caller.key};
+    if (!request_check_stored(rq, node_update(m, &entry->identity, &record)))
         return false;
     book_merge(m->book, entry);
     nodes_register(m);

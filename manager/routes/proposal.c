@@ -12,6 +12,7 @@
 #include "base/util/must.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
+#include "manager/catalog/token_record.h"
 #include "manager/control/mirror.h"
 #include "manager/schedule/mirrors.h"
 #include "manager/schedule/template.h"
@@ -89,14 +90,16 @@ static const struct label *label_of(const struct outlook *o, const struct manage
 static struct disk_outlook foresee_disk(const struct outlook *o, const struct inventory_node *disk)
 {
     char id[37];
-    const json_t *record = find_record(o, "node", uuid_format(&disk->node.identity, id));
-    const char *class = json_text(record, "class");
-    if (!*class)
+    struct node_record record =
+        node_record_decode(find_record(o, NODE_KIND, uuid_format(&disk->node.identity, id)));
+    const char *class = record.disk_class;
+    if (!class)
         class = disk_facts(o->manager, disk).disk_class;
 
-    struct disk_outlook d = {.rack = json_text(find_record(o, "host", disk->node.host), "rack")};
+    const char *rack = host_record_decode(find_record(o, HOST_KIND, disk->node.host)).rack;
+    struct disk_outlook d = {.rack = rack ? rack : ""};
     d.is_member = !inventory_is_removed(disk) && disk != o->proposal->removed_disk;
-    d.stays = d.is_member && !json_flag(record, "draining") && !json_flag(record, "lost");
+    d.stays = d.is_member && !record.is_draining && !record.is_lost;
     d.takes_data = d.stays && !class_is_witness(class);
     return d;
 }
@@ -214,17 +217,19 @@ static void add_schedule(json_t *subject, const char *name, json_t *settings)
     json_object_set(json_object_get(subject, "schedules"), name, settings);
 }
 
-/* Returns the template that the schedule follows, or NULL. */
-static const json_t *find_template(const struct outlook *o, const struct schedule *s)
+/* Returns the template that the schedule follows. It may not exist. */
+static struct template_record find_template(const struct outlook *o, const struct schedule *s)
 {
-    const json_t *template = find_record(o, TEMPLATE_KIND, s->name);
-    return *s->template_tag && json_text_is(template, "tag", s->template_tag) ? template : NULL;
+    struct template_record template =
+        template_record_decode(find_record(o, TEMPLATE_KIND, s->name));
+    bool is_followed = *s->template_tag && strcmp(template.tag, s->template_tag) == 0;
+    return is_followed ? template : template_record_decode(NULL);
 }
 
 /* A schedule that follows a template is about to get the template's settings. */
 static json_t *settings_of(const struct outlook *o, const struct schedule *s)
 {
-    json_t *settings = json_copy(json_object_get(find_template(o, s), "request"));
+    json_t *settings = json_copy(find_template(o, s).request);
     if (!settings)
         settings =
             json_pack("{so sI sI ss ss}", "every", json_sprintf("%" PRIu64 "s", s->every_s), "keep",
@@ -246,7 +251,7 @@ static void describe_schedules(struct outlook *o, const char *template)
         if (!schedule_read(record, &s))
             continue;
         json_auto_t *settings = settings_of(o, &s);
-        o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s) &&
+        o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s).exists &&
                            find_live_subject(o, s.volume.text);
         for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
             add_schedule(find_live_subject(o, schedule_volume(&s, i).text), s.name, settings);
@@ -257,7 +262,7 @@ static void describe_schedules(struct outlook *o, const char *template)
  * from them, because they cannot be created then. */
 static void describe_template(struct outlook *o, const char *name)
 {
-    json_t *request = json_object_get(find_record(o, TEMPLATE_KIND, name), "request");
+    json_t *request = template_record_decode(find_record(o, TEMPLATE_KIND, name)).request;
     json_t *subject = json_pack("{ss}", "title", "new volumes of the template");
     add_schedule(subject, name, request);
     json_object_set_new(o->state, "template", subject);
@@ -268,31 +273,32 @@ static void describe_template(struct outlook *o, const char *name)
 static bool admits_site(const struct outlook *o, const json_t *tokens, const char *site)
 {
     const char *id;
-    json_t *token;
-    json_object_foreach((json_t *)tokens, id, token) {
-        uint64_t expires_s = json_count(token, "expires_s");
-        bool has_expired = expires_s && expires_s <= record_now_s(o->manager->reactor);
-        if (json_text_is(token, "role", "site") && json_text_is(token, "name", site) &&
-            !has_expired)
+    json_t *json;
+    int64_t now_s = (int64_t)record_now_s(o->manager->reactor);
+    json_object_foreach((json_t *)tokens, id, json) {
+        struct token_record token = token_record_decode(json);
+        bool has_expired = token.expires_s && token.expires_s <= now_s;
+        if (token.role == TOKEN_SITE && strcmp(token.name, site) == 0 && !has_expired)
             return true;
     }
     return false;
 }
 
-static bool will_be_primary(const json_t *mirror, const struct label *label)
+static bool will_be_primary(const struct mirror_record *mirror, const struct label *label)
 {
-    const char *order = json_text(mirror, "order");
-    return *order ? strcmp(order, "promote") == 0 : label->mirror_role == MIRROR_PRIMARY;
+    return mirror->order != ORDER_NONE ? mirror->order == ORDER_PROMOTE
+                                       : label->mirror_role == MIRROR_PRIMARY;
 }
 
 /* The secondary fetches. A primary therefore needs a token for the other site, and a secondary
  * needs the record of that site. */
-static void describe_mirror(struct outlook *o, const json_t *mirror, const json_t *tokens)
+static void describe_mirror(struct outlook *o, const struct mirror_record *mirror,
+                            const json_t *tokens)
 {
-    const char *site = json_text(mirror, "site"), *name;
+    const char *site = mirror->site, *name;
     const char *offers_to = admits_site(o, tokens, site) ? site : "";
     const char *fetches_from = find_record(o, SITE_KIND, site) ? site : "";
-    json_t *id, *volumes = json_object_get(mirror, "volumes");
+    json_t *id, *volumes = mirror->volumes;
     json_object_foreach(volumes, name, id) {
         json_t *subject = json_is_string(id) ? find_live_subject(o, json_string_value(id)) : NULL;
         if (!subject)
@@ -314,11 +320,13 @@ static void describe_mirror(struct outlook *o, const json_t *mirror, const json_
 
 static void describe_mirrors(struct outlook *o)
 {
-    json_auto_t *mirrors = list_records(o, MIRROR_KIND), *tokens = list_records(o, "token");
-    json_t *mirror;
+    json_auto_t *mirrors = list_records(o, MIRROR_KIND), *tokens = list_records(o, TOKEN_KIND);
+    json_t *json;
     const char *key;
-    json_object_foreach(mirrors, key, mirror)
-        describe_mirror(o, mirror, tokens);
+    json_object_foreach(mirrors, key, json) {
+        struct mirror_record mirror = mirror_record_decode(json);
+        describe_mirror(o, &mirror, tokens);
+    }
 }
 
 /* ---- the cluster ---- */
@@ -332,7 +340,7 @@ static uint64_t setting_s(const json_t *settings, const char *name)
 static void describe_cluster(struct outlook *o)
 {
     json_auto_t *settings = settings_describe(o->manager), *racks = json_object();
-    if (changes_kind(o, "settings"))
+    if (changes_kind(o, SETTINGS_KIND))
         json_object_update(settings, o->changed);
     for (uint32_t i = 0; i < o->manager->inventory->disks.n; i++)
         if (o->disks[i].takes_data && *o->disks[i].rack)
@@ -353,7 +361,7 @@ static void describe_all_copies(struct outlook *o)
     describe_catalog(o);
     describe_cluster(o);
     for (uint32_t i = 0; (v = managed_next(o->manager, &i));)
-        if (v->record_state == RECORD_LIVE && v->id != o->manager->term.group)
+        if (v->record.state == RECORD_LIVE && v->id != o->manager->term.group)
             describe_volume(o, v);
 }
 

@@ -103,7 +103,7 @@ static bool check_volume_count(struct api_request *rq, const char *party)
 {
     if (rq->route->handle != route_create_volume)
         return true;
-    size_t n_volumes = json_object_size(catalog_all(rq->catalog, "volume"));
+    size_t n_volumes = json_object_size(catalog_all(rq->catalog, VOLUME_KIND));
     size_t n_schedules = json_object_size(catalog_all(rq->catalog, SCHEDULE_KIND));
     if (n_volumes >= DELEGATED_VOLUMES_MAX)
         api_fail(rq, 507, "no_space",
@@ -131,9 +131,12 @@ bool rights_is_client_host(const struct book *book, const char *name)
 bool rights_may_elevate(const struct api_request *rq, const struct api_route *route)
 {
     struct node n;
-    return route->manages_volumes && rq->role == API_CLIENT && rq->catalog && rq->key &&
-           principal_find(rq->manager->book, rq->key, &n) &&
-           health_key_manages_volumes(catalog_all(rq->catalog, "host"), &n);
+    bool may_apply = route->manages_volumes && rq->role == API_CLIENT && rq->catalog && rq->key;
+    if (!may_apply || !principal_find(rq->manager->book, rq->key, &n))
+        return false;
+
+    struct host_record host = host_record_get(rq->catalog, n.host);
+    return health_key_manages_volumes(&host, &n);
 }
 
 static bool elevate(struct api_request *rq, const struct managed_volume *v)
@@ -199,7 +202,7 @@ static const struct managed_volume *find_subject(const struct api_request *rq, s
                              : json_text(json_object_get(rq->body, "from"), "volume_id");
     const struct managed_volume *v =
         rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
-    return v && v->record_state == RECORD_LIVE ? v : NULL;
+    return v && v->record.state == RECORD_LIVE ? v : NULL;
 }
 
 static bool changes_credentials(const struct api_request *rq)

@@ -21,7 +21,7 @@ static struct catalog *host_catalog(void *user)
 /* A schedule from a template exists before its volume can have a snapshot. */
 static bool is_unfinished(const struct managed_volume *v)
 {
-    return v->record_state == RECORD_CREATING || label_is(managed_label(v), IS_RESTORING);
+    return v->record.state == RECORD_CREATING || label_is(managed_label(v), IS_RESTORING);
 }
 
 /* A volume that has only lost its record keeps its schedule, because it is adopted again (M13). */
@@ -29,7 +29,7 @@ static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
-    if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
+    if (!v || v->record.state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
         claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v) || is_unfinished(v))
         return NULL;
     return managed_name(v);
@@ -38,7 +38,7 @@ static const char *host_volume_name(void *user, const char *key)
 static const char *host_paused_name(void *user, const char *key)
 {
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
-    if (!v || v->record_state == RECORD_DELETED)
+    if (!v || v->record.state == RECORD_DELETED)
         return NULL;
     const struct label *label = managed_label(v);
     if (label_is_in_trash(label))
@@ -69,14 +69,15 @@ static bool host_lacks_snapshot(void *user, const char *key, const char *name)
 
 /* Returns true if the mirror is known to work, so that an unchanged secondary means an unchanged
  * primary. The lack of an error proves nothing, because a stopped mirror makes no attempt. */
-static bool mirror_is_known_to_work(const struct manager *m, const json_t *record, uint64_t since_s)
+static bool mirror_is_known_to_work(const struct manager *m, const struct mirror_record *record,
+                                    uint64_t since_s)
 {
-    bool has_site = catalog_get(m->term.catalog, SITE_KIND, json_text(record, "site"));
-    if (!has_site || *json_text(record, "error"))
+    bool has_site = site_record_get(m->term.catalog, record->site).exists;
+    if (!has_site || *record->error)
         return false;
 
-    uint64_t synced_s = json_count(record, "synced_ms") / 1000;
-    bool next_round_is_due = record_now_s(m->reactor) >= synced_s + json_count(record, "every_s");
+    uint64_t synced_s = record->synced_ms / 1000;
+    bool next_round_is_due = record_now_s(m->reactor) >= synced_s + record->every_s;
     return synced_s >= since_s || !next_round_is_due;
 }
 
@@ -91,7 +92,8 @@ static bool host_awaits_round(void *user, const char *key, uint64_t since_s)
     const struct snapshot_row *newest = mirror_newest_row(v->snapshots);
     bool is_secondary = managed_label(v)->mirror_role == MIRROR_COMPLETE;
     bool is_unchanged = is_secondary && newest && newest->created_at < since_s;
-    return is_unchanged && !mirror_is_known_to_work(user, mirror_of(v), since_s);
+    struct mirror_record mirror = mirror_of(v);
+    return is_unchanged && !mirror_is_known_to_work(user, &mirror, since_s);
 }
 
 static bool host_is_flattening(void *user, const char *key)
@@ -302,8 +304,9 @@ void route_set_schedule(struct api_request *rq)
         json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
 
     struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
-    if (!proposal_check(
-            rq, (struct proposal){SCHEDULE_KIND, own.text, changes, .former_key = key.text}))
+    struct proposal proposal = {SCHEDULE_KIND, own.text, changes,
+                                .former_key = exists ? key.text : ""};
+    if (!proposal_check(rq, proposal))
         return;
 
     if (!exists) /* An unreadable record must not leave any of its members. */
@@ -448,9 +451,10 @@ static void start_restore(struct api_request *rq)
         return;
     }
     snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
-    json_t *record = json_pack("{so sI}", "request", json_deep_copy(rq->body), "created_s",
-                               (json_int_t)record_now_s(rq->manager->reactor));
-    if (request_check_stored(rq, catalog_update(rq->catalog, RESTORE_KIND, id, record)))
+    struct restore_record record = restore_record_get(rq->catalog, id);
+    record.request = rq->body;
+    record.created_s = record_now_s(rq->manager->reactor);
+    if (request_check_stored(rq, restore_record_save(rq->catalog, id, &record)))
         api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
 }
 

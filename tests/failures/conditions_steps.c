@@ -25,7 +25,7 @@ const struct membership *db_membership(void)
 {
     static const struct membership deleted = {.label = {.name = "db", .state = LABEL_DELETED}};
     const struct managed_volume *v = find_db();
-    return v && v->record_state != RECORD_DELETED ? &v->first.membership : &deleted;
+    return v && v->record.state != RECORD_DELETED ? &v->first.membership : &deleted;
 }
 
 uint32_t db_conditions(void)
@@ -138,10 +138,9 @@ static void add_mirror(void)
 
 static void remove_mirror(void)
 {
-    const json_t *record = find_db() ? mirror_of(find_db()) : NULL;
-    if (!record)
+    if (!find_db() || !mirror_of(find_db()).exists)
         return;
-    operator_set("mirror", json_text(record, "key"));
+    operator_set("mirror", mirror_of(find_db()).key);
     db_try("DELETE /v1/mirrors/$mirror");
 }
 
