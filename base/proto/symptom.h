@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What a shard observes of its own disk. These are further bits of shard_summary.flags.
  *
- * A symptom is not yet a problem. manager/view/health/judgment.h compares it with those of the
+ * A symptom is not yet a problem. manager/view/health/disk_judgment.h compares it with those of the
  * other disks and with the disk's past. */
 #ifndef QBD_BASE_PROTO_SYMPTOM_H
 #define QBD_BASE_PROTO_SYMPTOM_H

@@ -28,7 +28,7 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
     problems_add_bad_key(p, disk->node.name, disk->status.bad_key);
-    /* rehearsals_check() reports an unwritable state once for the whole host. */
+    /* host_checks_check() reports an unwritable state once for the whole host. */
     for (size_t i = 0; flags && i < disk->status.n_problems; i++)
         if (strcmp(disk->status.problems[i].code, "state_unwritable") != 0)
             problems_add_reported(p, disk->node.name, &disk->status.problems[i], 1);

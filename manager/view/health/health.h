@@ -10,7 +10,7 @@
 #define QBD_MANAGER_VIEW_HEALTH_HEALTH_H
 
 #include "base/proto/table.h"
-#include "manager/view/health/judgment.h"
+#include "manager/view/health/disk_judgment.h"
 #include "manager/view/health/problems.h"
 
 /* A live volume of the catalog that no disk reports. */

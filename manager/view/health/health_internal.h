@@ -8,7 +8,7 @@
 #include "base/io/error.h"
 #include "base/log/log.h"
 #include "base/util/units.h"
-#include "manager/view/health/verdict.h"
+#include "manager/view/health/group_verdict.h"
 #include "manager/view/inventory/reach.h"
 
 static inline uint32_t health_count_up(const struct inventory_nodes *nodes)

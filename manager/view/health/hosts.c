@@ -7,7 +7,7 @@
 #include "base/discovery/round.h"
 #include "base/util/parse.h"
 #include "base/util/uuid.h"
-#include "manager/view/health/rehearsals.h"
+#include "manager/view/health/host_checks.h"
 
 static void set_text(json_t *o, const char *key, const char *text)
 {
@@ -297,7 +297,7 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host)
 
 static json_t *state_obstacle(const struct health_input *in, const char *host)
 {
-    const char *error = rehearsals_state_error(in, host);
+    const char *error = host_checks_state_error(in, host);
     return error ? json_sprintf("%s must not stop: its daemons may not start again, or only with "
                                 "outdated addresses and keys (%s); repair that first, or accept "
                                 "that the host may stay down",

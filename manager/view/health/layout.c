@@ -5,7 +5,7 @@
 #include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
 #include "base/util/uuid.h"
-#include "manager/view/health/rehearsals.h"
+#include "manager/view/health/host_checks.h"
 #include "manager/view/inventory/reach.h"
 
 #define CLONE_RETURNS_MIN 2u

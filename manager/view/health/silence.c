@@ -6,7 +6,7 @@
 #include <errno.h>
 
 #include "base/proto/erasure.h"
-#include "manager/view/health/rehearsals.h"
+#include "manager/view/health/host_checks.h"
 
 /* ---- healing ---- */
 
@@ -205,8 +205,8 @@ static struct advice advice_for_host(const struct health_input *in, const char *
 
 const char *health_drive_fault(const struct health_input *in, const struct inventory_node *disk)
 {
-    const char *unmounted = rehearsals_unmounted_drive(in, disk);
-    return unmounted ? unmounted : rehearsals_failed_drive(in, disk);
+    const char *unmounted = host_checks_unmounted_drive(in, disk);
+    return unmounted ? unmounted : host_checks_failed_drive(in, disk);
 }
 
 const char *health_silence_cause(const struct health_input *in, const struct inventory_node *n)
@@ -222,9 +222,9 @@ static struct advice advice_for_disk(const struct health_input *in,
     if (disk_marks(in, disk).maintenance)
         return advice_for_maintenance(in, host);
     struct advice check =
-        rehearsals_unmounted_drive(in, disk)
+        host_checks_unmounted_drive(in, disk)
             ? advice_format("Connect the drive, and run `qbd cluster start` on %s.", host)
-        : rehearsals_failed_drive(in, disk)
+        : host_checks_failed_drive(in, disk)
             ? advice_format("Read the kernel log on %s. If you can repair the drive or its file "
                             "system, run `qbd cluster start` there afterward.",
                             host)

@@ -5,7 +5,7 @@
 #include "base/proto/permit.h"
 #include "base/util/uuid.h"
 #include "manager/view/health/health_internal.h"
-#include "manager/view/health/rehearsals.h"
+#include "manager/view/health/host_checks.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -700,7 +700,7 @@ json_t *health_status(const struct health_input *in)
     check_orphans(in, &p);
     check_former_members(in, &p);
     check_late_hosts(in, &p);
-    rehearsals_check(in, &p);
+    host_checks_check(in, &p);
     health_check_space(in, &p);
     check_volumes(in, &p, &t);
     health_check_outages(in, &p);

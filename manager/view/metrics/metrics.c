@@ -6,7 +6,7 @@
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "base/util/version.h"
-#include "manager/view/health/verdict.h"
+#include "manager/view/health/group_verdict.h"
 #include "manager/view/metrics/table.h"
 
 /* Only this many volumes get series of their own. This bounds the size and the time of a page. */

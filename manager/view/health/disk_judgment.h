@@ -4,8 +4,8 @@
  * The status, the planner and the commands that empty a disk or stop a host all use
  * judgment_of_disk(). The functions are pure. The leading manager keeps the time and the disk's
  * past. */
-#ifndef QBD_MANAGER_VIEW_HEALTH_JUDGMENT_H
-#define QBD_MANAGER_VIEW_HEALTH_JUDGMENT_H
+#ifndef QBD_MANAGER_VIEW_HEALTH_DISK_JUDGMENT_H
+#define QBD_MANAGER_VIEW_HEALTH_DISK_JUDGMENT_H
 
 #include "manager/view/inventory/inventory.h"
 #include "manager/view/plan/plan.h"

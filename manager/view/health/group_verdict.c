@@ -4,7 +4,7 @@
  * Invariant: a voter counts only on the evidence of a fresh row. */
 #include "base/util/must.h"
 #include "manager/view/health/health_internal.h"
-#include "manager/view/health/rehearsals.h"
+#include "manager/view/health/host_checks.h"
 
 #include <stdlib.h>
 
@@ -154,7 +154,7 @@ static bool is_path_broken(const struct health_input *in, const struct inventory
         if (strcmp(managers->at[i]->node.host, from->node.host) == 0 &&
             reach_is_broken(in->inventory, managers->at[i], to, in->now_ns))
             return true;
-    return from && to && rehearsals_path_is_blocked(in, from->node.host, to);
+    return from && to && host_checks_path_is_blocked(in, from->node.host, to);
 }
 
 bool verdict_works_without(const struct health_input *in, const struct verdict *v, const char *host)

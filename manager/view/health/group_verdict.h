@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The verdicts from which the status, the lists and the metrics are made. */
-#ifndef QBD_MANAGER_VIEW_HEALTH_VERDICT_H
-#define QBD_MANAGER_VIEW_HEALTH_VERDICT_H
+#ifndef QBD_MANAGER_VIEW_HEALTH_GROUP_VERDICT_H
+#define QBD_MANAGER_VIEW_HEALTH_GROUP_VERDICT_H
 
 #include "manager/view/health/health.h"
 #include "manager/view/health/problems.h"

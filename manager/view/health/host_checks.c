@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See rehearsals.h. */
-#include "manager/view/health/rehearsals.h"
+/* See host_checks.h. */
+#include "manager/view/health/host_checks.h"
 
 #include "base/daemon/write_check.h"
 #include "base/rpc/findings.h"
@@ -52,8 +52,8 @@ static json_t *failed_ports(const struct inventory_node *n)
     return is_settled && !inventory_is_removed(n) ? finding_of(n, FINDING_PORTS) : NULL;
 }
 
-bool rehearsals_path_is_blocked(const struct health_input *in, const char *from_host,
-                                const struct inventory_node *disk)
+bool host_checks_path_is_blocked(const struct health_input *in, const char *from_host,
+                                 const struct inventory_node *disk)
 {
     const struct inventory *inv = in->inventory;
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
@@ -116,7 +116,7 @@ static const char *state_error_of(const struct inventory_node *n)
     return json_string_value(finding_of(n, FINDING_STATE));
 }
 
-const char *rehearsals_state_error(const struct health_input *in, const char *host)
+const char *host_checks_state_error(const struct health_input *in, const char *host)
 {
     const struct inventory_node *n;
     for (uint32_t i = 0; (n = next_running(in->inventory, &i));)
@@ -205,14 +205,14 @@ static const char *finding_of_drive(const struct health_input *in,
                         NULL);
 }
 
-const char *rehearsals_unmounted_drive(const struct health_input *in,
-                                       const struct inventory_node *disk)
+const char *host_checks_unmounted_drive(const struct health_input *in,
+                                        const struct inventory_node *disk)
 {
     return finding_of_drive(in, disk, FINDING_UNMOUNTED);
 }
 
-const char *rehearsals_failed_drive(const struct health_input *in,
-                                    const struct inventory_node *disk)
+const char *host_checks_failed_drive(const struct health_input *in,
+                                     const struct inventory_node *disk)
 {
     return finding_of_drive(in, disk, FINDING_FAILED);
 }
@@ -228,7 +228,7 @@ static void check_drive_is_unique(const struct health_input *in, const struct in
                      "the next boot may mount an old copy of this disk: %s", text);
 }
 
-void rehearsals_check(const struct health_input *in, struct problems *p)
+void host_checks_check(const struct health_input *in, struct problems *p)
 {
     const struct inventory_node *n;
     const char *host;

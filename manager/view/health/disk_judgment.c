@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See judgment.h. A disk is slow or unreliable only in comparison with the others. If most disks
- * have a symptom, the cause is not in the disks, and moving data would add to the trouble. */
+/* See disk_judgment.h. A disk is slow or unreliable only in comparison with the others. If most
+ * disks have a symptom, the cause is not in the disks, and moving data would add to the trouble. */
 #include "manager/view/health/health_internal.h"
 
 #define PEERS_COMPARED 16u
