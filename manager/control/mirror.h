@@ -14,7 +14,7 @@
  *   error, round_bytes, received_bytes        the results of the runs
  *   failures         the failed rounds since the last command, up to a limit
  *   is_one_way       the runs of this primary fail although the other site reaches it
- *   memory           what one run leaves for the next one (tools/qbd/mirror/run.c)
+ *   memory           what one run leaves for the next one (tools/qbd/mirror/engine/run.c)
  *   peer_every_s, peer_error                  what the other site has reported
  *
  * The record of a secondary volume has the member mirror_pause, which is an enum mirror_pause,

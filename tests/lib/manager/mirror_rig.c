@@ -12,7 +12,7 @@
 #include "base/util/text.h"
 #include "manager/api/request.h"
 #include "manager/schedule/launcher.h"
-#include "tools/qbd/mirror/run.h"
+#include "tools/qbd/mirror/engine/run.h"
 
 #define CELL_BYTES (512 * SIM_KIB)
 #define WAIT_S 200u

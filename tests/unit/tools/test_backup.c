@@ -11,9 +11,9 @@
 
 #include "base/util/bits.h"
 #include "tests/lib/test.h"
-#include "tools/qbd/backup/lock.h"
+#include "tools/qbd/backup/engine/lock.h"
 #include "tools/lib/transfer/s3_xml.h"
-#include "tools/qbd/backup/prune.h"
+#include "tools/qbd/backup/engine/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
 

@@ -8,8 +8,8 @@
 #include "tests/lib/test.h"
 #include "tests/lib/tools/backup_world.h"
 #include "tools/lib/admin/cluster.h"
-#include "tools/qbd/backup/lock.h"
-#include "tools/qbd/backup/survey.h"
+#include "tools/qbd/backup/engine/lock.h"
+#include "tools/qbd/backup/engine/survey.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)

@@ -9,7 +9,7 @@
 
 #include "base/api/attachment_id.h"
 #include "base/util/json.h"
-#include "tools/device/device.h"
+#include "tools/qbd/devices/device.h"
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"

@@ -3,7 +3,7 @@
  * device and connects it (see tools/device/). */
 #include "tools/lib/common/distro.h"
 #include "tools/lib/common/program.h"
-#include "tools/device/device.h"
+#include "tools/qbd/devices/device.h"
 #include "tools/device/attachment.h"
 #include "tools/device/link.h"
 #include "tools/lib/common/outcome.h"

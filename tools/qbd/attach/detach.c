@@ -4,7 +4,7 @@
 #include "tools/qbd/attach/detach.h"
 
 #include "base/process/child.h"
-#include "tools/device/device.h"
+#include "tools/qbd/devices/device.h"
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"

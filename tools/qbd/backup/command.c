@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup (docs/guide/backup.md). */
-#include "tools/qbd/backup/backup.h"
+#include "tools/qbd/backup/engine/backup.h"
 
 #include <fnmatch.h>
 #include <stdlib.h>
 
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/open.h"
-#include "tools/qbd/backup/prune.h"
-#include "tools/qbd/backup/survey.h"
+#include "tools/qbd/backup/engine/open.h"
+#include "tools/qbd/backup/engine/prune.h"
+#include "tools/qbd/backup/engine/survey.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"

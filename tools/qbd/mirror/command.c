@@ -10,8 +10,8 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"
-#include "tools/qbd/mirror/process.h"
-#include "tools/qbd/mirror/site.h"
+#include "tools/qbd/mirror/engine/process.h"
+#include "tools/qbd/mirror/engine/site.h"
 
 #define POLL_MS 200u
 

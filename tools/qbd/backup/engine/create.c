@@ -1,0 +1,607 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Creates a backup: see backup.h.
+ *
+ * The id of a snapshot that this command takes has a checksum, and names the host. The command
+ * holds a lock on that host for the id. A later command can therefore recognize the snapshot of a
+ * command that was killed. No answer of the target takes part in the decision to delete a snapshot.
+ */
+#include "tools/qbd/backup/engine/backup.h"
+
+#include <stdlib.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/api/snapshot_kind.h"
+#include "base/util/json.h"
+#include "base/util/must.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "base/util/uuid.h"
+#include "tools/qbd/backup/engine/copy.h"
+#include "tools/qbd/backup/engine/lock.h"
+#include "tools/lib/transfer/task.h"
+#include "tools/qbd/manage/snapshot_use.h"
+#include "tools/lib/common/process.h"
+#include "tools/qbd/manage/snapshot.h"
+
+#define PARENTS_TRIED 4u
+#define SEQUENCE_STEP 1000u
+
+union own_id {
+    struct uuid id;
+    struct {
+        uint8_t random[6], target[2], host[4], check[4]; /* The last three are hashes. */
+    };
+};
+static_assert(sizeof(union own_id) == sizeof(struct uuid), "it is the id of a snapshot");
+
+struct creation {
+    struct cluster_handle *cluster;
+    const struct backup_request *rq;
+    struct backup_result *result;
+    struct manifest *m;
+    struct repo repo;
+    struct lineage lineage;
+    struct lock lock;
+    union own_id own;
+    int own_lock_fd;
+    struct snapshot_use *use;
+    struct copy_out copy;
+    struct backups earlier;      /* The backups of this volume, oldest first. */
+    const struct backup *parent; /* One of them, or NULL. */
+    int64_t created_s;
+    char own_snapshot[NAME_MAX_BYTES]; /* The id or name of a snapshot that it may have taken. */
+    struct export_spec spec;
+    struct export_link link[TASK_THREADS];
+};
+
+PRINTF_LIKE(2, 3) static void warn(struct creation *c, const char *fmt, ...)
+{
+    char text[2 * WHY_MAX];
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(text, sizeof text, fmt, ap);
+    va_end(ap);
+    json_array_append_new(c->result->warnings, json_lossy_string(text));
+}
+
+/* ---- the volume and its snapshots ---- */
+
+static int find_volume(struct creation *c, struct why *why)
+{
+    const char *name = c->rq->volume;
+    json_auto_t *list =
+        cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
+    if (!list)
+        return -1;
+    TEXT_SET(c->m->volume, name);
+    TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
+    TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
+    manifest_take_layout(c->m, json_array_get(list, 0));
+    uuid_format(book_cluster(c->cluster->book), c->m->cluster);
+    if (!parse_is_valid_name(c->m->volume_id))
+        return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
+                       c->cluster->option);
+    return 0;
+}
+
+static int find_snapshot(struct creation *c, const char *name_or_id, struct why *why)
+{
+    struct manifest *m = c->m;
+    struct tm tm = {0};
+    json_auto_t *snapshot = cluster_call(c->cluster, "GET", NULL, why,
+                                         "/v1/volumes/%s/snapshots/%s", m->volume_id, name_or_id);
+    if (!snapshot)
+        return -1;
+    TEXT_SET(m->snapshot, json_text_or(snapshot, "name", ""));
+    TEXT_SET(m->created_at, json_text_or(snapshot, "created_at", ""));
+    m->size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0);
+    m->sector_bytes = (uint64_t)json_number_or(snapshot, "sector_size_bytes", BLOCK_SIZE);
+    m->position = (uint64_t)json_number_or(snapshot, "position", 0);
+    bool is_valid =
+        hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
+        parse_is_valid_name(m->snapshot) && m->size_bytes > 0 &&
+        strptime(m->created_at, "%FT%T", &tm);
+    c->created_s = timegm(&tm);
+    return is_valid ? 0 : why_set(why, "%s has no such live snapshot", m->volume);
+}
+
+static void put_hash(uint8_t *field, size_t size, const void *data, size_t len)
+{
+    struct digest d = digest_sha256(data, len);
+    memcpy(field, &d, size);
+}
+
+static union own_id with_check(union own_id u)
+{
+    put_hash(u.check, sizeof u.check, &u, offsetof(union own_id, check));
+    return u;
+}
+
+static bool is_temporary(union own_id u)
+{
+    union own_id right = with_check(u);
+    return uuid_equal(&u.id, &right.id);
+}
+
+/* The manager chooses the id for several volumes, so their snapshots have ours in their name. */
+static union own_id own_id_of(const char *name, const struct uuid *id)
+{
+    const char *dash = strrchr(name, '-');
+    union own_id u;
+    return dash && hex_parse(dash + 1, &u, sizeof u) ? u : (union own_id){*id};
+}
+
+static bool is_for_this_target(const struct creation *c, union own_id u)
+{
+    return is_temporary(u) && memcmp(u.target, c->own.target, sizeof u.target) == 0;
+}
+
+static int lock_snapshot(const struct uuid *id)
+{
+    return process_lock("qbd/backup-%s", HEX(*id).s);
+}
+
+static int choose_id(struct creation *c, struct why *why)
+{
+    command_random_uuid(&c->own.id);
+    put_hash(c->own.target, sizeof c->own.target, c->rq->target, strlen(c->rq->target));
+    put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
+    c->own = with_check(c->own);
+    c->own_lock_fd = lock_snapshot(&c->own.id);
+    if (c->own_lock_fd < 0)
+        return why_set(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
+    return 0;
+}
+
+static int take_snapshots(struct creation *all, unsigned n, struct why *why)
+{
+    char date[20], name[NAME_MAX_BYTES];
+    struct tm tm;
+    struct uuid id = all->own.id;
+    strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
+    snprintf(name, sizeof name, SNAPSHOT_BACKUP_PREFIX "%s-%.*s", date, n > 1 ? 32 : 4, HEX(id).s);
+    json_auto_t *ids = json_array();
+    for (unsigned i = 0; i < n; i++)
+        json_array_append_new(ids, json_string(all[i].m->volume_id));
+    json_auto_t *reply =
+        n > 1 ? snapshot_take_together(all->cluster, ids, name, all->rq->freeze, why)
+              : snapshot_take(all->cluster, all->m->volume_id, name, &id, all->rq->freeze, why);
+    json_t *first = n > 1 ? json_array_get(reply, 0) : reply;
+    bool may_exist = reply || strcmp(all->cluster->api.code, "outcome_unknown") == 0;
+    json_array_extend(all->result->warnings, json_object_get(first, "warnings"));
+    for (unsigned i = 0; may_exist && i < n; i++)
+        TEXT_SET(all[i].own_snapshot, n > 1 ? json_text_or(first, "id", name) : HEX(id).s);
+    for (struct creation *c = all; c < all + n; c++) {
+        if (!reply || find_snapshot(c, c->own_snapshot, why) < 0)
+            return -1;
+        c->use = snapshot_use_begin(c->cluster, c->m->volume_id, &c->m->snapshot_id);
+    }
+    return 0;
+}
+
+/* A user may have made a clone of the snapshot meanwhile, so the deletion is deferred. */
+static int drop_snapshot(struct creation *c, const char *name_or_id, bool leaves_bookmark,
+                         struct why *why)
+{
+    json_auto_t *reply =
+        cluster_call(c->cluster, "DELETE", NULL, why, "/v1/volumes/%s/snapshots/%s?deferred=true%s",
+                     c->m->volume_id, name_or_id, leaves_bookmark ? "&bookmark=true" : "");
+    return reply || strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
+}
+
+static struct backup *find_earlier(const struct creation *c, const struct uuid *id)
+{
+    for (size_t i = c->earlier.n; i-- > 0;)
+        if (uuid_equal(&c->earlier.backup[i].id, id))
+            return &c->earlier.backup[i];
+    return NULL;
+}
+
+typedef int snapshot_visit(struct creation *c, json_t *snapshot, const struct uuid *id,
+                           struct why *why);
+
+static int visit_snapshots(struct creation *c, snapshot_visit *visit, struct why *why)
+{
+    json_t *snapshot, *all = cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots",
+                                          c->m->volume_id);
+    size_t i;
+    int err = all ? 0 : -1;
+    json_array_foreach(all, i, snapshot) {
+        struct uuid id;
+        if (!err && hex_parse(json_text_or(snapshot, "id", ""), &id, sizeof id))
+            err = visit(c, snapshot, &id, why);
+    }
+    json_decref(all);
+    return err;
+}
+
+static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct uuid *id,
+                             struct why *why)
+{
+    const char *name = json_text_or(snapshot, "name", "");
+    union own_id u = own_id_of(name, id);
+    if (snapshot_kind_of_name(name, HEX(*id).s) != KIND_BACKUP ||
+        strcmp(json_text_or(snapshot, "state", ""), "live") != 0)
+        return 0;
+    if (memcmp(u.host, c->own.host, sizeof u.host) != 0) {
+        warn(c,
+             "a backup on another host has taken a snapshot; if that backup no longer runs, free "
+             "the space with qbd snapshot delete %s@%s%s",
+             c->m->volume, name, c->cluster->option);
+        return 0;
+    }
+    int fd = lock_snapshot(&u.id);
+    if (fd < 0)
+        return 0;
+    close(fd);
+    return drop_snapshot(c, HEX(*id).s, !is_for_this_target(c, u) || find_earlier(c, id), why);
+}
+
+static int note_if_older(struct creation *c, json_t *snapshot, const struct uuid *id,
+                         struct why *why)
+{
+    if ((uint64_t)json_number_or(snapshot, "position", 0) < c->m->position)
+        manifest_add_older(c->m, id);
+    return 0;
+}
+
+static json_t *get_snapshot_or_bookmark(struct creation *c, const struct uuid *id, struct why *why)
+{
+    return cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s?bookmark=true",
+                        c->m->volume_id, HEX(*id).s);
+}
+
+/* A volume has few bookmarks, and those for this target must not push out the others. The id comes
+ * from the target, so the cluster must confirm that the new bookmark replaces this one. */
+static void drop_replaced_bookmark(struct creation *c, const struct backup *b)
+{
+    const struct uuid *id = &b->id;
+    struct why why;
+    if (!is_for_this_target(c, own_id_of(b->manifest.snapshot, id)))
+        return;
+    json_auto_t *row = get_snapshot_or_bookmark(c, id, &why);
+    if (strcmp(json_text_or(row, "state", ""), "bookmark") == 0 &&
+        (uint64_t)json_number_or(row, "position", 0) < c->m->position)
+        drop_snapshot(c, HEX(*id).s, false, &why);
+}
+
+static void release_snapshot(struct creation *c, bool is_backed_up)
+{
+    struct why why;
+    if (drop_snapshot(c, c->own_snapshot, is_backed_up, &why) < 0)
+        warn(c, "a snapshot of %s is left, and the next backup on this host deletes it: %s",
+             c->m->volume, why.text);
+    else if (is_backed_up && c->earlier.n > 0)
+        drop_replaced_bookmark(c, &c->earlier.backup[c->earlier.n - 1]);
+}
+
+/* ---- earlier backups ---- */
+
+/* A backup that only the index names has usually been deleted. */
+static int list_earlier(struct creation *c, struct why *why)
+{
+    struct backups *list = &c->earlier;
+    size_t n = 0;
+    c->parent = NULL;
+    backups_clear(list);
+    if (repo_list_backups(&c->repo, &c->lineage.tag, list, why) < 0)
+        return -1;
+    for (size_t i = 0; i < list->n; i++)
+        if (!list->backup[i].is_listed && repo_load_backup(&c->repo, &list->backup[i], why) < 0)
+            return -1;
+    for (size_t i = 0; i < list->n; i++) {
+        if (list->backup[i].is_missing)
+            free(list->backup[i].damage);
+        else
+            list->backup[n++] = list->backup[i];
+    }
+    list->n = n;
+    return 0;
+}
+
+/* A caller of the API chooses the id of a snapshot, and may repeat that of a deleted one. */
+static int check_id(struct creation *c, struct why *why)
+{
+    struct backup *same = find_earlier(c, &c->m->snapshot_id);
+    if (same && repo_load_backup(&c->repo, same, why) < 0)
+        return -1;
+    if (same && backup_is_loaded(same) && same->manifest.position != c->m->position)
+        return why_set(why,
+                       "the backup %s is of another snapshot with the same id; take a snapshot "
+                       "with a random id",
+                       manifest_name(&same->manifest).s);
+    return 0;
+}
+
+/* Returns 1 if the volume's snapshot or bookmark with the id of `b` is the one that `b` holds. */
+static int has_snapshot_of(struct creation *c, const struct backup *b, struct why *why)
+{
+    json_auto_t *row = get_snapshot_or_bookmark(c, &b->id, why);
+    if (!row)
+        return strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
+    uint64_t position = (uint64_t)json_number_or(row, "position", 0);
+    return position == b->manifest.position;
+}
+
+/* Sets c->parent if the next backup can build on `b`. */
+static int try_parent(struct creation *c, struct backup *b, struct why *why)
+{
+    int usable = 1;
+    c->spec.bitmap[0] = '\0';
+    export_close(&c->link[0]);
+    if (!uuid_equal(&b->id, &c->m->snapshot_id)) {
+        snprintf(c->spec.bitmap, sizeof c->spec.bitmap, "qemu:dirty-bitmap:%.32s", HEX(b->id).s);
+        usable = export_offers_bitmap(&c->link[0], why);
+    }
+    if (usable <= 0)
+        return usable;
+    if (repo_load_backup(&c->repo, b, why) < 0)
+        return -1;
+    if (!backup_is_loaded(b)) {
+        warn(c, "%s", b->damage);
+        return 0;
+    }
+    usable = has_snapshot_of(c, b, why);
+    if (usable > 0)
+        c->parent = b;
+    return usable;
+}
+
+static int choose_parent(struct creation *c, struct why *why)
+{
+    struct backup *same = find_earlier(c, &c->m->snapshot_id);
+    if (same && try_parent(c, same, why) < 0)
+        return -1;
+    for (size_t k = 1; !c->parent && k <= min_u64(c->earlier.n, PARENTS_TRIED); k++)
+        if (&c->earlier.backup[c->earlier.n - k] != same &&
+            try_parent(c, &c->earlier.backup[c->earlier.n - k], why) < 0)
+            return -1;
+    if (c->parent)
+        return 0;
+    c->spec.bitmap[0] = '\0';
+    export_close(&c->link[0]);
+    if (c->earlier.n > 0)
+        warn(c,
+             "all data of %s is read, because no recent backup has a snapshot or a bookmark that "
+             "is older than this snapshot",
+             c->m->volume);
+    return 0;
+}
+
+/* Clocks jump, and qbd recover lowers positions, so neither can order two backups. But this
+ * snapshot still exists, so every backup of a newer snapshot names it as older. The snapshot's time
+ * is used where it agrees with that order, because a listing then mixes the volumes by their age.
+ */
+static int choose_sequence(struct creation *c, struct why *why)
+{
+    uint64_t time_ms = c->created_s > 0 ? (uint64_t)c->created_s * 1000 : 0;
+    uint64_t before = 0, after = SEQUENCE_MAX;
+    struct backup *same = find_earlier(c, &c->m->snapshot_id);
+    if (same && repo_load_backup(&c->repo, same, why) < 0)
+        return -1;
+    if (same && backup_is_loaded(same)) {
+        c->m->sequence = same->sequence;
+        return 0;
+    }
+    for (size_t i = c->earlier.n; i-- > 0;) {
+        struct backup *b = &c->earlier.backup[i];
+        if (repo_load_backup(&c->repo, b, why) < 0)
+            return -1;
+        if (manifest_has_older(&b->manifest, &c->m->snapshot_id)) {
+            after = b->sequence;
+            before = 0;
+        } else if (backup_is_loaded(b)) {
+            before = max_u64(before, b->sequence);
+            break;
+        } else if (b->sequence <
+                   SEQUENCE_MAX / 2) { /* A forged name must not use up the numbers. */
+            before = max_u64(before, b->sequence);
+        }
+    }
+    if (before + SEQUENCE_STEP >= SEQUENCE_MAX)
+        return why_set(
+            why,
+            "the newest backup of %s in %s has an impossible date; delete it with qbd backup prune",
+            c->m->volume, c->rq->target);
+    c->m->sequence = max_u64(time_ms, before + SEQUENCE_STEP);
+    if (c->m->sequence >= after)
+        c->m->sequence = before + (after - before) / 2;
+    return 0;
+}
+
+/* ---- the backup ---- */
+
+static int copy_data(struct creation *c, struct why *why)
+{
+    const struct manifest *m = c->m;
+    c->spec = (struct export_spec){
+        .cluster = c->cluster, .snapshot_id = m->snapshot_id, .size_bytes = m->size_bytes};
+    TEXT_SET(c->spec.title, manifest_name(m).s);
+    TEXT_SET(c->spec.volume, m->volume);
+    TEXT_SET(c->spec.volume_id, m->volume_id);
+    cluster_admit_self(c->cluster, strtoull(m->volume_id, NULL, 10));
+    for (unsigned i = 0; i < TASK_THREADS; i++)
+        c->link[i].spec = &c->spec;
+    int err = c->rq->full ? 0 : choose_parent(c, why);
+    c->copy = (struct copy_out){.lineage = &c->lineage,
+                                .link = c->link,
+                                .parent = c->parent ? &c->parent->manifest : NULL,
+                                .salt = c->lock.salt,
+                                .rewrites = c->rq->full,
+                                .salvages = c->rq->salvage};
+    if (!err)
+        err = copy_out(&c->copy, c->m, why);
+    for (unsigned i = 0; i < TASK_THREADS; i++)
+        export_close(&c->link[i]);
+    if (c->parent)
+        c->result->parent = manifest_name(c->copy.parent);
+    c->result->read_bytes = c->copy.read_bytes;
+    c->result->written_bytes = c->copy.written_bytes;
+    if (c->copy.n_lost > 0)
+        warn(c,
+             "%llu of the objects of %s are missing or damaged, so their data was read again; run "
+             "qbd backup verify to check the older backups",
+             (unsigned long long)c->copy.n_lost, c->result->parent.s);
+    return err;
+}
+
+/* The new backup replaces others of the same snapshot, unless it lacks data that they may have. */
+static void remove_replaced(struct creation *c, const struct backup *b)
+{
+    const struct backup *identical = backups_find(&c->earlier, b);
+    struct why why;
+    for (size_t i = 0; i < c->earlier.n && c->m->lost.n == 0; i++) {
+        const struct backup *old = &c->earlier.backup[i];
+        if (old != identical && uuid_equal(&old->id, &b->id) &&
+            repo_remove_backup(&c->repo, old, &why) < 0)
+            warn(c, "the target has two backups of this snapshot: %s", why.text);
+    }
+}
+
+/* The lock may have expired, or a garbage collection may not have seen it. Every garbage collection
+ * that begins after the manifest is written keeps its objects, and lock_confirm() waits for the
+ * earlier ones. So the backup is safe if all its objects exist after that.
+ *
+ * A prune may already have deleted older backups in favor of this one. So a failure removes the
+ * manifest only if the target serves it, and lacks one of its objects. */
+static int publish(struct creation *c, struct backup *b, struct why *why)
+{
+    struct why ignored;
+    bool is_written = repo_put_backup(&c->repo, b, why) == 0 && lock_confirm(&c->lock, why) == 0;
+    int result = is_written ? copy_out_confirm(&c->copy, why) : -1;
+    if (result == 0 && repo_check_backup(&c->repo, b, why) == 0)
+        return 0;
+    if (result == COPY_INCOMPLETE && !backups_find(&c->earlier, b) &&
+        repo_check_backup(&c->repo, b, &ignored) == 0 &&
+        repo_remove_backup(&c->repo, b, &ignored) == 0)
+        return why_append(why, "no backup was made");
+    return why_append(why, "the backup may be listed, but is not confirmed; repeat the command");
+}
+
+static int store(struct creation *c, struct why *why)
+{
+    struct backup *b = &c->result->backup;
+    struct why second;
+    if (copy_data(c, why) < 0 || lock_confirm(&c->lock, why) < 0 ||
+        copy_out_confirm(&c->copy, why) != 0 || list_earlier(c, why) < 0 ||
+        choose_sequence(c, why) < 0)
+        return why_append(why, "no backup was made; a repetition reuses what was stored");
+    if (publish(c, b, why) < 0)
+        return -1;
+    task_ignore_signal(true); /* The remaining steps are short. */
+    if (repo_put_index(&c->lineage, &c->earlier, b, &second) < 0)
+        warn(c, "the backup is complete, but the index does not name it: %s", second.text);
+    remove_replaced(c, b);
+    return 0;
+}
+
+static int open_target(struct creation *c, struct why *why)
+{
+    if (repo_open(&c->repo, c->rq->target, c->rq->key_file, true, why) < 0)
+        return -1;
+    c->lineage = (struct lineage){&c->repo, repo_lineage(&c->repo, c->m->cluster, c->m->volume_id)};
+    if (lock_take(&c->lock, &c->lineage, LOCK_WRITER, why) < 0 || list_earlier(c, why) < 0)
+        return -1;
+    return c->earlier.n == 0 && repo_begin_index(&c->lineage, why) < 0 ? -1 : 0;
+}
+
+static int find_sources(struct creation *all, unsigned n, struct why *why)
+{
+    const char *name = all->rq->snapshot;
+    for (struct creation *c = all; c < all + n; c++) {
+        if (find_volume(c, why) < 0 || (name && find_snapshot(c, name, why) < 0))
+            return -1;
+        if (!uuid_equal(&c->m->snapshot_id, &all->m->snapshot_id))
+            return why_set(
+                why, "%s and %s were not taken together; back up each with a command of its own",
+                manifest_name(all->m).s, manifest_name(c->m).s);
+    }
+    return 0;
+}
+
+static int prepare_snapshots(struct creation *all, unsigned n, struct why *why)
+{
+    bool takes = !all->rq->snapshot;
+    if (takes && choose_id(all, why) < 0)
+        return -1;
+    for (struct creation *c = all; c < all + n; c++) {
+        c->own = all->own;
+        if (open_target(c, why) < 0 ||
+            (takes ? visit_snapshots(c, drop_if_left_over, why) : check_id(c, why)) < 0)
+            return -1;
+    }
+    return takes && (task_check(why) < 0 || take_snapshots(all, n, why) < 0) ? -1 : 0;
+}
+
+/* The backup is complete without this report, so a failure is only a warning. */
+static void report_backup(struct creation *c)
+{
+    if (c->m->lost.n > 0) /* An incomplete backup must not look like a protection. */
+        return;
+
+    /* Later commands run in other directories. The address of a bucket is no path, and stays. */
+    char *path = realpath(c->rq->target, NULL);
+    json_t *body =
+        json_pack("{ss so sI sb}", "snapshot", c->m->snapshot, "target",
+                  json_lossy_string(path ? path : c->rq->target), "created_s",
+                  (json_int_t)c->created_s, "scheduled", getenv("QBD_BACKUP_SCHEDULED") != NULL);
+    free(path);
+
+    struct why why;
+    json_auto_t *reply =
+        cluster_call(c->cluster, "PUT", body, &why, "/v1/volumes/%s/last-backup", c->m->volume_id);
+
+    /* A manager of 0.3 lacks the route, and a client host lacks the right to use it. */
+    const char *code = c->cluster->api.code;
+    if (!reply && strcmp(code, "not_found") != 0 && strcmp(code, "forbidden") != 0)
+        warn(c, "the backup is complete, but the cluster may not have recorded it: %s", why.text);
+}
+
+static int back_up(struct creation *all, unsigned n, struct why *why)
+{
+    if (find_sources(all, n, why) < 0)
+        return why_append(why, "nothing was changed");
+    if (prepare_snapshots(all, n, why) < 0)
+        return why_append(why, "no backup was made");
+    for (struct creation *c = all; c < all + n; c++) {
+        if (c > all)
+            task_ignore_signal(false);
+        if (visit_snapshots(c, note_if_older, why) < 0)
+            return why_append(why, "no backup was made");
+        if (store(c, why) < 0)
+            return -1;
+        c->result->is_done = true;
+        report_backup(c);
+        digest_set_clear(&c->copy.needed);
+    }
+    return 0;
+}
+
+int backup_create(struct cluster_handle *cluster, const struct backup_request *rq,
+                  struct backup_result *result, unsigned n, struct why *why)
+{
+    struct creation *all = must_calloc(n, sizeof *all);
+    for (unsigned i = 0; i < n; i++) {
+        all[i] = (struct creation){.cluster = cluster,
+                                   .rq = &rq[i],
+                                   .result = &result[i],
+                                   .m = &result[i].backup.manifest,
+                                   .own_lock_fd = -1};
+        result[i].warnings = json_array();
+    }
+    int err = back_up(all, n, why);
+    for (struct creation *c = all; c < all + n; c++) {
+        snapshot_use_end(c->use);
+        if (c->own_snapshot[0])
+            release_snapshot(c, c->result->is_done);
+        lock_release(&c->lock);
+        digest_set_clear(&c->copy.needed);
+        backups_clear(&c->earlier);
+        repo_close(&c->repo);
+    }
+    if (all->own_lock_fd >= 0)
+        close(all->own_lock_fd);
+    free(all);
+    return err;
+}

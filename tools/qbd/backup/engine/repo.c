@@ -1,0 +1,683 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See repo.h. */
+#include "tools/qbd/backup/engine/repo.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/util/json.h"
+#include "base/util/must.h"
+#include "base/util/units.h"
+#include "tools/lib/transfer/task.h"
+
+#define CONFIG_KEY "qbd-backup.json"
+#define FORMAT 3
+#define INDEX_NONE "none\n"
+/* These limits bound the memory that a target can make a command use. */
+#define BACKUPS_MAX 500000u
+#define OBJECTS_MAX 50000000u
+#define LINEAGES_MAX 100000u
+
+static const char *const manifest_folders[] = {"backups", "copies"};
+
+/* ---- the configuration ---- */
+
+static int write_config(struct repo *r, enum put_mode mode, struct why *why)
+{
+    struct target *t = r->target;
+    char text[256];
+    int len = snprintf(text, sizeof text, "{\"format\": %d, \"key_check\": \"%s\"}\n", FORMAT,
+                       r->keys.is_keyed ? HEX(r->keys.check).s : "");
+    int err = t->ops->put(t, CONFIG_KEY, &(struct blob){(uint8_t *)text, (size_t)len}, mode, why);
+    return err && err != -EEXIST ? err : t->ops->sync(t, "", why);
+}
+
+static int check_config(struct repo *r, json_t *config, const char *key_file, struct why *why)
+{
+    const char *name = r->target->name, *text = json_text_or(config, "key_check", "?");
+    int64_t format = json_number_or(config, "format", 0);
+    struct digest check = {0};
+    if (format > 0 && format != FORMAT) {
+        why_set(why, "%s has the backup format %lld; use %s version of qbd, or another target",
+                name, (long long)format, format > FORMAT ? "a newer" : "an older");
+        return -EPROTO;
+    }
+    if (format != FORMAT || (*text && !hex_parse(text, &check, sizeof check))) {
+        why_set(why, "%s/" CONFIG_KEY " is damaged", name);
+        return -EBADMSG;
+    }
+    if (*text && !key_file)
+        why_set(why, "%s is encrypted; give its key with --key-file", name);
+    else if (!*text && key_file)
+        why_set(why,
+                "%s is not encrypted; use a new target for encrypted backups. If it was encrypted "
+                "before, its files were replaced, and you must not trust them",
+                name);
+    else if (key_file && !digest_equal(&check, &r->keys.check))
+        why_set(why, "%s is the wrong key for %s", key_file, name);
+    else
+        return 0;
+    return -EKEYREJECTED;
+}
+
+static int read_config(struct repo *r, const char *key_file, struct why *why)
+{
+    struct blob text;
+    int err = r->target->ops->get(r->target, CONFIG_KEY, &text, why);
+    if (err)
+        return err;
+    json_auto_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
+    err = check_config(r, config, key_file, why);
+    free(text.p);
+    return err;
+}
+
+/* A manifest that can be read proves the key and the format, so a bad configuration never prevents
+ * a restore. `problem` and `why` are the result of read_config(). */
+static int do_without_config(struct repo *r, int problem, bool may_create, struct why *why)
+{
+    struct backups list = {0};
+    struct why cause = *why;
+    bool is_proven = false;
+    int err = repo_list_backups(r, NULL, &list, why);
+    size_t n = list.n;
+    for (size_t i = 0; !err && !is_proven && i < min_u64(n, TASK_THREADS); i++) {
+        err = repo_load_backup(r, &list.backup[n - 1 - i], why);
+        is_proven = backup_is_loaded(&list.backup[n - 1 - i]);
+    }
+    backups_clear(&list);
+    if (err || (is_proven && !may_create))
+        return err;
+    if (is_proven || (may_create && n == 0 && repo_is_damage(problem)))
+        return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);
+    *why = cause;
+    if (problem == -ENOENT && n == 0)
+        why_set(why,
+                "%s has no backups: it has no file " CONFIG_KEY
+                "; check the target's name, and that a share is mounted",
+                r->target->name);
+    else if (repo_is_damage(problem))
+        why_append(why, "no backup can be read either; check --key-file");
+    return problem;
+}
+
+struct target *repo_open_target(const char *name, struct why *why)
+{
+    return strncmp(name, "s3://", 5) == 0 ? target_s3_open(name, why) : target_dir_open(name, why);
+}
+
+int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
+              struct why *why)
+{
+    *r = (struct repo){0};
+    if (key_file && seal_keys_load(key_file, &r->keys, why) < 0)
+        return -ENOKEY;
+    r->target = repo_open_target(target, why);
+    if (!r->target)
+        return -EINVAL;
+    int err = read_config(r, key_file, why);
+    r->had_config = err != -ENOENT;
+    if (!repo_is_damage(err) && err != -EKEYREJECTED)
+        return err;
+    err = do_without_config(r, err, may_create, why);
+    /* Another command may have written the file first, with another key. */
+    return err || !may_create ? err : read_config(r, key_file, why);
+}
+
+void repo_close(struct repo *r)
+{
+    if (r->target)
+        r->target->ops->close(r->target);
+    explicit_bzero(r, sizeof *r);
+}
+
+/* ---- sealed files ---- */
+
+static int damaged(const struct repo *r, const char *key, const char *problem, struct why *why)
+{
+    why_set(why, "%s/%s is damaged: %s", r->target->name, key, problem);
+    return -EBADMSG;
+}
+
+static int get_once(struct repo *r, const char *key, enum seal_kind kind, const struct digest *name,
+                    struct blob *ret, struct why *why)
+{
+    struct blob stored;
+    int err = r->target->ops->get(r->target, key, &stored, why);
+    if (err == -ENOENT)
+        why_set(why, "%s/%s is missing", r->target->name, key);
+    if (err)
+        return err;
+    const char *problem = seal_unwrap(&r->keys, kind, name, &stored,
+                                      kind == SEAL_OBJECT ? PACK_BYTES : MANIFEST_MAX_BYTES, ret);
+    free(stored.p);
+    return problem ? damaged(r, key, problem, why) : 0;
+}
+
+static bool target_answers(struct target *t)
+{
+    struct blob text = {0};
+    struct why ignored;
+    int err = t->ops->get(t, CONFIG_KEY, &text, &ignored);
+    free(text.p);
+    return !err && task_check(&ignored) == 0;
+}
+
+int repo_check_present(struct repo *r, struct why *why)
+{
+    if (!r->had_config || target_answers(r->target))
+        return 0;
+    why_set(why, "%s has disappeared during this command; check its mount or its server",
+            r->target->name);
+    return -EIO;
+}
+
+/* A file also counts as damaged if the target refuses it while it serves another one, as after a
+ * bad sector. */
+static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
+                      const struct digest *name, struct blob *ret, struct why *why)
+{
+    int err = -ENOENT;
+    for (unsigned attempt = 0; attempt < 2 && repo_is_damage(err); attempt++) {
+        err = get_once(r, key, kind, name, ret, why);
+        if (err && !repo_is_damage(err) && target_answers(r->target))
+            err = -EBADMSG;
+    }
+    task_advance(0);
+    return err;
+}
+
+static int too_many(const struct repo *r, const char *things, struct why *why)
+{
+    why_set(why, "%s lists more %s than qbd supports; check the server", r->target->name, things);
+    return -E2BIG;
+}
+
+/* ---- lineages ---- */
+
+struct tag repo_lineage(const struct repo *r, const char *cluster, const char *volume_id)
+{
+    char text[2 * NAME_MAX_BYTES];
+    struct tag tag;
+    int len = snprintf(text, sizeof text, "%.63s/%.63s", cluster, volume_id);
+    struct digest d =
+        seal_name(&r->keys, SEAL_MANIFEST, &(struct blob){(uint8_t *)text, (size_t)len});
+    memcpy(&tag, &d, sizeof tag);
+    return tag;
+}
+
+bool tags_have(const struct tags *set, const struct tag *tag)
+{
+    for (size_t i = set->n; i-- > 0;)
+        if (tag_equal(&set->tag[i], tag))
+            return true;
+    return false;
+}
+
+void tags_add(struct tags *set, const struct tag *tag)
+{
+    if (tags_have(set, tag))
+        return;
+    set->tag = must_realloc(set->tag, (set->n + 1) * sizeof *tag);
+    set->tag[set->n++] = *tag;
+}
+
+static void note_lineage(void *user, const struct target_entry *e)
+{
+    struct tags *set = user;
+    struct tag tag;
+    char text[18];
+    task_advance(0);
+    if (set->n < LINEAGES_MAX && sscanf(e->name, "%17[^.]", text) == 1 &&
+        hex_parse(text, &tag, sizeof tag))
+        tags_add(set, &tag);
+}
+
+int repo_list_lineages(struct repo *r, const char *folder, struct tags *set, struct why *why)
+{
+    int err = r->target->ops->list(r->target, folder, note_lineage, set, why);
+    return set->n >= LINEAGES_MAX ? too_many(r, "volumes", why) : err;
+}
+
+/* ---- objects ---- */
+
+struct repo_key repo_key(const struct lineage *l, const char *folder, const char *name)
+{
+    struct repo_key key;
+    snprintf(key.s, sizeof key.s, "%.16s%.16s.%.128s", folder, HEX(l->tag).s, name);
+    return key;
+}
+
+static void note_object(void *user, const struct target_entry *e)
+{
+    struct digest_set *set = user;
+    struct digest name;
+    task_advance(0);
+    if (set->n < OBJECTS_MAX && hex_parse(e->name, &name, sizeof name))
+        digest_set_put(set, &name, (uint32_t)min_u64(max_u64(e->size_bytes, 1), UINT32_MAX));
+}
+
+static int list_names(const struct lineage *l, const char *folder, struct digest_set *set,
+                      struct why *why)
+{
+    struct target *t = l->repo->target;
+    int err = t->ops->list(t, repo_key(l, folder, "").s, note_object, set, why);
+    return set->n == OBJECTS_MAX ? too_many(l->repo, "objects", why) : err;
+}
+
+/* Retention relies on the flags, so a single listing must not be able to hide one. */
+int repo_list_objects(const struct lineage *l, struct object_list *list, struct why *why)
+{
+    int err = list_names(l, REPO_FLAGS, &list->flagged, why);
+    if (!err)
+        err = list_names(l, REPO_OBJECTS, &list->sizes, why);
+    return err ? err : list_names(l, REPO_FLAGS, &list->flagged, why);
+}
+
+bool object_looks_sound(const struct object_list *list, const struct digest *name,
+                        uint32_t stored_bytes)
+{
+    return stored_bytes > 0 && digest_set_get(&list->sizes, name) == stored_bytes &&
+           !digest_set_get(&list->flagged, name);
+}
+
+void object_list_clear(struct object_list *list)
+{
+    digest_set_clear(&list->sizes);
+    digest_set_clear(&list->flagged);
+}
+
+int repo_flag_object(const struct lineage *l, const struct digest *name, bool is_damaged,
+                     struct why *why)
+{
+    struct target *t = l->repo->target;
+    struct repo_key key = repo_key(l, REPO_FLAGS, HEX(*name).s);
+    if (!is_damaged)
+        return t->ops->remove(t, key.s, why);
+    int err = t->ops->put(t, key.s, &(struct blob){0}, PUT_REPLACE, why);
+    return err ? err : t->ops->sync(t, "damaged", why);
+}
+
+static struct repo_key object_key(const struct lineage *l, const struct digest *name)
+{
+    return repo_key(l, REPO_OBJECTS, HEX(*name).s);
+}
+
+int repo_put_object(const struct lineage *l, const struct digest *name, const struct blob *stored,
+                    struct why *why)
+{
+    struct target *t = l->repo->target;
+    return t->ops->put(t, object_key(l, name).s, stored, PUT_REPLACE, why);
+}
+
+int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why)
+{
+    struct blob content = {0};
+    int err = get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, why);
+    free(content.p);
+    return err;
+}
+
+bool repo_object_is_corrupt(const struct lineage *l, const struct digest *name)
+{
+    struct blob content = {0};
+    struct why ignored;
+    int err = get_once(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, &ignored);
+    free(content.p);
+    return err == -EBADMSG;
+}
+
+int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
+                 struct region_map *ret, struct why *why)
+{
+    struct repo_key key = object_key(l, name);
+    struct blob content;
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    if (err)
+        return err;
+    bool is_valid = region_map_decode(&content, n_blocks, ret);
+    free(content.p);
+    return is_valid ? 0 : damaged(l->repo, key.s, "it is not a valid map", why);
+}
+
+int repo_get_pack(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
+                  struct blob *ret, struct why *why)
+{
+    struct repo_key key = object_key(l, name);
+    struct blob content;
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    if (err)
+        return err;
+    if (content.len != (size_t)n_blocks * BLOCK_SIZE) {
+        free(content.p);
+        return damaged(l->repo, key.s, "its size differs from the size in the map", why);
+    }
+    *ret = content;
+    return 0;
+}
+
+/* ---- listing backups ---- */
+
+static struct repo_key backup_key(const char *folder, const struct backup *b)
+{
+    struct repo_key key;
+    snprintf(key.s, sizeof key.s, "%.16s%s%.16s.%016" PRIx64 ".%.32s.%s", folder,
+             *folder ? "/" : "", HEX(b->lineage).s, b->sequence, HEX(b->id).s, HEX(b->digest).s);
+    return key;
+}
+
+static struct repo_key index_key(const struct lineage *l)
+{
+    return repo_key(l, "index/", "txt");
+}
+
+struct listing {
+    const struct tag *only;
+    struct backups list;
+};
+
+static void add_backup(struct listing *l, const char *name, bool is_listed)
+{
+    struct backup b = {.is_listed = is_listed};
+    char lineage[17], sequence[17], id[33], digest[65], extra;
+    if (sscanf(name, "%16[0-9a-f].%16[0-9a-f].%32[0-9a-f].%64[0-9a-f]%c", lineage, sequence, id,
+               digest, &extra) != 4 ||
+        strlen(sequence) != 16 || !hex_parse(lineage, &b.lineage, sizeof b.lineage) ||
+        !hex_parse(id, &b.id, sizeof b.id) || !hex_parse(digest, &b.digest, sizeof b.digest) ||
+        (l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
+        return;
+    b.sequence = strtoull(sequence, NULL, 16);
+    l->list.backup = must_realloc(l->list.backup, (l->list.n + 1) * sizeof b);
+    l->list.backup[l->list.n++] = b;
+}
+
+static void note_backup(void *user, const struct target_entry *e)
+{
+    add_backup(user, e->name, true);
+}
+
+static int add_indexed(struct repo *r, struct listing *l, struct why *why)
+{
+    struct blob b;
+    int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s, &b, why);
+    if (err) /* The next backup replaces an index that cannot be read. */
+        return repo_is_damage(err) || target_answers(r->target) ? 0 : err;
+    char *text = must_realloc(b.p, b.len + 1);
+    text[b.len] = '\0';
+    for (char *rest = text; rest;)
+        add_backup(l, strsep(&rest, "\n"), false);
+    free(text);
+    return 0;
+}
+
+static int compare_age(const void *a, const void *b)
+{
+    const struct backup *x = a, *y = b;
+    int order = (x->sequence > y->sequence) - (x->sequence < y->sequence);
+    return order ? order : strcmp(backup_key("", x).s, backup_key("", y).s);
+}
+
+int repo_list_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
+{
+    struct listing l = {.only = only};
+    int err = only ? add_indexed(r, &l, why) : 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
+        char prefix[TARGET_KEY_BYTES];
+        snprintf(prefix, sizeof prefix, "%s/", manifest_folders[i]);
+        err = r->target->ops->list(r->target, prefix, note_backup, &l, why);
+    }
+    if (l.list.n == BACKUPS_MAX)
+        err = too_many(r, "backups", why);
+    if (err) {
+        backups_clear(&l.list);
+        return err;
+    }
+    struct backup *all = l.list.backup;
+    size_t n = 0;
+    if (l.list.n > 0)
+        qsort(all, l.list.n, sizeof *all, compare_age);
+    for (size_t i = 0; i < l.list.n; i++) {
+        if (n > 0 && compare_age(&all[n - 1], &all[i]) == 0)
+            all[n - 1].is_listed |= all[i].is_listed;
+        else
+            all[n++] = all[i];
+    }
+    *ret = (struct backups){all, n};
+    return 0;
+}
+
+struct backup *backups_find(const struct backups *list, const struct backup *b)
+{
+    return list->n ? bsearch(b, list->backup, list->n, sizeof *b, compare_age) : NULL;
+}
+
+void backups_clear(struct backups *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        manifest_clear(&list->backup[i].manifest);
+        free(list->backup[i].damage);
+    }
+    free(list->backup);
+    *list = (struct backups){0};
+}
+
+/* ---- reading manifests ---- */
+
+void backup_set_damage(struct backup *b, const char *text)
+{
+    if (!b->damage && !(b->damage = strdup(text)))
+        must_fail();
+}
+
+static int get_manifest(struct repo *r, const char *folder, const struct backup *b,
+                        struct manifest *ret, struct why *why)
+{
+    struct repo_key key = backup_key(folder, b);
+    struct manifest m;
+    struct blob content;
+    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, &content, why);
+    if (err)
+        return err;
+    bool is_valid = manifest_decode(&content, &m);
+    free(content.p);
+    if (!is_valid)
+        return damaged(r, key.s, "it is not a valid manifest", why);
+    struct tag lineage = repo_lineage(r, m.cluster, m.volume_id);
+    if (!tag_equal(&lineage, &b->lineage) || m.sequence != b->sequence ||
+        !uuid_equal(&m.snapshot_id, &b->id)) {
+        manifest_clear(&m);
+        return damaged(r, key.s, "it belongs to another backup", why);
+    }
+    *ret = m;
+    return 0;
+}
+
+int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
+{
+    struct why problem;
+    if (backup_is_loaded(b) || b->damage)
+        return 0;
+    int first = get_manifest(r, manifest_folders[0], b, &b->manifest, &problem);
+    int err = first ? get_manifest(r, manifest_folders[1], b, &b->manifest, why) : 0;
+    if (err && !repo_is_damage(first)) {
+        *why = problem;
+        return first;
+    }
+    if (err && !repo_is_damage(err))
+        return err;
+    b->is_missing = first == -ENOENT && err == -ENOENT;
+    if (b->manifest.lost.n > 0)
+        why_set(&problem, "it was made with --salvage, and lacks %s",
+                units_size(ranges_bytes(&b->manifest.lost)).s);
+    if (err || b->manifest.lost.n > 0)
+        backup_set_damage(b, problem.text);
+    return 0;
+}
+
+int repo_check_backup(struct repo *r, const struct backup *b, struct why *why)
+{
+    int err = 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
+        struct manifest m = {0};
+        err = get_manifest(r, manifest_folders[i], b, &m, why);
+        manifest_clear(&m);
+    }
+    return err;
+}
+
+struct loading {
+    struct repo *repo;
+    struct backups list;
+    _Atomic bool misses_listed;
+};
+
+static int load_one(void *user, uint64_t i, unsigned thread, struct why *why)
+{
+    struct loading *l = user;
+    struct backup *b = &l->list.backup[i];
+    int err = repo_load_backup(l->repo, b, why);
+    if (b->is_missing && b->is_listed)
+        l->misses_listed = true;
+    return err;
+}
+
+/* Takes the ownership of `listed`. Another command may delete a backup after the listing. A missing
+ * manifest counts as deleted only if the listings no longer have it. */
+static int load_listed(struct repo *r, struct backups listed, struct backups *ret, struct why *why)
+{
+    struct loading l = {.repo = r, .list = listed};
+    struct backups later = {0};
+    size_t n = 0;
+    if (task_run(l.list.n, load_one, &l, why) < 0 ||
+        (l.misses_listed && repo_list_backups(r, NULL, &later, why) < 0)) {
+        backups_clear(&l.list);
+        return -EIO;
+    }
+    for (size_t i = 0; i < l.list.n; i++) {
+        if (l.list.backup[i].is_missing && !backups_find(&later, &l.list.backup[i]))
+            free(l.list.backup[i].damage);
+        else
+            l.list.backup[n++] = l.list.backup[i];
+    }
+    backups_clear(&later);
+    *ret = (struct backups){l.list.backup, n};
+    return 0;
+}
+
+int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
+{
+    struct backups listed;
+    return repo_list_backups(r, only, &listed, why) < 0 ? -EIO : load_listed(r, listed, ret, why);
+}
+
+static struct digest instant_of(const struct backup *b)
+{
+    return digest_sha256(&b->id, sizeof b->id);
+}
+
+/* The snapshots of one instant have the same id, and the name of a manifest's file shows it. */
+int repo_load_related_backups(struct repo *r, const struct tag *lineage, struct backups *ret,
+                              size_t *ret_n_others, struct why *why)
+{
+    struct backups all;
+    if (repo_list_backups(r, NULL, &all, why) < 0)
+        return -EIO;
+
+    struct digest_set instants = {0};
+    for (size_t i = 0; i < all.n; i++) {
+        struct digest instant = instant_of(&all.backup[i]);
+        if (tag_equal(&all.backup[i].lineage, lineage))
+            digest_set_put(&instants, &instant, 1);
+    }
+
+    struct backups related = {.backup = all.backup};
+    for (size_t i = 0; i < all.n; i++) {
+        struct digest instant = instant_of(&all.backup[i]);
+        if (digest_set_get(&instants, &instant))
+            related.backup[related.n++] = all.backup[i];
+    }
+    digest_set_clear(&instants);
+
+    *ret_n_others = all.n - related.n;
+    return load_listed(r, related, ret, why);
+}
+
+/* ---- writing manifests ---- */
+
+int repo_sync_backups(struct repo *r, struct why *why)
+{
+    int err = 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
+        err = r->target->ops->sync(r->target, manifest_folders[i], why);
+    return err;
+}
+
+int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
+{
+    struct target *t = r->target;
+    struct blob content = manifest_encode(&b->manifest), stored = seal_wrap(&r->keys, &content);
+    b->lineage = repo_lineage(r, b->manifest.cluster, b->manifest.volume_id);
+    b->sequence = b->manifest.sequence;
+    b->id = b->manifest.snapshot_id;
+    b->digest = seal_name(&r->keys, SEAL_MANIFEST, &content);
+    int err = t->ops->sync(t, "objects", why);
+    if (content.len > MANIFEST_MAX_BYTES) {
+        why_set(why, "the volume has too much data for one manifest");
+        err = -EFBIG;
+    }
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
+        err = t->ops->put(t, backup_key(manifest_folders[i], b).s, &stored, PUT_REPLACE, why);
+    free(content.p);
+    free(stored.p);
+    return err ? err : repo_sync_backups(r, why);
+}
+
+int repo_remove_backup(struct repo *r, const struct backup *b, struct why *why)
+{
+    int err = 0;
+    for (size_t i = ARRAY_LEN(manifest_folders); !err && i-- > 0;)
+        err = r->target->ops->remove(r->target, backup_key(manifest_folders[i], b).s, why);
+    task_advance(0);
+    return err ? err : repo_sync_backups(r, why);
+}
+
+/* ---- the index ---- */
+
+int repo_begin_index(const struct lineage *l, struct why *why)
+{
+    struct target *t = l->repo->target;
+    struct blob text = {(uint8_t *)INDEX_NONE, strlen(INDEX_NONE)};
+    int err = t->ops->put(t, index_key(l).s, &text, PUT_NEW, why);
+    return err == -EEXIST ? 0 : err;
+}
+
+bool repo_index_says_none(const struct lineage *l)
+{
+    struct target *t = l->repo->target;
+    struct blob text = {0};
+    struct why ignored;
+    bool says_none = t->ops->get(t, index_key(l).s, &text, &ignored) == 0 &&
+                     text.len == strlen(INDEX_NONE) && memcmp(text.p, INDEX_NONE, text.len) == 0;
+    free(text.p);
+    return says_none;
+}
+
+int repo_put_index(const struct lineage *l, const struct backups *earlier,
+                   const struct backup *latest, struct why *why)
+{
+    struct target *t = l->repo->target;
+    char *text = must_calloc(earlier->n + 1, TARGET_KEY_BYTES + 1), *end = text;
+    for (size_t i = 0; i <= earlier->n; i++) {
+        const struct backup *b = i < earlier->n ? &earlier->backup[i] : latest;
+        end = stpcpy(stpcpy(end, backup_key("", b).s), "\n");
+    }
+    struct blob content = {(uint8_t *)text, (size_t)(end - text)};
+    int err = t->ops->put(t, index_key(l).s, &content, PUT_REPLACE, why);
+    free(text);
+    return err ? err : t->ops->sync(t, "index", why);
+}
+
+int repo_remove_index(const struct lineage *l, struct why *why)
+{
+    return l->repo->target->ops->remove(l->repo->target, index_key(l).s, why);
+}

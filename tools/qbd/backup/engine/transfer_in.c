@@ -1,0 +1,266 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Imports an image: see transfer.h. Like a restore, it fills a draft, and succeeds only if the
+ * draft's token has never changed. Unlike a restore, it deletes the draft after a failure. */
+#include "tools/qbd/backup/engine/transfer.h"
+
+#include <inttypes.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/util/must.h"
+#include "base/util/text.h"
+#include "base/util/units.h"
+#include "tools/lib/transfer/task.h"
+#include "tools/qbd/backup/engine/restore_internal.h"
+
+/* An import from a stream reserves at most this much beyond the data that it has read. */
+#define RESERVE_AHEAD_MAX_BYTES (UINT64_C(1) << 30)
+static_assert(IMAGE_COUNT_BYTES <= PACK_BYTES, "the count uses a buffer of the import");
+#define GPT_SIGNATURE "EFI PART"
+#define GPT_LAST_SECTOR_OFFSET 32
+
+/* One thread reads the image while the other one writes to the volume. */
+struct import {
+    struct restore r;
+    struct image *image;
+    pthread_mutex_t image_lock, link_lock;
+    uint8_t *buffer[2];
+    uint64_t table_bytes;                   /* The size of the disk according to its GPT, or 0. */
+    uint64_t reserved_bytes, written_bytes; /* link_lock protects them. */
+};
+
+static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
+{
+    if (size_bytes == r->draft.size_bytes)
+        return 0;
+    bool shrinks = size_bytes < r->draft.size_bytes;
+    r->draft.size_bytes = size_bytes;
+    json_auto_t *body = json_pack("{sI sb sb}", "size_bytes", (json_int_t)size_bytes, "shrink",
+                                  shrinks, "restore", true);
+    int err = restore_change_draft(r, "PATCH", "", json_incref(body), why);
+    if (err == 0 || r->cluster->api.status != 400)
+        return err;
+    json_object_del(body, "restore"); /* A manager of version 0.2 does not know it. */
+    return restore_change_draft(r, "PATCH", "", json_incref(body), why);
+}
+
+/* It searches by the name, so it also finds the draft of a command that was killed. */
+static int delete_draft(struct restore *r, struct why *why)
+{
+    json_auto_t *list =
+        cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s", r->draft.volume);
+    TEXT_SET(r->draft.volume_id, json_text_or(json_array_get(list, 0), "id", ""));
+    int err = !list                   ? -1
+              : r->draft.volume_id[0] ? restore_change_draft(r, "DELETE", "?now=true", NULL, why)
+                                      : 0;
+    r->draft.volume_id[0] = '\0';
+    return err;
+}
+
+/* Only a GPT proves large sectors. An MBR and many file systems fail with them. */
+static uint32_t read_table(struct import *i)
+{
+    static const uint32_t sizes[] = {SMALL_SECTOR_BYTES, BLOCK_SIZE};
+    for (size_t k = 0; k < ARRAY_LEN(sizes); k++) {
+        const uint8_t *header = i->buffer[0] + sizes[k];
+        uint64_t last;
+        if (memcmp(header, GPT_SIGNATURE, strlen(GPT_SIGNATURE)) != 0)
+            continue;
+        memcpy(&last, header + GPT_LAST_SECTOR_OFFSET, sizeof last);
+        i->table_bytes = (last + 1) * sizes[k];
+        return sizes[k];
+    }
+    return SMALL_SECTOR_BYTES;
+}
+
+static int check_size(const struct import *i, struct why *why)
+{
+    uint64_t bytes = i->image->size_bytes, expected = i->image->expected_bytes;
+    if (expected && bytes != UINT64_MAX && bytes != expected)
+        return why_set(why, "the image has %" PRIu64 " bytes instead of %" PRIu64 "; get it again",
+                       bytes, expected);
+    if (i->image->size_bytes == 0)
+        return why_set(why, "the image is empty");
+    if (i->image->size_bytes < i->table_bytes)
+        return why_set(why,
+                       "the image is incomplete: it has %s, but its partition table describes %s; "
+                       "get it again, or give --sector-size to ignore that table",
+                       units_size(i->image->size_bytes).s, units_size(i->table_bytes).s);
+    return 0;
+}
+
+static int create_draft(struct import *i, json_t *properties, struct why *why)
+{
+    struct restore *r = &i->r;
+    if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0)
+        return -1;
+    if (!json_object_get(properties, "sector_size_bytes"))
+        json_put_count(properties, "sector_size_bytes", read_table(i));
+    if (check_size(i, why) < 0)
+        return -1;
+    uint64_t bytes = i->image->expected_bytes ? i->image->expected_bytes : i->image->size_bytes;
+    r->draft.size_bytes = bytes == UINT64_MAX ? MAP_BYTES : restore_size_bytes(r->rq, bytes);
+    json_put_text(properties, "name", r->draft.volume);
+    json_put_count(properties, "size_bytes", r->draft.size_bytes);
+    json_auto_t *volume = restore_call(r, "POST", "", json_incref(properties), why);
+    TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
+    json_object_set(properties, "warnings", json_object_get(volume, "warnings"));
+    return !volume || restore_update_token(r, why) < 0 ? -1 : 0;
+}
+
+static int reserve(struct import *i, uint64_t data_bytes, struct why *why)
+{
+    if (restore_reserve(&i->r, data_bytes, i->written_bytes, why) < 0)
+        return -1;
+    i->reserved_bytes = data_bytes;
+    return 0;
+}
+
+/* The map of a file gives an upper bound. Only if that does not fit is the file read twice, because
+ * its allocated blocks may hold zeroes. */
+static int reserve_for_file(struct import *i, struct why *why)
+{
+    uint64_t bytes;
+    if (image_count_data(i->image, NULL, &bytes, why) < 0)
+        return -1;
+    if (reserve(i, bytes, why) == 0)
+        return 0;
+    if (!i->r.lacks_space || image_count_data(i->image, i->buffer[1], &bytes, why) < 0)
+        return -1;
+    return reserve(i, bytes, why);
+}
+
+/* The size of a stream's data is unknown, so its reservation grows in steps. */
+static int reserve_for_chunk(struct import *i, uint64_t chunk_bytes, struct why *why)
+{
+    uint64_t needed = i->written_bytes + chunk_bytes;
+    if (needed <= i->reserved_bytes)
+        return 0;
+    if (reserve(i, needed + min_u64(needed / 4, RESERVE_AHEAD_MAX_BYTES), why) == 0)
+        return 0;
+    return i->r.lacks_space ? reserve(i, needed, why) : -1;
+}
+
+/* The draft of a stream grows when that is necessary. */
+static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct why *why)
+{
+    struct pack pack = {0};
+    for (uint32_t k = 0; k < PACK_BLOCKS; k++) {
+        bool is_zero = bytes_are_zero(data + (size_t)k * BLOCK_SIZE, BLOCK_SIZE);
+        pack.place[k] = is_zero ? PLACE_NONE : (uint32_t)(offset % MAP_BYTES / BLOCK_SIZE) + k;
+        pack.n_blocks = is_zero ? pack.n_blocks : k + 1;
+    }
+    if (pack.n_blocks == 0)
+        return 0;
+    uint64_t end = offset + (uint64_t)pack.n_blocks * BLOCK_SIZE;
+    uint64_t data_bytes = (uint64_t)pack_used_blocks(&pack) * BLOCK_SIZE;
+
+    pthread_mutex_lock(&i->link_lock);
+    int err = end > i->r.draft.size_bytes ? resize_draft(&i->r, 4 * end, why) : 0;
+    if (!err)
+        err = reserve_for_chunk(i, data_bytes, why);
+    if (!err)
+        err = export_write(&i->r.link, offset / MAP_BYTES, &pack, data, why);
+    i->written_bytes += err ? 0 : data_bytes;
+    pthread_mutex_unlock(&i->link_lock);
+    return err;
+}
+
+static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *why)
+{
+    struct import *i = user;
+    struct image *im = i->image;
+    for (bool more = true; more;) {
+        pthread_mutex_lock(&i->image_lock);
+        uint64_t before = im->position;
+        int err = task_check(why) < 0 ? -1 : image_skip_hole(im, why);
+        uint64_t offset = im->position;
+        err = err ? err : image_read(im, i->buffer[index], PACK_BYTES, why);
+        task_advance(im->position - before);
+        more = im->position < im->size_bytes;
+        pthread_mutex_unlock(&i->image_lock);
+        if (err || write_chunk(i, offset, i->buffer[index], why) < 0)
+            return -1;
+    }
+    return 0;
+}
+
+static int check_token(struct restore *r, struct why *why)
+{
+    int differs = restore_update_token(r, why);
+    return differs > 0 ? why_set(why, "the volume was recovered or attached during the import")
+                       : differs;
+}
+
+static int fill_draft(struct import *i, struct why *why)
+{
+    struct restore *r = &i->r;
+    if (image_is_file(i->image) && reserve_for_file(i, why) < 0)
+        return -1;
+
+    task_expect("imported", i->image->size_bytes);
+    task_advance(i->image->position);
+    if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
+        task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_size(i, why) < 0 ||
+        resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
+        return -1;
+    export_close(&r->link);
+    if (check_token(r, why) < 0)
+        return -1;
+    if (restore_rename(r, r->rq->name, why) == 0)
+        return check_token(r, why);
+    r->may_be_renamed = strcmp(r->cluster->api.code, "name_taken") != 0;
+    return -1;
+}
+
+static void clean_up(struct restore *r, struct why *why)
+{
+    struct why ignored;
+    export_close(&r->link);
+    task_ignore_signal(true);
+
+    /* If the manager has ended the connection, its refusal of the token has the reason. */
+    struct why cause;
+    if (r->link.was_refused && restore_update_token(r, &cause) < 0 && r->lacks_space)
+        *why = cause;
+
+    if (r->may_be_renamed)
+        why_append(why,
+                   "all data was written, but if %s is missing or was recovered, import it again",
+                   r->rq->name);
+    else if (delete_draft(r, &ignored) == 0)
+        why_append(why, "no volume was created");
+    else
+        why_append(why, "repeat the import on this host, or run qbd volume delete %s%s",
+                   r->draft.volume, r->cluster->option);
+    json_decref(r->volume);
+    r->volume = NULL;
+}
+
+json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *name,
+                        json_t *properties, struct why *why)
+{
+    struct restore_request rq = {.name = name,
+                                 .erasure = json_text_or(properties, "erasure", NULL)};
+    struct import i = {.r = {.cluster = c,
+                             .rq = &rq,
+                             .draft = {.cluster = c, .writes = true},
+                             .link.spec = &i.r.draft},
+                       .image = im,
+                       .image_lock = PTHREAD_MUTEX_INITIALIZER,
+                       .link_lock = PTHREAD_MUTEX_INITIALIZER};
+    restore_name_draft(&i.r);
+    int lock = restore_lock(&i.r, why);
+    if (lock < 0)
+        return NULL;
+    i.buffer[0] = must_realloc(NULL, 2 * PACK_BYTES);
+    i.buffer[1] = i.buffer[0] + PACK_BYTES;
+    if (restore_check_name(&i.r, why) == 0 && delete_draft(&i.r, why) == 0 &&
+        (create_draft(&i, properties, why) < 0 || fill_draft(&i, why) < 0))
+        clean_up(&i.r, why);
+    json_object_set(i.r.volume, "warnings", json_object_get(properties, "warnings"));
+    free(i.buffer[0]);
+    close(lock);
+    return i.r.volume;
+}

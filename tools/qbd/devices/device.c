@@ -1,0 +1,596 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * See device.h.
+ *
+ * The kernel's nbd driver does the I/O, over one connection to the attachment's socket. The worker
+ * replaces that connection after the host's front end has restarted, and follows the volume's size.
+ *
+ * Invariants:
+ * - The worker opens a connection only after the front end has reported that the device has none.
+ * It keeps no connection that the driver did not take.
+ * - The worker may exit at any time. A new worker continues with the device in its current state.
+ * - All connections of a device present the same token. If it is stale, the device is disabled.
+ */
+#include "tools/qbd/devices/device.h"
+
+#include "base/daemon/daemon.h"
+#include "base/proto/nbd.h"
+#include "base/util/text.h"
+#include "base/util/thread.h"
+#include "tools/device/disk_user.h"
+#include "tools/device/link.h"
+#include "tools/device/mapping.h"
+#include "tools/device/driver/read_ahead.h"
+#include "tools/device/driver/resize.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#define START_MS 30000u     /* How long to try for the first connection. */
+#define ROUND_MS 1000u      /* The interval for checking the connection and the volume's size. */
+#define PAUSE_MS 100u       /* The same interval while the device has no connection. */
+#define HANDSHAKE_MS 15000u /* A longer wait would keep a worker from noticing a shutdown. */
+#define POLL_MS 10u
+#define INFO_MS 3000u /* The time limit for asking for the size. */
+#define IDLE_MS 200u  /* How long a resize waits for a moment without requests. */
+#define RESIZE_PAUSE_MAX_MS 60000u
+#define REPEAT_MS 10000u /* The interval for logging why requests wait. */
+#define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
+#define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
+/* A front end that has just started may not know all disks yet, and therefore miss a volume. */
+#define MISSING_MS 10000u
+#define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
+
+/* Times are on the clock of clock_now_ms(). */
+struct worker {
+    const struct cluster_handle *cluster;
+    const struct attachment *attachment;
+    const struct host_frontend *frontend;
+    char device[24], address[ADDRESS_MAX_BYTES];
+    int dir; /* It holds the device's flags. It is -1 during the first connection. */
+    struct nbd_setup setup;
+    struct nbd_driver driver;
+    struct device_queue queue;
+    struct stream info; /* It asks for the volume's size and limit. */
+    struct why refusal; /* The reason why the device has no connection. */
+    bool is_fenced;     /* That refusal is final. */
+    bool has_swap;
+    bool lacks_closer;          /* The worker has logged that. */
+    struct socket_state socket; /* The last report of the front end. */
+    uint64_t missing_ms;    /* Since when each refusal has said that the volume is gone, or 0. */
+    uint64_t lost_ms;       /* Since when the device has had no connection, or 0. */
+    uint64_t logged_ms;     /* When the worker last logged that. */
+    struct nbd_work work;   /* The device's counters in the last round. */
+    uint64_t moved_ms;      /* When a request last completed, or none was in flight. */
+    uint64_t fast_until_ms; /* Until then, the rounds follow each other quickly. */
+    uint64_t give_up_ms;    /* When the host's shutdown stops waiting for the device, or 0. */
+    uint64_t resize_after_ms, resize_pause_ms; /* They delay the next try after a failed resize. */
+    /* While this flag is set, the thread that grows the mapping owns the two fields below. */
+    _Atomic bool is_growing;
+    uint64_t mapped_bytes;  /* The size of the device that the mapping has followed. */
+    uint64_t grow_after_ms; /* When to try again after a failure. */
+};
+
+static volatile sig_atomic_t stop_asked;
+
+static void on_signal(int signo)
+{
+    stop_asked = signo;
+    stream_cancel_all();
+}
+
+/* ---- the connection ---- */
+
+/* Returns the number of the socket's clients, or -1 with the reason in w->refusal. */
+static int count_clients(struct worker *w)
+{
+    struct socket_state *state = &w->socket;
+    if (attachment_sync(w->frontend, w->attachment, state, &w->refusal) == 0 && !state->is_open)
+        why_set(&w->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
+    return state->is_open ? (int)state->clients : -1;
+}
+
+static void start_closer(struct worker *w)
+{
+    int rc = w->socket.can_lend ? attachment_start_closer(w->frontend, w->attachment) : -ENOTSUP;
+    if (rc == -ENOENT || stop_asked) /* The connection has just ended. */
+        return;
+    if (rc < 0 && !w->lacks_closer)
+        log_warning("on Linux 6.14 or newer, a write to %s can fail if the front end ends, because "
+                    "the device service cannot share their connection (%s); run qbd host restart",
+                    w->device, rc == -ENOTSUP ? "the front end is of version 0.2" : strerror(-rc));
+    w->lacks_closer = rc < 0;
+}
+
+/* If a device has lost its record, a later attachment with its name gets the path of its socket. */
+static bool is_replaced(const struct worker *w)
+{
+    const struct attachment *own = w->attachment;
+    struct attachment now;
+    struct why ignored;
+    return attachment_of_name(w->cluster, own->volume, &now, &ignored) == 1 &&
+           strcmp(now.socket, own->socket) == 0 &&
+           (!attachment_is_same(&now, own) || now.token != own->token || now.index != own->index);
+}
+
+/* Returns a new connection, or -1 with the reason in w->refusal. */
+static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_export *ret)
+{
+    int fd = client_nbd_open(w->address, timeout_ms, ret, &w->refusal);
+    enum nbd_refusal code =
+        fd >= 0 || stop_asked ? NBD_REFUSAL_OTHER : attachment_refusal(w->frontend, w->attachment);
+    if (code != NBD_REFUSAL_NO_VOLUME)
+        w->missing_ms = 0;
+    else if (!w->missing_ms)
+        w->missing_ms = clock_now_ms();
+    if (fd >= 0 && is_replaced(w)) {
+        client_nbd_leave(fd);
+        w->is_fenced = true;
+        return why_set(&w->refusal, "a newer attachment of this host has replaced it");
+    }
+    if (fd >= 0)
+        return fd;
+    /* A host that is no longer admitted is refused before it can show its token. Its waiting writes
+     * must not arrive when it is admitted again. A new device has none, and may wait. */
+    bool is_fenced_by_list = w->dir >= 0 || w->attachment->staged_at[0];
+    w->is_fenced = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
+                   code == NBD_REFUSAL_REMOVED ||
+                   (w->missing_ms && clock_now_ms() - w->missing_ms >= MISSING_MS) ||
+                   (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
+    return -1;
+}
+
+static bool runs_as_unit(void)
+{
+    return getenv("NOTIFY_SOCKET");
+}
+
+/* Under a service manager it waits without limit, because this host may start before the others. */
+static int first_connection(struct worker *w, struct nbd_export *ret, struct why *why)
+{
+    const char *volume = w->attachment->volume;
+    for (uint64_t until_ms = clock_now_ms() + START_MS; !stop_asked; clock_sleep_ms(PAUSE_MS)) {
+        int fd = count_clients(w) < 0 ? -1 : open_connection(w, FRONTEND_HANDSHAKE_MS, ret);
+        if (fd >= 0)
+            return fd;
+        if (w->is_fenced)
+            return why_set(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
+        if (clock_now_ms() < until_ms)
+            continue;
+        if (!runs_as_unit())
+            return why_set(why, "no front end serves %s: %s; %s was not attached", volume,
+                           w->refusal.text, w->device);
+        /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
+        log_warning("no front end serves %s yet; still trying: %s", volume, w->refusal.text);
+        daemon_tell_ready();
+        until_ms = UINT64_MAX;
+    }
+    return why_set(why, "interrupted; %s was not attached", w->device);
+}
+
+/* Only the unit qbd-attach@ activates logical volumes. A volume that is attached by hand may be a
+ * copy, which LVM would take for its original. A shared one may be active on another host. */
+static bool activates_logical_volumes(const struct attachment *a)
+{
+    bool is_for_guest_or_pod = a->is_guest || a->is_raw || a->staged_at[0];
+    return runs_as_unit() && !a->shared && !is_for_guest_or_pod;
+}
+
+static int connect_device(struct worker *w, struct why *why)
+{
+    struct nbd_export x = {0};
+    int fd = first_connection(w, &x, why), rc;
+    if (fd < 0)
+        return -1;
+    w->setup.size_bytes = x.size_bytes;
+    w->setup.block_bytes = x.sector_bytes;
+    /* Every acknowledged write is durable. With these flags, the kernel would assume a write cache,
+     * and each fsync() would wait for requests that do nothing. */
+    w->setup.flags = x.flags & (uint16_t) ~(NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA);
+    if (link_prepare(w->cluster, w->attachment, why) < 0) {
+        client_nbd_leave(fd);
+        return -1;
+    }
+    uint64_t until_ms = clock_now_ms() + BUSY_MS;
+    while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY &&
+           clock_now_ms() < until_ms)
+        clock_sleep_ms(PAUSE_MS);
+    if (rc < 0) {
+        client_nbd_leave(fd);
+        return why_set(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
+                       rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
+    }
+    close(fd);
+    log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", w->attachment->volume,
+             w->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
+
+    /* The announcement comes last, so that the rules of udev can replace these settings. */
+    queue_fit_new_device(&w->queue, queue_shape_for(x.limit));
+    for (until_ms = clock_now_ms() + ROUND_MS;
+         !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
+        clock_sleep_ms(POLL_MS);
+    nbd_device_announce(w->setup.index, activates_logical_volumes(w->attachment));
+    return 0;
+}
+
+/* Returns false with the reason in w->refusal. The next round shows whether the driver took it. */
+static bool offer_connection(struct worker *w)
+{
+    struct nbd_export x;
+    int fd =
+        open_connection(w, (unsigned)min_u64(HANDSHAKE_MS, w->setup.socket_timeout_s * 1000), &x);
+    if (fd < 0)
+        return false;
+    start_closer(w);
+    int rc = nbd_driver_offer(&w->driver, &w->setup, fd);
+    close(fd);
+    if (rc < 0)
+        why_set(&w->refusal, "the kernel refuses a new connection: %s", strerror(-rc));
+    return rc == 0;
+}
+
+/* ---- the size and the limit ---- */
+
+/* Returns true if the device is idle, or completes a request soon. */
+static bool makes_progress(const struct worker *w)
+{
+    uint64_t before = nbd_device_work(w->setup.index).requests;
+    for (uint64_t until_ms = clock_now_ms() + ROUND_MS; clock_now_ms() < until_ms;
+         clock_sleep_ms(POLL_MS)) {
+        struct nbd_work work = nbd_device_work(w->setup.index);
+        if (work.under_way == 0 || work.requests != before)
+            return true;
+    }
+    return false;
+}
+
+/* The qbd-csi of version 0.2 resizes its devices with agents that this host cannot see. */
+static bool may_resize(struct worker *w)
+{
+    if (w->attachment->staged_at[0] && !(device_flags(w->dir, DEVICES_HOST) & DEVICES_PLUGIN))
+        return false;
+    return clock_now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) && makes_progress(w);
+}
+
+/* A front end of version 0.2 cannot drop a connection. It only delays its stop for a resize. */
+static void resize_without_relay(struct worker *w)
+{
+    int lock = frontend_begin_resize(w->frontend);
+    if (lock < 0)
+        return;
+    if (count_clients(w) > 0)
+        (void)!nbd_driver_resize(&w->driver, &w->setup);
+    close(lock);
+}
+
+static void resize(struct worker *w, uint64_t size_bytes)
+{
+    struct nbd_export x;
+    unsigned long long size_mib = size_bytes >> 20;
+    w->setup.size_bytes = size_bytes;
+    /* A request that is lost with the connection waits for its timer. */
+    for (uint64_t until_ms = clock_now_ms() + IDLE_MS;
+         nbd_device_work(w->setup.index).under_way && clock_now_ms() < until_ms;)
+        clock_sleep_ms(1);
+    int rc = attachment_drop_clients(w->frontend, w->attachment);
+    int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &x) : -1;
+    unsigned read_ahead_kib = read_ahead_get(w->setup.index);
+    if (fd >= 0)
+        resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
+    else if (rc == -ENOTSUP)
+        resize_without_relay(w);
+    read_ahead_restore(w->setup.index, read_ahead_kib);
+
+    w->fast_until_ms = clock_now_ms() + ROUND_MS;
+    if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
+        log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,
+                 size_mib);
+        w->resize_pause_ms = 0;
+        if (w->attachment->is_guest)
+            resize_remove_partitions(&w->setup);
+        return;
+    }
+    w->resize_pause_ms = min_u64(2 * w->resize_pause_ms + ROUND_MS, RESIZE_PAUSE_MAX_MS);
+    w->resize_after_ms = clock_now_ms() + w->resize_pause_ms;
+    log_warning("the resize of %s to the %llu MiB of volume %s was interrupted, and will be "
+                "repeated; if it keeps failing, see qbd status and dmesg",
+                w->device, size_mib, w->attachment->volume);
+}
+
+static void *grow_mapping(void *user)
+{
+    struct worker *w = user;
+    struct why why;
+    uint64_t size_bytes = nbd_device_size_bytes(w->setup.index);
+    if (mapping_grow(w->setup.index, NULL, &why) == 0) {
+        w->mapped_bytes = size_bytes;
+    } else {
+        log_warning("%s", why.text);
+        w->grow_after_ms = clock_now_ms() + REPEAT_MS;
+    }
+    w->is_growing = false;
+    return NULL;
+}
+
+/* It uses a thread, because the I/O may need a new connection. qbd-csi grows its own mappings. */
+static void follow_with_mapping(struct worker *w)
+{
+    struct mapping m;
+    if (!w->attachment->is_encrypted || w->attachment->staged_at[0] || w->is_growing ||
+        w->mapped_bytes == nbd_device_size_bytes(w->setup.index) ||
+        clock_now_ms() < w->grow_after_ms || !mapping_find(w->setup.index, &m) || m.size_bytes == 0)
+        return;
+    w->is_growing = true;
+    if (thread_start(grow_mapping, w) < 0)
+        w->is_growing = false;
+}
+
+/* NBD has no message that announces a new size or limit, so the worker asks for them. */
+static void follow_volume(struct worker *w)
+{
+    struct nbd_export x;
+    struct why ignored; /* The next round notices a front end that has failed. */
+    if (client_nbd_ask(&w->info, w->address, INFO_MS, &x, &ignored) < 0)
+        return;
+    queue_fit(&w->queue, queue_shape_for(x.limit));
+    if (x.size_bytes != nbd_device_size_bytes(w->setup.index) && may_resize(w))
+        resize(w, x.size_bytes);
+    follow_with_mapping(w);
+}
+
+/* ---- the worker ---- */
+
+int device_disable(const struct host_frontend *f, const struct attachment *a, struct why *why)
+{
+    struct nbd_driver driver;
+    if (nbd_driver_open(&driver, why) < 0)
+        return -1;
+    /* The driver cannot disconnect while it waits to send a request. */
+    if (f)
+        (void)!attachment_drop_clients(f, a);
+    link_remove(a->index);
+    int rc = nbd_driver_disconnect(&driver, a->index);
+    if (rc >= 0 && nbd_device_is_attached(a->index))
+        rc = nbd_driver_void(&driver, a->index);
+    nbd_driver_close(&driver);
+    if (rc >= 0 || rc == -EINVAL)
+        return 0;
+    return why_set(why, "cannot disconnect %s: %s; run qbd detach --force %s",
+                   attachment_device(a).s, strerror(-rc), attachment_device(a).s);
+}
+
+void device_tell_console(const struct attachment *a, const char *text)
+{
+    log_error("volume %s (%s) %s", a->volume, attachment_device(a).s, text);
+    int fd = open("/dev/kmsg", O_WRONLY | O_CLOEXEC);
+    if (fd < 0)
+        return;
+    /* dprintf() fails on this device, because it tries to seek. */
+    char line[WHY_MAX];
+    snprintf(line, sizeof line, "<2>qbd: volume %s (%s) %s\n", a->volume, attachment_device(a).s,
+             text);
+    (void)!write(fd, line, strlen(line));
+    close(fd);
+}
+
+static void publish_swap(struct worker *w)
+{
+    char path[PATH_MAX];
+    bool has_swap = disk_swap_find(w->setup.index, path);
+    if (has_swap && !w->has_swap)
+        log_error("this host swaps to volume %s, which can freeze it; run swapoff %s",
+                  w->attachment->volume, path);
+    w->has_swap = has_swap;
+    device_flag_set(w->dir, w->setup.index, DEVICE_SWAP, has_swap);
+}
+
+static void publish_state(struct worker *w)
+{
+    struct nbd_work work = nbd_device_work(w->setup.index);
+    if (work.requests != w->work.requests || (work.under_way == 0 && !w->socket.waits))
+        w->moved_ms = clock_now_ms();
+    w->work = work;
+    bool is_waiting = (w->lost_ms && clock_now_ms() >= w->fast_until_ms) ||
+                      clock_now_ms() - w->moved_ms > STALL_MS;
+    device_flag_set(w->dir, w->setup.index, DEVICE_WAITING, is_waiting);
+    if (!is_waiting || !(device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN)) {
+        w->give_up_ms = 0;
+    } else if (!w->give_up_ms) {
+        w->give_up_ms = clock_now_ms() + DEVICE_SHUTDOWN_WAIT_MS;
+        device_tell_console(w->attachment,
+                            "is unreachable; the shutdown waits for it for less than a minute");
+    }
+}
+
+static void round_with_connection(struct worker *w)
+{
+    if (w->socket.has_unlent || !w->socket.can_lend)
+        start_closer(w);
+    if (w->lost_ms)
+        log_info("%s is connected again after %.1f s", w->device,
+                 (double)(clock_now_ms() - w->lost_ms) / 1000);
+    else /* Just after an offer, the front end may still count a connection that was not taken. */
+        follow_volume(w);
+    w->lost_ms = w->logged_ms = 0;
+    publish_swap(w);
+    publish_state(w);
+    if (clock_now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
+        clock_sleep_ms(POLL_MS);
+        return;
+    }
+    /* The end of the front end closes this connection too, and ends the wait. */
+    if (!stop_asked &&
+        poll(&(struct pollfd){.fd = w->info.fd, .events = POLLIN}, 1, ROUND_MS) > 0) {
+        stream_close(&w->info);
+        w->info.fd = -1;
+    }
+}
+
+/* Returns false if the device's requests must fail. */
+static bool round_without_connection(struct worker *w, bool has_socket)
+{
+    if (!w->lost_ms)
+        w->lost_ms = clock_now_ms();
+    publish_state(w);
+    if (!(has_socket && offer_connection(w)) && !stop_asked) {
+        /* The driver never fails a request that it has sent on the dead socket. */
+        uint64_t waited_ms = clock_now_ms() - max_u64(w->lost_ms, w->moved_ms);
+        if (w->is_fenced ||
+            (w->work.under_way > 0 && waited_ms >= w->setup.socket_timeout_s * 1000))
+            return false;
+        if (!w->logged_ms || clock_now_ms() >= w->logged_ms + REPEAT_MS) {
+            w->logged_ms = clock_now_ms();
+            log_warning("%s has no connection, so its requests wait: %s", w->device,
+                        w->refusal.text);
+        }
+    }
+    clock_sleep_ms(PAUSE_MS);
+    return true;
+}
+
+static bool has_device(const struct worker *w)
+{
+    return attachment_has_device(w->cluster, w->attachment);
+}
+
+/* Returns true if the device's requests must fail, which would otherwise wait forever. */
+static bool watch(struct worker *w)
+{
+    w->moved_ms = clock_now_ms();
+    while (!stop_asked && !w->is_fenced) {
+        int clients = count_clients(w);
+        if (!has_device(w) || (clients <= 0 && nbd_driver_is_disabled(&w->driver, w->setup.index)))
+            return false;
+        if (clients > 0) {
+            round_with_connection(w);
+        } else if (!round_without_connection(w, clients == 0) && !w->is_fenced) {
+            log_error("%s has had no connection for the time of --fail-after, and now returns I/O "
+                      "errors: %s",
+                      w->device, w->refusal.text);
+            return true;
+        }
+        if (w->give_up_ms && clock_now_ms() >= w->give_up_ms) {
+            device_tell_console(w->attachment, "is still unreachable, so the shutdown continues "
+                                               "without it; writes that were not synced are lost");
+            return true;
+        }
+    }
+    if (w->is_fenced)
+        log_error("%s has lost its volume, and now returns I/O errors: %s", w->device,
+                  w->refusal.text);
+    return w->is_fenced;
+}
+
+static int check_device(struct worker *w, struct why *why)
+{
+    char backend[NBD_BACKEND_BYTES];
+    nbd_device_backend(w->setup.index, backend);
+    if (!has_device(w))
+        return why_set(why, "%s is in use (%s); choose another device, or detach it first",
+                       w->device, backend[0] ? backend : "by another program");
+    if (nbd_driver_is_disabled(&w->driver, w->setup.index))
+        return why_set(why,
+                       "%s was detached by force and is still open; unmount it or stop the program "
+                       "that uses it first (see lsblk %s)",
+                       w->device, w->device);
+    return 0;
+}
+
+static void configure(struct worker *w)
+{
+    const struct attachment *t = w->attachment;
+    w->setup.index = w->queue.index = t->index;
+    w->setup.socket_timeout_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
+    attachment_backend(w->cluster, t, w->setup.backend);
+    TEXT_SET(w->device, attachment_device(t).s);
+    frontend_address(w->frontend, t->socket, w->address);
+    w->info.fd = w->dir = -1;
+}
+
+int device_connect(const struct cluster_handle *c, const struct host_frontend *f,
+                   const struct attachment *t, struct why *why)
+{
+    struct worker w = {.cluster = c, .attachment = t, .frontend = f};
+    struct sigaction act = {.sa_handler = on_signal}, on_term, on_int;
+    configure(&w);
+    if (device_service_start(c, t, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
+        return -1;
+    sigaction(SIGTERM, &act, &on_term);
+    sigaction(SIGINT, &act, &on_int);
+    int err = nbd_device_is_attached(t->index) ? 0 : device_service_reserve(c, t->index, why);
+    /* Another command may have connected the device while this one has waited for it. */
+    if (nbd_device_is_attached(t->index))
+        err = check_device(&w, why);
+    else if (!err)
+        err = connect_device(&w, why);
+    device_service_resume();
+    sigaction(SIGTERM, &on_term, NULL);
+    sigaction(SIGINT, &on_int, NULL);
+    if (err == 0 && link_create(t, why) < 0)
+        log_warning("%s; use %s instead", why->text, w.device);
+    nbd_driver_close(&w.driver);
+    return err;
+}
+
+bool device_was_interrupted(void)
+{
+    return stop_asked;
+}
+
+int device_await_end(const struct cluster_handle *c, const struct attachment *t, struct why *why)
+{
+    struct nbd_driver driver;
+    signal(SIGTERM, on_signal);
+    signal(SIGINT, on_signal);
+    if (nbd_driver_open(&driver, why) < 0)
+        return -1;
+    while (!stop_asked && attachment_has_device(c, t) && !nbd_driver_is_disabled(&driver, t->index))
+        poll(NULL, 0, ROUND_MS / 2);
+    nbd_driver_close(&driver);
+    log_info("%s %s", attachment_device(t).s,
+             stop_asked ? "stays attached"
+                        : "was detached, or has lost its volume; see qbd attach --list");
+    return 0;
+}
+
+int device_keep(const struct cluster_handle *c, const struct attachment *t, struct why *why)
+{
+    static struct host_frontend frontend;
+    static struct worker w; /* The thread that grows the mapping may outlive this call. */
+    struct sigaction act = {.sa_handler = on_signal};
+    sigaction(SIGTERM, &act, NULL);
+    sigaction(SIGINT, &act, NULL);
+    /* The end of another thread's cryptsetup would interrupt a request to the front end. */
+    sigset_t child;
+    sigemptyset(&child);
+    sigaddset(&child, SIGCHLD);
+    pthread_sigmask(SIG_BLOCK, &child, NULL);
+    w = (struct worker){.cluster = c, .attachment = t, .frontend = &frontend};
+    if (frontend_find(c, &frontend, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
+        return -1;
+    configure(&w);
+    w.dir = device_service_open(c);
+    if (!device_service_claim(w.dir, t->index))
+        return 0;
+    if (log_start_writer() < 0)
+        return why_set(why, "cannot start the thread that writes the log");
+    daemon_lock_memory();
+    attachment_ensure_copy(c, t); /* A command pauses this worker before it ends the record. */
+    log_info("keeping %s connected to volume %s", w.device, t->volume);
+    /* A fenced device has no connection to drop, and its socket must remember the refusal. */
+    if (watch(&w) && has_device(&w) && device_disable(w.is_fenced ? NULL : &frontend, t, why) < 0)
+        return -1;
+    if (w.info.fd >= 0)
+        stream_close(&w.info);
+    device_flag_set(w.dir, t->index, DEVICE_WAITING, false);
+    for (; !stop_asked && has_device(&w); clock_sleep_ms(PAUSE_MS))
+        device_flag_set(w.dir, t->index, DEVICE_FENCED, true);
+    if (!nbd_device_is_attached(t->index))
+        link_remove(t->index);
+    return 0;
+}

@@ -1,0 +1,190 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Ends the devices of a host that shuts down. Each device has its own processes, because no signal
+ * interrupts a flush. */
+#include "tools/qbd/devices/device.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mount.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/process/child.h"
+#include "base/log/log.h"
+#include "base/util/must.h"
+#include "base/util/text.h"
+#include "tools/device/freeze.h"
+#include "tools/lib/common/program.h"
+
+#define POLL_MS 100u
+#define FLUSH_MAX_MS 600000u /* The limit for a flush that makes progress. */
+/* Any user can take the lock of a freeze, so the wait for it must end well before SILENCE_MS. */
+#define FREEZE_MS 10000u
+/* The service gives up on a waiting device earlier, which lets sync() continue for the others. */
+#define SILENCE_MS (2 * DEVICE_SHUTDOWN_WAIT_MS)
+
+bool shutdown_has_begun(void)
+{
+    struct why output;
+    return access("/run/systemd/system", F_OK) == 0 &&
+           program_run((const char *[]){"systemctl", "is-system-running", NULL}, &output) > 0 &&
+           strstr(output.text, "stopping");
+}
+
+/* systemd unmounts a file system without the option _netdev only after the network has stopped. A
+ * freeze makes a file system consistent even if it is busy. */
+static void close_file_systems(dev_t disk)
+{
+    struct freeze f;
+    struct why ignored;
+    if (freeze_begin(disk, FREEZE_MS, &f, &ignored) < 0)
+        return;
+    (void)!freeze_end(&f, &ignored);
+    unsigned n = f.n;
+    struct frozen_fs *fs = must_calloc(n + 1, sizeof *fs);
+    for (unsigned i = 0; i < n; i++)
+        fs[i] = f.fs[i];
+    freeze_free(&f); /* Its descriptors keep the file systems busy. */
+    bool has_unmounted = false;
+    while (n > 0)
+        has_unmounted |= umount2(fs[--n].path, UMOUNT_NOFOLLOW) == 0;
+    free(fs);
+    /* A further mount, such as the bind mount of a pod, keeps its file system open. */
+    if (has_unmounted)
+        close_file_systems(disk);
+}
+
+static bool flush_own_data(int fd, dev_t disk)
+{
+    close_file_systems(disk);
+    return fsync(fd) == 0;
+}
+
+/* sync() also reaches loop devices, logical volumes and the mounts of containers. It may wait
+ * forever for another file system. */
+static bool flush_stacked_data(int fd, dev_t disk)
+{
+    sync();
+    return fsync(fd) == 0;
+}
+
+/* Returns 0, -EIO, or -ETIMEDOUT if the step has not returned. */
+static int flush_with_limit(const struct attachment *a, bool (*step)(int fd, dev_t disk))
+{
+    uint64_t start_ms = clock_now_ms(), moved_ms = start_ms, requests = 0;
+    int status = -1;
+    pid_t child = child_fork((struct child_setup){0});
+    if (child == 0) {
+        struct stat st;
+        int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
+        _exit(fd >= 0 && fstat(fd, &st) == 0 && step(fd, st.st_rdev) ? 0 : 1);
+    }
+    while (child > 0 && !child_wait(child, POLL_MS, &status)) {
+        uint64_t before = requests;
+        requests = nbd_device_work(a->index).requests;
+        if (requests != before)
+            moved_ms = clock_now_ms();
+        if (clock_now_ms() - moved_ms > SILENCE_MS || clock_now_ms() - start_ms > FLUSH_MAX_MS)
+            return -ETIMEDOUT;
+    }
+    return status == 0 ? 0 : -EIO;
+}
+
+static bool flush_device(const struct cluster_option *option, struct attachment a)
+{
+    (void)option;
+    int own = flush_with_limit(&a, flush_own_data);
+    int stacked = own == -ETIMEDOUT ? own : flush_with_limit(&a, flush_stacked_data);
+    if (own == 0 && stacked == -ETIMEDOUT)
+        device_tell_console(&a, "is flushed, but sync() does not return, so a loop device or a "
+                                "container on it may lose writes that were not synced; look for "
+                                "another file system that does not respond");
+    else if (own < 0 || stacked < 0)
+        device_tell_console(
+            &a, "could not be flushed, so writes that were not synced are lost; check qbd status");
+    return own == 0 && stacked == 0;
+}
+
+/* nbd-client may use the socket of an attachment, which ends with the front end. Its device could
+ * also be the root of this host, so it is neither unmounted nor disconnected. */
+static bool flush_other_device(const struct cluster_option *option, struct attachment a)
+{
+    (void)option;
+    if (flush_with_limit(&a, flush_stacked_data) == 0)
+        return true;
+
+    TEXT_SET(a.volume, "of another NBD client");
+    device_tell_console(&a, "could not be flushed, so writes that were not synced may be lost");
+    return false;
+}
+
+static bool end_device(const struct cluster_option *option, struct attachment a)
+{
+    static struct cluster_handle c;
+    struct host_frontend f;
+    struct attachment record;
+    struct why why;
+    bool is_ours = cluster_open(&c, option, &why) == 0 && frontend_find(&c, &f, &why) == 0 &&
+                   attachment_of_device(&c, a.index, &record, &why) == 1 &&
+                   attachment_has_device(&c, &record);
+    if (device_service_pause(&c, a.index, &why) < 0)
+        log_warning("%s", why.text);
+    if (device_disable(is_ours ? &f : NULL, is_ours ? &record : &a, &why) < 0) {
+        log_error("%s", why.text);
+        return false;
+    }
+    log_info("volume %s (%s) is disconnected", a.volume, attachment_device(&a).s);
+    return true;
+}
+
+typedef bool device_step(const struct cluster_option *option, struct attachment a);
+
+/* Runs a step for all connected devices at once. `for_others` is the step for the devices that qbd
+ * has not connected, or NULL. Returns true if each step has succeeded. */
+static bool for_all_devices(device_step *for_own, device_step *for_others,
+                            const struct cluster_option *option)
+{
+    glob_t disks;
+    struct why ignored;
+    bool has_failed = false;
+    if (glob("/sys/block/nbd*", 0, NULL, &disks) != 0)
+        return true;
+
+    for (size_t i = 0; i < disks.gl_pathc; i++) {
+        struct attachment a = {0};
+        char backend[NBD_BACKEND_BYTES];
+        if (nbd_device_parse(basename(disks.gl_pathv[i]), &a.index, &ignored) < 0)
+            continue;
+
+        nbd_device_backend(a.index, backend);
+        bool is_own = sscanf(backend, "qbd %*s %127s", a.volume) == 1;
+        if (!is_own && (!for_others || !nbd_device_is_attached(a.index)))
+            continue;
+
+        device_step *step = is_own ? for_own : for_others;
+        pid_t child = child_fork((struct child_setup){0});
+        if (child == 0)
+            _exit(step(option, a) ? 0 : 1);
+        if (child < 0)
+            has_failed |= !step(option, a);
+    }
+    globfree(&disks);
+
+    for (int status; wait(&status) > 0;)
+        has_failed |= status != 0;
+    return !has_failed;
+}
+
+/* A logical volume or a RAID array may span several devices, so all are flushed first. */
+int shutdown_devices(const struct cluster_option *option, struct why *why)
+{
+    log_open("qbd devices", LOG_INFO);
+    bool are_flushed = for_all_devices(flush_device, flush_other_device, option);
+    if (for_all_devices(end_device, NULL, option) && are_flushed)
+        return 0;
+    return why_set(why, "not all devices were flushed and disconnected; see the messages above");
+}

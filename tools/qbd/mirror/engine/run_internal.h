@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the files of a run share. A function with `why` fails with NULL or -1. */
+#ifndef QBD_TOOLS_QBD_MIRROR_ENGINE_RUN_INTERNAL_H
+#define QBD_TOOLS_QBD_MIRROR_ENGINE_RUN_INTERNAL_H
+
+#include "base/proto/mirror.h"
+#include "base/util/json.h"
+#include "tools/qbd/backup/engine/ranges.h"
+#include "tools/qbd/mirror/engine/run.h"
+
+enum side { HERE, THERE };
+
+/* What a round needs in one volume. Only space.c changes the amounts. */
+struct round_space {
+    char local[NAME_MAX_BYTES]; /* The id of a snapshot with the present local blocks. */
+    uint64_t end_block;         /* The size of the source. */
+    bool is_exact;     /* Otherwise the peak is an upper bound, and final_bytes is unknown. */
+    json_t *snapshots; /* For an exact count: all local ones with data. The run owns them. */
+    uint64_t peak_bytes;
+    uint64_t final_bytes;    /* What the volume stores when its snapshots have expired. */
+    uint64_t given_up_bytes; /* What the history that the run has chosen to delete would free. */
+    uint64_t replaced_bytes; /* Local data that the round overwrites only if it differs. */
+    /* The data that the leader has admitted, and the part that batches have taken. */
+    uint64_t admitted_bytes, taken_bytes;
+    _Atomic uint64_t pending_bytes; /* The taken part that is not written yet. */
+};
+
+struct run_volume {
+    const char *name;
+    json_t *at[2]; /* Its entry in the listing of each side, or NULL. */
+    char token[NAME_MAX_BYTES];
+    uint64_t size_blocks;
+    const char *contents; /* The id of a snapshot that its blocks are known to equal, or "". */
+    const char *base;     /* The id of its base, or "". */
+    json_t *recorded;     /* Its lost ranges in the catalog (Y16), or NULL. The run owns them. */
+    json_t *lost;         /* Those that the present round has found. The run owns them. */
+    struct round_space space;
+};
+
+struct run {
+    struct mirror_io *io;
+    const char *id;
+    json_t *replies; /* It keeps the replies into which the other fields point. */
+    json_t *listing[2];
+    json_t *record; /* Of the mirror (manager/control/mirror.h). */
+    json_t *names;  /* An array of the names of the volumes that take part. */
+    json_t *memory;
+    unsigned n;
+    struct run_volume volume[MIRROR_VOLUMES_MAX];
+    const char *newest;     /* The id of the newest snapshot that all local volumes have, or "". */
+    _Atomic uint64_t bytes; /* The blocks and hashes that have crossed the link. */
+    /* These fields have the leader's last answers. */
+    _Atomic bool has_turn;
+    _Atomic uint64_t rate_bytes;
+};
+
+#define for_each_volume(v, r) \
+    for (struct run_volume *v = (r)->volume; v < (r)->volume + (r)->n; v++)
+
+/* ---- transfer.c ---- */
+
+/* Sends a step, and takes the reference to `body`. The caller owns the reply. */
+json_t *run_send(struct run *r, enum side side, unsigned thread, const char *step, json_t *body,
+                 struct why *why);
+
+/* Makes a range of the local volume equal to a snapshot of the other site. */
+struct transfer {
+    const char *source; /* The snapshot of the other site. */
+    const char *base;   /* With "", all blocks with data count as changed. */
+    const char *local;  /* A snapshot of the present local blocks, or "" if they equal the base. */
+    uint64_t first_block, end_block;
+    bool only_compares;
+    const json_t *retried; /* Ranges that are fetched even without a change, or NULL. */
+    /* A block may be unchanged, so a readable local one stays if the other site has lost it. */
+    bool spares_readable;
+    /* Unless it only compares, it adds the blocks that must become zeroes to these ranges, and
+     * leaves them to transfer_trim(). It trims them at once only if the list gets too long. */
+    struct ranges *trims;
+    /* The results. The caller clears `lost`. */
+    _Atomic uint64_t n_different, n_spared, n_written, n_trimmed; /* In blocks. */
+    struct ranges lost; /* The blocks that neither site can read afterward, or the first ones. */
+};
+MUST_USE int transfer_range(struct run *r, struct run_volume *v, struct transfer *t,
+                            struct why *why);
+/* Makes holes of these ranges of the local volume. It sorts and joins them. */
+MUST_USE int transfer_trim(struct run *r, const struct run_volume *v, struct ranges *ranges,
+                           struct why *why);
+/* Returns 1 if a block has changed between two local snapshots, and 0 if not. */
+MUST_USE int transfer_has_changes(struct run *r, const struct run_volume *v, const char *older,
+                                  const char *newer, struct why *why);
+
+/* The blocks of a snapshot that have changed since another one, or with "" those that have data.
+ * The list is empty if `snapshot` is "". */
+struct block_list {
+    enum side side;
+    const char *snapshot, *since;
+};
+#define BLOCK_LISTS_MAX 5u
+/* Bit i of `lists` is set if list i has all blocks of the range, and clear if it has none. */
+typedef void block_visitor_fn(void *user, unsigned lists, uint64_t block, uint64_t end);
+/* Visits the ranges below end_block that are in any of n lists, in ascending order. */
+MUST_USE int transfer_visit_lists(struct run *r, const struct run_volume *v,
+                                  const struct block_list *lists, unsigned n, uint64_t end_block,
+                                  block_visitor_fn *visit, void *user, struct why *why);
+
+/* ---- space.c ---- */
+
+/* Fails unless the leader admits the round to the snapshot `source`. The caller has set `local` and
+ * `end_block` of each volume's `space`. It may delete history, so that a later round fits. */
+MUST_USE int space_admit_round(struct run *r, const char *source, struct why *why);
+/* Call it before a write of these bytes, from one thread at a time. Subtract them from
+ * pending_bytes after the write. It asks the leader if they exceed the admitted amount. */
+MUST_USE int space_admit_blocks(struct run *r, struct run_volume *v, uint64_t bytes,
+                                unsigned thread, struct why *why);
+
+#endif
