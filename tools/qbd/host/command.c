@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command lines of the commands that change this host. The other files have their steps. */
+#include "tools/qbd/agent/agent.h"
 #include "tools/qbd/host/command.h"
 
 #include <stdlib.h>
@@ -11,7 +12,6 @@
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/host/managers.h"
 #include "tools/qbd/setup/operator_key.h"
-#include "tools/qbd/setup/reporter.h"
 #include "tools/qbd/host/restart.h"
 #include "tools/qbd/host/run.h"
 #include "tools/qbd/setup/service.h"
@@ -433,6 +433,5 @@ int command_cluster_renew(int argc, char **argv)
     if (args.host.user[0] && !args.host.systemd && daemon_become(args.host.user, NULL) < 0)
         return 1;
     daemon_tell_ready();
-    reporter_start(&args.host);
-    credentials_watch(&args.host);
+    agent_run(&args.host);
 }

@@ -9,7 +9,6 @@
 
 #include "base/io/error.h"
 #include "base/rpc/book_json.h"
-#include "base/rpc/findings.h"
 #include "base/rpc/principal.h"
 #include "base/tls/pki_dir.h"
 #include "base/util/json.h"
@@ -20,13 +19,8 @@
 #include "tools/lib/common/removal.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/operator_key.h"
-#include "tools/qbd/setup/reporter.h"
 
-#define CHECK_INTERVAL_MAX_MS \
-    10000u /* For the certificate, the address and a client host's book. */
-#define CHECK_INTERVAL_MIN_MS 200u
-#define CHECKS_IN_LIFE 30
-#define CHECKS_PER_REQUEST 6 /* While the certificate is good by this host's clock. */
+#define JOIN_RETRY_MS 200u
 #define RENEWAL_ANSWER_MS 10000u
 #define ADVICE_MANAGER_KEY                                                               \
     "if most managers were replaced, run qbd cluster reconnect with --manager-key (see " \
@@ -279,7 +273,7 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
     for (uint64_t until = clock_now_ms() + FIRST_CONTACT_MS;
          !(reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why)) &&
          t->reinstalls && strcmp(api->code, "name_taken") == 0 && clock_now_ms() < until;)
-        clock_sleep_ms(CHECK_INTERVAL_MIN_MS);
+        clock_sleep_ms(JOIN_RETRY_MS);
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
     if (json_object_get(reply, "removal")) {
         printf("The former key of %s is revoked.\n", h->name);
@@ -500,14 +494,14 @@ int credentials_renew(const struct host *h, struct why *why)
 }
 
 /* The front end of a client host runs no discovery, and reads this book instead. */
-static int refresh_book(const struct application *a, struct why *why)
+static int refresh_book(const struct application *a, bool *has_changed, struct why *why)
 {
     uint64_t known = book_digest(a->book);
     int err = book_refresh_as_client(a->book, NULL, a->dir.s, why);
     if (book_digest(a->book) != known) {
         if (node_book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
             return -1;
-        reporter_wake(); /* The next removal of a manager may wait for the report. */
+        *has_changed = true;
     }
     return err ? why_append(why, ADVICE_MANAGER_KEY) : 0;
 }
@@ -610,37 +604,19 @@ static int renew_if_due(const struct application *a, bool always_ask, int64_t *l
     return result < 0 ? -1 : 0;
 }
 
-void credentials_watch(const struct host *h)
+void credentials_check(const struct host *h, bool always_ask, int64_t *life_s,
+                       struct credentials_check *ret)
 {
-    struct error_filter filter = {0};
-    int64_t life_s = PKI_HOST_DAYS * PKI_DAY_S;
-    uint64_t retry_ms = CHECK_INTERVAL_MIN_MS;
-    bool cannot_renew = false;
-    for (uint64_t round = 1;; round++) {
-        struct application a = {0};
-        struct why why;
-        bool asks = cannot_renew || round % CHECKS_PER_REQUEST == 0;
-        cannot_renew = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
-                       renew_if_due(&a, asks, &life_s, &why) < 0;
-        bool failed = cannot_renew || operator_key_certify(h, false, &why) < 0;
-        reporter_note_renewal(cannot_renew ? FINDING_RENEWAL : FINDING_KEY, failed ? &why : NULL);
-        /* A renewal may fail because the host knows no manager that still runs. */
-        if (host_is(h, "client") && a.book) {
-            struct why cause;
-            bool is_late = refresh_book(&a, &cause) < 0;
-            reporter_note_book(is_late ? &cause : NULL);
-            why = failed ? why : cause;
-            failed |= is_late;
-        }
-        application_close(&a);
-        if (failed && error_filter_admits(&filter, clock_now_ms() * NS_PER_MS, why.text))
-            log_warning("cannot keep the certificate of %s up to date, and will try again: %s",
-                        h->name, why.text);
-        uint64_t interval_ms =
-            min_u64(max_u64((uint64_t)life_s * 1000 / CHECKS_IN_LIFE, CHECK_INTERVAL_MIN_MS),
-                    CHECK_INTERVAL_MAX_MS);
-        /* After a long power-off, no volume serves until the renewals have succeeded. */
-        retry_ms = failed ? min_u64(2 * retry_ms, interval_ms) : CHECK_INTERVAL_MIN_MS;
-        clock_sleep_ms((unsigned)(failed ? retry_ms : interval_ms));
-    }
+    struct application a = {0};
+    *ret = (struct credentials_check){0};
+    ret->cannot_renew = credentials_repair(h, &ret->why) < 0 ||
+                        application_open(&a, h, &ret->why) < 0 ||
+                        renew_if_due(&a, always_ask, life_s, &ret->why) < 0;
+    ret->has_failed = ret->cannot_renew || operator_key_certify(h, false, &ret->why) < 0;
+
+    /* A renewal may fail because the host knows no manager that still runs. */
+    ret->book.was_asked = host_is(h, "client") && a.book;
+    if (ret->book.was_asked)
+        ret->book.has_failed = refresh_book(&a, &ret->book.has_changed, &ret->book.why) < 0;
+    application_close(&a);
 }

@@ -30,7 +30,21 @@ bool credentials_work(const struct host *h);
 MUST_USE int credentials_repair(const struct host *h, struct why *why);
 /* Gets a new certificate from the managers. It needs no leader, and the old one may be expired. */
 MUST_USE int credentials_renew(const struct host *h, struct why *why);
-/* Renews the certificate whenever that is due, and logs failures. */
-__attribute__((noreturn)) void credentials_watch(const struct host *h);
+
+struct credentials_check {
+    bool has_failed;   /* For the certificate or for the operator key. */
+    bool cannot_renew; /* The failure concerns the certificate. */
+    struct why why;
+    /* Only a client host asks the managers for the address book. */
+    struct {
+        bool was_asked, has_changed, has_failed;
+        struct why why;
+    } book;
+};
+
+/* Repairs the credentials, and renews them if that is due. With `always_ask`, it also tries a
+ * renewal that is not due. It updates *life_s, which is the life of a new certificate. */
+void credentials_check(const struct host *h, bool always_ask, int64_t *life_s,
+                       struct credentials_check *ret);
 
 #endif
