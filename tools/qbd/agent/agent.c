@@ -6,7 +6,7 @@
 #include "base/log/log.h"
 #include "base/rpc/findings.h"
 #include "tools/lib/common/command.h"
-#include "tools/qbd/setup/reporter.h"
+#include "tools/qbd/agent/reporter.h"
 #include "tools/qbd/setup/credentials.h"
 
 /* Between two checks of the certificate, the address and a client host's book. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See reporter.h. The thread runs as the daemons' user, without /dev and without most of /proc. */
-#include "tools/qbd/setup/reporter.h"
+#include "tools/qbd/agent/reporter.h"
 
 #include <inttypes.h>
 #include <pthread.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tells the leader the state of this host's attachments (docs/internals/attach.md#reports), and
  * the findings of its rehearsals (docs/internals/inventory.md#rehearsals). */
-#ifndef QBD_TOOLS_QBD_SETUP_REPORTER_H
-#define QBD_TOOLS_QBD_SETUP_REPORTER_H
+#ifndef QBD_TOOLS_QBD_AGENT_REPORTER_H
+#define QBD_TOOLS_QBD_AGENT_REPORTER_H
 
 #include "tools/qbd/setup/host.h"
 
