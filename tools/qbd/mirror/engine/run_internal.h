@@ -8,6 +8,8 @@
 #include "tools/qbd/backup/engine/ranges.h"
 #include "tools/qbd/mirror/engine/run.h"
 
+#define DAY_S UINT64_C(86400)
+
 enum side { HERE, THERE };
 
 /* What a round needs in one volume. Only space.c changes the amounts. */
@@ -112,5 +114,90 @@ MUST_USE int space_admit_round(struct run *r, const char *source, struct why *wh
  * pending_bytes after the write. It asks the leader if they exceed the admitted amount. */
 MUST_USE int space_admit_blocks(struct run *r, struct run_volume *v, uint64_t bytes,
                                 unsigned thread, struct why *why);
+
+/* ---- listing.c ---- */
+
+/* The run owns the reply. */
+json_t *run_step(struct run *r, enum side side, const char *name, json_t *body, struct why *why);
+int run_change(struct run *r, struct run_volume *v, const char *name, const char *snapshot,
+               struct why *why);
+bool run_has_role(const struct run_volume *v, enum side side, enum mirror_role role);
+unsigned run_count_role(struct run *r, enum side side, enum mirror_role role);
+/* The mirror's snapshots and bookmarks, oldest first. */
+json_t *run_rows_of(const struct run_volume *v, enum side side);
+const char *run_id_at(const json_t *rows, size_t i);
+const char *run_last_id(const struct run_volume *v, enum side side);
+json_t *run_find_row(const json_t *rows, const char *id);
+uint64_t run_size_of(const struct run_volume *v, enum side side, const char *id);
+/* A volume that was added to the list does not count until it has ended a round. */
+bool run_is_established(const struct run_volume *v);
+/* A volume that was recovered, or that has returned to the list, may have no snapshot in common
+ * with the others. Each volume then has its own newest one, until a round has ended. */
+const char *run_newest_of(const struct run *r, const struct run_volume *v);
+uint64_t run_count_recoveries(struct run *r, enum side side);
+/* After qbd recover, a part may lack blocks that the label and the table promise. */
+bool run_was_recovered(struct run *r, enum side side);
+/* Keeps the volumes for which `takes_part` holds, and derives what depends on all of them. */
+void run_select_volumes(struct run *r, bool (*takes_part)(const struct run_volume *v));
+int run_list_here(struct run *r, struct why *why);
+int run_ask_for_listing(struct run *r, struct why *why);
+int run_list_there(struct run *r, struct why *why);
+bool run_is_followed(struct run *r);
+/* Y13: like run_list_there(), but the run goes on without the volumes that its source no longer
+ * offers. The manager learns of them before a round leaves them behind. */
+int run_list_offered(struct run *r, struct why *why);
+int run_list_both(struct run *r, struct why *why);
+int run_check_one_instant(struct run *r, struct why *why);
+
+/* ---- contents.c ---- */
+
+void run_count_undo(struct run *r, const char *member, uint64_t bytes);
+void run_clear_undo(struct run *r);
+/* Returns an id that belongs to another one, so that all volumes and all runs choose the same. */
+struct snapshot_id_text run_derive_id(const char *id, enum mirror_owner owner);
+int run_resize(struct run *r, struct run_volume *v, uint64_t size_blocks, struct why *why);
+/* Undoes an unfinished round. */
+int run_restore_newest(struct run *r, struct run_volume *v, struct why *why);
+int run_delete_rows(struct run *r, const struct run_volume *v, enum side side, const json_t *rows,
+                    size_t first, struct why *why);
+/* A partial snapshot serves only the run that has taken it, and keeps blocks that are obsolete. */
+int run_delete_partial_snapshots(struct run *r, struct why *why);
+/* Y5: only the base and the newest snapshot that all local volumes have are kept. If they have
+ * none in common, the oldest one stays, because some of them may share it. */
+int run_tidy(struct run *r, struct why *why);
+/* Y9: contents that the other site lacks are kept until an operator deletes them. */
+int run_keep_diverged(struct run *r, struct why *why);
+
+/* ---- round.c ---- */
+
+int run_create_secondaries(struct run *r, struct why *why);
+bool run_is_complete(struct run *r);
+/* Y4: all volumes become receiving before one changes. New volumes end last, so that the others
+ * always have a common snapshot. */
+int run_round(struct run *r, struct why *why);
+/* Tells both sites the time of their listings, before which every write is now at both. */
+int run_report_round(struct run *r, const uint64_t synced_ms[2], struct why *why);
+
+/* ---- upkeep.c ---- */
+
+/* The other site cannot delete these snapshots. An operator's choices for the schedule stay,
+ * and so does its deletion. The manager takes out the volumes that leave the list. */
+int run_keep_history(struct run *r, struct why *why);
+/* Returns the time whose slice of the volumes waits for its comparison. */
+uint64_t run_unverified_s(struct run *r);
+bool run_can_verify(struct run *r);
+/* Y11: each round also compares a slice, so that all data is checked within 30 days. */
+int run_verify_slice(struct run *r, struct why *why);
+
+/* ---- follow.c ---- */
+
+/* Returns 1 after a round, and 0 if none was needed. */
+int run_catch_up(struct run *r, struct why *why);
+int run_follow(struct run *r, struct why *why);
+
+/* ---- orders.c ---- */
+
+int run_demote(struct run *r, struct why *why);
+int run_promote(struct run *r, struct why *why);
 
 #endif
