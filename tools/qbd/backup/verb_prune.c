@@ -1,0 +1,211 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd backup prune. */
+#include <stdlib.h>
+
+#include "tools/lib/transfer/task.h"
+#include "tools/qbd/backup/command_internal.h"
+#include "tools/qbd/backup/engine/lock.h"
+#include "tools/qbd/backup/engine/prune.h"
+#include "tools/qbd/manage/output.h"
+
+/* Without --keep, every chosen backup expires. */
+static bool has_expired(struct invocation *in, const struct choice *c, size_t i)
+{
+    const struct backup *b = &c->list.backup[i];
+    return !b->is_open &&
+           prune_has_expired(&c->list, b, in->option[VERB_KEEP] ? backup_keep_option(in) : 0);
+}
+
+/* A guest may run from an open backup, and must be able to open it again after a failure. */
+static int spare_open_backups(struct invocation *in, struct choice *c)
+{
+    struct tags expiring = {0};
+    for (size_t i = 0; i < c->list.n; i++)
+        if (has_expired(in, c, i))
+            tags_add(&expiring, &c->list.backup[i].lineage);
+
+    int err = 0;
+    for (size_t i = 0; !err && i < expiring.n; i++)
+        err = lock_find_open_backups(&(struct lineage){&c->repo, expiring.tag[i]}, &c->list,
+                                     &in->why);
+    free(expiring.tag);
+    if (err)
+        return why_append(&in->why, "nothing was deleted");
+
+    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+        if (!b->is_open || !b->is_chosen)
+            continue;
+        if (!in->option[VERB_KEEP])
+            return why_set(&in->why,
+                           "%s is open; stop qbd backup open first, or wait %d minutes if that "
+                           "has crashed; nothing was deleted",
+                           backup_label(b).s, LOCK_EXPIRY_S / 60);
+        fprintf(stderr, "%s: warning: %s stays, because it is open\n", in->name, backup_label(b).s);
+    }
+    return 0;
+}
+
+static int confirm_loss(struct invocation *in, const struct choice *c)
+{
+    const struct backup *first = NULL, *last = NULL;
+    size_t n = 0;
+    for (size_t i = 0; i < c->list.n; i++) {
+        if (!has_expired(in, c, i))
+            continue;
+        last = &c->list.backup[i];
+        first = n++ ? first : last;
+    }
+    if (in->option[VERB_FORCE] &&
+        verb_confirm(in, "destroys the data in %s whose manifests are gone", in->argument[0]) < 0)
+        return -1;
+    if (n <= 1)
+        return n ? verb_confirm(in, "destroys the backup %s", backup_label(first).s) : 0;
+    size_t n_all = c->list.n + c->n_unrelated;
+    if (n == n_all)
+        return verb_confirm(in, "destroys all %zu backups in %s", n, in->argument[0]);
+    return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", n, n_all,
+                        backup_label(first).s, backup_label(last).s);
+}
+
+/* The choice relies on the backups that stay, which another prune may have deleted meanwhile. */
+static int check_kept(struct invocation *in, struct choice *c)
+{
+    bool deletes = false;
+    for (size_t i = 0; !deletes && i < c->list.n; i++)
+        deletes = has_expired(in, c, i);
+    if (!deletes || !in->option[VERB_KEEP])
+        return 0;
+    struct backups now = {0};
+    int err = repo_list_backups(&c->repo, NULL, &now, &in->why);
+    for (size_t i = 0; !err && i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        bool is_missing = b->is_chosen && !has_expired(in, c, i);
+        for (size_t k = 0; is_missing && k < now.n; k++)
+            is_missing = !uuid_equal(&now.backup[k].id, &b->id) ||
+                         !tag_equal(&now.backup[k].lineage, &b->lineage);
+        if (is_missing)
+            err = why_set(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
+                          backup_label(b).s);
+    }
+    backups_clear(&now);
+    return err ? why_append(&in->why, "nothing was deleted; repeat the command") : 0;
+}
+
+static int delete_expired(struct invocation *in, struct choice *c, json_t *deleted)
+{
+    for (size_t i = 0; i < c->list.n; i++) {
+        struct backup *b = &c->list.backup[i];
+        if (!has_expired(in, c, i))
+            continue;
+        if (task_check(&in->why) < 0 || repo_remove_backup(&c->repo, b, &in->why) < 0)
+            return why_append(&in->why, "%zu of the backups were deleted; repeat the command",
+                              json_array_size(deleted));
+        b->is_deleted = true;
+        json_array_append_new(deleted, json_string(backup_label(b).s));
+    }
+    return 0;
+}
+
+/* A problem with one volume does not stop the others. in->why gets the worst problem. */
+static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
+                                      uint64_t *freed_bytes)
+{
+    enum gc_result worst = GC_DONE;
+    struct why why;
+    if (!in->argument[1] && repo_list_lineages(&c->repo, REPO_OBJECTS, &c->lineages, &in->why) < 0)
+        return GC_FAILED;
+    for (size_t i = 0; i < c->lineages.n; i++) {
+        struct lineage l = {&c->repo, c->lineages.tag[i]};
+        if (task_check(&in->why) < 0)
+            return GC_FAILED;
+        enum gc_result result =
+            prune_collect_garbage(&l, &c->list, in->option[VERB_FORCE], freed_bytes, &why);
+        if (result > worst) {
+            worst = result;
+            in->why = why;
+        }
+    }
+    return worst;
+}
+
+static json_t *describe_kept(const struct choice *c)
+{
+    json_t *damaged = json_array();
+    const struct backup *good = NULL;
+    json_int_t n = (json_int_t)c->n_unrelated;
+    for (size_t i = 0; i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        n += !b->is_deleted;
+        if (!backup_is_shown(b) || !tags_have(&c->lineages, &b->lineage))
+            continue;
+        if (b->damage)
+            json_array_append_new(damaged, backup_describe(b));
+        else
+            good = b;
+    }
+    return json_pack("{s:I, s:o, s:o?, s:I}", "kept", n, "damaged", damaged, "newest_good",
+                     good ? backup_describe(good) : NULL, "verified_bytes",
+                     (json_int_t)c->verification.read_bytes);
+}
+
+static int collect_and_report(struct invocation *in, struct choice *c, json_t *deleted)
+{
+    uint64_t freed_bytes = 0;
+    json_t *o = invocation_keep(in, describe_kept(c));
+    enum gc_result result = collect_garbage(in, c, &freed_bytes);
+    size_t n = json_array_size(deleted), n_damaged = json_array_size(json_object_get(o, "damaged"));
+    json_t *error = result == GC_DONE ? json_null() : json_lossy_string(in->why.text);
+    json_object_update_new(o, json_pack("{s:O, s:b, s:o, s:I}", "deleted", deleted, "swept",
+                                        result == GC_DONE, "sweep_error", error, "freed_bytes",
+                                        (json_int_t)freed_bytes));
+    if (result == GC_FAILED) {
+        if (in->option[VERB_JSON])
+            output_json(o);
+        return why_append(&in->why, "%zu backup%s deleted, but not all unused space was freed", n,
+                          n == 1 ? " was" : "s were");
+    }
+    if (result == GC_SKIPPED)
+        fprintf(stderr, "%s: warning: unused space is left for a later prune, because %s\n",
+                in->name, in->why.text);
+    if (n_damaged > 0)
+        fprintf(stderr, "%s: warning: %zu kept backup%s damaged; see qbd backup verify\n", in->name,
+                n_damaged, n_damaged == 1 ? " is" : "s are");
+    return output_result(in, o, "deleted %zu backup%s, kept %lld, and freed %s", n,
+                         backup_plural(n), (long long)json_number_or(o, "kept", 0),
+                         units_size(freed_bytes).s);
+}
+
+static int prune_chosen(struct invocation *in, struct choice *c)
+{
+    json_t *deleted = invocation_keep(in, json_array());
+
+    /* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
+    struct tag named;
+    if (choice_find_named_lineage(c, in->argument[1], &named))
+        tags_add(&c->lineages, &named);
+
+    /* A script with a mistyped pattern would otherwise let the target fill up unnoticed. */
+    if (in->argument[1] && c->lineages.n == 0)
+        return choice_fail_empty(in, c);
+    if (choice_check_one_cluster(in, c) < 0 ||
+        (!in->option[VERB_KEEP] && !choice_only_backup(in, c)))
+        return -1;
+    if (in->option[VERB_KEEP] && backup_keep_option(in) > 0 &&
+        choice_find_damage(in, c, &c->lineages) < 0)
+        return why_append(&in->why, "nothing was deleted");
+    if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0 || check_kept(in, c) < 0 ||
+        delete_expired(in, c, deleted) < 0)
+        return -1;
+    return collect_and_report(in, c, deleted);
+}
+
+int verb_prune_backups(struct invocation *in)
+{
+    if (in->option[VERB_KEEP])
+        backup_keep_option(in);
+    else if (!in->argument[1])
+        options_fail("specify --keep N, or the backup to delete");
+    else if (in->option[VERB_PART])
+        options_fail("--part needs --keep N");
+    return choice_run(in, prune_chosen);
+}

@@ -1,0 +1,112 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd backup restore. */
+#include "tools/lib/transfer/task.h"
+#include "tools/qbd/backup/command_internal.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/volume_list.h"
+
+static const struct backup *find_restorable(struct invocation *in, const struct choice *c)
+{
+    const struct backup *b = choice_check_one_cluster(in, c) < 0 ? NULL : choice_only_backup(in, c);
+    if (b && !backup_is_loaded(b))
+        why_set(&in->why, "%s; choose another backup; nothing was restored", b->damage);
+    else if (b && b->damage && !in->option[VERB_SALVAGE])
+        why_set(&in->why,
+                "%s is incomplete: %s; add --salvage to restore the rest; nothing was restored",
+                backup_label(b).s, b->damage);
+    else
+        return b;
+    return NULL;
+}
+
+static struct restore_request request_of(struct invocation *in, struct choice *c,
+                                         const struct backup *b, const char *name)
+{
+    return (struct restore_request){.repo = &c->repo,
+                                    .backup = b,
+                                    .name = name,
+                                    .n_replicas = verb_replicas(in->option[VERB_REPLICAS]),
+                                    .salvage = in->option[VERB_SALVAGE],
+                                    .clients = in->option[VERB_CLIENTS],
+                                    .disk_class = in->option[VERB_CLASS],
+                                    .erasure = in->option[VERB_ERASURE],
+                                    .force = in->option[VERB_FORCE],
+                                    .template = in->option[VERB_WITH_SCHEDULE]};
+}
+
+static int restore_as(struct invocation *in, struct choice *c, const struct backup *b,
+                      const char *name)
+{
+    struct restore_request rq = request_of(in, c, b, name);
+    struct ranges lost;
+    json_t *volume;
+    if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
+        return -1;
+    if (lost.n > 0) {
+        backup_print_salvaged(in, invocation_keep(in, volume), "volume", name, &lost);
+        ranges_clear(&lost);
+        return why_append(&in->why,
+                          "the volume has zeroes there, so check its contents before you use it");
+    }
+    return output_result(in, invocation_keep(in, volume),
+                         "restored %s as the volume %s: %s, with %s of data", backup_label(b).s,
+                         name, units_size(b->manifest.size_bytes).s,
+                         units_size(b->manifest.data_bytes).s);
+}
+
+static int restore_chosen(struct invocation *in, struct choice *c)
+{
+    const struct backup *b = find_restorable(in, c);
+    return !b || backup_open_cluster(in) < 0 ? -1 : restore_as(in, c, b, in->argument[2]);
+}
+
+/* G5: all backups, all new names and the space are checked before the first volume is created. */
+static int restore_listed(struct invocation *in, struct choice *c)
+{
+    struct volume_list list = volume_list_argument(in, in->argument[1], LIST_WITH_SNAPSHOT);
+    struct volume_list names = volume_list_new_names(in, in->argument[2], &list);
+    const struct backup *b[SNAPSHOT_VOLUMES_MAX];
+    if (backup_open_cluster(in) < 0)
+        return -1;
+    for (unsigned i = 0; i < list.n; i++) {
+        in->argument[1] = json_string_value(
+            invocation_keep(in, json_sprintf("%s@%s", list.name[i], list.snapshot)));
+        choice_make(c, in->argument[1]);
+        b[i] = find_restorable(in, c);
+        json_t *taken =
+            b[i] ? verb_call(in, "GET", NULL, "/v1/volumes?name=%s&poll=false", names.name[i])
+                 : NULL;
+        if (!taken)
+            return -1;
+        if (!uuid_equal(&b[i]->id, &b[0]->id))
+            return why_set(
+                &in->why,
+                "%s and %s were not taken together; restore each with a command of its own",
+                backup_label(b[0]).s, backup_label(b[i]).s);
+        if (json_array_size(taken) > 0)
+            return why_set(
+                &in->why,
+                "the volume %s already exists; choose another name, or leave it out if it is "
+                "restored already; nothing was restored",
+                names.name[i]);
+    }
+
+    struct restore_request requests[SNAPSHOT_VOLUMES_MAX];
+    for (unsigned i = 0; i < list.n; i++)
+        requests[i] = request_of(in, c, b[i], names.name[i]);
+    if (list.n > 1 && backup_check_room(&in->cluster, requests, list.n, &in->why) < 0)
+        return -1;
+
+    for (unsigned i = 0; i < list.n; i++) {
+        task_ignore_signal(false);
+        if (restore_as(in, c, b[i], names.name[i]) < 0)
+            return volume_list_fail(in, &names, i);
+    }
+    return 0;
+}
+
+int verb_restore_backup(struct invocation *in)
+{
+    verb_replicas(in->option[VERB_REPLICAS]);
+    return choice_run(in, in->results ? restore_listed : restore_chosen);
+}
