@@ -81,7 +81,7 @@ static bool label_is_valid(const struct label *l)
         l->n_replicas > MEMBERS_MAX)
         return false;
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
-                           LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
+                           LABEL_SMALL_SECTORS | LABEL_SETTABLE_FLAGS | LABEL_ADMITS_ATTACHED;
     return l->level > LEVEL_MAX ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && rewrite_is_valid(l) &&
             l->mirror_role <= (l->level >= MIRROR_LEVEL ? MIRROR_COMPLETE : MIRROR_PRIMARY));

@@ -138,6 +138,8 @@ enum label_flag {
     /* An operator has made the attachment, so its host needs no element in the list of clients. */
     LABEL_ADMITS_ATTACHED = 64,
 };
+/* These flags may change whenever a volume admits ACTION_SET (base/proto/permit.h). */
+#define LABEL_SETTABLE_FLAGS LABEL_CSI
 
 /* Identifies a snapshot. All zeroes mean "none". */
 struct snapshot_ref {

@@ -176,7 +176,7 @@ static uint32_t client_actions(const struct label *a, const struct label *b, str
 static uint32_t property_actions(const struct label *a, const struct label *b, struct label *rest)
 {
     uint32_t actions = DIFFERS(n_replicas) || DIFFERS(disk_class) ? ACTION_PLACE : 0;
-    if (DIFFERS(limit) || ((a->flags ^ b->flags) & LABEL_CSI))
+    if (DIFFERS(limit) || ((a->flags ^ b->flags) & LABEL_SETTABLE_FLAGS))
         actions |= ACTION_SET;
     if ((a->flags ^ b->flags) & LABEL_READ_ONLY)
         actions |= b->flags & LABEL_READ_ONLY ? ACTION_SET_READ_ONLY : ACTION_SET;
@@ -188,7 +188,7 @@ static uint32_t property_actions(const struct label *a, const struct label *b, s
     TAKE(limit);
     TAKE(disk_class);
     TAKE(mirror_role);
-    take_flags(rest, b, LABEL_READ_ONLY | LABEL_CSI | LABEL_SMALL_SECTORS);
+    take_flags(rest, b, LABEL_READ_ONLY | LABEL_SETTABLE_FLAGS | LABEL_SMALL_SECTORS);
     return actions;
 }
 

@@ -4,6 +4,7 @@
  * Invariant: nothing can change the subject between the check and the action. A change of the
  * catalog follows its check in the same callback. A change of a volume is checked against the
  * membership that its compare-and-swap replaces. */
+#include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/api/expectation.h"
 #include "manager/api/operation.h"
@@ -56,17 +57,16 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
         return json_pack("{ss si si si}", "name", managed_name(v), "size_bytes", 0, "snapshots", 0,
                          "clones", count_clones(v));
     json_auto_t *settings = settings_describe(v->manager);
-    json_t *o = json_pack("{sb so so sO}", "read_only", l->flags & LABEL_READ_ONLY, "clients",
-                          client_list_split(label_clients(l)), "rollback", health_rollback(l),
-                          "keep-trash", json_object_get(settings, "keep-trash"));
+    json_t *o =
+        json_pack("{so so sO}", "clients", client_list_split(label_clients(l)), "rollback",
+                  health_rollback(l), "keep-trash", json_object_get(settings, "keep-trash"));
     json_put_text(o, "name", l->name);
     json_put_text(o, "class", l->disk_class);
     json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
     json_put_count(o, "sector_size_bytes", label_sector_bytes(l));
     json_put_count(o, "replicas", l->n_replicas);
-    json_put_count(o, "iops_limit", l->limit.iops);
-    json_put_count(o, "bandwidth_limit_bytes", (uint64_t)l->limit.kib_per_s << 10);
+    property_describe_all(l, true, o);
     json_put_count(o, "clones", count_clones(v));
     json_put_count(o, "snapshots",
                    managed_knows_snapshots(v) ? table_count_snapshots(v->snapshots)

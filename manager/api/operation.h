@@ -35,6 +35,10 @@ unsigned request_volumes(struct api_request *rq, const json_t *ids,
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
 /* Unpacks the body like json_unpack(), and refuses unknown members. */
 bool request_unpack(struct api_request *rq, const char *format, ...);
+/* The body may also have the properties of a volume with this trait (base/api/property.h). It does
+ * not check their values. */
+bool request_unpack_without_properties(struct api_request *rq, unsigned trait, const char *format,
+                                       ...);
 bool request_check_name(struct api_request *rq, const char *noun, const char *name);
 /* Checks the result of catalog_update(). */
 bool request_check_stored(struct api_request *rq, int err);

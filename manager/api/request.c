@@ -2,6 +2,7 @@
 /* Answers requests, and checks their arguments. */
 #include <inttypes.h>
 
+#include "base/api/property.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/parse.h"
@@ -33,19 +34,40 @@ void api_fail(struct api_request *rq, unsigned status, const char *code, const c
 
 /* ---- arguments ---- */
 
-bool request_unpack(struct api_request *rq, const char *format, ...)
+static bool unpack(struct api_request *rq, json_t *body, const char *format, va_list args)
 {
-    json_t *empty = json_object();
+    json_auto_t *empty = json_object();
     json_error_t error;
-    va_list args;
-    va_start(args, format);
-    int err = json_vunpack_ex(rq->body ? rq->body : empty, &error, JSON_STRICT, format, args);
-    va_end(args);
-    json_decref(empty);
+    int err = json_vunpack_ex(body ? body : empty, &error, JSON_STRICT, format, args);
     if (err < 0)
         api_fail(rq, 400, "invalid",
                  "the body of the request is not valid (%s); see /v1/openapi.json", error.text);
     return err == 0;
+}
+
+bool request_unpack(struct api_request *rq, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    bool is_valid = unpack(rq, rq->body, format, args);
+    va_end(args);
+    return is_valid;
+}
+
+bool request_unpack_without_properties(struct api_request *rq, unsigned trait, const char *format,
+                                       ...)
+{
+    /* The copy shares its values with the body, so the results stay valid. */
+    json_auto_t *rest = json_copy(rq->body);
+    for_each_property(p)
+        if (p->traits & trait)
+            json_object_del(rest, p->member);
+
+    va_list args;
+    va_start(args, format);
+    bool is_valid = unpack(rq, rest, format, args);
+    va_end(args);
+    return is_valid;
 }
 
 bool request_check_name(struct api_request *rq, const char *noun, const char *name)

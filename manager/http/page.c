@@ -3,13 +3,17 @@
 #include "manager/http/page.h"
 
 #include <netinet/in.h>
+#include <pthread.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
+#include "base/api/property.h"
 #include "base/daemon/node_dir.h"
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/json.h"
+#include "base/util/must.h"
 
 #define PORT_FILE "page.json"
 #define LOOPBACK "127.0.0.1"
@@ -29,8 +33,51 @@ static const struct page_file files[] = {
 #include <page_files.h>
 };
 
+/* The page reads the table of base/api/property.c from this module. */
+static struct page_file property_module = {.path = "/assets/property_table.js",
+                                           .type = "text/javascript; charset=utf-8"};
+
+static json_t *describe_property(const struct property *p)
+{
+    static const char *const types[] = {[PROPERTY_SWITCH] = "switch",
+                                        [PROPERTY_NUMBER] = "number",
+                                        [PROPERTY_SIZE] = "size",
+                                        [PROPERTY_TEXT] = "text",
+                                        [PROPERTY_CLIENTS] = "clients"};
+    json_t *choices = json_array();
+    for (size_t i = 0; i < PROPERTY_CHOICES_MAX && p->choices[i]; i++)
+        json_array_append_new(choices, json_integer(p->choices[i]));
+
+    return json_pack("{ss ss ss ss? so sb}", "member", p->member, "type", types[p->type], "noun",
+                     p->noun, "heading", p->heading, "choices", choices, "isRateLimit",
+                     (p->traits & PROPERTY_RATE_LIMIT) != 0);
+}
+
+static void generate_property_module(void)
+{
+    json_auto_t *rows = json_array();
+    for_each_property(p)
+        if (p->traits & PROPERTY_IN_PAGE)
+            json_array_append_new(rows, describe_property(p));
+
+    char *table = json_dumps(rows, JSON_COMPACT), *text;
+    int length = table ? asprintf(&text, "export default %s;\n", table) : -1;
+    if (length < 0)
+        must_fail();
+    free(table);
+
+    property_module.start = text; /* It lives as long as the process. */
+    property_module.end = text + length;
+}
+
 const struct page_file *page_find(const char *path)
 {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    if (strcmp(path, property_module.path) == 0) {
+        pthread_once(&once, generate_property_module);
+        return &property_module;
+    }
+
     for (size_t i = 0; i < ARRAY_LEN(files); i++)
         if (strcmp(files[i].path, path) == 0)
             return &files[i];

@@ -7,6 +7,7 @@
  * removes what an interrupted operation leaves behind. */
 #include <inttypes.h>
 
+#include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
 #include "base/util/units.h"
@@ -301,7 +302,7 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     if (!json_object_get(c->op.rq->body, "clients"))
         TEXT_SET(label->clients, label_clients(from));
-    label->limit = from->limit;
+    property_inherit_all(from, label);
     TEXT_SET(label->disk_class, from->disk_class);
     volumes_set_properties(c->op.rq, label);
     if (c->first.size_blocks == 0)
@@ -372,25 +373,23 @@ static void start_clone(struct creation *c, json_t *from)
 
 void route_create_volume(struct api_request *rq)
 {
-    const char *name, *template = NULL;
-    json_t *clients = NULL, *from = json_object_get(rq->body, "from");
+    const char *name;
+    json_t *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
-    bool has_replicas = json_object_get(rq->body, "replicas");
-    bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
-    json_int_t size_bytes = 0, sector_bytes = 0, replicas = 0;
-    if (!request_unpack(rq,
-                        from ? "{ss s?I s?I s?I so s?o s?I s?I s?s s?s s?s s?b}"
-                             : "{ss sI s?I s?I s?o s?o s?I s?I s?s s?s s?s s?b}",
-                        "name", &name, "size_bytes", &size_bytes, "replicas", &replicas,
-                        "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients,
-                        "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
-                        "class", &(const char *){0}, "erasure", &(const char *){0}, "schedule",
-                        &template, "force", &(int){0}) ||
-        (template && !request_check_name(rq, "template", template)) ||
+    json_int_t size_bytes = 0;
+    if (!request_unpack_without_properties(
+            rq, PROPERTY_AT_CREATION, from ? "{ss s?I so s?b}" : "{ss sI s?o s?b}", "name", &name,
+            "size_bytes", &size_bytes, "from", &from, "force", &(int){0}) ||
         !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
-        (has_sector_size && !volumes_check_sector_size(rq, sector_bytes)) ||
-        (has_replicas && !volumes_check_replicas(rq, replicas)) || !volumes_check_erasure(rq))
+        !volumes_check_properties(rq))
         return;
+
+    /* These properties need more than volumes_set_properties() does. */
+    json_int_t replicas = json_number_or(rq->body, "replicas", 0);
+    json_int_t sector_bytes = json_number_or(rq->body, "sector_size_bytes", 0);
+    json_t *clients = json_object_get(rq->body, "clients");
+    const char *template = json_text_or(rq->body, "schedule", NULL);
+
     struct creation *c = operation_start(rq, sizeof *c, "create volume %s", name);
     c->first = (struct membership){.size_blocks = (uint64_t)size_bytes / BLOCK_SIZE,
                                    .label = {.token = manager_draw_token(rq->manager),
@@ -411,8 +410,7 @@ void route_create_volume(struct api_request *rq)
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
-    if (!volumes_take_clients(&c->op, clients, c->first.label.clients) ||
-        !volumes_check_properties(&c->op))
+    if (!volumes_take_clients(&c->op, clients, c->first.label.clients))
         return;
     volumes_set_properties(rq, &c->first.label);
     if (from)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes with which an operator pairs sites, and adds, switches and removes mirrors. They only
  * change records. The next run does the work (manager/schedule/mirrors.h). */
+#include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/util/parse.h"
@@ -408,12 +409,12 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
 
 void route_add_mirror(struct api_request *rq)
 {
-    json_int_t every_s = MIRROR_EVERY_MIN_S, replicas = 1;
-    const char *to = NULL, *from = NULL, *class = "";
-    if (!request_unpack(rq, "{so s?s s?s s?I s?I s?s s?s}", "volumes", &(json_t *){0}, "to", &to,
-                        "from", &from, "every_seconds", &every_s, "replicas", &replicas, "class",
-                        &class, "erasure", &(const char *){0}) ||
-        !volumes_check_erasure(rq) || !volumes_check_replicas(rq, replicas) ||
+    json_int_t every_s = MIRROR_EVERY_MIN_S;
+    const char *to = NULL, *from = NULL;
+    if (!request_unpack_without_properties(rq, PROPERTY_AT_MIRROR, "{so s?s s?s s?I}", "volumes",
+                                           &(json_t *){0}, "to", &to, "from", &from,
+                                           "every_seconds", &every_s) ||
+        !volumes_check_properties(rq) ||
         ((to || from) && !request_check_name(rq, "site", to ? to : from)) || !check_level(rq))
         return;
     if (!to == !from)
@@ -422,8 +423,6 @@ void route_add_mirror(struct api_request *rq)
                  "secondary");
     else if (every_s < MIRROR_EVERY_MIN_S || every_s > MIRROR_EVERY_MAX_S)
         api_fail(rq, 400, "invalid", "the interval of a mirror must be from 5s to 7d");
-    else if (!class_is_valid(class_of_volume(class)))
-        api_fail(rq, 400, "invalid", CLASS_RULE);
     else
         change_mirror(rq, decide_addition);
 }

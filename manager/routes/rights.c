@@ -2,6 +2,7 @@
 /* What a caller may do beyond the role of a route (docs/guide/security.md#trust-model). */
 #include <stdio.h>
 
+#include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
 #include "base/rpc/principal.h"
@@ -155,13 +156,24 @@ static bool elevate(struct api_request *rq, const struct managed_volume *v)
 
 /* ---- the CSI driver ---- */
 
+/* The driver sets only the parameters of a StorageClass, and the list of clients. */
+static bool sets_operators_property(const struct api_request *rq)
+{
+    for_each_property(p) {
+        bool is_for_driver = (p->traits & PROPERTY_IN_STORAGE_CLASS) || p->type == PROPERTY_CLIENTS;
+        if (!is_for_driver && json_object_get(rq->body, p->member))
+            return true;
+    }
+    return false;
+}
+
 /* A restore would write into a volume that has the name of its draft. */
 static bool csi_exceeds_role(const struct api_request *rq)
 {
     bool fences = rq->route->handle == route_attach || rq->route->handle == route_detach;
     return (!fences && (request_has_flag(rq, "force") || json_flag(rq->body, "force"))) ||
-           json_object_get(rq->body, "csi") || json_object_get(rq->body, "read_only") ||
-           json_flag(rq->body, "shrink") || draft_reserves_name(json_text(rq->body, "name"));
+           sets_operators_property(rq) || json_flag(rq->body, "shrink") ||
+           draft_reserves_name(json_text(rq->body, "name"));
 }
 
 static bool check_csi(struct api_request *rq, const struct managed_volume *v)

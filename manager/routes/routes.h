@@ -100,11 +100,9 @@ bool snapshots_check_level(struct api_request *rq, unsigned n_volumes);
 
 bool volumes_check_size(struct api_request *rq, json_int_t size_bytes);
 bool volumes_check_name(struct api_request *rq, const char *name, bool may_be_draft);
-bool volumes_check_replicas(struct api_request *rq, json_int_t n);
-bool volumes_check_sector_size(struct api_request *rq, json_int_t bytes);
-bool volumes_check_erasure(struct api_request *rq); /* Checks that optional member of the body. */
-/* These two functions handle the limits and the class in the body of a request. */
-bool volumes_check_properties(struct operation *op);
+/* Checks each property that the body has (base/api/property.h), except the elements of a list. */
+bool volumes_check_properties(struct api_request *rq);
+/* Stores the class, and the properties that have a place in the label. */
 void volumes_set_properties(const struct api_request *rq, struct label *label);
 /* Adds the elements of the array to the list. `clients` may be NULL. */
 bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES]);

@@ -5,10 +5,10 @@
 #include <stdio.h>
 
 #include "base/api/claim.h"
+#include "base/api/property.h"
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/proto/draft.h"
-#include "base/proto/erasure.h"
 #include "base/rpc/principal.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
@@ -42,37 +42,37 @@ bool volumes_check_name(struct api_request *rq, const char *name, bool may_be_dr
     return false;
 }
 
-bool volumes_check_replicas(struct api_request *rq, json_int_t n)
+static bool refuse_property(struct api_request *rq, unsigned status, const char *code,
+                            const struct why *why)
 {
-    if (n == 1 || n == 2 || n == 3 || n == 5)
-        return true;
-    api_fail(rq, 400, "invalid", "the number of replicas must be 1, 2, 3 or 5");
-    return false;
-}
-
-bool volumes_check_sector_size(struct api_request *rq, json_int_t bytes)
-{
-    if (bytes == SMALL_SECTOR_BYTES || bytes == BLOCK_SIZE)
-        return true;
-    api_fail(rq, 400, "invalid", "the sector size must be 512 or 4096 bytes");
-    return false;
-}
-
-bool volumes_check_erasure(struct api_request *rq)
-{
-    if (!json_object_get(rq->body, "erasure"))
-        return true;
-    if (!json_text_is(rq->body, "erasure", ERASURE_NAME))
-        api_fail(rq, 400, "invalid", "the only erasure code is " ERASURE_NAME);
-    else if (json_object_get(rq->body, "replicas"))
-        api_fail(rq, 400, "invalid",
-                 "a volume has either replicas or an erasure code; give only one of them");
-    else if (book_settings(rq->manager->book).level < ERASURE_LEVEL)
-        api_fail(rq, 409, "refused",
-                 "erasure coding needs format level 2; run `qbd cluster upgrade`");
+    if (rq->op) /* Its message then names the volume. */
+        operation_fail(rq->op, status, code, "%s", why->text);
     else
-        return true;
+        api_fail(rq, status, code, "%s", why->text);
     return false;
+}
+
+bool volumes_check_properties(struct api_request *rq)
+{
+    struct why why;
+    if (json_object_get(rq->body, "erasure") && json_object_get(rq->body, "replicas")) {
+        why_set(&why, "a volume has either replicas or an erasure code; give only one of them");
+        return refuse_property(rq, 400, "invalid", &why);
+    }
+
+    for_each_property(p) {
+        const json_t *value = json_object_get(rq->body, p->member);
+        if (value && !property_accepts(p, value)) {
+            why_set(&why, "the %s must be %s", p->noun, property_value_rule(p));
+            return refuse_property(rq, 400, "invalid", &why);
+        }
+        if (value && book_settings(rq->manager->book).level < p->level) {
+            why_set(&why, "the %s needs format level %u; run `qbd cluster upgrade`", p->noun,
+                    p->level);
+            return refuse_property(rq, 409, "refused", &why);
+        }
+    }
+    return true;
 }
 
 bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL_CLIENTS_BYTES])
@@ -87,39 +87,9 @@ bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL
 
 /* ---- changing ---- */
 
-/* Below these limits, even the smallest queue of a block device would cause timeouts. */
-#define IOPS_LIMIT_MIN 10
-#define IOPS_LIMIT_MAX 1000000000
-#define BANDWIDTH_LIMIT_MIN_BYTES (INT64_C(1) << 20)
-#define BANDWIDTH_LIMIT_MAX_BYTES (INT64_C(1) << 40)
-
-bool volumes_check_properties(struct operation *op)
-{
-    json_int_t iops = json_number_or(op->rq->body, "iops_limit", 0);
-    json_int_t bytes = json_number_or(op->rq->body, "bandwidth_limit_bytes", 0);
-    if (iops != 0 && (iops < IOPS_LIMIT_MIN || iops > IOPS_LIMIT_MAX))
-        operation_fail(op, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
-                       IOPS_LIMIT_MAX);
-    else if (bytes != 0 && (bytes < BANDWIDTH_LIMIT_MIN_BYTES ||
-                            bytes > BANDWIDTH_LIMIT_MAX_BYTES || bytes % 1024 != 0))
-        operation_fail(
-            op, 400, "invalid",
-            "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
-    else if (!class_is_valid(class_of_volume(json_text(op->rq->body, "class"))))
-        operation_fail(op, 400, "invalid", CLASS_RULE);
-    else if (class_is_witness(json_text(op->rq->body, "class")))
-        operation_fail(op, 400, "invalid",
-                       "disks of the class witness store no volumes; choose another class");
-    else
-        return true;
-    return false;
-}
-
 void volumes_set_properties(const struct api_request *rq, struct label *label)
 {
-    label->limit.iops = (uint32_t)json_number_or(rq->body, "iops_limit", label->limit.iops);
-    if (json_object_get(rq->body, "bandwidth_limit_bytes"))
-        label->limit.kib_per_s = (uint32_t)(json_count(rq->body, "bandwidth_limit_bytes") >> 10);
+    property_store_all(rq->body, label);
     TEXT_SET(label->disk_class,
              class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
 }
@@ -141,7 +111,7 @@ struct alteration {
     struct operation op;
     const char *name;
     json_int_t size_bytes, replicas, sector_bytes;
-    int shrink, read_only, csi, locality, restore;
+    int shrink, locality, restore;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
@@ -274,10 +244,6 @@ static int alter(struct change *c, struct membership *m)
         err = alter_sector_size(c, &m->label);
     if (err < 0)
         return err;
-    if (asks_for(a, "read_only"))
-        m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
-    if (asks_for(a, "csi"))
-        m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
     volumes_set_properties(a->op.rq, &m->label);
     /* A growth that is refused must create no groups. */
     err = permission_check_edit(c, &before, m);
@@ -521,6 +487,27 @@ static bool check_proposal(struct alteration *a)
     return proposal_check(a->op.rq, (struct proposal){.volume = v, .label = &label});
 }
 
+static bool read_alteration(struct alteration *a)
+{
+    struct api_request *rq = a->op.rq;
+    if (!request_unpack_without_properties(
+            rq, PROPERTY_CHANGES, "{s?s s?I s?b s?o s?o s?b}", "name", &a->name, "size_bytes",
+            &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients, "remove_clients",
+            &a->remove_clients, "restore", &a->restore))
+        return false;
+    if (a->name && !volumes_check_name(rq, a->name, true))
+        return false;
+    if (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes))
+        return false;
+
+    /* These properties need more than volumes_set_properties() does. */
+    a->replicas = json_number_or(rq->body, "replicas", 0);
+    a->sector_bytes = json_number_or(rq->body, "sector_size_bytes", 0);
+    a->clients = json_object_get(rq->body, "clients");
+    a->locality = json_flag(rq->body, "locality");
+    return volumes_check_properties(rq);
+}
+
 void route_change_volume(struct api_request *rq)
 {
     struct managed_volume *v = request_volume(rq);
@@ -528,19 +515,7 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
     operation_claim(&a->op, v);
-    if (!check_code(a) ||
-        !request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s s?b s?b s?I}", "name",
-                        &a->name, "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
-                        &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
-                        "remove_clients", &a->remove_clients, "read_only", &a->read_only,
-                        "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
-                        "csi", &a->csi, "class", &(const char *){0}, "locality", &a->locality,
-                        "restore", &a->restore, "sector_size_bytes", &a->sector_bytes) ||
-        (a->name && !volumes_check_name(rq, a->name, true)) ||
-        (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes)) ||
-        (asks_for(a, "replicas") && !volumes_check_replicas(rq, a->replicas)) ||
-        (asks_for(a, "sector_size_bytes") && !volumes_check_sector_size(rq, a->sector_bytes)) ||
-        !check_clients(a) || !volumes_check_properties(&a->op) || !check_hosts(a) ||
+    if (!check_code(a) || !read_alteration(a) || !check_clients(a) || !check_hosts(a) ||
         !check_proposal(a))
         return;
     /* An import resizes its draft. That of version 0.2 does not say that it is one. */

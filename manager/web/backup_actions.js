@@ -6,8 +6,9 @@ import { get, path, pick, request, requestIf } from "./api.js";
 import { ask, choice, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { splitClients } from "./properties.js";
 import { requestReducing } from "./reductions.js";
-import { NAME_HINT, clientsField, splitClients, templateField } from "./volume_actions.js";
+import { NAME_HINT, clientsField, templateField } from "./volume_actions.js";
 import { listTemplates, parseRedundancy, restoredReplicasField } from "./volume_actions.js";
 
 const JOB_POLL_MS = 300;

@@ -6,12 +6,13 @@
 import { get, path, request, requestIf } from "./api.js";
 import { attachedHosts, fence } from "./attachments.js";
 import { backUp, setSchedule } from "./backup_actions.js";
-import { ask, choice, field, optionalField } from "./dialog.js";
+import { ask, choice, field } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { action, muted, prose } from "./parts.js";
+import { UNCHANGED, isUnchanged, parseProperties, plainFields } from "./properties.js";
 import { redraw } from "./state.js";
-import { REPLICA_CHOICES, classChoices, parseProperties, patch } from "./volume_actions.js";
+import { REPLICA_CHOICES, classChoices, patch } from "./volume_actions.js";
 import { prepareDeletion, randomId, sendDeletion, snapshotNameField } from "./volume_actions.js";
 
 const LIST_MAX = 32;
@@ -182,11 +183,10 @@ function useSnapshots(volumes) {
 /* ---- the volumes themselves ---- */
 
 function changeVolumes(volumes) {
-    const KEEP = "(unchanged)";
-    const select = (label, name, all) => choice(label, name, KEEP, [[KEEP, "Unchanged"], ...all]);
-    const limit = (name, type) => ({ name, type, placeholder: "Unchanged" });
-    const changes = (values) => parseProperties(Object.entries(values)
-        .filter(([key, text]) => text !== (key.includes("limit") ? "" : KEEP)));
+    const select = (label, name, all) =>
+        choice(label, name, UNCHANGED, [[UNCHANGED, "Unchanged"], ...all]);
+    const changes = (values) =>
+        parseProperties(Object.entries(values).filter(([key, text]) => !isUnchanged(key, text)));
     const acceptedKinds = new Set();
     askForEach(volumes, {
         title: `Properties of ${count(volumes)}`,
@@ -194,9 +194,7 @@ function changeVolumes(volumes) {
         body: () => h("div.pair",
             select("Replicas", "replicas", REPLICA_CHOICES),
             select("Class of disks", "class", classChoices("")),
-            optionalField("IOPS limit", limit("iops_limit", "number"), "0 removes the limit."),
-            optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
-                "Per second, such as 100M.")),
+            plainFields()),
         check(values) {
             if (Object.keys(changes(values)).length === 0)
                 throw new Error("Change at least one property.");

@@ -11,6 +11,7 @@ import { icon } from "./icons.js";
 import { layoutCard } from "./layout.js";
 import { action, badge, card, commandList, empty, facts, heading, notice } from "./parts.js";
 import { problems, prose, show, toneOf } from "./parts.js";
+import { describeLimits } from "./properties.js";
 import { Source, redraw, stopSources, state } from "./state.js";
 import { traceCard, watchTrace } from "./trace.js";
 import { trashActions } from "./trash.js";
@@ -39,10 +40,9 @@ function actions(volume) {
     ];
 }
 
-function limits({ iops_limit: iops, bandwidth_limit_bytes: bandwidth }) {
-    const all = [iops > 0 && `${format.count(iops)} IOPS`, bandwidth > 0 && format.rate(bandwidth)];
-    const [first = "None", second] = all.filter(Boolean);
-    return ["Limits", first, second && `and ${second}`];
+function limits(volume) {
+    const [first = "None", ...others] = describeLimits(volume);
+    return ["Limits", first, others.length > 0 && `and ${others.join(", ")}`];
 }
 
 /* An NBD client uses a volume without an attachment. */

@@ -5,6 +5,9 @@ import { ask, choice, field, optionalField, warn } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { notice, prose } from "./parts.js";
+import {
+    parseProperties, plainFields, propertyChoices, propertyTexts, splitClients,
+} from "./properties.js";
 import { requestReducing } from "./reductions.js";
 import { state } from "./state.js";
 
@@ -22,9 +25,10 @@ async function createAndOpen(body) {
     return `The volume ${body.name} was created.`;
 }
 
-export const REPLICA_CHOICES = [[1, "1 (lost if its disk fails)"],
-    [2, "2 and a witness (any 1 may fail)"], [3, "3 (any 1 disk may fail)"],
-    [5, "5 (any 2 disks may fail)"]];
+export const REPLICA_CHOICES = propertyChoices("replicas", {
+    1: "1 (lost if its disk fails)", 2: "2 and a witness (any 1 may fail)",
+    3: "3 (any 1 disk may fail)", 5: "5 (any 2 disks may fail)",
+});
 
 const NEW_CHOICES = [...REPLICA_CHOICES, ["2+1", "Erasure code 2+1 (any 1 may fail)"]];
 
@@ -42,9 +46,8 @@ export function parseRedundancy(text) {
     return text.includes("+") ? { erasure: text } : { replicas: text ? Number(text) : undefined };
 }
 
-const SECTOR_CHOICES = [
-    [4096, "4096 bytes (fastest)"], [512, "512 bytes (for images of other disks)"],
-];
+const SECTOR_CHOICES = propertyChoices("sector_size_bytes",
+    { 512: "512 bytes (for images of other disks)", 4096: "4096 bytes (fastest)" });
 
 function sectorField() {
     return choice("Sector size", "sector", 4096, SECTOR_CHOICES);
@@ -63,8 +66,6 @@ export function clientsField(attributes) {
     return optionalField("Admitted clients", { name: "clients", ...attributes },
         "Hosts, clients, all or plain:NETWORK/BITS, separated by commas.");
 }
-
-export const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
 
 /* During an upgrade, the leader may not know templates. */
 export function listTemplates() {
@@ -131,49 +132,30 @@ export async function patch(volume, changes, acceptedKinds) {
     warn((await requestIf(url, shown, "PATCH", url, changes, sender)).body);
 }
 
-const PROPERTY_PARSERS = {
-    name: String, class: String, replicas: Number, iops_limit: Number, read_only: Boolean,
-    locality: Boolean, sector_size_bytes: Number,
-    clients: (text) => splitClients(text) ?? [],
-    bandwidth_limit_bytes: (text) => (Number(text) === 0 ? 0 : format.parseSize(text)),
-};
-
-/* Takes the [name, text] of some fields, and returns the body of a PATCH. */
-export function parseProperties(fields) {
-    return Object.fromEntries(fields.map(([key, text]) => [key, PROPERTY_PARSERS[key](text)]));
-}
-
 /* Only the edited fields are sent, so the dialog does not undo the change of another user. */
 export function changeVolume(volume) {
-    const { iops_limit: iops, bandwidth_limit_bytes: bandwidth } = volume;
-    const old = {
-        ...volume, iops_limit: iops || "", read_only: volume.read_only ? "on" : "",
-        bandwidth_limit_bytes: bandwidth ? format.size(bandwidth) : "",
-        clients: volume.clients?.join(","), locality: volume.locality === false ? "" : "on",
-    };
-    const limit = (name, type) => ({ name, type, value: old[name], placeholder: "None" });
+    /* An older leader does not report the locality, which is on by default. */
+    const old = { name: volume.name, ...propertyTexts({ locality: true, ...volume }) };
     ask({
         title: `Properties of ${volume.name}`,
         confirm: "Save",
         body: () => [
             field("Name", { name: "name", value: old.name }),
-            !volume.erasure && choice("Replicas", "replicas", old.replicas, REPLICA_CHOICES),
+            !volume.erasure && choice("Replicas", "replicas", volume.replicas, REPLICA_CHOICES),
             h("div.pair",
                 choice("Access", "read_only", old.read_only,
                     [["", "Read and write"], ["on", "Read-only"]]),
                 classField(old.class),
-                optionalField("IOPS limit", limit("iops_limit", "number")),
-                optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
-                    "Per second, such as 100M.")),
+                plainFields(old)),
             !volume.erasure && choice("Locality", "locality", old.locality,
                 [["on", "Keep a replica where it is used"], ["", "Off"]]),
-            choice("Sector size", "sector_size_bytes", old.sector_size_bytes, SECTOR_CHOICES,
+            choice("Sector size", "sector_size_bytes", volume.sector_size_bytes, SECTOR_CHOICES,
                 "It must be the size for which the file system or partition table was made. " +
                 "It can change only while nothing uses the volume."),
             clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
         ],
         async submit(values) {
-            const changes = Object.entries(values).filter(([key, text]) => text !== `${old[key]}`);
+            const changes = Object.entries(values).filter(([key, text]) => text !== old[key]);
             if (changes.length === 0)
                 return "Nothing was changed.";
             await patch(volume, parseProperties(changes));

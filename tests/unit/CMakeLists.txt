@@ -97,6 +97,8 @@ foreach(name mirror mirror_faults mirror_lists mirror_orders mirror_space mirror
 endforeach()
 unit_tests(manager/mirror site_steps USES mirror_rig)
 target_compile_definitions(test_site_steps PRIVATE QBD_COMPAT="${CMAKE_SOURCE_DIR}/tests/compat")
+unit_tests(manager properties USES cluster_rig)
+target_compile_definitions(test_properties PRIVATE QBD_SOURCE="${CMAKE_SOURCE_DIR}")
 unit_tests(manager site together turns USES cluster_rig)
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager claims rehearsals USES cluster_rig)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The JSON form of volumes and disks (docs/reference/health.md). */
 #include "base/api/claim.h"
+#include "base/api/property.h"
 #include "base/proto/erasure.h"
 #include "manager/view/health/health_internal.h"
 
@@ -111,9 +112,7 @@ static json_t *redundancy_json(const struct verdict *v)
 static void add_details(json_t *o, const struct verdict *v)
 {
     const struct label *label = &v->group->membership.label;
-    json_put_flag(o, "read_only", label->flags & LABEL_READ_ONLY);
     json_put_flag(o, "restoring", label_is(label, IS_RESTORING));
-    json_put_flag(o, "csi", label->flags & LABEL_CSI);
     json_object_set_new(o, "clients", client_list_split(label_clients(label)));
     health_count(o, "voters", v->weakest.n_voters);
     health_count(o, "up_to_date", v->weakest.n_up_to_date);
@@ -276,8 +275,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_put_flag(o, "csi_deleted", claim_is_deleted(label, g->id));
     json_put_flag(o, "csi_luks", claim_has_luks_header(label->name));
     json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);
-    health_count(o, "iops_limit", label->limit.iops);
-    health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
+    property_describe_all(label, detailed, o);
     if (label_is_in_trash(label) && in->trash_entry)
         json_object_set_new(o, "trash", in->trash_entry(in->user, g));
     json_t *connected = json_array(), *hosts = json_array();

@@ -6,6 +6,7 @@
 #include <inttypes.h>
 
 #include "base/api/claim.h"
+#include "base/api/property.h"
 #include "base/proto/table.h"
 #include "base/log/log.h"
 #include "base/util/units.h"
@@ -25,10 +26,10 @@ struct creation {
     const char *csi_name, *name, *disk_class;
     struct size_range range;
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
-    int64_t replicas, iops_limit, bandwidth_limit_bytes;
+    json_t *settings;    /* The parameters of the request, as members of the API. */
+    int64_t replicas;
     json_t *erasure;      /* NULL selects copies. */
     json_t *sector_size;  /* NULL selects the sector size of the source, or the default. */
-    json_t *locality;     /* NULL selects the default. */
     const char *schedule; /* The name of a template, or NULL. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
     bool is_encrypted, is_shared;
@@ -76,6 +77,17 @@ static int parse_source(struct creation *c, const Csi__V1__VolumeContentSource *
                      "volume_content_source needs the id of a snapshot or of a volume");
 }
 
+/* The name of a volume has a hash of this text. It must never get a further property, because a
+ * repeated call must find a volume that an older driver has created. */
+static const char *describe_request(const struct creation *c)
+{
+    return grpc_text(c->call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s%s%s",
+                     c->erasure ? 0 : c->replicas, json_number_or(c->settings, "iops_limit", 0),
+                     json_number_or(c->settings, "bandwidth_limit_bytes", 0), c->source_snapshot,
+                     c->source_volume, c->disk_class, c->schedule ? " " : "",
+                     c->schedule ? c->schedule : "");
+}
+
 static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest *request)
 {
     struct grpc_call *call = c->call;
@@ -86,16 +98,14 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0 ||
         parse_source(c, request->volume_content_source) < 0)
         return -1;
+    c->settings = settings;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     c->erasure = json_object_get(settings, "erasure");
     if (c->erasure) /* The manager rounds the size up to whole stripes. */
         c->range.limit_bytes -= c->range.limit_bytes % CONTROLLER_STRIPE_BYTES;
     c->sector_size = json_object_get(settings, "sector_size_bytes");
-    c->locality = json_object_get(settings, "locality");
     c->schedule = json_text_or(settings, "schedule", NULL);
     c->disk_class = json_text_or(settings, "class", "");
-    c->iops_limit = json_number_or(settings, "iops_limit", 0);
-    c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
     c->is_encrypted = json_is_true(json_object_get(settings, "encrypted"));
     if (c->is_encrypted && c->is_shared && !request->volume_content_source)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
@@ -106,14 +116,10 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
                          "an empty volume cannot be ReadOnlyMany, because no node may format it; "
                          "give the claim a dataSource");
     c->csi_name = request->name;
-    c->name = names_volume(
-        call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
-        GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
-        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s %s%s%s",
-                  c->erasure ? 0 : c->replicas, c->iops_limit, c->bandwidth_limit_bytes,
-                  c->source_snapshot, c->source_volume, c->disk_class, c->schedule ? " " : "",
-                  c->schedule ? c->schedule : ""),
-        c->is_encrypted);
+    c->name = names_volume(call, request->name,
+                           GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
+                           GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
+                           describe_request(c), c->is_encrypted);
     return 0;
 }
 
@@ -150,6 +156,31 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
 
 /* ---- creating ---- */
 
+/* apply_settings() sets such a property, so that a repeated call can finish that step. */
+static bool is_set_after_creation(const struct property *p)
+{
+    return (p->traits & PROPERTY_CHANGES) && !(p->traits & PROPERTY_OF_LAYOUT);
+}
+
+/* Returns the body of the request. It takes the reference to `from`, which may be NULL. */
+static json_t *creation_body(const struct creation *c, int64_t size_bytes, json_t *from)
+{
+    /* Neither the cluster's defaults nor the origin of a clone decide about these properties. */
+    json_t *body =
+        json_pack("{ss sI so* s[] ss sI}", "name", c->name, "size_bytes", (json_int_t)size_bytes,
+                  "from", from, "clients", "class", "", "replicas", (json_int_t)c->replicas);
+
+    for_each_property(p) {
+        json_t *value = json_object_get(c->settings, p->member);
+        if (value && !is_set_after_creation(p))
+            json_object_set(body, p->member, value);
+    }
+
+    if (c->erasure)
+        json_object_del(body, "replicas");
+    return body;
+}
+
 /* `snapshot` is NULL for an empty volume. Returns the volume. */
 static json_t *create(const struct creation *c, json_t *snapshot)
 {
@@ -175,11 +206,7 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI so* sO* sO* so* s[] ss ss*}", "name", c->name, "size_bytes",
-                             (json_int_t)size_bytes + header_bytes, "replicas",
-                             c->erasure ? NULL : json_integer(c->replicas), "erasure", c->erasure,
-                             "sector_size_bytes", c->sector_size, "from", from, "clients", "class",
-                             c->disk_class, "schedule", c->schedule);
+    json_t *body = creation_body(c, size_bytes + header_bytes, from);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -237,14 +264,33 @@ static json_t *create_from_source(const struct creation *c)
 
 /* ---- finishing ---- */
 
-/* A clone begins with the limits of its origin. */
+/* Returns the value that a property must get, or NULL if any value will do. */
+static json_t *wanted_value(const struct creation *c, const struct property *p,
+                            const json_t *present)
+{
+    json_t *given = json_object_get(c->settings, p->member);
+    if (given)
+        return given;
+
+    /* A clone begins with the values of its origin, but only its StorageClass counts. A manager
+     * that does not know the property reports no value, and must not be sent one. */
+    bool is_inherited = (p->traits & PROPERTY_INHERITED) && (p->traits & PROPERTY_IN_STORAGE_CLASS);
+    if (!is_inherited || !present)
+        return NULL;
+    return p->type == PROPERTY_SWITCH ? json_false() : controller_keep(c->call, json_integer(0));
+}
+
 static int apply_settings(const struct creation *c, const struct volume_view *v)
 {
-    json_t *changes =
-        controller_keep(c->call, json_pack("{sO* sI sI}", "locality", c->locality, "iops_limit",
-                                           (json_int_t)c->iops_limit, "bandwidth_limit_bytes",
-                                           (json_int_t)c->bandwidth_limit_bytes));
-    if (!controller_differing_setting(changes, v->json))
+    json_t *changes = controller_keep(c->call, json_object());
+    for_each_property(p) {
+        const json_t *present = json_object_get(v->json, p->member);
+        json_t *wanted = is_set_after_creation(p) ? wanted_value(c, p, present) : NULL;
+        if (wanted && !json_equal(wanted, present))
+            json_object_set(changes, p->member, wanted);
+    }
+
+    if (json_object_size(changes) == 0)
         return 0;
     return managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id).json ? 0
                                                                                               : -1;

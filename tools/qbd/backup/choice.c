@@ -179,7 +179,7 @@ const struct backup *choice_only_backup(struct invocation *in, const struct choi
                 &in->why,
                 "%zu backups match %s; name one by the id %sthat qbd backup list --wide shows%s",
                 c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
-                in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
+                verb_takes(in->verb, VERB_KEEP) ? ", or add --keep N" : "");
             return NULL;
         }
         if (b->is_chosen && found && !tag_equal(&found->lineage, &b->lineage)) {

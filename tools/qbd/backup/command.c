@@ -4,8 +4,8 @@
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
 
-#define COMMON (TAKES(KEY_FILE) | TAKES(JSON))
-#define COPYING (COMMON | TAKES(RATE) | TAKES(QUIET))
+#define COMMON VERB_KEY_FILE, VERB_JSON
+#define COPYING COMMON, VERB_RATE, VERB_QUIET
 #define TARGET_HELP "TARGET is a directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. "
 #define PATTERN_HELP                                                                               \
     "PATTERN is VOLUME, VOLUME@NAME or the id of a backup. It may have wildcards, as in 'db@a*'. " \
@@ -16,35 +16,33 @@ int command_backup(int argc, char **argv)
     static const struct verb verbs[] = {
         {"create", "VOLUME[@NAME] TARGET", "Back up a snapshot", verb_create_backup,
          .run_list = verb_create_backup,
-         .options = COPYING | TAKES(FULL) | TAKES(SALVAGE) | TAKES(NO_FREEZE),
+         .options = {COPYING, VERB_FULL, VERB_SALVAGE, VERB_NO_FREEZE},
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup. "
                                 "A list, as in db,wal, backs up several volumes at one instant."},
         {"list", "[TARGET] [PATTERN]", "List the backups", verb_list_backups,
-         .options = COMMON | TAKES(WIDE),
+         .options = {COMMON, VERB_WIDE},
          .details = TARGET_HELP "Without it, the command reads the targets of the schedules and of "
                                 "each volume's last backup. " PATTERN_HELP
                                 "SIZE is the size of the volume, and DATA is the part "
                                 "of it that has data, before compression."},
         {"verify", "TARGET [PATTERN]", "Read and check all data of the backups",
-         verb_verify_backups, .options = COPYING | TAKES(PART),
-         .details = TARGET_HELP PATTERN_HELP},
+         verb_verify_backups, .options = {COPYING, VERB_PART}, .details = TARGET_HELP PATTERN_HELP},
         {"prune", "TARGET [PATTERN]", "Delete backups, and free their space", verb_prune_backups,
-         .options = COPYING | TAKES(KEEP) | TAKES(PART) | TAKES(FORCE) | TAKES(YES),
+         .options = {COPYING, VERB_KEEP, VERB_PART, VERB_FORCE, VERB_YES},
          .details = TARGET_HELP PATTERN_HELP
          "--keep counts the matching backups of each volume. "
          "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
          "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup",
          verb_restore_backup, .run_list = verb_restore_backup,
-         .options = COPYING | TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) |
-                    TAKES(SALVAGE) | TAKES(FORCE) | TAKES(WITH_SCHEDULE),
+         .options = {COPYING, VERB_SALVAGE, VERB_FORCE}, .property_trait = PROPERTY_AT_RESTORE,
          .details =
              TARGET_HELP "The id of a backup may take the place of NAME or VOLUME@NAME. "
                          "Lists restore the backups of one instant, as in db,wal@monday db2,wal2. "
                          "With --force, the volume may use all free space of the disks."},
         {"open", "TARGET VOLUME[@BACKUP]", "Serve a backup over NBD, without restoring it",
-         verb_open_backup, .options = COMMON,
+         verb_open_backup, .options = {COMMON},
          .details = TARGET_HELP
          "Without @BACKUP, the command opens the newest backup of the volume. It needs no cluster. "
          "It prints the URI of a private unix socket, and runs until it is stopped. Writes go to a "

@@ -25,13 +25,13 @@ static struct restore_request request_of(struct invocation *in, struct choice *c
     return (struct restore_request){.repo = &c->repo,
                                     .backup = b,
                                     .name = name,
-                                    .n_replicas = verb_replicas(in->option[VERB_REPLICAS]),
+                                    .n_replicas = (int)json_count(in->properties, "replicas"),
                                     .salvage = in->option[VERB_SALVAGE],
-                                    .clients = in->option[VERB_CLIENTS],
-                                    .disk_class = in->option[VERB_CLASS],
-                                    .erasure = in->option[VERB_ERASURE],
+                                    .clients = verb_property_text(in, "clients"),
+                                    .disk_class = verb_property_text(in, "class"),
+                                    .erasure = verb_property_text(in, "erasure"),
                                     .force = in->option[VERB_FORCE],
-                                    .template = in->option[VERB_WITH_SCHEDULE]};
+                                    .template = verb_property_text(in, "schedule")};
 }
 
 static int restore_as(struct invocation *in, struct choice *c, const struct backup *b,
@@ -107,6 +107,5 @@ static int restore_listed(struct invocation *in, struct choice *c)
 
 int verb_restore_backup(struct invocation *in)
 {
-    verb_replicas(in->option[VERB_REPLICAS]);
     return choice_run(in, in->results ? restore_listed : restore_chosen);
 }

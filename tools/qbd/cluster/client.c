@@ -135,14 +135,14 @@ int command_client(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "NAME DIR", "Write the TLS credentials of a new NBD client to DIR", add_client,
-         .options = TAKES(JSON),
+         .options = {VERB_JSON},
          .details = "The certificate is valid until you remove the client. If DIR already has the "
                     "client's key, the command keeps it. DIR also gets a systemd unit for "
                     "nbd-client."},
         {"list", "", "List the NBD clients that have credentials", list_clients,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+         .options = {VERB_JSON, VERB_WIDE}},
         {"remove", "NAME", "Revoke the credentials of a client, and end its connections",
-         remove_client, .options = TAKES(JSON),
+         remove_client, .options = {VERB_JSON},
          .details = "The name stays in the volumes' lists of clients. To replace a key, remove the "
                     "client and add it again with an empty DIR."},
     };

@@ -120,8 +120,8 @@ int command_cluster(int argc, char **argv)
         {"init", "DRIVE...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DRIVE...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
-         .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(USES) | TAKES(HOST) |
-                    TAKES(LIST) | TAKES(REVOKE) | TAKES(WIDE) | TAKES(YES),
+         .options = {VERB_JSON, VERB_ROLE, VERB_LIFE, VERB_USES, VERB_HOST, VERB_LIST, VERB_REVOKE,
+                     VERB_WIDE, VERB_YES},
          .details = "A token for hosts expires after an hour. A host whose name is in a "
                     "client list needs a token with --name. So does a reinstalled host, whose join "
                     "then revokes its old key. A viewer's token lets a program read the status and "
@@ -130,8 +130,8 @@ int command_cluster(int argc, char **argv)
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"run", "", "Run the daemons of this host in a container", .command = command_cluster_run},
-        {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},
-        {"set", "KEY VALUE", "Change a setting", set_setting, .options = TAKES(JSON) | TAKES(YES),
+        {"get", "[KEY]", "Show the settings", get_settings, .options = {VERB_JSON}},
+        {"set", "KEY VALUE", "Change a setting", set_setting, .options = {VERB_JSON, VERB_YES},
          .details = "Keys:\n"
                     "  heal-after       How long a disk may be away, such as 15m\n"
                     "  rebalance        Move replicas for even fill and locality: on or off\n"
@@ -143,7 +143,7 @@ int command_cluster(int argc, char **argv)
                     "  encrypt-data     Encrypt the volumes' data between hosts: on or off\n"
                     "  lease            The length of a front end's lease, such as 2s"},
         {"upgrade", "", "Raise the format level after a software upgrade", upgrade,
-         .options = TAKES(JSON) | TAKES(YES),
+         .options = {VERB_JSON, VERB_YES},
          .details = "All daemons must support the new level. It cannot be lowered again, so the "
                     "command asks on a terminal."},
         {"renew", "", "Renew the certificate of this host", .command = command_cluster_renew},
@@ -152,7 +152,7 @@ int command_cluster(int argc, char **argv)
         {"recover-manager", "", "Replace the managers after all are lost",
          .command = command_cluster_recover_manager},
         {"rebuild-catalog", "", "Replace a lost catalog", rebuild_catalog,
-         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES),
+         .options = {VERB_JSON, VERB_FORCE, VERB_YES},
          .details = "Start all disks first. The command refuses while a disk may still have the "
                     "old catalog, unless you give --force."},
     };

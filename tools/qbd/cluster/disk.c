@@ -146,18 +146,17 @@ int command_disk(int argc, char **argv)
          .command = command_disk_add},
         {"adopt", "DRIVE", "Run a disk of the cluster on this host", .command = command_disk_adopt},
         {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
-        {"list", "", "List the disks", list_disks, .options = TAKES(JSON) | TAKES(WIDE)},
+        {"list", "", "List the disks", list_disks, .options = {VERB_JSON, VERB_WIDE}},
         {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+         .options = {VERB_JSON, VERB_WIDE}},
         {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
-         .options = TAKES(JSON) | TAKES(YES),
+         .options = {VERB_JSON, VERB_YES},
          .details =
              "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
-         .options = TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) |
-                    TAKES(YES)},
+         .options = {VERB_DRY_RUN, VERB_WIDE, VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET, VERB_YES}},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,
-         .options = TAKES(FORCE) | TAKES(YES),
+         .options = {VERB_FORCE, VERB_YES},
          .details = "Without --force, a disk is not removed while a volume has a replica on it."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
@@ -207,8 +206,7 @@ int command_rebuild(int argc, char **argv)
         "[DISK]",
         "Rebuild the replicas of a lost disk on other disks, and remove it",
         rebuild,
-        .options =
-            TAKES(LOST) | TAKES(DRY_RUN) | TAKES(WIDE) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(YES),
+        .options = {VERB_LOST, VERB_DRY_RUN, VERB_WIDE, VERB_CANCEL, VERB_QUIET, VERB_YES},
         .details =
             "The volumes stay in service. DISK is a name or an id. If a new disk has taken "
             "over the name, it means the old disk. If you interrupt the command, the manager "

@@ -200,24 +200,23 @@ static int remove_host(struct invocation *in)
 int command_host(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON) | TAKES(WIDE)},
-        {"show", "HOST", "Show a host and its disks", show_host,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+        {"list", "", "List the hosts", list_hosts, .options = {VERB_JSON, VERB_WIDE}},
+        {"show", "HOST", "Show a host and its disks", show_host, .options = {VERB_JSON, VERB_WIDE}},
         {"name", "", "Print the name that this host has in the cluster", .run = print_name},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
-         set_maintenance, .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES),
+         set_maintenance, .options = {VERB_JSON, VERB_FORCE, VERB_YES},
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "
                     "no turn while a volume needs it in place of another host that has one. "
                     "It names the host's remote clients, and then asks on a terminal."},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack,
-         .options = TAKES(JSON) | TAKES(YES)},
+         .options = {VERB_JSON, VERB_YES}},
         {"manage-volumes", "HOST on|off", "Let a client host manage volumes", set_manages_volumes,
-         .options = TAKES(JSON),
+         .options = {VERB_JSON},
          .details =
              "A hypervisor without disks needs this right to create volumes and to fence other "
              "hosts. It gets no rights over hosts, disks, settings, schedules and credentials."},
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
-         .options = TAKES(JSON),
+         .options = {VERB_JSON},
          .details = "The exit status is 0 only if the volumes can serve without the host. It also "
                     "names the host's remote clients, which a stop cuts off. They do not change "
                     "the exit status."},
@@ -226,7 +225,7 @@ int command_host(int argc, char **argv)
         {"promote", "", "Run a manager on this storage host", .command = command_host_promote},
         {"demote", "", "Remove the manager of this host", .command = command_host_demote},
         {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
-         .options = TAKES(JSON)},
+         .options = {VERB_JSON}},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

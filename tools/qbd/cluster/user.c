@@ -95,11 +95,11 @@ int command_user(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "NAME", "Add a user who can log in to the web page", add_user,
-         .options = TAKES(JSON) | TAKES(READ_ONLY) | TAKES(CSI), .details = PASSWORD_DETAILS},
-        {"list", "", "List the users", list_users, .options = TAKES(JSON) | TAKES(WIDE)},
-        {"password", "NAME", "Set the password of a user", set_password, .options = TAKES(JSON),
+         .options = {VERB_JSON, VERB_READ_ONLY, VERB_CSI}, .details = PASSWORD_DETAILS},
+        {"list", "", "List the users", list_users, .options = {VERB_JSON, VERB_WIDE}},
+        {"password", "NAME", "Set the password of a user", set_password, .options = {VERB_JSON},
          .details = PASSWORD_DETAILS},
-        {"delete", "NAME", "Delete a user", delete_user, .options = TAKES(JSON)},
+        {"delete", "NAME", "Delete a user", delete_user, .options = {VERB_JSON}},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -97,7 +97,7 @@ int command_events(int argc, char **argv)
         "[VOLUME]",
         "Show what has happened to the cluster or to one volume, and who has ordered it",
         list_events,
-        .options = TAKES(JSON) | TAKES(WIDE) | TAKES(LIMIT) | TAKES(FOLLOW),
+        .options = {VERB_JSON, VERB_WIDE, VERB_LIMIT, VERB_FOLLOW},
         .details =
             "The newest event comes last. The column BY names the user or the host that has "
             "given an order, and has \"-\" for what the cluster has done or noticed itself."};

@@ -101,7 +101,7 @@ int command_top(int argc, char **argv)
         "",
         "Show the IOPS, throughput and latency of each volume and disk",
         top,
-        .options = TAKES(SORT) | TAKES(ONCE) | TAKES(JSON) | TAKES(WIDE),
+        .options = {VERB_SORT, VERB_ONCE, VERB_JSON, VERB_WIDE},
         .details = "On a terminal, the busiest ones are shown every 2 seconds until Ctrl-C. The "
                    "times are the means for one request."};
     return verb_run(&verb, argc, argv);

@@ -15,20 +15,12 @@
 
 static struct verb_numbers numbers;
 
-/* parse_command_line() adds invocation.option as a destination to each row. */
+/* list_options() adds invocation.option as a destination to each row. */
 static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_JSON] = {"json", .help = "Print the result as JSON"},
     [VERB_WIDE] = {TERMINAL_WIDE_OPTION},
     [VERB_YES] = {"yes", .help = "Do not ask for confirmation", .letter = 'y'},
     [VERB_FORCE] = {"force", .help = "Skip this command's safety check"},
-    [VERB_REPLICAS] = {"replicas", "N",
-                       .help = "Keep 1, 2, 3 or 5 copies. Two come with a witness (default: 3, or "
-                               "2 with two hosts for data)"},
-    [VERB_CLIENTS] = {"clients", "LIST",
-                      .help = "Admit these clients (see qbd volume allow --help)"},
-    [VERB_ERASURE] = {"erasure", "CODE", .help = "Use the erasure code 2+1 instead of copies"},
-    [VERB_SECTOR_SIZE] = {"sector-size", "BYTES",
-                          .help = "Give the volume's devices sectors of 512 or 4096 bytes"},
     [VERB_SHRINK] = {"shrink",
                      .help = "Allow a smaller size, which discards the data beyond the new end"},
     [VERB_FROM] = {"from", "DISK", .help = "Move the replica that is on this disk"},
@@ -69,8 +61,6 @@ static const struct option_row all_options[VERB_OPTIONS] = {
                        .help = "Select one of the volume's schedules (default: default)"},
     [VERB_TEMPLATE] = {"template", "NAME", .help = "Select this template instead of a volume"},
     [VERB_TEMPLATES] = {"templates", .help = "List the templates instead"},
-    [VERB_WITH_SCHEDULE] = {"schedule", "TEMPLATE",
-                            .help = "Give the volume a schedule from this template"},
     [VERB_KEEP_BACKUPS] = {"keep-backups", "N",
                            .help = "Keep the newest N backups (default: as many as --keep)",
                            .u64 = &numbers.keep_backups, .min = 1, .max = INT64_MAX},
@@ -90,10 +80,6 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_ONCE] = {"once", .help = "Print the tables once, also on a terminal"},
     [VERB_NOW] = {"now", .help = "Destroy the data at once, and do not keep it in the trash"},
     [VERB_TRASH] = {"trash", .help = "List the deleted volumes that can be undeleted"},
-    [VERB_CLASS] = {"class", "CLASS", .help = "Use only disks of this class, such as ssd"},
-    [VERB_IOPS_LIMIT] = {"iops-limit", "N", .help = "Allow at most N requests per second"},
-    [VERB_BANDWIDTH_LIMIT] = {"bandwidth-limit", "SIZE",
-                              .help = "Allow at most SIZE bytes per second"},
     [VERB_FOLLOW] = {"follow", .help = "Wait for new events, and print one on each line",
                      .letter = 'f'},
     [VERB_FORMAT] = {"format", "raw|qcow2|vmdk", .help = "The format of FILE (default: its suffix)",
@@ -120,11 +106,27 @@ bool verb_switch(const char *text)
     return strcmp(text, "on") == 0;
 }
 
-int verb_replicas(const char *text)
+json_t *verb_parse_property(const struct property *p, const char *text)
 {
-    if (text && (strlen(text) != 1 || !strchr("1235", text[0])))
-        options_fail("the number of replicas must be 1, 2, 3 or 5, not \"%s\"", text);
-    return text ? text[0] - '0' : 0;
+    json_t *value = property_parse(p, text);
+    if (!value)
+        options_fail("the %s must be %s, not \"%s\"", p->noun, property_text_rule(p).s, text);
+    return value;
+}
+
+const char *verb_property_text(const struct invocation *in, const char *name)
+{
+    const struct property *p = property_find(name);
+    assert(p);
+    return in->property_text[p - property_table];
+}
+
+bool verb_takes(const struct verb *verb, enum verb_option option)
+{
+    for (size_t i = 0; i < OPTIONS_PER_VERB_MAX && verb->options[i] != VERB_NO_OPTION; i++)
+        if (verb->options[i] == option)
+            return true;
+    return false;
 }
 
 /* Returns the rest of the text from its word number n on. */
@@ -185,13 +187,11 @@ static void take_arguments(struct invocation *in, char **words)
         options_fail("an argument is missing; expected %s %s", in->name, all);
 }
 
-static void parse_command_line(struct invocation *in, int argc, char **argv)
+/* Fills `next` with the options of the verb. The invocation is their destination. */
+static void list_options(struct invocation *in, struct option_row *next)
 {
-    const struct verb *verb = in->verb;
-    struct option_row options[VERB_OPTIONS + 1] = {0}, *next = options;
-    char help[2048];
-    for (unsigned i = 0; i < VERB_OPTIONS; i++) {
-        bool takes = verb->options >> i & 1;
+    for (enum verb_option i = VERB_NO_OPTION + 1; i < VERB_OPTIONS; i++) {
+        bool takes = verb_takes(in->verb, i);
         /* A script may pass --yes to every verb. */
         if (takes || i == VERB_YES) {
             *next = all_options[i];
@@ -199,6 +199,30 @@ static void parse_command_line(struct invocation *in, int argc, char **argv)
             next++->text = &in->option[i];
         }
     }
+
+    for_each_property(p)
+        if (p->traits & in->verb->property_trait)
+            *next++ = (struct option_row){p->name, p->option_value, p->option_help,
+                                          .text = &in->property_text[p - property_table]};
+}
+
+static void take_properties(struct invocation *in)
+{
+    in->properties = json_object();
+    json_array_append_new(in->replies, in->properties);
+    for_each_property(p) {
+        const char *text = in->property_text[p - property_table];
+        if (text)
+            json_object_set_new(in->properties, p->member, verb_parse_property(p, text));
+    }
+}
+
+static void parse_command_line(struct invocation *in, int argc, char **argv)
+{
+    const struct verb *verb = in->verb;
+    struct option_row options[VERB_OPTIONS + PROPERTIES_MAX] = {0};
+    char help[2048];
+    list_options(in, options);
     snprintf(help, sizeof help, "%s.%s%s", verb->summary, verb->details ? "\v" : "",
              verb->details ? verb->details : "");
     struct command_line line = {.options = options,
@@ -212,6 +236,7 @@ static void parse_command_line(struct invocation *in, int argc, char **argv)
         if (o->value && *o->text)
             checked(in, o->value, *o->text);
     take_arguments(in, words);
+    take_properties(in);
 }
 
 int verb_run(const struct verb *verb, int argc, char **argv)

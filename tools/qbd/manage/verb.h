@@ -4,18 +4,17 @@
 #ifndef QBD_TOOLS_QBD_MANAGE_VERB_H
 #define QBD_TOOLS_QBD_MANAGE_VERB_H
 
+#include "base/api/property.h"
 #include "base/util/json.h"
 #include "tools/lib/admin/cluster.h"
 
+/* The properties of a volume are further options (base/api/property.h). */
 enum verb_option {
+    VERB_NO_OPTION, /* It ends a list. */
     VERB_JSON,
     VERB_WIDE,
     VERB_YES,
     VERB_FORCE,
-    VERB_REPLICAS,
-    VERB_CLIENTS,
-    VERB_ERASURE,
-    VERB_SECTOR_SIZE,
     VERB_SIZE,
     VERB_SHRINK,
     VERB_WAIT,
@@ -47,7 +46,6 @@ enum verb_option {
     VERB_SCHEDULE,
     VERB_TEMPLATE,
     VERB_TEMPLATES,
-    VERB_WITH_SCHEDULE,
     VERB_BACKUP,
     VERB_KEEP_BACKUPS,
     VERB_LIST,
@@ -59,9 +57,6 @@ enum verb_option {
     VERB_ONCE,
     VERB_NOW,
     VERB_TRASH,
-    VERB_CLASS,
-    VERB_IOPS_LIMIT,
-    VERB_BANDWIDTH_LIMIT,
     VERB_FOLLOW,
     VERB_FORMAT,
     VERB_FOLLOW_BACKING,
@@ -71,8 +66,7 @@ enum verb_option {
     VERB_STORAGE_CLASS,
     VERB_OPTIONS
 };
-static_assert(VERB_OPTIONS <= 64, "verb.options has a bit for each option");
-#define TAKES(option) (UINT64_C(1) << VERB_##option)
+#define OPTIONS_PER_VERB_MAX 16u
 
 /* The values of the numeric options. Each is 0 if its option was not given. */
 struct verb_numbers {
@@ -85,6 +79,10 @@ struct invocation {
     const char **argument; /* A missing argument is NULL, and so is the one after the last. */
     const char *option[VERB_OPTIONS]; /* NULL if it was not given, and "" if it has no value. */
     struct verb_numbers number;
+    /* The options that are properties of a volume: the text for each row of property_table or
+     * NULL, and an object with the values of those that were given, as members of the API. */
+    const char *property_text[PROPERTIES_MAX];
+    json_t *properties;
     struct cluster_option where;
     struct cluster_handle cluster;
     struct why why;
@@ -100,7 +98,9 @@ struct verb {
     const char *arguments;
     const char *summary;
     int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
-    uint64_t options;
+    enum verb_option options[OPTIONS_PER_VERB_MAX];
+    /* Optional. Each property of a volume that has this trait is an option too. */
+    enum property_trait property_trait;
     /* Optional. It runs in place of `run` if an argument that is a VOLUME has a comma, and must
      * then check the argument NEW. */
     int (*run_list)(struct invocation *in);
@@ -109,6 +109,8 @@ struct verb {
     /* Set instead of `run` if the verb parses its own arguments. It returns the exit status. */
     int (*command)(int argc, char **argv);
 };
+
+bool verb_takes(const struct verb *verb, enum verb_option option);
 
 /* These functions return the exit status. argv[0] is the name for messages. */
 int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv);
@@ -146,7 +148,10 @@ int verb_delete_each(struct invocation *in,
 const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
 bool verb_switch(const char *text);
-/* Parses a number of replicas, and exits if it is not valid. Returns 0 for NULL. */
-int verb_replicas(const char *text);
+/* Returns the value of a property, which the caller owns. It exits if the text has the wrong form.
+ * The manager checks the range. */
+json_t *verb_parse_property(const struct property *p, const char *text);
+/* Returns the text of the option for the property with this name, or NULL if it was not given. */
+const char *verb_property_text(const struct invocation *in, const char *name);
 
 #endif

@@ -99,18 +99,18 @@ int command_site(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "NAME TOKEN [ADDRESS]", "Let this cluster fetch from another one", add_site,
-         .options = TAKES(JSON),
+         .options = {VERB_JSON},
          .details = "Get TOKEN at the other site, with qbd cluster token --role site. If it is -, "
                     "it is read from standard input. Give ADDRESS as HOST:PORT if the other site's "
                     "managers are behind NAT or a TCP proxy. Separate up to three with commas."},
-        {"set", "NAME KEY VALUE", "Change a setting of a site", set_site, .options = TAKES(JSON),
+        {"set", "NAME KEY VALUE", "Change a setting of a site", set_site, .options = {VERB_JSON},
          .details = "rate limits the bytes per second that all mirrors together fetch from the "
                     "site, such as 50M. 0 means no limit. address is ADDRESS as in qbd site add, "
                     "or auto for the addresses that the "
                     "site's managers report."},
-        {"list", "", "List the other sites", list_sites, .options = TAKES(JSON) | TAKES(WIDE)},
+        {"list", "", "List the other sites", list_sites, .options = {VERB_JSON, VERB_WIDE}},
         {"remove", "NAME", "Forget the token of a site", remove_site,
-         .options = TAKES(JSON) | TAKES(YES), .details = "Its mirrors stay, and fall behind."},
+         .options = {VERB_JSON, VERB_YES}, .details = "Its mirrors stay, and fall behind."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }
@@ -208,10 +208,8 @@ static int add_mirror(struct invocation *in)
     json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
     if (!all)
         return -1;
-    json_t *body = json_pack("{sO ss* ss* ss* ss*}", "volumes", names, "to", to, "from", from,
-                             "class", in->option[VERB_CLASS], "erasure", in->option[VERB_ERASURE]);
-    if (in->option[VERB_REPLICAS])
-        json_put_count(body, "replicas", (uint64_t)verb_replicas(in->option[VERB_REPLICAS]));
+    json_t *body = json_pack("{sO ss* ss*}", "volumes", names, "to", to, "from", from);
+    json_object_update(body, in->properties);
     if (every)
         json_put_count(body, "every_seconds", every_ns / NS_PER_S);
     json_auto_t *mirror = json_incref(reduction_call(in, NULL, "POST", body, "/v1/mirrors"));
@@ -534,28 +532,28 @@ int command_mirror(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "LIST", "Mirror volumes to or from another site", add_mirror,
-         .options = TAKES(JSON) | TAKES(TO_SITE) | TAKES(FROM_SITE) | TAKES(EVERY) |
-                    TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLASS) | TAKES(YES),
+         .options = {VERB_JSON, VERB_TO_SITE, VERB_FROM_SITE, VERB_EVERY, VERB_YES},
+         .property_trait = PROPERTY_AT_MIRROR,
          .details =
              "LIST is one volume, or several as in db,wal. Run the command with --to at the "
              "primary, and then with --from at the other site, where it creates the secondaries. "
              "--every (default: 1m) counts at the secondary. Run it again to change "
              "that, or with a longer or shorter list."},
         {"list", "", "List the mirrors and their lag", list_mirrors,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+         .options = {VERB_JSON, VERB_WIDE}},
         {"demote", "[LIST]", "End the role of primary", demote,
-         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES) | TAKES(ALL_MIRRORS),
+         .options = {VERB_JSON, VERB_FORCE, VERB_YES, VERB_ALL_MIRRORS},
          .details = "The volumes then admit no client. --force also fences the attached hosts. "
                     "Together with --all, it asks first."},
         {"promote", "[LIST]", "Make the volumes of this site the primary", promote,
-         .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES) | TAKES(ALL_MIRRORS) | TAKES(CANCEL),
+         .options = {VERB_JSON, VERB_FORCE, VERB_YES, VERB_ALL_MIRRORS, VERB_CANCEL},
          .details =
              "It first fetches the last writes from the other site, which must be demoted. With "
              "--force it does not ask that site, and continues from the last complete round. "
              "--cancel ends an unfinished promotion. At the demoted site, it calls the switch off, "
              "and makes that site the primary again."},
         {"remove", "LIST", "End a mirror at this site, and keep its volumes", remove_mirror,
-         .options = TAKES(JSON) | TAKES(YES)},
+         .options = {VERB_JSON, VERB_YES}},
         {"run", "ID", "Run one round (the manager runs this)", .run = mirror_process_run,
          .is_hidden = true},
     };

@@ -277,9 +277,8 @@ int command_schedule(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"set", "[VOLUME]", "Take snapshots and backups of a volume regularly", set_schedule,
-         .options = TAKES(JSON) | TAKES(EVERY) | TAKES(KEEP) | TAKES(BACKUP) | TAKES(KEY_FILE) |
-                    TAKES(RATE) | TAKES(SCHEDULE) | TAKES(AT) | TAKES(KEEP_BACKUPS) | TAKES(YES) |
-                    TAKES(TEMPLATE),
+         .options = {VERB_JSON, VERB_EVERY, VERB_KEEP, VERB_BACKUP, VERB_KEY_FILE, VERB_RATE,
+                     VERB_SCHEDULE, VERB_AT, VERB_KEEP_BACKUPS, VERB_YES, VERB_TEMPLATE},
          .details =
              "The command replaces all options of the schedule with the same --name. After each "
              "new snapshot "
@@ -291,9 +290,9 @@ int command_schedule(int argc, char **argv)
              "be available on the host of each manager. For S3, the managers read the AWS_* "
              "variables from /etc/qbd/backup.env."},
         {"list", "", "List the schedules and their last results", list_schedules,
-         .options = TAKES(JSON) | TAKES(WIDE) | TAKES(TEMPLATES)},
+         .options = {VERB_JSON, VERB_WIDE, VERB_TEMPLATES}},
         {"delete", "[VOLUME]", "End a schedule, and keep its snapshots and backups",
-         delete_schedule, .options = TAKES(JSON) | TAKES(SCHEDULE) | TAKES(YES) | TAKES(TEMPLATE)},
+         delete_schedule, .options = {VERB_JSON, VERB_SCHEDULE, VERB_YES, VERB_TEMPLATE}},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -210,22 +210,22 @@ int command_snapshot(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"create", "VOLUME[@NAME]", "Take a snapshot", create_snapshot, .run_list = create_snapshot,
-         .options = TAKES(NO_FREEZE) | TAKES(JSON),
+         .options = {VERB_NO_FREEZE, VERB_JSON},
          .details =
              "The default name has the date and the time in UTC. "
              "If the volume is mounted on this host, its file systems are frozen for that "
              "instant. Otherwise the snapshot is like the disk after a power cut. "
              "A list, as in db,wal@monday, takes snapshots of up to 32 volumes at one instant."},
         {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots,
-         .options = TAKES(JSON) | TAKES(WIDE),
+         .options = {VERB_JSON, VERB_WIDE},
          .details = "FREES is the space that deleting this snapshot alone would free on each "
                     "replica."},
         {"delete", "VOLUME@NAME...", "Delete snapshots", delete_snapshots,
-         .run_list = together_delete, .options = TAKES(YES) | TAKES(DEFERRED) | TAKES(JSON),
+         .run_list = together_delete, .options = {VERB_YES, VERB_DEFERRED, VERB_JSON},
          .details =
              "VOLUME may be a list whose snapshots were taken together, as in db,wal@monday."},
         {"diff", "VOLUME@OLD VOLUME@NEW", "List the ranges that changed between two snapshots",
-         diff_snapshots, .options = TAKES(JSON),
+         diff_snapshots, .options = {VERB_JSON},
          .details = "Offsets and lengths are in bytes. A range that was written, zeroed or trimmed "
                     "counts as changed, even if its contents are the same."},
     };

@@ -242,12 +242,12 @@ int command_trash(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"list", "", "List the deleted volumes that can be brought back", trash_list,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+         .options = {VERB_JSON, VERB_WIDE}},
         {"delete", "ENTRY...", "Destroy volumes in the trash", delete_entries,
-         .options = TAKES(YES),
+         .options = {VERB_YES},
          .details = "ENTRY is an entry of qbd trash list, or the name that its volume had. It "
                     "never means a live volume."},
-        {"empty", "", "Destroy all volumes in the trash", empty_trash, .options = TAKES(YES)},
+        {"empty", "", "Destroy all volumes in the trash", empty_trash, .options = {VERB_YES}},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -59,59 +59,9 @@ static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
     return volume;
 }
 
-/* Returns the default if `text` is NULL. */
-static int parse_sector_size(const char *text)
+static json_t *post_volume(struct invocation *in, json_t *body)
 {
-    uint64_t bytes = BLOCK_SIZE;
-    if (text &&
-        (parse_size(text, &bytes) < 0 || (bytes != SMALL_SECTOR_BYTES && bytes != BLOCK_SIZE)))
-        options_fail("the sector size must be 512 or 4096, not \"%s\"", text);
-    return (int)bytes;
-}
-
-/* Returns 0 for "none". The manager checks the range. */
-static json_int_t limit_argument(const char *text, bool is_size)
-{
-    uint64_t n = 0;
-    if (strcmp(text, "none") == 0)
-        return 0;
-    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
-        n > INT64_MAX)
-        options_fail("\"%s\" is not a valid limit: use %s, or none", text,
-                     is_size ? "the bytes per second with K, M or G, such as 100M"
-                             : "the number of requests per second, such as 5000");
-    return (json_int_t)n;
-}
-
-#define PROPERTIES                                                                          \
-    (TAKES(REPLICAS) | TAKES(ERASURE) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(IOPS_LIMIT) | \
-     TAKES(BANDWIDTH_LIMIT) | TAKES(WITH_SCHEDULE))
-
-/* Returns the members that the options give a new volume. The invocation owns the object. */
-static json_t *properties_of(struct invocation *in)
-{
-    const char *const *option = in->option;
-    json_t *o = json_pack("{ss* ss* ss*}", "class", option[VERB_CLASS], "erasure",
-                          option[VERB_ERASURE], "schedule", option[VERB_WITH_SCHEDULE]);
-    json_array_append_new(in->replies, o);
-    if (option[VERB_REPLICAS])
-        json_put_count(o, "replicas", (uint64_t)verb_replicas(option[VERB_REPLICAS]));
-    if (option[VERB_SECTOR_SIZE])
-        json_put_count(o, "sector_size_bytes",
-                       (uint64_t)parse_sector_size(in->option[VERB_SECTOR_SIZE]));
-    if (option[VERB_CLIENTS])
-        json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
-    if (option[VERB_IOPS_LIMIT])
-        json_put_count(o, "iops_limit", (uint64_t)limit_argument(option[VERB_IOPS_LIMIT], false));
-    if (option[VERB_BANDWIDTH_LIMIT])
-        json_put_count(o, "bandwidth_limit_bytes",
-                       (uint64_t)limit_argument(option[VERB_BANDWIDTH_LIMIT], true));
-    return o;
-}
-
-static json_t *post_volume(struct invocation *in, json_t *properties, json_t *body)
-{
-    json_object_update(body, properties);
+    json_object_update(body, in->properties);
     return verb_call(in, "POST", body, "/v1/volumes");
 }
 
@@ -119,9 +69,8 @@ static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in->argument[1]);
-    json_t *properties = properties_of(in);
-    json_t *volume = post_volume(
-        in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
+    json_t *volume =
+        post_volume(in, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects an empty volume must not be given one that has data. */
@@ -131,9 +80,10 @@ static int create_volume(struct invocation *in)
                        "or use that volume; nothing was changed",
                        name);
     output_warnings(in, volume);
-    if (in->option[VERB_ERASURE])
+    const char *code = verb_property_text(in, "erasure");
+    if (code)
         return output_result(in, volume, "created the volume %s: %s, with the erasure code %s",
-                             name, output_size(volume, "size_bytes").s, in->option[VERB_ERASURE]);
+                             name, output_size(volume, "size_bytes").s, code);
     int n = (int)json_number_or(volume, "replicas", 0);
     return output_result(in, volume, "created the volume %s: %s, %d replica%s%s", name,
                          units_size(bytes).s, n, n == 1 ? "" : "s", n == 2 ? " and a witness" : "");
@@ -252,16 +202,27 @@ static int list_volumes(struct invocation *in)
     return 0;
 }
 
-static void add_limit_texts(json_t *volume)
+static json_t *limit_text(const struct property *p, json_t *volume)
 {
-    int64_t iops = json_number_or(volume, "iops_limit", 0);
-    json_object_set_new(volume, "iops_text",
-                        iops ? json_sprintf("at most %" PRId64, iops) : json_string("no limit"));
-    json_object_set_new(
-        volume, "bandwidth_text",
-        json_number_or(volume, "bandwidth_limit_bytes", 0)
-            ? json_sprintf("at most %s/s", output_size(volume, "bandwidth_limit_bytes").s)
-            : json_string("no limit"));
+    int64_t limit = json_number_or(volume, p->member, 0);
+    if (limit == 0)
+        return json_string("no limit");
+    return p->type == PROPERTY_SIZE ? json_sprintf("at most %s/s", output_size(volume, p->member).s)
+                                    : json_sprintf("at most %" PRId64, limit);
+}
+
+static void print_properties(json_t *volume)
+{
+    for_each_property(p) {
+        if (!p->heading)
+            continue;
+        if (p->traits & PROPERTY_RATE_LIMIT)
+            json_object_set_new(volume, p->member, limit_text(p, volume));
+
+        char heading[NAME_MAX_BYTES];
+        snprintf(heading, sizeof heading, "%s:", p->heading);
+        output_fields(volume, (struct output_field[]){{heading, p->member}, {0}});
+    }
 }
 
 static void add_locality_texts(struct invocation *in, json_t *volume)
@@ -384,13 +345,7 @@ static int show_volume(struct invocation *in)
                                                  {"holder:", "holder"},
                                                  {"connections:", "connections"},
                                                  {"connected:", "connected"},
-                                                 {"client list:", "clients"},
-                                                 {"read-only:", "read_only"},
                                                  {"secondary:", "secondary"},
-                                                 {"class:", "class"},
-                                                 {"csi:", "csi"},
-                                                 {"IOPS:", "iops_text"},
-                                                 {"bandwidth:", "bandwidth_text"},
                                                  {0}};
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
@@ -403,12 +358,12 @@ static int show_volume(struct invocation *in)
         return 0;
     }
     add_texts(volume);
-    add_limit_texts(volume);
     add_locality_texts(in, volume);
     add_backup_text(volume);
     if (!in->option[VERB_WIDE])
         drop_internal_fields(volume);
     output_fields(volume, fields);
+    print_properties(volume);
     putchar('\n');
     print_members(volume, in->option[VERB_WIDE]);
     print_attachments(volume);
@@ -497,34 +452,38 @@ static int rename_volume(struct invocation *in)
     return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
 }
 
+static bool is_listed_key(const struct property *p)
+{
+    return p->key_help;
+}
+
+static char set_help[1536];
+
+static void write_set_help(void)
+{
+    size_t used = (size_t)snprintf(set_help, sizeof set_help, "Keys:");
+    for_each_property(p) {
+        if (is_listed_key(p))
+            used += (size_t)snprintf(set_help + used, sizeof set_help - used, "\n  %-16s %s",
+                                     p->name, p->key_help);
+        assert(used < sizeof set_help);
+    }
+}
+
 static int set_property(struct invocation *in)
 {
     const char *key = in->argument[1], *value = in->argument[2];
     if (strcmp(key, "schedule") == 0)
         return schedule_follow_template(in, in->argument[0], verb_name(in, value));
 
-    json_t *change;
-    if (strcmp(key, "replicas") == 0)
-        change = json_pack("{s:i}", "replicas", verb_replicas(value));
-    else if (strcmp(key, "clients") == 0)
-        change = json_pack("{s:o}", "clients", client_list_split(value));
-    else if (strcmp(key, "read-only") == 0)
-        change = json_pack("{s:b}", "read_only", verb_switch(value));
-    else if (strcmp(key, "class") == 0 || strcmp(key, "erasure") == 0)
-        change = json_pack("{s:s}", key, value); /* The manager explains how to convert. */
-    else if (strcmp(key, "csi") == 0 || strcmp(key, "locality") == 0)
-        change = json_pack("{s:b}", key, verb_switch(value));
-    else if (strcmp(key, "sector-size") == 0)
-        change = json_pack("{s:i}", "sector_size_bytes", parse_sector_size(value));
-    else if (strcmp(key, "iops-limit") == 0)
-        change = json_pack("{s:I}", "iops_limit", limit_argument(value, false));
-    else if (strcmp(key, "bandwidth-limit") == 0)
-        change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(value, true));
-    else
-        options_fail(
-            "unknown key \"%s\"; expected replicas, clients, read-only, class, locality, csi, "
-            "schedule, sector-size, iops-limit or bandwidth-limit",
-            key);
+    /* A property that cannot change is sent too, because the manager explains the alternative. */
+    const struct property *p = property_find(key);
+    if (!p) {
+        json_auto_t *keys = property_list_names(is_listed_key);
+        options_fail("unknown key \"%s\"; expected %s", key, json_string_value(keys));
+    }
+
+    json_t *change = json_pack("{so}", p->member, verb_parse_property(p, value));
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
 }
@@ -591,7 +550,7 @@ static struct image begin_transfer(struct invocation *in, const char *file)
 
 static int import_volume(struct invocation *in)
 {
-    json_t *properties = properties_of(in), *volume = NULL;
+    json_t *volume = NULL;
     struct image image = begin_transfer(in, in->argument[0]);
     image.expected_bytes = in->number.size_bytes;
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
@@ -599,7 +558,7 @@ static int import_volume(struct invocation *in)
     if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
         why_append(&in->why, "no volume was created");
     else
-        volume = transfer_import(&in->cluster, &image, in->argument[1], properties, &in->why);
+        volume = transfer_import(&in->cluster, &image, in->argument[1], in->properties, &in->why);
     image_close(&image);
     json_array_append_new(in->replies, volume);
     output_warnings(in, volume);
@@ -623,16 +582,14 @@ static int export_volume(struct invocation *in)
 
 /* ---- clones and rollback ---- */
 
-static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot,
-                              json_t *properties)
+static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot)
 {
-    return post_volume(in, properties,
-                       json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
-                                 id_of(origin), "snapshot", snapshot));
+    return post_volume(in, json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
+                                     id_of(origin), "snapshot", snapshot));
 }
 
 /* The snapshot is hidden at once, so it is freed with the clone. */
-static json_t *clone_present(struct invocation *in, json_t *origin, json_t *properties)
+static json_t *clone_present(struct invocation *in, json_t *origin)
 {
     char name[NAME_MAX_BYTES];
     struct uuid id;
@@ -645,7 +602,7 @@ static json_t *clone_present(struct invocation *in, json_t *origin, json_t *prop
         return NULL;
     json_array_append_new(in->replies, snapshot);
     output_warnings(in, snapshot);
-    json_t *clone = clone_snapshot(in, origin, name, properties);
+    json_t *clone = clone_snapshot(in, origin, name);
     struct api_client outcome = in->cluster.api;
     json_auto_t *hidden =
         cluster_call(&in->cluster, "DELETE", NULL, &why,
@@ -661,13 +618,13 @@ static int clone_volume(struct invocation *in)
 {
     struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
     const char *name = in->argument[1];
-    json_t *properties = properties_of(in), *origin = verb_find_volume(in, base.volume, false);
+    json_t *origin = verb_find_volume(in, base.volume, false);
     if (!origin)
         return -1;
     if (!base.snapshot[0] && json_flag(origin, "secondary"))
-        return together_clone(in, properties);
-    json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
-                                     : clone_present(in, origin, properties);
+        return together_clone(in, in->properties);
+    json_t *clone =
+        base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot) : clone_present(in, origin);
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
@@ -683,7 +640,7 @@ static int clone_volume(struct invocation *in)
 
 static int clone_volumes(struct invocation *in)
 {
-    return together_clone(in, properties_of(in));
+    return together_clone(in, in->properties);
 }
 
 static int flatten_volume(struct invocation *in)
@@ -759,40 +716,29 @@ static int roll_back_volume(struct invocation *in)
 
 static const struct verb volume_verbs[] = {
     {"create", "NAME SIZE", "Create a thin volume", create_volume,
-     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
+     .property_trait = PROPERTY_AT_CREATION, .options = {VERB_JSON},
      .details = "SIZE is a multiple of 4K, such as 500G. Each replica and each witness needs its "
                 "own host. The "
                 "default sector size is 4096."},
     {"list", "[NAME]", "List the volumes, or only NAME if it exists", list_volumes,
-     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON) | TAKES(WIDE),
+     .options = {VERB_ALL, VERB_TRASH, VERB_JSON, VERB_WIDE},
      .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
                 "Each replica takes their sum. Both may lack the most recent writes. CONNECTED "
                 "names the clients that are connected now."},
     {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
-     .options = TAKES(JSON) | TAKES(WIDE),
+     .options = {VERB_JSON, VERB_WIDE},
      .details = "With --wide, it also shows the parts, the front end that holds the volume, and "
                 "the role and the log position of each replica."},
     {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-     .options = TAKES(SHRINK) | TAKES(WAIT) | TAKES(YES) | TAKES(JSON),
+     .options = {VERB_SHRINK, VERB_WAIT, VERB_YES, VERB_JSON},
      .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
-    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON) | TAKES(YES)},
+    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = {VERB_JSON, VERB_YES}},
     {"move", "NAME", "Move one replica to another disk", move_volume,
-     .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+     .options = {VERB_FROM, VERB_TO, VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET}},
     {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
-     .options = TAKES(JSON) | TAKES(YES),
-     .details = "Keys:\n"
-                "  replicas         1, 2 (with a witness), 3 or 5\n"
-                "  clients          The whole list (see qbd volume allow --help)\n"
-                "  read-only        on or off\n"
-                "  class            The class of its disks, such as ssd, or any\n"
-                "  locality         Keep a replica on the host that uses it: on or off\n"
-                "  csi              Let the CSI driver manage it: on or off\n"
-                "  schedule         A template, whose schedule the volume then follows\n"
-                "  sector-size      512 or 4096, while the volume has no client\n"
-                "  iops-limit       Requests per second, at least 10, or none\n"
-                "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
+     .options = {VERB_JSON, VERB_YES}, .details = set_help},
     {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
-     .options = TAKES(JSON),
+     .options = {VERB_JSON},
      .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
                 "  NAME                A host, or a client of qbd client add\n"
                 "  all                 Every client with a certificate or a pre-shared key\n"
@@ -800,32 +746,33 @@ static const struct verb volume_verbs[] = {
                 "  psk:NAME            A pre-shared key\n"
                 "  storage:listed      No client; unlisted storage hosts may not write"},
     {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
-     .options = TAKES(JSON),
+     .options = {VERB_JSON},
      .details = "The clients that the list no longer admits are disconnected."},
     {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
-     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(FORMAT) | TAKES(FOLLOW_BACKING) |
-                TAKES(SIZE) | TAKES(QUIET) | TAKES(JSON),
+     .property_trait = PROPERTY_AT_CREATION,
+     .options = {VERB_FORMAT, VERB_FOLLOW_BACKING, VERB_SIZE, VERB_QUIET, VERB_JSON},
      .details =
          "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
          "contents decide. The default sector size is that of the image's GPT, or 512."},
     {"export", "VOLUME[@NAME] FILE", "Write a volume or a snapshot to a new disk image",
-     export_volume, .options = TAKES(FORMAT) | TAKES(NO_FREEZE) | TAKES(QUIET),
+     export_volume, .options = {VERB_FORMAT, VERB_NO_FREEZE, VERB_QUIET},
      .details =
          "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
          "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
     {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
-     .run_list = clone_volumes, .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
+     .run_list = clone_volumes, .property_trait = PROPERTY_AT_CLONE,
+     .options = {VERB_NO_FREEZE, VERB_JSON},
      .details =
          "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
          "snapshot is taken for it. By default, it has the properties of its origin. "
          "Lists clone several volumes at one instant, as in db,wal@monday db2,wal2."},
     {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
-     .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .options = {VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET, VERB_FORCE},
      .details =
          "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
     {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
      .run_list = roll_back_volumes,
-     .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .options = {VERB_YES, VERB_NO_WAIT, VERB_CANCEL, VERB_QUIET, VERB_FORCE},
      .details =
          "The volume must be detached, and admits no client until the rollback has finished. "
          "All snapshots stay. The rollback first checks the snapshot's data and, without "
@@ -833,26 +780,26 @@ static const struct verb volume_verbs[] = {
          "VOLUME may be a list, as in db,wal@monday."},
     {"claim", "NAME [NAMESPACE/CLAIM]", "Give a volume to Kubernetes, and print its claim",
      claim_volume,
-     .options =
-         TAKES(ACCESS_MODE) | TAKES(BLOCK) | TAKES(SECRET) | TAKES(STORAGE_CLASS) | TAKES(FORCE),
+     .options = {VERB_ACCESS_MODE, VERB_BLOCK, VERB_SECRET, VERB_STORAGE_CLASS, VERB_FORCE},
      .details =
          "The output is for kubectl apply. By default, the claim has the volume's name, in the "
          "namespace default. A volume with data other than ext4, XFS or LUKS becomes a raw block "
          "volume. With --force, the hosts that have attached the volume are fenced."},
     {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
-     .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
+     .options = {VERB_YES, VERB_NOW, VERB_FORCE, VERB_DEFERRED},
      .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
                 "of its disks is nearly full. "
                 "A majority of the replicas must confirm that the volume is not in use. With "
                 "--force, a volume without a majority is destroyed at once."},
     {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
-     .options = TAKES(JSON),
+     .options = {VERB_JSON},
      .details = "NAME is a name or an entry that qbd trash list shows. NEW gives the "
                 "volume another name."},
 };
 
 int command_volume(int argc, char **argv)
 {
+    write_set_help();
     int status = verb_dispatch(volume_verbs, ARRAY_LEN(volume_verbs), argc, argv);
     if (status != 0)
         task_end();
@@ -918,9 +865,9 @@ int command_orphan(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"list", "", "List the replicas that belong to no known volume", list_orphans,
-         .options = TAKES(JSON) | TAKES(WIDE)},
+         .options = {VERB_JSON, VERB_WIDE}},
         {"delete", "ID", "Delete such replicas and their data", delete_orphan,
-         .options = TAKES(YES)},
+         .options = {VERB_YES}},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

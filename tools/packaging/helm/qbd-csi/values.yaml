@@ -41,8 +41,8 @@ storageClass:
   # does not affect existing volumes.
   fsType: ext4
   reclaimPolicy: Delete
-  # The keys are replicas, erasure, sector-size, class, schedule, locality, iops-limit and
-  # bandwidth-limit, as in `qbd volume`.
+  # The keys are properties of `qbd volume`, such as class and iops-limit. The guide lists them
+  # (docs/guide/kubernetes.md).
   parameters:
     replicas: 3  # Use 2 with two servers and a witness.
   # A name makes the class encrypt its volumes (docs/guide/encryption.md#kubernetes). The key is the
