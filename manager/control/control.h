@@ -5,13 +5,14 @@
  * leadership, and is forgotten when that term ends. Except for those of leader.c, the functions
  * are only for use during a term. The caller owns returned JSON, unless it is a record.
  *
- * Each line of files calls only itself and the lines below it:
+ * Each line of files calls only itself and the lines below it. The one exception is that shortage.c
+ * asks moves_shard_space() how much room a disk has for healing.
  *
  *   leader                                      begins and ends a term, and runs the timers
  *   reconcile, moves, disk_watch                decide the next step
  *   clones, trash, shortage, founders, user     take the steps of one feature
- *   change, snapshots                           send commands to holders, and fetch tables
- *   rules, evidence, mirror, permission         say what is safe
+ *   change, permission, snapshots               check and send commands, and fetch tables
+ *   rules, evidence, given_up, mirror           say what is safe
  *   managed, group, members, nodes, disk, ...   hold what the leader knows */
 #ifndef QBD_MANAGER_CONTROL_CONTROL_H
 #define QBD_MANAGER_CONTROL_CONTROL_H
