@@ -15,8 +15,6 @@ enum book_gate_state {
     BOOK_GATE_CLOSED,   /* It has started, and serves nothing until a round succeeds (R1). */
 };
 
-/* Each refusal of a closed daemon begins with these words. */
-#define BOOK_GATE_REFUSAL "it does not serve yet, because "
 #define BOOK_GATE_HINTS_MAX 4096u
 
 struct book_gate *book_gate_new(void); /* The gate is open. It aborts if there is no memory. */

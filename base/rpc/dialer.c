@@ -7,6 +7,7 @@
 #include "base/io/error.h"
 #include "base/rpc/plain.h"
 #include "base/rpc/principal.h"
+#include "base/rpc/refusal.h"
 #include "base/util/mark.h"
 #include "base/util/uuid.h"
 
@@ -102,7 +103,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     d->heard_ns = io_iteration_now(d->self->reactor);
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
     if (m->type == MSG_REFUSED && m->link == 0)
-        fail(d, strstr(m->u.refused.reason, BOOK_GATE_REFUSAL) ? -EBUSY : -EACCES,
+        fail(d, refusal_code_of(m) == REFUSAL_NOT_SERVING ? -EBUSY : -EACCES,
              "refused: ", m->u.refused.reason);
     else if (p->conn->is_plain && !plain_may_carry(m))
         fail(d, -EPROTO, "", PLAIN_FORBIDDEN);

@@ -7,6 +7,7 @@
 
 #include "base/rpc/plain.h"
 #include "base/rpc/principal.h"
+#include "base/rpc/refusal.h"
 #include "base/util/crc32c.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
@@ -221,6 +222,31 @@ void caller_refuse(struct caller *c, const char *why)
     c->server->n_refused++;
 }
 
+/* `c` is a connection, and no link. */
+static void refuse_removed_host(struct caller *c, const char *why)
+{
+    struct why reason;
+    log_failure(c, "refused", why);
+    why_set(&reason, "%s: %s", c->server->self.name, why);
+    wire_peer_refuse_with(&c->peer, REFUSAL_HOST_REMOVED, reason.text);
+}
+
+static void refuse_at_closed_gate(struct caller *c)
+{
+    struct why reason;
+    why_set(&reason, REFUSAL_NOT_SERVING_WORDS "%s",
+            book_gate_reason(book_gate(c->server->self.book)).text);
+    wire_peer_refuse_with(&c->peer, REFUSAL_NOT_SERVING, reason.text);
+}
+
+static bool has_key_of_removed_host(const struct caller *c)
+{
+    const struct tls_identity *who = c->peer.conn->identity;
+    struct node n;
+    return who && principal_find(c->server->self.book, &who->key, &n) && (n.flags & NODE_REMOVED) &&
+           n.host[0];
+}
+
 static bool daemon_admits(struct caller *c, const struct msg *m)
 {
     return !c->server->handler->admits || c->server->handler->admits(c, m);
@@ -252,7 +278,9 @@ static void on_hello(struct caller *c, const struct msg *m)
         c->identity = m->u.hello.identity;
         c->foreign = !uuid_equal(&m->u.hello.cluster, book_cluster(self->book));
     }
-    if (wrong) {
+    if (wrong && has_key_of_removed_host(c)) {
+        refuse_removed_host(c, wrong);
+    } else if (wrong) {
         caller_refuse(c, wrong);
     } else if (c->accept_error && c->role != ROLE_TOOL && c->role != ROLE_MANAGER) {
         caller_refuse(c, error_text(c->accept_error));
@@ -335,7 +363,7 @@ static void on_request(struct caller *c, const struct msg *m)
     struct caller *link = hash_get(&c->links_by_number, m->link);
     /* A removed host may still ask for the book, from which it learns of its removal. */
     if (m->type != MSG_BOOK && host_was_removed(c))
-        caller_refuse(c, "its host was removed from the cluster");
+        refuse_removed_host(c, REFUSAL_HOST_REMOVED_WORDS " from the cluster");
     else if (c->peer.conn->is_plain != accepts_offer(c))
         caller_refuse(c, PLAIN_SETTING_CHANGED);
     else if (c->peer.conn->is_plain && !plain_may_carry(m))
@@ -343,8 +371,7 @@ static void on_request(struct caller *c, const struct msg *m)
     else if (c->foreign && m->type != MSG_STATUS)
         caller_refuse(c, "it belongs to another cluster");
     else if (gate_refuses(c, m))
-        wire_peer_refuse(&c->peer, BOOK_GATE_REFUSAL "%s",
-                         book_gate_reason(book_gate(c->server->self.book)).text);
+        refuse_at_closed_gate(c);
     else if (link && m->type == MSG_RESET)
         on_reset(c, link);
     else if (link && m->type == MSG_REFUSED)

@@ -368,18 +368,25 @@ void wire_peer_close(struct wire_peer *p)
     conn_close(p->conn);
 }
 
-void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...)
+void wire_peer_refuse_with(struct wire_peer *p, uint64_t code, const char *reason)
 {
     if (!p->conn || p->closing)
         return;
-    struct msg m = {.type = MSG_REFUSED};
-    va_list ap;
-    va_start(ap, fmt);
-    vsnprintf(m.u.refused.reason, sizeof m.u.refused.reason, fmt, ap);
-    va_end(ap);
+    struct msg m = {.type = MSG_REFUSED, .ballot.round = code};
+    snprintf(m.u.refused.reason, sizeof m.u.refused.reason, "%s", reason);
     wire_send(p->conn, &m, NULL, 0);
     p->closing = p->refusing = true;
     conn_finish(p->conn);
+}
+
+void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...)
+{
+    char reason[WIRE_REASON_MAX];
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(reason, sizeof reason, fmt, ap);
+    va_end(ap);
+    wire_peer_refuse_with(p, 0, reason);
 }
 
 const char *wire_check_identity(const struct tls_identity *who, const struct msg *hello)

@@ -124,6 +124,8 @@ static inline const struct wire_header *wire_peer_partial_frame(const struct wir
 /* Sends REFUSED with the formatted reason, then closes the connection. If the peer does not read,
  * wire_peer_close() ends the wait. */
 void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...) PRINTF_LIKE(2, 3);
+/* Does the same with a code of base/rpc/refusal.h. */
+void wire_peer_refuse_with(struct wire_peer *p, uint64_t code, const char *reason);
 
 /* Checks a peer's HELLO against its certificate. A manager's host may have any role, a storage host
  * any but ROLE_MANAGER, and a client host none. Returns NULL if they match or if there is no TLS

@@ -83,8 +83,7 @@ void route_change_host(struct api_request *rq)
         return;
     if (json_object_get(rq->body, "manages_volumes") &&
         !rights_is_client_host(rq->manager->book, rq->argument))
-        api_fail(rq, 409, "refused",
-                 "%s is a storage host, which always has an operator's rights; nothing was changed",
+        api_fail(rq, 409, "refused", "%s is a storage host, which always has an operator's rights",
                  rq->argument);
     else if (maintenance || expect_is_given(rq))
         operation_refresh(

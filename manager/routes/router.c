@@ -17,6 +17,17 @@ static bool has_word(const char *words, const char *word)
 
 /* Refuses the parameters that a route does not know. A later version may add a condition or a
  * filter, and a manager that ignored it would delete or list more than the caller has asked for. */
+/* A client that is newer than this manager may then repeat the request without the parameter. */
+static void refuse_parameter(struct api_request *rq, const char *key)
+{
+    struct why why;
+    why_set(&why, "%s %s has no parameter '%.64s' in version " QBD_VERSION "; see /v1/openapi.json",
+            rq->method, rq->path, key);
+    api_reply(rq, 400,
+              json_pack("{s{ss so so}}", "error", "code", "invalid", "message",
+                        json_lossy_string(why.text), "unknown_parameter", json_lossy_string(key)));
+}
+
 static bool check_parameters(struct api_request *rq)
 {
     const char *key;
@@ -30,10 +41,7 @@ static bool check_parameters(struct api_request *rq)
         if (has_word(rq->route->parameters, key) || has_word(RESTORE_PARAMETERS, key))
             continue;
         if (!has_word(rq->route->flags, key))
-            api_fail(rq, 400, "invalid",
-                     "%s %s has no parameter '%.64s' in version " QBD_VERSION
-                     "; see /v1/openapi.json",
-                     rq->method, rq->path, key);
+            refuse_parameter(rq, key);
         else if (!has_word("true false", json_string_value(value)))
             api_fail(rq, 400, "invalid", "the parameter %s must be true or false", key);
         else

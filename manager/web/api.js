@@ -6,9 +6,15 @@ const CHANGE_TIMEOUT_MS = 120000;
 
 /* The code is that of the API, or "no_answer" with the status 0. */
 export class ApiError extends Error {
-    constructor(status, code, message, { outage_since: outageSince, reductions, accept } = {}) {
+    constructor(status, code, message, details = {}) {
         super(message);
+        const { outage_since: outageSince, reductions, accept } = details;
         Object.assign(this, { status, code, outageSince, reductions, accept });
+
+        /* Versions 0.2 and 0.3 name the parameter only in their message. */
+        if (status === 400)
+            this.unknownParameter =
+                details.unknown_parameter ?? /no parameter '(\w+)'/.exec(message)?.[1];
     }
 }
 
@@ -119,7 +125,7 @@ export async function requestIf(subject, shown, method, url, body, sender = requ
     try {
         return await sender(method, url + condition, body);
     } catch (error) {
-        if (error.status !== 414 && !error.message.includes("no parameter 'expect'"))
+        if (error.status !== 414 && error.unknownParameter !== "expect")
             throw error;
     }
     await readAgain(subject, JSON.parse(ascii));

@@ -201,4 +201,7 @@ json_t *health_sort(json_t *array);
  * collector_refresh(COLLECT_METRICS) first. */
 char *metrics_describe(const struct health_input *in);
 
+/* Returns the first step for a daemon that does not answer. */
+struct advice health_advice_to_check(const struct node *daemon);
+
 #endif

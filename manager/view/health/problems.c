@@ -207,11 +207,15 @@ static void link_to_silence(struct problems *p, json_t *problem)
 
     /* A host that waits for the others has lost nothing, and its advice names the next step. */
     json_t *cause = is_linked ? find_cause(p, problem) : NULL;
-    if (cause && !json_text_is(cause, "code", "host_closed") &&
-        !strstr(json_text(cause, "advice"), json_text(silence, "way_out")))
-        json_object_set_new(
-            cause, "advice",
-            json_sprintf("%s%s", json_text(cause, "advice"), json_text(silence, "way_out")));
+    const char *way_out = json_text(silence, "way_out");
+    if (!cause || !*way_out || json_text_is(cause, "code", "host_closed"))
+        return;
+
+    /* Many problems can have the same cause, and its advice needs only one way out. */
+    if (!json_flag(cause, "has_way_out"))
+        json_object_set_new(cause, "advice",
+                            json_sprintf("%s%s", json_text(cause, "advice"), way_out));
+    json_put_flag(cause, "has_way_out", true);
 }
 
 static bool is_error(const json_t *problem)
@@ -255,6 +259,7 @@ json_t *problems_finish(struct problems *p)
             add_effect(effects, cause, problem);
         name_volumes(problem);
         json_object_del(problem, "silence");
+        json_object_del(problem, "has_way_out");
         json_object_del(problem, "last_id");
         json_object_del(problem, "parts");
     }

@@ -215,6 +215,14 @@ const char *health_silence_cause(const struct health_input *in, const struct inv
     return drive ? drive : n->why.text;
 }
 
+struct advice health_advice_to_check(const struct node *daemon)
+{
+    const char *program = daemon->role == ROLE_FRONTEND  ? "qbd-nbdserver"
+                          : daemon->role == ROLE_MANAGER ? "qbd-manager"
+                                                         : "qbd-replica";
+    return advice_format("Check %s on %s, and the network.", program, daemon->host);
+}
+
 static struct advice advice_for_disk(const struct health_input *in,
                                      const struct inventory_node *disk)
 {
@@ -228,7 +236,7 @@ static struct advice advice_for_disk(const struct health_input *in,
             ? advice_format("Read the kernel log on %s. If you can repair the drive or its file "
                             "system, run `qbd cluster start` there afterward.",
                             host)
-            : advice_format("Check qbd-replica on %s, and the network.", host);
+            : health_advice_to_check(&disk->node);
 
     /* A rebuild cannot finish before the obstacle is removed, so it is the last step. */
     struct plan_outlook o = outlook_of(in, disk);
@@ -262,11 +270,9 @@ static void add_closed_host(const struct inventory_node *n, struct problems *p)
     problems_add(p, HEALTH_WARNING, "host_closed", n->node.host, advice.s, "%s", n->why.text);
 }
 
-static struct advice advice_for_daemon(const struct health_input *in, const char *host,
-                                       const char *program)
+static struct advice advice_for_daemon(const struct health_input *in, const struct node *daemon)
 {
-    struct advice native = advice_format("Check %s on %s, and the network.", program, host);
-    return health_advice_for_daemons(in, host, native.s);
+    return health_advice_for_daemons(in, daemon->host, health_advice_to_check(daemon).s);
 }
 
 void health_check_silence(const struct health_input *in, const struct inventory_node *n,
@@ -285,13 +291,11 @@ void health_check_silence(const struct health_input *in, const struct inventory_
         problems_add(p, HEALTH_WARNING, "host_down", host, advice_for_host(in, host).s,
                      "this host %s: %s", state.s, why);
     else if (n->node.role == ROLE_FRONTEND)
-        problems_add(p, HEALTH_WARNING, "frontend_silent", name,
-                     advice_for_daemon(in, host, "qbd-nbdserver").s, "this front end %s: %s",
-                     state.s, why);
+        problems_add(p, HEALTH_WARNING, "frontend_silent", name, advice_for_daemon(in, &n->node).s,
+                     "this front end %s: %s", state.s, why);
     else if (n->node.role == ROLE_MANAGER)
-        problems_add(p, HEALTH_WARNING, "manager_down", name,
-                     advice_for_daemon(in, host, "qbd-manager").s, "this manager %s: %s", state.s,
-                     why);
+        problems_add(p, HEALTH_WARNING, "manager_down", name, advice_for_daemon(in, &n->node).s,
+                     "this manager %s: %s", state.s, why);
     else if (disk_marks(in, n).gone)
         problems_add(p, HEALTH_WARNING, "disk_gone", name, advice_for_disk(in, n).s,
                      "this disk has been gone for %s, and is not removed yet: %s", silence.s, why);

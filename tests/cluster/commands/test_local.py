@@ -91,6 +91,14 @@ def processes(t, c, uri):
         c.component("replica-2")["state"] == "stopped",
         "nothing is restarted behind the user's back",
     )
+
+    def advises_the_local_command():
+        problems = json.loads(c.tool("status", "--json").stdout)["problems"]
+        advice = [p["advice"] for p in problems if p["code"] == "disk_down"]
+        require(advice and advice[0].startswith("Run `qbd local restart replica-2"), problems)
+        require("Check qbd-replica" not in advice[0], advice)
+
+    eventually(advises_the_local_command)
     # A pid file that names somebody else's process is not believed.
     innocent = t.popen(["sleep", "600"])
     path = os.path.join(c.dir, "run", "replica-2.pid")

@@ -421,6 +421,19 @@ TEST(data_is_received_into_the_owners_buffer)
     free(bytes);
 }
 
+TEST(a_refusal_carries_its_code)
+{
+    struct mock k;
+    struct wire_header h;
+    mock_start(&k);
+    wire_peer_refuse_with(&k.peer, 2, "a reason");
+    memcpy(&h, k.out, sizeof h);
+    assert_null(wire_check_header(&h));
+    assert_int_equal(h.ballot_round, 2);
+    wire_peer_close(&k.peer);
+    mock_end(&k, 0);
+}
+
 TEST(a_refusal_says_why)
 {
     struct mock k;

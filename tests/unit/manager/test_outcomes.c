@@ -240,4 +240,11 @@ TEST(a_waiting_shrink_is_withdrawn)
     expect_data_up_to(8);
 }
 
+TEST(an_unknown_parameter_is_named_for_programs)
+{
+    const json_t *reply = ask_manager(leader(), about_db("GET", "?color=red"));
+    assert_string_equal(code_of(reply), "invalid");
+    assert_string_equal(json_text(json_object_get(reply, "error"), "unknown_parameter"), "color");
+}
+
 EACH_TEST(WITH(rig_setup_wide, rig_teardown));

@@ -53,8 +53,10 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     wrong = wire_decode(c->arena, &h, c->body, ret);
     if (wrong)
         return why_set(why, "invalid reply: %s", wrong);
-    if (ret->type == MSG_REFUSED)
+    if (ret->type == MSG_REFUSED) {
+        c->refusal = refusal_code_of(ret);
         return why_set(why, "refused: %.255s", ret->u.refused.reason);
+    }
     return 0;
 }
 

@@ -11,6 +11,7 @@
 
 #include "base/proto/msg.h"
 #include "base/rpc/book.h"
+#include "base/rpc/refusal.h"
 #include "tools/lib/admin/stream.h"
 
 #include <jansson.h>
@@ -27,6 +28,7 @@ struct client {
      * it by sending its reply slowly.
      */
     uint64_t until_ms;
+    enum refusal_code refusal; /* Of the last REFUSED. It stays valid after client_close(). */
 };
 
 /*

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
+#include "manager/view/health/health.h"
 #include "tools/lib/admin/report.h"
 #include "tools/lib/common/process.h"
 #include "tools/qbd/manage/output.h"
@@ -39,16 +40,44 @@ static bool is_paused(const struct cluster_handle *c, const char *name)
     return process_find(path).state == PROCESS_PAUSED;
 }
 
+/* Returns true if the problem, or else its cause, is the silence of one daemon. */
+static bool find_silent_daemon(const struct cluster_handle *c, const json_t *problem,
+                               struct node *ret)
+{
+    static const char *const codes[] = {"disk_down", "disk_gone", "frontend_silent",
+                                        "manager_down"};
+    const json_t *cause = json_object_get(problem, "cause");
+    const json_t *root = cause ? cause : problem;
+    for (size_t i = 0; i < ARRAY_LEN(codes); i++)
+        if (json_text_is(root, "code", codes[i]))
+            return book_find_name(c->book, json_text(root, "subject"), ret);
+    return false;
+}
+
 /* The manager does not know that `qbd local` runs the daemons. */
+static struct why local_advice(const struct cluster_handle *c, const struct node *daemon,
+                               const char *advice)
+{
+    /* The command takes the place of the general first step. Any other advice stays whole. */
+    struct advice general = health_advice_to_check(daemon);
+    if (strncmp(advice, general.s, strlen(general.s)) == 0)
+        advice += strlen(general.s);
+    advice += strspn(advice, " ");
+
+    struct why local;
+    why_set(&local, "Run `qbd local %s %s`.%s%s", is_paused(c, daemon->name) ? "resume" : "restart",
+            daemon->name, *advice ? " " : "", advice);
+    return local;
+}
+
 static void adapt_advice(const struct cluster_handle *c, json_t *problem)
 {
-    const char *advice = json_text_or(problem, "advice", ""), *rest = strstr(advice, "network.");
-    const char *name = json_text_or(problem, "subject", "");
-    char local[WHY_MAX];
-    if (c->local && rest && strstr(advice, "Check qbd-") == advice) {
-        snprintf(local, sizeof local, "Run `qbd local %s %s`.%s",
-                 is_paused(c, name) ? "resume" : "restart", name, rest + strlen("network."));
-        advice = local;
+    const char *advice = json_text_or(problem, "advice", "");
+    struct node daemon;
+    struct why local;
+    if (c->local && find_silent_daemon(c, problem, &daemon)) {
+        local = local_advice(c, &daemon, advice);
+        advice = local.text;
     }
     json_object_set_new(problem, "advice", with_option(advice, c->option));
 }

@@ -72,8 +72,8 @@ json_t *verb_call_if(struct invocation *in, struct basis basis, const char *meth
     json_array_append_new(in->replies, body);
     if (add_condition(plain, basis.expected, conditional)) {
         json_t *reply = verb_call(in, method, json_incref(body), "%s", conditional);
-        /* A leader of version 0.2 refuses the condition with these words. */
-        if (in->cluster.api.status != 400 || !strstr(in->why.text, "no parameter 'expect'"))
+        /* A leader of version 0.2 refuses the condition. */
+        if (!api_client_lacks_parameter(&in->cluster.api, "expect"))
             return reply;
     }
     return read_again(in, &basis) < 0 ? NULL

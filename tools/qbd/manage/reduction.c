@@ -116,7 +116,7 @@ static json_t *send_attempt(struct invocation *in, const struct attempt *a, cons
 
 static bool leader_is_older(const struct invocation *in)
 {
-    return in->cluster.api.status == 400 && strstr(in->why.text, "no parameter 'accept'");
+    return api_client_lacks_parameter(&in->cluster.api, "accept");
 }
 
 json_t *reduction_call(struct invocation *in, const struct reduction_options *options,

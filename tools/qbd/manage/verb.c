@@ -399,7 +399,7 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
         why_append(&in->why, "the change may still take effect");
     else if (strcmp(in->cluster.api.code, "no_leader") == 0 && in->cluster.api.status == 0)
         why_append(&in->why, "run qbd status%s to see why", in->cluster.option);
-    else if (changes && !strstr(in->why.text, "nothing was changed"))
+    else if (changes)
         why_append(&in->why, "nothing was changed");
     return reply;
 }

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks the directory of a disk, or a directory that is to become one. It tries the operations of
  * a replica on a file without a name, which disappears even if the process is killed. */
-#include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
@@ -192,11 +191,11 @@ static void check_capacity(const struct examination *e, const struct place *p)
                 units_size(label.limit_bytes).s, units_size(total).s);
 }
 
-/* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
+/* This is the check of qbd disk add. Its reasons name their own remedy. */
 static void check_contents(const struct examination *e, const struct place *p)
 {
     struct new_disks disk = {.dir = {p->topic.subject}, .n = 1};
-    struct why why, advice = {"Check the directory and the files of this host."};
+    struct why why;
     if (nodes_check_disks(&e->host, &disk, &why) == 0) {
         if (disk.drive[0].state != DRIVE_NONE)
             finding_ok(p->topic, "%s %s", p->topic.subject,
@@ -205,12 +204,8 @@ static void check_contents(const struct examination *e, const struct place *p)
                            : "is a drive that this host has formatted");
         return;
     }
-    char *remedy = strstr(why.text, "; ");
-    if (remedy) {
-        *remedy = '\0';
-        why_set(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
-    }
-    finding_add(p->topic, SEVERITY_ERROR, advice.text, "%s", why.text);
+    finding_add(p->topic, SEVERITY_ERROR, "Correct that, or choose another directory or drive.",
+                "%s", why.text);
 }
 
 /* Returns true if every path from this directory of sysfs down to a drive passes dm-crypt. */

@@ -48,6 +48,7 @@ struct attempt {
     enum outcome outcome;
     bool was_prompt; /* It has answered in the first half of its time. */
     struct why why;
+    enum refusal_code refusal;
     unsigned route_mtu, round_trip_us; /* Both are 0 for a unix socket. */
     char version[NAME_MAX_BYTES];      /* "" unless the daemon has told it. */
     pid_t pid;
@@ -62,14 +63,17 @@ static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
     const struct node *n = &a->port->node;
     struct client c = {.stream = *s, .target = n->identity, .until_ms = until_ms};
     struct msg probe = {.type = MSG_PROBE, .cookie = 2, .target = n->identity}, ack;
-    if (client_greet(&c, n->address, a->port->examination->cluster->book, &a->why) < 0)
+    if (client_greet(&c, n->address, a->port->examination->cluster->book, &a->why) < 0) {
+        a->refusal = c.refusal;
         return -1;
+    }
     json_auto_t *status = client_ask_status(&c, 0, &a->why);
     int err = status ? 0 : -1;
     TEXT_SET(a->version, json_text_or(status, "version", ""));
     a->pid = (pid_t)json_number_or(status, "pid", 0);
     if (!err && n->role == ROLE_REPLICA)
         err = client_continue(&c, &probe, MSG_PROBE_ACK, &ack, &a->why);
+    a->refusal = c.refusal;
     client_close(&c);
     return err;
 }
@@ -262,8 +266,7 @@ static void report_failures(const struct visit *v)
                     "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
         return;
     }
-    if (v->first->outcome == FAILED && strstr(v->first->why.text, "refused: ") &&
-        strstr(v->first->why.text, "its host was removed")) {
+    if (v->first->outcome == FAILED && v->first->refusal == REFUSAL_HOST_REMOVED) {
         finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
                     "%s refuses this host, which was removed from the cluster or replaced",

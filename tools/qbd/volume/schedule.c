@@ -180,7 +180,7 @@ int schedule_follow_template(struct invocation *in, const char *volume, const ch
 
     json_t *reply = reduction_call(in, &(struct reduction_options){.names_nothing = true}, "PUT",
                                    NULL, "/v1/volumes/%s/schedule?template=%s", id, template);
-    if (!reply && strstr(in->why.text, "no parameter 'template'"))
+    if (!reply && api_client_lacks_parameter(&in->cluster.api, "template"))
         return why_set(&in->why,
                        "%s cannot follow a template, because the leading manager is older than "
                        "version 0.4; upgrade the managers; nothing was changed",
