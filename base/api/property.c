@@ -240,6 +240,9 @@ static json_t *load(const struct property *p, const struct label *label)
 
 static void store(const struct property *p, const json_t *value, struct label *label)
 {
+    /* A daemon of a lower level then leaves the volume alone, and does not take it for damaged. */
+    label->level = (uint8_t)max_u64(label->level, p->level);
+
     if (p->label_flag) {
         label->flags &= (uint8_t)~p->label_flag;
         label->flags |= json_is_true(value) ? p->label_flag : 0;
@@ -264,8 +267,9 @@ void property_inherit_all(const struct label *origin, struct label *clone)
     for_each_property(p) {
         if (!is_in_label(p) || !(p->traits & PROPERTY_INHERITED))
             continue;
-        json_auto_t *value = load(p, origin);
-        store(p, value, clone);
+        json_auto_t *value = load(p, origin), *present = load(p, clone);
+        if (!json_equal(value, present))
+            store(p, value, clone);
     }
 }
 
