@@ -8,6 +8,7 @@
 
 #include "base/io/error.h"
 #include "base/api/manager_curl.h"
+#include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/lib/admin/printable.h"
