@@ -199,7 +199,7 @@ TEST(a_text_is_parsed_by_its_type)
 
 /* ---- the manager ---- */
 
-static void expect_value(const json_t *volume, const struct property *p, const char *text)
+static void expect_shown(const json_t *volume, const struct property *p, const char *text)
 {
     json_auto_t *expected = json_loads(text, JSON_DECODE_ANY, NULL);
     if (!json_equal(json_object_get(volume, p->member), expected))
@@ -210,18 +210,18 @@ static void check_life_of(const struct property *p, const char *value, const cha
 {
     unsigned row = (unsigned)(p - property_table);
     if (p->traits & PROPERTY_AT_CREATION)
-        expect_value(ask("POST /v1/volumes {'name':'new%u','size_bytes':4096,'%s':%s}", row,
+        expect_shown(ask("POST /v1/volumes {'name':'new%u','size_bytes':4096,'%s':%s}", row,
                          p->member, value),
                      p, value);
     if (!(p->traits & PROPERTY_CHANGES))
         return;
 
-    expect_value(ask("PATCH /v1/volumes/%" PRIu64 " {'%s':%s}", db, p->member, value), p, value);
+    expect_shown(ask("PATCH /v1/volumes/%" PRIu64 " {'%s':%s}", db, p->member, value), p, value);
     const json_t *clone =
         ask("POST /v1/volumes {'name':'clone%u','from':{'volume_id':'%" PRIu64 "','snapshot':'s'}}",
             row, db);
-    expect_value(clone, p, p->traits & PROPERTY_INHERITED ? value : standard);
-    expect_value(ask("PATCH /v1/volumes/%" PRIu64 " {'%s':%s}", db, p->member, standard), p,
+    expect_shown(clone, p, p->traits & PROPERTY_INHERITED ? value : standard);
+    expect_shown(ask("PATCH /v1/volumes/%" PRIu64 " {'%s':%s}", db, p->member, standard), p,
                  standard);
 }
 
