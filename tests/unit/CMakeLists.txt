@@ -34,9 +34,9 @@ function(unit_tests folder)
   set(unlisted ${unlisted} PARENT_SCOPE)
 endfunction()
 
-unit_tests(base refusal sizing uring_conn uring_threads tls* USES qbd_base)
+unit_tests(base sizing uring_conn uring_threads tls* USES qbd_base)
 unit_tests(base discovery gate parse USES qbd_sim)
-unit_tests(base/rpc rpc USES qbd_sim)
+unit_tests(base/rpc refusal rpc USES qbd_sim)
 add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
 unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
