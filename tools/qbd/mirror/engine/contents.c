@@ -91,7 +91,7 @@ int run_delete_rows(struct run *r, const struct run_volume *v, enum side side, c
     for (size_t i = json_array_size(rows); i-- > first;) {
         const char *id = run_id_at(rows, i);
         if (strcmp(id, r->newest) != 0 && strcmp(id, v->base) != 0 &&
-            !run_call(r, side, "delete", json_pack("{ss ss}", "volume", v->name, "snapshot", id),
+            !run_post(r, side, "delete", json_pack("{ss ss}", "volume", v->name, "snapshot", id),
                       why))
             return -1;
     }

@@ -3,7 +3,7 @@
 #include "base/util/text.h"
 #include "tools/qbd/mirror/engine/run_internal.h"
 
-json_t *run_call(struct run *r, enum side side, const char *name, json_t *body, struct why *why)
+json_t *run_post(struct run *r, enum side side, const char *name, json_t *body, struct why *why)
 {
     json_t *reply = run_send(r, side, 0, name, body, why);
     json_array_append_new(r->replies, reply);
@@ -14,7 +14,7 @@ int run_change(struct run *r, struct run_volume *v, const char *name, const char
                struct why *why)
 {
     json_t *reply =
-        run_call(r, HERE, name,
+        run_post(r, HERE, name,
                  json_pack("{ss ss ss sI}", "volume", v->name, "token", v->token, "snapshot",
                            snapshot, "size_bytes", (json_int_t)v->size_blocks * BLOCK_SIZE),
                  why);
@@ -122,7 +122,7 @@ void run_select_volumes(struct run *r, bool (*takes_part)(const struct run_volum
 
 int run_list_here(struct run *r, struct why *why)
 {
-    json_t *listing = run_call(r, HERE, "list", json_object(), why), *id;
+    json_t *listing = run_post(r, HERE, "list", json_object(), why), *id;
     const char *name;
     if (!listing)
         return -1;
@@ -162,7 +162,7 @@ static const char *find_base(const struct run *r, const struct run_volume *v)
 int run_ask_for_listing(struct run *r, struct why *why)
 {
     r->listing[THERE] =
-        run_call(r, THERE, "list",
+        run_post(r, THERE, "list",
                  json_pack("{sb}", "is_primary", run_count_role(r, HERE, MIRROR_PRIMARY) > 0), why);
     for_each_volume(v, r)
         v->at[THERE] = json_object_get(json_object_get(r->listing[THERE], "volumes"), v->name);
@@ -227,7 +227,7 @@ int run_list_offered(struct run *r, struct why *why)
         if (v->at[THERE])
             json_array_append_new(remaining, json_string(v->name));
     if (json_array_size(remaining) < json_object_size(json_object_get(r->record, "volumes")) &&
-        !run_call(r, HERE, "pause",
+        !run_post(r, HERE, "pause",
                   json_pack("{sO sO*}", "remaining", remaining, "deleted",
                             json_object_get(r->listing[THERE], "deleted")),
                   why))

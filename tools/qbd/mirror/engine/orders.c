@@ -14,7 +14,7 @@ int run_demote(struct run *r, struct why *why)
         return 0;
     /* Only the holders know the connected clients. A refusal must come before the first change. */
     for_each_volume(v, r)
-        if (!run_call(r, HERE, "demote",
+        if (!run_post(r, HERE, "demote",
                       json_pack("{ss ss ss sb}", "volume", v->name, "token", v->token, "snapshot",
                                 id, "dry_run", true),
                       why))
@@ -30,7 +30,7 @@ int run_demote(struct run *r, struct why *why)
  * hand-over prevents that from now on, and the listing shows whether it has happened before. */
 static int check_still_demoted(struct run *r, struct why *why)
 {
-    if (!run_call(r, THERE, "hand-over", json_object(), why) || run_list_there(r, why) < 0)
+    if (!run_post(r, THERE, "hand-over", json_object(), why) || run_list_there(r, why) < 0)
         return why_append(why, "if that site is lost, use --force");
     for_each_volume(v, r)
         if (!run_has_role(v, THERE, MIRROR_DEMOTED) ||

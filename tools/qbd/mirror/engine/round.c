@@ -15,7 +15,7 @@ int run_create_secondaries(struct run *r, struct why *why)
         json_object_set(body, "erasure", json_object_get(r->record, "erasure"));
         json_put_count(body, "size_bytes", json_count(v->at[THERE], "size_blocks") * BLOCK_SIZE);
         json_put_count(body, "sector_size_bytes", json_count(v->at[THERE], "sector_bytes"));
-        if (!run_call(r, HERE, "create", body, why))
+        if (!run_post(r, HERE, "create", body, why))
             return -1;
         has_created = true;
     }
@@ -39,7 +39,7 @@ static int record_lost(struct run *r, struct run_volume *v, json_t *ranges, stru
         return 0;
     v->recorded = ranges;
     json_t *body = json_pack("{ss sO}", "volume", v->name, "ranges", ranges);
-    return run_call(r, HERE, "lost", body, why) ? 0 : -1;
+    return run_post(r, HERE, "lost", body, why) ? 0 : -1;
 }
 
 /* Y16: until all volumes have ended the round, the ranges of both snapshots are recorded. */
@@ -106,7 +106,7 @@ static int finish_volume(struct run *r, struct run_volume *v, const char *source
     /* Only a crash interrupts the trims, and that would leave no report. */
     if (trimmed_bytes > 0 && run_is_established(v)) {
         run_count_undo(r, "trimmed", trimmed_bytes);
-        if (!run_call(r, HERE, "report", json_pack("{sO}", "memory", r->memory), why))
+        if (!run_post(r, HERE, "report", json_pack("{sO}", "memory", r->memory), why))
             return -1;
     }
 
@@ -193,7 +193,7 @@ int run_round(struct run *r, struct why *why)
     bool is_primary = run_has_role(r->volume, THERE, MIRROR_PRIMARY);
     uint64_t recoveries = run_count_recoveries(r, THERE);
     if (run_delete_partial_snapshots(r, why) < 0 ||
-        !run_call(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
+        !run_post(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         run_keep_diverged(r, why) < 0)
         return -1;
     /* Complete volumes stay so if either site refuses the round, so their backups continue. */
@@ -201,7 +201,7 @@ int run_round(struct run *r, struct why *why)
     if (change_all(r, begins_late ? "fence" : "begin", why) < 0 || run_tidy(r, why) < 0)
         return -1;
     if (is_primary) {
-        const json_t *taken = run_call(r, THERE, "snapshot", json_object(), why);
+        const json_t *taken = run_post(r, THERE, "snapshot", json_object(), why);
         if (!taken || run_list_there(r, why) < 0)
             return -1;
         if (run_count_recoveries(r, THERE) != recoveries)
@@ -226,9 +226,9 @@ int run_report_round(struct run *r, const uint64_t synced_ms[2], struct why *why
     json_put_count(body, "synced_ms", synced_ms[HERE]);
     json_t *local = json_copy(body);
     json_object_set_new(local, "current", json_copy(r->names));
-    if (!run_call(r, HERE, "report", local, why))
+    if (!run_post(r, HERE, "report", local, why))
         return -1;
     json_put_count(body, "synced_ms", synced_ms[THERE]);
-    run_call(r, THERE, "report", json_copy(body), &ignored);
+    run_post(r, THERE, "report", json_copy(body), &ignored);
     return 0;
 }

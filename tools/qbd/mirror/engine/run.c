@@ -18,7 +18,7 @@ static int report_end(struct run *r, int err, struct why *why)
     if (err && r->listing[THERE] && run_count_role(r, HERE, MIRROR_PRIMARY) == 0 &&
         !*json_text(r->record, "order")) {
         json_put_count(body, "every_s", json_count(r->listing[HERE], "every_s"));
-        run_call(r, THERE, "report", json_copy(body), &second);
+        run_post(r, THERE, "report", json_copy(body), &second);
     }
     if (r->record)
         json_object_set(body, "memory", r->memory);
@@ -27,7 +27,7 @@ static int report_end(struct run *r, int err, struct why *why)
         json_object_set_new(body, "managers",
                             json_sprintf("%.1024s", json_text(r->listing[THERE], "managers")));
     }
-    return run_call(r, HERE, "end", body, err ? &second : why) ? err : -1;
+    return run_post(r, HERE, "end", body, err ? &second : why) ? err : -1;
 }
 
 int mirror_run(struct mirror_io *io, const char *id, struct why *why)

@@ -118,7 +118,7 @@ MUST_USE int space_admit_blocks(struct run *r, struct run_volume *v, uint64_t by
 /* ---- listing.c ---- */
 
 /* The run owns the reply. */
-json_t *run_call(struct run *r, enum side side, const char *name, json_t *body, struct why *why);
+json_t *run_post(struct run *r, enum side side, const char *name, json_t *body, struct why *why);
 int run_change(struct run *r, struct run_volume *v, const char *name, const char *snapshot,
                struct why *why);
 bool run_has_role(const struct run_volume *v, enum side side, enum mirror_role role);

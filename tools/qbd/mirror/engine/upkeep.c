@@ -129,7 +129,7 @@ int run_verify_slice(struct run *r, struct why *why)
                                     " blocks; the next round compares and repairs all blocks, but "
                                     "older snapshots keep the difference",
                                     v->name, json_text(r->record, "site"), (uint64_t)t.n_different);
-        return run_call(r, HERE, "report",
+        return run_post(r, HERE, "report",
                         json_pack("{so sO}", "difference", text, "memory", r->memory), why)
                    ? 0
                    : -1;
