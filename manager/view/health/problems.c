@@ -211,11 +211,15 @@ static void link_to_silence(struct problems *p, json_t *problem)
     if (!cause || !*way_out || json_text_is(cause, "code", "host_closed"))
         return;
 
-    /* Many problems can have the same cause, and its advice needs only one way out. */
-    if (!json_flag(cause, "has_way_out"))
-        json_object_set_new(cause, "advice",
-                            json_sprintf("%s%s", json_text(cause, "advice"), way_out));
-    json_put_flag(cause, "has_way_out", true);
+    /* Many problems can have the same cause, and its advice needs each way out only once. */
+    if (!json_object_get(cause, "ways_out"))
+        json_object_set_new(cause, "ways_out", json_array());
+    json_t *added = json_object_get(cause, "ways_out");
+    if (json_has_text(added, way_out))
+        return;
+
+    json_array_append_new(added, json_string(way_out));
+    json_object_set_new(cause, "advice", json_sprintf("%s%s", json_text(cause, "advice"), way_out));
 }
 
 static bool is_error(const json_t *problem)
@@ -259,7 +263,7 @@ json_t *problems_finish(struct problems *p)
             add_effect(effects, cause, problem);
         name_volumes(problem);
         json_object_del(problem, "silence");
-        json_object_del(problem, "has_way_out");
+        json_object_del(problem, "ways_out");
         json_object_del(problem, "last_id");
         json_object_del(problem, "parts");
     }
