@@ -92,7 +92,7 @@ static bool label_is_valid(const struct label *l)
         return true;
 
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
-                           LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;
+                           LABEL_SMALL_SECTORS | LABEL_SETTABLE_FLAGS | LABEL_ADMITS_ATTACHED;
     if (l->flags & ~known_flags)
         return false;
 

@@ -36,7 +36,7 @@ endfunction()
 
 unit_tests(base sizing uring_conn uring_threads tls* USES qbd_base)
 unit_tests(base discovery gate parse USES qbd_sim)
-unit_tests(base/rpc rpc USES qbd_sim)
+unit_tests(base/rpc refusal rpc USES qbd_sim)
 add_test(NAME sim/load_discovery COMMAND test_gate *_little_traffic)
 set_tests_properties(sim/load_discovery PROPERTIES LABELS sim TIMEOUT ${timeout_s})
 unit_tests(base buf crc32c entry error fair_queue hash log send_window spin table timer uring*
@@ -97,6 +97,8 @@ foreach(name mirror mirror_faults mirror_lists mirror_orders mirror_space mirror
 endforeach()
 unit_tests(manager/mirror site_steps USES mirror_rig)
 target_compile_definitions(test_site_steps PRIVATE QBD_COMPAT="${CMAKE_SOURCE_DIR}/tests/compat")
+unit_tests(manager properties USES cluster_rig)
+target_compile_definitions(test_properties PRIVATE QBD_SOURCE="${CMAKE_SOURCE_DIR}")
 unit_tests(manager site together turns USES cluster_rig)
 unit_tests(manager revocation USES qbd_http cluster_rig)
 unit_tests(manager claims rehearsals USES cluster_rig)

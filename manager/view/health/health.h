@@ -10,8 +10,8 @@
 #define QBD_MANAGER_VIEW_HEALTH_HEALTH_H
 
 #include "base/proto/table.h"
+#include "manager/view/health/disk_judgment.h"
 #include "manager/view/health/host_record.h"
-#include "manager/view/health/judgment.h"
 #include "manager/view/health/problems.h"
 
 /* A live volume of the catalog that no disk reports. */
@@ -202,5 +202,8 @@ json_t *health_sort(json_t *array);
 /* Returns the metrics in the text format of Prometheus. The caller frees the text. Call
  * collector_refresh(COLLECT_METRICS) first. */
 char *metrics_describe(const struct health_input *in);
+
+/* Returns the first step for a daemon that does not answer. */
+struct advice health_advice_to_check(const struct node *daemon);
 
 #endif
