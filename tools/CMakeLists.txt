@@ -15,7 +15,7 @@ pkg_check_modules(UTIL_LINUX REQUIRED IMPORTED_TARGET blkid mount)
 find_package(Threads REQUIRED)
 
 # qbd and qbd-csi share these folders.
-library(qbd_tools_lib lib/* device/* device USES qbd_view
+library(qbd_tools_lib lib/* device/* device USES qbd_analysis
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX Threads::Threads m)
 library(qbd_tools qbd/* qbd/*/engine USES qbd_tools_lib)

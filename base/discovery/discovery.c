@@ -3,7 +3,7 @@
  *
  * Invariants:
  * - An answer counts for the host of the key that has sent it, whichever daemon was called.
- * - While the gate is not open, a peer's records reach the book only through round_decide(), or
+ * - While the gate is not open, a peer's records reach the book only through book_poll_decide(), or
  * from a daemon of the own host that already serves.
  * - A poll asks every host anew, and ends early only if each has answered or failed. */
 #include "base/discovery/discovery.h"
@@ -11,7 +11,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/discovery/round.h"
+#include "base/discovery/book_poll.h"
 #include "base/log/log.h"
 #include "base/util/must.h"
 
@@ -22,7 +22,7 @@
 #define CYCLES_PER_RANDOM_PEER 15u /* While a manager answers. Otherwise every cycle has one. */
 #define RETRY_NS (5 * NS_PER_S)    /* After a new connection has failed. */
 #define NEXT_DAEMON_NS (500 * NS_PER_MS) /* A hung daemon must not make its host look silent. */
-#define POLL_LIMIT_NS (ROUND_LIMIT_MS * NS_PER_MS)
+#define POLL_LIMIT_NS (BOOK_POLL_LIMIT_MS * NS_PER_MS)
 #define PAUSE_STEP_NS (50 * NS_PER_MS) /* The pause between two polls grows by this time. */
 #define PAUSE_STEPS 20u                /* Or one step for each host, if that is more. */
 /* An overloaded host may answer after the end of its poll. The next polls use that answer. */
@@ -30,7 +30,7 @@
 
 /* The state that discovery keeps for the daemon with the same index in the book. */
 struct known_daemon {
-    struct round_host *host; /* Or NULL. */
+    struct book_poll_host *host; /* Or NULL. */
     /* The digests of both books after the last exchange. They differ while an address is a hint. */
     uint64_t own_digest, its_digest;
 };
@@ -68,7 +68,7 @@ struct discovery {
     struct list contacts;
 
     uint64_t book_digest; /* The next four fields belong to the book with this digest. */
-    struct round poll;
+    struct book_poll poll;
     struct inquiry *inquiries;
     struct known_daemon *daemons;
     uint32_t n_daemons;
@@ -114,12 +114,12 @@ static bool is_peer(const struct discovery *d, const struct node *n)
            !uuid_equal(&n->identity, &d->self.identity);
 }
 
-static struct inquiry *inquiry_of(const struct discovery *d, const struct round_host *h)
+static struct inquiry *inquiry_of(const struct discovery *d, const struct book_poll_host *h)
 {
     return &d->inquiries[h - d->poll.host];
 }
 
-static void forget_answer(struct round_host *h)
+static void forget_answer(struct book_poll_host *h)
 {
     book_free(h->answer);
     h->answer = NULL;
@@ -129,12 +129,12 @@ static void forget_answer(struct round_host *h)
  * unless its key was removed. */
 static void list_hosts_again(struct discovery *d)
 {
-    struct round poll = round_begin(d->book, d->self.host, false);
+    struct book_poll poll = book_poll_begin(d->book, d->self.host, false);
     struct inquiry *inquiries = must_calloc(poll.n_hosts + 1, sizeof *inquiries);
     struct node key;
 
     for (uint32_t i = 0; i < poll.n_hosts; i++) {
-        struct round_host *old = round_find(&d->poll, poll.host[i].name);
+        struct book_poll_host *old = book_poll_find(&d->poll, poll.host[i].name);
         if (old && book_find(d->book, &old->key, &key) && !(key.flags & NODE_REMOVED)) {
             poll.host[i] = *old;
             old->answer = NULL;
@@ -146,7 +146,7 @@ static void list_hosts_again(struct discovery *d)
         }
     }
 
-    round_end(&d->poll);
+    book_poll_end(&d->poll);
     free(d->inquiries);
     d->poll = poll;
     d->inquiries = inquiries;
@@ -165,7 +165,7 @@ static void follow_own_book(struct discovery *d)
     uint32_t size = book_size(d->book);
     d->daemons = must_realloc(d->daemons, size * sizeof *d->daemons);
     for (d->n_daemons = 0; d->n_daemons < size && book_get(d->book, d->n_daemons, &n);) {
-        struct round_host *h = is_peer(d, &n) ? round_find(&d->poll, n.host) : NULL;
+        struct book_poll_host *h = is_peer(d, &n) ? book_poll_find(&d->poll, n.host) : NULL;
         d->daemons[d->n_daemons++] = (struct known_daemon){.host = h};
         if (h)
             inquiry_of(d, h)->n_daemons++;
@@ -287,7 +287,7 @@ static bool is_calling(const struct discovery *d, const char *host)
 
 /* Calls the host's daemons in turn until one answers. The next inquiry begins with the next daemon,
  * so that all of them are probed over time. */
-static void continue_inquiry(struct discovery *d, const struct round_host *h)
+static void continue_inquiry(struct discovery *d, const struct book_poll_host *h)
 {
     struct inquiry *q = inquiry_of(d, h);
     uint64_t now = io_now(d->reactor);
@@ -336,12 +336,12 @@ static uint32_t count_heard_since(const struct discovery *d, uint64_t since_ns)
 static void stay_open(struct discovery *d)
 {
     uint32_t n_returned = count_heard_since(d, d->waived_ns + 1);
-    if (d->waives_half && n_returned > 1 && round_is_half(&d->poll, n_returned)) {
+    if (d->waives_half && n_returned > 1 && book_poll_is_half(&d->poll, n_returned)) {
         log_info("half of the hosts answer again, so --minority has ended");
         d->waives_half = false;
     }
 
-    bool needs_others = !d->waives_half && !round_is_half(&d->poll, 1);
+    bool needs_others = !d->waives_half && !book_poll_is_half(&d->poll, 1);
     if (!needs_others)
         d->open_until_ns = io_now(d->reactor) + DISCOVERY_ISOLATION_NS;
 
@@ -349,7 +349,7 @@ static void stay_open(struct discovery *d)
     for (uint32_t i = 0; i < d->poll.n_hosts; i++) {
         uint64_t heard_ns = d->inquiries[i].heard_ns;
         if (heard_ns && heard_ns + DISCOVERY_ISOLATION_NS > d->open_until_ns &&
-            round_is_half(&d->poll, count_heard_since(d, heard_ns)))
+            book_poll_is_half(&d->poll, count_heard_since(d, heard_ns)))
             d->open_until_ns = heard_ns + DISCOVERY_ISOLATION_NS;
     }
 
@@ -479,7 +479,7 @@ static void finish_poll(struct discovery *d)
         if (io_now(d->reactor) > d->inquiries[i].heard_ns + ANSWER_LIFE_NS)
             forget_answer(&d->poll.host[i]);
 
-    if (round_decide(&d->poll, d->book, BOOK_HEARSAY, d->waives_half, &why))
+    if (book_poll_decide(&d->poll, d->book, BOOK_HEARSAY, d->waives_half, &why))
         open_gate(d);
     else
         pause_after_poll(d, &why);
@@ -564,7 +564,7 @@ static void merge_answer(struct discovery *d, const struct contact *c)
 
 /* Notes that the host has answered. While the gate is not open, it also keeps the answer for the
  * decision of the poll. */
-static void count_answer(struct discovery *d, const struct contact *c, struct round_host *h)
+static void count_answer(struct discovery *d, const struct contact *c, struct book_poll_host *h)
 {
     const struct exchange *x = &c->exchange;
     struct inquiry *q = inquiry_of(d, h);
@@ -608,7 +608,7 @@ static void on_exchanged(struct exchange *x)
 
     if (!x->error) {
         merge_answer(d, c);
-        struct round_host *h = round_find(&d->poll, x->host);
+        struct book_poll_host *h = book_poll_find(&d->poll, x->host);
         if (h && (is_open(d) || !is_stale(c)))
             count_answer(d, c, h);
         d->manager_answered |= c->purpose == CALL_MANAGER;
@@ -677,7 +677,7 @@ struct discovery *discovery_start(struct reactor *r, struct book *book, const st
     follow_own_book(d);
 
     /* Without another host, no poll is needed. */
-    if (d->poll.n_hosts == (round_find(&d->poll, self->host) ? 1 : 0))
+    if (d->poll.n_hosts == (book_poll_find(&d->poll, self->host) ? 1 : 0))
         open_gate(d);
     return d;
 }
@@ -689,7 +689,7 @@ void discovery_free(struct discovery *d)
 
     timer_cancel(d->reactor, &d->timer);
     end_contacts(d);
-    round_end(&d->poll);
+    book_poll_end(&d->poll);
     free(d->inquiries);
     free(d->daemons);
     free(d);

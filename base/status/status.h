@@ -96,7 +96,7 @@ struct daemon_status {
     struct remote_client *remote_writers, *remote_readers;
     size_t n_remote_writers, n_remote_readers;
 
-    /* Only for a manager (manager/view/inventory/reach.h): */
+    /* Only for a manager (manager/analysis/inventory/reach.h): */
     bool leads, can_lead;
     const char *leader;    /* The manager that it takes for the leader, or NULL. */
     int64_t book_digest;   /* JSON has only signed numbers. */

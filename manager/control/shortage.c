@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Applies the rules of manager/view/plan/space.h to the trash and to snapshots. It decides which
- * volume must leave the trash before its time (docs/internals/cluster.md#the-trash), and changes
- * nothing.
+/* Applies the rules of manager/analysis/plan/space.h to the trash and to snapshots. It decides
+ * which volume must leave the trash before its time (docs/internals/cluster.md#the-trash), and
+ * changes nothing.
  *
  * Invariant: a volume is chosen only if it and older entries together end a shortage, and those
  * older entries alone do not (M20). Space whose amount is unknown counts as none. */

@@ -6,9 +6,9 @@
 
 #include "manager/api/operation.h"
 
-/* ---- view.c ---- */
+/* ---- health_input.c ---- */
 
-/* The input of manager/view/health/health.h. It borrows from the manager, so it is valid only
+/* The input of manager/analysis/health/health.h. It borrows from the manager, so it is valid only
  * until the caller returns to the reactor's loop. */
 struct view {
     struct health_input in;

@@ -13,7 +13,7 @@ harness(record base/record.c USES qbd_sim)
 harness(wire_samples base/wire_samples.c USES record)
 harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_message.c
   consensus/px_node.c consensus/px_resync.c USES qbd_consensus qbd_base)
-harness(health_rig manager/health_rig.c USES qbd_view)
+harness(health_rig manager/health_rig.c USES qbd_analysis)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
 harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
 harness(cluster_rig manager/cluster_rig.c manager/rig_messages.c manager/rig_model.c

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The planner alone, on a model of a cluster (docs/internals/placement.md).
 add_library(plan_model STATIC model.c)
-target_link_libraries(plan_model PUBLIC qbd_view m)
+target_link_libraries(plan_model PUBLIC qbd_analysis m)
 
 add_executable(qbd-plan-years years.c)
 target_link_libraries(qbd-plan-years PRIVATE plan_model)

@@ -82,8 +82,8 @@ target_sources(test_reader PRIVATE
   ${CMAKE_SOURCE_DIR}/tools/nbdkit/reader.c ${CMAKE_SOURCE_DIR}/tools/nbdkit/cache.c)
 unit_tests(tools csi_format USES qbd_csi_node)
 
-unit_tests(manager/view collector USES qbd_view qbd_sim)
-unit_tests(manager/view health health_witness inventory metrics USES health_rig)
+unit_tests(manager/analysis collector USES qbd_analysis qbd_sim)
+unit_tests(manager/analysis health health_witness inventory metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
 unit_tests(manager catalog events logins records USES catalog_rig)

@@ -9,7 +9,7 @@
 #include "tests/lib/tools/backup_world.h"
 #include "tools/lib/admin/cluster.h"
 #include "tools/qbd/backup/engine/lock.h"
-#include "tools/qbd/backup/engine/survey.h"
+#include "tools/qbd/backup/engine/damage_scan.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)

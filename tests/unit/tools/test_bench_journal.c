@@ -70,20 +70,20 @@ static bool allows_write(uint64_t position, uint64_t seq)
 TEST(test_stamps, WITH(NULL, NULL))
 {
     journal_stamp_fill(block, RUN, 40960, 7);
-    struct stamp_read s = journal_stamp_look(block, RUN, 40960);
+    struct stamp_read s = journal_stamp_decode(block, RUN, 40960);
     assert_int_equal(s.kind, STAMP_OF_RUN);
     assert_int_equal(s.seq, 7);
-    assert_int_equal(journal_stamp_look(block, RUN, 45056).kind, STAMP_MISPLACED);
-    assert_int_equal(journal_stamp_look(block, RUN + 1, 40960).kind, STAMP_OTHER_RUN);
+    assert_int_equal(journal_stamp_decode(block, RUN, 45056).kind, STAMP_MISPLACED);
+    assert_int_equal(journal_stamp_decode(block, RUN + 1, 40960).kind, STAMP_OTHER_RUN);
     for (unsigned bit = 0; bit < BLOCK_SIZE * 8; bit += 61) { /* no bit can flip unnoticed */
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        assert_int_equal(journal_stamp_look(block, RUN, 40960).kind, STAMP_NONE);
+        assert_int_equal(journal_stamp_decode(block, RUN, 40960).kind, STAMP_NONE);
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);
     }
     memset(block, 0, sizeof block);
-    assert_int_equal(journal_stamp_look(block, RUN, 0).kind, STAMP_ZEROES);
+    assert_int_equal(journal_stamp_decode(block, RUN, 0).kind, STAMP_ZEROES);
     block[4095] = 1;
-    assert_int_equal(journal_stamp_look(block, RUN, 0).kind, STAMP_NONE);
+    assert_int_equal(journal_stamp_decode(block, RUN, 0).kind, STAMP_NONE);
 }
 
 TEST(test_torn_block, WITH(NULL, NULL))
@@ -92,7 +92,7 @@ TEST(test_torn_block, WITH(NULL, NULL))
     journal_stamp_fill(old, RUN, address(3), 1);
     journal_stamp_fill(block, RUN, address(3), 2);
     memcpy(block + 512, old + 512, BLOCK_SIZE - 512);
-    assert_int_equal(journal_stamp_look(block, RUN, address(3)).kind, STAMP_NONE);
+    assert_int_equal(journal_stamp_decode(block, RUN, address(3)).kind, STAMP_NONE);
 }
 
 TEST(test_never_written)

@@ -3,7 +3,7 @@
  * This file replaces the API's client. The managers' hosts are a, b and c, and a is the thief. */
 #include <stdlib.h>
 
-#include "base/discovery/round.h"
+#include "base/discovery/book_poll.h"
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
 #include "base/util/file.h"
@@ -122,10 +122,10 @@ static bool takes_invention(const char *liars)
 {
     struct book *book = first_book();
     struct node invented = key_of('x');
-    struct round_host hosts[4] = {0};
+    struct book_poll_host hosts[4] = {0};
     for (const char *letter = liars; *letter; letter++)
         hosts[*letter - 'a'].answer = books[0];
-    round_take_agreed(&(struct round){hosts, ARRAY_LEN(hosts)}, book);
+    book_poll_take_agreed(&(struct book_poll){hosts, ARRAY_LEN(hosts)}, book);
     bool has_it = book_find(book, &invented.identity, &(struct node){0});
     book_free(book);
     return has_it;

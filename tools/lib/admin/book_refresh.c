@@ -8,7 +8,7 @@
 
 #include "base/rpc/book_json.h"
 #include "base/rpc/principal.h"
-#include "base/discovery/round.h"
+#include "base/discovery/book_poll.h"
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/lib/admin/api_client.h"
@@ -18,7 +18,7 @@
 
 /* Each host has a thread, so that silent hosts do not add up their timeouts. */
 struct question {
-    struct round_host *host;
+    struct book_poll_host *host;
     const struct book *book;
     struct api_client api;
     char address[ADDRESS_MAX_BYTES]; /* The one that was tried last. */
@@ -98,15 +98,15 @@ static int ask_any_manager(struct book *book, const char *tls_dir, struct why *w
 
 static bool has_storage_hosts(const struct book *book)
 {
-    struct round round = round_begin(book, "", false);
+    struct book_poll round = book_poll_begin(book, "", false);
     bool has_any = round.n_hosts > 0;
-    round_end(&round);
+    book_poll_end(&round);
     return has_any;
 }
 
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why)
 {
-    struct round round = round_begin(book, "", true);
+    struct book_poll round = book_poll_begin(book, "", true);
     struct why cause;
     if (!has_storage_hosts(book))
         return ask_any_manager(book, tls_dir, why);
@@ -123,7 +123,7 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
     for (uint32_t i = 0; i < round.n_hosts; i++)
         ask_silent_hosts(all, round.n_hosts, round.host[i].answer);
     int err =
-        round_decide(&round, book, 0, false, &cause)
+        book_poll_decide(&round, book, 0, false, &cause)
             ? 0
             : why_set(why,
                       "this host cannot confirm its address book with the managers, because %s",
@@ -135,7 +135,7 @@ int book_refresh(struct book *book, const struct book *hints, const char *tls_di
         }
     }
     free(all);
-    round_end(&round);
+    book_poll_end(&round);
     return err;
 }
 
@@ -149,7 +149,7 @@ static struct book *read_book_of(const struct node *daemon, const struct book *k
     struct msg m = {.type = MSG_BOOK, .cookie = 1, .target = daemon->identity, .u.book = &request};
     struct msg reply;
     struct client client;
-    if (client_open(&client, daemon->address, keys, &daemon->identity, ROUND_LIMIT_MS, why) < 0)
+    if (client_open(&client, daemon->address, keys, &daemon->identity, BOOK_POLL_LIMIT_MS, why) < 0)
         return NULL;
     struct book *book = book_new(book_cluster(keys));
     bool more = true;
@@ -172,7 +172,7 @@ static void *ask_daemons_for_book(void *user)
     struct question *q = user;
     struct book *keys = book_new(book_cluster(q->book));
     struct node n;
-    uint64_t until_ms = clock_now_ms() + ROUND_LIMIT_MS;
+    uint64_t until_ms = clock_now_ms() + BOOK_POLL_LIMIT_MS;
     struct cluster_settings settings = book_settings(q->book);
     book_merge_settings(keys, &settings);
     if (book_find(q->book, &q->host->key, &n))
@@ -186,7 +186,7 @@ static void *ask_daemons_for_book(void *user)
     return NULL;
 }
 
-static void ask_all_hosts(struct round *round, const struct book *book, void *(*ask)(void *))
+static void ask_all_hosts(struct book_poll *round, const struct book *book, void *(*ask)(void *))
 {
     struct question *all = must_calloc(round->n_hosts + 1, sizeof *all);
     for (uint32_t i = 0; i < round->n_hosts; i++) {
@@ -200,13 +200,13 @@ static void ask_all_hosts(struct round *round, const struct book *book, void *(*
 int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
                             struct why *why)
 {
-    struct round round = round_begin(book, own_host, false);
+    struct book_poll round = book_poll_begin(book, own_host, false);
     struct why cause;
     if (round.n_hosts == 0)
         return 0;
     ask_all_hosts(&round, book, ask_daemons_for_book);
-    bool is_confirmed = round_decide(&round, book, 0, waives_half, &cause);
-    round_end(&round);
+    bool is_confirmed = book_poll_decide(&round, book, 0, waives_half, &cause);
+    book_poll_end(&round);
     return is_confirmed
                ? 0
                : why_set(why, "this host cannot confirm its address book, because %s", cause.text);
@@ -223,7 +223,7 @@ static void *ask_frontend_for_managers(void *user)
         book_merge(keys, &n);
     for (uint32_t cursor = 0; !q->host->answer && book_next(q->book, ROLE_FRONTEND, &cursor, &n);) {
         if (strcmp(n.host, q->host->name) != 0 ||
-            stream_open(&s, n.client_address, clock_now_ms() + ROUND_LIMIT_MS, &q->why) < 0)
+            stream_open(&s, n.client_address, clock_now_ms() + BOOK_POLL_LIMIT_MS, &q->why) < 0)
             continue;
         struct book *answer = book_new(book_cluster(q->book));
         if (client_nbd_fetch_managers(&s, keys, clock_now_ms() + ANSWER_MS, answer, &q->why) == 0)
@@ -242,10 +242,10 @@ int book_refresh_as_client(struct book *book, const struct book *hints, const ch
     if (book_refresh(book, hints, tls_dir, why) == 0)
         return 0;
     uint64_t before = book_digest(book);
-    struct round round = round_begin(book, "", false);
+    struct book_poll round = book_poll_begin(book, "", false);
     stream_use_tls(tls_dir);
     ask_all_hosts(&round, book, ask_frontend_for_managers);
-    round_take_agreed(&round, book);
-    round_end(&round);
+    book_poll_take_agreed(&round, book);
+    book_poll_end(&round);
     return book_digest(book) == before ? -1 : book_refresh(book, hints, tls_dir, why);
 }

@@ -3,7 +3,7 @@
 #include "tools/lib/admin/report.h"
 
 #include "base/util/json.h"
-#include "tools/lib/admin/survey.h"
+#include "tools/lib/admin/cluster_scan.h"
 
 /* A leader needs two timeouts of its collector if daemons hang. A saturated link adds several round
  * trips of 400 ms. */
@@ -16,8 +16,8 @@ static json_t *ask_leader(struct cluster_handle *c, const char *path, struct why
     return api_client_call(&c->api, "GET", path, NULL, why);
 }
 
-static int ask_daemons(struct cluster_handle *c, enum collector_depth depth,
-                       struct cluster_survey *s, struct why *why)
+static int ask_daemons(struct cluster_handle *c, enum collector_depth depth, struct cluster_scan *s,
+                       struct why *why)
 {
     /* The disks would refuse these credentials too, and would then look unreachable. An expiry may
      * be due to the leader's clock, though. */
@@ -28,7 +28,7 @@ static int ask_daemons(struct cluster_handle *c, enum collector_depth depth,
         return why_append(why,
                           "a client host cannot ask the disks; run the command on a storage host, "
                           "or qbd cluster reconnect ADDRESS if the managers have new addresses");
-    return cluster_survey_take(s, c->book, c->tls, depth, why);
+    return cluster_scan_take(s, c->book, c->tls, depth, why);
 }
 
 /* A leader of version 0.2 says nothing about versions, although it may be the forgotten host. */
@@ -47,19 +47,19 @@ static void note_old_leader(json_t *status)
 
 json_t *report_status(struct cluster_handle *c, struct why *why)
 {
-    struct cluster_survey s;
+    struct cluster_scan s;
     json_t *status = ask_leader(c, "/v1/status", why);
     note_old_leader(status);
     if (status || ask_daemons(c, COLLECT_HEALTH, &s, why) < 0)
         return status;
     status = health_status(&s.health);
-    cluster_survey_free(&s);
+    cluster_scan_free(&s);
     return status;
 }
 
 char *report_metrics(struct cluster_handle *c, struct why *why)
 {
-    struct cluster_survey s;
+    struct cluster_scan s;
     /* Every manager serves /metrics, but the leader knows more. The first request finds it. */
     json_auto_t *settings = ask_leader(c, "/v1/settings", why);
     json_auto_t *page = settings ? ask_leader(c, "/metrics", why) : NULL;
@@ -67,11 +67,11 @@ char *report_metrics(struct cluster_handle *c, struct why *why)
     if (text || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return text;
     text = metrics_describe(&s.health);
-    cluster_survey_free(&s);
+    cluster_scan_free(&s);
     return text;
 }
 
-static json_t *find_in_survey(const struct cluster_survey *s, const char *name, struct why *why)
+static json_t *find_in_survey(const struct cluster_scan *s, const char *name, struct why *why)
 {
     const struct inventory_group *g = NULL, *live = NULL;
     unsigned n = 0;
@@ -90,7 +90,7 @@ static json_t *find_in_survey(const struct cluster_survey *s, const char *name, 
 
 json_t *report_volume(struct cluster_handle *c, const char *name, struct why *why)
 {
-    struct cluster_survey s;
+    struct cluster_scan s;
     char path[2 * NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/volumes?name=%s", name);
     json_auto_t *found = ask_leader(c, path, why);
@@ -104,6 +104,6 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
     if (volume || c->api.status == 404 || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return volume;
     volume = find_in_survey(&s, name, why);
-    cluster_survey_free(&s);
+    cluster_scan_free(&s);
     return volume;
 }

@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "base/daemon/write_check.h"
-#include "base/discovery/round.h"
+#include "base/discovery/book_poll.h"
 #include "base/io/error.h"
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
@@ -286,12 +286,12 @@ static json_t *settle(json_t *seen, json_t *seen_before)
 
 static json_t *list_managers(const struct book *book)
 {
-    struct round round = round_begin(book, "", true);
+    struct book_poll round = book_poll_begin(book, "", true);
     json_t *keys = json_array();
     char id[37];
     for (uint32_t i = 0; i < round.n_hosts; i++)
         json_array_append_new(keys, json_string(uuid_format(&round.host[i].key, id)));
-    round_end(&round);
+    book_poll_end(&round);
     return keys;
 }
 

@@ -5,7 +5,7 @@
 #define QBD_TOOLS_QBD_BACKUP_COMMAND_INTERNAL_H
 
 #include "tools/qbd/backup/engine/backup.h"
-#include "tools/qbd/backup/engine/survey.h"
+#include "tools/qbd/backup/engine/damage_scan.h"
 #include "tools/qbd/manage/verb.h"
 
 /* The verbs whose first argument is the target, and whose second one chooses backups. */

@@ -86,7 +86,8 @@ MUST_USE int bench_run(const struct bench_options *o, struct journal *j, struct 
                        struct why *why);
 
 /* Connects to the export and fetches its properties (tools/qbd/bench/verify.c). Returns 0 or -1. */
-MUST_USE int bench_look(const struct bench_options *o, struct bench_export *ret, struct why *why);
+MUST_USE int bench_probe_export(const struct bench_options *o, struct bench_export *ret,
+                                struct why *why);
 /*
  * Describes the export's contents in `buf`, to warn the user before they are overwritten. Returns 0
  * or -1.

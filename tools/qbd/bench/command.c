@@ -246,7 +246,7 @@ static int find_uri(struct bench_arguments *a, struct why *why)
 static int fit_to_export(struct bench_options *o, struct why *why)
 {
     struct bench_export e;
-    if (bench_look(o, &e, why) < 0)
+    if (bench_probe_export(o, &e, why) < 0)
         return -1;
 
     if (o->writes && e.read_only)
@@ -332,7 +332,7 @@ static int begin_journal(const struct bench_options *o, struct journal *j, struc
         .created_s = (uint64_t)time(NULL),
     };
 
-    if (bench_look(o, &e, why) < 0)
+    if (bench_probe_export(o, &e, why) < 0)
         return -1;
     h.volume_bytes = e.size;
     if (snprintf(h.uri, sizeof h.uri, "%s", o->uri) >= (int)sizeof h.uri)

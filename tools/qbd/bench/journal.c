@@ -251,7 +251,7 @@ static bool is_zero(const uint8_t *block)
     return block[0] == 0 && memcmp(block, block + 1, BLOCK_SIZE - 1) == 0;
 }
 
-struct stamp_read journal_stamp_look(const uint8_t *block, uint64_t run, uint64_t address)
+struct stamp_read journal_stamp_decode(const uint8_t *block, uint64_t run, uint64_t address)
 {
     struct stamp_format s;
     memcpy(&s, block, sizeof s);
@@ -325,7 +325,7 @@ bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *dat
 static struct stamp_read identify(const struct journal *j, uint64_t segment, const uint8_t *data)
 {
     if (!j->h->unaligned)
-        return journal_stamp_look(data, j->h->run, journal_address(j, segment));
+        return journal_stamp_decode(data, j->h->run, journal_address(j, segment));
 
     if (journal_holds(j, segment, data, JOURNAL_ZEROES))
         return (struct stamp_read){.kind = STAMP_ZEROES};

@@ -104,6 +104,6 @@ struct stamp_read {
 
 /* Fills the block of BLOCK_SIZE bytes that belongs at `address`. */
 void journal_stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t seq);
-struct stamp_read journal_stamp_look(const uint8_t *block, uint64_t run, uint64_t address);
+struct stamp_read journal_stamp_decode(const uint8_t *block, uint64_t run, uint64_t address);
 
 #endif

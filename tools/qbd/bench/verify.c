@@ -57,7 +57,7 @@ static void close_export(struct nbd_handle *nbd)
     nbd_close(nbd);
 }
 
-int bench_look(const struct bench_options *o, struct bench_export *ret, struct why *why)
+int bench_probe_export(const struct bench_options *o, struct bench_export *ret, struct why *why)
 {
     struct nbd_handle *nbd = open_export(o, o->uri, ret, why);
     if (!nbd)

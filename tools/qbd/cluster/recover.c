@@ -7,7 +7,7 @@
 #include "base/util/uuid.h"
 #include "tools/lib/admin/cluster.h"
 #include "tools/lib/admin/recovery.h"
-#include "tools/lib/admin/survey.h"
+#include "tools/lib/admin/cluster_scan.h"
 #include "tools/lib/common/outcome.h"
 
 /* The daemons of this host add a new disk to their address books within a few seconds. */
@@ -98,14 +98,14 @@ static const struct inventory_node *find_disk_with_error(const struct inventory 
 }
 
 /* A disk that went back in time restarts under a new identity, which the book may still lack. */
-static int take_survey(struct cluster_handle *c, struct cluster_survey *ret, struct why *why)
+static int take_survey(struct cluster_handle *c, struct cluster_scan *ret, struct why *why)
 {
     for (uint64_t until_ms = clock_now_ms() + BOOK_WAIT_MS;;) {
-        if (cluster_survey_take(ret, c->book, c->tls, COLLECT_HEALTH, why) < 0)
+        if (cluster_scan_take(ret, c->book, c->tls, COLLECT_HEALTH, why) < 0)
             return -1;
         if (!find_disk_with_error(ret->inventory, -EREMCHG) || clock_now_ms() >= until_ms)
             return 0;
-        cluster_survey_free(ret);
+        cluster_scan_free(ret);
         clock_sleep_ms(BOOK_POLL_MS);
         if (cluster_load_books(c->host_dir, c->book, why) < 0)
             return -1;
@@ -137,7 +137,7 @@ int command_recover(int argc, char **argv)
     struct recovery_request request = {0};
     struct cluster_option where;
     struct cluster_handle c;
-    struct cluster_survey survey = {0};
+    struct cluster_scan survey = {0};
     struct why why = {""};
     bool has_recovered = false;
     parse_command_line(&request, &where, argc, argv);
@@ -155,7 +155,7 @@ int command_recover(int argc, char **argv)
         printf("warning: the lost hosts must not boot without this one and the other survivors. "
                "They would serve the old data, and accept writes that the recovered volumes never "
                "get.\n");
-    cluster_survey_free(&survey);
+    cluster_scan_free(&survey);
     cluster_close(&c);
     return command_end("qbd recover", err, &why);
 }

@@ -8,7 +8,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
-#include "manager/view/health/health.h"
+#include "manager/analysis/health/health.h"
 #include "tools/device/attachment.h"
 
 #define STATUS_MS 5000u

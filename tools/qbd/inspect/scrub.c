@@ -9,7 +9,7 @@
 #include "base/util/must.h"
 #include "base/util/units.h"
 #include "tools/lib/admin/cluster.h"
-#include "tools/lib/admin/survey.h"
+#include "tools/lib/admin/cluster_scan.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/text_table.h"
@@ -279,13 +279,13 @@ static int scrub(struct cluster_handle *cluster, const struct scrub_args *a)
     cluster_refresh(cluster);
     if (a->volume && cluster_find_volume(cluster, a->volume, &v, &why) < 0)
         return command_end("qbd scrub", -1, &why);
-    struct cluster_survey survey = {0};
+    struct cluster_scan survey = {0};
     if (layout_count_groups(&v.membership.label) > 1 &&
-        cluster_survey_take(&survey, cluster->book, cluster->tls, COLLECT_HEALTH, &why) < 0)
+        cluster_scan_take(&survey, cluster->book, cluster->tls, COLLECT_HEALTH, &why) < 0)
         return command_end("qbd scrub", -1, &why);
     struct target *t = must_calloc(book_size(cluster->book) + 1, sizeof *t);
     uint32_t n = choose(cluster->book, survey.inventory, a->volume ? &v : NULL, t);
-    cluster_survey_free(&survey);
+    cluster_scan_free(&survey);
     outcome_if_interrupted(
         "replicas that have begun to scrub continue, and qbd status shows the "
         "damage that they cannot repair. It is safe to run the same command again");

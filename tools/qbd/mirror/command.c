@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "base/util/parse.h"
-#include "manager/view/plan/space.h"
+#include "manager/analysis/plan/space.h"
 #include "tools/lib/common/meter.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/manage/output.h"

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_ENGINE_PRUNE_H
 #define QBD_TOOLS_QBD_BACKUP_ENGINE_PRUNE_H
 
-#include "tools/qbd/backup/engine/survey.h"
+#include "tools/qbd/backup/engine/damage_scan.h"
 
 /* Among the chosen backups of each volume, retention keeps the newest n_kept, and also the newest
  * n_kept without damage. A backup of a list stays until all volumes of that list have n_kept newer
