@@ -26,10 +26,13 @@ static void on_book(struct caller *c, const struct msg *request)
     struct manager_caller *from = container_of(c, struct manager_caller, caller);
     const struct uuid *sender = &request->u.book->sender.identity;
     const struct inventory_node *known = inventory_find_node(m->inventory, sender);
+
     if (exchange_answer(m->book, &c->peer, request))
         late_note_informed(m, &c->identity);
+
     /* The address of a cloned host changes back quickly, and the inventory must see each change. */
     collector_read_book(m->collector);
+
     if (!uuid_is_zero(sender) && !(known && known->up && from->announced))
         collector_poll(m->collector, sender);
     from->announced = true;
@@ -40,6 +43,7 @@ static void add_found(struct find_reply *reply, const struct managed_volume *v, 
     const struct label *label = v ? managed_label(v) : NULL;
     if (!v || (label->flags & LABEL_CATALOG) || v->record.state == RECORD_DELETED)
         return;
+
     if (!managed_has_label(v))
         reply->unsure = *name != '\0';
     else if (label->state == LABEL_LIVE && (!*name || strcmp(label->name, name) == 0))
@@ -56,6 +60,7 @@ static void add_by_id(struct find_reply *reply, const struct managed_group *g)
         reply->found[reply->n++] = (struct found_group){g->id, g->membership};
 }
 
+/* Finds a group by its id or a volume by its name, or else lists a page of the live volumes. */
 static void on_find(struct caller *c, const struct msg *request)
 {
     struct manager *m = container_of(c->server, struct manager, server);
@@ -63,6 +68,7 @@ static void on_find(struct caller *c, const struct msg *request)
     uint32_t most = find->group || find->name[0] ? 1 : ROWS_PER_MESSAGE;
     struct find_reply *reply = must_calloc(1, sizeof *reply + most * sizeof reply->found[0]);
     const struct managed_volume *v;
+
     if (!manager_leads(m))
         reply->unsure = 1;
     else if (find->group)
@@ -72,9 +78,12 @@ static void on_find(struct caller *c, const struct msg *request)
     else
         for (uint32_t i = 0, skipped = 0; reply->n < most && (v = managed_next(m, &i));) {
             add_found(reply, v, "");
+
+            /* The caller has got the first volumes in earlier replies. */
             if (reply->n > 0 && skipped++ < find->first)
                 reply->n = 0;
         }
+
     reply->unsure |= find->group && reply->n == 0;
     caller_reply(c, request, (struct msg){.type = MSG_FOUND, .u.found = reply});
     free(reply);
@@ -90,10 +99,12 @@ static void on_status(struct caller *c, const struct msg *request)
     json_object_set_new(status, "findings", findings_copy(book_findings(m->book)));
     outage_describe(m->outages, status);
     reach_describe(m->inventory, manager_now(m), status);
+
     char *text = json_dumps(status, JSON_COMPACT);
     if (!text)
         must_fail();
     json_decref(status);
+
     caller_reply(
         c, request,
         (struct msg){.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)strlen(text)}});

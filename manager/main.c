@@ -49,9 +49,11 @@ static void parse_command_line(struct daemon *d, int argc, char **argv)
         .options = options,
         .help = "Run a qbd manager, which places and heals volumes and serves the cluster's API."};
     daemon_parse_options(line, argc, argv, &d->common);
+
     for (unsigned i = 0; i < d->http.n_proxies; i++)
         if (!http_address_parse(proxies[i], &d->http.proxies[i]))
             options_fail("--web-proxy must be one IP address, not '%s'", proxies[i]);
+
     if (!d->web.certificate != !d->web.key)
         options_fail("--web-certificate and --web-key must be given together");
     d->http.web = d->web.certificate ? &d->web : NULL;
@@ -70,11 +72,15 @@ static void on_signal(int signo, void *user)
         daemon_tls_reload(&d->node.tls, d->reactor);
         return;
     }
+
     log_info("stopping (%s)", strsignal(signo));
+
+    /* A second signal ends the process without waiting for the orderly stop. */
     if (d->stopping) {
         log_flush();
         _exit(0);
     }
+
     d->stopping = true;
     daemon_node_stop(&d->node);
     for (size_t i = 0; i < ARRAY_LEN(d->servers); i++)
@@ -87,6 +93,7 @@ static void load_authority(struct daemon *d)
     char dir[PATH_MAX + 16];
     struct why why;
     snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->common.state);
+
     if (pki_authority_load(dir, &d->authority, &why) < 0)
         log_warning("%s; this manager renews no certificate, and no host can join while it leads",
                     why.text);
@@ -108,19 +115,25 @@ static int open_servers(struct daemon *d, struct why *why)
     d->http.manager = d->manager;
     d->http.book = d->node.book;
     d->http.tls_dir = d->node.config.tls;
+
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
         return why_set(why, "libcurl cannot be initialized");
     if (d->http.web)
         https_load_web(d->http.web, d->http.tls_dir, NULL);
+
     int fd = uring_listen_socket(d->node.client_listen);
     if (fd < 0)
         return why_set(why, "cannot listen on %s for the API: %s", d->node.client_listen,
                        error_text_listen(fd));
+
     if (http_server_open(d->reactor, &d->http, HTTP_TLS, fd, &d->servers[0], why) < 0 ||
         (d->web_listen && open_web_server(d, why) < 0))
         return -1;
+
     if (!d->node.config.loopback_page)
         return 0;
+
+    /* The manager can work without this page, so a failure only causes a warning. */
     int page_fd = page_listen(d->common.state, d->loopback_page, why);
     if (page_fd >= 0)
         return http_server_open(d->reactor, &d->http, HTTP_LOOPBACK, page_fd, &d->servers[2], why);
@@ -133,18 +146,22 @@ static int start(struct daemon *d, struct why *why)
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     struct daemon_node *n = &d->node;
     const char *cause;
+
     struct sizing_host host = sizing_examine(NULL);
     struct uring_options uo = {.arena_limit_bytes = sizing_manager_bytes(&host)};
     if (uring_reactor_new(&uo, &d->reactor, &cause) < 0)
         return why_set(why, "%s", cause);
+
     /* The threads of the HTTP server inherit the blocked signals. */
     int err = uring_on_signals(d->reactor, signals, ARRAY_LEN(signals), on_signal, d);
     if (err)
         return why_set(why, "cannot set up signal handling: %s", error_text(err));
+
     char host_dir[PATH_MAX + 8];
     snprintf(host_dir, sizeof host_dir, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, host_dir);
     load_authority(d);
+
     struct manager_options mo = {.book = n->book,
                                  .authority = d->authority,
                                  .tls = n->tls.tls,
@@ -167,21 +184,25 @@ static int run(struct daemon *d)
         log_error("%s", why.text);
         return 1;
     }
+
     daemon_node_start(&d->node, d->reactor);
     log_info("ready, listening on %s, and on %s for the API", d->node.listen,
              d->node.client_listen);
     daemon_tell_ready();
+
     int err = uring_reactor_run(d->reactor);
     if (err) {
         log_error("the event loop failed: %s", strerror(-err));
         return 1;
     }
+
     for (size_t i = 0; i < ARRAY_LEN(d->servers); i++)
         http_server_free(d->servers[i]);
     manager_free(d->manager);
     uring_reactor_free(d->reactor);
     pki_authority_free(&d->authority);
     daemon_node_close(&d->node);
+
     log_info("stopped");
     return 0;
 }
@@ -192,9 +213,11 @@ int main(int argc, char **argv)
     parse_command_line(&d, argc, argv);
     log_open("qbd-manager", d.common.log_level);
     daemon_prepare();
+
     if (daemon_become(d.common.user, d.common.state) < 0 ||
         daemon_node_open(&d.node, d.common.state, ROLE_MANAGER) < 0)
         return 1;
+
     log_open(d.node.config.node.name, d.common.log_level);
     signal(SIGPIPE, SIG_IGN);
     return log_start_writer() < 0 ? 1 : run(&d);

@@ -33,6 +33,7 @@ static void on_tick(struct manager *m)
     outage_watch_tick(m->outages);
     if (!manager_leads(m))
         return;
+
     scheduler_tick(m->scheduler);
     claims_tick(m);
     mirrors_tick(m->mirrors);
@@ -72,11 +73,13 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
     list_init(&m->operations);
+
     int err = manager_listen(m, o->listen ? o->listen : o->self.address);
     if (err < 0) {
         free(m);
         return err;
     }
+
     m->rpc = rpc_new(r, m->book, &m->self, m->tls);
     m->connections = connection_pool_new(r, m->book, m->self.name, m->tls);
     m->connections->use = DIALER_CONTROL; /* They carry the catalog. */
@@ -88,6 +91,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->logins = logins_new();
     m->client_changes = json_object();
     m->host_reports = json_object();
+
     leader_start(m);
     *ret = m;
     return 0;
@@ -101,6 +105,8 @@ static void on_close_timer(struct timer *timer)
         m->on_closed(m->user);
         return;
     }
+
+    /* The parts are freed once the catalog is released and all callers have left. */
     if (!m->term.volume && server_count_callers(&m->server) == 0) {
         scheduler_free(m->scheduler);
         mirrors_free(m->mirrors);
@@ -110,6 +116,7 @@ static void on_close_timer(struct timer *timer)
         rpc_free(m->rpc);
         m->rpc = NULL;
     }
+
     timer_set(m->reactor, timer, manager_now(m) + CLOSE_POLL_NS);
 }
 
@@ -117,9 +124,11 @@ void manager_close(struct manager *m, void (*done)(void *user), void *user)
 {
     m->on_closed = done;
     m->user = user;
+
     operations_abort(m);
     leader_resign(m);
     server_close(&m->server);
+
     m->close_timer.fn = on_close_timer;
     timer_set(m->reactor, &m->close_timer, manager_now(m));
 }
@@ -129,6 +138,7 @@ void manager_free(struct manager *m)
     if (!m)
         return;
     assert(!m->rpc);
+
     json_decref(m->client_changes);
     json_decref(m->host_reports);
     json_decref(m->leftovers);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The public name of one attachment. It is a hash of the attachment's token, so it never returns
- * either (docs/internals/fencing.md). Unlike the token, it gives no access to the volume. */
+/* The public name of one attachment. It is a hash of the attachment's token, and like the token it
+ * is never used again (docs/internals/fencing.md). Unlike the token, it gives no access to the
+ * volume. */
 #ifndef QBD_BASE_API_ATTACHMENT_ID_H
 #define QBD_BASE_API_ATTACHMENT_ID_H
 

@@ -23,12 +23,14 @@ static inline const char *claim_find_deleted_mark(const char *name, uint64_t vol
     size_t len = strlen(CLAIM_DELETED_MARK);
     if (!dash || (size_t)(dash - name) < len)
         return NULL;
+
     const char *id = dash + 1, *mark = id - len;
     bool is_own_id = *id && !id[strspn(id, "0123456789")] && strtoull(id, NULL, 10) == volume_id;
     return is_own_id && strncmp(mark, CLAIM_DELETED_MARK, len) == 0 ? mark : NULL;
 }
 
-/* A hidden volume's name may have the mark too. */
+/* Returns true if the volume's claim was deleted. A hidden volume does not count, although its name
+ * may have the mark too. */
 static inline bool claim_is_deleted(const struct label *label, uint64_t volume_id)
 {
     return label->state == LABEL_LIVE && !(label->flags & LABEL_HIDDEN) &&

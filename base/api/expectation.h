@@ -25,6 +25,7 @@ static inline int expectation_check(json_t *expected, const json_t *present, str
 {
     const char *key;
     json_t *old;
+
     json_object_foreach(expected, key, old) {
         const json_t *now =
             json_object_get(present, key) ? json_object_get(present, key) : json_null();
@@ -36,6 +37,7 @@ static inline int expectation_check(json_t *expected, const json_t *present, str
                            "check it, and then try again",
                            key, expectation_text(now).text, expectation_text(old).text);
     }
+
     return 0;
 }
 

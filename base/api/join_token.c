@@ -37,6 +37,7 @@ static uint32_t checksum(const struct encoded *e, size_t len)
     return crc32c((const uint8_t *)e + sizeof e->header.crc, len - sizeof e->header.crc);
 }
 
+/* Replaces each character of `from` by the character of `to` at the same index. */
 static void translate(char *text, const char *from, const char *to)
 {
     for (; (text = strpbrk(text, from)); text++)
@@ -50,28 +51,35 @@ void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX
                                    .cluster = t->cluster,
                                    .authority = t->authority}};
     memcpy(e.header.secret, t->secret, sizeof t->secret);
+
+    /* The keys must fit, so an address that would take their room is left out. */
     char *end = e.addresses;
     size_t keys_bytes = t->n_keys * sizeof *t->key;
     const char *limit = end + sizeof e.addresses - (t->n_keys ? 1 + keys_bytes : 0);
     while (e.header.n_managers < t->n_managers &&
            strlen(t->manager[e.header.n_managers]) < (size_t)(limit - end))
         end = stpcpy(end, t->manager[e.header.n_managers++]) + 1;
+
     if (t->n_keys) {
         *end++ = (char)t->n_keys;
         end = mempcpy(end, t->key, keys_bytes);
     }
+
+    /* A multiple of three bytes needs no padding in base64. */
     size_t len = (sizeof e.header + (size_t)(end - e.addresses) + 2) / 3 * 3;
     e.header.crc = checksum(&e, len);
     EVP_EncodeBlock((uint8_t *)stpcpy(text, PREFIX), (const uint8_t *)&e, (int)len);
     translate(text, "+/", "-_");
 }
 
+/* Decodes base64url. Returns false if the text or its checksum is not valid. */
 static bool decode(const char *text, struct encoded *ret)
 {
     char digits[DIGITS_MAX + 1];
     size_t n = strspn(text, ALPHANUMERIC "-_");
     if (text[n] || n > DIGITS_MAX)
         return false;
+
     memcpy(digits, text, n + 1);
     translate(digits, "-_", "+/");
     int len = EVP_DecodeBlock((uint8_t *)ret, (const uint8_t *)digits, (int)n);
@@ -85,6 +93,7 @@ const char *join_token_parse(const char *text, struct join_token *ret)
         return "it does not begin with " PREFIX;
     if (!decode(text + strlen(PREFIX), &e))
         return "it is incomplete or contains a typing error";
+
     struct join_token t = {.cluster = e.header.cluster,
                            .authority = e.header.authority,
                            .storage = e.header.storage,
@@ -93,6 +102,7 @@ const char *join_token_parse(const char *text, struct join_token *ret)
     if (e.header.storage > 1 || e.header.reinstalls > e.header.storage || t.n_managers < 1 ||
         t.n_managers > JOIN_MANAGERS_MAX)
         return "its role or its number of managers is invalid";
+
     memcpy(t.secret, e.header.secret, sizeof t.secret);
     const char *address = e.addresses;
     for (unsigned i = 0; i < t.n_managers; i++) {
@@ -102,11 +112,14 @@ const char *join_token_parse(const char *text, struct join_token *ret)
         TEXT_SET(t.manager[i], address);
         address += len + 1;
     }
+
+    /* A token of version 0.2 has only zeros here, and thus no keys. */
     size_t left = sizeof e.addresses - (size_t)(address - e.addresses);
     t.n_keys = left ? (uint8_t)*address++ : 0;
     if (t.n_keys > JOIN_MANAGERS_MAX || (t.n_keys && t.n_keys * sizeof *t.key >= left))
         return "its number of keys is invalid";
     memcpy(t.key, address, t.n_keys * sizeof *t.key);
+
     *ret = t;
     return NULL;
 }
@@ -121,17 +134,21 @@ bool join_token_set_addresses(struct join_token *t, const char *list)
 {
     struct join_token next = *t;
     next.n_managers = 0;
+
     for (bool has_more = *list; has_more; list += has_more) {
         size_t len = strcspn(list, ",");
         if (next.n_managers == JOIN_MANAGERS_MAX || len >= ADDRESS_MAX_BYTES)
             return false;
+
         char *address = next.manager[next.n_managers++];
         snprintf(address, ADDRESS_MAX_BYTES, "%.*s", (int)len, list);
         if (parse_host_port(address, &(struct host_port){0}) < 0)
             return false;
+
         list += len;
         has_more = *list;
     }
+
     if (next.n_managers > 0)
         *t = next;
     return true;

@@ -42,8 +42,8 @@ static inline bool manager_curl_has_operator_key(const char *dir)
            access(pki_path(dir, PKI_OPERATOR_KEY).s, R_OK) == 0;
 }
 
-/* The directory may belong to another user, and libcurl itself would follow links. With `operates`,
- * it prefers the host's operator key, if this user may read it. */
+/* Gives libcurl the CA, a certificate and its key. With `operates`, it prefers the host's operator
+ * key, if this user may read it. */
 static inline bool manager_curl_credentials(CURL *curl, const char *dir, bool operates,
                                             struct why *why)
 {
@@ -54,6 +54,9 @@ static inline bool manager_curl_credentials(CURL *curl, const char *dir, bool op
     } files[] = {{CURLOPT_CAINFO_BLOB, "ca-cert"},
                  {CURLOPT_SSLCERT_BLOB, operates ? PKI_OPERATOR_CERT : "client-cert"},
                  {CURLOPT_SSLKEY_BLOB, operates ? PKI_OPERATOR_KEY : "client-key"}};
+
+    /* The files are passed as contents, because the directory may belong to another user, and
+     * libcurl itself would follow links. */
     for (size_t i = 0; i < ARRAY_LEN(files); i++) {
         char *text = pki_read(dir, files[i].name, why);
         if (!text)
@@ -73,14 +76,17 @@ static inline bool manager_curl_pin(CURL *curl, const struct book *book, const c
     char pins[1024], base64[48];
     size_t len = 0;
     struct node n;
+
     for (uint32_t cursor = 0;
          len + 2 * sizeof base64 < sizeof pins && principal_next(book, &cursor, &n);) {
         if (n.principal.role != PRINCIPAL_MANAGER || (host && strcmp(n.name, host) != 0))
             continue;
+
         EVP_EncodeBlock((unsigned char *)base64, n.principal.key, sizeof n.principal.key);
         len +=
             (size_t)snprintf(pins + len, sizeof pins - len, "%ssha256//%s", len ? ";" : "", base64);
     }
+
     return len > 0 && curl_easy_setopt(curl, CURLOPT_PINNEDPUBLICKEY, pins) == CURLE_OK;
 }
 

@@ -34,12 +34,18 @@ bool mirror_batch_from_json(const json_t *json, struct mirror_batch *ret)
     json_int_t first, n, end = 0;
     *ret = (struct mirror_batch){0};
     for (size_t i = 0; i < json_array_size(json); i++) {
-        if (json_unpack(json_array_get(json, i), "[II!]", &first, &n) < 0 || first < end ||
-            first > INT64_MAX / BLOCK_SIZE || n < 1 || n > BATCH_BLOCKS_MAX - ret->n)
+        if (json_unpack(json_array_get(json, i), "[II!]", &first, &n) < 0)
             return false;
+
+        /* The ranges must ascend without overlaps, and fit into one batch. */
+        bool is_valid_start = first >= end && first <= INT64_MAX / BLOCK_SIZE;
+        if (!is_valid_start || n < 1 || n > BATCH_BLOCKS_MAX - ret->n)
+            return false;
+
         for (end = first; end < first + n; end++)
             ret->block[ret->n++] = (uint64_t)end;
     }
+
     return ret->n > 0;
 }
 
@@ -74,17 +80,21 @@ void *mirror_batch_encode(uint8_t *buffer, uint32_t n, const char *hashes, size_
     uint8_t state[BATCH_BLOCKS_MAX];
     size_t len = 0;
     assert(n <= BATCH_BLOCKS_MAX && (!*hashes || strlen(hashes) == (size_t)n * BATCH_HASH_DIGITS));
+
+    /* Move the blocks with data to the front of the buffer, and append the states. */
     for (size_t i = 0; i < n; i++) {
         const uint8_t *block = buffer + i * BLOCK_SIZE;
         state[i] = mirror_batch_lost_flags(buffer, n)[i]
                        ? BATCH_LOST
                        : state_of(block, *hashes ? hashes + i * BATCH_HASH_DIGITS : NULL);
+
         if (state[i] != BATCH_DATA)
             continue;
         memmove(buffer + len, block, BLOCK_SIZE);
         len += BLOCK_SIZE;
     }
     memcpy(buffer + len, state, n);
+
     size_t room = ZSTD_compressBound(len + n);
     void *reply = must_realloc(NULL, room);
     ZSTD_CCtx *zstd = ZSTD_createCCtx();
@@ -103,6 +113,7 @@ bool mirror_batch_decode(struct mirror_batch *b, const void *reply, size_t reply
     size_t len = ZSTD_decompress(buffer, BATCH_BUFFER_BYTES, reply, reply_bytes), n_data = 0;
     if (ZSTD_isError(len) || len < b->n)
         return false;
+
     memcpy(b->state, buffer + len - b->n, b->n);
     for (uint32_t i = 0; i < b->n; i++) {
         if (b->state[i] > BATCH_LOST)
@@ -119,6 +130,8 @@ void mirror_batch_mark_lost(struct mirror_batch *b, uint8_t *buffer, const struc
         from += b->state[i] == BATCH_DATA;
         to += b->state[i] == BATCH_DATA || b->state[i] == BATCH_LOST;
     }
+
+    /* The data spreads out in place, so the last block moves first. */
     for (uint32_t i = b->n; from < to;) {
         if (b->state[--i] == BATCH_DATA) {
             memcpy(buffer + --to * BLOCK_SIZE, buffer + --from * BLOCK_SIZE, BLOCK_SIZE);

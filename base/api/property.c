@@ -268,6 +268,8 @@ void property_inherit_all(const struct label *origin, struct label *clone)
         if (!is_in_label(p) || !(p->traits & PROPERTY_INHERITED))
             continue;
         json_auto_t *value = load(p, origin), *present = load(p, clone);
+
+        /* An equal value is not stored, because store() would raise the label's level. */
         if (!json_equal(value, present))
             store(p, value, clone);
     }

@@ -20,6 +20,8 @@ struct comparison {
     const json_t *before, *after; /* The present subject. */
 };
 
+/* Records a reduction for the present subject. Equal messages of several volumes share one entry.
+ */
 PRINTF_LIKE(3, 4)
 static void report(struct comparison *c, const char *kind, const char *format, ...)
 {
@@ -229,10 +231,10 @@ static bool ends(const struct comparison *c, const char *member)
 static void compare_mirror(struct comparison *c)
 {
     /* A switch that makes a mirror work uses its way back, and loses nothing. */
-    bool begins = !*json_text(c->before, "mirror") && *json_text(c->after, "mirror");
+    bool mirror_begins = !*json_text(c->before, "mirror") && *json_text(c->after, "mirror");
     if (ends(c, "mirror"))
         report(c, "mirror_ended", "stops the mirror with site %s", json_text(c->before, "mirror"));
-    else if (ends(c, "way_back") && !begins)
+    else if (ends(c, "way_back") && !mirror_begins)
         report(c, "mirror_ended", "ends the way back of the mirror with site %s after a switch",
                json_text(c->before, "way_back"));
     else if (rises(c, "mirror_every_s"))
@@ -245,12 +247,14 @@ static void compare_cluster(struct comparison *c)
     if (value_before(c, "racks") >= RACKS_FOR_SPREAD && value_after(c, "racks") < RACKS_FOR_SPREAD)
         report(c, "less_spread",
                "leaves fewer than three racks, so replicas are no longer spread over racks");
+
     if (falls(c, "keep_trash_s") && value_after(c, "keep_trash_s") == 0)
         report(c, "shorter_trash", "turns the trash off, so a deletion destroys a volume at once");
     else if (falls(c, "keep_trash_s"))
         report(c, "shorter_trash", "keeps later deletions in the trash for only %s instead of %s",
                duration(value_after(c, "keep_trash_s")).s,
                duration(value_before(c, "keep_trash_s")).s);
+
     if (rises(c, "heal_after_s"))
         report(c, "later_healing", "replaces the replicas of a silent disk only after %s",
                duration(value_after(c, "heal_after_s")).s);
@@ -286,6 +290,7 @@ json_t *protection_compare(const json_t *before, const json_t *after)
     json_auto_t *found = json_object();
     json_t *subject, *reduction, *all = json_array();
     const char *key;
+
     json_object_foreach((json_t *)before, key, subject) {
         struct comparison c = {found, subject, json_object_get(after, key)};
         compare_copies(&c);

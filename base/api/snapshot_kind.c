@@ -22,21 +22,26 @@ static bool has_form(const char *name, const char *form)
     for (; *name && *form; name++, form++) {
         bool is_digit = *name >= '0' && *name <= '9';
         bool is_hex = is_digit || (*name >= 'a' && *name <= 'f');
-        if (*form == '#' ? !is_digit : *form == '?' ? !is_hex : *name != *form)
+        bool matches = *form == '#' ? is_digit : *form == '?' ? is_hex : *name == *form;
+        if (!matches)
             return false;
     }
     return !*name && !*form;
 }
 
-/* The id that a backup chooses ends with a hash of its other bytes (union own_id). The manager
- * chooses the id for several volumes, so their snapshots have the backup's id in their name. */
+/* Returns true if a backup has taken the snapshot. The id that a backup chooses ends with a hash of
+ * its other bytes (union own_id). */
 static bool is_of_backup(const struct snapshot_row *row)
 {
     struct uuid id = row->ref.id;
     size_t n_hashed = sizeof id - BACKUP_ID_CHECK_BYTES;
+
+    /* For a backup of several volumes, the manager chooses the snapshots' ids, and their names have
+     * the backup's id. */
     bool is_of_list =
         has_form(row->name, SNAPSHOT_BACKUP_PREFIX DATE_AND_TIME HEX_8 HEX_8 HEX_8 HEX_8) &&
         snapshot_id_parse(strrchr(row->name, '-') + 1, &id);
+
     return (is_of_list || has_form(row->name, SNAPSHOT_BACKUP_PREFIX DATE_AND_TIME "????")) &&
            memcmp(pki_digest(&id, n_hashed).bytes, id.b + n_hashed, BACKUP_ID_CHECK_BYTES) == 0;
 }

@@ -29,6 +29,7 @@ static json_t *encode(const struct field *f, const void *from)
 {
     const void *at = (const char *)from + f->offset;
     char text[37];
+
     switch (f->type) {
     case FIELD_FLAG:
         return json_boolean(*(const bool *)at);
@@ -51,6 +52,7 @@ static json_t *encode(const struct field *f, const void *from)
     case FIELD_LIST:
         break;
     }
+
     json_t *list = json_array();
     for (size_t i = 0; i < *count_of(f, from); i++)
         json_array_append_new(list, fields_encode(f->item, item_of(f, from, i)));
@@ -61,6 +63,7 @@ json_t *fields_encode(const struct field *table, const void *from)
 {
     if (!table->key)
         return encode(table, from);
+
     json_t *o = json_object();
     for (const struct field *f = table; f->type; f++)
         json_object_set_new(o, f->key, encode(f, from));
@@ -93,6 +96,7 @@ static bool decode(const struct field *f, const json_t *value, void *to, const c
 {
     void *at = (char *)to + f->offset;
     const char *text = json_string_value(value);
+
     switch (f->type) {
     case FIELD_FLAG:
         *(bool *)at = f->is_true_if_missing ? !json_is_false(value) : json_is_true(value);
@@ -122,6 +126,7 @@ static bool decode(const struct field *f, const json_t *value, void *to, const c
     case FIELD_LIST:
         break;
     }
+
     size_t n = *count_of(f, to) = json_array_size(value);
     memcpy(at, &(void *){must_calloc(n, f->item_bytes)}, sizeof(void *));
     for (size_t i = 0; i < n; i++) {
@@ -136,7 +141,8 @@ const char *fields_decode(const struct field *table, const json_t *json, void *t
     const char *bad_key = NULL;
     for (const struct field *f = table; f->type; f++) {
         const json_t *value = f->key ? json_object_get(json, f->key) : json;
-        if (!decode(f, value, to, &bad_key) && !(f->optional && (!value || json_is_null(value))))
+        bool is_left_out = f->optional && (!value || json_is_null(value));
+        if (!decode(f, value, to, &bad_key) && !is_left_out)
             bad_key = f->key ? f->key : "item";
     }
     return bad_key;
@@ -146,6 +152,7 @@ const char *fields_decode(const struct field *table, const json_t *json, void *t
 static bool has_value_of_missing(const struct field *f, const void *s)
 {
     const void *at = (const char *)s + f->offset;
+
     switch (f->type) {
     case FIELD_FLAG:
         return *(const bool *)at == f->is_true_if_missing;
@@ -200,6 +207,7 @@ void fields_free(const struct field *table, void *decoded)
     for (const struct field *f = table; f->type; f++) {
         if (f->type != FIELD_LIST)
             continue;
+
         for (size_t i = 0; i < *count_of(f, decoded); i++)
             fields_free(f->item, item_of(f, decoded, i));
         free(item_of(f, decoded, 0));
@@ -211,13 +219,16 @@ void fields_merge(json_t *sum, json_t *part, const struct merge_rule *rules, siz
     const char *key;
     json_t *from;
     json_object_foreach(part, key, from) {
+        /* A key without a rule ends at the last row, which means MERGE_SUM. */
         const struct merge_rule *rule = rules;
         while (rule->key && strcmp(rule->key, key) != 0)
             rule++;
+
         json_t *to = json_object_get(sum, key);
         uint64_t a = (uint64_t)json_integer_value(to), b = (uint64_t)json_integer_value(from);
         if (to && rule->how == MERGE_FIRST)
             continue;
+
         if (json_is_object(from)) {
             if (!to)
                 json_object_set_new(sum, key, to = json_object());

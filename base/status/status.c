@@ -153,6 +153,7 @@ struct member_detail *status_decode_member(json_t *json)
     struct member_detail *d = must_calloc(1, sizeof *d);
     d->json = json;
     d->bad_key = fields_decode(member_fields, json, d);
+
     /* Without the stalls that the holder sees, every voter would seem to work. */
     for (size_t i = 0; i < d->n_reports; i++)
         if (d->reports[i].role == REPORT_SERVING &&
@@ -170,11 +171,13 @@ void status_free_member(struct member_detail *d)
     free(d);
 }
 
+/* Decodes the findings of the disk's last scrub, if there was one. Returns NULL, or a bad key. */
 static const char *decode_scrub(const json_t *scrub, struct daemon_status *s)
 {
     const json_t *last = json_object_get(scrub, "last");
     if (!last)
         return json_is_object(scrub) ? NULL : "scrub";
+
     const char *bad_key = fields_decode(unrepaired_fields, last, &s->unrepaired);
     return bad_key ? bad_key : fields_decode(undecided_fields, last, &s->undecided);
 }
@@ -188,9 +191,11 @@ struct daemon_status status_decode(enum node_role role, json_t *json)
                : has_failed            ? failed_disk_fields
                                        : disk_fields;
     s.bad_key = fields_decode(s.fields, json, &s);
+
     s.reports_remote_clients = json_object_get(json, "n_remote_clients");
     if (s.failure && !json_object_get(json, "state_lost"))
         s.has_lost_state = strncmp(s.failure, STATE_LOST_0_2, strlen(STATE_LOST_0_2)) == 0;
+
     const char *bad_key =
         s.fields == disk_fields ? decode_scrub(json_object_get(json, "scrub"), &s) : NULL;
     s.bad_key = bad_key ? bad_key : s.bad_key;

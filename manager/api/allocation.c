@@ -3,8 +3,8 @@
  *
  * Invariants:
  * - No further group is created before a majority of its lead group exists.
- * - The caller goes on only if every group has a majority. manager/control/reconcile.c removes what
- *   a failed operation leaves behind.
+ * - The caller continues only if every group has a majority. manager/control/reconcile.c removes
+ * what a failed operation leaves behind.
  * - Beside a witness or in a coded group, each voter with data exists or can still be created
  * (T13). */
 #include <stdlib.h>
@@ -22,9 +22,11 @@ void allocation_end(struct operation *op)
     struct allocation *a = op->allocation;
     if (!a)
         return;
+
     for (uint32_t i = 0; i < a->n_sent; i++)
         if (a->group[i].n_pending > 0)
             rpc_cancel(op->manager->rpc, &a->group[i]);
+
     free(a->group);
     free(a);
     op->allocation = NULL;
@@ -59,7 +61,7 @@ static bool is_full(const struct plan_disk *d, uint64_t group)
 }
 
 /* A full disk is treated like one that is away, unless the group needs it for a majority. */
-static bool skips_full_disks(const struct allocation *a, const struct move_survey *s,
+static bool skips_full_disks(const struct allocation *a, const struct moves_state *s,
                              const uint32_t *disks, uint64_t group)
 {
     unsigned n = 0;
@@ -68,11 +70,13 @@ static bool skips_full_disks(const struct allocation *a, const struct move_surve
     return membership_is_majority(count_voters(a), n);
 }
 
-static int place(struct allocation *a, const struct move_survey *s)
+/* Chooses the disks and the identities of the voters for each group of the span. */
+static int place(struct allocation *a, const struct moves_state *s)
 {
     struct manager *m = a->op->manager;
     uint32_t(*disks)[MEMBERS_MAX] = must_calloc(a->n_groups, sizeof *disks);
     int err = plan_place_span(&s->input, &a->lead, disks);
+
     a->group = must_calloc(a->n_groups, sizeof *a->group);
     for (uint32_t i = 0; err == 0 && i < a->n_groups; i++) {
         struct new_group *g = &a->group[i];
@@ -82,18 +86,23 @@ static int place(struct allocation *a, const struct move_survey *s)
             const struct plan_disk *d = &s->disks[disks[i][k]];
             g->voter[k] = member_draw_identity(
                 m, &m->inventory->disks.at[disks[i][k]]->node.identity, position_of_voter(a, k));
+
             g->is_skipped[k] = !is_usable(d) || (skips_full && is_full(d, a->first_group + i));
             a->is_degraded |= g->is_skipped[k];
+
+            /* M25: a voter whose disk is away or full is created later. */
             if (g->is_skipped[k] && founder_reserve(m, &g->voter[k]) < 0)
                 err = -EDQUOT;
         }
     }
+
     free(disks);
     return err;
 }
 
-/* Without this, requests that arrive together would all be given the same room. */
-static void count_unreported(const struct allocation *a, struct move_survey *s)
+/* Counts the members of another request that no disk has reported yet. Without this, requests that
+ * arrive together would all be given the same room. */
+static void count_unreported(const struct allocation *a, struct moves_state *s)
 {
     const struct inventory *inv = a->op->manager->inventory;
     for (uint32_t i = 0; a->op->volume && i < a->n_groups; i++) {
@@ -111,21 +120,25 @@ static void count_unreported(const struct allocation *a, struct move_survey *s)
 int allocation_plan(struct operation *op, const struct membership *lead)
 {
     struct manager *m = op->manager;
-    struct move_survey s;
+    struct moves_state s;
     struct span span;
     allocation_end(op);
+
     struct allocation *a = op->allocation = must_calloc(1, sizeof *a);
     *a = (struct allocation){
         .op = op, .lead = *lead, .fewest_created = plan_count_voters(lead->label.n_replicas)};
-    move_survey_take(m, &s);
+
+    moves_collect_state(m, &s);
     s.input.ignores_fill = op->ignores_fill;
     list_for_each(l, &m->operations) {
         const struct allocation *other = container_of(l, struct operation, link)->allocation;
         if (other && other->n_groups > 0)
             count_unreported(other, &s);
     }
+
     int err = plan_span(&s.input, m->span_bounds, &lead->label, lead->size_blocks, &span);
     if (err == 0) {
+        /* Append the new span to those of the label. */
         struct span *last = a->lead.label.span;
         for (; last->first_group; last++)
             a->first_index += span_n_groups(last);
@@ -134,7 +147,8 @@ int allocation_plan(struct operation *op, const struct membership *lead)
         a->n_groups = span_n_groups(last);
         err = place(a, &s);
     }
-    move_survey_free(&s);
+
+    moves_free_state(&s);
     return err;
 }
 
@@ -152,6 +166,7 @@ void allocation_refuse(struct operation *op, int err)
     const struct label *label = &op->allocation->lead.label;
     unsigned n = label->n_replicas;
     bool is_new = op->allocation->first_index == 0;
+
     if (err == -EFBIG)
         operation_fail(op, 400, "invalid", "it can have at most %s",
                        units_size(plan_size_max_blocks(label) * BLOCK_SIZE).s);
@@ -186,7 +201,7 @@ void allocation_refuse(struct operation *op, int err)
             op, 507, "no_space",
             "too few disks have room (a disk takes no new volume when it is %u %% full); add "
             "a disk or delete volumes",
-            space_limit_percent(plan_claim_of_new(label->flags & LABEL_CLONE)));
+            space_limit_percent(plan_purpose_of_new(label->flags & LABEL_CLONE)));
 }
 
 /* ---- creating ---- */
@@ -212,6 +227,7 @@ static void finish(struct allocation *a)
     struct manager *m = a->op->manager;
     for (uint32_t i = 0; i < a->n_groups; i++)
         group_get(a->op->volume, a->first_group + i)->settled_ns = manager_now(m);
+
     if (a->first_index + a->n_groups > 1)
         collector_refresh(m->collector, COLLECT_ROWS, on_reported, a->op);
     else
@@ -243,9 +259,11 @@ static void on_member_created(void *user, const struct rpc_result *result)
     g->error = err && g->error != -ENOSPC ? err : g->error; /* A retry finds no more room. */
     bool has_majority = membership_is_majority(count_voters(a), g->n_created);
     a->n_majorities += has_majority && !had_majority;
+
     send_more(a);
     if (--g->n_pending > 0)
         return;
+
     a->fewest_created = (unsigned)min_u64(a->fewest_created, g->n_created);
     if (!has_majority || (needs_all_copies(a) && g->lacks_copy))
         fail(g);
@@ -263,12 +281,14 @@ static void on_copy_created(void *user, const struct rpc_result *result)
 /* A group with a majority makes way for the next, so that a dead disk costs only one timeout. */
 static void send_more(struct allocation *a)
 {
+    /* The lead group of a new volume needs its majority before any further group is created. */
     uint32_t at_once = a->first_index + a->n_majorities == 0 ? 1 : GROUPS_CREATED_AT_ONCE;
     for (; a->n_sent < a->n_groups && a->n_sent - a->n_majorities < at_once; a->n_sent++) {
         struct new_group *g = &a->group[a->n_sent];
         struct membership founding = allocation_membership(a, a->n_sent);
         uint64_t id = a->first_group + a->n_sent;
         group_learn(group_get(a->op->volume, id), &founding);
+
         for (unsigned i = 0; i < founding.n_voters; i++) {
             MARK_IF(g->is_skipped[i], "manager: a volume starts degraded");
             if (g->is_skipped[i])
@@ -308,6 +328,7 @@ static void plan_growth(void *user)
     struct membership lead = op->allocation->lead;
     const char *doubt = rule_doubt_spans(op->volume);
     int err = doubt ? 0 : allocation_plan(op, &lead);
+
     if (doubt)
         operation_fail(op, 503, "unavailable", "%s", doubt);
     else if (err < 0)
@@ -331,23 +352,28 @@ int allocation_cover(struct operation *op, struct membership *wanted)
 {
     const struct allocation *a = op->allocation;
     if (wanted->size_blocks <= layout_of(op->volume->id, &wanted->label).n_blocks) {
-        /* The delayed command of an earlier request may have listed a span. The work on this one
-         * must not go on, because its failure would end a request that succeeds. */
+        /* The delayed command of an earlier request may have listed a span. The work on this span
+         * must stop, because its failure would end a request that succeeds. */
         collector_cancel(op->manager->collector, op);
         catalog_cancel(op->manager->term.catalog, op);
         allocation_end(op);
         return 0;
     }
+
     if (a && a->is_created && may_list(a, &wanted->label)) {
         MARK("manager: a volume gets a further span");
         memcpy(wanted->label.span, a->lead.label.span, sizeof wanted->label.span);
         return 0;
     }
+
+    /* Begin the growth, or begin it again if the created groups may no longer be listed. The change
+     * repeats its attempts until the new groups exist. */
     if (!a || a->is_created) {
         allocation_end(op);
         op->allocation = must_calloc(1, sizeof *op->allocation);
         op->allocation->lead = *wanted;
         collector_refresh(op->manager->collector, COLLECT_ROWS, plan_growth, op);
     }
+
     return change_refuse(&op->change, -EAGAIN, "the disks have not created its new parts in time");
 }

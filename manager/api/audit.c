@@ -55,6 +55,7 @@ static void put_key(struct message *to, const char *key)
         key = "now admits";
     else if (strcmp(key, "remove_clients") == 0)
         key = "no longer admits";
+
     for (; *key && strcmp(key, "_bytes") != 0; key++)
         put(to, "%c", *key == '_' ? '-' : *key);
     put(to, " ");
@@ -67,6 +68,7 @@ static void put_members(struct message *to, json_t *object)
     json_object_foreach(object, key, value) {
         if (strcmp(key, "shrink") == 0 && json_is_false(value))
             continue;
+
         put(to, "%s", separator);
         put_key(to, key);
         size_t len = to->len;
@@ -131,11 +133,13 @@ static void put_wording(struct message *to, const struct api_request *rq, const 
 {
     size_t part_start = 0;
     bool part_is_complete = true;
+
     for (const char *p = text; *p; p++) {
         if (*p == '[') {
             part_start = to->len;
             part_is_complete = true;
         } else if (*p == ']') {
+            /* Remove the optional part again if one of its placeholders was empty. */
             to->len = part_is_complete ? to->len : part_start;
             to->text[to->len] = '\0';
         } else if (*p == '{') {
@@ -168,14 +172,15 @@ void audit_begin(struct api_request *rq)
         is_below(rq, "/v1/disks/") && uuid_parse(rq->argument, &identity) == 0
             ? inventory_find_node(m->inventory, &identity)
             : NULL;
+
     TEXT_SET(rq->subject, v ? managed_name(v) : disk ? disk->node.name : rq->argument);
 }
 
 static bool is_command(const struct api_request *rq)
 {
     unsigned status = rq->response.status;
-    return rq->route && strcmp(rq->method, "GET") != 0 && (status / 100 == 2 || status == 504) &&
-           !rq->without_event;
+    bool may_have_changed = status / 100 == 2 || status == 504; /* 504 is an unknown outcome. */
+    return rq->route && strcmp(rq->method, "GET") != 0 && may_have_changed && !rq->without_event;
 }
 
 /* A caller without a name is on the manager's unix socket, or is a host that joins. */
@@ -197,10 +202,12 @@ static void record(const struct api_request *rq)
         put_wording(&message, rq, route->event_text);
     else
         put(&message, "sent %s %s", rq->method, rq->path);
+
     /* Every backup forces its snapshot, which only overrides the check for space. */
     if (request_has_flag(rq, "force") ||
         (json_flag(rq->body, "force") && !strstr(route->path, "/snapshots")))
         put(&message, " by force");
+
     const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : json_text(rq->response.json, "id");
     events_add(m->reactor, m->term.catalog,
@@ -243,7 +250,10 @@ void audit_finish(struct api_request *rq)
         rq->done(rq);
         return;
     }
+
     record(rq);
+
+    /* The reply waits until the event is durable, but for at most two polls. */
     rq->audit_timer = (struct timer){.fn = on_overdue};
     timer_set(m->reactor, &rq->audit_timer, manager_now(m) + 2 * m->timing.poll_ns);
     catalog_sync(m->term.catalog, on_durable, rq);

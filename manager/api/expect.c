@@ -32,6 +32,7 @@ bool expect_verify(struct api_request *rq, json_t *present)
     struct why why;
     if (is_as_expected(rq, present, &why))
         return true;
+
     if (rq->op)
         operation_fail(rq->op, 412, "changed", "%s", why.text);
     else
@@ -56,10 +57,12 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     if (!reports) /* As in health_missing_volume(). */
         return json_pack("{ss si si si}", "name", managed_name(v), "size_bytes", 0, "snapshots", 0,
                          "clones", count_clones(v));
+
     json_auto_t *settings = settings_describe(v->manager);
     json_t *o =
         json_pack("{so so sO}", "clients", client_list_split(label_clients(l)), "rollback",
                   health_rollback(l), "keep-trash", json_object_get(settings, "keep-trash"));
+
     json_put_text(o, "name", l->name);
     json_put_text(o, "class", l->disk_class);
     json_put_flag(o, "locality", user_wants_locality(v));
@@ -82,9 +85,11 @@ int expect_edit(struct change *c, struct membership *m)
     if (m->label.state == LABEL_DELETED ||
         is_as_expected(op->rq, expect_describe_volume(op->volume, m), &why))
         return op->edit(c, m);
+
     /* The difference may be the work of this request's last attempt, whose reply was lost. */
     if (c->in_doubt && op->edit(c, m) == 0 && !c->table_change.verb &&
         memcmp(m, &before, sizeof before) == 0)
         return 0;
+
     return change_refuse(c, -EBADE, "%s", why.text);
 }

@@ -16,6 +16,7 @@ void operation_fail(struct operation *op, unsigned status, const char *code, con
     va_start(args, format);
     vsnprintf(why.text, sizeof why.text, format, args);
     va_end(args);
+
     if (op->changed || op->change.in_doubt)
         api_fail(op->rq, 504, "outcome_unknown",
                  "the outcome of the request to %s is unknown: %s; it is safe to repeat it",
@@ -47,21 +48,24 @@ void *operation_start(struct api_request *rq, size_t size, const char *format, .
     assert(!rq->op && size >= sizeof(struct operation));
     struct manager *m = rq->manager;
     struct operation *op = rq->op = must_calloc(1, size);
+
     va_list args;
     va_start(args, format);
     vsnprintf(op->action, sizeof op->action, format, args);
     va_end(args);
+
     op->manager = m;
     op->rq = rq;
     op->started_ns = manager_now(m);
     op->timer.fn = on_timer;
     op->deadline.fn = on_deadline;
+
     list_push_back(&m->operations, &op->link);
     timer_set(m->reactor, &op->deadline, op->started_ns + m->timing.request_ns);
     return op;
 }
 
-void operation_claim(struct operation *op, struct managed_volume *v)
+void operation_bind_volume(struct operation *op, struct managed_volume *v)
 {
     assert(!op->volume && !op->without_leader);
     op->volume = v;
@@ -74,6 +78,7 @@ void operation_end(struct operation *op)
     struct manager *m = op->manager;
     if (op->on_end)
         op->on_end(op);
+
     allocation_end(op);
     change_cancel(&op->change);
     snapshots_query_cancel(&op->query);
@@ -83,12 +88,14 @@ void operation_end(struct operation *op)
         catalog_cancel(m->term.catalog, op);
     timer_cancel(m->reactor, &op->timer);
     timer_cancel(m->reactor, &op->deadline);
+
     if (op->volume) {
         op->volume->n_operations--;
         managed_wake(op->volume, 0);
     }
     if (op->volume || op->changed)
         moves_wake(m);
+
     op->rq->op = NULL;
     list_remove(&op->link);
     json_decref(op->result);
@@ -136,6 +143,7 @@ static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *spa
     struct operation *op = container_of(q, struct operation, query);
     const struct managed_volume *v = managed_find(op->manager, q->volume);
     op->space = space;
+
     if (!v)
         operation_fail(op, 404, "not_found", "the volume was deleted");
     else if (managed_knows_snapshots(v))
@@ -195,6 +203,7 @@ void operation_fail_change(struct operation *op, const struct change *c, int err
         {-EUSERS, 409, "in_use"},     {-EPERM, 409, "attached"},  {-EEXIST, 409, "name_taken"},
         {-EMLINK, 409, "has_clones"}, {-ENOSPC, 507, "no_space"}, {-EHOSTDOWN, 503, "unavailable"},
         {-EBADE, 412, "changed"},     {0, 409, "refused"}};
+
     size_t i = 0;
     while (refusals[i].err && refusals[i].err != err)
         i++;
@@ -204,6 +213,8 @@ void operation_fail_change(struct operation *op, const struct change *c, int err
 static void on_change_done(struct change *c, int err)
 {
     struct operation *op = c->user;
+
+    /* A deletion has reached its goal if the volume turns out to be deleted already. */
     bool deleting = strcmp(op->rq->method, "DELETE") == 0;
     if (err == 0 || (err == -EIDRM && deleting)) {
         op->changed = true;
@@ -226,6 +237,7 @@ void operation_change(struct operation *op, int (*edit)(struct change *c, struct
         operation_fail(op, 409, "refused", "its format is too new for this manager; upgrade qbd");
         return;
     }
+
     op->step = step;
     op->edit = edit;
     op->change.edit = expect_is_given(op->rq) ? expect_edit : edit;

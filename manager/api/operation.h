@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the handlers of all routes build on. A handler ends its request exactly once, either at once
- * or in a step of an *operation*, and must not use the request afterward. */
+/* The functions that the handlers of all routes use. A handler ends its request exactly once,
+ * either at once or in a step of an *operation*, and must not use the request afterward. */
 #ifndef QBD_MANAGER_API_OPERATION_H
 #define QBD_MANAGER_API_OPERATION_H
 
@@ -79,7 +79,7 @@ typedef void operation_step_fn(struct operation *op);
 struct operation {
     struct manager *manager;
     struct api_request *rq;
-    struct managed_volume *volume; /* Set by operation_claim(). */
+    struct managed_volume *volume; /* Set by operation_bind_volume(). */
     struct allocation *allocation; /* The groups that it creates, or NULL. */
     struct change change;
     struct snapshots_query query;
@@ -105,7 +105,7 @@ struct operation {
 void *operation_start(struct api_request *rq, size_t size, const char *format, ...)
     PRINTF_LIKE(3, 4);
 /* Keeps the control loop away from the volume until the operation ends. */
-void operation_claim(struct operation *op, struct managed_volume *v);
+void operation_bind_volume(struct operation *op, struct managed_volume *v);
 /* Ends the request with "cannot ACTION: REASON", or with an unknown outcome. */
 void operation_fail(struct operation *op, unsigned status, const char *code, const char *format,
                     ...) PRINTF_LIKE(4, 5);
@@ -116,8 +116,8 @@ void operations_abort(struct manager *m);
 
 void operation_refresh(struct operation *op, enum collector_depth depth, operation_step_fn *step);
 void operation_refresh_group(struct operation *op, uint64_t group, operation_step_fn *step);
-void operation_refresh_members(struct operation *op,
-                               operation_step_fn *step); /* Of the claimed volume. */
+/* It polls the disks of op->volume. */
+void operation_refresh_members(struct operation *op, operation_step_fn *step);
 /* During `step`, operation->query.volume exists and its snapshots are known. A failure ends the
  * operation. */
 void operation_fetch_snapshots(struct operation *op, const struct managed_volume *v,
@@ -127,7 +127,7 @@ void operation_sleep(struct operation *op, uint64_t delay_ns, operation_step_fn 
 /* Waits briefly. The format says what is missing, in case the deadline passes. */
 void operation_retry(struct operation *op, operation_step_fn *step, const char *format, ...)
     PRINTF_LIKE(3, 4);
-/* Changes the claimed volume. c->user is the operation. A refusal ends the request. */
+/* Changes op->volume. c->user is the operation. A refusal ends the request. */
 void operation_change(struct operation *op, int (*edit)(struct change *c, struct membership *m),
                       operation_step_fn *step);
 
@@ -164,7 +164,7 @@ void allocation_refuse(struct operation *op, int err);
 void allocation_refuse_two_copies(struct operation *op, const char *disk_class);
 /* Returns the founding membership of the span's group i. */
 struct membership allocation_membership(const struct allocation *a, uint32_t i);
-/* Creates the planned groups for the claimed volume. A failure ends the request. */
+/* Creates the planned groups for op->volume. A failure ends the request. */
 void allocation_create(struct operation *op, operation_step_fn *done);
 /* For an `edit`. It adds a span if the size needs one. Returns 0, or -EAGAIN until its groups
  * exist. */

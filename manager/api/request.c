@@ -26,6 +26,8 @@ void api_fail(struct api_request *rq, unsigned status, const char *code, const c
     va_start(args, format);
     vsnprintf(why.text, sizeof why.text, format, args);
     va_end(args);
+
+    /* This replaces control characters, which may come from the request. */
     TEXT_SET(why.text, why.text);
     api_reply(
         rq, status,
@@ -96,12 +98,15 @@ bool request_number(struct api_request *rq, const char *key, uint64_t least, uin
     uint64_t number = group_key_parse(text);
     if (!*text)
         return true;
+
+    /* group_key_parse() also returns 0 for a text that is not a number. */
     if ((number == 0 && strcmp(text, "0") != 0) || number < least || number > most) {
         api_fail(rq, 400, "invalid",
                  "the parameter %s must be a number from %" PRIu64 " to %" PRIu64, key, least,
                  most);
         return false;
     }
+
     *value = number;
     return true;
 }
@@ -136,15 +141,19 @@ unsigned request_volumes(struct api_request *rq, const json_t *ids,
         if (id && !(ret[i] = find_volume(rq, id)))
             return 0;
         is_valid = id;
+
+        /* No volume may appear twice. */
         for (size_t k = 0; is_valid && k < i; k++)
             is_valid = ret[k] != ret[i];
     }
+
     if (!is_valid)
         api_fail(rq, 400, "invalid", "volume_ids must list the ids of 1 to %u different volumes",
                  SNAPSHOT_VOLUMES_MAX);
     return is_valid ? (unsigned)n : 0;
 }
 
+/* Returns true if disk `a` is the successor of disk `b`, which has the same name. */
 static bool replaces(const struct inventory_node *a, const struct inventory_node *b)
 {
     return a->up != b->up ? a->up : a->node.version > b->node.version;
@@ -163,12 +172,14 @@ struct inventory_node *request_disk(struct api_request *rq, const char *text, bo
     struct inventory_node *found = find_by_id(inv, text);
     if (found)
         return found;
+
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         if (!inventory_is_removed(disk) && strcmp(disk->node.name, text) == 0 &&
             (!found || replaces(disk, found) != older))
             found = disk;
     }
+
     if (!found)
         api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
     return found;
@@ -182,6 +193,7 @@ struct party request_party(const struct api_request *rq)
     struct node n;
     snprintf(p.text, sizeof p.text, "%s %s", is_user ? "user" : "host",
              is_user ? rq->user_name : host);
+
     if (!is_user && rq->key)
         pki_digest_text(rq->key, p.key);
     else if (!is_user && principal_find_host(rq->manager->book, host, &n))

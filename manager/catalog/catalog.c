@@ -131,6 +131,7 @@ static json_t *changed_record(json_t *old, const char *kind, const char *key, js
         else /* The value may belong to a request, which another thread frees. */
             json_object_set_new(record, name, json_deep_copy(value));
     }
+
     return record;
 }
 
@@ -141,12 +142,15 @@ int catalog_update(struct catalog *c, const char *kind, const char *key, json_t 
     json_decref(changes);
 
     uint8_t encoded[BLOCK_SIZE];
+
+    /* A new record takes the first free block. */
     const uint8_t *unused = old ? NULL : memchr(c->used, 0, CATALOG_BLOCKS);
     int err = old || unused ? catalog_record_encode(record, encoded) : -ENOSPC;
     if (err < 0 || json_equal(old, record)) {
         json_decref(record);
         return err;
     }
+
     uint32_t block = old ? block_of(c, kind, key) : (uint32_t)(unused - c->used);
     enqueue(c, (struct queued){.block = block, .record = json_incref(record)});
     remember(c, block, record);
@@ -158,6 +162,7 @@ void catalog_delete(struct catalog *c, const char *kind, const char *key)
     uint32_t block = block_of(c, kind, key);
     if (block == CATALOG_BLOCKS)
         return;
+
     c->used[block] = 0;
     enqueue(c, (struct queued){.block = block});
     json_object_del(json_object_get(c->blocks, kind), key);
@@ -203,6 +208,7 @@ static void submit(struct catalog *c, uint32_t block, uint32_t n_blocks, struct 
         .done = on_request_done,
         .user = c,
     };
+
     c->state = REQUEST_SUBMITTED;
     export_submit(c->export, &c->request);
 }
@@ -214,12 +220,16 @@ static void submit_write(struct catalog *c, uint32_t first)
     uint32_t n = 0;
     list_for_each(p, &c->queue) {
         const struct queued *q = container_of(p, struct queued, link);
+
+        /* The write ends at a sync, at a gap, and at the end of an aligned range. */
         if (q->done || q->block != first + n || (n > 0 && q->block % BATCH_BLOCKS == 0))
             break;
+
         uint8_t *block = memset(data->data + (size_t)n++ * BLOCK_SIZE, 0, BLOCK_SIZE);
         int err = q->record ? catalog_record_encode(q->record, block) : 0;
         assert(err == 0);
     }
+
     submit(c, first, n, data);
 }
 
@@ -244,6 +254,7 @@ static void load_block(struct catalog *c, const uint8_t *data)
     if (err == -ENOENT) {
         c->n_loaded++;
     } else if (err < 0 || catalog_get(c, json_text(record, "kind"), json_text(record, "key"))) {
+        /* The block is malformed, or repeats the key of an earlier record. */
         json_decref(record);
         skip_invalid_block(c);
     } else {
@@ -255,11 +266,13 @@ static void load_block(struct catalog *c, const uint8_t *data)
 static int complete_read(struct catalog *c, const struct export_request *r)
 {
     if (r->error == EIO && r->length > BLOCK_SIZE)
+        /* Read the range again block by block, to find the damaged ones. */
         c->singly_until = c->n_loaded + CHUNK_BLOCKS;
     else if (r->error == EIO)
         skip_invalid_block(c);
     else if (r->error)
         return r->error;
+
     for (uint32_t i = 0; !r->error && i < r->n_pieces; i++)
         for (uint32_t at = 0; at < r->data_len[i]; at += BLOCK_SIZE)
             load_block(c, r->data[i] ? r->data[i]->data + r->data_off[i] + at : NULL);
@@ -271,6 +284,7 @@ static void complete(struct catalog *c)
     bool read = c->request.op == EXPORT_READ;
     int error = read ? complete_read(c, &c->request) : c->request.error;
     release_request(c);
+
     if (error) {
         c->stopped = true;
         c->cb.on_failed(c->cb.user, error > 0 ? -error : -EIO);
@@ -282,19 +296,25 @@ static void complete(struct catalog *c)
     }
 }
 
+/* Completes the last request, and submits the next one. All blocks are loaded before the first
+ * change is written. */
 static void on_timer(struct timer *t)
 {
     struct catalog *c = container_of(t, struct catalog, timer);
     if (c->state == REQUEST_COMPLETED)
         complete(c);
+
     while (!c->stopped && c->state == REQUEST_NONE) {
         if (c->n_loaded < CATALOG_BLOCKS) {
             submit(c, c->n_loaded, c->n_loaded < c->singly_until ? 1 : CHUNK_BLOCKS, NULL);
             return;
         }
+
         if (list_empty(&c->queue))
             return;
         const struct queued *q = container_of(c->queue.next, struct queued, link);
+
+        /* A sync is complete when it reaches the head of the queue. */
         if (q->done)
             dequeue(c, 0);
         else
@@ -312,6 +332,7 @@ struct catalog *catalog_open(struct reactor *r, struct export *x,
     c->timer.fn = on_timer;
     c->records = json_object();
     c->blocks = json_object();
+
     list_init(&c->queue);
     wake(c);
     return c;
@@ -330,8 +351,11 @@ void catalog_free(struct catalog *c)
 {
     if (!c)
         return;
+
+    /* The waiting syncs get no callback. */
     list_for_each(p, &c->queue)
         container_of(p, struct queued, link)->done = NULL;
+
     catalog_close(c);
     release_request(c);
     json_decref(c->records);

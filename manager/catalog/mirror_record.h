@@ -47,7 +47,7 @@ struct mirror_record {
     bool is_one_way;   /* The runs of this primary fail although the other site reaches it. */
     json_t *memory;    /* An object that one run leaves for the next one. */
 
-    /* What the other site has reported. */
+    /* The last report of the other site. */
     uint64_t peer_every_s;
     const char *peer_error;
 };

@@ -23,11 +23,13 @@ int catalog_record_decode(const uint8_t block[BLOCK_SIZE], json_t **ret)
     size_t len = strnlen((const char *)block, BLOCK_SIZE);
     if (len == 0)
         return -ENOENT;
+
     json_t *record = json_loadb((const char *)block, len, JSON_REJECT_DUPLICATES, NULL);
     if (!*json_text(record, "kind") || !*json_text(record, "key")) {
         json_decref(record);
         return -EINVAL;
     }
+
     *ret = record;
     return 0;
 }
@@ -83,12 +85,15 @@ struct stamp catalog_stamp_decode(const json_t *value)
 {
     const char *text = json_string_value(value);
     uint64_t part[3];
+
     for (unsigned i = 0; i < ARRAY_LEN(part); i++) {
         size_t digits = text ? strspn(text, "0123456789abcdef") : 0;
         if (digits == 0 || digits > 16 || text[digits] != (i < 2 ? ':' : '\0'))
             return (struct stamp){0};
+
         part[i] = strtoull(text, NULL, 16);
         text += digits + 1;
     }
+
     return (struct stamp){.incarnation = part[0], .nonce = part[1], .batch = part[2]};
 }

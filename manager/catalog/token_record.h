@@ -15,7 +15,7 @@ enum token_role {
     TOKEN_VIEWER,
     TOKEN_OPERATOR,
     TOKEN_SITE,
-    TOKEN_UNKNOWN, /* A later version has created the token. It admits nobody. */
+    TOKEN_UNKNOWN, /* A later version has created the token. It gives no access. */
 };
 
 /* Keys and hashes are the texts of digests (base/tls/pki.h). */

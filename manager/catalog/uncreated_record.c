@@ -5,7 +5,7 @@
 const struct field uncreated_record_fields[] = {
     {FIELD("key", uncreated_record, identity)},
     {FIELD("recoveries", uncreated_record, recoveries)},
-    {FIELD("claimed", uncreated_record, is_claimed)},
+    {FIELD("claimed", uncreated_record, is_taken)},
     {0},
 };
 

@@ -13,7 +13,7 @@ struct uncreated_record {
     bool exists;
     const char *identity; /* The key. The voters share it, apart from their position. */
     uint64_t recoveries;  /* Of the catalog, when the record was written. */
-    bool is_claimed;      /* A leader may have begun to create the voters. */
+    bool is_taken;        /* A leader may have begun to create the voters. */
 };
 
 extern const struct field uncreated_record_fields[];

@@ -62,19 +62,26 @@ void change_cancel(struct change *c)
     struct managed_group *g = c->group;
     if (!g)
         return;
+
     struct manager *m = g->manager;
     bool was_active = is_active(c);
+
+    /* A change that has paused the writes of the volume must end that pause. */
     if (c->ticket)
         resume_writes(c);
+
+    /* M21: the command may still take effect, until change_end_doubt() commits a new revision. */
     g->commanded.is_abandoned |= c->requested && c->in_doubt;
     c->group = NULL;
     list_remove(&c->link);
     timer_cancel(m->reactor, &c->timer);
     timer_cancel(m->reactor, &c->outage_timer);
     rpc_cancel(m->rpc, c);
+
     snapshots_query_cancel(&c->query);
     if (g->id == m->term.group)
         volume_command_cancel(m->term.volume, c);
+
     if (was_active && !list_empty(&g->changes))
         activate_first(g);
     group_wake(g, 0);
@@ -89,18 +96,25 @@ bool change_is_refusal(int err)
            err == -EBADE;
 }
 
+/* Ends the change with this result. A requested change gets another attempt after a failure, unless
+ * it was refused. */
 static void end_attempt(struct change *c, int err)
 {
     assert(is_active(c));
     struct manager *m = c->group->manager;
     bool may_retry = err < 0 && c->requested && !change_is_refusal(err);
-    /* A volume that is only settling needs no new reports. */
-    if (may_retry && !(c->on_ready && err == -EAGAIN && c->group->opened_ns >= c->started_ns))
+
+    /* The next attempt needs new reports from the members. That is not so if the volume was opened,
+     * and has only asked to try again. */
+    bool is_settling = c->on_ready && err == -EAGAIN && c->group->opened_ns >= c->started_ns;
+    if (may_retry && !is_settling)
         collector_poll_members(m->collector, &c->group->membership);
+
     if (may_retry && !c->on_ready) {
         timer_set(m->reactor, &c->timer, manager_now(m) + manager_backoff_ns(m, c->started_ns));
         return;
     }
+
     change_cancel(c);
     c->done(c, err);
 }
@@ -129,6 +143,7 @@ static int check_disks(struct change *c, bool counts_silence)
             n_left--;
         }
     }
+
     if (!failed || membership_has_quorum(ms, n_left))
         return 0;
     return change_refuse(c, -EHOSTDOWN,
@@ -145,6 +160,7 @@ static void on_outage_timer(struct timer *timer)
     struct manager *m = c->group->manager;
     bool is_open = c->group->opened_ns > c->started_ns;
     int err = c->in_doubt ? 0 : check_disks(c, !is_open);
+
     timer_set(m->reactor, timer, manager_now(m) + m->timing.poll_ns);
     if (err < 0) {
         change_cancel(c);
@@ -205,13 +221,16 @@ void change_send(struct change *c, enum command_verb verb, const struct membersh
     send_command(c, c->group, verb, wanted);
 }
 
+/* Edits the membership that the holder has just returned, checks the result, and sends it. */
 static void propose(struct change *c, const struct membership *committed)
 {
+    /* The edit needs the table of snapshots. A new attempt begins when it has arrived. */
     if (c->needs_snapshots && !managed_knows_snapshots(c->group->volume)) {
         c->query.done = on_snapshots;
         snapshots_query_start(&c->query, c->group->volume);
         return;
     }
+
     c->table_change = (struct table_change){0};
     c->is_prelude = false;
     struct membership wanted = *committed;
@@ -219,32 +238,39 @@ static void propose(struct change *c, const struct membership *committed)
     int err = c->edit ? c->edit(c, &wanted) : 0;
     if (err == 0)
         err = permission_check_edit(c, committed, &wanted);
+
     bool shrinks = wanted.size_blocks < size_blocks;
     bool is_same = !c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0;
     /* "It is so already" and "it does not exist" are answers that an earlier command could undo. */
     bool ends_earlier = may_have_earlier_command(c->group, committed) && c->edit &&
                         (err == 0 ? is_same : err == -ENOENT);
+
     if (err == 0 || ends_earlier)
         err = check_lease(c);
     /* A hung disk still grants leases, and would commit the command whenever it continues. */
     if (err == 0 && c->requested && (!is_same || ends_earlier))
         err = check_disks(c, false);
+
     if (err == 0 && ends_earlier) {
         end_earlier_commands(c, committed);
         return;
     }
+
     if (err < 0 || is_same) {
         end_attempt(c, err);
         return;
     }
+
     if (committed->label.state == LABEL_DELETED) {
         MARK("manager: the holder reveals that the volume was deleted");
         end_attempt(c, change_refuse(c, -EIDRM, "it was deleted"));
         return;
     }
+
     c->was_in_doubt = c->in_doubt;
     /* A holder of version 0.2 trims before it shrinks, and may fail afterwards. */
     c->was_in_doubt |= shrinks && c->frontend.level_max == LEVEL_MIN;
+
     if (c->on_ready)
         c->on_ready(c);
     else
@@ -261,10 +287,14 @@ static void note_holder(const struct change *c, const struct command_reply *repl
         TEXT_SET(v->holder.name, reply->error ? reply->holder : c->frontend.name);
         v->holder.opened_ns = manager_now(g->manager);
     }
+
     if (c->verb == COMMAND_OPEN)
         v->holder.n_failures = v->holder.opened_ns ? 0 : c->n_failures + 1;
+
+    /* Only the other replies report the progress of a flatten or a rollback. */
     if (reply->error || c->verb == COMMAND_CHECK || c->verb == COMMAND_PAUSE)
         return;
+
     if (reply->job_done_bytes > v->progress.done_bytes)
         v->progress.moved_ns = manager_now(g->manager);
     v->progress.done_bytes = reply->job_done_bytes;
@@ -280,9 +310,11 @@ static int read_reply(struct change *c, const struct command_reply *reply)
     g->opened_ns = reply->error == 0 || reply->error == EREMOTE ? manager_now(g->manager) : 0;
     if (g->index == 0)
         note_holder(c, reply);
+
     if (reply->error)
         return change_refuse(c, -reply->error, "%s",
                              reply->text[0] ? reply->text : strerror(reply->error));
+
     bool current =
         reply->membership.n_voters && !membership_is_later(&g->membership, &reply->membership);
     g->confirmed |= current;
@@ -296,12 +328,16 @@ static void on_reply(void *user, const struct command_reply *reply)
     struct change *c = user;
     assert(is_active(c));
     int err = read_reply(c, reply);
+
     c->ticket = c->verb == COMMAND_PAUSE && err == 0 ? pause_reply_ticket(reply) : 0;
     if (verb_changes(c->verb)) {
         MARK_IF(err == -ETIMEDOUT, "manager: a command has an unknown outcome");
         c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
         collector_poll_members(c->group->manager->collector, &c->group->membership);
     }
+
+    /* An attempt opens the lead group, opens its own group, and then sends the edited membership.
+     * After a prelude, a new attempt sends the actual change. */
     if (c->target != c->group && err == 0)
         send_command(c, c->group, COMMAND_OPEN, &c->group->membership);
     else if (c->verb == COMMAND_OPEN && err == 0)
@@ -321,6 +357,8 @@ static void on_rpc_done(void *user, const struct rpc_result *result)
         on_reply(c, result->reply->u.command_reply);
         return;
     }
+
+    /* A command that was sent may still take effect, which ETIMEDOUT stands for. */
     struct command_reply failure = {.error = result->error && !result->sent ? ENOTCONN : ETIMEDOUT};
     snprintf(failure.text, sizeof failure.text, "the front end %s does not answer (%s)",
              c->frontend.name, result->error ? result->why : "it sent an unexpected message");
@@ -335,12 +373,15 @@ static void send_command(struct change *c, struct managed_group *target, enum co
     struct manager *m = c->group->manager;
     struct group_command command = {.verb = verb, .flags = c->flags, .membership = *membership};
     struct msg msg = {.type = MSG_COMMAND, .group = target->id, .u.command = &command};
+
     c->target = target;
     c->verb = verb;
     if (verb != COMMAND_OPEN)
         command.table_change = c->table_change;
     if (verb == COMMAND_RESUME)
         pause_set_command_ticket(&command, c->ticket);
+
+    /* This manager is itself the holder of the catalog. */
     if (c->group->id == m->term.group)
         volume_command(m->term.volume, &command, on_reply, c);
     else
@@ -355,6 +396,7 @@ static int choose_any_frontend(struct change *c)
     uint32_t local = 0;
     while (local < all->n && strcmp(all->at[local]->node.host, m->self.host) != 0)
         local++;
+
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *f =
             all->at[(local + c->group->volume->holder.n_failures + i) % all->n];
@@ -363,6 +405,7 @@ static int choose_any_frontend(struct change *c)
             return 0;
         }
     }
+
     return change_refuse(c, -EAGAIN, "no front end answers");
 }
 
@@ -371,20 +414,29 @@ static int choose_frontend(struct change *c)
 {
     struct managed_volume *v = c->group->volume;
     struct manager *m = v->manager;
+
+    /* A front end's recent answer names the holder. Otherwise, the disks' reports do. */
     const struct inventory_group *reports = group_reports(&v->first);
     bool leased = v->holder.opened_ns && manager_now(m) - v->holder.opened_ns < HOLDER_HINT_NS;
     const char *holder = leased    ? v->holder.name
                          : reports ? inventory_holder(reports, &leased)
                                    : "";
+
     if (!*holder)
         return choose_any_frontend(c);
 
     bool known = book_find_name(m->book, holder, &c->frontend);
     const struct inventory_node *last =
         known ? inventory_find_node(m->inventory, &c->frontend.identity) : NULL;
+
+    /* Another front end may take over only if the holder has no lease. Even then, the holder is
+     * preferred while it answers and has not failed to open the volume. */
     bool may_move = !leased && (c->requested || rule_may_open_elsewhere(c->group));
-    if (last && (leased || last->up) && !(may_move && v->holder.n_failures))
+    bool is_reachable = last && (leased || last->up);
+    bool tries_another = may_move && v->holder.n_failures;
+    if (is_reachable && !tries_another)
         return 0;
+
     if (may_move)
         return choose_any_frontend(c);
     return change_refuse(c, -EAGAIN, "its holder %s does not answer", holder);
@@ -397,12 +449,14 @@ static void on_attempt(struct timer *timer)
     struct managed_group *g = c->group, *lead = &g->volume->first;
     group_follow_reports(g);
     c->n_failures = g->volume->holder.n_failures;
+
     int err = check_lease(c);
     c->frontend = m->self;
     if (err == 0 && lead->membership.label.state == LABEL_DELETED)
         err = change_refuse(c, -EIDRM, "it was deleted");
     if (err == 0 && g->id != m->term.group)
         err = choose_frontend(c);
+
     if (err < 0)
         end_attempt(c, err);
     else
@@ -413,15 +467,20 @@ void change_start(struct change *c, struct managed_group *g)
 {
     assert(!c->needs_snapshots || g == &g->volume->first);
     assert(!c->group && c->done && g->manager->term.leading);
+
     c->group = g;
     c->timer = (struct timer){.fn = on_attempt};
     c->outage_timer = (struct timer){.fn = on_outage_timer};
     c->started_ns = manager_now(g->manager);
+
+    /* A request fails early if the group stays without a majority. */
     if (c->requested)
         timer_set(g->manager->reactor, &c->outage_timer,
                   c->started_ns + manager_outage_wait_ns(g->manager));
+
     c->in_doubt = false;
     why_set(&c->why, "its holder has not answered in time");
+
     list_push_back(&g->changes, &c->link);
     if (is_active(c))
         activate_first(g);
@@ -463,6 +522,7 @@ static void on_background_done(struct change *c, int err)
     struct manager *m = g->manager;
     MARK_IF(err == -ETIMEDOUT && c->in_doubt && b->wanted.n_learners > b->from.n_learners,
             "manager: the listing of a learner times out");
+
     if (err == 0 || (err == -ETIMEDOUT && c->in_doubt))
         expect_learners(b);
     if (err != 0 && err != -ECANCELED) {
@@ -470,6 +530,7 @@ static void on_background_done(struct change *c, int err)
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
             log_info("volume %s: a change has to wait: %s", group_name(g).s, c->why.text);
     }
+
     free(b);
 }
 

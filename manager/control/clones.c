@@ -19,10 +19,13 @@ static bool pin_is_spare(const struct managed_volume *clone)
 {
     if (!clone)
         return false;
+
     const struct label *label = managed_label(clone);
-    return rule_volume_is_deleted(clone) ||
-           (managed_has_label(clone) && label->state == LABEL_LIVE && !label->base.group &&
-            rule_is_durable(&clone->first));
+    if (rule_volume_is_deleted(clone))
+        return true;
+
+    bool has_no_base = managed_has_label(clone) && label->state == LABEL_LIVE && !label->base.group;
+    return has_no_base && rule_is_durable(&clone->first);
 }
 
 bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin)
@@ -30,6 +33,7 @@ bool clones_pin_is_orphan(const struct manager *m, const struct pin_row *pin)
     const struct managed_volume *clone = managed_peek(m, pin->clone);
     if (!clone || managed_is_reported(clone))
         return !clone;
+
     /* The record of a creation that was given up has no name. */
     return !clone->record.exists ||
            (clone->record.state == RECORD_CREATING && !*clone->record.name);
@@ -46,10 +50,12 @@ json_t *clones_list(const struct managed_volume *origin, const struct snapshot_r
         v = managed_peek(origin->manager, pin->clone);
         if ((only && pin->slot != only->ref.at.slot) || pin_is_spare(v))
             continue;
+
         json_array_append_new(names, v && *managed_name(v)
                                          ? json_string(managed_name(v))
                                          : json_string(group_key(pin->clone).text));
     }
+
     /* After `qbd recover`, a clone may lack its pin for a while. */
     for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));) {
         const struct uuid *id = &managed_label(v)->base.snapshot.id;
@@ -57,6 +63,7 @@ json_t *clones_list(const struct managed_volume *origin, const struct snapshot_r
             (only ? uuid_equal(id, &only->ref.id) : table_find_id(origin->snapshots, id) != NULL))
             json_array_append_new(names, json_string(managed_name(v)));
     }
+
     return names;
 }
 
@@ -70,6 +77,7 @@ bool clones_are_in_trash(const struct managed_volume *origin, const struct snaps
             managed_name_owner(origin->manager, json_string_value(name));
         all &= v && label_is_in_trash(managed_label(v));
     }
+
     json_decref(names);
     return all;
 }
@@ -78,6 +86,7 @@ int clones_refuse(struct change *c, const struct snapshot_row *only)
 {
     assert(c->needs_snapshots);
     json_t *names = clones_list(c->group->volume, only);
+
     char text[CLONES_NAMED * (NAME_MAX_BYTES + 2) + 32] = "";
     size_t n = json_array_size(names), len = 0;
     for (size_t i = 0; i < n && i < CLONES_NAMED; i++)
@@ -85,9 +94,11 @@ int clones_refuse(struct change *c, const struct snapshot_row *only)
                                 json_string_value(json_array_get(names, i)));
     if (n > CLONES_NAMED)
         snprintf(text + len, sizeof text - len, " and %zu more", n - CLONES_NAMED);
+
     json_decref(names);
     if (n == 0)
         return 0;
+
     return change_refuse(c, -EMLINK,
                          "the clone%s %s need%s it; flatten or delete %s first, or use --deferred "
                          "to hide it now and free it with the last clone",
@@ -165,6 +176,7 @@ static void on_upkeep_done(struct change *c, int err)
     struct manager *m = origin->manager;
     assert(origin->has_upkeep);
     origin->has_upkeep = false;
+
     if (err == 0 && u->wanted.verb == TABLE_UNPIN) {
         struct managed_volume *clone = managed_find(m, u->wanted.clone);
         if (clone && managed_recorded_origin(clone))
@@ -177,6 +189,7 @@ static void on_upkeep_done(struct change *c, int err)
             log_info("volume %s: a change for its clones has to wait: %s", managed_name(origin),
                      c->why.text);
     }
+
     free(u);
 }
 
@@ -190,6 +203,7 @@ static void start_upkeep(struct managed_volume *v, struct managed_volume *origin
     if (origin->has_upkeep || manager_now(m) < origin->upkeep_ns ||
         !rule_has_majority(&origin->first, 0) || managed_label(origin)->level > LEVEL_MAX)
         return;
+
     struct upkeep *u = must_calloc(1, sizeof *u);
     *u = (struct upkeep){
         {.edit = edit, .done = on_upkeep_done, .needs_snapshots = true}, origin, wanted};
@@ -216,6 +230,8 @@ static void release_base(struct managed_volume *v, struct managed_volume *origin
         managed_wake(v, v->manager->timing.command_ns);
 }
 
+/* Makes sure that the record of the clone `v` names its origin, and that the origin has a pin for
+ * it. `origin` is NULL if the leader does not know that volume. */
 static void keep_base(struct managed_volume *v, struct managed_volume *origin)
 {
     const struct clone_base *base = &managed_label(v)->base;
@@ -225,15 +241,22 @@ static void keep_base(struct managed_volume *v, struct managed_volume *origin)
     if (record.exists && managed_recorded_origin(v) != base->group &&
         managed_update_record(v, &record) < 0)
         managed_wake(v, v->manager->timing.command_ns);
+
     if (!origin)
         return;
+
     if (!origin->is_origin)
         managed_wake(origin, 0);
     origin->is_origin = true;
+
+    /* A recovery of the origin may have lost the pin. It can be added again while the origin and
+     * the snapshot are still live. */
     const struct snapshot_row *row = table_find_id(origin->snapshots, &base->snapshot.id);
-    if (managed_knows_snapshots(origin) && managed_is_wanted(origin) &&
-        !managed_is_hidden(origin) && managed_lacks_pin(v, origin) && row &&
-        row->state == SNAPSHOT_LIVE && rule_has_majority(&v->first, 0)) {
+    bool origin_takes_pins =
+        managed_knows_snapshots(origin) && managed_is_wanted(origin) && !managed_is_hidden(origin);
+    bool is_base_live = row && row->state == SNAPSHOT_LIVE;
+    if (origin_takes_pins && managed_lacks_pin(v, origin) && is_base_live &&
+        rule_has_majority(&v->first, 0)) {
         command_origin(v, origin,
                        (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = v->id});
     }
@@ -249,6 +272,8 @@ static bool has_clones(const struct managed_volume *v, const struct snapshot_row
     return any;
 }
 
+/* Takes the next step of a deferred deletion. While clones remain, it frees the data that they do
+ * not need: first the snapshots without clones, and then the volume's own blocks. */
 static void finish_deletion(struct managed_volume *v)
 {
     if (!has_clones(v, NULL)) {
@@ -269,12 +294,14 @@ static void finish_deletion(struct managed_volume *v)
         start_upkeep(v, v, discard_own_data, (struct table_change){0});
 }
 
-static void tend_origin(struct managed_volume *v)
+/* Removes one pin that is no longer needed, or else continues a deferred deletion. */
+static void reconcile_origin(struct managed_volume *v)
 {
     if (!managed_knows_snapshots(v)) {
         managed_fetch_snapshots(v);
         return;
     }
+
     for (unsigned i = 0; i < table_n_pins(v->snapshots); i++) {
         uint64_t clone = table_pins(v->snapshots)[i].clone;
         if (pin_is_spare(managed_peek(v->manager, clone))) {
@@ -282,6 +309,7 @@ static void tend_origin(struct managed_volume *v)
             return;
         }
     }
+
     if (managed_is_hidden(v) && !label_is_in_trash(managed_label(v)))
         finish_deletion(v);
 }
@@ -298,5 +326,5 @@ void clones_reconcile(struct managed_volume *v)
         v->is_origin |= m->row.n_pins > 0;
     if ((v->is_origin || managed_is_hidden(v)) && managed_is_wanted(v) &&
         rule_has_majority(&v->first, 0))
-        tend_origin(v);
+        reconcile_origin(v);
 }

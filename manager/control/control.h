@@ -66,7 +66,7 @@ struct freeing {
     uint64_t until_ns;         /* The planner no longer expects the space after this time. */
 };
 
-/* What the leader knows about a group. Members and moves belong to groups. */
+/* The leader's knowledge of a group. Members and moves belong to groups. */
 struct managed_group {
     struct manager *manager;
     struct managed_volume *volume;
@@ -106,9 +106,10 @@ struct managed_group {
     unsigned n_creates, n_member_commands; /* In flight. */
     struct evidence *evidence; /* NULL unless former members wait for their drop (evidence.h). */
     struct given_up *given_up; /* NULL unless it has members from before a recovery (given_up.c). */
-    /* The planner's view of a closed, healthy group is reused until this time or any change. */
-    uint64_t surveyed_until_ns;
-    struct plan_group surveyed;
+    /* The group as it was last described to the planner. For a closed and healthy group, that
+     * description is reused until this time, or until anything changes. */
+    uint64_t described_until_ns;
+    struct plan_group described;
 };
 
 /* The host that uses a volume. */
@@ -126,12 +127,12 @@ struct volume_job {
     bool is_loaded; /* The volume's record was read in this term. */
     bool is_forced, has_announced_stop;
     uint64_t peak_bytes;   /* The most that the job adds. */
-    uint64_t stored_bytes; /* What the volume and its snapshots will take at the job's peak. */
+    uint64_t stored_bytes; /* The size of the volume and its snapshots at the job's peak. */
     uint64_t seen_ns;      /* The job's last sign of life. */
     const struct inventory_node *stopping_disk;
 };
 
-/* What the leader knows about a volume. The record or tombstone, the name, the holder and the
+/* The leader's knowledge of a volume. The record or tombstone, the name, the holder and the
  * clones belong to the volume. Its first group is the lead group, which has its label and its
  * snapshot table. It has a further group for each group that the lead group lists, and for each
  * that a disk reports. */
@@ -142,7 +143,7 @@ struct managed_volume {
     /* Its present record, because a search of the catalog is slow. Only managed.c sets it. */
     struct volume_record record;
     bool orphan;
-    enum health_level health; /* At the last look of manager/watch/observer.c. */
+    enum health_level health; /* At the last check by manager/watch/observer.c. */
     unsigned n_operations;    /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
@@ -187,7 +188,7 @@ struct hidden_limit {
     bool is_brief; /* Open groups explain the shortage, so it only delays moves to the shard. */
 };
 
-/* What the leader knows about a disk. */
+/* The leader's knowledge of a disk. */
 struct managed_disk {
     struct judgment judgment;                /* At the last check. */
     uint64_t impaired_since_ns, impaired_ns; /* When it was first and last seen impaired, or 0. */
@@ -216,8 +217,8 @@ struct term {
     struct hash volumes;        /* id -> struct managed_volume */
     struct hash further_groups; /* id -> struct managed_group */
     json_t *names;              /* A volume's name -> the id of the record that owns it */
-    /* An identity that founders.c has claimed -> the groups that have got its CREATE. May be
-     * NULL. */
+    /* An identity whose record this term has taken (founders.c) -> the groups that have got its
+     * CREATE. May be NULL. */
     json_t *founders;
     struct managed_disk *disks;
     uint32_t n_disks;
@@ -652,8 +653,8 @@ void user_note_step(struct managed_volume *v, const struct plan_input *in,
 
 /* ---- moves.c ---- */
 
-/* The planner's view of the cluster. The disks have the indexes of the inventory. */
-struct move_survey {
+/* The cluster as it is described to the planner. The disks have the indexes of the inventory. */
+struct moves_state {
     struct plan_input input;
     struct plan_disk *disks;
     struct plan_group *groups;
@@ -662,11 +663,11 @@ struct move_survey {
     bool incomplete; /* A disk that is up has yet to say whether it has a listed member. */
 };
 
-/* The survey is valid until the caller returns to the loop. Free it with move_survey_free(). */
-void move_survey_take(struct manager *m, struct move_survey *ret);
-void move_survey_free(struct move_survey *s);
-/* Returns the group's entry in the survey, or NULL. */
-struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
+/* The state is valid until the caller returns to the loop. Free it with moves_free_state(). */
+void moves_collect_state(struct manager *m, struct moves_state *ret);
+void moves_free_state(struct moves_state *s);
+/* Returns the group's entry in the state, or NULL. */
+struct plan_group *moves_find_group(const struct moves_state *s, uint64_t id);
 /* Like health_shard_space(), but with a lasting limit at which the shard was recently full. */
 struct plan_shard moves_shard_space(const struct manager *m, const struct inventory_node *disk,
                                     uint32_t shard);

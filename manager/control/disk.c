@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the leader knows about a disk, from its reports and its record. Nothing is changed here. */
+/* The leader's knowledge of a disk, from its reports and its record. Nothing is changed here. */
 #include "manager/control/control.h"
 
 struct inventory_node *disk_unchecked_former(const struct manager *m,
@@ -8,6 +8,7 @@ struct inventory_node *disk_unchecked_former(const struct manager *m,
     struct uuid former = inventory_disk_summary(disk).former_identity;
     if (uuid_is_zero(&former) || node_record(m, &disk->node.identity).has_checked_former)
         return NULL;
+
     struct inventory_node *old = inventory_find_node(m->inventory, &former);
     return old && old != disk && !inventory_is_removed(old) ? old : NULL;
 }
@@ -43,6 +44,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
     struct node_record record = node_record(m, &disk->node.identity);
     struct host_record host = host_record_get(m->term.catalog, disk->node.host);
     const char *rack = host.rack ? host.rack : "";
+
     return (struct health_disk){
         .draining = record.is_draining,
         .lost = record.is_lost,

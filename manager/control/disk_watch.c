@@ -25,6 +25,7 @@ static void save_stamps(struct manager *m, const struct inventory_node *disk,
                catalog_stamp_decode(json_array_get(record.stamps, i)).incarnation;
     if (!due)
         return;
+
     json_auto_t *stamps = json_array();
     for (uint32_t i = 0; i < disk->n_shards; i++)
         json_array_append_new(stamps, catalog_stamp_encode(&disk->shard[i].stamp));
@@ -64,22 +65,28 @@ static void send_class(struct manager *m, const struct inventory_node *disk)
         TEXT_SET(collector_notice(m->collector, disk, i)->disk_class, name ? name : "");
 }
 
-/* M18: a disk that went back in time replaces its former self, unless that one still answers. */
+/* M18: a disk that went back in time replaces its former identity. If the former disk still
+ * answers, the new disk is a copy of it, and is removed. */
 static void check_former(struct manager *m, const struct inventory_node *disk,
                          struct managed_disk *d)
 {
     const struct inventory_node *old = disk_unchecked_former(m, disk);
     if (!old)
         return;
+
     if (!d->former_seen_ns)
         d->former_seen_ns = manager_now(m);
+
+    /* Only an answer that is newer than the new disk's report shows that both exist. */
     bool answers = old->up;
     if (!old->polled || (answers && inventory_listed_ns(old) <= d->former_seen_ns))
         return;
-    /* A copy has published its own address under the original's identity. The original needs a
-     * round of discovery to correct that. */
+
+    /* A copy has published its own address under the original's identity. The original needs an
+     * exchange of address books to correct that. */
     if (!answers && manager_now(m) - d->former_seen_ns < 2 * DISCOVERY_INTERVAL_NS)
         return;
+
     if (!answers) {
         MARK("manager: a restored disk replaces its former identity");
         log_warning("disk %s has gone back in time; replacing all its replicas", old->node.name);
@@ -127,14 +134,17 @@ static void check_incidents(struct manager *m, const struct inventory_node *disk
         d->was_cut_off |= manager_now(m) - inventory_silent_since_ns(disk) >= REPORT_STALL_NS;
         return;
     }
+
     const char *incident = find_incident(disk, d);
     /* A new process reports a crash from its second answer on, and may not run for long. */
     if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
         collector_poll(m->collector, &disk->node.identity);
+
     d->incarnation = disk->shard[0].summary.stamp.incarnation;
     d->was_cut_off = false;
     if (!incident || disk_facts(m, disk).maintenance)
         return;
+
     struct node_record record = node_record(m, &disk->node.identity);
     struct incidents past = disk_incidents(&record);
     struct incidents all = incidents_add(past, record_now_s(m->reactor));
@@ -147,23 +157,28 @@ static void check_incidents(struct manager *m, const struct inventory_node *disk
     node_save(m, &disk->node, &record);
 }
 
+/* Stores the disk's present judgment, and measures for how long it has been impaired. It wakes the
+ * planner if the judgment has changed. */
 static void follow_judgment(struct manager *m, const struct inventory_node *disk,
                             struct managed_disk *d)
 {
     struct judgment j = disk_judgment(m, disk), was = d->judgment;
     uint64_t now = manager_now(m);
     d->judgment = j;
+
     if (j.is_impaired)
         d->impaired_ns = now;
     if (j.is_impaired && !d->impaired_since_ns)
         d->impaired_since_ns = now;
     else if (now - d->impaired_ns >= RELAPSE_NS)
         d->impaired_since_ns = 0;
+
     if (j.plan == was.plan && j.condition == was.condition)
         return;
     MARK_IF(j.state == DISK_HANGS, "manager: a disk hangs");
     MARK_IF(j.state == DISK_SLOW, "manager: a disk is slow");
     MARK_IF(j.state == DISK_UNRELIABLE, "manager: a disk is unreliable");
+
     if (j.plan == PLAN_DISK_GONE && !disk->up)
         log_warning("disk %s has not answered within heal-after, and counts as gone",
                     disk->node.name);
@@ -173,17 +188,21 @@ static void follow_judgment(struct manager *m, const struct inventory_node *disk
     moves_wake(m);
 }
 
-/* Without this memory, the planner would fill the shard again as soon as it had relieved it. Only a
+/* Remembers the size at which a shard was full although it reported free space, as under a quota.
+ * Without this memory, the planner would fill the shard again as soon as it had relieved it. Only a
  * further attempt can show that the limit was raised, so the memory expires. */
 static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hidden_limit *limit)
 {
     if (!(s->flags & SHARD_FULL))
         return;
+
+    /* The reported numbers explain why the shard is full, so it has no hidden limit. */
     if (s->used_bytes >= space_share(s->capacity_bytes, SPACE_FOR_HEALING) ||
         health_shard_lacks_rows(s)) {
         *limit = (struct hidden_limit){0};
         return;
     }
+
     /* A shard needs room for two of the largest writes of each open group. On a small disk, that
      * explains the shortage without any quota, and it ends when the groups close. The limit is then
      * remembered only briefly, because it also keeps healing away from the disk. */
@@ -193,6 +212,7 @@ static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hi
         limit->period_ns = LIMIT_BRIEF_NS;
     else if (now_ns >= limit->until_ns)
         limit->period_ns = min_u64(max_u64(2 * limit->period_ns, LIMIT_MIN_NS), LIMIT_MAX_NS);
+
     limit->bytes = max_u64(s->used_bytes, 1);
     limit->until_ns = now_ns + limit->period_ns;
 }
@@ -205,14 +225,18 @@ static void watch_disk(struct manager *m, const struct inventory_node *disk, str
         save_stamps(m, disk, d);
         save_drive(m, disk);
         send_class(m, disk);
+
+        /* A restart may have changed the limits. */
         if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
             memset(d->limit, 0, sizeof d->limit);
         for (uint32_t i = 0; i < disk->n_shards; i++)
             note_limit(&disk->shard[i].summary, manager_now(m), &d->limit[i]);
     } else if (node_record(m, identity).is_replaced && disk_count_groups(m, identity) == 0 &&
                !rule_find_last_copy(m, disk)) {
+        /* M18: no group needs the former identity of a restored disk any more. */
         node_remove(m, identity);
     }
+
     check_incidents(m, disk, d);
     follow_judgment(m, disk, d);
 }
@@ -233,6 +257,7 @@ static uint32_t median_of_incidents(const struct manager *m)
         struct node_record record = node_record(m, &disks->at[i]->node.identity);
         counts[n++] = incidents_count(disk_incidents(&record), record_now_s(m->reactor));
     }
+
     qsort(counts, n, sizeof *counts, compare_counts);
     /* The lower median keeps two bad disks out of four from excusing each other. */
     uint32_t median = counts[n > 0 ? (n - 1) / 2 : 0];
@@ -245,12 +270,16 @@ void disk_watch_tick(struct manager *m)
     assert(m->term.leading);
     struct term *term = &m->term;
     const struct inventory_nodes *disks = &m->inventory->disks;
+
     if (term->book_digest != book_digest(m->book))
         nodes_register(m);
+
+    /* The inventory may have new disks. */
     if (term->n_disks < disks->n)
         term->disks = must_realloc(term->disks, disks->n * sizeof *term->disks);
     while (term->n_disks < disks->n)
         term->disks[term->n_disks++] = (struct managed_disk){0};
+
     term->usual_incidents = median_of_incidents(m);
     for (uint32_t i = 0; i < term->n_disks; i++)
         if (!inventory_is_removed(disks->at[i]))

@@ -48,13 +48,15 @@ static uint32_t mask_of(const struct evidence *e, const struct inventory_member 
 /* Returns voter i if it is a copy that can verify now, and otherwise NULL. */
 static const struct inventory_member *find_copy(const struct managed_group *g, unsigned i)
 {
+    if (i >= g->membership.n_voters)
+        return NULL;
+
     const struct inventory_member *m =
-        i < g->membership.n_voters
-            ? inventory_find_member(group_reports(g), &g->membership.voter[i])
-            : NULL;
-    return m && rule_is_working_copy(g, m) && m->row.membership.slot >= g->evidence->membership_slot
-               ? m
-               : NULL;
+        inventory_find_member(group_reports(g), &g->membership.voter[i]);
+    if (!m || !rule_is_working_copy(g, m))
+        return NULL;
+
+    return m->row.membership.slot >= g->evidence->membership_slot ? m : NULL;
 }
 
 /* ---- the result ---- */
@@ -68,21 +70,31 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
     unsigned n_old = 0, n_asked = 0, n_needing = 0, n_independent = 0;
     if (!mask)
         return EVIDENCE_NONE;
+
     for (unsigned i = 0; i < MEMBERS_MAX; i++) {
         const struct inventory_member *copy = find_copy(g, i);
         const struct verify_reply *reply = &e->copy[i].reply;
         if (!copy)
             continue;
-        *(node_verifies(&copy->disk->node) ? &n_asked : &n_old) += 1;
+
+        /* A disk of an old version cannot verify. */
+        if (node_verifies(&copy->disk->node))
+            n_asked++;
+        else
+            n_old++;
+
+        /* A result says whether the copy needs blocks from the former member. */
         if (reply->has_result && uuid_equal(&e->copy[i].identity, &copy->row.identity))
             *(reply->needed & mask ? &n_needing : &n_independent) += 1;
     }
+
     uint64_t n_needed =
         max_u64(min_u64(n_asked, COPIES_NEEDED), label_unit_blocks(&g->membership.label));
     if ((e->waived & mask) || n_independent >= n_needed)
         return EVIDENCE_SUFFICIENT;
     if (n_needing > 0)
         return node_verifies(&m->disk->node) ? EVIDENCE_MEMBER_NEEDED : EVIDENCE_NEEDS_UPGRADE;
+
     if (n_old > 0 && n_asked == 0)
         return EVIDENCE_NEEDS_UPGRADE;
     bool is_stalled =
@@ -155,6 +167,7 @@ static void on_reply(void *user, const struct rpc_result *result)
         c->reply.has_result = 0;
         return;
     }
+
     c->reply = *result->reply->u.verify_reply;
     if (!old.has_result && c->reply.n_steps != old.n_steps)
         g->evidence->progress_ns = manager_now(g->manager);
@@ -168,27 +181,35 @@ static void ask_copies(struct managed_group *g)
     struct evidence *e = g->evidence;
     struct msg request = {.type = MSG_VERIFY, .group = g->id, .u.verify = &e->order};
     uint64_t pause_ns = manager_backoff_ns(m, e->started_ns);
+
     /* A disk takes no new copy while it has a former one. */
     e->order.is_urgent =
         g->membership.n_learners == 0 &&
         (g->unplaced || rule_count_copies(g) < managed_label(g->volume)->n_replicas);
+
     for (unsigned i = 0; i < MEMBERS_MAX; i++) {
         const struct inventory_member *copy = find_copy(g, i);
         struct copy_evidence *c = &e->copy[i];
         if (!copy || !uuid_equal(&c->identity, &copy->row.identity))
             forget_copy(c);
-        if (!copy || !node_verifies(&copy->disk->node) || c->is_asking ||
-            manager_now(m) < c->ask_at_ns || m->term.n_verify_requests >= REQUESTS_MAX)
+
+        bool can_verify = copy && node_verifies(&copy->disk->node);
+        if (!can_verify || c->is_asking)
             continue;
+        if (manager_now(m) < c->ask_at_ns || m->term.n_verify_requests >= REQUESTS_MAX)
+            continue;
+
         *c = (struct copy_evidence){g, copy->row.identity, true, manager_now(m) + pause_ns,
                                     c->reply};
         m->term.n_verify_requests++;
         rpc_call(m->rpc, &c->identity, &request, m->timing.command_ns, on_reply, c);
     }
+
     /* The groups of a returning disk must not all ask at the same moment. */
     group_wake(g, pause_ns + manager_random(m) % pause_ns);
 }
 
+/* Begins a new verification for these former members, and discards all earlier results. */
 static void start(struct managed_group *g, const struct inventory_member **former, unsigned n)
 {
     evidence_forget(g);
@@ -199,14 +220,19 @@ static void start(struct managed_group *g, const struct inventory_member **forme
                                        .slot = g->membership.slot,
                                        .recoveries = g->membership.label.recoveries,
                                        .n_former = (uint8_t)n};
+
     for (unsigned i = 0; i < n; i++) {
         const struct member_row *row = &former[i]->row;
         e->member[i] = e->order.former[i] = row->identity;
         memcpy(&e->order.former[i], &former[i]->disk->node.identity, MEMBER_DISK_BYTES);
+
+        /* Positions can be compared only in a log that has neither missed a recovery nor diverged.
+         */
         if (row->membership.label.recoveries == e->order.recoveries &&
             !(row->flags & MEMBER_DIVERGED))
             e->order.same_log |= (uint16_t)(1u << i);
     }
+
     for (unsigned i = 0; i < g->membership.n_voters; i++)
         collector_poll(g->manager->collector, &g->membership.voter[i]);
 }
@@ -217,6 +243,7 @@ static void cover_later_writes(struct evidence *e, const struct inventory_member
 {
     if (!(e->order.same_log & mask_of(e, m)) || m->row.commit <= e->order.slot)
         return;
+
     MARK("manager: a former member has later writes");
     e->order.slot = m->row.commit;
     for (unsigned i = 0; i < MEMBERS_MAX; i++)
@@ -242,6 +269,7 @@ void evidence_collect(struct managed_group *g)
     const struct inventory_member *former[FORMER_MAX];
     struct evidence *e = g->evidence;
     uint32_t n = 0, covered = 0;
+
     for (const struct inventory_member *m = group_members(g); m && n < FORMER_MAX; m = m->next) {
         if (!needs_evidence(g, m))
             continue;
@@ -251,20 +279,27 @@ void evidence_collect(struct managed_group *g)
         former[n++] = m;
         covered |= has_returned ? 0 : mask_of(e, m);
     }
+
     if (n == 0) {
         evidence_forget(g);
         return;
     }
+
+    /* The running verification no longer counts for the members that are not covered. */
     for (unsigned i = 0; e && i < e->order.n_former; i++)
         if (!(covered >> i & 1))
             e->member[i] = (struct uuid){0};
+
+    /* A member that is not covered, or a recovery of the group, needs a new verification. */
     if (!e || (uint32_t)__builtin_popcount(covered) < n ||
         e->order.recoveries != g->membership.label.recoveries)
         start(g, former, n);
+
     for (unsigned i = 0; i < n; i++) {
         if (!rule_member_obeys(former[i]))
             g->evidence->silent |= mask_of(g->evidence, former[i]);
         cover_later_writes(g->evidence, former[i]);
     }
+
     ask_copies(g);
 }

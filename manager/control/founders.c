@@ -8,7 +8,7 @@
  * "uncreated" says that no manager has sent a CREATE for that identity.
  *
  * Invariant: a voter gets at most one CREATE, because a second one could erase its promises (M7).
- * A leader durably claims the record first, and only that term may use the claim. */
+ * A leader first durably marks the record as taken, and only that term may then use it. */
 #include "base/util/uuid.h"
 #include "manager/catalog/uncreated_record.h"
 #include "manager/control/rules.h"
@@ -25,19 +25,20 @@ static struct founder_key key_of(struct uuid member)
     return key;
 }
 
-/* A recovery of the catalog may have lost the claim. */
-static bool is_unclaimed(const struct manager *m, const struct uncreated_record *record)
+/* A recovery of the catalog may have lost the mark that a leader has taken the record. */
+static bool is_untaken(const struct manager *m, const struct uncreated_record *record)
 {
-    return record->exists && !record->is_claimed && record->recoveries == m->term.recoveries;
+    return record->exists && !record->is_taken && record->recoveries == m->term.recoveries;
 }
 
 int founder_reserve(struct manager *m, struct uuid *voter)
 {
+    /* If the disk already has a usable record, the voter shares its identity. */
     struct uncreated_record record;
     for (struct catalog_cursor at = {0}; uncreated_record_next(m->term.catalog, &at, &record);) {
         struct uuid shared;
         if (uuid_parse(record.identity, &shared) == 0 && uuid_same_disk(&shared, voter) &&
-            is_unclaimed(m, &record)) {
+            is_untaken(m, &record)) {
             memcpy(voter->b, shared.b, MEMBER_POSITION_BYTE);
             return 0;
         }
@@ -56,7 +57,7 @@ void founders_prune(struct manager *m)
         struct node disk;
         bool is_removed = uuid_parse(record.identity, &shared) == 0 &&
                           book_find(m->book, &shared, &disk) && (disk.flags & NODE_REMOVED);
-        if ((is_removed || !is_unclaimed(m, &record)) &&
+        if ((is_removed || !is_untaken(m, &record)) &&
             catalog_is_durable(m->term.catalog, UNCREATED_KIND, record.identity))
             catalog_delete(m->term.catalog, UNCREATED_KIND, record.identity);
     }
@@ -66,12 +67,14 @@ static bool is_uncreated(const struct managed_group *g, const struct uuid *voter
 {
     const struct manager *m = g->manager;
     struct founder_key key = key_of(*voter);
+
+    /* If this term has taken the record, it remembers the groups that have got their CREATE. */
     const json_t *sent = json_object_get(m->term.founders, key.text);
     if (sent)
         return !json_object_get(sent, group_key(g->id).text);
 
     struct uncreated_record record = uncreated_record_get(m->term.catalog, key.text);
-    return is_unclaimed(m, &record);
+    return is_untaken(m, &record);
 }
 
 /* A disk counts as unreliable for a day. Meanwhile, a witness would fill up for an absent copy. */
@@ -93,25 +96,34 @@ bool founder_is_due(const struct managed_group *g, const struct uuid *voter)
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, voter);
     if (!disk || !is_uncreated(g, voter))
         return false;
+
     struct judgment j = disk_judgment(g->manager, disk);
-    return j.plan == PLAN_DISK_UP && disk->n_shards > 0 &&
-           (has_room(g, disk) || !rule_has_majority(g, 0)) &&
-           (j.condition == PLAN_DISK_SOUND || needs_every_voter(g));
+    if (j.plan != PLAN_DISK_UP || disk->n_shards == 0)
+        return false;
+
+    /* A full disk is used only if the group needs the voter for a majority. */
+    if (!has_room(g, disk) && rule_has_majority(g, 0))
+        return false;
+
+    return j.condition == PLAN_DISK_SOUND || needs_every_voter(g);
 }
 
-/* Returns true when this term's claim is durable. */
-static bool claim(struct manager *m, const char *key)
+/* Marks the record as taken by this term. Returns true once that mark is durable. */
+static bool take_record(struct manager *m, const char *key)
 {
     struct term *term = &m->term;
     if (!term->founders)
         term->founders = json_object();
+
     if (!json_object_get(term->founders, key)) {
         struct uncreated_record record = uncreated_record_get(term->catalog, key);
-        record.is_claimed = true;
+        record.is_taken = true;
         if (uncreated_record_save(term->catalog, key, &record) < 0)
             return false;
         json_object_set_new(term->founders, key, json_object());
     }
+
+    /* founders_prune() deletes a taken record only after it has become durable. */
     return !uncreated_record_get(term->catalog, key).exists ||
            catalog_is_durable(term->catalog, UNCREATED_KIND, key);
 }
@@ -130,11 +142,13 @@ static struct membership first_membership(const struct managed_group *g)
                                      .base = now->base}};
     TEXT_SET(m.label.name, now->name);
     memcpy(m.label.span, now->span, sizeof now->span);
+
     if (g->index > 0) {
         m = layout_found_further(managed_label(g->volume), g->index);
         m.label.generation = now->generation;
         m.label.lead_table_version = now->lead_table_version;
     }
+
     m.n_voters = g->membership.n_voters;
     memcpy(m.voter, g->membership.voter, sizeof m.voter);
     return g->membership.slot == 0 ? g->membership : m;
@@ -147,20 +161,24 @@ void founders_create(struct managed_group *g)
     const struct membership *now = &g->membership;
     if (!group_is_wanted(g) || managed_label(g->volume)->state != LABEL_LIVE)
         return;
+
     for (const struct uuid *voter = now->voter; voter < now->voter + now->n_voters; voter++) {
         const struct inventory_node *disk = inventory_find_node(m->inventory, voter);
         if (!disk || !disk->up || inventory_find_member(group_reports(g), voter) ||
             !is_uncreated(g, voter))
             continue;
+
         struct founder_key key = key_of(*voter);
         if (!founder_is_due(g, voter)) { /* No event tells that a disk is usable again. */
             group_wake(g, m->timing.poll_ns);
             continue;
         }
-        if (!claim(m, key.text)) {
+
+        if (!take_record(m, key.text)) {
             group_wake(g, RETRY_MIN_NS);
             continue;
         }
+
         MARK("manager: a founding voter is created late");
         struct membership first = first_membership(g);
         json_object_set_new(json_object_get(m->term.founders, key.text), group_key(g->id).text,

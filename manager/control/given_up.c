@@ -87,15 +87,19 @@ static bool find_fork(const struct managed_group *g, uint32_t recoveries, struct
     return ret->slot > 0 || all_have_answered;
 }
 
-/* One member of a coded group acknowledges no write, and no recovery can use it alone. */
+/* Returns true if the member is the only given-up member of a coded group. One member alone
+ * acknowledges no write, and no recovery can use it. */
 static bool lacks_partner(const struct managed_group *g, const struct inventory_member *member)
 {
     const struct membership *old = &member->row.membership;
     if (!label_is_coded(&old->label))
         return false;
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m != member && is_given_up(g, m))
             return false;
+
+    /* A disk that does not answer may have another such member. */
     for (unsigned i = 0; i < old->n_voters; i++) {
         const struct inventory_node *disk =
             inventory_find_node(g->manager->inventory, &old->voter[i]);
@@ -114,11 +118,13 @@ enum given_up_state given_up_state(const struct managed_group *g, const struct i
         return GIVEN_UP_NO;
     if ((m->row.flags & MEMBER_QUARANTINED) && m->row.last == 0)
         return GIVEN_UP_SPARE;
+
     const struct answer *a = find_answer(g, m);
     if (!a)
         return GIVEN_UP_UNKNOWN;
     if (a->is_discarded || a->last_write.slot == 0 || lacks_partner(g, m))
         return GIVEN_UP_SPARE;
+
     if (!find_fork(g, a->recoveries, &fork))
         return GIVEN_UP_UNKNOWN;
     return log_pos_compare(&a->last_write, &fork) > 0 ? GIVEN_UP_HAS_WRITES : GIVEN_UP_SPARE;
@@ -129,6 +135,7 @@ bool given_up_is_kept(const struct managed_group *g, const struct inventory_memb
     enum given_up_state state = given_up_state(g, m);
     if (state != GIVEN_UP_SPARE)
         return state != GIVEN_UP_NO;
+
     for_each_group(part, g->volume)
         if (part->given_up && part->given_up->keeps_volume)
             return true;
@@ -137,6 +144,7 @@ bool given_up_is_kept(const struct managed_group *g, const struct inventory_memb
 
 struct uuid given_up_orphan_id(const struct managed_volume *v)
 {
+    /* The id is the bytewise sum of the members' ids, so their order does not matter. */
     struct uuid sum = {0};
     for_each_group(g, v) {
         for (const struct inventory_member *m = g->given_up ? group_members(g) : NULL; m;
@@ -167,10 +175,12 @@ void given_up_forget(struct managed_group *g)
     struct given_up *u = g->given_up;
     if (!u)
         return;
+
     if (u->is_asking) {
         rpc_cancel(g->manager->rpc, u);
         g->manager->term.n_given_up_requests--;
     }
+
     for (unsigned i = 0; i < u->n_answers; i++)
         json_decref(u->answer[i].forks);
     free(u->answer);
@@ -199,13 +209,16 @@ static void on_reply(void *user, const struct rpc_result *result)
     char id[37];
     u->is_asking = false;
     u->group->manager->term.n_given_up_requests--;
+
     json_array_foreach(json_object_get(status, "groups"), i, member)
         if (json_text_is(member, "member", uuid_format(&u->asked_member, id)) &&
             json_count(member, "recoveries") == u->asked.recoveries)
             take_answer(u, member);
+
     group_wake(u->group, 0);
 }
 
+/* Asks the member's disk for the positions of its log. A group has one request in flight. */
 static void ask(struct given_up *u, const struct inventory_member *member)
 {
     struct manager *m = u->group->manager;
@@ -215,11 +228,13 @@ static void ask(struct given_up *u, const struct inventory_member *member)
         group_wake(u->group, 1 + manager_random(m) % m->timing.poll_ns);
         return;
     }
+
     u->is_asking = true;
     u->ask_at_ns = manager_now(m) + m->timing.poll_ns;
     u->asked_member = member->row.identity;
     u->asked = (struct answer){.id = evidence_orphan_id(member),
                                .recoveries = member->row.membership.label.recoveries};
+
     m->term.n_given_up_requests++;
     rpc_call(m->rpc, &member->disk->node.identity,
              &(struct msg){.type = MSG_STATUS, .group = u->group->id}, m->timing.command_ns,
@@ -241,16 +256,21 @@ void given_up_collect(struct managed_group *g)
         has_any |= state != GIVEN_UP_NO;
         keeps_volume |= state == GIVEN_UP_HAS_WRITES || (state == GIVEN_UP_UNKNOWN && m->shard->up);
     }
+
+    /* The other groups of the volume may have kept their members only because of this one. */
     if (g->given_up && g->given_up->keeps_volume && !keeps_volume)
         managed_wake(g->volume, 0);
+
     if (!has_any) {
         given_up_forget(g);
         return;
     }
+
     if (!g->given_up)
         g->given_up = must_calloc(1, sizeof *g->given_up);
     g->given_up->group = g;
     g->given_up->keeps_volume = keeps_volume;
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (can_answer(g, m) && !find_answer(g, m))
             ask(g->given_up, m);

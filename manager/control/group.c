@@ -24,6 +24,7 @@ struct managed_group *group_get(struct managed_volume *v, uint64_t id)
     struct managed_group *g = id == v->id ? &v->first : hash_get(further_groups, id);
     if (g)
         return g;
+
     g = must_calloc(1, sizeof *g);
     group_init(g, v, id);
     g->index = LAYOUT_NO_INDEX;
@@ -47,6 +48,7 @@ void group_notice(struct manager *m, uint64_t id)
         g = group_get(managed_get(m, label_volume(&reports->membership.label, id)), id);
     if (!g)
         return;
+
     group_follow_reports(g);
     group_wake(g, 0);
     if (!reports || !group_is_wanted(g)) /* The delay lets one check cover many further groups. */
@@ -55,7 +57,7 @@ void group_notice(struct manager *m, uint64_t id)
 
 void group_wake(struct managed_group *g, uint64_t delay_ns)
 {
-    g->surveyed_until_ns = 0;
+    g->described_until_ns = 0;
     manager_wake(g->manager, &g->timer, manager_now(g->manager) + delay_ns);
 }
 
@@ -105,6 +107,7 @@ static void index_further_groups(struct managed_volume *v)
     for (uint32_t i = 1; i < layout.n_groups; i++)
         if (layout_group(&layout, i) != v->manager->term.group)
             group_get(v, layout_group(&layout, i));
+
     for (struct managed_group *g = v->first.next; g; g = g->next) {
         g->index = layout_index(&layout, g->id);
         group_wake(g, 0);
@@ -116,19 +119,26 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     if (committed->n_voters == 0 ||
         (g->membership.n_voters && !membership_is_later(committed, &g->membership)))
         return;
+
     const struct label *was = &g->membership.label, *is = &committed->label;
     bool has_new_spans = g->index == 0 && memcmp(was->span, is->span, sizeof is->span) != 0;
+
+    /* The record of a requested move ends when no group of the volume votes on that disk. */
     if (g->index > 0 && !membership_same_voters(&g->membership, committed) &&
         g->volume->record.move.exists)
         managed_wake(g->volume, 0);
+
+    /* Another flatten or rollback has begun, or the last one has ended. */
     if (g->index == 0 && (was->rewrite != is->rewrite || was->rollback_from != is->rollback_from)) {
         memset(&g->volume->progress, 0, sizeof g->volume->progress);
         g->volume->progress.moved_ns = manager_now(g->manager);
     }
+
     g->membership = *committed;
     g->confirmed = false;
-    g->surveyed_until_ns = 0;
+    g->described_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
+
     if (has_new_spans)
         index_further_groups(g->volume);
     member_create_listed(g);
@@ -142,6 +152,7 @@ void group_follow_reports(struct managed_group *g)
     const struct inventory_group *reports = group_reports(g);
     if (!reports || memcmp(&g->membership, &reports->membership, sizeof reports->membership) == 0)
         return;
+
     if (!g->confirmed && manager_now(m) - g->settled_ns > m->timing.command_ns)
         g->membership.n_voters = 0;
     group_learn(g, &reports->membership);
@@ -152,8 +163,8 @@ void group_follow_reports(struct managed_group *g)
  * that. */
 bool group_is_busy(const struct managed_group *g)
 {
-    bool is_claimed = g->volume->n_operations && (g->index == 0 || g->index == LAYOUT_NO_INDEX);
-    return is_claimed || g->n_creates || !list_empty(&g->changes);
+    bool has_operation = g->volume->n_operations && (g->index == 0 || g->index == LAYOUT_NO_INDEX);
+    return has_operation || g->n_creates || !list_empty(&g->changes);
 }
 
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk)

@@ -26,20 +26,26 @@ void late_note_informed(struct manager *m, const struct uuid *daemon)
     (void)!node_update(m, daemon, &record);
 }
 
-/* Returns an object whose keys are the hosts with a late daemon of the selected kinds. */
+/* Returns an object whose keys are the hosts with a daemon that has not saved all removals. The
+ * flags select the daemons that answer or were not polled yet, and those that are silent. */
 static json_t *find_late(struct manager *m, bool answering, bool silent)
 {
     const struct inventory *inv = m->inventory;
     const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
     json_t *hosts = json_object();
+
     if (book_saved_removals(m->book) == book_removals(m->book))
         late_note_informed(m, &m->self.identity);
+
     for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
         for (uint32_t i = 0; i < roles[r]->n; i++) {
             const struct inventory_node *n = roles[r]->at[i];
-            if (!inventory_is_removed(n) && (n->up || !n->polled ? answering : silent) &&
-                lacks_removals(m, &n->node.identity) &&
-                (n->up || n->node.role != ROLE_REPLICA || !disk_facts(m, n).lost))
+            bool is_selected = n->up || !n->polled ? answering : silent;
+            if (inventory_is_removed(n) || !is_selected || !lacks_removals(m, &n->node.identity))
+                continue;
+
+            bool is_lost_disk = !n->up && n->node.role == ROLE_REPLICA && disk_facts(m, n).lost;
+            if (!is_lost_disk)
                 json_object_set_new(hosts, n->node.host, json_true());
         }
     }
@@ -65,6 +71,7 @@ json_t *late_hosts(struct manager *m, bool is_patient)
     bool is_overdue =
         m->term.late_since_ns && manager_now(m) >= m->term.late_since_ns + PATIENCE_NS;
     json_auto_t *hosts = find_late(m, !is_patient || is_overdue, true);
+
     json_t *names = json_array(), *value;
     const char *name;
     json_object_foreach(hosts, name, value)

@@ -25,9 +25,11 @@ const char *leader_name(const struct manager *m)
 {
     if (manager_leads(m))
         return m->self.name;
+
     const char *holder = m->term.volume && !m->term.ending ? volume_holder(m->term.volume) : NULL;
     if (m->giving_way.to)
         holder = m->giving_way.to->status.leader;
+
     /* The lease of this manager's previous process may still be running. */
     return holder && strcmp(holder, m->self.name) != 0 ? holder : NULL;
 }
@@ -54,11 +56,13 @@ void leader_resign(struct manager *m)
     struct term *term = &m->term;
     if (!term->volume || term->ending)
         return;
+
     if (term->leading)
         log_info("this manager no longer leads the cluster");
     term->ending = term->fenced = true;
     m->on_term_end(m);
     stop_leading(m);
+
     if (term->catalog)
         catalog_close(term->catalog);
     volume_close(term->volume, on_volume_closed, m);
@@ -72,6 +76,7 @@ static void free_term(struct manager *m)
     catalog_free(m->term.catalog);
     free(m->term.disks);
     json_decref(m->term.founders);
+
     m->term = (struct term){0};
 }
 
@@ -95,10 +100,12 @@ static void on_disks_polled(void *user)
 {
     struct manager *m = user;
     collector_forget_silent(m->collector, is_stale, m);
+
     assert(m->term.catalog && !m->term.leading);
     m->term.leading = true;
     m->term.started_ns = manager_now(m);
     managed_load_all(m);
+
     log_info("this manager leads the cluster, with catalog generation %" PRIu64,
              m->term.generation);
     m->on_term_begin(m);
@@ -150,9 +157,13 @@ static void open_catalog(struct manager *m, const struct inventory_group *g)
     int err = volume_open(m->reactor, &options, &cb, &m->term.volume);
     if (err < 0 && error_filter_admits(&m->errors, manager_now(m), error_text(err)))
         log_error("cannot open the catalog: %s", error_text(err));
+
     m->term.group = g->id;
     m->term.generation = g->membership.label.generation;
     m->term.recoveries = g->membership.label.recoveries;
+
+    /* A catalog that was rebuilt or recovered may lack records. Earlier reports of silent disks
+     * must then be kept (M14). */
     if ((m->term.generation > 1 || m->term.recoveries) &&
         (m->last_catalog.group != g->id || m->last_catalog.recoveries != m->term.recoveries))
         m->last_catalog.complete_since_ns = manager_now(m);
@@ -176,6 +187,7 @@ bool leader_is_eligible(const struct manager *m)
     return m->term.volume && !m->term.ending && volume_reaches_majority(m->term.volume);
 }
 
+/* M1: notes whether another manager is better suited to lead. This one then does not compete. */
 static void consider_giving_way(struct manager *m)
 {
     const struct inventory_node *better = reach_find_better(m->inventory, &m->self.identity);
@@ -190,24 +202,33 @@ static void consider_giving_way(struct manager *m)
     m->giving_way.to = better;
 }
 
+/* `g` is the catalog for which this manager should compete now, or NULL. */
 static bool term_is_over(const struct manager *m, const struct inventory_group *g)
 {
     const struct term *term = &m->term;
     if (term->fenced || !g || g->id != term->group ||
         g->membership.label.recoveries > term->recoveries)
         return true;
+
+    /* A leader that has lost its lease waits for a while, unless another manager holds the
+     * catalog. */
     return term->catalog && !volume_has_lease(term->volume) &&
            (volume_holder(term->volume) || manager_now(m) - term->leased_ns > m->timing.command_ns);
 }
 
+/* Takes the next step of a term: it opens the catalog's volume, loads the records once it has the
+ * lease, or resigns. */
 static void follow_catalog(struct manager *m)
 {
     struct term *term = &m->term;
     struct node self;
     bool removed = book_find(m->book, &m->self.identity, &self) && (self.flags & NODE_REMOVED);
     consider_giving_way(m);
+
+    /* A removed manager still finishes its requests, one of which may be its own removal. */
     bool competes = !m->giving_way.to && !(removed && list_empty(&m->operations));
     const struct inventory_group *g = competes ? current_catalog(m) : NULL;
+
     if (term->closed)
         free_term(m);
     if (!term->volume) {
@@ -215,15 +236,18 @@ static void follow_catalog(struct manager *m)
             open_catalog(m, g);
         return;
     }
+
     if (term_is_over(m, g)) {
         leader_resign(m);
         return;
     }
+
     struct export *export = volume_export(term->volume);
     volume_hint(term->volume, &g->membership);
     if (!export->attached || !volume_has_lease(term->volume))
         return;
     term->leased_ns = manager_now(m);
+
     if (!term->catalog) {
         struct catalog_callbacks cb = {on_catalog_loaded, on_catalog_failed, m};
         term->catalog = catalog_open(m->reactor, export, &cb);
@@ -235,6 +259,7 @@ static void on_timer(struct timer *timer)
     struct manager *m = container_of(timer, struct manager, timer);
     struct term *term = &m->term;
     follow_catalog(m);
+
     if (manager_now(m) >= m->ticked_ns + m->timing.poll_ns) {
         m->ticked_ns = manager_now(m);
         term->n_opens = 0;
@@ -244,12 +269,14 @@ static void on_timer(struct timer *timer)
         m->on_tick(m);
     }
     manager_wake(m, timer, m->ticked_ns + m->timing.poll_ns);
+
     if (!manager_leads(m))
         return;
     settings_publish(m);
     disk_watch_tick(m);
     late_tick(m);
     founders_prune(m);
+
     if (term->nodes_changed)
         managed_wake_all(m);
     term->nodes_changed = false;
@@ -258,8 +285,11 @@ static void on_timer(struct timer *timer)
 static void on_inventory_change(void *user, uint64_t group)
 {
     struct manager *m = user;
+
+    /* The group is 0 if a node has changed. */
     if (m->term.leading && group)
         group_notice(m, group);
+
     m->term.nodes_changed |= group == 0;
     if (!m->term.leading || group == 0)
         wake(m);

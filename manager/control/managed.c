@@ -29,6 +29,7 @@ struct managed_volume *managed_get(struct manager *m, uint64_t id)
         hash_put(&m->term.volumes, id, v);
         managed_wake(v, 0);
     }
+
     group_follow_reports(&v->first);
     return v;
 }
@@ -105,11 +106,13 @@ uint64_t managed_recorded_origin(const struct managed_volume *v)
     return group_key_parse(v->record.base);
 }
 
-static void claim_names(const struct managed_volume *v)
+/* Makes the volume the owner of the names in its record, unless another volume owns them. */
+static void reserve_names(const struct managed_volume *v)
 {
     json_t *names = v->manager->term.names;
     if (v->record.state == RECORD_DELETED)
         return;
+
     const char *owned[] = {v->record.name, v->record.new_name};
     for (size_t i = 0; i < ARRAY_LEN(owned); i++) {
         const char *name = owned[i];
@@ -132,12 +135,14 @@ static void release_names(const struct managed_volume *v)
 int managed_update_record(struct managed_volume *v, const struct volume_record *record)
 {
     assert(v->manager->term.leading);
+
     for_each_group(g, v)
-        g->surveyed_until_ns = 0;
+        g->described_until_ns = 0;
+
     release_names(v);
     int err = volume_record_save(v->manager->term.catalog, group_key(v->id).text, record);
     read_record(v);
-    claim_names(v);
+    reserve_names(v);
     return err;
 }
 
@@ -151,6 +156,8 @@ int managed_write_tombstone(struct managed_volume *v)
     record.new_name = "";
     record.members = NULL;
     record.move.exists = false;
+
+    /* The tombstone of a clone names its origin, which may still have a pin for it. */
     if (origin && v->record.state != RECORD_DELETED)
         record.base = origin_key.text;
 
@@ -180,6 +187,7 @@ struct managed_volume *managed_name_owner(struct manager *m, const char *name)
 struct managed_volume *managed_name_user(struct manager *m, const char *name)
 {
     struct managed_volume *v = managed_name_owner(m, name);
+
     const struct inventory_group *reports = NULL;
     while (!v && (reports = inventory_find_name(m->inventory, name, reports))) {
         struct managed_volume *labeled = managed_get(m, reports->id);
@@ -197,11 +205,13 @@ void managed_load_all(struct manager *m)
     json_t *records = catalog_all(m->term.catalog, VOLUME_KIND), *record;
     const char *key;
     m->term.names = json_object();
+
     json_object_foreach(records, key, record) {
         uint64_t id = group_key_parse(key);
         if (id)
-            claim_names(managed_get(m, id));
+            reserve_names(managed_get(m, id));
     }
+
     for (uint32_t i = 0; i < m->inventory->n_groups; i++)
         group_notice(m, m->inventory->groups[i]->id);
 }

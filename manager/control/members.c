@@ -52,12 +52,14 @@ static void on_created(void *user, const struct rpc_result *result)
     assert(g->n_creates > 0);
     g->n_creates--;
     g->settled_ns = manager_now(m);
+
     if (err < 0) {
         MARK("manager: a learner was not created");
         log_warning("volume %s: cannot create a new replica (%s); choosing a disk again",
                     group_name(g).s, error_text(err));
         g->retry_ns = g->settled_ns + m->timing.poll_ns;
     }
+
     group_wake(g, 0);
     moves_wake(m);
 }
@@ -93,11 +95,15 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
     int err = member_result(result);
     assert(g->n_member_commands > 0 && m->term.n_member_commands >= g->n_member_commands);
     m->term.n_member_commands--;
+
     g->ordered_ns = max_u64(g->ordered_ns, manager_now(m) + (err < 0 ? m->timing.poll_ns : 0));
     if (err < 0)
         log_debug("volume %s: a command to a disk failed: %s", group_name(g).s, error_text(err));
+
     if (--g->n_member_commands > 0)
         return;
+
+    /* New reports show the result of the commands. */
     for (const struct inventory_member *each = group_members(g); each; each = each->next)
         collector_poll(m->collector, &each->disk->node.identity);
     group_wake(g, m->timing.poll_ns);
@@ -113,6 +119,7 @@ void member_command(struct managed_group *g, const struct inventory_member *memb
                                      .recoveries = member->row.membership.label.recoveries,
                                      .identity = member->row.identity};
     struct msg msg = {.type = MSG_MEMBER_COMMAND, .group = g->id, .u.member_command = &command};
+
     log_info("volume %s: %s its replica on %s", group_name(g).s,
              verb == MEMBER_QUARANTINE ? "quarantining" : "removing", member->disk->node.name);
     g->n_member_commands++;

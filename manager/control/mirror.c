@@ -11,11 +11,12 @@ struct managed_volume *mirror_volume(const struct manager *m, const struct mirro
 {
     uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
-    return v && v->record.state == RECORD_LIVE && managed_has_label(v) &&
-                   label_is_visible(managed_label(v)) && rule_knows_format(&v->first) &&
-                   strcmp(managed_label(v)->name, name) == 0
-               ? v
-               : NULL;
+    if (!v || v->record.state != RECORD_LIVE || !managed_has_label(v))
+        return NULL;
+    if (!label_is_visible(managed_label(v)) || !rule_knows_format(&v->first))
+        return NULL;
+
+    return strcmp(managed_label(v)->name, name) == 0 ? v : NULL;
 }
 
 struct managed_volume *mirror_deleted_volume(const struct manager *m,
@@ -23,10 +24,12 @@ struct managed_volume *mirror_deleted_volume(const struct manager *m,
 {
     uint64_t id = group_key_parse(json_text(record->volumes, name));
     struct managed_volume *v = id ? managed_peek(m, id) : NULL;
-    return v && (v->record.state == RECORD_DELETED || managed_is_hidden(v) ||
-                 mirror_has_deleted_claim(record, managed_label(v), id))
-               ? v
-               : NULL;
+    if (!v)
+        return NULL;
+
+    bool is_deleted = v->record.state == RECORD_DELETED || managed_is_hidden(v) ||
+                      mirror_has_deleted_claim(record, managed_label(v), id);
+    return is_deleted ? v : NULL;
 }
 
 /* A record has the marked name itself only for the promotion of a former secondary. */
@@ -86,6 +89,7 @@ struct mirror_volumes mirror_volumes(const struct manager *m, const struct mirro
     struct mirror_volumes all = {0};
     const char *name;
     json_t *id;
+
     json_object_foreach(record->volumes, name, id) {
         struct managed_volume *v = mirror_volume(m, record, name);
         if (mirror_deleted_volume(m, record, name)) {
@@ -118,7 +122,8 @@ bool mirror_is_in_round(const struct managed_volume *v)
            (mirror_volumes(v->manager, &record).roles & ROLE_BIT(RECEIVING));
 }
 
-/* An acknowledged write is in the log of one voter of each majority. */
+/* Returns true if recent reports show that the group has acknowledged no write since the mirror's
+ * snapshot. An acknowledged write is in the log of one voter of each majority. */
 static bool part_is_idle(const struct managed_group *g, uint64_t since_ns)
 {
     uint64_t last = 0, unchanged_through = 0;
@@ -127,13 +132,17 @@ static bool part_is_idle(const struct managed_group *g, uint64_t since_ns)
         if (!inventory_member_works(m) || m->shard->listed_ns < since_ns ||
             !membership_has_voter(&g->membership, &m->row.identity))
             continue;
+
+        /* The leader's membership is outdated, so it may count the wrong voters. */
         if (m->row.membership.slot > g->membership.slot)
             return false;
+
         n_voters++;
         last = max_u64(last, m->row.last);
         if (rule_is_working_copy(g, m) && (m->row.flags & MEMBER_UNCHANGED))
             unchanged_through = max_u64(unchanged_through, m->row.last);
     }
+
     return membership_has_quorum(&g->membership, n_voters) && unchanged_through >= max_u64(last, 1);
 }
 
@@ -145,6 +154,7 @@ bool mirror_is_idle(const struct managed_volume *v, uint64_t since_ns)
         n_idle += g->index != LAYOUT_NO_INDEX &&
                   g->membership.label.change_number == managed_label(v)->change_number &&
                   part_is_idle(g, since_ns);
+
     return row && row->size_blocks == v->first.membership.size_blocks &&
            n_idle == layout_count_groups(managed_label(v));
 }
@@ -167,8 +177,10 @@ const char *mirror_check_snapshot(const struct change *c, const struct label *co
     const struct managed_volume *v = c->group->volume;
     const struct snapshot_row *row = table_find_id(v->snapshots, &c->table_change.id);
     uint32_t verb = c->table_change.verb;
+
     if (verb == TABLE_PIN && row && row->owner == MIRROR_OWNER_PARTIAL)
         return "that snapshot shows an unfinished round of a mirror; use another one";
+
     if (committed->mirror_role == MIRROR_PRIMARY || !label_is_visible(committed))
         return NULL;
     if (verb == TABLE_SNAPSHOT && mirror_is_in_round(v))

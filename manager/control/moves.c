@@ -11,7 +11,7 @@
 #define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
 #define REOPEN_NS (10 * NS_PER_S)
 #define FREEING_POLLS 60u /* For a disk to free the blocks of a dropped member. */
-#define SURVEY_REUSE_POLLS 60u
+#define DESCRIPTION_REUSE_POLLS 60u
 
 /* Gives equal names equal numbers, counting from 0. */
 static uint32_t number_of(json_t *numbers, const char *name)
@@ -41,7 +41,7 @@ struct plan_shard moves_shard_space(const struct manager *m, const struct invent
     return space;
 }
 
-static void survey_disks(struct manager *m, struct move_survey *s)
+static void describe_disks(struct manager *m, struct moves_state *s)
 {
     json_t *racks = json_object();
     s->hosts = json_object();
@@ -49,10 +49,12 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         const struct inventory_node *disk = m->inventory->disks.at[i];
         struct health_disk facts = disk_facts(m, disk);
         struct plan_disk *d = &s->disks[i];
+
         d->host = number_of(s->hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment =
             judgment_of_disk(m->inventory, disk, facts, record_now_s(m->reactor));
+
         d->class_id = plan_class_id(facts.disk_class);
         d->only_witnesses = class_is_witness(facts.disk_class);
         d->state = judgment.plan;
@@ -61,10 +63,12 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->is_removed = inventory_is_removed(disk);
         d->declared_lost = facts.lost || d->is_removed;
         d->maintenance = facts.maintenance;
+
         d->n_shards = disk->n_shards;
         for (uint32_t k = 0; k < disk->n_shards; k++)
             d->shard[k] = moves_shard_space(m, disk, k);
     }
+
     json_decref(racks);
 }
 
@@ -82,17 +86,20 @@ static bool awaits_operator(const struct managed_group *g, const struct inventor
            !disk_facts(g->manager, voter->disk).draining;
 }
 
-static struct plan_member survey_member(struct move_survey *s, const struct managed_group *g,
-                                        const struct inventory_group *reports,
-                                        const struct uuid *id)
+static struct plan_member describe_member(struct moves_state *s, const struct managed_group *g,
+                                          const struct inventory_group *reports,
+                                          const struct uuid *id)
 {
     const struct inventory_member *member = reports ? inventory_find_member(reports, id) : NULL;
     struct plan_member p = {disk_index(g->manager, *id), PLAN_MEMBER_INCOMPLETE,
                             member_is_witness(id),
                             label_is_coded(&g->membership.label) ? member_position(id) : 0};
+
     bool votes = membership_has_voter(&g->membership, id);
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
+
     if (inventory_member_works(member)) {
+        /* A learner is complete only when it also receives the new entries. */
         uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
         if ((member->row.flags & needed) == needed && !inventory_disk_hangs(member->disk))
             p.state = PLAN_MEMBER_COMPLETE;
@@ -100,10 +107,13 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
         MARK("manager: a diverged voter is kept");
         p.state = PLAN_MEMBER_PROTECTED;
     } else if (up && (member || (rule_member_is_absent(g, id) && !founder_is_due(g, id)))) {
+        /* The member exists and does not work, or it is absent and will not be created. */
         p.state = PLAN_MEMBER_FAILED;
     } else if (up) {
+        /* The disk has yet to report whether it has the member. */
         s->incomplete = true;
     }
+
     return p;
 }
 
@@ -114,7 +124,8 @@ static bool may_move(const struct managed_group *g)
            rule_knows_format(g) && rule_has_majority(g, 0);
 }
 
-static void survey_group(struct move_survey *s, const struct managed_group *g, struct plan_group *p)
+static void describe_group(struct moves_state *s, const struct managed_group *g,
+                           struct plan_group *p)
 {
     const struct membership *ms = &g->membership;
     const struct inventory_group *reports = group_reports(g);
@@ -130,15 +141,19 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         .n_voters = ms->n_voters,
         .n_learners = ms->n_learners,
     };
+
     plan_describe(p, g->id, ms);
     p->class_id = plan_class_id(label->disk_class);
+
     for (unsigned i = 0; i < ms->n_voters; i++)
-        p->voter[i] = survey_member(s, g, reports, &ms->voter[i]);
+        p->voter[i] = describe_member(s, g, reports, &ms->voter[i]);
     for (unsigned i = 0; i < ms->n_learners; i++)
-        p->learner[i] = survey_member(s, g, reports, &ms->learner[i]);
+        p->learner[i] = describe_member(s, g, reports, &ms->learner[i]);
+
+    /* A leftover is a member that is no longer listed or does not work, but still takes space. */
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
-            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m))) {
+        bool is_leftover = !membership_lists(ms, &m->row.identity) || !inventory_member_works(m);
+        if (m->shard->up && p->n_leftovers < MEMBERS_MAX && is_leftover) {
             if (inventory_member_works(m))
                 *(member_is_witness(&m->row.identity) ? &p->former_witnesses : &p->former_copies) |=
                     (uint8_t)(1u << p->n_leftovers);
@@ -147,11 +162,13 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
                               s->disks[m->disk->index].state == PLAN_DISK_UP;
         }
     }
+
     /* Without the lead group, a further group has no holder. Its moves must not delay other
      * volumes. */
     if (g->index > 0 && !rule_has_majority(&g->volume->first, 0))
         for (unsigned i = 0; i < ms->n_voters; i++)
             p->voter[i].state = PLAN_MEMBER_INCOMPLETE;
+
     if (move.exists) {
         p->move_from = disk_index(g->manager, move.from);
         p->move_to = disk_index(g->manager, move.to);
@@ -160,13 +177,16 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     }
 }
 
-/* Each beat renews a lease, so a voter without one misses the writes of the majority's holder. */
-static void find_cut_off_voters(const struct move_survey *s, struct managed_group *g,
+/* Marks the voters that answer the leader, but that the holder does not reach. Each beat renews a
+ * lease, so a voter without one misses the writes of the holder. It is replaced after heal-after.
+ */
+static void find_cut_off_voters(const struct moves_state *s, struct managed_group *g,
                                 uint64_t now_ns)
 {
     const struct inventory_group *reports = group_reports(g);
-    struct plan_group *p = &g->surveyed;
+    struct plan_group *p = &g->described;
     unsigned n_leases = 0, cut_off = 0;
+
     for (unsigned i = 0; reports && i < p->n_voters; i++) {
         const struct inventory_member *m = inventory_find_member(reports, &g->membership.voter[i]);
         if (!inventory_member_works(m) || p->voter[i].disk == PLAN_NONE)
@@ -175,30 +195,36 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
         cut_off |= (unsigned)(!m->row.leased && s->disks[p->voter[i].disk].state == PLAN_DISK_UP)
                    << i;
     }
+
     if (!membership_has_quorum(&g->membership, n_leases)) {
         g->unheld_ns = g->unheld_ns ? g->unheld_ns : now_ns;
         return;
     }
+
     /* A holder keeps releasing an idle volume, and the manager opens it again for a voter that is
      * behind. Such a short pause does not restart heal-after. */
     if (!cut_off || (g->unheld_ns && now_ns - g->unheld_ns > REOPEN_NS))
         g->cut_off_ns = 0;
     g->unheld_ns = 0;
+
     if (!cut_off)
         return;
+
     g->cut_off_ns = g->cut_off_ns ? g->cut_off_ns : now_ns;
     bool is_overdue =
         now_ns - g->cut_off_ns >= HELLO_TIMEOUT_NS + settings_heal_after_ns(g->manager);
     MARK_IF(is_overdue, "manager: a voter is cut off from its holder");
+
     for (unsigned i = 0; i < p->n_voters; i++)
         if (cut_off >> i & 1)
             p->voter[i].state = is_overdue ? PLAN_MEMBER_CUT_OFF : PLAN_MEMBER_INCOMPLETE;
 }
 
+/* Returns true for a closed and healthy group without pending work. */
 static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
-    bool at_rest = g->unleased_ns && !g->timer.heap_index && !g->volume->first.timer.heap_index &&
-                   !p->busy && !p->n_learners;
+    bool has_timer = g->timer.heap_index || g->volume->first.timer.heap_index;
+    bool at_rest = g->unleased_ns && !has_timer && !p->busy && !p->n_learners;
     for (unsigned i = 0; i < p->n_voters; i++)
         at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
     return at_rest;
@@ -206,19 +232,21 @@ static bool is_at_rest(const struct managed_group *g, const struct plan_group *p
 
 /* A move's time runs only while its disks, a holder and a majority are up. heal-after covers the
  * other cases. */
-static void check_deadline(const struct move_survey *s, struct managed_group *g, uint64_t now_ns)
+static void check_deadline(const struct moves_state *s, struct managed_group *g, uint64_t now_ns)
 {
     const struct manager *m = g->manager;
     const struct inventory_group *reports = group_reports(g);
     bool runs = reports && !g->unleased_ns && rule_has_majority(g, MEMBER_COMPLETE);
     uint64_t bytes = 0;
-    for (unsigned i = 0; runs && i < g->surveyed.n_learners; i++) {
+
+    for (unsigned i = 0; runs && i < g->described.n_learners; i++) {
         const struct inventory_member *learner =
             inventory_find_member(reports, &g->membership.learner[i]);
-        uint32_t disk = g->surveyed.learner[i].disk;
+        uint32_t disk = g->described.learner[i].disk;
         runs = disk != PLAN_NONE && s->disks[disk].state == PLAN_DISK_UP;
         bytes += learner ? member_row_resynced_bytes(&learner->row) : 0;
     }
+
     if (!runs || !g->copied_ns || bytes != g->copied_bytes)
         g->copied_ns = now_ns;
     g->copied_bytes = bytes;
@@ -228,16 +256,18 @@ static void check_deadline(const struct move_survey *s, struct managed_group *g,
 
 /* A disk reports the space of a dropped member as used until it has freed the blocks. The planner
  * must wait for that space, or it would move further members, and later move them back. */
-static void count_freeing(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
+static void count_freeing(struct moves_state *s, struct managed_group *g, uint64_t now_ns)
 {
-    const struct plan_group *p = &g->surveyed;
+    const struct plan_group *p = &g->described;
     struct freeing *f = &g->freeing;
     bool awaits_drop = p->awaits_drop && p->former_copies && rule_has_majority(g, 0);
     if (awaits_drop)
         *f = (struct freeing){.disk = p->leftover[__builtin_ctz(p->former_copies)],
                               .until_ns = now_ns + FREEING_POLLS * g->manager->timing.poll_ns};
+
     if (now_ns >= f->until_ns || f->disk >= s->input.n_disks || s->disks[f->disk].n_shards == 0)
         return;
+
     struct plan_disk *d = &s->disks[f->disk];
     struct plan_shard *shard = &d->shard[shard_of_group(g->id, d->n_shards)];
     if (awaits_drop)
@@ -247,41 +277,48 @@ static void count_freeing(struct move_survey *s, struct managed_group *g, uint64
     f->until_ns = left > 0 ? f->until_ns : 0;
 }
 
-static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
+static void add_group(struct moves_state *s, struct managed_group *g, uint64_t now_ns)
 {
-    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed ||
+    /* Describe the group again, unless it is at rest and nothing has changed. */
+    if (now_ns >= g->described_until_ns || g->manager->term.nodes_changed ||
         g->volume->first.timer.heap_index || group_is_busy(g)) {
-        g->surveyed_until_ns = 0;
+        g->described_until_ns = 0;
         s->input.lacks_volumes |= managed_is_missing(g->volume) && !group_is_wanted(g);
         if (!group_is_wanted(g))
             return;
-        survey_group(s, g, &g->surveyed);
+        describe_group(s, g, &g->described);
         find_cut_off_voters(s, g, now_ns);
-        if (is_at_rest(g, &g->surveyed))
-            g->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * g->manager->timing.poll_ns;
+        if (is_at_rest(g, &g->described))
+            g->described_until_ns = now_ns + DESCRIPTION_REUSE_POLLS * g->manager->timing.poll_ns;
     }
-    if (g->surveyed.n_learners > 0)
+
+    if (g->described.n_learners > 0)
         check_deadline(s, g, now_ns);
     else
         g->copied_ns = 0;
+
     count_freeing(s, g, now_ns);
-    g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
-    g->memory.rebalances &= g->surveyed.n_learners > 0 || group_is_busy(g);
+
+    /* The reason for a move is remembered only while that move runs. */
+    g->memory.frees_disk &= g->described.n_learners > 0 || group_is_busy(g);
+    g->memory.rebalances &= g->described.n_learners > 0 || group_is_busy(g);
     g->memory.localizes &= g->memory.rebalances;
-    g->surveyed.memory = g->memory;
-    g->surveyed.is_deleted = managed_is_hidden(g->volume) && trash_can_free(g->volume);
+    g->described.memory = g->memory;
+    g->described.is_deleted = managed_is_hidden(g->volume) && trash_can_free(g->volume);
+
     const struct volume_user *user = &g->volume->user;
     json_t *host = user->locality ? json_object_get(s->hosts, user->host.s) : NULL;
-    g->surveyed.locality = host ? user->locality : PLAN_LOCALITY_NONE;
-    g->surveyed.user_host = (uint32_t)json_integer_value(host);
+    g->described.locality = host ? user->locality : PLAN_LOCALITY_NONE;
+    g->described.user_host = (uint32_t)json_integer_value(host);
+
     s->managed[s->input.n_groups] = g;
-    s->groups[s->input.n_groups++] = g->surveyed;
+    s->groups[s->input.n_groups++] = g->described;
 }
 
-void move_survey_take(struct manager *m, struct move_survey *s)
+void moves_collect_state(struct manager *m, struct moves_state *s)
 {
     assert(m->term.leading);
-    *s = (struct move_survey){.disks = must_calloc(m->inventory->disks.n, sizeof *s->disks),
+    *s = (struct moves_state){.disks = must_calloc(m->inventory->disks.n, sizeof *s->disks),
                               .groups = must_calloc(groups_count(m), sizeof *s->groups),
                               .managed =
                                   must_calloc(groups_count(m), sizeof(struct managed_group *))};
@@ -293,15 +330,17 @@ void move_survey_take(struct manager *m, struct move_survey *s)
                                    .rebalance = settings_rebalance(m),
                                    .rebalancing = m->term.rebalancing,
                                    .seed = manager_random(m)};
-    survey_disks(m, s);
+
+    describe_disks(m, s);
     shortage_count_trash(m, s->disks);
+
     uint64_t now_ns = manager_now(m);
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));)
         add_group(s, g, now_ns);
 }
 
-void move_survey_free(struct move_survey *s)
+void moves_free_state(struct moves_state *s)
 {
     free(s->disks);
     free(s->groups);
@@ -309,7 +348,7 @@ void move_survey_free(struct move_survey *s)
     json_decref(s->hosts);
 }
 
-struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
+struct plan_group *moves_find_group(const struct moves_state *s, uint64_t id)
 {
     for (uint32_t i = 0; i < s->input.n_groups; i++)
         if (s->groups[i].id == id)
@@ -319,11 +358,11 @@ struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
 
 uint8_t moves_default_copies(struct manager *m, const char *disk_class)
 {
-    struct move_survey s = {.input.n_disks = m->inventory->disks.n};
+    struct moves_state s = {.input.n_disks = m->inventory->disks.n};
     s.input.disks = s.disks = must_calloc(s.input.n_disks, sizeof *s.disks);
-    survey_disks(m, &s);
+    describe_disks(m, &s);
     unsigned n = plan_default_copies(&s.input, plan_class_id(disk_class));
-    move_survey_free(&s);
+    moves_free_state(&s);
     return (uint8_t)n;
 }
 
@@ -353,6 +392,7 @@ static struct membership apply_step(const struct managed_group *g, const struct 
 {
     const struct membership *old = &g->membership;
     struct membership m = {.slot = old->slot, .size_blocks = old->size_blocks, .label = old->label};
+
     for (unsigned i = 0; i < old->n_voters; i++)
         if (!(step->retire >> i & 1))
             append(m.voter, &m.n_voters, old->voter[i]);
@@ -361,6 +401,7 @@ static struct membership apply_step(const struct managed_group *g, const struct 
             append(m.voter, &m.n_voters, old->learner[i]);
         else if (!(step->unlist >> i & 1))
             append(m.learner, &m.n_learners, old->learner[i]);
+
     for (unsigned i = 0; i < step->n_add; i++) {
         const struct inventory_node *disk = g->manager->inventory->disks.at[step->add[i]];
         append(m.learner, &m.n_learners,
@@ -368,6 +409,7 @@ static struct membership apply_step(const struct managed_group *g, const struct 
                    ? member_draw_identity(g->manager, &disk->node.identity, step->position)
                    : draw_learner(g, disk, plan_adds_witness(step, i)));
     }
+
     m.label.n_replicas =
         m.label.flags & LABEL_CATALOG ? m.n_voters : managed_label(g->volume)->n_replicas;
     return m;
@@ -375,7 +417,7 @@ static struct membership apply_step(const struct managed_group *g, const struct 
 
 /* Keeps moves away from the shards that were briefly full. Returns an array, which the caller
  * frees, that is true for each disk with such a shard that is no longer full. */
-static bool *delay_moves(const struct manager *m, struct move_survey *s)
+static bool *delay_moves(const struct manager *m, struct moves_state *s)
 {
     bool *has_room_soon = must_calloc(s->input.n_disks, sizeof *has_room_soon);
     for (uint32_t i = 0; i < s->input.n_disks; i++) {
@@ -390,10 +432,12 @@ static bool *delay_moves(const struct manager *m, struct move_survey *s)
 void moves_on_timer(struct timer *timer)
 {
     struct manager *m = container_of(timer, struct manager, plan_timer);
-    struct move_survey s;
+    struct moves_state s;
     struct plan_output out;
+
     user_tick(m);
-    move_survey_take(m, &s);
+    moves_collect_state(m, &s);
+
     bool *has_room_soon = delay_moves(m, &s);
     plan(&s.input, &out);
     m->term.guard = out.guard;
@@ -401,6 +445,7 @@ void moves_on_timer(struct timer *timer)
     m->term.rebalancing = out.rebalancing;
     m->term.localizing = out.localizing;
 
+    /* A group does not count as unplaced if it only waits for a shard that was briefly full. */
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));)
         g->unplaced = false;
@@ -411,19 +456,22 @@ void moves_on_timer(struct timer *timer)
         if (s.groups[out.unplaced[i].group].n_leftovers)
             group_wake(g, 0);
     }
+
     free(has_room_soon);
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];
-        MARK_IF(g->surveyed.is_coded && out.steps[i].reason == PLAN_SHRINK,
+        MARK_IF(g->described.is_coded && out.steps[i].reason == PLAN_SHRINK,
                 "manager: a lost voter leaves a coded group early");
         user_note_step(g->volume, &s.input, &out.steps[i]);
-        g->memory = plan_remember(&g->surveyed, &out.steps[i]);
+        g->memory = plan_remember(&g->described, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);
         change_in_background(g, &wanted);
     }
+
     m->term.planned_ns = manager_now(m);
     manager_wake(m, timer,
                  m->term.planned_ns + m->timing.poll_ns * (s.incomplete ? 1 : PLAN_IDLE_POLLS));
+
     plan_output_free(&out);
-    move_survey_free(&s);
+    moves_free_state(&s);
 }

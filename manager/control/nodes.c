@@ -78,10 +78,12 @@ static void follow_revocations(struct manager *m)
 {
     struct node n, key;
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
-        if (n.principal.role < PRINCIPAL_STORAGE ||
-            !principal_find(m->book, (const void *)n.principal.key, &key) ||
-            !(key.flags & NODE_REMOVED) || json_flag(node_record(m, &n.identity).node, "removed"))
+        bool is_revoked = n.principal.role >= PRINCIPAL_STORAGE &&
+                          principal_find(m->book, (const void *)n.principal.key, &key) &&
+                          (key.flags & NODE_REMOVED);
+        if (!is_revoked || json_flag(node_record(m, &n.identity).node, "removed"))
             continue;
+
         json_auto_t *removal = revocation_new(key.name);
         revoke_key(m, &key, removal);
     }
@@ -90,12 +92,15 @@ static void follow_revocations(struct manager *m)
 void nodes_register(struct manager *m)
 {
     struct node n;
+
     if (!m->term.has_loaded_nodes)
         merge_records(m);
     if (!m->term.has_loaded_nodes) /* The book could overwrite a removal that it lacks. */
         return;
+
     m->term.book_digest = book_digest(m->book);
     follow_revocations(m);
+
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n))
             take_rack(m, &n);
@@ -123,10 +128,13 @@ void nodes_load(struct manager *m)
 {
     struct node_record record;
     merge_records(m);
+
     for (struct catalog_cursor at = {0}; node_record_next(m->term.catalog, &at, &record);) {
         struct node n;
         if (book_node_from_json(record.node, &n))
             continue;
+
+        /* M17: the saved stamps show whether a disk has gone back in time. */
         for (uint32_t i = 0; n.role == ROLE_REPLICA && i < INVENTORY_SHARDS_MAX; i++) {
             struct stamp stamp = catalog_stamp_decode(json_array_get(record.stamps, i));
             if (stamp.incarnation)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Asks the table of conditions (base/proto/permit.h), with what only the catalog knows. */
+/* Asks the table of conditions (base/proto/permit.h), with the facts that only the catalog has. */
 #include "manager/control/rules.h"
 
 #include "base/api/claim.h"
@@ -19,11 +19,13 @@ static bool gives_tokens_back(const struct manager *m, const char *host)
 uint32_t permission_conditions(const struct managed_volume *v, const struct label *label)
 {
     uint32_t conditions = label_conditions(label);
+
     bool has_sharer = false;
     for (struct host_token t = {0}; !has_sharer && label_next_attachment(label, &t);)
         has_sharer = gives_tokens_back(v->manager, t.host);
     if (!has_sharer)
         conditions &= ~CONDITION(IS_SHARED);
+
     /* A deleted claim pauses in its mirror, except during the promotion of a former secondary. That
      * must be able to finish, because the mirror prevents the rename that would keep the volume. */
     struct mirror_record record = mirror_of(v);
@@ -32,6 +34,7 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
         conditions |= CONDITION(IS_MIRRORED);
     else if (claim_is_deleted(label, v->id))
         conditions |= CONDITION(IS_DELETED_CLAIM);
+
     return conditions;
 }
 
@@ -54,14 +57,19 @@ int permission_check_edit(struct change *c, const struct membership *committed,
 {
     if (c->group != &c->group->volume->first)
         return 0;
+
     uint32_t actions = permit_actions(committed, wanted, &c->table_change);
     /* For the CSI driver, this rename is a deletion, so a mirror does not prevent it. */
     bool deletes_claim =
         actions == ACTION_RENAME && claim_is_deleted(&wanted->label, c->group->volume->id);
-    int err = deletes_claim ? permit_check(&committed->label, label_conditions(&committed->label),
-                                           c->owned, actions, &c->why)
-              : actions     ? permission_ask(c, &committed->label, actions)
-                            : 0;
+    int err = 0;
+    if (deletes_claim)
+        err = permit_check(&committed->label, label_conditions(&committed->label), c->owned,
+                           actions, &c->why);
+    else if (actions)
+        err = permission_ask(c, &committed->label, actions);
+
+    /* The rules for a mirror's snapshots bind only requests from outside that mirror. */
     if (err < 0 || !c->requested || (c->owned & CONDITION(IS_MIRRORED)))
         return err;
     const char *refusal = mirror_check_snapshot(c, &committed->label);

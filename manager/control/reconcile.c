@@ -41,6 +41,7 @@ static void update_record(struct managed_volume *v, const struct volume_record *
     struct manager *m = v->manager;
     if (managed_update_record(v, record) == 0)
         return;
+
     if (error_filter_admits(&m->errors, manager_now(m), "catalog full"))
         log_warning("the catalog has no room for volume %s; delete unused volumes",
                     managed_name(v));
@@ -65,6 +66,7 @@ static void cancel_commands(struct managed_group *g)
         change_cancel(c);
         c->done(c, -ECANCELED);
     }
+
     evidence_forget(g);
     given_up_forget(g);
     if (g->n_creates || g->n_member_commands)
@@ -78,9 +80,11 @@ static void forget_further(struct managed_group *further)
     assert(further != &further->volume->first);
     struct managed_group **p = &further->volume->first.next;
     cancel_commands(further);
+
     while (*p != further)
         p = &(*p)->next;
     *p = further->next;
+
     hash_remove(&further->manager->term.further_groups, further->id);
     timer_cancel(further->manager->reactor, &further->timer);
     free(further);
@@ -92,6 +96,7 @@ static void free_volume(struct managed_volume *v)
     cancel_commands(&v->first);
     while (v->first.next)
         forget_further(v->first.next);
+
     timer_cancel(v->manager->reactor, &v->first.timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);
@@ -103,9 +108,11 @@ void reconcile_forget_all(struct manager *m)
 {
     assert(!m->term.leading);
     struct managed_volume *v;
+
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         free_volume(v);
     assert(m->term.further_groups.n == 0 && m->term.n_member_commands == 0);
+
     hash_free(&m->term.volumes);
     hash_free(&m->term.further_groups);
     json_decref(m->term.names);
@@ -133,15 +140,19 @@ static bool settle_name(struct managed_volume *v)
     struct managed_volume *owner = managed_name_owner(v->manager, name);
     if (!owner || owner == v)
         return true;
+
     const struct label *other = managed_label(owner);
     bool waited = manager_now(v->manager) - v->first.settled_ns > v->manager->timing.command_ns;
     if (!group_is_busy(&owner->first) && rule_volume_has_vanished(owner))
+        /* The other volume no longer exists. */
         managed_delete_record(owner);
     else if (!group_is_busy(&owner->first) && rule_has_majority(&owner->first, 0) &&
              strcmp(other->name, name) != 0)
+        /* The other volume was renamed, and its record has not followed. */
         record_name(owner, other->name);
     else if (waited || (other->state == LABEL_LIVE && strcmp(other->name, name) == 0))
         rename_duplicate(v);
+
     check_again(v);
     return false;
 }
@@ -170,10 +181,12 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
     const char *name = managed_label(v)->name;
     if (!settle_name(v))
         return;
+
     if (!v->record.exists) {
         MARK("manager: a volume is adopted");
         log_info("volume %s is not in the catalog; adopting it", name);
     }
+
     if (v->record.state != RECORD_LIVE || managed_name_owner(v->manager, name) != v ||
         strcmp(v->record.name, name) != 0) {
         struct volume_record record = v->record;
@@ -182,10 +195,14 @@ static void follow_live_label(struct managed_volume *v, const struct inventory_g
         record.members = NULL;
         update_record(v, &record);
     }
+
+    /* A rename reserves its new name. Release it if no change of the label is under way. */
     if (*v->record.new_name && !is_changing(reports))
         record_name(v, v->record.name);
 
     struct requested_move move = v->record.move;
+
+    /* A requested move ends when the volume has left the disk, or when its target was removed. */
     const struct inventory_node *target = inventory_find_node(v->manager->inventory, &move.to);
     if (move.exists && (!votes_on(v, &move.from) || (target && inventory_is_removed(target)))) {
         struct volume_record record = v->record;
@@ -221,16 +238,21 @@ static void give_up_creation(struct managed_volume *v)
     }
 }
 
+/* Makes the volume's record agree with its label, which finishes an interrupted creation, rename or
+ * deletion. `reports` is NULL if no disk reports the lead group. */
 static void reconcile_record(struct managed_volume *v, const struct inventory_group *reports)
 {
     enum record_state record = v->record.state;
     uint8_t state = managed_label(v)->state;
     bool majority = rule_has_majority(&v->first, 0);
     bool unfinished = record == RECORD_CREATING && (state == LABEL_CREATING || !reports);
+
+    /* M13: without a majority and a live record, only an operator may remove the volume. */
     v->orphan = managed_is_reported(v) && (record == RECORD_NONE || unfinished) && !majority &&
                 state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
+        /* M14: the tombstone stays until every disk has reported that it has no member. */
         if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
             managed_delete_record(v);
         else if (!catalog_is_durable(v->manager->term.catalog, VOLUME_KIND, group_key(v->id).text))
@@ -238,12 +260,14 @@ static void reconcile_record(struct managed_volume *v, const struct inventory_gr
         else
             await_listings(&v->first);
     } else if (state == LABEL_DELETED) {
+        /* M9: the members are dropped only after the tombstone is durable. */
         if (managed_write_tombstone(v) < 0)
             check_again(v);
     } else if (reports && state == LABEL_LIVE) {
         if (majority || record == RECORD_CREATING)
             follow_live_label(v, reports);
     } else if (majority) {
+        /* The label says "creating", but no request of this leader works on the volume. */
         delete_unfinished(v);
     } else if (record == RECORD_CREATING &&
                (rule_creation_has_failed(&v->first) || rule_creation_has_no_data(&v->first))) {
@@ -269,6 +293,8 @@ static void list_lost_spans(struct managed_volume *v, const struct label *furthe
     change_in_background(&v->first, &wanted);
 }
 
+/* Deals with the further groups that the lead group does not list. Those that a recovery has lost
+ * are listed again (W16). */
 static void settle_spans(struct managed_volume *v)
 {
     const struct managed_group *g = rule_find_lost_spans(v);
@@ -276,9 +302,12 @@ static void settle_spans(struct managed_volume *v)
         list_lost_spans(v, &g->membership.label);
         return;
     }
+
     for (g = v->first.next; g; g = g->next) {
         if (g->index == LAYOUT_NO_INDEX && group_reports(g) && rule_may_become_listed(g) &&
             g->membership.label.generation == managed_label(v)->recoveries) {
+            /* W14: a new version of the table makes a delayed command fail, so the group can be
+             * dropped. */
             MARK("manager: an unfinished growth is made to fail");
             change_raise_version(v);
             return;
@@ -299,13 +328,17 @@ static void watch_learners(struct managed_group *g)
     group_wake(g, manager_backoff_ns(m, g->settled_ns));
 }
 
+/* Drops or quarantines the members for which rule_member_verdict() permits it. */
 static void remove_members(struct managed_group *g, const struct inventory_group *reports)
 {
     struct manager *m = g->manager;
     if (g->n_member_commands > 0)
         return;
+
     for (const struct inventory_member *member = reports->members; member; member = member->next) {
         unsigned verb = rule_member_obeys(member) ? rule_member_verdict(g, member) : 0;
+
+        /* A report from before the last command may not show its result. */
         bool current = member->shard->listed_ns >= g->ordered_ns;
         if (verb && current && m->term.n_member_commands < MEMBER_COMMANDS_MAX)
             member_command(g, member, verb);
@@ -314,8 +347,8 @@ static void remove_members(struct managed_group *g, const struct inventory_group
     }
 }
 
-/* Members learn that they are behind only from a holder's beats. Likewise, a witness learns only
- * from a holder that it may free its blocks (T11). */
+/* Returns true if the group must be opened. Members learn that they are behind only from a holder's
+ * beats. Likewise, a witness learns only from a holder that it may free its blocks (T11). */
 static bool needs_holder(const struct managed_group *g, const struct inventory_group *reports)
 {
     uint64_t commit = 0, last = UINT64_MAX;
@@ -323,18 +356,26 @@ static bool needs_holder(const struct managed_group *g, const struct inventory_g
         const struct member_row *row = &m->row;
         if (!inventory_member_works(m) || !membership_lists(&g->membership, &row->identity))
             continue;
-        if ((row->flags & (MEMBER_COMPLETE | MEMBER_BEHIND | MEMBER_CHANGING)) != MEMBER_COMPLETE ||
-            row->membership.slot < g->membership.slot ||
-            ((m->shard->summary.flags & SHARD_LOG_ABANDONED) && row->last > row->commit))
+
+        bool is_settled =
+            (row->flags & (MEMBER_COMPLETE | MEMBER_BEHIND | MEMBER_CHANGING)) == MEMBER_COMPLETE;
+        bool has_old_membership = row->membership.slot < g->membership.slot;
+        /* Undecided entries fill the disk's log, and only a holder can decide them. */
+        bool blocks_log =
+            (m->shard->summary.flags & SHARD_LOG_ABANDONED) && row->last > row->commit;
+        if (!is_settled || has_old_membership || blocks_log)
             return true;
+
         if ((row->flags & MEMBER_AWAITS_STABLE) && g->unleased_ns &&
             rule_count_copies(g) == membership_count_copies(&g->membership)) {
             MARK("manager: a witness of a closed group keeps blocks");
             return true;
         }
+
         commit = max_u64(commit, row->commit);
         last = min_u64(last, row->last);
     }
+
     /* The positions of an open volume differ, because the disks report at different times. */
     return g->membership.n_learners || rule_awaits_fence(g) ||
            (g->unleased_ns && (last < commit || !rule_is_durable(g)));
@@ -346,10 +387,12 @@ static void keep_open(struct managed_group *g)
 {
     struct manager *m = g->manager;
     group_wake(g, m->timing.poll_ns);
+
     if (group_is_busy(g) || (g->opened_ns && manager_now(m) - g->opened_ns < KEEP_OPEN_NS))
         return;
     if (g->unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
         return;
+
     MARK_IF(g->unleased_ns, "manager: a closed volume is opened");
     change_in_background(g, NULL);
 }
@@ -371,23 +414,27 @@ static void watch_lease(struct managed_group *g, const struct inventory_group *r
     bool leased = true;
     if (rule_has_majority(g, 0))
         inventory_holder(reports, &leased);
+
     if (leased)
         g->unleased_ns = 0;
     else if (!g->unleased_ns)
         g->unleased_ns = manager_now(g->manager);
 }
 
-/* If it returns false, the group is woken when that may have changed. */
+/* Returns true if the leader may send commands for the group now. If it returns false, the group is
+ * woken when that may have changed. */
 static bool may_act(struct managed_group *g)
 {
     struct manager *m = g->manager;
     uint64_t now = manager_now(m);
     if (group_is_busy(g) || !rule_knows_format(g))
         return false;
+
     if (!manager_leads(m) || now < g->retry_ns) {
         group_wake(g, now < g->retry_ns ? g->retry_ns - now : m->timing.poll_ns);
         return false;
     }
+
     if (g->retry_ns)
         moves_wake(m);
     g->retry_ns = 0;
@@ -403,20 +450,25 @@ static bool can_be_held(const struct managed_group *g)
 static void reconcile_further(struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);
-    g->surveyed_until_ns = 0;
+    g->described_until_ns = 0;
     watch_lease(g, reports);
     given_up_collect(g);
     evidence_collect(g);
+
     if (!may_act(g))
         return;
+
     if (!reports) {
         if (g->index == LAYOUT_NO_INDEX)
             forget_further(g);
         return;
     }
+
     remove_members(g, reports);
     founders_create(g);
+
     if (g->index == LAYOUT_NO_INDEX || !group_reports(&g->volume->first)) {
+        /* The group may have to be dropped, which needs new listings from all disks (W14). */
         await_listings(g);
         await_listings(&g->volume->first);
     } else if (can_be_held(g) && can_be_held(&g->volume->first)) {
@@ -431,37 +483,50 @@ static void reconcile_volume(struct managed_volume *v)
     struct manager *m = v->manager;
     const struct inventory_group *reports = group_reports(&v->first);
     const struct label *label = managed_label(v);
+
     watch_lease(&v->first, reports);
     given_up_collect(&v->first);
     evidence_collect(&v->first);
     trash_notice(v);
+
     for (struct managed_group *g = v->first.next; g; g = g->next)
         group_wake(g, 0);
+
     if (!may_act(&v->first))
         return;
+
+    /* Neither a disk nor the catalog has the volume any more. */
     if (!managed_is_reported(v) && !v->record.exists) {
         hash_remove(&m->term.volumes, v->id);
         free_volume(v);
         return;
     }
+
     if (!(label->flags & LABEL_CATALOG))
         reconcile_record(v, reports);
     clones_reconcile(v);
+
     if (!reports)
         return;
+
     remove_members(&v->first, reports);
     founders_create(&v->first);
     if (!can_be_held(&v->first))
         return;
+
     watch_learners(&v->first);
     change_end_doubt(&v->first);
     release_from_removed_host(v);
     if (!group_is_busy(&v->first))
         settle_spans(v);
+
     if (label->unsettled_from && !managed_knows_snapshots(v)) /* The status names pending ones. */
         managed_fetch_snapshots(v);
-    if (v->id != m->term.group && (label->rewrite || label->unsettled_from ||
-                                   label_untrimmed_end(label) || needs_holder(&v->first, reports)))
+
+    /* Only a holder continues a rewrite, a pending snapshot, or the trim after a shrink. */
+    bool has_unfinished_work =
+        label->rewrite || label->unsettled_from || label_untrimmed_end(label);
+    if (v->id != m->term.group && (has_unfinished_work || needs_holder(&v->first, reports)))
         keep_open(&v->first);
 }
 

@@ -41,23 +41,28 @@ bool revocation_ends_token(const struct book *book, const struct token_record *t
     const char *creator = token->created_by.name;
     size_t len = strlen("host "), i;
     json_t *key;
+
     /* The replacement of a host must not stop the mirrors. The removal lists the site instead. */
     if (token->role == TOKEN_SITE)
         return false;
+
     /* A joining host would send its secret to the thief of such a key. */
     json_array_foreach(token->manager_keys, i, key)
         if (ends_with(book, token, json_string_value(key)))
             return true;
+
     /* A removed host knows the secret, and could use it again under another name. */
     json_array_foreach(token->earlier_keys, i, key)
         if (ends_with(book, token, json_string_value(key)))
             return true;
     if (token->n_uses > 1 && ends_with(book, token, token->public_key))
         return true;
+
     return ends_with(book, token, token->created_by.key) ||
            (strncmp(creator, "host ", len) == 0 && book_host_is_removed(book, creator + len));
 }
 
+/* Returns true if the author of a record is this creator, or one of its operator keys. */
 static bool is_named(const struct creator *c, struct record_author author)
 {
     struct node n;
@@ -65,6 +70,7 @@ static bool is_named(const struct creator *c, struct record_author author)
         return false;
     if (!c->key)
         return true;
+
     /* Version 0.2 writes no key, and leaves the key of an earlier author in the record. */
     if (!find_key(c->book, author.key, &n) || strcmp(n.name, c->key->name) != 0)
         return !principal_is_operator(c->key);
@@ -130,6 +136,7 @@ static void add_event(struct manager *m, const char *name, const json_t *removal
     struct why text;
     if (json_array_size(users) + json_array_size(admitted) == 0)
         return;
+
     why_set(&text,
             "a key of %s is revoked, but the parties that it has admitted keep their access; "
             "remove those that you do not trust. Users: %s. Hosts and clients: %s",
@@ -148,12 +155,15 @@ void revocation_of_key(struct manager *m, const struct node *key, json_t *remova
     struct creator c = {m->book, key, ""};
     struct node n;
     snprintf(c.text, sizeof c.text, "host %s", key->name);
+
     book_remove(m->book, &key->identity);
     for (uint32_t cursor = 0; principal_next_operator(m->book, key, &cursor, &n);)
         book_remove(m->book, &n.identity);
+
     revoke_creator(m->term.catalog, &c, removal);
     if (key->principal.role == PRINCIPAL_MANAGER)
         json_object_set_new(removal, "has_authority_key", json_true());
+
     add_event(m, key->name, removal);
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What ends with a key or a user (docs/guide/security.md#removed-hosts).
+/* The consequences of removing a key or a user (docs/guide/security.md#removed-hosts).
  *
  * A record names its creator in created_by, as "host NAME" or "user NAME". For a host, it also has
  * created_by_key, unless version 0.2 has written it. password_by works in the same way. */

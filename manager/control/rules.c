@@ -150,7 +150,11 @@ const struct managed_group *rule_find_lost_spans(const struct managed_volume *v)
     const struct label *lead = managed_label(v);
     if (lead->recoveries == 0)
         return NULL;
+
     size_t listed_bytes = layout_of(v->id, lead).n_spans * sizeof lead->span[0];
+
+    /* A holder has opened such a group, so it was once listed. Its spans continue the listed ones.
+     */
     for_each_group(g, v)
         if (g->index == LAYOUT_NO_INDEX && was_opened(g) &&
             memcmp(g->membership.label.span, lead->span, listed_bytes) == 0)
@@ -164,8 +168,11 @@ const char *rule_doubt_spans(const struct managed_volume *v)
     unsigned n_silent = 0;
     for (uint32_t i = 0; i < disks->n; i++)
         n_silent += !disks->at[i]->up && !inventory_is_removed(disks->at[i]);
+
     if (rule_find_lost_spans(v))
         return "it is regaining the parts that a recovery has lost; try again";
+
+    /* So many disks are silent that they could have a majority of a lost group. */
     if (managed_label(v)->recoveries > 0 &&
         membership_is_majority(managed_label(v)->n_replicas, n_silent))
         return "it was recovered, and the disks that do not answer may have further parts of it; "
@@ -181,6 +188,7 @@ static bool further_stays_unlisted(const struct managed_group *g)
     if (g->index != LAYOUT_NO_INDEX || !managed_has_label(v) || rule_may_become_listed(g) ||
         !rule_is_durable(&v->first))
         return false;
+
     return !predates_lead_recovery(g) ||
            (rule_all_disks_reported(&v->first) && !rule_find_lost_spans(v));
 }
@@ -189,9 +197,11 @@ static bool further_stays_unlisted(const struct managed_group *g)
 static bool further_has_no_volume(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
-    if (g->index == 0 || v->record.state == RECORD_LIVE || v->n_operations ||
-        group_reports(&v->first) || !rule_all_disks_reported(g))
+    if (g->index == 0 || v->record.state == RECORD_LIVE || v->n_operations)
         return false;
+    if (group_reports(&v->first) || !rule_all_disks_reported(g))
+        return false;
+
     for_each_group(each, v)
         if (was_opened(each))
             return false;
@@ -204,6 +214,7 @@ static bool has_usable_majority(const struct managed_group *g)
     return rule_has_majority(g, label_is_coded(&g->membership.label) ? MEMBER_COMPLETE : 0);
 }
 
+/* Returns true if the group's data cannot be copied to other disks now. */
 static bool cannot_move(const struct managed_group *g)
 {
     if (g->volume->orphan || managed_is_missing(g->volume))
@@ -216,11 +227,14 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
 {
     if (inventory_is_removed(disk))
         return false;
+
+    /* No disk has reported the group, so it may be on any disk that cannot report. */
     if (g->membership.n_voters == 0)
         return g->index != LAYOUT_NO_INDEX && g->volume->record.state == RECORD_LIVE &&
                (!disk->up || (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST));
     if (rule_creation_has_no_data(&g->volume->first))
         return false;
+
     bool is_there = group_lists_disk(g, &disk->node.identity);
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         is_there |= m->disk == disk;
@@ -243,10 +257,12 @@ bool rule_may_open_elsewhere(const struct managed_group *g)
 {
     const struct managed_volume *v = g->volume;
     const struct manager *m = v->manager;
+
     /* A volume that is being rolled back has no clients to fence, and a recovery fences them
      * anyway. */
     if (managed_label(v)->rewrite == LABEL_REWRITE_ROLLBACK || rule_awaits_fence(g))
         return true;
+
     uint64_t wait_ns = m->timing.reopen_ns;
     /* A holder that lives gets two leases to come back. */
     if (is_being_rebuilt(g))
@@ -258,14 +274,18 @@ bool rule_creation_has_failed(const struct managed_group *g)
 {
     json_t *recorded = g->volume->record.members;
     bool reported = g->membership.n_voters > 0;
+
+    /* Until a disk reports the group, only the record names its members. */
     size_t n = reported ? g->membership.n_voters : json_array_size(recorded), n_absent = 0;
     if (g->volume->n_operations || (reported && g->membership.label.state != LABEL_CREATING))
         return false;
+
     for (size_t i = 0; i < n; i++) {
         struct uuid member =
             reported ? g->membership.voter[i] : record_decode_id(json_array_get(recorded, i));
         n_absent += rule_member_is_absent(g, &member);
     }
+
     return !membership_is_majority(n, n - n_absent);
 }
 
@@ -276,11 +296,13 @@ bool rule_creation_has_no_data(const struct managed_group *g)
     if (g->volume->n_operations || g->membership.label.state != LABEL_CREATING ||
         g->volume->record.state == RECORD_LIVE)
         return false;
+
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct uuid *voter = &g->membership.voter[i];
         n_without += rule_member_is_absent(g, voter) &&
                      !inventory_is_removed(inventory_find_node(g->manager->inventory, voter));
     }
+
     return membership_has_quorum(&g->membership, n_without);
 }
 
@@ -333,12 +355,14 @@ static bool works_without_former_members(const struct managed_group *g)
  * group has no redundancy either. */
 static bool quarantined_data_is_spare(const struct managed_group *g, const struct member_row *row)
 {
+    /* An unplaced group may need the member's disk for the successor. */
     if (membership_count_witnesses(&g->membership) > 0 && !member_is_witness(&row->identity) &&
         rule_count_copies(g) < 2 && !g->unplaced)
         return false;
     if (label_is_coded(&g->membership.label) && rule_count_copies(g) < ERASURE_MEMBERS &&
         !g->unplaced)
         return false;
+
     return !membership_is_later(&row->membership, &g->membership) &&
            membership_has_quorum(&g->membership, count_voters(g, MEMBER_COMPLETE, &row->identity));
 }
@@ -398,14 +422,18 @@ unsigned rule_member_verdict(const struct managed_group *g, const struct invento
     const struct member_row *row = &member->row;
     if (group_is_given_up(g))
         return MEMBER_DROP;
+
     if ((row->flags & MEMBER_UNUSED) && (further_stays_unlisted(g) || further_has_no_volume(g)))
         return MEMBER_DROP_UNUSED;
+
     if (rule_is_former_member(g, member))
         return evidence_for(g, member) == EVIDENCE_SUFFICIENT ? MEMBER_DROP : 0;
+
     if (row->flags & MEMBER_QUARANTINED)
         return 0;
     if (member_predates_recovery(g, row))
         return MEMBER_QUARANTINE;
+
     if ((row->flags & MEMBER_UNUSED) && rule_creation_has_failed(g))
         return MEMBER_DROP_UNUSED;
     return 0;
@@ -419,6 +447,7 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
     bool lacks_blocks = rule_has_vacant_position(g);
     if (!group_is_wanted(g) || inventory_is_removed(disk))
         return false;
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         bool is_listed = membership_lists(&g->membership, &m->row.identity);
         if (m->disk == disk && !is_listed && rule_member_obeys(m) && rule_is_former_member(g, m))
@@ -428,9 +457,11 @@ bool rule_needs_former_disk(const struct managed_group *g, const struct inventor
             return true;
         if (m->disk == disk && evidence_is_missing(g, m))
             return true;
+
         may_be_there |= m->disk == disk;
         lacks_blocks |= is_listed && (m->row.flags & MEMBER_LACKS_BLOCKS);
     }
+
     return may_be_there && lacks_blocks;
 }
 
@@ -440,6 +471,7 @@ const char *rule_rewrite_obstacle(const struct managed_volume *v)
         return "a majority of its replicas does not answer";
     if (!v->holder.opened_ns)
         return "no front end holds the volume";
+
     switch (v->progress.error) {
     case 0:
         return manager_now(v->manager) - v->progress.moved_ns >= REWRITE_SILENT_NS

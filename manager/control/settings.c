@@ -35,11 +35,16 @@ static const struct setting {
 static bool parse(const struct setting *s, const char *text, uint64_t *ret)
 {
     uint64_t value = strcmp(text, "on") == 0;
-    bool valid = s->type == DURATION ? parse_duration(text, &value) == 0
-                 : s->type == RATE   ? strcmp(text, "default") == 0 || parse_size(text, &value) == 0
-                                     : value || strcmp(text, "off") == 0;
+    bool valid;
+    if (s->type == DURATION)
+        valid = parse_duration(text, &value) == 0;
+    else if (s->type == RATE)
+        valid = strcmp(text, "default") == 0 || parse_size(text, &value) == 0;
+    else
+        valid = value || strcmp(text, "off") == 0;
     if (!valid || value < s->min || value > s->max || strlen(text) >= NAME_MAX_BYTES)
         return false;
+
     *ret = value;
     return true;
 }
@@ -50,6 +55,7 @@ static json_t *format(const struct setting *s, uint64_t value)
         return json_string(value ? "on" : "off");
     if (s->type == RATE)
         return value ? json_sprintf("%" PRIu64, value) : json_string("default");
+
     if (value % NS_PER_S)
         return json_sprintf("%" PRIu64 "ms", value / NS_PER_MS);
     if (value % DAY_NS == 0)
@@ -75,6 +81,8 @@ static uint64_t value_of(const struct manager *m, enum setting_id id)
                                    [SETTING_ENCRYPT_DATA] = book_encrypts_data(m->book),
                                    [SETTING_LEASE] = shared.lease_ms * NS_PER_MS,
                                    [SETTING_KEEP_TRASH] = DAY_NS};
+
+    /* If the catalog has no valid text, the default or the value from the address book stays. */
     parse(&settings[id], record_of(m).text[id], &values[id]);
     return values[id];
 }
@@ -116,6 +124,7 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
     char list[LABEL_CLIENTS_BYTES] = "";
     if (!json_is_string(value))
         return why_set(why, "the value of " DEFAULT_CLIENTS " must be a string");
+
     json_t *clients = client_list_split(json_string_value(value));
     int err = settings_check_clients(clients, value_of(m, SETTING_REQUIRE_TLS), list, why);
     json_decref(clients);
@@ -130,12 +139,14 @@ json_t *settings_describe(const struct manager *m)
         json_object_set_new(all, settings[id].name,
                             *text ? json_string(text) : format(&settings[id], value_of(m, id)));
     }
+
     json_object_set_new(all, DEFAULT_CLIENTS, json_string(settings_default_clients(m)));
     return all;
 }
 
 int settings_check(const struct manager *m, json_t *changes, struct why *why)
 {
+    /* The checks at the end need these values even if the request does not change them. */
     uint64_t values[N_SETTINGS] = {[SETTING_FLOOR] = value_of(m, SETTING_FLOOR),
                                    [SETTING_CEILING] = value_of(m, SETTING_CEILING),
                                    [SETTING_ENCRYPT_DATA] = 1};
@@ -147,6 +158,7 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
                 return -EINVAL;
             continue;
         }
+
         enum setting_id id = 0;
         while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
             id++;
@@ -158,6 +170,7 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
             continue;
         return -EINVAL;
     }
+
     if (values[SETTING_CEILING] && values[SETTING_FLOOR] > values[SETTING_CEILING])
         why_set(why, "resync-floor must not be above resync-ceiling");
     else if (values[SETTING_REQUIRE_TLS] && !m->tls)
@@ -201,9 +214,11 @@ static enum tls_scope tls_scope_of(const struct manager *m)
 
 void settings_publish(struct manager *m)
 {
+    /* Daemons must not act on a setting that a crash could still undo. */
     struct settings_record record = record_of(m);
     if (record.exists && !catalog_is_durable(m->term.catalog, SETTINGS_KIND, "cluster"))
         return;
+
     struct cluster_settings old = book_settings(m->book);
     struct cluster_settings s = {
         .generation = m->term.generation,
@@ -214,8 +229,11 @@ void settings_publish(struct manager *m)
         .level = (uint16_t)max_u64(old.level, record.level),
         .require_tls = tls_scope_of(m),
     };
+
     if (memcmp(&s, &old, sizeof s) == 0)
         return;
+
+    /* The address books take only a higher version. */
     s.version = max_u64(s.version, old.version + 1);
     book_merge_settings(m->book, &s);
 }

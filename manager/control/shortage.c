@@ -52,7 +52,8 @@ static struct managed_volume *first_to_purge(struct managed_volume *v)
     return trash_may_purge(v) && !trash_has_pins(v) ? v : NULL;
 }
 
-/* A new leader finds equal ages for the entries that were never saved. */
+/* Sorts the oldest entry first. A new leader finds equal ages for the entries that were never
+ * saved, so the date of the deletion breaks a tie. */
 static int by_age(const void *pa, const void *pb)
 {
     const struct managed_volume *a = *(void *const *)pa, *b = *(void *const *)pb;
@@ -60,6 +61,7 @@ static int by_age(const void *pa, const void *pb)
     uint32_t a_s = managed_label(a)->trash.deleted_s, b_s = managed_label(b)->trash.deleted_s;
     if (x / NS_PER_S == y / NS_PER_S && a_s != b_s)
         return a_s < b_s ? -1 : 1;
+
     return x != y ? (x > y ? -1 : 1) : (a->id > b->id) - (a->id < b->id);
 }
 
@@ -97,11 +99,13 @@ static bool is_current(const struct inventory_member *m)
     return (m->row.flags & (MEMBER_COMPLETE | MEMBER_BEHIND)) == MEMBER_COMPLETE;
 }
 
+/* Returns how much a member that is new or behind has yet to receive. */
 static uint64_t lacking_bytes(const struct inventory_member *m)
 {
     uint64_t most = 0;
     if (is_current(m) || !membership_stores_data(&m->group->membership, &m->row.identity))
         return 0;
+
     for (const struct inventory_member *peer = m->group->members; peer; peer = peer->next)
         most = max_u64(most, stored_bytes(peer));
     return most - stored_bytes(m);
@@ -169,28 +173,36 @@ static bool shards_share_space(const struct inventory_shard *full)
            !(full->symptoms & ~(uint32_t)SYMPTOM_UNENCRYPTED);
 }
 
+/* Returns true if this gain would end the shortage. */
 static bool suffices(const struct need *need, const struct gain *gain)
 {
     struct plan_shard s =
         need->healer ? moves_shard_space(need->healer, need->disk, need->healer->term.purge.shard)
                      : health_shard_space(need->disk, need->shard);
-    /* Members do not report their rows. The entries have at least those that the others cannot. */
+
+    /* Members do not report their rows of the region table. The entries have at least the rows that
+     * the other members cannot have. */
     uint64_t rows =
         max_u64(gain->least_rows, minus_u64(s.regions, need->most_rows - gain->most_rows));
+
     if (need->is_for_writes && health_shard_lacks_rows(&need->shard->summary))
         return rows >= WRITE_ROOM_ROWS;
     if (need->is_for_writes)
         return gain->bytes + (shards_share_space(need->shard) ? gain->bytes_of_other_shards : 0) >=
                need->lacking_bytes + WRITE_ROOM_BYTES;
+
+    /* Judge the shard as it would be after the purge. */
     s.used_bytes = minus_u64(s.used_bytes + need->lacking_bytes, gain->bytes);
     s.others_used_bytes = minus_u64(s.others_used_bytes, gain->bytes_of_other_shards);
     s.regions = (uint32_t)minus_u64(s.regions, rows);
     if (need->healer) {
         /* The remaining entries count as free for the limit, but the new member must fit now. */
         struct space_demand demand = need->healer->term.purge.demand;
-        demand.claim = SPACE_FOR_WRITES;
+        demand.purpose = SPACE_FOR_WRITES;
         return space_ask(&s, demand) == SPACE_GRANTED;
     }
+
+    /* Otherwise, the shard must be able to take one new volume. */
     s.groups = (uint32_t)minus_u64(s.groups + 1, gain->parts);
     return space_admits(&s, SPACE_FOR_VOLUME);
 }
@@ -205,6 +217,7 @@ static struct managed_volume *choose(const struct entries *e, struct need need)
         need.most_rows += most_rows(m);
         need.lacking_bytes += need.is_for_writes ? 0 : lacking_bytes(m);
     }
+
     for (uint32_t i = 0; i < e->n && !suffices(&need, &sum); i++) {
         add_gain(&need, e->at[i], &sum);
         add_gain_of_base(&need, e, i, &sum);
@@ -241,6 +254,7 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
     inventory_holder(g, &is_in_use);
     if (!is_in_use || (voters->label.flags & (LABEL_CATALOG | LABEL_HIDDEN)))
         return found;
+
     for (unsigned i = 0; i < voters->n_voters; i++) {
         const struct inventory_member *m = inventory_find_member(g, &voters->voter[i]);
         if (!inventory_member_works(m))
@@ -249,19 +263,26 @@ static struct shortage find_for_writes(const struct entries *e, const struct inv
             n_with_room++;
             continue;
         }
+
         struct managed_volume *v =
             choose(e, (struct need){m->disk, m->shard, true, .lacking_bytes = lacking_bytes(m)});
         n_relieved += v != NULL;
         if (v && (!found.entry || by_age(&v, &found.entry) < 0))
             found = (struct shortage){v, m->disk, .stops_writes = true};
+
+        /* The group also waits for each copy that it cannot write without. */
         if (!needs_each_copy(voters) || member_is_witness(&m->row.identity) || !is_current(m))
             continue;
         of_copy = (struct shortage){v, m->disk, .stops_writes = v != NULL};
         if (!v)
             return of_copy;
     }
+
     if (!membership_has_quorum(voters, n_with_room + n_relieved))
         return (struct shortage){0};
+
+    /* A copy that the group needs comes first. The other voters need a purge only if those with
+     * room are no majority. */
     return of_copy.entry || membership_has_quorum(voters, n_with_room) ? of_copy : found;
 }
 
@@ -289,6 +310,8 @@ static struct shortage find_on_shard(const struct manager *m, const struct entri
         if (found.entry)
             return found;
     }
+
+    /* No purge would let a group write again. One may still make room for new volumes. */
     return (struct shortage){choose(e, (struct need){.disk = disk, .shard = shard}), .disk = disk};
 }
 
@@ -298,6 +321,7 @@ static struct shortage find_for_healing(struct manager *m, const struct entries 
     const struct inventory_node *disk = m->inventory->disks.at[purge->disk];
     if (purge->shard >= disk->n_shards || !disk->shard[purge->shard].up)
         return (struct shortage){0};
+
     const struct inventory_shard *shard = &disk->shard[purge->shard];
     struct need need = {disk, shard, .lacking_bytes = missing_write_room(shard), .healer = m};
     return (struct shortage){choose(e, need), disk, .stops_healing = true};
@@ -307,6 +331,8 @@ struct shortage shortage_find(struct manager *m)
 {
     struct entries e = {0};
     struct shortage best = {0};
+
+    /* A shortage that stops writes comes first, and then one that stops healing. */
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
         for (uint32_t k = 0; k < disk->n_shards && !best.stops_writes; k++) {
@@ -319,12 +345,14 @@ struct shortage shortage_find(struct manager *m)
                 best = found;
         }
     }
+
     if (m->term.purge.is_needed && !best.stops_writes) {
         if (!e.at)
             e = list_entries(m);
         struct shortage found = find_for_healing(m, &e);
         best = found.entry ? found : best;
     }
+
     free(e.at);
     return best;
 }
@@ -360,7 +388,7 @@ static void count_snapshots(const struct inventory_member *m, double share, stru
     }
 }
 
-/* As in choose(), members that are behind take the freed space before any new claim gets it. */
+/* As in choose(), members that are behind take the freed space before any new demand gets it. */
 static void subtract_lacking(const struct inventory_shard *shard, struct plan_shard *s)
 {
     uint64_t lacking = missing_write_room(shard) + shortage_lacking_bytes(shard);
@@ -385,6 +413,7 @@ void shortage_count_trash(const struct manager *m, struct plan_disk *disks)
             }
         }
     }
+
     for (uint32_t i = 0; i < m->inventory->disks.n; i++)
         for (uint32_t k = 0; k < disks[i].n_shards; k++)
             if (disks[i].shard[k].trash_bytes > 0)
@@ -397,12 +426,13 @@ static bool takes_snapshot(const struct inventory_member *m, const struct plan_d
 {
     struct plan_shard s = with_trash ? with_trash[m->disk->index].shard[m->shard - m->disk->shard]
                                      : health_shard_space(m->disk, m->shard);
-    struct space_demand demand = {.claim = SPACE_FOR_SNAPSHOT, .counts_freed = true};
+    struct space_demand demand = {.purpose = SPACE_FOR_SNAPSHOT, .counts_freed = true};
     return member_is_witness(&m->row.identity) || space_ask(&s, demand) != SPACE_REFUSED;
 }
 
-/* After a snapshot, overwrites need space. They go on without a minority of the voters, unless each
- * copy that is up to date needs room (T9, E7). */
+/* Returns a disk that is too full for a snapshot and that the group's writes need, or NULL. After a
+ * snapshot, overwrites need space. They continue without a minority of the voters, unless each copy
+ * that is up to date needs room (T9, E7). */
 static const struct inventory_node *find_needed_disk(const struct managed_group *g,
                                                      const struct plan_disk *with_trash)
 {
@@ -438,10 +468,12 @@ const struct inventory_node *shortage_refuses_snapshot(const struct managed_volu
     const struct inventory_nodes *all = &v->manager->inventory->disks;
     if (!find_refusing_disk(v, NULL))
         return NULL;
+
     struct plan_disk *disks = must_calloc(all->n, sizeof *disks);
     for (uint32_t i = 0; i < all->n; i++)
         for (uint32_t *k = &disks[i].n_shards; *k < all->at[i]->n_shards; ++*k)
             disks[i].shard[*k] = health_shard_space(all->at[i], &all->at[i]->shard[*k]);
+
     shortage_count_trash(v->manager, disks);
     const struct inventory_node *full = find_refusing_disk(v, disks);
     free(disks);

@@ -40,15 +40,18 @@ static void wake_unpinned_clones(const struct managed_volume *origin)
             managed_wake(v, 0);
 }
 
-static void keep(struct managed_volume *v, const struct group_table *table)
+/* Stores the table of the volume's present membership. NULL stands for an empty table. */
+static void remember_table(struct managed_volume *v, const struct group_table *table)
 {
     if (managed_knows_snapshots(v))
         return;
+
     free(v->snapshot_space);
     v->snapshot_space = NULL;
     free(v->snapshots);
     v->snapshots = table_version(table) ? table_copy(table) : NULL;
     v->snapshots_recoveries = managed_label(v)->recoveries;
+
     managed_wake(v, 0);
     wake_unpinned_clones(v);
 }
@@ -90,21 +93,23 @@ static bool may_answer(const struct managed_group *g, const struct uuid *voter)
 
 /* ---- the space in the further groups ---- */
 
-/* If a further group does not answer, or the table has changed, the query goes on without the
- * space. */
+/* Ends the query with the sum. If a further group has not answered, or the table has changed, the
+ * query begins again without the space. */
 static void end_sum(struct snapshots_query *q)
 {
     const struct managed_volume *v = managed_find(q->manager, q->volume);
     const struct space_sum *s = q->sum;
-    if (s->n_left > 0 || !v || !managed_knows_snapshots(v) ||
-        table_version(v->snapshots) != table_version(s->table) ||
-        table_n_rows(v->snapshots) != table_n_rows(s->table)) {
+    bool is_current = s->n_left == 0 && v && managed_knows_snapshots(v) &&
+                      table_version(v->snapshots) == table_version(s->table) &&
+                      table_n_rows(v->snapshots) == table_n_rows(s->table);
+    if (!is_current) {
         free_sum(q);
         q->wants_space = false;
         q->started_ns = manager_now(q->manager);
         timer_set(q->manager->reactor, &q->timer, q->started_ns);
         return;
     }
+
     uint64_t *space = must_calloc(table_n_rows(s->table) + 1, sizeof *space);
     memcpy(space, s->space, table_n_rows(s->table) * sizeof *space);
     finish(q, 0, space);
@@ -120,6 +125,7 @@ static bool ask_further(struct space_call *call)
     const struct managed_group *g = group_peek(m, call->group);
     struct msg msg = {.type = MSG_TABLE, .group = call->group, .u.table.wants_space = true};
     bool has_time = manager_now(m) - call->query->started_ns < m->timing.request_ns / 4;
+
     while (g && has_time && call->n_tried < g->membership.n_voters) {
         const struct uuid *voter = &g->membership.voter[call->n_tried++];
         if (may_answer(g, voter)) {
@@ -159,16 +165,21 @@ static void on_further_reply(void *user, const struct rpc_result *result)
     const struct managed_group *g = group_peek(q->manager, call->group);
     bool answered = !result->error && result->reply->type == MSG_TABLE_REPLY;
     const struct table_reply *reply = answered ? result->reply->u.table_reply : NULL;
-    bool counts =
-        g && reply && reply->status == SOURCE_OK &&
-        !membership_is_later(&g->membership, &reply->membership) &&
-        (table_reply_space(reply) || table_count_snapshots(table_reply_table(reply)) == 0);
+
+    bool is_current = g && reply && reply->status == SOURCE_OK &&
+                      !membership_is_later(&g->membership, &reply->membership);
+    /* A group without snapshots has no space to report. */
+    bool counts = is_current && (table_reply_space(reply) ||
+                                 table_count_snapshots(table_reply_table(reply)) == 0);
     if (counts)
         add_space(q->sum, reply);
+
+    /* Continue with the next group, or else ask another voter of the same group. */
     if (!(counts ? ask_next_further(q, call) : ask_further(call)))
         end_sum(q);
 }
 
+/* Begins the sum with the lead group's reply, and asks the first further groups. */
 static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
 {
     const struct group_table *table = table_reply_table(lead);
@@ -179,10 +190,11 @@ static void begin_sum(struct snapshots_query *q, const struct table_reply *lead)
     s->next_index = 1;
     s->n_left = s->layout.n_groups;
     add_space(s, lead);
-    bool goes_on = true;
-    for (unsigned i = 0; goes_on && i < GROUPS_ASKED_AT_ONCE; i++)
-        goes_on = ask_next_further(q, &s->call[i]);
-    if (!goes_on)
+
+    bool is_pending = true;
+    for (unsigned i = 0; is_pending && i < GROUPS_ASKED_AT_ONCE; i++)
+        is_pending = ask_next_further(q, &s->call[i]);
+    if (!is_pending)
         end_sum(q);
 }
 
@@ -203,8 +215,11 @@ static void ask_more_voters(struct snapshots_query *q, const struct managed_volu
         rpc_call(m->rpc, voter, &msg, q->wants_space ? m->timing.command_ns / 2 : QUERY_TIMEOUT_NS,
                  on_reply, q);
     }
+
     if (q->n_pending > 0)
         return;
+
+    /* A member that has answered with an older table may soon have applied the change. */
     if (q->was_behind && manager_now(m) - q->started_ns < QUERY_TIMEOUT_NS)
         timer_set(m->reactor, &q->timer, manager_now(m) + manager_backoff_ns(m, q->started_ns));
     else
@@ -217,19 +232,24 @@ static void on_reply(void *user, const struct rpc_result *result)
     struct managed_volume *v = managed_find(q->manager, q->volume);
     bool answered = !result->error && result->reply->type == MSG_TABLE_REPLY;
     const struct table_reply *reply = answered ? result->reply->u.table_reply : NULL;
+
     assert(q->n_pending > 0);
     q->n_pending--;
     q->was_behind |= answered;
+
     if (!v) {
         finish(q, -EIDRM, NULL);
         return;
     }
+
     if (reply && reply->status == SOURCE_OK) {
         const struct label *theirs = &reply->membership.label, *ours = managed_label(v);
         group_learn(&v->first, &reply->membership);
+
+        /* Only the table of the latest known membership has every change. */
         if (theirs->recoveries == ours->recoveries &&
             table_version(table_reply_table(reply)) == ours->table_version) {
-            keep(v, table_reply_table(reply));
+            remember_table(v, table_reply_table(reply));
             if (q->wants_space && table_reply_space(reply))
                 begin_sum(q, reply);
             else
@@ -237,17 +257,21 @@ static void on_reply(void *user, const struct rpc_result *result)
             return;
         }
     }
+
     ask_more_voters(q, v);
 }
 
-static void on_round(struct timer *timer)
+/* Begins a pass over the voters, unless the stored table already answers the query. */
+static void on_attempt(struct timer *timer)
 {
     struct snapshots_query *q = container_of(timer, struct snapshots_query, timer);
     struct managed_volume *v = managed_find(q->manager, q->volume);
     q->n_tried = 0;
     q->was_behind = false;
+
     if (v && managed_has_label(v) && managed_label(v)->table_version == 0)
-        keep(v, NULL);
+        remember_table(v, NULL);
+
     if (!v)
         finish(q, -EIDRM, NULL);
     else if (managed_knows_snapshots(v) && !(q->wants_space && table_count_snapshots(v->snapshots)))
@@ -263,7 +287,7 @@ void snapshots_query_start(struct snapshots_query *q, const struct managed_volum
     q->volume = v->id;
     q->n_pending = 0;
     q->started_ns = manager_now(q->manager);
-    q->timer = (struct timer){.fn = on_round};
+    q->timer = (struct timer){.fn = on_attempt};
     timer_set(q->manager->reactor, &q->timer, q->started_ns);
 }
 

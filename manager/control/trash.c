@@ -38,12 +38,14 @@ void trash_put(const struct managed_volume *v, struct label *label)
     const char *mark = claim_find_deleted_mark(label->name, v->id);
     if (mark)
         memset(label->name + (mark - label->name), 0, strlen(mark));
+
     label->trash.keep_s = settings_keep_trash_s(v->manager);
     if (label->trash.keep_s > 0) {
         label->trash.deleted_s = (uint32_t)record_now_s(v->manager->reactor);
         TEXT_SET(label->trash.name, label->name);
         label_reset_attachments(label, "", manager_draw_token(v->manager));
     }
+
     trash_hide(v, label);
 }
 
@@ -72,6 +74,7 @@ bool trash_can_free(const struct managed_volume *v)
         return false;
     if (managed_label(v)->state == LABEL_DELETED || v->record.state == RECORD_DELETED)
         return true;
+
     bool can = managed_is_hidden(v) && rule_has_majority(&v->first, 0);
     for (unsigned i = 0; can && i < table_n_pins(v->snapshots); i++)
         can = trash_can_free(managed_peek(v->manager, table_pins(v->snapshots)[i].clone));
@@ -80,6 +83,7 @@ bool trash_can_free(const struct managed_volume *v)
 
 /* ---- snapshots that only the trash keeps ---- */
 
+/* Returns true if the snapshot has data, and stays only for clones that the trash can free. */
 static bool keeps_snapshot(const struct managed_volume *origin, const struct snapshot_row *row)
 {
     bool ends_with_its_clones =
@@ -199,22 +203,28 @@ static bool is_freeing(const struct manager *m, const struct inventory_node *dis
 static bool is_stalled(const struct manager *m, const struct inventory_node *disk, uint64_t room_ns)
 {
     uint64_t now = manager_now(m), poll_ns = m->timing.poll_ns;
-    return now - max_u64(room_ns, m->term.trash_purged_ns) >= STALLED_POLLS * poll_ns ||
-           (now - max_u64(room_ns, m->term.trash_needed_ns) >= FREEING_POLLS * poll_ns &&
-            !is_freeing(m, disk));
+    if (now - max_u64(room_ns, m->term.trash_purged_ns) >= STALLED_POLLS * poll_ns)
+        return true;
+
+    /* Writes fail sooner if no purge would help them, and the disk is freeing nothing. */
+    return now - max_u64(room_ns, m->term.trash_needed_ns) >= FREEING_POLLS * poll_ns &&
+           !is_freeing(m, disk);
 }
 
-/* All shards get the promise, because they share a file system. */
+/* Tells the disk whether the trash can give it space. With that promise, writes to a full shard
+ * wait instead of failing. All shards get it, because they share a file system. */
 static void renew_promise(struct manager *m, const struct inventory_node *disk)
 {
     struct managed_disk *d = &m->term.disks[disk->index];
     uint64_t now = manager_now(m);
     if (!d->trash.seen_ns)
         return;
+
     bool drops = disk->up && !inventory_disk_hangs(disk) && is_dropping(disk);
     m->term.may_have_trash = true;
     if (now - d->trash.seen_ns >= FREEING_FULL_POLLS * m->timing.poll_ns)
         d->trash.seen_ns = 0;
+
     for (uint32_t i = 0; i < disk->n_shards; i++) {
         if (drops || !(disk->shard[i].summary.flags & SHARD_FULL))
             d->trash.room_ns[i] = now;
@@ -224,16 +234,20 @@ static void renew_promise(struct manager *m, const struct inventory_node *disk)
     }
 }
 
+/* Notes that the disks of these members have data that the leader can free. A disk gets its promise
+ * at once if it had none, or if the entry is new. */
 static void note_members(struct manager *m, const struct inventory_member *first, bool is_new)
 {
     for (const struct inventory_member *each = first; each; each = each->next) {
         if (!inventory_member_works(each) || each->disk->index >= m->term.n_disks)
             continue;
+
         struct managed_disk *d = &m->term.disks[each->disk->index];
         bool begins = is_new || !d->trash.seen_ns;
         d->trash.seen_ns = manager_now(m);
         if (!begins)
             continue;
+
         for (uint32_t i = 0; i < INVENTORY_SHARDS_MAX; i++)
             d->trash.room_ns[i] = manager_now(m);
         renew_promise(m, each->disk);
@@ -258,9 +272,13 @@ void trash_notice(struct managed_volume *v)
     uint64_t token = managed_label(v)->token;
     if (!label_is_in_trash(managed_label(v)))
         return;
+
     v->manager->term.may_have_trash = true;
     if (v->trash.token == token)
         return;
+
+    /* This leader sees this stay in the trash for the first time. It continues with the age that
+     * an earlier leader has saved. */
     json_t *saved = v->record.trash_age_s;
     v->trash.token = token;
     v->trash.seen_ns = manager_now(v->manager);
@@ -298,9 +316,12 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
     assert(is_in_trash(v));
     struct manager *m = v->manager;
     struct membership wanted = v->first.membership;
+
     struct why text;
     why_set(&text, "began to remove volume %s from the trash, because %s", wanted.label.trash.name,
             reason);
+
+    /* The purge may need several attempts, but gets only one event. */
     if (v->trash.announced != wanted.label.token)
         events_add(m->reactor, m->term.catalog,
                    &(struct event){.severity = severity,
@@ -308,6 +329,7 @@ static void purge(struct managed_volume *v, const char *severity, const char *re
                                    .message = text.text,
                                    .volume_id = v->id});
     v->trash.announced = wanted.label.token;
+
     if (trash_origin_of_kept_base(v))
         managed_peek(m, wanted.label.base.group)->trash.base_freed_ns = manager_now(m);
 
@@ -327,14 +349,17 @@ static void make_room(struct manager *m)
         m->term.shortage_since_ns = 0;
         return;
     }
+
     if (!m->term.shortage_since_ns)
         m->term.shortage_since_ns = manager_now(m);
     unsigned polls = s.stops_writes ? FREEING_FULL_POLLS : LASTING_POLLS;
     if (manager_now(m) - m->term.shortage_since_ns < polls * m->timing.poll_ns)
         return;
+
     if (s.entry->trash.announced != managed_label(s.entry)->token)
         m->term.trash_purged_ns = manager_now(m);
     m->term.shortage_since_ns = 0;
+
     MARK_IF(s.stops_healing, "manager: the trash makes room for healing");
     MARK("manager: an entry of the trash ends a shortage");
     why_set(&reason, "disk %s is %s", s.disk->node.name,
@@ -350,22 +375,27 @@ void trash_tick(struct manager *m)
     bool saves = manager_now(m) - m->term.trash_saved_ns >= m->timing.stamps_ns;
     if (!m->term.may_have_trash)
         return;
+
     m->term.may_have_trash = false;
     m->term.trash_saved_ns = saves ? manager_now(m) : m->term.trash_saved_ns;
+
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         trash_notice(v);
         note_disks(v, false);
         refresh_snapshot_space(v);
+
         if (!is_in_trash(v))
             continue;
         if (saves)
             save_age(v);
+
         if (trash_may_purge(v) && trash_left_ns(v) == 0 && !group_is_busy(&v->first) &&
             m->term.n_opens++ < BACKGROUND_OPENS_PER_POLL) {
             MARK("manager: an entry of the trash expires");
             purge(v, "info", "its time is over");
         }
     }
+
     make_room(m);
     for (uint32_t i = 0; i < m->term.n_disks; i++)
         renew_promise(m, m->inventory->disks.at[i]);

@@ -14,6 +14,8 @@ bool user_wants_locality(const struct managed_volume *v)
     return v->record.locality;
 }
 
+/* Updates which host uses the volume, for how long it has done so, and whether a copy should
+ * follow it. */
 static void watch_volume(struct managed_volume *v, json_t *running_hosts, uint64_t elapsed_ns,
                          uint64_t wait_ns)
 {
@@ -21,15 +23,23 @@ static void watch_volume(struct managed_volume *v, json_t *running_hosts, uint64
     struct host_name host = health_user_host(v->manager->inventory, group_reports(&v->first));
     enum plan_locality before = u->locality;
     bool is_present = json_object_get(running_hosts, host.s);
-    /* A silent front end only pauses the wait, because a busy host may miss a poll. */
-    if (host.s[0] ? strcmp(host.s, u->host.s) != 0
-                  : json_object_get(running_hosts, u->host.s) != NULL)
+
+    /* The wait begins again if another host uses the volume, or if the last host runs and no longer
+     * uses it. A silent front end only pauses the wait, because a busy host may miss a poll. */
+    bool has_changed = host.s[0] ? strcmp(host.s, u->host.s) != 0
+                                 : json_object_get(running_hosts, u->host.s) != NULL;
+    if (has_changed)
         *u = (struct volume_user){.host = host.s[0] ? host : u->host};
     u->lasted_ns += is_present && u->is_present ? elapsed_ns : 0;
     u->is_present = is_present;
-    u->locality = !u->host.s[0] || !user_wants_locality(v) ? PLAN_LOCALITY_NONE
-                  : !is_present || u->lasted_ns < wait_ns  ? PLAN_LOCALITY_KEEP
-                                                           : PLAN_LOCALITY_FOLLOW;
+
+    if (!u->host.s[0] || !user_wants_locality(v))
+        u->locality = PLAN_LOCALITY_NONE;
+    else if (!is_present || u->lasted_ns < wait_ns)
+        u->locality = PLAN_LOCALITY_KEEP;
+    else
+        u->locality = PLAN_LOCALITY_FOLLOW;
+
     if ((u->locality == PLAN_LOCALITY_FOLLOW) != (before == PLAN_LOCALITY_FOLLOW))
         moves_wake(v->manager);
 }
@@ -42,9 +52,11 @@ void user_tick(struct manager *m)
     json_auto_t *running_hosts = json_object();
     struct managed_volume *v;
     m->term.users_ns = now_ns;
+
     for (uint32_t i = 0; i < frontends->n; i++)
         if (frontends->at[i]->up && frontends->at[i]->node.host[0])
             json_put_flag(running_hosts, frontends->at[i]->node.host, true);
+
     for (uint32_t i = 0; (v = managed_next(m, &i));)
         watch_volume(v, running_hosts, elapsed_ns, wait_ns);
 }
@@ -55,9 +67,11 @@ const char *user_locality_state(const struct managed_volume *v)
         return "off";
     if (label_is_coded(managed_label(v)))
         return "erasure";
+
     for_each_group(g, v)
         if (g->memory.localizes)
             return "moving";
+
     if (!v->user.is_present)
         return "no_host";
     if (v->user.locality != PLAN_LOCALITY_FOLLOW)
@@ -75,6 +89,7 @@ static void announce(struct managed_volume *v, const char *code, const char *ver
     if (v->user.announced && strcmp(v->user.announced, code) == 0)
         return;
     v->user.announced = code;
+
     why_set(&text, "a replica of volume %s %s host %s, because %s", managed_name(v), verb,
             v->user.host.s, cause);
     events_add(v->manager->reactor, v->manager->term.catalog,

@@ -76,6 +76,7 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
             why_set(&text, "%.400s (and %zu more events of this kind)", e.message, n - 1);
         else
             why_set(&text, "%s", e.message);
+
         events_add(r, c,
                    &(struct event){.severity = e.severity,
                                    .code = e.code,
@@ -86,7 +87,8 @@ static void add_events(struct reactor *r, struct catalog *c, const json_t *event
 
 /* ---- changes ---- */
 
-/* Returns true if the condition has yet to last long enough. */
+/* Begins a condition that is present, unless it has begun already. Returns true if it has yet to
+ * last long enough. */
 static bool take_present(struct conditions *all, struct catalog *c, const char *key, json_t *one,
                          uint64_t now_ns, json_t *queue)
 {
@@ -94,12 +96,15 @@ static bool take_present(struct conditions *all, struct catalog *c, const char *
         json_object_set_new(all->recent, key, json_object());
     json_t *recent = json_object_get(all->recent, key);
     json_put_count(recent, "last_ns", now_ns);
+
     if (condition_record_get(c, key).exists)
         return false;
+
     if (!json_object_get(recent, "first_ns"))
         json_put_count(recent, "first_ns", now_ns);
     if (!json_flag(one, "urgent") && now_ns < json_count(recent, "first_ns") + CONDITION_DELAY_NS)
         return true;
+
     /* Without its record, the event would be repeated at each update. */
     struct condition_record end = condition_record_decode(json_object_get(one, "end"));
     if (json_object_size(catalog_all(c, CONDITION_KIND)) < CONDITIONS_MAX &&
@@ -110,11 +115,15 @@ static bool take_present(struct conditions *all, struct catalog *c, const char *
     return false;
 }
 
+/* Ends the conditions that were not noted since the last update. */
 static void take_absent(struct conditions *all, struct catalog *c, uint64_t now_ns, json_t *queue)
 {
     const char *key;
     void *next;
     json_t *record, *recent, *records = catalog_all(c, CONDITION_KIND);
+
+    /* An absent condition must last for the whole delay again. After the quiet time, it is
+     * forgotten. */
     json_object_foreach_safe(all->recent, next, key, recent)
     {
         if (!json_object_get(all->present, key))
@@ -122,6 +131,8 @@ static void take_absent(struct conditions *all, struct catalog *c, uint64_t now_
         if (now_ns >= json_count(recent, "last_ns") + CONDITION_QUIET_NS)
             json_object_del(all->recent, key);
     }
+
+    /* A flapping condition keeps its record until it is forgotten. */
     json_object_foreach_safe(records, next, key, record)
     {
         if (json_object_get(all->present, key) ||
@@ -139,11 +150,14 @@ bool conditions_update(struct conditions *all, struct reactor *r, struct catalog
     bool waits = false;
     if (!all->recent)
         all->recent = json_object();
+
     json_object_foreach(all->present, key, value)
         waits |= take_present(all, c, key, value, io_now(r), queue);
     take_absent(all, c, io_now(r), queue);
+
     json_object_foreach(queue, key, value)
         add_events(r, c, value);
+
     json_decref(queue);
     json_object_clear(all->present);
     return waits;

@@ -59,6 +59,7 @@ static int begin_page(struct catalog *c, const char *kind, uint64_t first, json_
     int err = has_room ? store(c, kind, first, NULL, event) : -ENOSPC;
     if (err != -ENOSPC)
         return err;
+
     drop_oldest_page(c, kind);
     return store(c, kind, first, NULL, event);
 }
@@ -82,20 +83,27 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e)
     const char *kind = e->by_client   ? CLIENT_EVENTS_KIND
                        : e->is_health ? HEALTH_EVENTS_KIND
                                       : EVENTS_KIND;
+
+    /* All kinds share one sequence of numbers. */
     uint64_t sequence = 0;
     for (size_t i = 0; i < ARRAY_LEN(kinds); i++)
         sequence = max_u64(sequence, last_sequence(c, kinds[i]) + 1);
+
     TEXT_SET(message, e->message);
     json_t *event =
         json_pack("[I s s o s s s I]", (json_int_t)record_now_s(r), e->severity, e->code,
                   json_lossy_string(message), e->user ? e->user : "", e->host ? e->host : "",
                   e->volume_id ? group_key(e->volume_id).text : "", (json_int_t)sequence);
+
+    /* Append the event to the newest page. If that fails, because the page is full, begin a new
+     * one. */
     uint64_t first = page_before(c, kind, UINT64_MAX);
     json_t *list = list_of(c, kind, first);
     int err = first ? store(c, kind, first, list, event) : -ENOENT;
     if (err < 0)
         err = begin_page(c, kind, sequence, event);
     json_decref(event);
+
     log_info("event %" PRIu64 "%s%s%s: %s", sequence, actor ? " by " : "", actor ? actor : "",
              err ? " (not stored, because the catalog is full)" : "", message);
 }
@@ -149,9 +157,11 @@ static bool matches(const json_t *event, const struct event_filter *filter)
     for (size_t i = 0; filter->is_public && code && i < ARRAY_LEN(hidden); i++)
         if (strncmp(code, hidden[i], strlen(hidden[i])) == 0)
             return false;
+
     if (rank_of(text_at(event, AT_SEVERITY)) < rank_of(filter->severity) ||
         !has_text(event, filter))
         return false;
+
     return sequence_of(event) > filter->after &&
            (!filter->before || sequence_of(event) < filter->before) &&
            (!filter->volume_id || (id && group_key_parse(id) == filter->volume_id));
@@ -176,9 +186,13 @@ static json_t *select_events(const struct catalog *c, const char *kind,
 json_t *events_list(const struct catalog *c, const struct event_filter *filter)
 {
     json_t *found = json_array(), *lists[ARRAY_LEN(kinds)];
+
+    /* The last kind, the events of health, is listed only for a single volume. */
     size_t n = ARRAY_LEN(kinds) - (filter->volume_id == 0);
     for (size_t i = 0; i < n; i++)
         lists[i] = select_events(c, kinds[i], filter);
+
+    /* Merge the lists, each of which has its newest event first. */
     while (json_array_size(found) < filter->limit) {
         json_t *newest = NULL;
         for (size_t i = 0; i < n; i++)
@@ -189,6 +203,7 @@ json_t *events_list(const struct catalog *c, const struct event_filter *filter)
         json_array_append_new(found, describe(json_array_get(newest, 0), filter->is_public));
         json_array_remove(newest, 0);
     }
+
     for (size_t i = 0; i < n; i++)
         json_decref(lists[i]);
     return found;

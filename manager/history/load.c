@@ -19,12 +19,16 @@ void load_take(struct load_history *h, const struct inventory *inv, uint64_t now
         sum[LOAD_READ_US] += n->read_us.per_s;
         sum[LOAD_WRITE_US] += n->write_us.per_s;
     }
+
     for (uint32_t i = 0; i < inv->disks.n; i++)
         for (uint32_t k = 0; inv->disks.at[i]->up && k < inv->disks.at[i]->n_shards; k++)
             sum[LOAD_RESYNC_BYTES] += inv->disks.at[i]->shard[k].resync.per_s;
+
     h->open.n_readings++;
     if (h->n > 0 && now_ns < h->closed_ns + LOAD_INTERVAL_S * NS_PER_S)
         return;
+
+    /* The interval is over, so the open sample goes into the ring. */
     h->open.time_s = wall_clock_s;
     h->ring[h->n++ % LOAD_SAMPLES] = h->open;
     h->open = (struct load_sample){0};

@@ -12,7 +12,7 @@
 
 #define CONNECT_S 5L
 #define ANSWER_S 35L /* Longer than the leader lets a request wait and run. */
-/* This status tells a refusal of the standby from a refusal of its caller. */
+/* With this status, the leader refuses the standby itself, and not the standby's caller. */
 #define FORWARD_REFUSED 421u
 
 struct forward {
@@ -36,6 +36,7 @@ static char *describe_caller(const struct http_request *r)
                                "address", a->address, "bearer", r->bearer, "role",
                                a->host ? a->role : API_ANONYMOUS, "host", a->host, "session",
                                a->session, "key", a->key ? pki_digest_text(a->key, key) : NULL);
+
     char *text = json_dumps(caller, JSON_COMPACT | JSON_ENSURE_ASCII), *header;
     if (!text || asprintf(&header, FORWARD_HEADER ": %s", text) < 0)
         header = NULL;
@@ -49,13 +50,17 @@ static char *describe_caller(const struct http_request *r)
 static bool is_from_manager(const struct api_request *a, const struct book *book)
 {
     struct node own, host;
+
     /* The dates of a certificate were not checked if the path is that of a renewal. */
     if (!a->certificate || a->certificate->expires_s < time(NULL) || a->role != API_OPERATOR)
         return false;
-    return principal_role_of(a->certificate->unit) == PRINCIPAL_MANAGER ||
-           (principal_find(book, &a->certificate->key, &own) &&
-            principal_find_host(book, own.name, &host) && principal_is_operator_of(&own, &host) &&
-            host.principal.role == PRINCIPAL_MANAGER);
+    if (principal_role_of(a->certificate->unit) == PRINCIPAL_MANAGER)
+        return true;
+
+    bool has_host = principal_find(book, &a->certificate->key, &own) &&
+                    principal_find_host(book, own.name, &host);
+    return has_host && principal_is_operator_of(&own, &host) &&
+           host.principal.role == PRINCIPAL_MANAGER;
 }
 
 /* The standby may not know yet that the key is revoked, or has lost its role. A standby of version
@@ -65,6 +70,7 @@ static void check_forwarded_key(struct http_request *r, const struct book *book)
     struct node n;
     if (!pki_digest_parse(json_text_or(r->forwarded, "key", ""), &r->forwarded_key))
         return;
+
     r->api.key = &r->forwarded_key;
     if (!principal_find(book, r->api.key, &n))
         return;
@@ -80,10 +86,13 @@ void forward_accept(struct http_request *r, const struct book *book, const char 
     bool from_manager = is_from_manager(a, book);
     const char *address, *bearer;
     int role;
+
+    /* The request must keep none of the standby's own credentials. */
     a->certificate = NULL;
     a->key = NULL;
     a->host = a->session = NULL;
     r->forwarded = from_manager && header ? json_loads(header, 0, NULL) : NULL;
+
     if (json_unpack(r->forwarded, "{ss ss ss si s?s s?s}", "method", &a->method, "address",
                     &address, "bearer", &bearer, "role", &role, "host", &a->host, "session",
                     &a->session) < 0 ||
@@ -92,12 +101,14 @@ void forward_accept(struct http_request *r, const struct book *book, const char 
         a->response.status = FORWARD_REFUSED;
         return;
     }
+
     /* The standby may not have learned of the removal yet. */
     if (a->host && book_host_is_removed(book, a->host)) {
         http_request_fail(r, 403, "host_removed",
                           "this host was removed from the cluster; join again under another name");
         return;
     }
+
     a->role = (enum api_role)role;
     TEXT_SET(a->address, address);
     TEXT_SET(r->bearer, bearer);
@@ -114,7 +125,14 @@ static int on_connected(void *user, char *peer_ip, char *own_ip, int peer_port, 
     return CURL_PREREQFUNC_OK;
 }
 
-/* A hung leader loses its lease long before the request times out. */
+/* An answer that names no leader means that this manager leads, unless its status is 503. */
+static bool has_new_leader(const struct api_response *answer, const char *old_leader)
+{
+    return answer->leader[0] ? strcmp(answer->leader, old_leader) != 0 : answer->status != 503;
+}
+
+/* Asks this manager once a second who leads, and ends the transfer if that has changed. A hung
+ * leader loses its lease long before the request times out. */
 static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, curl_off_t to_send,
                        curl_off_t sent)
 {
@@ -122,14 +140,15 @@ static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, c
     if (f->checked_s == time(NULL))
         return 0;
     f->checked_s = time(NULL);
+
     struct http_request probe = {.api = {.method = "GET", .path = "/v1/session"}};
     const struct api_response *answer = &probe.api.response;
     http_queue_call(f->queue, &probe);
     if (f->queue->closed)
         f->cause = "the forwarding manager is stopping";
-    else if (answer->leader[0] ? strcmp(answer->leader, f->leader.name) != 0
-                               : answer->status != 503)
+    else if (has_new_leader(answer, f->leader.name))
         f->cause = "another manager has taken over";
+
     http_request_clear(&probe);
     return f->cause != NULL;
 }
@@ -140,6 +159,7 @@ static CURLcode transfer(struct forward *f, FILE *reply)
     struct manager_route route;
     struct curl_slist closing = {.data = (char *)"Connection: close"},
                       headers = {.data = describe_caller(r), .next = &closing};
+
     CURL *curl = f->curl;
     curl_easy_setopt(curl, CURLOPT_URL, "https://" PKI_MANAGER_NAME);
     manager_curl_route(curl, f->leader.client_address, &route);
@@ -150,12 +170,14 @@ static CURLcode transfer(struct forward *f, FILE *reply)
     curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE, (long)r->body_len);
     curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT, CONNECT_S);
     manager_curl_limit_silence(curl, ANSWER_S);
+
     curl_easy_setopt(curl, CURLOPT_PREREQFUNCTION, on_connected);
     curl_easy_setopt(curl, CURLOPT_PREREQDATA, f);
     curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, on_progress);
     curl_easy_setopt(curl, CURLOPT_XFERINFODATA, f);
     curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
     curl_easy_setopt(curl, CURLOPT_WRITEDATA, reply);
+
     CURLcode result = headers.data ? curl_easy_perform(curl) : CURLE_OUT_OF_MEMORY;
     free(headers.data);
     return result;
@@ -173,13 +195,16 @@ static void take_headers(struct http_request *r, CURL *curl, long status)
     struct api_response *a = &r->api.response;
     const char *total = reply_header(curl, "X-Total-Count"),
                *cookie = strchr(reply_header(curl, "Set-Cookie"), '=');
+
     a->status = (unsigned)status;
     a->has_total = *total;
     a->total = (uint32_t)strtoul(total, NULL, 10);
+
     a->sets_session = cookie;
     if (cookie)
         snprintf(a->session.text, sizeof a->session.text, "%.*s", (int)strcspn(cookie + 1, ";"),
                  cookie + 1);
+
     r->text_is_json = strcmp(reply_header(curl, "Content-Type"), "application/json") == 0;
 }
 
@@ -201,11 +226,14 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     size_t len;
     long status = 0;
     struct why why;
+
     /* Two managers may each take the other for the leader, so a request is forwarded only once. */
     if (r->forwarded || !book_find_name(book, r->api.response.leader, &f.leader))
         return;
+
     json_decref(r->api.response.json);
     r->api.response = (struct api_response){0};
+
     f.curl = curl_easy_init(); /* If it is NULL, all calls with it fail. */
     FILE *reply = open_memstream(&text, &len);
     CURLcode result = CURLE_OUT_OF_MEMORY;
@@ -217,7 +245,10 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
         result = transfer(&f, reply);
     if (reply && fclose(reply) != 0)
         result = CURLE_OUT_OF_MEMORY;
+
     curl_easy_getinfo(f.curl, CURLINFO_RESPONSE_CODE, &status);
+
+    /* After such a refusal, the leader has certainly not run the request. */
     if (status == FORWARD_REFUSED) {
         f.in_doubt = false;
         fail(&f, "the leader refuses the certificate of the forwarding manager");
@@ -230,6 +261,7 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
             r->api.response.binary_bytes = len;
         text = NULL;
     }
+
     free(text);
     curl_easy_cleanup(f.curl);
 }

@@ -35,10 +35,12 @@ static int load(const char *dir, const char *certificate, const char *key,
     char path[PATH_MAX];
     FILE_PIN ca = file_pin(pem_path(path, dir, "ca-cert"));
     FILE_PIN crl = file_pin(pem_path(path, dir, "ca-crl"));
+
     gnutls_certificate_credentials_t c;
     int err = gnutls_certificate_allocate_credentials(&c);
     if (err < 0)
         return err;
+
     err = gnutls_certificate_set_x509_key_file(c, certificate, key, GNUTLS_X509_FMT_PEM);
     if (err >= 0)
         err = gnutls_certificate_set_x509_trust_file(c, ca.path, GNUTLS_X509_FMT_PEM);
@@ -48,6 +50,7 @@ static int load(const char *dir, const char *certificate, const char *key,
         gnutls_certificate_free_credentials(c);
         return err;
     }
+
     *ret = c;
     return 0;
 }
@@ -65,32 +68,34 @@ gnutls_certificate_credentials_t https_load_web(struct https_web *web, const cha
                                                 const char *name)
 {
     gnutls_certificate_credentials_t c = NULL;
-    gnutls_x509_crt_t x = NULL;
+    gnutls_x509_crt_t x509 = NULL;
     gnutls_datum_t der;
     int err = load(dir, web->certificate, web->key, &c);
     bool parsed = !err && gnutls_certificate_get_crt_raw(c, 0, 0, &der) == 0 &&
-                  gnutls_x509_crt_init(&x) == 0 &&
-                  gnutls_x509_crt_import(x, &der, GNUTLS_X509_FMT_DER) == 0;
-    bool covers = parsed && name && gnutls_x509_crt_check_hostname(x, name);
-    if (parsed && gnutls_x509_crt_get_expiration_time(x) < time(NULL))
+                  gnutls_x509_crt_init(&x509) == 0 &&
+                  gnutls_x509_crt_import(x509, &der, GNUTLS_X509_FMT_DER) == 0;
+    bool covers = parsed && name && gnutls_x509_crt_check_hostname(x509, name);
+
+    if (parsed && gnutls_x509_crt_get_expiration_time(x509) < time(NULL))
         err = GNUTLS_E_EXPIRED;
     if (atomic_exchange(&web->error, err) != err && err)
         log_warning("browsers will warn about the web page until %s and %s are repaired: %s",
                     web->certificate, web->key,
                     parsed ? "the certificate has expired" : gnutls_strerror(err));
-    gnutls_x509_crt_deinit(x);
+
+    gnutls_x509_crt_deinit(x509);
     if (c && !covers)
         gnutls_certificate_free_credentials(c);
     return covers ? c : NULL;
 }
 
 /* Returns true if the subject has exactly one value of this kind, and it is a valid name. */
-static bool take_part(gnutls_x509_crt_t x, const char *oid, char to[NAME_MAX_BYTES])
+static bool take_part(gnutls_x509_crt_t x509, const char *oid, char to[NAME_MAX_BYTES])
 {
     size_t len = NAME_MAX_BYTES, other_len = 0;
-    return gnutls_x509_crt_get_dn_by_oid(x, oid, 0, 0, to, &len) == 0 && strlen(to) == len &&
+    return gnutls_x509_crt_get_dn_by_oid(x509, oid, 0, 0, to, &len) == 0 && strlen(to) == len &&
            parse_is_valid_name(to) &&
-           gnutls_x509_crt_get_dn_by_oid(x, oid, 1, 0, NULL, &other_len) ==
+           gnutls_x509_crt_get_dn_by_oid(x509, oid, 1, 0, NULL, &other_len) ==
                GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE;
 }
 
@@ -106,28 +111,31 @@ static bool is_signed(gnutls_session_t session)
 
 int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct why *why)
 {
-    struct pki_certificate who = {0};
+    struct pki_certificate identity = {0};
     unsigned n = 0;
     const gnutls_datum_t *chain = gnutls_certificate_get_peers(session, &n);
     if (chain && n > 0) {
-        gnutls_x509_crt_t x = NULL;
-        size_t len = sizeof who.key.bytes;
+        gnutls_x509_crt_t x509 = NULL;
+        size_t len = sizeof identity.key.bytes;
+
         if (!is_signed(session))
             return why_set(
                 why, "the client's certificate was revoked or does not belong to this cluster; "
                      "use the credentials of a host that has joined it");
-        bool good =
-            gnutls_x509_crt_init(&x) == 0 &&
-            gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
-            take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
-            take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit) &&
-            gnutls_x509_crt_get_key_id(x, GNUTLS_KEYID_USE_SHA256, who.key.bytes, &len) == 0;
-        who.expires_s = good ? gnutls_x509_crt_get_expiration_time(x) : 0;
-        gnutls_x509_crt_deinit(x);
-        if (!good)
+
+        bool is_valid = gnutls_x509_crt_init(&x509) == 0 &&
+                        gnutls_x509_crt_import(x509, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
+                        take_part(x509, GNUTLS_OID_X520_COMMON_NAME, identity.name) &&
+                        take_part(x509, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, identity.unit) &&
+                        gnutls_x509_crt_get_key_id(x509, GNUTLS_KEYID_USE_SHA256,
+                                                   identity.key.bytes, &len) == 0;
+        identity.expires_s = is_valid ? gnutls_x509_crt_get_expiration_time(x509) : 0;
+        gnutls_x509_crt_deinit(x509);
+        if (!is_valid)
             return why_set(why, "the client's certificate does not name one host and one role");
     }
-    *ret = who;
+
+    *ret = identity;
     return 0;
 }
 
@@ -135,13 +143,16 @@ int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct
 static void answer_plain_http(int fd, const char *start, size_t len)
 {
     char request[8192] = "", host[256] = "", status[320] = "400 Bad Request", reply[512];
+
     len = min_u64(len, sizeof request - 1);
     memcpy(request, start, len);
     (void)!recv(fd, request + len, sizeof request - 1 - len, MSG_DONTWAIT);
+
     const char *header = strcasestr(request, "\r\nHost: ");
     if (strncmp(request, "GET / ", 6) == 0 && header &&
         sscanf(header + 8, "%255[][a-zA-Z0-9.:_-]", host) == 1)
         snprintf(status, sizeof status, "302 Found\r\nLocation: https://%s/", host);
+
     snprintf(reply, sizeof reply,
              "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
              "This port needs TLS. Use https:// instead of http://.\n",
@@ -155,8 +166,12 @@ ssize_t https_pull(gnutls_transport_ptr_t fd, void *data, size_t size)
     static _Thread_local bool has_received;
     const char *text = data;
     ssize_t n = recv((int)(intptr_t)fd, data, size, 0);
+
+    /* A TLS handshake begins with the byte 22, and plain HTTP with the capital letter of a method.
+     */
     bool is_plain = n > 0 && !has_received && text[0] >= 'A' && text[0] <= 'Z';
     has_received |= n > 0;
+
     if (is_plain)
         answer_plain_http((int)(intptr_t)fd, text, (size_t)n);
     return is_plain ? 0 : n;

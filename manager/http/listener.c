@@ -22,6 +22,7 @@ static int accept_one(struct http_listener *l)
     int fd = accept4(l->listen_fd, (struct sockaddr *)&peer, &len, SOCK_CLOEXEC | SOCK_NONBLOCK);
     if (fd < 0)
         return errno == EAGAIN || errno == EINTR || errno == ECONNABORTED ? 0 : -errno;
+
     MHD_add_connection(l->daemon, fd, (struct sockaddr *)&peer, len); /* It always takes fd. */
     return 0;
 }
@@ -30,10 +31,13 @@ static void *run(void *user)
 {
     struct http_listener *l = user;
     struct pollfd fds[] = {{l->stop_fd, POLLIN, 0}, {l->listen_fd, POLLIN, 0}};
+
+    /* The loop ends when stop_fd becomes readable. */
     for (unsigned n_pauses = 0; poll(fds, ARRAY_LEN(fds), -1) < 0 || !fds[0].revents;) {
         int err = accept_one(l);
         if (err == 0)
             continue;
+
         if (n_pauses++ % PAUSES_PER_WARNING == 0)
             log_warning("the API cannot accept connections, so its clients wait: %s",
                         error_text(err));
@@ -50,6 +54,7 @@ int http_listener_start(struct http_listener *l, struct MHD_Daemon *daemon, int 
     l->stop_fd = eventfd(0, EFD_CLOEXEC);
     if (l->stop_fd < 0)
         return -errno;
+
     int err = pthread_create(&l->thread, NULL, run, l);
     if (err)
         close(l->stop_fd);

@@ -107,12 +107,16 @@ int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why 
 {
     struct sockaddr_in bound = {0};
     socklen_t len = sizeof bound;
+
     uint16_t noted = noted_port(state_dir);
     int fd = listen_on(noted);
+
+    /* If the noted port is taken, the kernel chooses another one. */
     if (fd < 0 && noted)
         fd = listen_on(0);
     if (fd < 0)
         return why_set(why, "cannot listen on " LOOPBACK ": %s", error_text_listen(fd));
+
     int err = getsockname(fd, (struct sockaddr *)&bound, &len) < 0
                   ? why_set(why, "cannot find the port of a socket: %s", strerror(errno))
                   : 0;
@@ -126,6 +130,7 @@ int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why 
         close(fd);
         return -1;
     }
+
     snprintf(ret_url, PAGE_URL_BYTES, "http://" LOOPBACK ":%u/", port);
     return fd;
 }

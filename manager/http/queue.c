@@ -14,16 +14,21 @@ struct call {
     sem_t answered;
 };
 
+/* Runs in the reactor's thread. It submits the new requests without holding the lock, and then
+ * wakes the threads whose requests have their responses. */
 static void submit_calls(void *arg)
 {
     struct http_queue *q = arg;
     struct list taken = LIST_INIT(taken), *link;
+
     pthread_mutex_lock(&q->lock);
     while ((link = list_pop_front(&q->calls)))
         list_push_back(&taken, link);
     pthread_mutex_unlock(&q->lock);
+
     while ((link = list_pop_front(&taken)))
         router_submit(q->manager, container_of(link, struct call, link)->request);
+
     while ((link = list_pop_front(&q->answered)))
         sem_post(&container_of(link, struct call, link)->answered);
 }
@@ -46,6 +51,7 @@ static void on_done(struct api_request *rq)
         sem_post(&call->answered);
         return;
     }
+
     list_push_back(&call->queue->answered, &call->link);
     (void)eventfd_write(call->queue->wakeup_fd, 1);
 }
@@ -56,11 +62,13 @@ void http_queue_call(struct http_queue *q, struct http_request *r)
     r->api.done = on_done;
     r->api.user = &call;
     sem_init(&call.answered, 0, 0);
+
     pthread_mutex_lock(&q->lock);
     bool closed = q->closed;
     if (!closed)
         list_push_back(&q->calls, &call.link);
     pthread_mutex_unlock(&q->lock);
+
     if (closed) {
         http_request_fail(r, 503, "no_leader", "this manager is stopping; ask another manager");
     } else {
@@ -68,6 +76,7 @@ void http_queue_call(struct http_queue *q, struct http_request *r)
         while (sem_wait(&call.answered) < 0)
             assert(errno == EINTR);
     }
+
     r->api.user = NULL;
     sem_destroy(&call.answered);
 }

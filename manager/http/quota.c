@@ -44,6 +44,7 @@ static struct quota_account *account_get(struct quota *q, const char *identity, 
             return a;
         }
     }
+
     struct quota_account *a = must_calloc(1, sizeof *a);
     TEXT_SET(a->key, key);
     a->references = 1;
@@ -59,6 +60,7 @@ static void account_put(struct quota_account *a)
     free(a);
 }
 
+/* Sets the amount that a connection holds, and updates its three accounts. */
 static void hold(struct quota *q, struct quota_connection *c, enum quota_resource r, size_t amount)
 {
     size_t *sums[] = {&q->held[r], &c->identity->held[r], &c->source->held[r]};
@@ -102,6 +104,8 @@ static bool holds_more(const struct quota_connection *a, const struct quota_conn
     return a->source->held[r] / SOURCE_STEP > b->source->held[r] / SOURCE_STEP;
 }
 
+/* Drops connections of the callers that hold the most, until the resource is within its limit. A
+ * connection whose request is running is spared. */
 static void make_room(struct quota *q, enum quota_resource r)
 {
     while (q->held[r] > limits[r]) {
@@ -111,14 +115,16 @@ static void make_room(struct quota *q, enum quota_resource r)
             if (c->held[r] && !c->held[QUOTA_REQUESTS] && (!victim || holds_more(c, victim, r)))
                 victim = c;
         }
+
         if (!victim)
             return;
         drop(q, victim);
     }
 }
 
-/* A caller must leave as much as its two accounts hold. One address thus gets a third of the limit
- * and one identity a half, and a caller that holds nothing passes those that wait. */
+/* Grants the resource to the waiting connections that may have it. A caller must leave as much free
+ * as its two accounts hold. One address thus gets a third of the limit and one identity a half, and
+ * a caller that holds nothing overtakes the callers that wait. */
 static void grant(struct quota *q, enum quota_resource r)
 {
     list_for_each(link, &q->connections) {
@@ -171,11 +177,14 @@ bool quota_acquire(struct quota *q, struct quota_connection *c, enum quota_resou
     struct timespec until;
     clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += wait_s;
+
     pthread_mutex_lock(&q->lock);
     c->wants[r] = true;
     grant(q, r);
     for (int err = 0; c->wants[r] && !c->dropped && !err;)
         err = pthread_cond_clockwait(&c->changed, &q->lock, CLOCK_MONOTONIC, &until);
+
+    /* grant() clears `wants` when it gives the resource to this connection. */
     bool granted = !c->wants[r];
     c->wants[r] = false;
     pthread_mutex_unlock(&q->lock);

@@ -28,7 +28,7 @@ enum quota_resource {
 
 struct quota {
     pthread_mutex_t lock;    /* It also protects the connections. */
-    struct list connections; /* The one whose last request is the oldest comes first. */
+    struct list connections; /* Ordered by the time of their last request, oldest first. */
     struct list accounts;
     size_t held[QUOTA_RESOURCES];
 };

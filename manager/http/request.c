@@ -54,11 +54,13 @@ void http_request_set_target(struct http_request *r, const char *target)
         http_request_fail(r, 414, "too_large", "the URL must be shorter than 1 KiB");
         return;
     }
+
     TEXT_SET(r->target, target);
     TEXT_SET(r->path, target);
     char *query = r->path;
     r->api.path = strsep(&query, "?");
     r->api.query = json_object();
+
     if (target[0] != '/' || !is_printable(target, strlen(target)) || !unescape(r->path) ||
         !parse_query(query, r->api.query))
         http_request_fail(r, 400, "invalid",
@@ -90,6 +92,7 @@ static void take_cookie(struct http_request *r, const char *name, const char *co
     for (const char *p = cookies; *(p += strspn(p, "; \t")); p += strcspn(p, ";")) {
         if (strncmp(p, name, name_len) != 0 || p[name_len] != '=')
             continue;
+
         const char *value = p + name_len + 1;
         if (strcspn(value, ";") == SESSION_TOKEN_DIGITS &&
             strspn(value, "0123456789abcdef") == SESSION_TOKEN_DIGITS) {
@@ -168,9 +171,11 @@ bool http_request_finish(struct http_request *r)
     struct why why;
     if (r->api.response.status || r->body_len == 0)
         return !r->api.response.status;
+
     r->api.body = json_loadb(r->body, r->body_len, JSON_REJECT_DUPLICATES, &error);
     if (json_is_object(r->api.body))
         return true;
+
     why_set(&why, "the body is not a JSON object: %s", r->api.body ? "it is an array" : error.text);
     http_request_fail(r, 400, "invalid", why.text);
     return false;

@@ -41,9 +41,11 @@ static bool add_headers(struct MHD_Response *to, const struct http_site *site,
     const char *type = a->binary_bytes               ? HTTP_BINARY_TYPE
                        : a->text && !r->text_is_json ? "text/plain; version=0.0.4; charset=utf-8"
                                                      : "application/json";
+
     bool good = add(to, "Content-Type", "%s", r->file ? r->file->type : type);
     for (size_t i = 0; i < ARRAY_LEN(fixed_headers); i++)
         good &= add(to, fixed_headers[i][0], "%s", fixed_headers[i][1]);
+
     if (a->status == MHD_HTTP_UNAUTHORIZED)
         good &= add(to, "WWW-Authenticate", "Bearer");
     if (a->has_total)
@@ -60,9 +62,11 @@ static struct MHD_Response *create(const struct http_request *r, size_t *ret_byt
         return MHD_create_response_from_buffer((size_t)(r->file->end - r->file->start),
                                                (void *)(uintptr_t)r->file->start,
                                                MHD_RESPMEM_PERSISTENT);
+
     *ret_bytes = a->binary_bytes;
     if (a->binary_bytes)
         return MHD_create_response_from_buffer(a->binary_bytes, a->text, MHD_RESPMEM_MUST_COPY);
+
     char *body = a->text ? strdup(a->text) : json_dumps(a->json, JSON_COMPACT);
     *ret_bytes = body ? strlen(body) : 0;
     struct MHD_Response *response =
@@ -79,6 +83,7 @@ enum MHD_Result http_response_send(struct MHD_Connection *connection, const stru
     struct MHD_Response *response = create(r, ret_bytes);
     if (!response)
         return MHD_NO;
+
     enum MHD_Result result = add_headers(response, site, r)
                                  ? MHD_queue_response(connection, r->api.response.status, response)
                                  : MHD_NO;

@@ -81,12 +81,16 @@ static int load_credentials(struct http_server *s, struct client *c)
     char name[256];
     size_t len = sizeof name;
     unsigned type;
+
+    /* A client that connects to an IP address sends no name, so that address serves as the name. */
     if (gnutls_server_name_get(c->session, name, &len, &type, 0) < 0)
         http_address_format(http_address_of(c->quota.fd, false), name);
     if (s->options.web && strcasecmp(name, PKI_MANAGER_NAME) != 0)
         c->credentials = https_load_web(s->options.web, s->options.tls_dir, name);
+
     if (c->credentials)
         return 0;
+
     int err = https_load(s->options.tls_dir, &c->credentials);
     if (!atomic_exchange(&s->load_failed, err != 0) && err)
         log_error("the API refuses connections until the credentials in %s are repaired: %s",
@@ -102,8 +106,10 @@ static int on_client_hello(gnutls_session_t session)
     struct http_server *s = c->server;
     if (c->credentials)
         return 0; /* The client has repeated its hello with another key share. */
+
     if (!quota_acquire(&s->quota, &c->quota, QUOTA_HANDSHAKES, WAIT_S))
         return GNUTLS_E_TIMEDOUT;
+
     int err = load_credentials(s, c);
     quota_release(&s->quota, &c->quota, QUOTA_HANDSHAKES);
     return err ? err : gnutls_credentials_set(session, GNUTLS_CRD_CERTIFICATE, c->credentials);
@@ -135,8 +141,10 @@ static struct client *client_new(struct http_server *s, struct MHD_Connection *c
     c->quota.fd =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     c->quota.deadline_s = now_s() + RECEIVE_S;
+
     if (s->site.kind == HTTP_TLS)
         begin_tls(c, connection);
+
     c->peer = http_address_of(c->quota.fd, true);
     http_address_format_caller(c->peer, address);
     quota_add(&s->quota, &c->quota, address);
@@ -176,6 +184,7 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
                                          .body = json_pack("{s:s}", "token", r->bearer),
                                          .role = API_OPERATOR}};
     http_queue_call(&s->queue, &check);
+
     if (check.api.response.status == MHD_HTTP_OK) {
         json_t *token = check.api.response.json;
         r->api.role = json_text_is(token, "role", "operator") ? API_OPERATOR
@@ -188,6 +197,7 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
         r->api.response = check.api.response;
         check.api.response = (struct api_response){0};
     }
+
     http_request_clear(&check);
 }
 
@@ -198,12 +208,15 @@ static const char *judge_certificate(const struct book *book, const struct pki_c
     struct tls_identity who = {.key = c->key};
     TEXT_SET(who.name, c->name);
     TEXT_SET(who.unit, c->unit);
+
     const char *wrong = principal_check(book, &who);
     if (wrong && book_host_is_removed(book, c->name)) {
         why_set(why, "the host %s was removed from the cluster; join again under another name",
                 c->name);
         return "host_removed";
     }
+
+    /* A host with an expired certificate may still renew it. */
     if (!wrong && c->expires_s < time(NULL) && strcmp(path, JOIN_RENEWAL_PATH) != 0) {
         why_set(why,
                 "the certificate of %s has expired; check the clocks, and run qbd cluster renew on "
@@ -211,6 +224,7 @@ static const char *judge_certificate(const struct book *book, const struct pki_c
                 c->name);
         return "certificate_expired";
     }
+
     if (wrong)
         why_set(why, "%s is refused: %s", c->name, wrong);
     else if (principal_role_of(c->unit) == PRINCIPAL_NBD)
@@ -226,9 +240,11 @@ static void check_certificate(struct http_server *s, struct client *c)
     struct http_request *r = &c->request;
     struct pki_certificate *who = &c->certificate;
     struct why why;
+
     const char *refusal = https_identify(c->session, who, &why) < 0 ? "forbidden" : NULL;
     if (!refusal && who->name[0])
         refusal = judge_certificate(s->options.book, who, r->api.path, &why);
+
     if (refusal) {
         http_request_fail(r, 403, refusal, why.text);
     } else if (who->name[0]) {
@@ -255,24 +271,30 @@ static void authenticate(struct http_server *s, struct client *c, struct MHD_Con
 {
     struct http_request *r = &c->request;
     struct why identity = {""};
+
+    /* A bearer token is accepted only over TLS. */
     if (s->site.kind != HTTP_TLS)
         r->bearer[0] = '\0';
     else if (!r->api.session)
         check_certificate(s, c);
     if (strcmp(r->api.method, FORWARD_METHOD) == 0)
         forward_accept(r, s->options.book, header(connection, FORWARD_HEADER));
+
     if (r->api.response.status)
         return;
+
     if (r->api.session)
         find_user(s, r->api.session, &identity);
     else if (r->api.host)
         why_set(&identity, "host %s", r->api.host);
     else if (r->bearer[0])
         check_bearer(s, r, &identity);
+
     quota_identify(&s->quota, &c->quota, identity.text, r->api.address);
 }
 
-/* A proxy appends an element or a further header. All before that comes from its client. */
+/* A proxy appends an element or a further header. The earlier elements come from its client, and
+ * cannot be trusted. */
 static enum MHD_Result find_last_hop(void *user, enum MHD_ValueKind kind, const char *name,
                                      const char *value)
 {
@@ -283,10 +305,12 @@ static enum MHD_Result find_last_hop(void *user, enum MHD_ValueKind kind, const 
     return MHD_YES;
 }
 
+/* Sets the caller's address. X-Forwarded-For counts only if the peer is a trusted proxy. */
 static void note_address(struct http_server *s, struct client *c, struct MHD_Connection *connection)
 {
     const char *hop = "";
     struct in6_addr behind;
+
     for (unsigned i = 0; i < s->options.n_proxies; i++)
         if (IN6_ARE_ADDR_EQUAL(&c->peer, &s->options.proxies[i]))
             MHD_get_connection_values(connection, MHD_HEADER_KIND, find_last_hop, &hop);
@@ -302,22 +326,28 @@ static enum MHD_Result respond(struct http_server *s, struct client *c,
 {
     size_t size_bytes, extra_s = c->request.api.response.binary_bytes / SITE_BYTES_PER_S;
     enum MHD_Result result = http_response_send(connection, &s->site, &c->request, &size_bytes);
+
     http_request_clear(&c->request);
     c->answered = true;
     c->quota.deadline_s = now_s() + SEND_S + (int64_t)extra_s;
+
     quota_release(&s->quota, &c->quota, QUOTA_REQUESTS);
     quota_hold_reply(&s->quota, &c->quota, size_bytes);
     return result;
 }
 
+/* Passes the request to the manager's reactor. If the handler needs the hash of a password, this
+ * thread computes it, and submits the request again. */
 static void call_manager(struct http_server *s, struct http_request *r)
 {
     struct why why;
     http_queue_call(&s->queue, r);
     if (r->api.response.finish)
         r->api.response.finish(&r->api);
+
     if (r->api.response.status != API_STATUS_NEEDS_HASH)
         return;
+
     r->api.response.status = 0;
     int err = password_hash(&r->api.password);
     if (err) {
@@ -332,12 +362,15 @@ static void serve(struct http_server *s, struct client *c, struct MHD_Connection
 {
     struct http_request *r = &c->request;
     struct api_response *response = &r->api.response;
+
     c->quota.deadline_s = INT64_MAX; /* Each of the following steps limits its own time. */
     r->file = strcmp(r->api.method, "GET") == 0 ? page_find(r->api.path) : NULL;
     if (r->file)
         response->status = MHD_HTTP_OK; /* Files need no login. */
     else
         authenticate(s, c, connection);
+
+    /* The response may be complete here. A response that names the leader is forwarded below. */
     if (response->status && !response->leader[0])
         return;
     if (!quota_acquire(&s->quota, &c->quota, QUOTA_REQUESTS, WAIT_S)) {
@@ -345,9 +378,11 @@ static void serve(struct http_server *s, struct client *c, struct MHD_Connection
                           "the manager is working on too many requests; send fewer at a time");
         return;
     }
+
     /* A parsed body can be far larger than its text, so it is not parsed before this point. */
     if (http_request_finish(r))
         call_manager(s, r);
+
     if (response->leader[0])
         forward_send(r, &s->queue, s->options.book, s->options.tls_dir);
 }
@@ -371,8 +406,10 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
     struct http_server *s = user;
     struct client *c = *context;
     struct http_request *r = &c->request;
+
     if (c->answered)
         return MHD_NO; /* A server that stops may discard the response and call again. */
+
     if (!r->api.method) {
         struct http_headers headers = {.authorization = header(connection, "Authorization"),
                                        .content_length = header(connection, "Content-Length"),
@@ -384,11 +421,13 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
         http_request_set_headers(r, &s->site, &headers);
         return r->api.response.status ? respond(s, c, connection) : MHD_YES;
     }
+
     if (*len) {
         http_request_add_body(r, data, *len);
         *len = 0;
         return MHD_YES;
     }
+
     if (!r->api.response.status)
         serve(s, c, connection);
     return respond(s, c, connection);
@@ -422,6 +461,7 @@ static struct MHD_Daemon *start_daemon(struct http_server *s)
         {MHD_OPTION_NOTIFY_COMPLETED, (intptr_t)on_completed, s},
         {MHD_OPTION_END, 0, NULL},
     };
+
     unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC |
                      MHD_USE_NO_LISTEN_SOCKET;
     bool tls = s->site.kind == HTTP_TLS;
@@ -461,10 +501,12 @@ int http_server_open(struct reactor *r, const struct http_options *o, enum http_
     *s = (struct http_server){
         .reactor = r, .options = *o, .site = site_of(o, kind), .expiry_timer.fn = on_expiry_timer};
     quota_init(&s->quota);
+
     if (start(s, fd, why) < 0) {
         free(s);
         return -1;
     }
+
     timer_set(r, &s->expiry_timer, io_now(r) + EXPIRY_INTERVAL_NS);
     *ret = s;
     return 0;

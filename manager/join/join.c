@@ -26,7 +26,7 @@ struct applicant {
     const char *csr, *rack; /* `rack` may be NULL. */
     struct pki_digest key;
     char public_key[PKI_DIGEST_TEXT_BYTES];
-    const char *dns_name; /* A further name that it claims, or NULL. */
+    const char *dns_name; /* A further name that it asks for, or NULL. */
     bool replaces; /* It is a reinstalled host, whose new key takes the place of the old one. */
 };
 
@@ -42,6 +42,7 @@ static bool has_authority(struct api_request *rq)
     return m->authority.key != NULL;
 }
 
+/* Returns true if the address may be in a certificate without the check of check_dns_name(). */
 static bool is_plain(const struct applicant *a, const char *address)
 {
     struct in6_addr ip;
@@ -53,10 +54,12 @@ static bool is_address_of(const struct book *book, const char *host, const char 
 {
     struct host_port parts;
     struct node n;
-    for (uint32_t i = 0; book_get(book, i, &n); i++)
-        if (!(n.flags & NODE_REMOVED) && strcmp(n.host, host) == 0 &&
-            parse_host_port(n.address, &parts) == 0 && strcasecmp(parts.host, name) == 0)
+    for (uint32_t i = 0; book_get(book, i, &n); i++) {
+        if ((n.flags & NODE_REMOVED) || strcmp(n.host, host) != 0)
+            continue;
+        if (parse_host_port(n.address, &parts) == 0 && strcasecmp(parts.host, name) == 0)
             return true;
+    }
     return false;
 }
 
@@ -67,6 +70,7 @@ static bool check_dns_name(struct api_request *rq, struct applicant *a, bool is_
 {
     if (!a->dns_name)
         return true;
+
     if (is_new_storage || is_address_of(rq->manager->book, a->request.name, a->dns_name)) {
         a->request.host[a->request.n_hosts++] = a->dns_name;
     } else if (!json_flag(rq->body, "reconnect")) {
@@ -91,6 +95,7 @@ static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
         return why_set(why, "the name of the rack is not valid; " NAME_RULE);
     if (addresses && (!json_is_array(addresses) || json_array_size(addresses) > PKI_HOSTS_MAX))
         return why_set(why, "addresses must be an array of at most %d strings", PKI_HOSTS_MAX);
+
     for (size_t i = 0; i < json_array_size(addresses); i++) {
         const char *address = json_string_value(json_array_get(addresses, i));
         if (address && is_plain(a, address))
@@ -101,6 +106,7 @@ static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
             return why_set(
                 why, "all addresses but one must be IP addresses, localhost or the host's name");
     }
+
     if (pki_check_csr(a->csr, &a->key, why) < 0)
         return -1;
     pki_digest_text(&a->key, a->public_key);
@@ -125,9 +131,11 @@ static json_t *sign(struct api_request *rq, struct applicant *a, struct node *en
     struct pki_certificate c;
     struct why why;
     json_t *json = NULL;
+
     a->request.kind = pki_find_kind(principal_role_name((enum principal_role)p->role));
     a->request.seconds = (int64_t)p->life_s;
     a->request.earliest_expiry_s = (int64_t)p->expires_s; /* This manager's clock may be behind. */
+
     char *text = pki_sign(&m->authority, a->csr, &a->request, &why);
     if (text && pki_describe(text, &c, &why) == 0) {
         json = json_string(text);
@@ -151,6 +159,7 @@ static int check_name(const struct book *book, const char *name, struct why *why
         return why_set(
             why, "the host %s was removed from the cluster, and its name cannot be used again",
             name);
+
     for (uint32_t i = 0; book_get(book, i, &n); i++) {
         bool is_host = strcasecmp(n.host, name) == 0;
         if (!(n.flags & NODE_REMOVED) && (is_host || strcasecmp(n.name, name) == 0))
@@ -170,12 +179,15 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
     const struct manager *m = rq->manager;
     struct why why;
     bool is_known = principal_find(m->book, &a->key, ret);
-    if (is_known && !(ret->flags & NODE_REMOVED) && !principal_is_operator(ret) &&
-        strcmp(ret->name, a->request.name) == 0 &&
-        min_u64(ret->principal.role, PRINCIPAL_STORAGE) == role) {
+    bool is_repeated = is_known && !(ret->flags & NODE_REMOVED) && !principal_is_operator(ret) &&
+                       strcmp(ret->name, a->request.name) == 0;
+
+    /* A host with the role manager has joined as a storage host. */
+    if (is_repeated && min_u64(ret->principal.role, PRINCIPAL_STORAGE) == role) {
         ret->version++;
         return true;
     }
+
     if (!a->replaces && check_name(m->book, a->request.name, &why) < 0) {
         api_fail(rq, 409, "name_taken", "%s; %s", why.text,
                  role == PRINCIPAL_NBD ? "choose another name"
@@ -185,12 +197,15 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
                        "--name if this host was reinstalled");
         return false;
     }
+
+    /* A key belongs to one name and one role, and a revoked key never returns. */
     if (is_known) {
         api_fail(rq, 409, "refused", "this key %s %s; use a directory without client-key.pem",
                  ret->flags & NODE_REMOVED ? "was revoked with the removal of" : "belongs to",
                  ret->name);
         return false;
     }
+
     *ret = principal_make(a->request.name, role, &a->key);
     ret->principal.life_s = PKI_UNLIMITED_DAYS * PKI_DAY_S;
     return true;
@@ -204,6 +219,7 @@ void route_add_client(struct api_request *rq)
     if (!request_unpack(rq, "{ss ss}", "name", &name, "csr", &csr) ||
         !take_applicant(rq, name, &a) || !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
         return;
+
     json_auto_t *certificate = sign(rq, &a, &entry);
     if (certificate && principals_record(rq, &entry, NULL))
         principals_announce_and_reply(rq, entry.name, 201,
@@ -212,6 +228,8 @@ void route_add_client(struct api_request *rq)
                                                 json_copy(certificate)));
 }
 
+/* Checks that the token allows this role and this name. A key that has already joined with the
+ * token may repeat its request, because the reply may have been lost. */
 static bool token_admits(struct api_request *rq, const struct token_record *token,
                          const struct applicant *a, bool storage)
 {
@@ -220,8 +238,9 @@ static bool token_admits(struct api_request *rq, const struct token_record *toke
     bool is_new = !principal_find(m->book, &a->key, &known);
     bool repeats = tokens_has_admitted(token, a->public_key) &&
                    (is_new || strcmp(known.name, a->request.name) == 0);
-    const char *name = a->request.name, *only = token->name;
+    const char *name = a->request.name, *required_name = token->name;
     rq->without_event = repeats;
+
     if (!storage && !json_text_is(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
     else if (token->role != TOKEN_STORAGE && (storage || token->role != TOKEN_CLIENT))
@@ -233,10 +252,10 @@ static bool token_admits(struct api_request *rq, const struct token_record *toke
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
             token->used_by);
-    else if (*only && strcmp(only, name) != 0)
-        api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
-                 only);
-    else if (!*only && is_new &&
+    else if (*required_name && strcmp(required_name, name) != 0)
+        api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s",
+                 required_name, required_name);
+    else if (!*required_name && is_new &&
              rights_name_is_promised(rq->manager, name, token->role == TOKEN_CLIENT))
         api_fail(rq, 403, "forbidden",
                  "the name %s may give access to a volume, so it needs a token of its own; create "
@@ -255,6 +274,12 @@ static bool any_answers(const struct inventory_nodes *nodes, const char *host)
     return false;
 }
 
+static bool host_answers(const struct inventory *inv, const char *host)
+{
+    return any_answers(&inv->disks, host) || any_answers(&inv->frontends, host) ||
+           any_answers(&inv->managers, host);
+}
+
 /* Sets a->replaces. Only a token that was created for the present key's host can replace it. */
 static bool check_reinstallation(struct api_request *rq, const struct token_record *token,
                                  struct applicant *a, bool storage)
@@ -264,13 +289,12 @@ static bool check_reinstallation(struct api_request *rq, const struct token_reco
     struct host_history host = tokens_host_history(m->book, name);
     a->replaces = host.exists && strcmp(token->name, name) == 0 && token->n_keys == host.n_keys &&
                   !principal_find(m->book, &a->key, &(struct node){0});
+
     if (a->replaces && host.is_storage && !storage)
         api_fail(rq, 403, "forbidden",
                  "%s is a storage host; create its token with qbd cluster token --name %s", name,
                  name);
-    else if (a->replaces && (any_answers(&m->inventory->disks, name) ||
-                             any_answers(&m->inventory->frontends, name) ||
-                             any_answers(&m->inventory->managers, name)))
+    else if (a->replaces && host_answers(m->inventory, name))
         api_fail(rq, 409, "name_taken",
                  "the cluster already has a host named %s, which still runs; run qbd cluster stop "
                  "there, or use another name",
@@ -291,21 +315,25 @@ static const char *rack_of(const struct api_request *rq, const struct node *host
 static bool needs_manager(const struct api_request *rq, const struct node *host)
 {
     const struct book *book = rq->manager->book;
-    char shared[NAME_MAX_BYTES] = "";
+    char common_rack[NAME_MAX_BYTES] = "";
     unsigned n_others = 0;
     struct node n;
+
     for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
         if (!principal_runs_manager(book, &n))
             continue;
         if (strcmp(n.name, host->name) == 0)
             return true;
+
+        /* common_rack becomes "" as soon as two managers are in different racks. */
         if (n_others++ == 0)
-            TEXT_SET(shared, rack_of(rq, &n));
-        else if (strcmp(shared, rack_of(rq, &n)) != 0)
-            shared[0] = '\0';
+            TEXT_SET(common_rack, rack_of(rq, &n));
+        else if (strcmp(common_rack, rack_of(rq, &n)) != 0)
+            common_rack[0] = '\0';
     }
+
     const char *own = rack_of(rq, host);
-    return n_others < JOIN_MANAGERS_MAX || (*shared && *own && strcmp(shared, own) != 0);
+    return n_others < JOIN_MANAGERS_MAX || (*common_rack && *own && strcmp(common_rack, own) != 0);
 }
 
 /* A host's certificates live as long as those of the managers. */
@@ -319,6 +347,7 @@ static void complete_host(const struct book *book, const struct applicant *a, st
         /* This bound protects against a leader whose clock is behind. */
         entry->principal.expires_s = max_u64(entry->principal.expires_s, n.principal.expires_s);
     }
+
     TEXT_SET(entry->host, entry->name);
     TEXT_SET(entry->principal.rack, a->rack ? a->rack : "");
 }
@@ -332,9 +361,11 @@ static json_t *revoke_former_self(struct manager *m, const struct node *entry)
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &old);) {
         if (strcmp(old.host, entry->host) != 0 || uuid_equal(&old.identity, &entry->identity))
             continue;
+
         for (uint32_t i = 0; book_get(m->book, i, &n); i++)
             if (principal_owns_daemon(&old, &n))
                 node_remove(m, &n.identity);
+
         removal = removal ? removal : revocation_new(entry->name);
         node_revoke(m, &old, removal);
     }
@@ -369,10 +400,13 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     bool manages = entry->principal.role >= PRINCIPAL_STORAGE && needs_manager(rq, entry);
     if (manages)
         entry->principal.role = PRINCIPAL_MANAGER;
+
     json_auto_t *certificate = sign(rq, a, entry);
+
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
     if (!certificate || !use_token(rq, a, token_id))
         return;
+
     struct token_record token = token_record_get(rq->catalog, token_id);
     if (!principals_record(rq, entry, &token))
         return;
@@ -381,6 +415,7 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     json_t *removal = NULL;
     if (strcmp(token_record_get(rq->catalog, token_id).name, entry->name) == 0)
         removal = revoke_former_self(rq->manager, entry);
+
     const char *role = manages ? "manager" : json_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
@@ -403,10 +438,14 @@ void route_join(struct api_request *rq)
         return;
 
     TEXT_SET(token_id, token.id);
-    if (take_applicant(rq, json_text(rq->body, "host"), &a) &&
-        token_admits(rq, &token, &a, storage) && check_dns_name(rq, &a, storage) &&
-        check_reinstallation(rq, &token, &a, storage) &&
-        take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
+    if (!take_applicant(rq, json_text(rq->body, "host"), &a))
+        return;
+    if (!token_admits(rq, &token, &a, storage) || !check_dns_name(rq, &a, storage))
+        return;
+    if (!check_reinstallation(rq, &token, &a, storage))
+        return;
+
+    if (take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
         admit_host(rq, &a, &entry, token_id);
 }
 
@@ -434,12 +473,14 @@ static bool take_operator_entry(struct api_request *rq, const struct applicant *
     if (principal_find(book, &a->key, ret)) {
         is_allowed = principal_is_operator_of(ret, host) && !(ret->flags & NODE_REMOVED);
     } else {
-        is_allowed = rq->role == API_OPERATOR && !principal_is_operator(host) &&
-                     rq->certificate->expires_s >= (int64_t)record_now_s(rq->manager->reactor) &&
-                     book_settings(book).level >= PRINCIPAL_OPERATOR_LEVEL &&
+        bool is_valid_operator =
+            rq->role == API_OPERATOR && !principal_is_operator(host) &&
+            rq->certificate->expires_s >= (int64_t)record_now_s(rq->manager->reactor);
+        is_allowed = is_valid_operator && book_settings(book).level >= PRINCIPAL_OPERATOR_LEVEL &&
                      !principal_next_operator(book, host, &(uint32_t){0}, ret);
         *ret = principal_make_operator(host, &a->key);
     }
+
     if (!is_allowed)
         api_fail(rq, 403, "forbidden",
                  "this key is not recorded as the operator key of %s; run qbd cluster renew as "
@@ -448,20 +489,25 @@ static bool take_operator_entry(struct api_request *rq, const struct applicant *
     return is_allowed;
 }
 
+/* The host asks twice. The first request records the key without an expiry. The second says that
+ * the certificate is installed, and only then does the book get its expiry. */
 static void sign_operator_key(struct api_request *rq, struct applicant *a, const struct node *host)
 {
     struct node entry;
     if (!take_operator_entry(rq, a, host, &entry))
         return;
+
     struct node installed = entry;
     installed.version++;
     a->request.n_hosts = 0;
     json_auto_t *certificate = sign(rq, a, &installed);
     if (!certificate)
         return;
+
     struct node wanted = json_text_is(rq->body, "operator_key", "installed") ? installed : entry;
     if (!entry.principal.expires_s)
         book_merge(rq->manager->book, &wanted);
+
     if (principal_find(rq->manager->book, &a->key, &entry) &&
         (entry.principal.expires_s || !wanted.principal.expires_s))
         api_reply(rq, 200,
@@ -481,21 +527,25 @@ void route_renew_certificate(struct api_request *rq)
     struct applicant a;
     struct node entry;
     rq->without_event = true;
+
     if (!present || !principal_find(m->book, &present->key, &entry)) {
         api_fail(rq, 403, "forbidden", "a renewal needs the host's present certificate");
         return;
     }
+
     if (!take_applicant(rq, present->name, &a) || !check_dns_name(rq, &a, false))
         return;
     if (json_object_get(rq->body, "operator_key")) {
         sign_operator_key(rq, &a, &entry);
         return;
     }
+
     if (memcmp(&a.key, &present->key, sizeof a.key) != 0) {
         api_fail(rq, 403, "forbidden", "%s can renew only the key with which it has joined",
                  present->name);
         return;
     }
+
     note_expiry(m->book, &entry, (uint64_t)present->expires_s);
     entry.principal.expires_s = max_u64(entry.principal.expires_s, (uint64_t)present->expires_s);
     json_t *certificate = sign(rq, &a, &entry);

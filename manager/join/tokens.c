@@ -99,6 +99,8 @@ static bool is_full(const struct catalog *c)
     return json_object_size(catalog_all(c, TOKEN_KIND)) >= TOKENS_MAX;
 }
 
+/* Deletes the records of tokens that expired some time ago, or of all expired tokens if there is no
+ * room for a new one. */
 static void forget_expired(struct catalog *c, int64_t at_s)
 {
     struct token_record record;
@@ -138,12 +140,14 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     struct join_token t = {.storage = role == TOKEN_STORAGE};
     struct host_history host = tokens_host_history(m->book, name);
     t.reinstalls = t.storage && host.exists && host.is_storage;
+
     if (!principals_fill_token(m, role == TOKEN_SITE ? NULL : name, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
         return;
     }
+
     io_random(m->reactor, t.secret, sizeof t.secret);
     join_token_secret(&t, secret);
     join_token_format(&t, text);
@@ -161,6 +165,7 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
     record.n_uses = json_count(rq->body, "uses");
     record.n_keys = host.n_keys;
     record.manager_keys = manager_keys;
+
     if (is_full(rq->catalog) || token_record_save(rq->catalog, hash.id, &record) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
@@ -170,6 +175,9 @@ static void add_token(struct api_request *rq, enum token_role role, const char *
 
     record = token_record_get(rq->catalog, hash.id);
     json_t *reply = describe(&record);
+
+    /* Viewers and operators get only the secret. Hosts and sites also need the managers' addresses
+     * and keys. */
     json_object_set_new(reply, "token",
                         json_string(is_bearer(role) && role != TOKEN_SITE ? secret : text));
     api_reply_when_durable(rq, 201, reply);
@@ -183,6 +191,7 @@ void route_create_token(struct api_request *rq)
         !rq->body || json_unpack(rq->body, "{s?s, s?s, s?I, s?I !}", "role", &role_name, "name",
                                  &name, "life_seconds", &life_s, "uses", &n_uses) == 0;
     enum token_role role = token_role_parse(role_name);
+
     if (!is_valid || life_s < 0 || life_s > LIFE_MAX_S)
         api_fail(rq, 400, "invalid",
                  "a token takes only a role, a name, uses and life_seconds, which must not exceed "

@@ -30,6 +30,7 @@ static void make_room(struct sessions *s, struct reactor *r, const struct catalo
     void *next;
     json_t *session;
     unsigned n = 0;
+
     json_object_foreach_safe(s->by_digest, next, key, session)
     {
         if (!user_of(session, r, c).exists)
@@ -37,6 +38,7 @@ static void make_room(struct sessions *s, struct reactor *r, const struct catalo
         else if (json_text_is(session, "user", user) && n++ == 0)
             oldest = key;
     }
+
     if (n >= SESSIONS_PER_USER_MAX)
         json_object_del(s->by_digest, oldest);
 }
@@ -47,9 +49,11 @@ struct session_token sessions_begin(struct sessions *s, struct reactor *r, const
     uint8_t secret[SESSION_TOKEN_DIGITS / 2];
     io_random(r, secret, sizeof secret);
     struct session_token token = digest_of(secret, sizeof secret);
+
     if (!s->by_digest)
         s->by_digest = json_object();
     make_room(s, r, c, user);
+
     json_object_set_new(s->by_digest, digest_of(token.text, strlen(token.text)).text,
                         json_pack("{ss ss sI}", "user", user, "hash", user_record_get(c, user).hash,
                                   "expires_ns",

@@ -42,10 +42,12 @@ static void reply(struct operation *op)
                         "holder", op->volume->holder.name));
 }
 
+/* Keeps the results for the reply. A request that leaves the label as it is writes no event. */
 static int finish_edit(struct attachment *a, const struct label *before, const struct label *after)
 {
     struct host_token own;
     a->op.rq->without_event &= memcmp(before, after, sizeof *after) == 0 || a->restores;
+
     a->label = *after;
     a->token =
         !a->restores && label_find_attachment(after, a->host, &own) ? own.token : after->token;
@@ -63,17 +65,21 @@ static int refuse_exclusive(struct change *c, const char *host)
                          "it is attached exclusively to %s; detach it there, or use --force", host);
 }
 
+/* Gives the host a token while the host `beside` keeps its own, as the migration of a guest needs.
+ * The tokens of all further hosts end, which only a caller above a client host may ask for. */
 static int attach_beside(struct change *c, struct membership *m)
 {
     const struct attachment *a = c->user;
     const struct label before = m->label;
     bool is_attached = label_find_attachment(&before, a->host, NULL);
     bool is_operator = a->op.rq->role > API_CLIENT;
+
     if (!is_attached && !has_host_tokens(a))
         return change_refuse(c, -EOPNOTSUPP,
                              "--beside needs format level 2; run `qbd cluster upgrade`");
     if (a->shared && before.attached_to[0])
         return refuse_exclusive(c, before.attached_to);
+
     /* The guest of a fenced host must not escape from the fence by migrating. */
     if (!label_find_attachment(&before, a->beside, NULL))
         return change_refuse(c, -EPERM,
@@ -85,17 +91,21 @@ static int attach_beside(struct change *c, struct membership *m)
                              "%s has attached it with --shared, and it cannot become exclusive "
                              "while that lasts; add --shared",
                              a->beside);
+
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
         if (strcmp(t.host, a->host) == 0 || strcmp(t.host, a->beside) == 0)
             continue;
+
         if (!is_operator)
             return change_refuse(c, -EPERM,
                                  "it is also attached to %s; detach it there, or run `qbd detach "
                                  "%s --host %s --force` on a host with disks",
                                  t.host, before.name, t.host);
+
         label_remove_attachment(&m->label, t.host, manager_draw_token(a->op.manager));
         c->flags |= COMMAND_FORCE;
     }
+
     if (!is_attached &&
         !membership_add_attachment(m, a->host, is_operator && before.attached_to[0]))
         return change_refuse(c, -EINVAL,
@@ -111,13 +121,17 @@ static int check_no_sharer(struct change *c, const struct label *l)
     const struct attachment *a = c->user;
     if (!(permission_conditions(c->group->volume, l) & CONDITION(IS_SHARED)))
         return 0;
-    for (struct host_token t = {0}; label_next_attachment(l, &t);)
-        if (strcmp(t.host, a->host) != 0 && !book_host_is_removed(a->op.manager->book, t.host) &&
-            (!(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t.host)))
+
+    for (struct host_token t = {0}; label_next_attachment(l, &t);) {
+        if (strcmp(t.host, a->host) == 0 || book_host_is_removed(a->op.manager->book, t.host))
+            continue;
+        if (!(l->flags & LABEL_CSI) || client_list_has(label_clients(l), t.host))
             return change_refuse(
                 c, -EPERM,
                 "%s has attached it with --shared; detach it there, add --shared, or use --force",
                 t.host);
+    }
+
     return 0;
 }
 
@@ -126,21 +140,32 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     const struct attachment *a = c->user;
     struct label *l = &m->label;
     bool is_exclusive = l->attached_to[0];
+
+    /* A reset ends all present tokens. It is not needed if the request adds a sharer to a shared
+     * volume, or repeats the host's own exclusive attachment. */
     bool resets =
         a->force ||
         (a->shared ? is_exclusive : !is_exclusive || !label_find_attachment(l, a->host, NULL));
+
+    /* Without force, an exclusive attachment ends only if its host has left the cluster. */
     for (struct host_token t = {0}; resets && is_exclusive && label_next_attachment(l, &t);)
         if (!a->force && !book_host_is_removed(a->op.manager->book, t.host))
             return refuse_exclusive(c, t.host);
+
     if (!a->force && !a->shared && !is_exclusive && check_no_sharer(c, l) < 0)
         return -EPERM;
+
     if (resets)
         label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
+
+    /* A host that an operator or the CSI driver attaches needs no entry in the client list. */
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
+
     /* At format level 1, the host gets the label's token, and the status reports that. */
-    if (a->shared && !a->restores && has_host_tokens(a) && parse_is_valid_name(a->host) &&
-        !label_find_attachment(l, a->host, NULL) && !membership_add_attachment(m, a->host, false))
+    bool needs_own_token = a->shared && !a->restores && has_host_tokens(a) &&
+                           parse_is_valid_name(a->host) && !label_find_attachment(l, a->host, NULL);
+    if (needs_own_token && !membership_add_attachment(m, a->host, false))
         return change_refuse(c, -ENOSPC,
                              "its list of clients and its other attachments leave no room for a "
                              "token of %s; shorten the list, or detach other hosts",
@@ -152,10 +177,12 @@ static int attach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
     const struct label before = m->label;
+
     /* A shared attachment may only take the label's token, and change nothing. */
     int err = permission_ask(c, &before, ACTION_ATTACH);
     if (err < 0)
         return err;
+
     if (a->op.rq->role < API_CSI && !label_admits_name(&before, a->host))
         return change_refuse(
             c, -EACCES,
@@ -163,12 +190,15 @@ static int attach(struct change *c, struct membership *m)
             a->host, before.name, a->host);
     if (!a->shared && !rights_may_admit(a->op.rq, a->host))
         return change_refuse(c, -EACCES, RIGHTS_ONLY_HOSTS, a->host);
-    if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
+
+    if (a->restores && a->force) {
+        /* This fences the earlier runs of the restore, but no client of a finished volume. */
         if (label_is(&before, IS_RESTORING))
             m->label.token = manager_draw_token(c->group->manager);
     } else {
         err = a->beside ? attach_beside(c, m) : attach_alone_or_shared(c, m);
     }
+
     return err < 0 ? err : finish_edit(a, &before, &m->label);
 }
 
@@ -177,10 +207,13 @@ static bool find_named(const struct attachment *a, const struct label *l, const 
                        struct host_token *ret)
 {
     char text[TOKEN_TEXT_BYTES];
-    for (*ret = (struct host_token){0}; label_next_attachment(l, ret);)
-        if ((!*token || strcmp(token, token_text(ret->token, text)) == 0) &&
-            (strcmp(ret->host, a->host) == 0 || (*token && a->force && !a->is_only)))
+    bool any_host_matches = *token && a->force && !a->is_only;
+
+    for (*ret = (struct host_token){0}; label_next_attachment(l, ret);) {
+        bool token_matches = !*token || strcmp(token, token_text(ret->token, text)) == 0;
+        if (token_matches && (strcmp(ret->host, a->host) == 0 || any_host_matches))
             return true;
+    }
     return false;
 }
 
@@ -200,6 +233,7 @@ static int detach(struct change *c, struct membership *m)
     const char *token = json_text(a->op.rq->query, "token");
     bool is_exclusive = before.attached_to[0];
     struct host_token t;
+
     if (has_other_id(a, &before))
         return change_refuse(c, -EPERM,
                              "the attachment of %s has another id; see `qbd volume show %s --json`",
@@ -208,7 +242,9 @@ static int detach(struct change *c, struct membership *m)
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), ELEMENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
-    if (is_exclusive && a->force && !a->is_only && !*token) {
+
+    bool detaches_all = is_exclusive && a->force && !a->is_only && !*token;
+    if (detaches_all) {
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     } else if (find_named(a, &before, token, &t)) {
         label_remove_attachment(&m->label, t.host, manager_draw_token(a->op.manager));
@@ -219,11 +255,13 @@ static int detach(struct change *c, struct membership *m)
                              a->host, before.name,
                              is_exclusive ? "" : ", or fence all hosts with `qbd attach --force`");
     } else if (is_exclusive && !a->was_found) {
+        /* The request names no present attachment, and no earlier attempt has ended one. */
         if (!a->force && !label_find_attachment(&before, a->host, NULL))
             return refuse_exclusive(c, before.attached_to);
         return change_refuse(c, -EPERM, "it has been attached to %s again meanwhile",
                              a->force ? before.attached_to : a->host);
     }
+
     return finish_edit(a, &before, &m->label);
 }
 
@@ -246,9 +284,12 @@ static bool replaces_all_writers(const struct book *book, const char *from, cons
     json_t *element;
     size_t i;
     bool had_writer = false;
+
+    /* A list that admits more than named hosts has writers that cannot be compared. */
     if (!principal_list_limits_storage(book, from) ||
         client_list_count(from, ELEMENT_ALL | ELEMENT_PLAIN | ELEMENT_CSI) > 0)
         return false;
+
     json_array_foreach(elements, i, element) {
         const char *name = json_string_value(element);
         if (client_element_kind(name) == ELEMENT_STORAGE_LIMIT)
@@ -257,6 +298,7 @@ static bool replaces_all_writers(const struct book *book, const char *from, cons
             return false;
         had_writer = true;
     }
+
     return had_writer;
 }
 
@@ -265,27 +307,34 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
     struct manager *m = c->group->manager;
     const struct label before = *l;
     const char *old = label_clients(&before);
+
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
+        /* A host that may write by the old list, but not by the new one, is fenced. */
         bool was_listed =
             t.admits ? client_list_has(old, t.host) : list_lets_write(m->book, old, t.host);
         if (!was_listed || list_lets_write(m->book, list, t.host))
             continue;
+
         if (only_adds)
             return change_refuse(
                 c, -EINVAL,
                 "a list that names a storage host excludes the others, which "
                 "would fence %s; name all attached hosts in one command, or detach it",
                 t.host);
+
         MARK("manager: a list of clients ends a token");
         label_remove_attachment(l, t.host, manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
     }
+
     /* Hosts without a token of their own share that of the label, and can lose it only together. */
-    if (!label_next_attachment(l, &(struct host_token){0}) && !label_is(l, IS_RESTORING) &&
-        !label_is(l, IS_ROLLING_BACK) && replaces_all_writers(m->book, old, list)) {
+    bool has_only_label_token = !label_next_attachment(l, &(struct host_token){0});
+    bool is_being_filled = label_is(l, IS_RESTORING) || label_is(l, IS_ROLLING_BACK);
+    if (has_only_label_token && !is_being_filled && replaces_all_writers(m->book, old, list)) {
         label_reset_attachments(l, "", manager_draw_token(m));
         c->flags |= COMMAND_FORCE;
     }
+
     if (!label_set_clients(l, list))
         return change_refuse(c, -EINVAL,
                              "the tokens of its attached hosts leave no room for such a long list "
@@ -307,11 +356,13 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return NULL;
+
     struct attachment *a = operation_start(rq, sizeof *a, "%s volume %s", verb, managed_name(v));
     a->host = *host || !rq->host ? host : rq->host;
     a->force = force;
     rq->without_event = true; /* Until the attachment changes. */
     a->op.change.flags = force ? COMMAND_FORCE : 0;
+
     if (!may_act_for(rq, a->host, force)) {
         operation_fail(
             &a->op, 403, "forbidden",
@@ -320,7 +371,8 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
             managed_name(v));
         return NULL;
     }
-    operation_claim(&a->op, v);
+
+    operation_bind_volume(&a->op, v);
     return a;
 }
 
@@ -331,10 +383,16 @@ void route_attach(struct api_request *rq)
     if (!request_unpack(rq, "{s?s s?b s?b s?b s?s}", "host", &host, "shared", &shared, "force",
                         &force, "restore", &restore, "beside", &beside))
         return;
+
     struct attachment *a = start(rq, "attach", host, force);
-    if (!a || ((!shared || beside) && !request_check_name(rq, "host", a->host)) ||
-        (beside && !request_check_name(rq, "host", beside)))
+    if (!a)
         return;
+    bool needs_host_name = !shared || beside;
+    if (needs_host_name && !request_check_name(rq, "host", a->host))
+        return;
+    if (beside && !request_check_name(rq, "host", beside))
+        return;
+
     a->beside = beside;
     TEXT_SET(a->subject, parse_is_valid_name(a->host) ? a->host : "");
     a->shared = shared;
@@ -348,6 +406,7 @@ void route_attach(struct api_request *rq)
                  admission_explain_stop(full).text);
         return;
     }
+
     operation_change(&a->op, attach, reply);
 }
 

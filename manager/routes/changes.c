@@ -19,6 +19,7 @@ struct comparison {
     json_t *extents;
 };
 
+/* Appends an extent, or extends the last one if the two are adjacent. */
 static void add_extent(json_t *extents, uint64_t offset, uint64_t length)
 {
     json_t *last = json_array_get(extents, json_array_size(extents) - 1);
@@ -44,6 +45,7 @@ static void on_read(struct snapshot_read *read, int error)
 {
     struct comparison *c = read->user;
     const struct manager *m = c->op.manager;
+
     if (error) {
         operation_fail(&c->op, error == ENOENT ? 404 : 503,
                        error == ENOENT ? "not_found" : "unavailable", "%s",
@@ -51,6 +53,8 @@ static void on_read(struct snapshot_read *read, int error)
                                        : "no replica can read its map; see `qbd status`");
         return;
     }
+
+    /* Without an older snapshot to compare with, each block that has data is listed. */
     for (uint32_t i = 0; i < read->contents.n_extents; i++) {
         const struct status_extent *e = &read->contents.extent[i];
         if (c->since ? e->flags & STATUS_EXTENT_CHANGED : !(e->flags & STATUS_EXTENT_ZERO))
@@ -58,6 +62,8 @@ static void on_read(struct snapshot_read *read, int error)
         c->next_block += e->nblocks;
     }
     contents_free(&read->contents);
+
+    /* A reply ends well before the request times out. The caller continues at next_offset. */
     if (json_array_size(c->extents) >= EXTENTS_PER_REPLY ||
         manager_now(m) - c->op.started_ns > m->timing.request_ns / 4)
         reply(c);
@@ -71,6 +77,7 @@ static void read_next(struct comparison *c)
         reply(c);
         return;
     }
+
     uint32_t n = (uint32_t)min_u64(c->end_block - c->next_block, BLOCKS_PER_READ);
     c->read = (struct snapshot_read){
         .contents = contents_new(MSG_BLOCK_STATUS, c->next_block, n, STATUS_EXTENTS_PER_MESSAGE),
@@ -85,21 +92,27 @@ static void begin(struct operation *op)
     struct comparison *c = container_of(op, struct comparison, op);
     struct manager *m = op->manager;
     const struct managed_volume *v = managed_find(m, op->query.volume);
-    const struct snapshot_row *older = NULL, *newer;
-    if (!(newer = snapshots_find(op, v, c->snapshot, false)) ||
-        (c->since && !(older = snapshots_find(op, v, c->since, true))))
+
+    const struct snapshot_row *newer = snapshots_find(op, v, c->snapshot, false);
+    if (!newer)
         return;
+    const struct snapshot_row *older = c->since ? snapshots_find(op, v, c->since, true) : NULL;
+    if (c->since && !older)
+        return;
+
     if (older && older->ref.at.slot > newer->ref.at.slot) {
         operation_fail(op, 400, "invalid", "%s is the newer one; name the older snapshot first",
                        older->name[0] ? older->name : snapshot_id_text(&older->ref.id).s);
         return;
     }
+
     c->since_slot = older ? older->ref.at.slot : 0;
     c->end_block = newer->size_blocks;
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
         &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
     why_set(&op->why, "its replicas have not answered in time");
+
     read_next(c);
 }
 
@@ -132,9 +145,11 @@ void route_get_changes(struct api_request *rq)
     uint64_t offset = 0;
     if (!v || !request_check_name(rq, "snapshot in `since`", json_text(rq->query, "since")))
         return;
+
     if (*offset_text && (parse_size(offset_text, &offset) < 0 || offset % BLOCK_SIZE)) {
         api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");
         return;
     }
+
     changes_list(rq, v, rq->second_argument, json_text(rq->query, "since"), offset / BLOCK_SIZE);
 }

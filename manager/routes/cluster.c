@@ -17,9 +17,11 @@ void route_get_catalog(struct api_request *rq)
     const struct inventory_group *g = inventory_find_catalog(m->inventory);
     uint64_t generation =
         max_u64(g ? g->membership.label.generation : 0, book_settings(m->book).generation);
+
     int n_up = 0;
     for (uint32_t i = 0; i < m->inventory->disks.n; i++)
         n_up += m->inventory->disks.at[i]->up;
+
     api_reply(rq, 200,
               json_pack("{ss? sb sI si si}", "leader", leader_name(m), "leads", manager_leads(m),
                         "generation", (json_int_t)generation, "voters",
@@ -48,8 +50,11 @@ static void on_catalog_created(void *user, const struct rpc_result *result)
 {
     struct founding *f = user;
     int err = member_result(result);
+
+    /* The disk may have created the catalog although its answer was lost. */
     f->op.changed = err == 0 || (result->error && result->sent);
     collector_poll(f->op.manager->collector, &f->member);
+
     if (err < 0)
         operation_fail(&f->op, 503, "unavailable", "the disk did not create it (%s)",
                        error_text(err));
@@ -70,6 +75,7 @@ static void create_catalog(struct founding *f, const struct inventory_node *disk
                                          .flags = LABEL_CATALOG,
                                          .n_replicas = 1,
                                          .level = LEVEL_MIN}};
+
     log_info("founding catalog generation %" PRIu64 " on %s", f->generation, disk->node.name);
     f->op.changed = true;
     member_send_create(m, manager_draw_group_id(m), &first, &f->member, on_catalog_created, f);
@@ -79,15 +85,16 @@ static void create_catalog(struct founding *f, const struct inventory_node *disk
 static const struct inventory_node *choose_first_disk(const struct inventory *inv)
 {
     const struct inventory_node *best = NULL;
-    uint64_t most = 0;
+    uint64_t most_free_bytes = 0;
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         const struct inventory_node *disk = inv->disks.at[i];
         struct shard_summary s = inventory_disk_summary(disk);
         uint64_t free_bytes = s.capacity_bytes - min_u64(s.used_bytes, s.capacity_bytes);
-        if (disk->up && !inventory_is_removed(disk) && (!best || free_bytes > most) &&
-            !(s.flags & (SHARD_STORAGE_LOST | SHARD_WENT_BACK))) {
+        bool is_usable = disk->up && !inventory_is_removed(disk) &&
+                         !(s.flags & (SHARD_STORAGE_LOST | SHARD_WENT_BACK));
+        if (is_usable && (!best || free_bytes > most_free_bytes)) {
             best = disk;
-            most = free_bytes;
+            most_free_bytes = free_bytes;
         }
     }
     return best;
@@ -95,18 +102,25 @@ static const struct inventory_node *choose_first_disk(const struct inventory *in
 
 static operation_step_fn poll_before_founding;
 
+/* Creates a catalog whose generation is above all known ones, unless the present catalog can still
+ * be used. */
 static void check_and_found(struct operation *op)
 {
     struct founding *f = container_of(op, struct founding, op);
     struct manager *m = op->manager;
     const struct inventory_group *g = inventory_find_catalog(m->inventory);
     const struct inventory_node *disk = choose_first_disk(m->inventory);
+
     uint64_t reported = g ? g->membership.label.generation : 0;
     uint64_t highest = max_u64(reported, book_settings(m->book).generation);
     unsigned n_working = g && reported == highest ? inventory_working_voters(g) : 0;
     f->generation = highest + 1;
+
     if (!expect_verify(op->rq, json_pack("{sI}", "generation", (json_int_t)highest)))
         return;
+
+    /* A new catalog loses the settings, so it must be asked for, and the old one must be unusable.
+     */
     if (!f->rebuild && highest)
         operation_fail(op, 409, "catalog_exists", "the cluster already has one");
     else if (n_working && membership_has_quorum(&g->membership, n_working))
@@ -138,11 +152,13 @@ void route_found_catalog(struct api_request *rq)
     int rebuild = 0, force = 0;
     if (!request_unpack(rq, "{s?b s?b}", "rebuild", &rebuild, "force", &force))
         return;
+
     struct founding *f = operation_start(rq, sizeof *f, "create a catalog");
     if (rq->manager->founding) {
         operation_fail(&f->op, 503, "unavailable", "another request is creating one");
         return;
     }
+
     rq->manager->founding = true;
     f->rebuild = rebuild;
     f->force = force;
@@ -175,9 +191,11 @@ static int level_max_of(const struct manager *m, const struct node *n)
 {
     const struct inventory *inv = m->inventory;
     const struct inventory_node *disk = inventory_find_node(inv, &n->identity);
-    if (n->role != ROLE_REPLICA || !disk || disk->up || disk->error != -ECONNREFUSED ||
-        reach_is_cut_off(inv, disk, manager_now(m)))
+    if (n->role != ROLE_REPLICA || !disk || disk->up)
         return n->level_max;
+    if (disk->error != -ECONNREFUSED || reach_is_cut_off(inv, disk, manager_now(m)))
+        return n->level_max;
+
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
         const struct inventory_node *f = inv->frontends.at[i];
         if (!inventory_is_removed(f) && strcmp(f->node.host, n->host) == 0)
@@ -192,8 +210,12 @@ void route_upgrade(struct api_request *rq)
     struct manager *m = rq->manager;
     int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
     struct node oldest = m->self, n;
+
     if (!request_unpack(rq, "{}"))
         return;
+
+    /* `level` becomes the highest level that all daemons support, and `highest` the highest that
+     * any of them supports. */
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
         if (node_is_principal(&n) || (n.flags & NODE_REMOVED))
             continue;
@@ -203,6 +225,9 @@ void route_upgrade(struct api_request *rq)
             oldest = n;
         }
     }
+
+    /* It is an error only if some daemon could go further, which means that the upgrade is
+     * incomplete. */
     if (level <= previous && highest > previous) {
         api_fail(rq, 409, "refused",
                  "cannot raise the format level above %d: %s on host %s does not support a higher "
@@ -210,6 +235,7 @@ void route_upgrade(struct api_request *rq)
                  previous, oldest.name, oldest.host);
         return;
     }
+
     level = level > previous ? level : previous;
     if (request_check_stored(rq, settings_set_level(m, (unsigned)level)))
         api_reply_when_durable(rq, 200,

@@ -36,35 +36,43 @@ static void use_code(struct label *label)
 
 static void reply(struct operation *op, const struct managed_volume *v, unsigned status)
 {
-    struct view view;
-    view_take(op->manager, &view);
-    json_t *volume = view_volume(&view, v), *texts = view_warnings(&view, v, op->rq->body);
-    json_t *warnings = health_space_warnings(&view.in), *warning;
+    struct overview overview;
+    overview_take(op->manager, &overview);
+    json_t *volume = overview_volume(&overview, v),
+           *texts = overview_warnings(&overview, v, op->rq->body);
+    json_t *warnings = health_space_warnings(&overview.in), *warning;
     size_t i;
+
     json_array_foreach(warnings, i, warning)
         json_array_append_new(texts, json_sprintf("%s; %s", json_text(warning, "message"),
                                                   json_text(warning, "advice")));
+
     uint64_t n_voters = v->first.membership.n_voters;
+
+    /* The creation also succeeds if some of the planned disks have not created their members. */
     unsigned n_created = status == 201 ? op->allocation->fewest_created : 0;
-    if (n_created > 0 && n_created < n_voters && managed_label(v)->n_replicas == 2)
+    bool is_degraded = n_created > 0 && n_created < n_voters;
+    if (is_degraded && managed_label(v)->n_replicas == 2)
         json_array_append_new(
             texts, json_string("the volume starts degraded, without one of its two replicas or its "
                                "witness; each write still reaches two disks, and the volume heals "
                                "when the third disk works; see `qbd status`"));
-    else if (n_created > 0 && n_created < n_voters && label_is_coded(managed_label(v)))
+    else if (is_degraded && label_is_coded(managed_label(v)))
         json_array_append_new(
             texts,
             json_string("the volume starts degraded, on two of its three disks; each of them "
                         "stores all writes until the third disk works; see `qbd status`"));
-    else if (n_created > 0 && n_created < n_voters)
+    else if (is_degraded)
         json_array_append_new(
             texts, json_sprintf(
                        "the volume starts degraded, with %u of %" PRIu64
                        " replicas; it gets the others when a disk can take them; see `qbd status`",
                        n_created, n_voters));
+
     json_object_set_new(volume, "warnings", texts);
     json_decref(warnings);
-    view_free(&view);
+    overview_free(&overview);
+
     op->rq->without_event |= status == 200; /* The volume existed. */
     api_reply(op->rq, status, volume);
 }
@@ -78,11 +86,13 @@ static void on_live(struct operation *op)
 {
     struct managed_volume *v = op->volume;
     log_info("volume %s was created with id %" PRIu64, managed_name(v), v->id);
+
     struct volume_record record = v->record;
     record.state = RECORD_LIVE;
     record.members = NULL;
     int err = managed_update_record(v, &record);
     assert(err == 0); /* The record exists, and becomes shorter. */
+
     operation_refresh_members(op, on_reported);
 }
 
@@ -103,6 +113,8 @@ static int add_pin(struct change *pin, struct membership *m)
 {
     const struct creation *c = pin->user;
     const struct uuid *id = &c->first.label.base.snapshot.id;
+
+    /* An earlier attempt may have added the pin already. */
     if (!table_find_pin(pin->group->volume->snapshots, c->op.volume->id))
         pin->table_change =
             (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->op.volume->id};
@@ -158,6 +170,8 @@ static void end_creation(struct operation *op)
         MARK("manager: a failed creation leaves a tombstone");
 }
 
+/* The first step. The record lists the planned members, and becomes durable before any disk creates
+ * one. The next leader can therefore clean up after an interrupted creation. */
 static void write_record(struct creation *c)
 {
     struct manager *m = c->op.manager;
@@ -170,6 +184,7 @@ static void write_record(struct creation *c)
         operation_fail(&c->op, 400, "invalid", "%s", why.text);
         return;
     }
+
     struct managed_volume *v = managed_get(c->op.manager, c->op.allocation->first_group);
     json_auto_t *members = json_array();
     c->first = allocation_membership(c->op.allocation, 0);
@@ -185,9 +200,11 @@ static void write_record(struct creation *c)
         record.base = origin_key.text;
     if (!request_check_stored(c->op.rq, managed_update_record(v, &record)))
         return;
+
     group_learn(&v->first, &c->first);
-    operation_claim(&c->op, v);
+    operation_bind_volume(&c->op, v);
     c->op.on_end = end_creation;
+
     if (!schedule ||
         request_check_stored(c->op.rq,
                              catalog_update(m->term.catalog, SCHEDULE_KIND,
@@ -204,8 +221,19 @@ static void poll_and_begin(struct creation *c)
     operation_refresh(&c->op, COLLECT_ROWS, begin);
 }
 
-/* A repeated request finds the volume that the first one created. */
-static void meet_existing(struct creation *c, const struct managed_volume *v)
+/* Returns true if the existing volume has the base, the class, the mirror role and the CSI flag
+ * that the request asks for. */
+static bool is_same_kind(const struct label *existing, const struct label *wanted)
+{
+    return memcmp(&existing->base, &wanted->base, sizeof existing->base) == 0 &&
+           strcmp(existing->disk_class, wanted->disk_class) == 0 &&
+           existing->mirror_role == wanted->mirror_role &&
+           !((existing->flags ^ wanted->flags) & LABEL_CSI);
+}
+
+/* Answers a request whose name is in use. A repeated request finds the volume that the first one
+ * created, so it succeeds if that volume matches it. */
+static void answer_for_existing(struct creation *c, const struct managed_volume *v)
 {
     const struct membership *ms = &v->first.membership;
     if (v->orphan)
@@ -217,10 +245,7 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
     else if (ms->n_voters == 0)
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name exists, but no disk reports it; see `qbd status`");
-    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
-             strcmp(ms->label.disk_class, c->first.label.disk_class) != 0 ||
-             ms->label.mirror_role != c->first.label.mirror_role ||
-             ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
+    else if (!is_same_kind(&ms->label, &c->first.label))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
     else if (c->template && !catalog_get(v->manager->term.catalog, SCHEDULE_KIND,
@@ -254,16 +279,22 @@ static void begin(struct operation *op)
     const struct managed_volume *existing = managed_name_user(m, c->first.label.name);
     if (c->first.label.n_replicas == 0)
         c->first.label.n_replicas = moves_default_copies(m, c->first.label.disk_class);
+
+    /* A coded volume consists of whole stripes, so its size is rounded up. A secondary cannot do
+     * that, because it must have the size of its primary. */
     unsigned n_lacking = c->first.size_blocks % label_unit_blocks(&c->first.label);
     if (n_lacking > 0 && c->first.label.mirror_role != MIRROR_PRIMARY) {
         operation_fail(op, 400, "invalid", SECONDARY_SIZE_RULE);
         return;
     }
     c->first.size_blocks += n_lacking;
+
     if (existing) {
-        meet_existing(c, existing);
+        answer_for_existing(c, existing);
         return;
     }
+
+    /* The disks' reports may be old, so a failed or degraded plan is tried again after a poll. */
     int err = allocation_plan(op, &c->first);
     if ((err < 0 || op->allocation->is_degraded) && !c->has_polled)
         poll_and_begin(c);
@@ -300,18 +331,22 @@ static unsigned clone_depth(const struct managed_volume *origin)
     return origin && managed_has_label(origin) ? depth : 0;
 }
 
+/* Gives a clone the properties of its origin, except those that the request sets. */
 static void inherit(struct creation *c, const struct managed_volume *origin,
                     const struct snapshot_row *row)
 {
     const struct label *from = managed_label(origin);
     struct label *label = &c->first.label;
+
     label->flags = LABEL_CLONE | (label->flags & LABEL_CSI) | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     if (!json_object_get(c->op.rq->body, "clients"))
         TEXT_SET(label->clients, label_clients(from));
+
     property_inherit_all(from, label);
     TEXT_SET(label->disk_class, from->disk_class);
     volumes_set_properties(c->op.rq, label);
+
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
     if (label->n_replicas == 0 && label_is_coded(from))
@@ -332,9 +367,11 @@ static void choose_base(struct operation *op)
         operation_fail_change(op, &c->pin, err);
         return;
     }
+
     const struct snapshot_row *row = snapshots_find(op, origin, c->snapshot, false);
     if (!row)
         return;
+
     unsigned depth = clone_depth(origin);
     inherit(c, origin, row);
     if (row->state != SNAPSHOT_LIVE)
@@ -369,6 +406,7 @@ static void start_clone(struct creation *c, json_t *from)
                        "`from` must have the strings volume_id and snapshot");
         return;
     }
+
     c->origin = group_key_parse(id);
     const struct managed_volume *origin = managed_find(c->op.manager, c->origin);
     if (origin && origin->record.state == RECORD_LIVE)
@@ -384,11 +422,16 @@ void route_create_volume(struct api_request *rq)
     json_t *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
     json_int_t size_bytes = 0;
+
     if (!request_unpack_without_properties(
             rq, PROPERTY_AT_CREATION, from ? "{ss s?I so s?b}" : "{ss sI s?o s?b}", "name", &name,
-            "size_bytes", &size_bytes, "from", &from, "force", &(int){0}) ||
-        !volumes_check_name(rq, name, !from) || (has_size && !volumes_check_size(rq, size_bytes)) ||
-        !volumes_check_properties(rq))
+            "size_bytes", &size_bytes, "from", &from, "force", &(int){0}))
+        return;
+    if (!volumes_check_name(rq, name, !from))
+        return;
+    if (has_size && !volumes_check_size(rq, size_bytes))
+        return;
+    if (!volumes_check_properties(rq))
         return;
 
     /* These properties need more than volumes_set_properties() does. */
@@ -404,21 +447,27 @@ void route_create_volume(struct api_request *rq)
                                              .n_replicas = (uint8_t)replicas,
                                              .level = LEVEL_MIN}};
     TEXT_SET(c->first.label.name, name);
+
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
     c->first.label.flags |= rq->role == API_CSI ? LABEL_CSI : 0;
+
+    /* A mirror's run creates its secondaries through this handler. */
     if (rq->route->handle == route_run_step) {
         c->first.label.mirror_role = MIRROR_RECEIVING;
         c->first.label.level = MIRROR_LEVEL;
     }
+
     if (json_object_get(rq->body, "erasure"))
         use_code(&c->first.label);
     c->template = template;
     c->op.ignores_fill = json_flag(rq->body, "force") && draft_has_name(name);
     c->asked_sector_bytes = (uint32_t)sector_bytes;
+
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
     if (!volumes_take_clients(&c->op, clients, c->first.label.clients))
         return;
+
     volumes_set_properties(rq, &c->first.label);
     if (from)
         start_clone(c, from);

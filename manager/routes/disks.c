@@ -6,10 +6,10 @@
 
 static bool check_expected(struct api_request *rq, const struct inventory_node *disk)
 {
-    struct view v;
-    view_take(rq->manager, &v);
+    struct overview v;
+    overview_take(rq->manager, &v);
     json_t *present = health_disk(&v.in, disk);
-    view_free(&v);
+    overview_free(&v);
     return expect_verify(rq, present);
 }
 
@@ -27,20 +27,23 @@ void route_change_disk(struct api_request *rq)
 {
     const struct inventory_node *disk = request_disk(rq, rq->argument, false);
     const char *name;
-    struct view v;
+    struct overview v;
     if (!disk || !check_expected(rq, disk) || !request_unpack(rq, "{ss}", "class", &name))
         return;
+
     if (!*name || !class_is_valid(name)) {
         api_fail(rq, 400, "invalid", "cannot change disk %s: " CLASS_RULE, disk->node.name);
         return;
     }
+
     struct node_record record = node_record(rq->manager, &disk->node.identity);
     record.disk_class = name;
     if (!update_disk(rq, disk, &record))
         return;
-    view_take(rq->manager, &v);
+
+    overview_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_disk(&v.in, disk));
-    view_free(&v);
+    overview_free(&v);
 }
 
 struct emptying {
@@ -72,14 +75,17 @@ static void set_mark(struct operation *op, const struct inventory_node *disk, bo
     struct manager *m = op->manager;
     const char *mark = is_lost(op) ? "lost" : "draining";
     struct node_record record = node_record(m, &disk->node.identity);
+
     if (is_lost(op))
         record.is_lost = on;
     else
         record.is_draining = on;
-    if (!on) /* Otherwise the manager would go on emptying an unreliable disk. */
+    if (!on) /* Otherwise the manager would continue to empty the disk as unreliable. */
         record.n_incidents = 0;
+
     if (!update_disk(op->rq, disk, &record))
         return;
+
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
     api_reply_when_durable(op->rq, on ? 202 : 200, progress_describe(m, disk, is_lost(op)));
 }
@@ -91,7 +97,10 @@ static void mark(struct operation *op)
     int dry_run = 0;
     if (!disk || !check_expected(rq, disk) || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
         return;
+
     rq->without_event = dry_run;
+
+    /* A disk that works must be drained instead, which never reduces the number of copies. */
     if (is_lost(op) && is_sound(op->manager, disk))
         operation_fail(op, 409, "refused",
                        "it is running and has its data; use `qbd disk drain %s` to empty it",
@@ -146,12 +155,15 @@ void route_cancel_rebuild(struct api_request *rq)
     start(rq, true, unmark);
 }
 
+/* Refuses the removal of a disk whose former members may have the only readable copy of a block. It
+ * ends the request if it returns false. */
 static bool check_former_members(struct api_request *rq, const struct inventory_node *disk)
 {
     const struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(rq->manager, &i));)
         if (rule_needs_former_disk(g, disk))
             break;
+
     if (g)
         api_fail(rq, 409, "disk_in_use",
                  "disk %s may have blocks of volume %s that the other replicas cannot read; %s, or "
@@ -171,14 +183,16 @@ static bool has_voters(struct manager *m, const struct uuid *disk)
     return false;
 }
 
-/* The planner would wait for heal-after, because the disk might return. The learners leave through
- * their groups' logs, so a promotion that is still under way cannot follow the removal. */
+/* Removes the learners from the groups that list the disk. The planner would wait for the setting
+ * heal-after, because the disk might return. The learners leave through their groups' logs, so a
+ * promotion that is still under way cannot follow the removal. */
 static void give_up_moves(struct manager *m, const struct uuid *disk)
 {
     struct managed_group *g;
     for (uint32_t i = 0; (g = groups_next(m, &i));) {
         if (!group_lists_disk(g, disk) || !group_is_wanted(g) || group_is_busy(g))
             continue;
+
         struct membership wanted = g->membership;
         wanted.n_learners = 0;
         memset(wanted.learner, 0, sizeof wanted.learner);
@@ -196,6 +210,7 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
     bool works = is_sound(rq->manager, disk);
     if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
         return true;
+
     if (last)
         api_fail(rq, 409, "disk_in_use",
                  "disk %s may have the last copy of volume %s, which has no majority; start its "
@@ -207,6 +222,7 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
                  name, progress_name_contents(rq->manager, disk).text,
                  works ? "disk drain" : "rebuild", name);
     else if (n) {
+        /* The disk has failed, and has only learners. */
         give_up_moves(rq->manager, &disk->node.identity);
         operation_retry(op, again, "the moves to disk %s are still being given up", name);
     }
@@ -217,9 +233,13 @@ static void remove_disk(struct operation *op)
 {
     struct api_request *rq = op->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
-    if (!disk || !check_expected(rq, disk) || !disks_check_unused(op, disk, remove_disk) ||
-        !proposal_check(rq, (struct proposal){.removed_disk = disk}))
+    if (!disk || !check_expected(rq, disk))
         return;
+    if (!disks_check_unused(op, disk, remove_disk))
+        return;
+    if (!proposal_check(rq, (struct proposal){.removed_disk = disk}))
+        return;
+
     log_info("disk %s was removed from the cluster", disk->node.name);
     node_remove(op->manager, &disk->node.identity);
     api_reply_when_durable(rq, 200,

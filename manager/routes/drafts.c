@@ -41,6 +41,7 @@ void route_reserve_space(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
+
     struct statement *s =
         operation_start(rq, sizeof *s, "reserve space for volume %s", managed_name(v));
     if (!request_unpack(rq, "{sI s?I s?b}", "data_bytes", &s->data_bytes, "written_bytes",
@@ -52,6 +53,6 @@ void route_reserve_space(struct api_request *rq)
     }
 
     rq->without_event = true;
-    operation_claim(&s->op, v);
+    operation_bind_volume(&s->op, v);
     operation_refresh(&s->op, COLLECT_ROWS, admit);
 }

@@ -59,25 +59,29 @@ static void store_changes(struct api_request *rq)
     json_auto_t *changes = requested_changes(rq);
     if (!proposal_store(rq, HOST_KIND, rq->argument, changes))
         return;
-    struct view v;
-    view_take(rq->manager, &v);
+
+    struct overview v;
+    overview_take(rq->manager, &v);
     api_reply_when_durable(rq, 200, health_host(&v.in, rq->argument));
-    view_free(&v);
+    overview_free(&v);
 }
 
-/* A host that is already down needs no turn, because its mark only pauses the healing. */
+/* Sets the maintenance mark only if no other host has the turn to stop. A host that is already down
+ * needs no turn, because its mark only pauses the healing. */
 static void take_turn(struct operation *op)
 {
     struct api_request *rq = op->rq;
     const char *host = rq->argument;
-    struct view v;
-    view_take(op->manager, &v);
+
+    struct overview v;
+    overview_take(op->manager, &v);
     bool needs_turn = json_flag(rq->body, "maintenance") && !json_flag(rq->body, "force") &&
                       !host_record_get(op->manager->term.catalog, host).maintenance.is_set &&
                       !health_host_is_down(&v.in, host);
     json_auto_t *obstacle = needs_turn ? health_turn_obstacle(&v.in, host) : NULL;
     json_auto_t *verdict = health_ok_to_stop(&v.in, host);
-    view_free(&v);
+    overview_free(&v);
+
     if (!has_nodes(op->manager->book, host))
         fail_unknown(rq);
     else if (obstacle)
@@ -91,14 +95,17 @@ void route_change_host(struct api_request *rq)
 {
     const char *rack = "";
     int maintenance = 0, force, manages;
+
     if (!has_nodes(rq->manager->book, rq->argument)) {
         fail_unknown(rq);
         return;
     }
+
     if (!request_unpack(rq, "{s?b s?b s?s s?b}", "maintenance", &maintenance, "force", &force,
                         "rack", &rack, "manages_volumes", &manages) ||
         (*rack && !request_check_name(rq, "rack", rack)))
         return;
+
     if (json_object_get(rq->body, "manages_volumes") &&
         !rights_is_client_host(rq->manager->book, rq->argument))
         api_fail(rq, 409, "refused", "%s is a storage host, which always has an operator's rights",
@@ -126,6 +133,7 @@ static json_t *remove_nodes(struct manager *m, const char *host)
     struct node n;
     json_t *removal = revocation_new(host);
     json_object_set_new(removal, "has_authority_key", json_false());
+
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
         if (strcmp(n.host, host) == 0)
             node_revoke(m, &n, removal);
@@ -159,6 +167,7 @@ static bool waits_for_client_hosts(const struct operation *op, const char *host)
     struct node n;
     if (!removal_may_wait(op))
         return false;
+
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);) {
         struct host_record record = host_record_get(m->term.catalog, n.host);
         if (n.principal.role == PRINCIPAL_CLIENT && health_knows_managers(m->book, &record, "") &&
@@ -173,26 +182,34 @@ static void remove_host(struct operation *op)
     struct api_request *rq = op->rq;
     struct manager *m = op->manager;
     const char *host = rq->argument;
+
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
         if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(op, disk, remove_host))
             return;
     }
+
+    /* The removal may wait a short time for another manager to appear, or for the client hosts to
+     * learn of the remaining managers. */
     bool has_successor = has_manager_elsewhere(m, host);
     if (has_successor ? waits_for_client_hosts(op, host) : waits_for_manager(op, host)) {
         operation_sleep(op, m->timing.request_ns / 50, remove_host);
         return;
     }
+
+    /* The cluster must keep a manager. */
     if (!has_successor) {
         operation_fail(op, 409, "refused",
                        "no other host runs a manager; start one, or run `qbd host promote` on a "
                        "host that stays");
         return;
     }
+
     struct host_record record = host_record_get(m->term.catalog, host);
     record.is_removed = true;
     if (!request_check_stored(rq, host_record_save(m->term.catalog, host, &record)))
         return;
+
     log_info("host %s was removed from the cluster", host);
     json_t *removal = remove_nodes(m, host);
     managed_wake_all(m);
@@ -232,6 +249,7 @@ static void keep_printable(json_t *to, json_t *from, const char *key)
     for (char *c = text; *c; c++)
         if (*c < ' ' || *c > '~')
             *c = '?';
+
     if (text[0])
         json_object_set_new(to, key, json_string(text));
 }
@@ -244,6 +262,7 @@ static void keep_printable_object(json_t *to, json_t *from, const char *key)
     json_object_foreach(object, name, text)
         if (json_object_size(kept) < FINDING_PORTS_MAX)
             keep_printable(kept, object, name);
+
     if (json_object_size(kept) > 0)
         json_object_set(to, key, kept);
 }
@@ -262,18 +281,21 @@ static json_t *known_findings(json_t *findings)
     return kept;
 }
 
+/* Keeps a host's report in memory. Only the known fields are copied, because the host is not
+ * trusted. */
 static void keep_report(struct manager *m, const char *host, json_t *volumes, json_t *findings)
 {
-    json_t *kept = json_object(), *one;
+    json_t *kept = json_object(), *attachment;
     const char *id;
-    json_object_foreach(volumes, id, one)
+    json_object_foreach(volumes, id, attachment)
         json_object_set_new(kept, id,
-                            json_pack("{ss ss}", "token", json_text(one, "token"), "state",
-                                      known_state(json_text(one, "state"))));
+                            json_pack("{ss ss}", "token", json_text(attachment, "token"), "state",
+                                      known_state(json_text(attachment, "state"))));
     json_object_set_new(m->host_reports, host,
                         json_pack("{sI so so*}", "received_ns", (json_int_t)manager_now(m),
                                   "volumes", kept, "findings",
                                   findings ? known_findings(findings) : NULL));
+
     /* The next leader must know that this host's silence has a meaning. If the catalog is full, the
      * next report tries again. */
     struct host_record record = host_record_get(m->term.catalog, host);
@@ -283,7 +305,7 @@ static void keep_report(struct manager *m, const char *host, json_t *volumes, js
     }
 }
 
-/* The host checks the drives of these disks. */
+/* Returns the names of the host's disks that do not answer. The host then checks their drives. */
 static json_t *silent_disks(const struct inventory_nodes *disks, const char *host)
 {
     json_t *names = json_array();
@@ -320,6 +342,7 @@ void route_report_attachments(struct api_request *rq)
     if (!request_unpack(rq, "{so s?o s?s s?o}", "volumes", &volumes, "findings", &findings,
                         "version", &version, "managers", &managers))
         return;
+
     if (rq->role != API_OPERATOR && (!rq->host || strcmp(rq->host, host) != 0)) {
         api_fail(rq, 403, "forbidden", "a host may report only its own attachments");
     } else if (!json_is_object(volumes)) {

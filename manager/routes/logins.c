@@ -78,6 +78,7 @@ static bool request_hash(struct api_request *rq, const char *password, const cha
 {
     if (rq->password.hash[0])
         return true;
+
     rq->password.text = password;
     TEXT_SET(rq->password.setting, setting);
     api_reply(rq, API_STATUS_NEEDS_HASH, NULL);
@@ -92,7 +93,7 @@ static json_t *describe_managers(const struct manager *m)
     json_t *list = json_array(), *url;
     struct node n;
     for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
-        if ((url = view_page(m, &n.identity)))
+        if ((url = overview_page(m, &n.identity)))
             json_array_append_new(list, json_pack("{ss so}", "name", n.name, "url", url));
     return list;
 }
@@ -106,7 +107,8 @@ static json_t *describe_session(const struct api_request *rq, const char *name)
                      describe_managers(rq->manager));
 }
 
-/* Any user of a manager's host can send from millions of loopback addresses. */
+/* All loopback addresses share one reserve, because any user of a manager's host can send from
+ * millions of them. */
 static const char *reserve_key(const struct api_request *rq)
 {
     return strncmp(rq->address, "127.", strlen("127.")) == 0 ? "127." : rq->address;
@@ -120,12 +122,14 @@ static bool admit_attempt(struct api_request *rq)
     uint64_t wait_ns = max_u64(throttle_wait_ns(&l->by_address, rq->address, now_ns),
                                min_u64(throttle_wait_ns(&l->reserve, reserve_key(rq), now_ns),
                                        throttle_wait_ns(&l->shared, "", now_ns)));
+
     if (wait_ns > 0) {
         api_fail(rq, 429, "too_many_logins",
                  "too many logins have failed; wait %" PRIu64 " s and try again",
                  wait_ns / NS_PER_S + 1);
         return false;
     }
+
     throttle_take(&l->by_address, rq->address, now_ns);
     rq->password.from_reserve = throttle_take(&l->reserve, reserve_key(rq), now_ns);
     if (!rq->password.from_reserve)
@@ -139,6 +143,8 @@ static void refuse_login(struct api_request *rq, const struct user_record *user)
     struct manager *m = rq->manager;
     struct logins *l = m->logins;
     struct why text;
+
+    /* Failures beyond the limit are only counted, and the next event reports their number. */
     if (throttle_take(&l->failure_events, "", manager_now(m))) {
         why_set(&text, "a login as %s from %s has failed",
                 user->exists ? user->name : "an unknown user", rq->address);
@@ -152,6 +158,7 @@ static void refuse_login(struct api_request *rq, const struct user_record *user)
     } else {
         l->n_unrecorded_failures++;
     }
+
     api_fail(rq, 401, "login_failed", "the name or the password is wrong");
 }
 
@@ -159,15 +166,20 @@ static void accept_login(struct api_request *rq, const char *name)
 {
     struct manager *m = rq->manager;
     struct logins *l = m->logins;
+
+    /* Only failed attempts count against the limits. */
     throttle_refund(&l->by_address, rq->address);
     if (rq->password.from_reserve)
         throttle_refund(&l->reserve, reserve_key(rq));
     else
         throttle_refund(&l->shared, "");
+
+    /* A login replaces the caller's present session. */
     if (rq->session)
         sessions_end(&l->sessions, rq->session);
     rq->response.sets_session = true;
     rq->response.session = sessions_begin(&l->sessions, m->reactor, rq->catalog, name);
+
     TEXT_SET(rq->user_name, name);
     rq->without_event = !throttle_take(&l->success_events, name, manager_now(m));
     api_reply(rq, 200, describe_session(rq, name));
@@ -176,15 +188,20 @@ static void accept_login(struct api_request *rq, const char *name)
 void route_log_in(struct api_request *rq)
 {
     const char *name, *password;
+
+    /* The second pass has the hash, and must not count as another attempt. */
     if (!request_unpack(rq, "{ss ss}", "name", &name, "password", &password) ||
         (!rq->password.hash[0] && !admit_attempt(rq)))
         return;
+
     struct user_record user = user_record_get(rq->catalog, name);
     char expected[sizeof rq->password.hash];
     TEXT_SET(expected, user.hash);
+
     /* An unknown name costs a hash too, so that the time does not reveal which names exist. */
     if (strlen(password) <= PASSWORD_MAX_BYTES && !request_hash(rq, password, expected))
         return;
+
     if (expected[0] && CRYPTO_memcmp(expected, rq->password.hash, sizeof expected) == 0)
         accept_login(rq, name);
     else
@@ -298,6 +315,7 @@ void route_delete_user(struct api_request *rq)
 {
     if (!request_check_user(rq))
         return;
+
     json_t *removal = revocation_new(rq->argument);
     revocation_of_user(rq->manager, rq->argument, removal);
     catalog_delete(rq->catalog, USER_KIND, rq->argument);

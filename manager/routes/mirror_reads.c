@@ -45,24 +45,30 @@ static json_t *describe_volume(const struct operation *op, const struct mirror_r
     uint64_t recoveries = 0;
     for_each_group(g, v)
         recoveries += g->membership.label.recoveries;
+
     json_t *o = json_pack("{ss so}", "role", mirror_role_name(l->mirror_role), "snapshots",
                           describe_rows(v->snapshots, MIRROR_OWNER_ROUND));
     json_put_count(o, "size_blocks", v->first.membership.size_blocks);
     json_put_count(o, "sector_bytes", label_sector_bytes(l));
     json_put_count(o, "recoveries", recoveries);
     json_put_flag(o, "is_idle", mirror_is_idle(v, op->started_ns));
+
+    /* The remaining fields are only for a run at this site. */
     if (op->rq->site[0])
         return o;
+
     json_put_text(o, "id", group_key(v->id).text);
     json_object_set_new(o, "lost", json_deep_copy(mirror_lost_ranges(v)));
     json_put_count(o, "history_room",
                    schedule_room(v->manager->term.catalog, group_key(v->id).text, MIRROR_HISTORY));
     json_put_flag(o, "is_left_behind", mirror_has_left_behind(record, v));
+
     json_object_set_new(o, "token", json_sprintf("%" PRIx64, l->token));
     json_object_set_new(o, "partial", describe_rows(v->snapshots, MIRROR_OWNER_PARTIAL));
     json_object_set_new(o, "diverged", describe_rows(v->snapshots, MIRROR_OWNER_DIVERGED));
     if (json_flag(op->rq->body, "all_snapshots"))
         json_object_set_new(o, "all_snapshots", mirror_describe_snapshots(v));
+
     json_put_text(o, "rollback",
                   l->rewrite == LABEL_REWRITE_ROLLBACK ? "running"
                   : l->rollback_state == ROLLBACK_DONE ? "done"
@@ -72,7 +78,8 @@ static json_t *describe_volume(const struct operation *op, const struct mirror_r
     return o;
 }
 
-/* Returns false if the operation has ended, or continues later. */
+/* Returns true if the volume has a majority, and its newest snapshot is known and complete.
+ * Otherwise the operation has ended, or continues later with `again`. */
 static bool is_ready(struct operation *op, const struct mirror_record *record, const char *name,
                      operation_step_fn *again)
 {
@@ -80,6 +87,7 @@ static bool is_ready(struct operation *op, const struct mirror_record *record, c
     if (v)
         managed_find(op->manager, v->id); /* It takes the newest reports. */
     const struct snapshot_row *newest = v ? mirror_newest_row(v->snapshots) : NULL;
+
     if (!v)
         operation_fail(op, 503, "unavailable", "volume %s is deleted, or no disk reports it", name);
     else if (!rule_has_majority(&v->first, 0))
@@ -104,22 +112,29 @@ static void reply_listing(struct operation *op)
     struct join_token token = {0};
     char text[JOIN_TOKEN_TEXT_MAX];
     const char *name;
+
     json_object_foreach(record.volumes, name, id) {
+        /* A secondary that is not created yet has no id. */
         if (json_string_length(id) == 0)
             continue;
         if (mirror_deleted_volume(m, &record, name)) {
             json_array_append_new(deleted, json_string(name));
             continue;
         }
+
         if (!is_ready(op, &record, name, reply_listing))
             return;
         json_object_set_new(volumes, name,
                             describe_volume(op, &record, mirror_volume(m, &record, name)));
     }
+
     json_t *reply = json_pack("{so sO sI}", "volumes", volumes, "deleted", deleted, "now_ms",
                               (json_int_t)l->began_ms);
     volumes = NULL;
     json_put_flag(reply, "has_order", record.order != ORDER_NONE);
+
+    /* A local run gets the mirror's record. The other site gets the present addresses and keys of
+     * the managers. */
     if (!op->rq->site[0]) {
         json_object_set_new(reply, "mirror", json_deep_copy(stored));
         json_put_count(reply, "every_s", mirror_every_s(m, &record));
@@ -128,6 +143,7 @@ static void reply_listing(struct operation *op)
         join_token_format(&token, text);
         json_put_text(reply, "managers", text);
     }
+
     api_reply(op->rq, 200, reply);
 }
 
@@ -154,13 +170,14 @@ struct reading {
     } share[READS_PER_BATCH];
 };
 
-/* It runs in the thread of the connection. */
+/* Hashes or encodes the blocks that were read. It runs in the thread of the connection. */
 static void finish_reply(struct api_request *rq)
 {
     struct api_response *r = &rq->response;
     uint8_t *buffer = (uint8_t *)r->text;
     uint32_t n = (uint32_t)(r->binary_bytes / BLOCK_SIZE);
     *r = (struct api_response){.status = r->status};
+
     if (json_text_is(rq->body, "step", "hashes"))
         r->json = json_pack("{so}", "hashes", mirror_batch_hashes(buffer, n));
     else
@@ -178,24 +195,29 @@ static void read_blocks(struct reading *r, struct snapshot_read *read, uint32_t 
     snapshot_read_start(r->reader, read);
 }
 
+/* Assigns the next run of adjacent blocks of the batch to an idle read, and starts it. */
 static void start_read(struct reading *r, struct snapshot_read *read)
 {
     uint32_t i = r->n_started;
     if (i == r->batch.n)
         return;
+
     /* The next chunk may belong to another part. */
     uint32_t n = (uint32_t)min_u64(mirror_batch_run(&r->batch, i),
                                    CHUNK_BLOCKS - r->batch.block[i] % CHUNK_BLOCKS);
+
     r->n_started += n;
     r->share[read - r->read] = (struct read_share){i, i + n};
     read_blocks(r, read, n);
 }
 
+/* Copies the result of a read into the batch's buffer, and flags the blocks that are lost. */
 static void take_blocks(struct reading *r, const struct snapshot_read *read, struct read_share *s)
 {
     const struct contents *c = &read->contents;
     const struct uuid *cluster = book_cluster(r->op.manager->book);
     uint8_t *is_lost = mirror_batch_lost_flags(r->buffer, r->batch.n);
+
     for (size_t i = 0; i < c->nblocks; i++, s->next++) {
         uint8_t *to = r->buffer + (size_t)s->next * BLOCK_SIZE;
         if (c->buf && !read->is_damaged)
@@ -207,27 +229,36 @@ static void take_blocks(struct reading *r, const struct snapshot_read *read, str
 }
 
 /* Y16: only damage makes a block lost. Replicas that do not answer fail the request. After damage,
- * the read goes on block by block. */
+ * the read continues block by block. */
 static void on_read(struct snapshot_read *read, int error)
 {
     struct reading *r = read->user;
     struct api_request *rq = r->op.rq;
     struct read_share *s = &r->share[read - r->read];
+
     if (error && !read->is_damaged) {
         operation_fail(&r->op, 503, "unavailable", "%s at byte %" PRIu64 "; see `qbd status`",
                        error == ENOENT ? "the snapshot was deleted" : "no replica can read it",
                        read->contents.block * BLOCK_SIZE);
         return;
     }
+
+    /* A damaged read of several blocks delivers nothing, because it does not say which block is
+     * lost. */
     if (!error || read->contents.nblocks == 1)
         take_blocks(r, read, s);
+
     contents_free(&read->contents);
     if (s->next < s->end)
         read_blocks(r, read, 1);
     else
         start_read(r, read);
+
+    /* When the batch is complete, the buffer passes to the response, and finish_reply() frees it.
+     */
     if (r->n_done < r->batch.n)
         return;
+
     rq->response = (struct api_response){.text = (char *)r->buffer,
                                          .binary_bytes = (size_t)r->batch.n * BLOCK_SIZE,
                                          .finish = finish_reply};
@@ -242,6 +273,7 @@ static void end_reading(struct operation *op)
         snapshot_read_cancel(&r->read[i]);
         contents_free(&r->read[i].contents);
     }
+
     op->manager->mirrors->n_batches -= r->reader != NULL;
     snapshot_reader_close(r->reader);
     free(r->buffer);
@@ -267,6 +299,7 @@ static void begin_reading(struct operation *op)
     const struct snapshot_row *row = find_row(rq, v, "snapshot");
     const char *since = json_text_or(rq->body, "since", NULL);
     size_t n_digits = strlen(json_text(rq->body, "hashes"));
+
     if (!row || !snapshot_has_data(row) || (since && !find_row(rq, v, "since"))) {
         operation_fail(op, 404, "not_found", "the snapshot was deleted");
     } else if (json_text_is(rq->body, "step", "changes")) {
@@ -281,12 +314,14 @@ static void begin_reading(struct operation *op)
     } else {
         if (!m->mirrors->rpc)
             m->mirrors->rpc = rpc_new(m->reactor, m->book, &m->self, m->tls);
+
         m->mirrors->n_batches++;
         r->buffer = must_calloc(1, BATCH_BUFFER_BYTES);
         r->reader = snapshot_reader_open(
             &(struct snapshot_reader_options){m->reactor, m->mirrors->rpc, m->book,
                                               m->timing.command_ns},
             &(struct clone_base){v->id, row->ref, row->size_blocks}, &v->first.membership);
+
         why_set(&op->why, "its replicas have not answered in time");
         for (unsigned i = 0; i < READS_PER_BATCH; i++)
             start_read(r, &r->read[i]);

@@ -11,7 +11,7 @@
 #define LASTING_POLLS 20u
 #define NEED_MAX_BYTES (UINT64_C(1) << 60)
 
-/* Returns how many of the oldest snapshots of the history may go before their time. The other site
+/* Returns how many of the history's oldest snapshots may be deleted early. The other site
  * decides how large a round is, so an intruder there could otherwise wipe out the history within
  * minutes. Two for each interval are more than the history gains, so a waiting round catches up. */
 static uint64_t count_spare_history(const struct managed_volume *v, const struct schedule *history)
@@ -39,7 +39,7 @@ static bool find_schedule(const struct managed_volume *v, const struct snapshot_
 }
 
 /* All schedules of a secondary pause while no round arrives, so their snapshots do not expire by
- * themselves. *n_history counts the older snapshots of the history that may go. */
+ * themselves. *n_history counts the older snapshots of the history that may be deleted. */
 static bool may_be_given_up(const struct managed_volume *v, const struct snapshot_row *row,
                             uint64_t *n_history)
 {
@@ -132,6 +132,7 @@ static void judge_round(struct operation *op)
         return;
     }
 
+    /* History is deleted only for an exact need, and only after the shortage has lasted. */
     bool may_give_up = json_flag(rq->body, "is_exact") && shortage_has_lasted(m, s, lack);
     api_reply(rq, 200,
               json_pack("{ss sb}", "shortage", admission_explain(lack).text, "may_give_up_history",

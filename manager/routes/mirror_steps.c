@@ -49,11 +49,14 @@ static int add_snapshot(struct change *c, enum mirror_owner owner, const char *p
 {
     const struct step *s = c->user;
     const struct snapshot_row *row = row_of(c);
+
+    /* An earlier attempt may have taken the snapshot already. */
     if (row && row->owner == owner && row->state == SNAPSHOT_LIVE)
         return 0;
     if (row || uuid_is_zero(&s->id))
         return change_refuse(c, -EEXIST, "another snapshot has the id %s; delete it and its clones",
                              snapshot_id_text(&s->id).s);
+
     c->table_change = (struct table_change){.verb = TABLE_SNAPSHOT,
                                             .owner = owner,
                                             .id = s->id,
@@ -92,6 +95,7 @@ static int roll_back(struct change *c, struct membership *m)
 {
     if (!mirror_owns(row_of(c)))
         return change_refuse(c, -ENOENT, "the snapshot was deleted");
+
     m->label.mirror_role = MIRROR_RECEIVING;
     m->label.rewrite = LABEL_REWRITE_ROLLBACK;
     m->label.rollback_to = row_of(c)->ref.at.slot;
@@ -146,12 +150,14 @@ static int edit_with_token(struct change *c, struct membership *m)
     const struct step *s = c->user;
     if (m->label.token == s->token) /* An earlier attempt has taken effect. */
         return 0;
+
     if (!find_run(s->op.rq).exists)
         return change_refuse(c, -EINVAL, "another run has replaced this one");
     if (m->label.token != strtoull(json_text(s->op.rq->body, "token"), NULL, 16))
         return change_refuse(c, -EINVAL, "it has changed meanwhile; try again");
     if (m->label.mirror_role == MIRROR_PRIMARY && s->edit != demote_volume)
         return change_refuse(c, -EINVAL, "it is a primary");
+
     int err = s->edit(c, m);
     label_reset_attachments(&m->label, "", s->token);
     return err;
@@ -165,13 +171,18 @@ static int check_primary(struct change *c, const struct membership *m)
                : change_refuse(c, -EACCES, "it is not a primary");
 }
 
+/* Returns true if a command may still be cloning the snapshot, which postpones its deletion. The
+ * number of snapshots that are kept in this way has a limit. */
 static bool is_being_cloned(const struct change *c, const struct mirror_record *record)
 {
     struct manager *m = c->group->manager;
     const struct group_table *t = c->group->volume->snapshots;
     uint64_t used_ns = mirror_state(m->mirrors, record)->used_ns;
-    return used_ns && manager_now(m) - used_ns < USED_NS && mirror_owns(row_of(c)) &&
-           row_of(c) != mirror_newest_row(t) && count_snapshots(t) < USED_SNAPSHOTS_MAX;
+    bool was_used_recently = used_ns && manager_now(m) - used_ns < USED_NS;
+    if (!was_used_recently || !mirror_owns(row_of(c)))
+        return false;
+
+    return row_of(c) != mirror_newest_row(t) && count_snapshots(t) < USED_SNAPSHOTS_MAX;
 }
 
 static int delete_snapshot(struct change *c, struct membership *m)
@@ -179,16 +190,23 @@ static int delete_snapshot(struct change *c, struct membership *m)
     const struct step *s = c->user;
     const struct api_request *rq = s->op.rq;
     const struct snapshot_row *row = row_of(c);
+
     if (rq->site[0] && check_primary(c, m) < 0)
         return -EACCES;
     struct mirror_record record = find_run(rq);
     if (!rq->site[0] && !record.exists)
         return change_refuse(c, -EINVAL, "another run has replaced this one");
+
     if (row && row->owner != MIRROR_OWNER_ROUND && row->owner != MIRROR_OWNER_PARTIAL)
         return change_refuse(c, -EACCES, "the snapshot does not belong to the mirror");
-    if (row && row->state != SNAPSHOT_HIDDEN && (rq->site[0] || !is_being_cloned(c, &record)))
-        c->table_change = (struct table_change){
-            .verb = snapshot_has_data(row) ? TABLE_HIDE : TABLE_DELETE, .id = s->id};
+
+    if (!row || row->state == SNAPSHOT_HIDDEN)
+        return 0;
+    if (!rq->site[0] && is_being_cloned(c, &record))
+        return 0;
+
+    c->table_change = (struct table_change){
+        .verb = snapshot_has_data(row) ? TABLE_HIDE : TABLE_DELETE, .id = s->id};
     return 0;
 }
 
@@ -202,6 +220,8 @@ static void reply_changed(struct operation *op)
                         s->edit == delete_snapshot ? NULL : json_sprintf("%" PRIx64, s->token)));
 }
 
+/* Runs a step that changes one volume. The only such step that the other site may send is "delete".
+ */
 static void change_volume(struct api_request *rq, const struct mirror_record *record,
                           struct managed_volume *v)
 {
@@ -218,6 +238,7 @@ static void change_volume(struct api_request *rq, const struct mirror_record *re
                  {"take-diverged", "take a snapshot of", take_diverged},
                  {"commit", "end the round of", commit},
                  {"promote", "promote", promote_volume}};
+
     size_t i = 0;
     while (i < ARRAY_LEN(steps) && !step_is(rq, steps[i].name))
         i++;
@@ -225,21 +246,25 @@ static void change_volume(struct api_request *rq, const struct mirror_record *re
         api_fail(rq, 400, "invalid", "a run has no such step in version " QBD_VERSION);
         return;
     }
+
     assert(!rq->site[0] || steps[i].edit == delete_snapshot);
     if (steps[i].edit == resize &&
         !volumes_check_size(rq, json_number_or(rq->body, "size_bytes", 0)))
         return;
+
     struct step *s =
         operation_start(rq, sizeof *s, "%s volume %s", steps[i].action, managed_name(v));
     (void)!snapshot_id_parse(json_text(rq->body, "snapshot"), &s->id);
     s->edit = steps[i].edit;
     mirror_state(rq->manager->mirrors, record)->has_promoted |= s->edit == promote_volume;
     s->token = manager_draw_token(rq->manager);
+
     s->op.change.flags = s->edit != demote_volume || record->force ? COMMAND_FORCE : 0;
     s->op.change.only_checks = json_flag(rq->body, "dry_run");
     s->op.change.owned = mirror_owned_conditions(s->op.change.flags & COMMAND_FORCE);
     s->op.change.needs_snapshots = true;
-    operation_claim(&s->op, v);
+
+    operation_bind_volume(&s->op, v);
     operation_change(&s->op, s->edit == delete_snapshot ? delete_snapshot : edit_with_token,
                      reply_changed);
 }
@@ -257,9 +282,12 @@ static struct managed_volume *find_volume(struct api_request *rq,
 static void use_volume(struct api_request *rq, const struct mirror_record *record)
 {
     struct managed_volume *v = find_volume(rq, record, json_text(rq->body, "volume"));
-    if (v && (step_is(rq, "changes") || step_is(rq, "hashes") || step_is(rq, "blocks")))
+    if (!v)
+        return;
+
+    if (step_is(rq, "changes") || step_is(rq, "hashes") || step_is(rq, "blocks"))
         mirror_step_read(rq, v);
-    else if (v)
+    else
         change_volume(rq, record, v);
 }
 
@@ -277,6 +305,7 @@ static void note_round(struct mirror_state *s, const struct api_request *rq,
     uint64_t now_ms = io_wall_clock(rq->manager->reactor) / NS_PER_MS;
     if (!json_count(rq->body, "synced_ms"))
         return;
+
     s->active_ns = manager_now(rq->manager);
     record->synced_ms = min_u64(json_count(rq->body, "synced_ms"), now_ms);
     record->has_new_volumes = false;
@@ -285,17 +314,20 @@ static void note_round(struct mirror_state *s, const struct api_request *rq,
 
 /* ---- the steps of a local run ---- */
 
-/* Enters the secondaries that a run has created. A primary with the same name is not taken. */
+/* Adds the ids of the secondaries that a run has created to the mirror's record. A primary with the
+ * same name is not adopted. */
 static void adopt_secondaries(struct manager *m, const struct mirror_record *record)
 {
     json_auto_t *volumes = json_deep_copy(record->volumes);
     const char *name;
     json_t *id;
+
     json_object_foreach(volumes, name, id) {
         const struct managed_volume *v =
             json_string_length(id) ? NULL : managed_name_owner(m, name);
-        if (v && v->record.state == RECORD_LIVE &&
-            managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v).exists)
+        if (!v || v->record.state != RECORD_LIVE)
+            continue;
+        if (managed_label(v)->mirror_role == MIRROR_RECEIVING && !mirror_of(v).exists)
             json_string_set(id, group_key(v->id).text);
     }
 
@@ -310,24 +342,32 @@ static void update_site(struct api_request *rq, const char *name)
     struct site_record site = site_record_get(rq->catalog, name);
     struct join_token old, present;
     char text[JOIN_TOKEN_TEXT_MAX];
+
     if (join_token_parse(site.token, &old) ||
-        join_token_parse(json_text(rq->body, "managers"), &present) ||
-        !uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
+        join_token_parse(json_text(rq->body, "managers"), &present))
         return;
+    if (!uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
+        return;
+
+    /* The token in a listing has no secret, so the stored secret stays. */
     memcpy(present.secret, old.secret, sizeof old.secret);
     join_token_format(&present, text);
     site.token = text;
     (void)!site_record_save(rq->catalog, name, &site);
 }
 
+/* Stores a run's report in the mirror's record. The volumes in `current` are up to date, so their
+ * pause ends. The step "end" also ends the run. */
 static void take_report(struct api_request *rq, const struct mirror_record *record,
                         struct mirror_state *s)
 {
     struct manager *m = rq->manager;
     struct mirror_record changed = *record;
     json_t *memory = json_object_get(rq->body, "memory");
+
     update_site(rq, record->site);
     note_round(s, rq, &changed);
+
     for (size_t i = 0; i < json_array_size(json_object_get(rq->body, "current")); i++) {
         const char *name =
             json_string_value(json_array_get(json_object_get(rq->body, "current"), i));
@@ -337,6 +377,7 @@ static void take_report(struct api_request *rq, const struct mirror_record *reco
             mirror_set_awaits_offer(v, false);
         }
     }
+
     if (json_is_object(memory) && json_dumpb(memory, NULL, 0, JSON_COMPACT) <= MEMORY_MAX_BYTES)
         changed.memory = memory;
     if (*json_text(rq->body, "difference"))
@@ -344,8 +385,10 @@ static void take_report(struct api_request *rq, const struct mirror_record *reco
                    &(struct event){.severity = "warning",
                                    .code = "mirror_differs",
                                    .message = json_text(rq->body, "difference")});
+
     mirror_update(m, &changed);
 
+    /* mirror_update() has made `record` invalid, so it is read again. */
     struct mirror_record saved = find_run(rq);
     if (step_is(rq, "end"))
         mirror_end_run(m->mirrors, &saved, json_text(rq->body, "error"));
@@ -372,6 +415,7 @@ static void take_pause(struct api_request *rq, const struct mirror_record *recor
         bool may_return = deleted || mirror_awaits_offer(v) ||
                           json_has_text(json_object_get(rq->body, "deleted"), name);
         if (json_array_size(remaining) == 0) {
+            /* The next round would have no volume at all. */
             if (v && !mirror_pause_of(v))
                 mirror_set_pause(v, PAUSE_WITH_OTHERS);
         } else if (may_return) {
@@ -448,10 +492,12 @@ void route_run_step(struct api_request *rq)
 {
     struct mirror_record record = find_run(rq);
     rq->without_event = true;
+
     if (!record.exists) {
         api_fail(rq, 409, "refused", "an order, a new leader or a removal has ended this run");
         return;
     }
+
     struct mirror_state *s = mirror_state(rq->manager->mirrors, &record);
     uint64_t old_bytes = s->run_bytes;
     s->heard_ns = manager_now(rq->manager);
@@ -459,12 +505,14 @@ void route_run_step(struct api_request *rq)
         s->run_bytes = json_count(rq->body, "bytes");
         s->active_ns = s->heard_ns;
     }
+
     note_peer(s, rq, "peer_is_primary");
     if (step_is(rq, "list")) {
         adopt_secondaries(rq->manager, &record);
         record = find_run(rq);
         mirror_step_list(rq, &record);
     } else if (step_is(rq, "create")) {
+        /* Without these two members, the body is an ordinary request to create a volume. */
         json_object_del(rq->body, "step");
         json_object_del(rq->body, "run");
         route_create_volume(rq);
@@ -501,6 +549,7 @@ static void take_snapshots(struct api_request *rq, const struct mirror_record *r
     char title[NAME_MAX_BYTES];
     const char *name;
     json_t *id;
+
     json_object_foreach(record->volumes, name, id) {
         if (n == MIRROR_VOLUMES_MAX || !json_has_text(json_object_get(rq->body, "volumes"), name))
             continue;
@@ -508,6 +557,7 @@ static void take_snapshots(struct api_request *rq, const struct mirror_record *r
         if (!volumes[n++])
             return;
     }
+
     snprintf(title, sizeof title, "mirror-%012" PRIx64, manager_random(rq->manager) >> 16);
     snapshots_take_together(rq, volumes, n, title, MIRROR_OWNER_ROUND, check_site_snapshot);
 }
@@ -520,8 +570,11 @@ static void take_site_report(struct api_request *rq, const struct mirror_record 
     const char *name;
     json_t *id;
     struct mirror_volumes volumes = mirror_volumes(rq->manager, record);
+
+    /* A secondary records its own rounds, so it ignores the reports of the other site. */
     if (volumes.n == 0 || (volumes.roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(COMPLETE))))
         return;
+
     why_set(&error, "%s", json_text(rq->body, "error"));
     json_object_foreach(record->volumes, name, id)
         if (!json_has_text(json_object_get(rq->body, "volumes"), name) &&
@@ -565,6 +618,7 @@ static bool find_offer(const struct api_request *rq, struct mirror_record *ret)
     const char *name;
     json_t *id;
     size_t n_found = 0;
+
     for (struct catalog_cursor at = {0}; mirror_record_next(rq->catalog, &at, &record);) {
         size_t n = 0;
         json_object_foreach(strcmp(record.site, rq->site) == 0 ? record.volumes : NULL, name, id)
@@ -574,10 +628,12 @@ static bool find_offer(const struct api_request *rq, struct mirror_record *ret)
             n_found = n;
         }
     }
+
     return n_found > 0 && (n_found == json_array_size(names) || step_is(rq, "list"));
 }
 
-/* Returns false after it has ended the request. The many reads of a round have no limit. */
+/* Applies the rate limit to a step of the other site. The many reads of a round have no limit.
+ * Returns false after it has ended the request. */
 static bool admit_step(struct api_request *rq, enum site_step step,
                        const struct mirror_record *record, struct mirror_state *s)
 {
@@ -595,9 +651,11 @@ static void take_mirror_step(struct api_request *rq, enum site_step step,
                              const struct mirror_record *record)
 {
     struct mirror_state *s = mirror_state(rq->manager->mirrors, record);
+
     note_peer(s, rq, "is_primary");
     if (!s->called_ns)
         s->called_ns = manager_now(rq->manager);
+
     if (!admit_step(rq, step, record, s))
         return;
 
@@ -613,7 +671,8 @@ static void take_mirror_step(struct api_request *rq, enum site_step step,
         hand_over(rq, record);
         break;
     case SITE_SNAPSHOT:
-        s->active_ns = manager_now(rq->manager); /* Y5 would otherwise free them at once. */
+        /* Y5: the snapshots of an idle mirror are freed, which must not happen to the new ones. */
+        s->active_ns = manager_now(rq->manager);
         take_snapshots(rq, record);
         break;
     default:
@@ -627,15 +686,18 @@ void route_site_step(struct api_request *rq)
     enum site_step step;
     struct why why;
     rq->without_event = true;
+
     if (!rq->site[0]) {
         api_fail(rq, 403, "forbidden",
                  "this request needs a token from `qbd cluster token --role site`");
         return;
     }
+
     if (site_steps_accept_request(rq->body, &step, &why) < 0) {
         api_fail(rq, 400, "invalid", "%s", why.text);
         return;
     }
+
     if (step == SITE_HELLO) {
         api_reply(rq, 200, json_pack("{ss}", "name", rq->site));
         return;

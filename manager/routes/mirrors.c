@@ -31,10 +31,12 @@ static json_t *describe_site(const struct site_record *site)
     const char *fixed = site->addresses;
     json_int_t rate_bytes = (json_int_t)site->rate_bytes;
     json_t *addresses = json_array();
+
     (void)!join_token_parse(site->token, &t);
     (void)!join_token_set_addresses(&t, fixed);
     for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(addresses, json_lossy_string(t.manager[i]));
+
     return json_pack("{ss ss so so sb}", "name", site->name, "cluster",
                      uuid_format(&t.cluster, cluster), "addresses", addresses, "rate_bytes",
                      rate_bytes ? json_integer(rate_bytes) : json_null(), "has_fixed_addresses",
@@ -55,6 +57,7 @@ static json_t *request_addresses(struct api_request *rq)
         if (is_valid)
             end = stpcpy(stpcpy(end, i ? "," : ""), address);
     }
+
     if (is_valid && join_token_set_addresses(&(struct join_token){0}, list))
         return json_string(list);
     api_fail(rq, 400, "invalid", JOIN_ADDRESSES_RULE);
@@ -100,6 +103,7 @@ void route_add_site(struct api_request *rq)
                         &(json_t *){0}) ||
         !request_check_name(rq, "site", name) || !check_level(rq))
         return;
+
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
@@ -108,6 +112,9 @@ void route_add_site(struct api_request *rq)
     const char *stored = site.token;
     site.token = text;
     site.addresses = json_string_value(addresses);
+
+    /* A site's token must have the keys of that site's managers, and must not be a token for a
+     * storage host. */
     if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
                  "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
@@ -136,6 +143,7 @@ void route_change_site(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the rate of a site must be at least 64K, or 0 for no limit");
         return;
     }
+
     json_auto_t *addresses = request_addresses(rq);
     if (!addresses)
         return;
@@ -147,6 +155,8 @@ void route_change_site(struct api_request *rq)
         site.rate_bytes = (uint64_t)rate_bytes;
     if (!request_check_stored(rq, site_record_save(rq->catalog, rq->argument, &site)))
         return;
+
+    /* The runs got the old addresses when they started. */
     if (moves)
         restart_mirrors_of(rq, rq->argument);
     reply_site(rq, rq->argument);
@@ -158,6 +168,7 @@ void route_remove_site(struct api_request *rq)
     if (!request_site(rq, &site) ||
         !proposal_check(rq, (struct proposal){.kind = SITE_KIND, .key = rq->argument}))
         return;
+
     json_t *reply = describe_site(&site);
     catalog_delete(rq->catalog, SITE_KIND, rq->argument);
     restart_mirrors_of(rq, rq->argument);
@@ -185,22 +196,28 @@ static struct mirror_record find_by_name(const struct api_request *rq, const cha
     return record;
 }
 
+/* Adds one name of the request to s->listed, with the volume's id, or with "" if this site has no
+ * such volume. It also finds the mirror that has the name. Deleted volumes are left to
+ * keep_deleted(). */
 static int select_volume(struct api_request *rq, struct selection *s, const char *name,
                          struct why *why)
 {
     json_t *volumes = s->listed.volumes;
     if (!name || !parse_is_valid_name(name))
         return why_set(why, "the name of a volume is not valid; " NAME_RULE);
+
     const struct managed_volume *v = managed_name_user(rq->manager, name);
     struct mirror_record own = v ? mirror_of(v) : mirror_record_decode(NULL);
     bool is_deleted =
         v && own.exists &&
         (managed_is_hidden(v) || mirror_has_deleted_claim(&own, managed_label(v), v->id));
     struct mirror_record record = is_deleted ? own : find_by_name(rq, name);
+
     if (record.exists && s->record.exists && strcmp(record.key, s->record.key) != 0)
         return why_set(why, "the volumes belong to different mirrors; see `qbd mirror list`");
     if (json_object_get(volumes, name))
         return why_set(why, "the list has volume %s twice", name);
+
     const struct managed_volume *deleted = mirror_deleted_volume(rq->manager, &record, name);
     s->record = record.exists ? record : s->record;
     s->is_named |= v || !deleted;
@@ -212,6 +229,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                        "deleted volume; to free the name, run `qbd volume %s %s %s`",
                        name, managed_is_hidden(deleted) ? "delete" : "rename",
                        managed_name(deleted), managed_is_hidden(deleted) ? "--now" : "NAME");
+
     /* The name may belong to a volume that was lost, or to a secondary that is not created yet. */
     if (v ? strcmp(own.key, record.key) != 0 : *json_text(record.volumes, name) != '\0')
         return why_set(why,
@@ -220,6 +238,7 @@ static int select_volume(struct api_request *rq, struct selection *s, const char
                        name);
     if (v && !record.exists && *v->record.new_name)
         return why_set(why, "volume %s is being renamed; try again later", name);
+
     json_put_text(volumes, name, v ? group_key(v->id).text : "");
     if (v && !mirror_volume(rq->manager, &s->listed, name))
         return why_set(why, "volume %s is deleted, or no disk reports it; see `qbd status`", name);
@@ -235,6 +254,8 @@ static int keep_deleted(struct api_request *rq, struct selection *s, struct why 
     json_object_foreach(s->record.volumes, name, id)
         if (mirror_deleted_volume(rq->manager, &s->record, name))
             json_object_set_new(volumes, name, json_copy(id));
+
+    /* The list must fit into the mirror's record, even when all volumes have their ids. */
     json_object_foreach(volumes, name, id)
         bytes += strlen(name) + sizeof(struct group_key) + strlen("'':'',") - 1;
     if (json_object_size(volumes) > MIRROR_VOLUMES_MAX)
@@ -251,14 +272,17 @@ static int select_all(struct api_request *rq, struct selection *s, struct why *w
     *s = (struct selection){.record = mirror_record_decode(NULL),
                             .listed = mirror_record_decode(NULL)};
     s->listed.volumes = json_object();
+
     if (json_array_size(names) < 1 || json_array_size(names) > MIRROR_VOLUMES_MAX)
         return why_set(why, "a mirror has 1 to %u volumes", MIRROR_VOLUMES_MAX);
     for (size_t i = 0; i < json_array_size(names); i++)
         if (select_volume(rq, s, json_string_value(json_array_get(names, i)), why) < 0)
             return -1;
+
     if (!s->is_named)
         return why_set(why, "volume %s was deleted; see `qbd mirror list`",
                        json_string_value(json_array_get(names, 0)));
+
     s->volumes = mirror_volumes(rq->manager, &s->listed);
     s->changed = s->record;
     s->changed.volumes = s->listed.volumes;
@@ -272,10 +296,12 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
     json_t *id;
     if (!s->record.exists)
         return 0;
+
     json_object_foreach(s->listed.volumes, name, id)
         if (!json_object_get(s->record.volumes, name))
             return why_set(
                 why, "the mirror has no volume %s; leave it out, or run `qbd mirror add`", name);
+
     s->changed.volumes = s->record.volumes;
     s->volumes = mirror_volumes(rq->manager, &s->record);
     if (s->volumes.n == 0 && !s->volumes.missing)
@@ -285,8 +311,9 @@ static int select_mirror(struct api_request *rq, struct selection *s, struct why
     return 0;
 }
 
-/* The volumes that an addition has left out keep their data. The only ones of a new mirror are
- * behind no others. The other site may not offer the added ones yet. */
+/* Updates the volumes after a mirror's list has changed. The volumes that are no longer listed keep
+ * their data. An added secondary waits until the other site offers it. In a new mirror, a paused
+ * volume does not count as left behind by the others. */
 static void follow_list(struct manager *m, const json_t *old_volumes,
                         const struct mirror_record *record)
 {
@@ -372,12 +399,14 @@ static int check_offer(struct api_request *rq, const struct selection *s, const 
     if (s->volumes.missing)
         return why_set(why, "there is no volume %s; to fetch it from site %s, use --from",
                        s->volumes.missing, site);
+
     for (unsigned i = 0; i < s->volumes.n; i++) {
         unsigned role = managed_label(s->volumes.at[i])->mirror_role;
         if (role != MIRROR_PRIMARY && role != MIRROR_DEMOTED)
             return why_set(why, "volume %s is a secondary; use --from, or promote it first",
                            managed_name(s->volumes.at[i]));
     }
+
     if ((s->volumes.roles & ROLE_BIT(PRIMARY)) && s->volumes.roles != ROLE_BIT(PRIMARY))
         return why_set(why, "only some of the volumes are demoted; promote those first");
     return 0;
@@ -412,6 +441,7 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     if (!s->record.exists && json_object_size(catalog_all(rq->catalog, MIRROR_KIND)) >= MIRRORS_MAX)
         return why_set(why, "the cluster has %u mirrors; put several volumes into one",
                        MIRRORS_MAX);
+
     if ((offers ? check_offer : check_fetch)(rq, s, site, why) < 0)
         return -1;
 
@@ -423,6 +453,7 @@ static int decide_addition(struct api_request *rq, struct selection *s, struct w
     s->changed.disk_class = json_text_or(rq->body, "class", s->record.disk_class);
     if (json_object_get(rq->body, "every_seconds"))
         s->changed.every_s = json_count(rq->body, "every_seconds");
+
     json_object_foreach(s->listed.volumes, name, id)
         if (!json_object_get(s->record.volumes, name))
             s->changed.has_new_volumes = true;
@@ -439,6 +470,7 @@ void route_add_mirror(struct api_request *rq)
         !volumes_check_properties(rq) ||
         ((to || from) && !request_check_name(rq, "site", to ? to : from)) || !check_level(rq))
         return;
+
     if (!to == !from)
         api_fail(rq, 400, "invalid",
                  "name the other site either with `to` at the primary, or with `from` at the "
@@ -458,6 +490,7 @@ void route_remove_mirror(struct api_request *rq)
     }
     if (!proposal_check(rq, (struct proposal){.kind = MIRROR_KIND, .key = rq->argument}))
         return;
+
     json_t *reply = mirror_describe(rq->manager->mirrors, &record);
     mirror_restart(rq->manager->mirrors, &record);
     catalog_delete(rq->catalog, MIRROR_KIND, rq->argument);
@@ -471,21 +504,29 @@ static int set_order(struct api_request *rq, struct selection *s, enum mirror_or
 {
     bool force = json_flag(rq->body, "force"), repeats = s->record.order == order;
     struct uuid id;
-    /* A promotion does without the secondaries that are not created yet. */
-    if (s->volumes.missing && (s->volumes.n == 0 || !*s->record.site || order != ORDER_PROMOTE ||
-                               *json_text(s->record.volumes, s->volumes.missing)))
+
+    /* A promotion can proceed without the secondaries that are not created yet. */
+    const char *missing = s->volumes.missing;
+    bool promotes_others = order == ORDER_PROMOTE && s->volumes.n > 0 && *s->record.site;
+    if (missing && (!promotes_others || *json_text(s->record.volumes, missing)))
         return why_set(why,
                        "there is no volume %s; see `qbd mirror list`, and take a lost volume out "
                        "with `qbd mirror add`",
                        s->volumes.missing);
-    if (s->record.order != ORDER_NONE && !repeats && (!force || order != ORDER_PROMOTE))
+
+    /* Only a forced promotion may replace an unfinished order. */
+    bool has_opposite_order = s->record.order != ORDER_NONE && !repeats;
+    bool is_forced_promotion = force && order == ORDER_PROMOTE;
+    if (has_opposite_order && !is_forced_promotion)
         return why_set(why, "the opposite order is unfinished; see `qbd mirror list`");
+
     for (unsigned i = 0; i < s->volumes.n; i++) {
         const struct managed_volume *v = s->volumes.at[i];
         if (!rule_has_majority(&v->first, 0) || rule_find_stalled_further(v))
             return why_set(why, "volume %s has no majority of its replicas; see `qbd status`",
                            managed_name(v));
     }
+
     io_random(rq->manager->reactor, &id, sizeof id);
     s->order_id = snapshot_id_text(&id);
     s->changed.order = order;
@@ -503,6 +544,8 @@ static int decide_demotion(struct api_request *rq, struct selection *s, struct w
         return why_set(why, "these volumes have no mirror; run `qbd mirror add` first");
     if (check_action(s, json_flag(rq->body, "force"), ACTION_DEMOTE, why) < 0)
         return -1;
+
+    /* A new demotion can be called off until the hand-over (Y7). */
     if (s->volumes.roles == ROLE_BIT(PRIMARY))
         s->changed.may_call_off = true;
     return set_order(rq, s, ORDER_DEMOTE, why);
@@ -526,12 +569,15 @@ static int check_companions(const struct manager *m, const struct selection *s, 
     for (uint32_t cursor = 0; (other = managed_next(m, &cursor));) {
         bool is_listed = false, is_torn = false;
         if (managed_label(other)->mirror_role == MIRROR_PRIMARY ||
-            !label_is_visible(managed_label(other)) || !rule_has_majority(&other->first, 0) ||
-            mirror_of(other).exists)
+            !label_is_visible(managed_label(other)))
             continue;
+        if (!rule_has_majority(&other->first, 0) || mirror_of(other).exists)
+            continue;
+
         if (!managed_knows_snapshots(other) && manager_now(m) < m->term.started_ns + TABLES_NS)
             return why_set(why, "the leader is still reading the snapshots of volume %s; try again",
                            managed_name(other));
+
         for (unsigned i = 0; i < s->volumes.n; i++) {
             const struct managed_volume *v = s->volumes.at[i];
             is_listed |= v == other;
@@ -543,6 +589,7 @@ static int check_companions(const struct manager *m, const struct selection *s, 
                            "that all volumes show one instant",
                            managed_name(other));
     }
+
     return 0;
 }
 
@@ -568,10 +615,13 @@ static int decide_promotion(struct api_request *rq, struct selection *s, struct 
         return -1;
     if ((s->record.exists ? select_mirror(rq, s, why) : check_companions(rq->manager, s, why)) < 0)
         return -1;
+
     bool is_primary = s->volumes.roles == ROLE_BIT(PRIMARY);
     if (json_flag(rq->body, "force") || s->record.order == ORDER_PROMOTE ||
         (s->record.exists && is_primary))
         return set_order(rq, s, ORDER_PROMOTE, why);
+
+    /* A planned promotion must ask the other site for the hand-over. */
     if (!site_record_get(rq->catalog, s->record.site).exists)
         return why_set(why, "this cluster cannot ask the other site; run `qbd site add` and `qbd "
                             "mirror add`, or use --force");
@@ -588,18 +638,21 @@ static int end_promotion(struct api_request *rq, struct selection *s, struct why
         mirror_state(m->mirrors, &s->record)->has_promoted)
         return why_set(why, "the promotion has begun to change the roles; wait for it, and then "
                             "run `qbd mirror demote`");
+
     json_auto_t *shown = mirror_describe(m->mirrors, &s->record);
     why_set(&text, "the promotion of %s was canceled", json_text(shown, "name"));
     events_add(
         m->reactor, rq->catalog,
         &(struct event){.severity = "info", .code = "mirror_order_ended", .message = text.text});
+
     rq->without_event = true;
     s->changed.order = ORDER_NONE;
     s->changed.force = false;
     return 0;
 }
 
-/* It ends the promotion at this site, or else takes the demotion of this site back (Y7). */
+/* Ends the promotion at this site, or else takes the demotion of this site back. After the
+ * hand-over, Y7 allows that only if the other site is a secondary without an order. */
 static int decide_cancellation(struct api_request *rq, struct selection *s, struct why *why)
 {
     if (select_mirror(rq, s, why) < 0)
@@ -611,6 +664,7 @@ static int decide_cancellation(struct api_request *rq, struct selection *s, stru
     if (!*s->record.site || s->volumes.roles != ROLE_BIT(DEMOTED))
         return why_set(why, "this site is neither demoted nor being promoted, so there is nothing "
                             "to cancel; see `qbd mirror list`");
+
     s->changed.calls_off = true;
     return set_order(rq, s, ORDER_PROMOTE, why);
 }

@@ -30,6 +30,7 @@ static void await_reports(struct operation *op)
         operation_sleep(op, REPORTS_POLL_NS, await_reports);
         return;
     }
+
     json_object_set_new(op->result, "late_hosts", late_hosts(m, has_left));
     api_reply(op->rq, op->status, json_incref(op->result));
 }
@@ -39,6 +40,8 @@ static void on_announced(void *user, const struct rpc_result *result)
     struct announcement *a = user;
     if (--a->n_waiting > 0)
         return;
+
+    /* Only the reply to a removal waits for the hosts' reports. */
     if (strcmp(a->op.rq->method, "DELETE") == 0)
         await_reports(&a->op);
     else
@@ -50,10 +53,12 @@ static void send_to_all(struct announcement *a, const struct node *entry)
     struct manager *m = a->op.manager;
     const struct inventory *inv = m->inventory;
     const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
+
     struct book_request request = {.sender = *entry, .first = BOOK_NODES_MAX};
     for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
         for (uint32_t k = 0; k < roles[i]->n; k++) {
             const struct inventory_node *to = roles[i]->at[k];
+
             if (inventory_is_removed(to) || (to->polled && !to->up))
                 continue;
             a->n_waiting++;
@@ -68,7 +73,11 @@ static void announce(struct operation *op)
 {
     struct announcement *a = container_of(op, struct announcement, op);
     struct node n;
+
     collector_read_book(op->manager->collector);
+
+    /* The extra count keeps the reply from being sent before all calls have started. The last line
+     * gives it back. */
     a->n_waiting = 1;
     a->began_ns = manager_now(op->manager);
     for (uint32_t i = 0; book_get(op->manager->book, i, &n); i++)
@@ -82,6 +91,7 @@ void principals_announce_and_reply(struct api_request *rq, const char *name, uns
 {
     if (rq->op)
         operation_end(rq->op);
+
     struct announcement *a = operation_start(rq, sizeof *a, "%s %s", rq->method, rq->path);
     TEXT_SET(a->name, name);
     a->op.changed = true;
@@ -94,6 +104,7 @@ bool principals_record(struct api_request *rq, const struct node *entry,
                        const struct token_record *token)
 {
     struct manager *m = rq->manager;
+
     bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
     struct party caller = request_party(rq);
     json_auto_t *encoded = book_node_to_json(entry);
@@ -102,8 +113,10 @@ bool principals_record(struct api_request *rq, const struct node *entry,
     if (is_new)
         record.created_by =
             token ? token->created_by : (struct record_author){caller.text, caller.key};
+
     if (!request_check_stored(rq, node_update(m, &entry->identity, &record)))
         return false;
+
     book_merge(m->book, entry);
     nodes_register(m);
     return true;
@@ -138,6 +151,7 @@ void route_remove_client(struct api_request *rq)
             found = true;
         }
     }
+
     if (found)
         principals_announce_and_reply(rq, rq->argument, 200,
                                       json_pack("{ss}", "name", rq->argument));
@@ -148,16 +162,19 @@ void route_remove_client(struct api_request *rq)
                  rq->argument);
 }
 
+/* Adds a manager's address and its host's key to a token, unless it runs on the host `except`. */
 static void add_manager(const struct book *book, const struct node *manager, const char *except,
                         struct join_token *t)
 {
     struct node host;
     if (t->n_managers == JOIN_MANAGERS_MAX || (except && strcmp(manager->host, except) == 0))
         return;
+
     text_set(t->manager[t->n_managers++], manager->client_address, ADDRESS_MAX_BYTES);
     if (!principal_find_host(book, manager->host, &host))
         return;
-    /* The one host of a local cluster has a second key, for its replicas. */
+
+    /* The only host of a local cluster has a second key, for its replicas. */
     struct node other;
     for (uint32_t cursor = 0;
          host.principal.role != PRINCIPAL_MANAGER && principal_next(book, &cursor, &other);)
@@ -166,19 +183,23 @@ static void add_manager(const struct book *book, const struct node *manager, con
     memcpy(&t->key[t->n_keys++], host.principal.key, sizeof *t->key);
 }
 
-/* The host `name` may be reinstalled after a break-in. */
+/* The manager of the host `name` is used only if there is no other, because that host may be
+ * reinstalled after a break-in. */
 bool principals_fill_token(const struct manager *m, const char *name, struct join_token *t)
 {
     struct node n;
     if (!m->authority.key)
         return false;
+
     t->cluster = *book_cluster(m->book);
     t->authority = pki_digest(m->authority.certificate, strlen(m->authority.certificate));
+
     if (book_find(m->book, &m->self.identity, &n))
         add_manager(m->book, &n, name, t);
     for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
         if (!uuid_equal(&n.identity, &m->self.identity))
             add_manager(m->book, &n, name, t);
+
     if (t->n_managers == 0 && book_find(m->book, &m->self.identity, &n))
         add_manager(m->book, &n, NULL, t);
     return t->n_managers > 0;

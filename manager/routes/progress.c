@@ -17,7 +17,7 @@ struct contents {
 
 struct progress {
     const struct inventory_node *disk;
-    struct move_survey survey;
+    struct moves_state planner;
     json_t *volumes;
     struct contents contents;
     json_int_t n_left, n_blocked, left_bytes;
@@ -89,7 +89,7 @@ struct why progress_name_contents(struct manager *m, const struct inventory_node
 /* E15: a lost voter may leave before its successor is listed. */
 static bool awaits_successor(const struct progress *p, const struct managed_group *g)
 {
-    return p->is_emptied && p->survey.disks[p->disk->index].state == PLAN_DISK_LOST &&
+    return p->is_emptied && p->planner.disks[p->disk->index].state == PLAN_DISK_LOST &&
            rule_has_vacant_position(g);
 }
 
@@ -99,12 +99,13 @@ static bool is_on_disk(const struct progress *p, const struct managed_group *g)
     const struct inventory_node *disk = p->disk;
     if (group_lists_disk(g, &disk->node.identity) || awaits_successor(p, g))
         return true;
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (m->disk != disk)
             continue;
 
         bool works =
-            inventory_member_works(m) && p->survey.disks[disk->index].state == PLAN_DISK_UP;
+            inventory_member_works(m) && p->planner.disks[disk->index].state == PLAN_DISK_UP;
         bool awaits_drop = rule_member_obeys(m) && (rule_is_former_member(g, m) || works);
         if (awaits_drop || evidence_is_missing(g, m))
             return true;
@@ -117,8 +118,9 @@ static bool has_silent_learner(const struct managed_group *g)
     for (unsigned i = 0; i < g->membership.n_learners; i++) {
         const struct inventory_node *disk =
             inventory_find_node(g->manager->inventory, &g->membership.learner[i]);
-        if (disk && disk_judgment(g->manager, disk).state == DISK_DOWN && disk->polled &&
-            manager_now(g->manager) - disk->changed_ns >= SILENT_TARGET_NS)
+        if (!disk || disk_judgment(g->manager, disk).state != DISK_DOWN)
+            continue;
+        if (disk->polled && manager_now(g->manager) - disk->changed_ns >= SILENT_TARGET_NS)
             return true;
     }
     return false;
@@ -126,13 +128,16 @@ static bool has_silent_learner(const struct managed_group *g)
 
 static bool has_full_learner(const struct managed_group *g)
 {
-    for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if (membership_has_learner(&g->membership, &m->row.identity) && inventory_member_works(m) &&
-            !(m->row.flags & MEMBER_COMPLETE) && (m->shard->summary.flags & SHARD_FULL))
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        if (!membership_has_learner(&g->membership, &m->row.identity) || !inventory_member_works(m))
+            continue;
+        if (!(m->row.flags & MEMBER_COMPLETE) && (m->shard->summary.flags & SHARD_FULL))
             return true;
+    }
     return false;
 }
 
+/* Returns the reason why the group cannot leave the disk, or NULL if there is none. */
 static const char *find_obstacle(struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
@@ -141,9 +146,11 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
         return "a majority of its replicas does not answer";
     if (!group_is_wanted(g))
         return "a recovery has left a part with data outside the volume";
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
         if (m->disk == p->disk && evidence_obstacle(g, m))
             return "its former replica on this disk must be kept; `qbd status` says why";
+
     if (has_silent_learner(g))
         return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
                "rebuild` for it";
@@ -153,26 +160,32 @@ static const char *find_obstacle(struct progress *p, const struct managed_group 
         return "no disk can take it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
+
+    /* The move has not begun, so the planner is asked whether it could make it. */
     bool is_catalog = managed_label(g->volume)->flags & LABEL_CATALOG;
     if (!is_catalog && p->n_checked++ >= CHECKED_MOVES_MAX)
         return g->unplaced ? "no disk can take it" : NULL;
-    struct plan_group planned = *move_survey_find(&p->survey, g->id);
+
+    struct plan_group planned = *moves_find_group(&p->planner, g->id);
     enum plan_catalog_fate fate = is_catalog && p->is_emptied
-                                      ? plan_catalog_fate(&p->survey.input, &planned)
+                                      ? plan_catalog_fate(&p->planner.input, &planned)
                                       : PLAN_CATALOG_HAS_HOSTS;
     p->shrinks_catalog |= fate == PLAN_CATALOG_SHRINKS;
     if (fate == PLAN_CATALOG_SHRINKS || (is_catalog && planned.n_voters > 3))
-        return NULL; /* It shrinks if it must. */
+        return NULL; /* The catalog gives up this voter if no other disk can take it. */
     if (fate == PLAN_CATALOG_IS_NEEDED)
         return "it needs three hosts while a volume has more than one replica; add a disk or a "
                "host, or see docs/guide/maintenance.md#shrink-to-one-host";
+
     if (!planned.has_move || planned.move_from != p->disk->index)
         planned.move_to = PLAN_NONE;
     planned.has_move = true;
     planned.move_from = p->disk->index;
-    return plan_check_move(&p->survey.input, &planned);
+    return plan_check_move(&p->planner.input, &planned);
 }
 
+/* Adds one group to the progress of its volume. The bytes left are those of its voter on the disk,
+ * less those that the learner already has. */
 static void add_group(struct progress *p, struct volume_progress *sum,
                       const struct managed_group *g)
 {
@@ -181,11 +194,13 @@ static void add_group(struct progress *p, struct volume_progress *sum,
     const struct inventory_node *to = id ? inventory_find_node(g->manager->inventory, id) : NULL;
     const struct inventory_member *learner =
         reports && id ? inventory_find_member(reports, id) : NULL;
+
     uint64_t left = 0;
     for (unsigned i = 0; reports && i < g->membership.n_voters; i++)
         if (uuid_same_disk(&g->membership.voter[i], &p->disk->node.identity))
             left = member_is_witness(&g->membership.voter[i]) ? inventory_witness_bytes(reports)
                                                               : inventory_stored_bytes(reports);
+
     if (learner && learner->row.resync_left_bytes)
         left = min_u64(left, learner->row.resync_left_bytes);
     else if (learner)
@@ -205,10 +220,12 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
             add_group(p, &sum, g);
     if (sum.n_parts == 0)
         return;
+
     count_volume(&p->contents, v, label_is_coded(managed_label(v)) && !lists_disk(v, p->disk));
     p->n_left++;
     p->n_blocked += sum.obstacle != NULL;
     p->left_bytes += (json_int_t)sum.left_bytes;
+
     if (json_array_size(p->volumes) < LISTED_VOLUMES_MAX)
         json_array_append_new(p->volumes,
                               json_pack("{ss ss si sI ss? ss?}", "id", group_key(v->id).text,
@@ -217,7 +234,7 @@ static void add_volume(struct progress *p, const struct managed_volume *v)
                                         "blocked", sum.obstacle));
 }
 
-/* A dry run has not marked the disk, but the mark decides which space its replicas may claim. */
+/* A dry run has not marked the disk, but the mark decides which space its replicas may use. */
 static void assume_mark(struct plan_disk *disk, bool is_lost)
 {
     disk->draining |= !is_lost;
@@ -231,13 +248,15 @@ static json_t *describe(struct manager *m, const struct inventory_node *disk,
 {
     struct progress p = {.disk = disk, .volumes = json_array(), .is_emptied = !only};
     const struct managed_volume *v;
-    move_survey_take(m, &p.survey);
+
+    moves_collect_state(m, &p.planner);
     if (p.is_emptied)
-        assume_mark(&p.survey.disks[disk->index], is_lost);
+        assume_mark(&p.planner.disks[disk->index], is_lost);
     for (uint32_t i = 0; disk && (v = managed_next(m, &i));)
         if (!only || v == only)
             add_volume(&p, v);
-    move_survey_free(&p.survey);
+    moves_free_state(&p.planner);
+
     json_t *warnings =
         p.shrinks_catalog
             ? json_pack("[s]", "without this disk, fewer than three hosts remain, so the catalog "
@@ -264,16 +283,22 @@ bool progress_move_excludes(const struct managed_volume *v, const struct uuid *f
                            .class_id = plan_class_id(managed_label(v)->disk_class),
                            .ignores_data = true};
     uint32_t disks[MEMBERS_MAX];
-    struct move_survey s;
+    struct moves_state s;
+
     if (!source)
         return false;
-    move_survey_take(v->manager, &s);
+
+    moves_collect_state(v->manager, &s);
+
+    /* The volume is placed twice, with and without the source. */
     bool fits_with_source = plan_place(&s.input, &g, disks) == 0;
+
     /* A silent disk may never return. */
     for (uint32_t i = 0; i < s.input.n_disks; i++)
         s.disks[i].draining |= i == source->index || s.disks[i].state != PLAN_DISK_UP;
     bool excludes = fits_with_source && plan_place(&s.input, &g, disks) < 0;
-    move_survey_free(&s);
+
+    moves_free_state(&s);
     return excludes;
 }
 
@@ -287,16 +312,19 @@ static bool lacks_members(const struct managed_volume *v)
     return false;
 }
 
-static const char *check_part(const struct move_survey *s, const struct managed_group *g,
+static const char *check_part(const struct moves_state *s, const struct managed_group *g,
                               uint32_t from, uint32_t to)
 {
-    const struct plan_group *present = move_survey_find(s, g->id);
+    const struct plan_group *present = moves_find_group(s, g->id);
     if (!present || !rule_has_majority(g, 0) || !rule_has_majority(&g->volume->first, 0))
         return "a majority of its replicas does not answer";
+
     struct plan_group planned = *present;
     planned.has_move = true;
     planned.move_from = from;
     planned.move_to = to;
+
+    /* A move that is already under way needs no new check. */
     bool repeated = present->has_move && present->move_from == from && present->move_to == to;
     return repeated ? NULL : plan_check_move(&s->input, &planned);
 }
@@ -305,10 +333,11 @@ static const char *check_part(const struct move_survey *s, const struct managed_
 static const char *check_move(const struct managed_volume *v, const struct inventory_node *from,
                               const struct inventory_node *to)
 {
-    struct move_survey s;
+    struct moves_state s;
     const char *obstacle = NULL;
     bool has_part = false;
-    move_survey_take(v->manager, &s);
+
+    moves_collect_state(v->manager, &s);
     for_each_group(g, v) {
         if (obstacle || !group_is_wanted(g) || !group_votes_on(g, &from->node.identity))
             continue;
@@ -317,7 +346,8 @@ static const char *check_move(const struct managed_volume *v, const struct inven
     }
     if (!has_part) /* The lead group then explains the refusal. */
         obstacle = check_part(&s, &v->first, from->index, PLAN_NONE);
-    move_survey_free(&s);
+    moves_free_state(&s);
+
     if (!obstacle && lacks_members(v) &&
         progress_move_excludes(v, &from->node.identity, managed_label(v)->n_replicas))
         return "it is getting more replicas, and needs the source disk for them; add a disk";
@@ -332,6 +362,7 @@ static bool takes_local_copy(const struct managed_volume *v, const struct invent
     if (!user_wants_locality(v) || strcmp(from->node.host, user.s) != 0 ||
         (to && strcmp(to->node.host, user.s) == 0))
         return false;
+
     for_each_group(g, v)
         for (const struct inventory_member *m = group_members(g); m; m = m->next)
             if (m->disk == from && !member_is_witness(&m->row.identity))
@@ -345,16 +376,22 @@ static void start_move(struct operation *op)
     const char *from_name, *to_name = NULL;
     const struct inventory_node *from, *to = NULL;
     struct managed_volume *v = request_volume(rq);
-    if (!v || !request_unpack(rq, "{ss s?s}", "from", &from_name, "to", &to_name) ||
-        !(from = request_disk(rq, from_name, false)) ||
-        (to_name && !(to = request_disk(rq, to_name, false))))
+
+    if (!v || !request_unpack(rq, "{ss s?s}", "from", &from_name, "to", &to_name))
         return;
+    from = request_disk(rq, from_name, false);
+    if (!from)
+        return;
+    if (to_name && !(to = request_disk(rq, to_name, false)))
+        return;
+
     const char *obstacle = check_move(v, from, to);
     if (obstacle) {
         operation_fail(op, 409, "refused", "%s; see `qbd volume show %s`", obstacle,
                        managed_name(v));
         return;
     }
+
     if (v->n_operations > 0) { /* That command may raise the number of replicas. */
         operation_retry(op, start_move, "another command is changing it");
         return;
@@ -364,13 +401,16 @@ static void start_move(struct operation *op)
     record.move = (struct requested_move){.exists = true, .from = from->node.identity};
     if (to)
         record.move.to = to->node.identity;
+
     /* The planner would otherwise spread the volume over the same disks again. */
     record.disks_at_move = rq->manager->inventory->disks.n;
     bool ends_locality = takes_local_copy(v, from, to);
     if (ends_locality)
         record.locality = false;
+
     if (!request_check_stored(rq, managed_update_record(v, &record)))
         return;
+
     json_t *reply = describe(rq->manager, from, v, false), *warnings = json_array();
     if (ends_locality)
         json_array_append_new(

@@ -119,26 +119,29 @@ static void put_minimum(json_t *subject, const char *member, uint64_t value)
         json_put_count(subject, member, value);
 }
 
+/* Counts the failure domains of a group's disks, and checks whether the group keeps its quorum when
+ * it loses the domain with the most voters. */
 static void describe_spread(const struct outlook *o, const struct membership *m,
                             const struct inventory_node *const *disks, unsigned n, json_t *subject)
 {
-    unsigned n_domains = 0, most = 0;
+    unsigned n_domains = 0, most_in_domain = 0;
     for (unsigned i = 0; i < n; i++) {
         unsigned n_together = 1;
         for (unsigned k = 0; k < i; k++)
             n_together += share_domain(o, disks[i], disks[k]);
         n_domains += n_together == 1;
-        most = n_together > most ? n_together : most;
+        most_in_domain = n_together > most_in_domain ? n_together : most_in_domain;
     }
 
     put_minimum(subject, "domains", n_domains);
-    put_minimum(subject, "survives_domain", membership_has_quorum(m, n - most));
+    put_minimum(subject, "survives_domain", membership_has_quorum(m, n - most_in_domain));
 }
 
 static void describe_group(const struct outlook *o, const struct membership *m, json_t *subject)
 {
     const struct inventory_node *disks[MEMBERS_MAX];
     unsigned n = 0, n_copies = 0, n_up = 0;
+
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct inventory_node *disk =
             inventory_find_node(o->manager->inventory, &m->voter[i]);
@@ -163,6 +166,7 @@ static void describe_volume(struct outlook *o, const struct managed_volume *v)
 {
     json_t *subject = json_pack("{so si}", "volume", json_lossy_string(managed_name(v)), "replicas",
                                 label_of(o, v)->n_replicas);
+
     for_each_group(g, v)
         if (group_is_wanted(g))
             describe_group(o, &g->membership, subject);
@@ -172,18 +176,18 @@ static void describe_volume(struct outlook *o, const struct managed_volume *v)
 /* Returns the number of voters that the planner will leave to the catalog. */
 static unsigned foresee_catalog_voters(const struct outlook *o, const struct managed_group *catalog)
 {
-    struct move_survey s;
+    struct moves_state s;
     json_auto_t *hosts = json_object();
-    move_survey_take(o->manager, &s);
+    moves_collect_state(o->manager, &s);
     for (uint32_t i = 0; i < s.input.n_disks; i++) {
         s.disks[i].draining = !o->disks[i].stays;
         if (o->disks[i].stays)
             json_put_flag(hosts, o->manager->inventory->disks.at[i]->node.host, true);
     }
 
-    const struct plan_group *planned = move_survey_find(&s, catalog->id);
+    const struct plan_group *planned = moves_find_group(&s, catalog->id);
     bool shrinks_to_one = planned && plan_catalog_fate(&s.input, planned) == PLAN_CATALOG_SHRINKS;
-    move_survey_free(&s);
+    moves_free_state(&s);
 
     unsigned n_voters = catalog->membership.n_voters;
     if (shrinks_to_one)
@@ -250,6 +254,7 @@ static void describe_schedules(struct outlook *o, const char *template)
     json_object_foreach(all, key, record) {
         if (!schedule_read(record, &s))
             continue;
+
         json_auto_t *settings = settings_of(o, &s);
         o->has_follower |= strcmp(s.name, template) == 0 && find_template(o, &s).exists &&
                            find_live_subject(o, s.volume.text);
@@ -258,8 +263,8 @@ static void describe_schedules(struct outlook *o, const char *template)
     }
 }
 
-/* A template without volumes still protects those that do not exist yet. Its deletion takes nothing
- * from them, because they cannot be created then. */
+/* A template without volumes still protects the volumes that will be created from it. Deleting it
+ * reduces no protection, because such volumes cannot be created then. */
 static void describe_template(struct outlook *o, const char *name)
 {
     json_t *request = template_record_decode(find_record(o, TEMPLATE_KIND, name)).request;
@@ -275,6 +280,7 @@ static bool admits_site(const struct outlook *o, const json_t *tokens, const cha
     const char *id;
     json_t *json;
     int64_t now_s = (int64_t)record_now_s(o->manager->reactor);
+
     json_object_foreach((json_t *)tokens, id, json) {
         struct token_record token = token_record_decode(json);
         bool has_expired = token.expires_s && token.expires_s <= now_s;
@@ -299,6 +305,7 @@ static void describe_mirror(struct outlook *o, const struct mirror_record *mirro
     const char *offers_to = admits_site(o, tokens, site) ? site : "";
     const char *fetches_from = find_record(o, SITE_KIND, site) ? site : "";
     json_t *id, *volumes = mirror->volumes;
+
     json_object_foreach(volumes, name, id) {
         json_t *subject = json_is_string(id) ? find_live_subject(o, json_string_value(id)) : NULL;
         if (!subject)
@@ -358,6 +365,7 @@ static void describe_cluster(struct outlook *o)
 static void describe_all_copies(struct outlook *o)
 {
     const struct managed_volume *v;
+
     describe_catalog(o);
     describe_cluster(o);
     for (uint32_t i = 0; (v = managed_next(o->manager, &i));)

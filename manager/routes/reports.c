@@ -8,48 +8,49 @@
 #define EVENTS_PER_REPLY_MAX 1000u
 
 /* Returns the body, or NULL after it has ended the request. */
-typedef json_t *render_fn(struct api_request *rq, const struct view *v);
+typedef json_t *render_fn(struct api_request *rq, const struct overview *v);
 
-struct viewing {
+struct rendering {
     struct operation op;
     render_fn *render;
 };
 
 static void render(struct operation *op)
 {
-    struct view v;
-    view_take(op->manager, &v);
-    json_t *body = container_of(op, struct viewing, op)->render(op->rq, &v);
-    view_free(&v);
+    struct overview v;
+    overview_take(op->manager, &v);
+    json_t *body = container_of(op, struct rendering, op)->render(op->rq, &v);
+    overview_free(&v);
     if (body)
         api_reply(op->rq, 200, body);
 }
 
-static struct operation *start_viewing(struct api_request *rq, render_fn *fn)
+static struct operation *start_rendering(struct api_request *rq, render_fn *fn)
 {
-    struct viewing *v = operation_start(rq, sizeof *v, "read %s", rq->path);
+    struct rendering *v = operation_start(rq, sizeof *v, "read %s", rq->path);
     v->render = fn;
     return &v->op;
 }
 
-static json_t *render_status(struct api_request *rq, const struct view *v)
+static json_t *render_status(struct api_request *rq, const struct overview *v)
 {
-    json_t *status = view_status(rq->manager, v);
-    json_object_set_new(status, "page", view_page(rq->manager, &rq->manager->self.identity));
+    json_t *status = overview_status(rq->manager, v);
+    json_object_set_new(status, "page", overview_page(rq->manager, &rq->manager->self.identity));
     return status;
 }
 
 void route_get_status(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_status), COLLECT_HEALTH, render);
+    operation_refresh(start_rendering(rq, render_status), COLLECT_HEALTH, render);
 }
 
-static json_t *render_metrics(struct api_request *rq, const struct view *v)
+static json_t *render_metrics(struct api_request *rq, const struct overview *v)
 {
     const struct manager *m = rq->manager;
     struct health_input in = v->in;
     in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
     in.mirrors = m->term.leading ? mirrors_describe(m->mirrors) : NULL;
+
     rq->response.text = metrics_describe(&in);
     json_decref(in.mirrors);
     json_decref(in.schedules);
@@ -59,12 +60,12 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
 
 void route_get_metrics(struct api_request *rq)
 {
-    struct operation *op = start_viewing(rq, render_metrics);
+    struct operation *op = start_rendering(rq, render_metrics);
     op->without_leader = true;
     operation_refresh(op, COLLECT_METRICS, render);
 }
 
-static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
+static json_t *render_all_volumes(struct api_request *rq, const struct overview *v)
 {
     struct volume_selection s = {.search = json_text(rq->query, "search"),
                                  .health = json_text(rq->query, "health"),
@@ -75,6 +76,7 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
                                  .detailed = request_has_flag(rq, "detailed"),
                                  .sort = json_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};
+
     if (!health_can_sort(s.sort)) {
         api_fail(rq, 400, "invalid", "volumes cannot be sorted by %.64s; see /v1/openapi.json",
                  s.sort);
@@ -86,29 +88,32 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
                  "the parameter health must be healthy, degraded or unavailable");
         return NULL;
     }
+
     if (!request_number(rq, "base", 1, UINT64_MAX, &s.base) ||
         !request_number(rq, "offset", 0, UINT32_MAX, &s.offset) ||
         !request_number(rq, "limit", 0, UINT32_MAX, &s.limit))
         return NULL;
+
     rq->response.has_total = true;
     return health_volumes(&v->in, &s, &rq->response.total);
 }
 
-static json_t *render_volumes(struct api_request *rq, const struct view *view)
+static json_t *render_volumes(struct api_request *rq, const struct overview *overview)
 {
     if (!json_object_get(rq->query, "name"))
-        return render_all_volumes(rq, view);
+        return render_all_volumes(rq, overview);
+
     const char *name = json_text(rq->query, "name");
     const struct managed_volume *v = managed_name_owner(rq->manager, name);
     if (!v || v->record.state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
         return json_array();
-    return json_pack("[o]", view_volume(view, v));
+    return json_pack("[o]", overview_volume(overview, v));
 }
 
 void route_list_volumes(struct api_request *rq)
 {
     const struct managed_volume *v = managed_name_owner(rq->manager, json_text(rq->query, "name"));
-    struct operation *op = start_viewing(rq, render_volumes);
+    struct operation *op = start_rendering(rq, render_volumes);
     if (json_text_is(rq->query, "poll", "false"))
         render(op);
     else if (v)
@@ -117,30 +122,30 @@ void route_list_volumes(struct api_request *rq)
         operation_refresh(op, COLLECT_HEALTH, render);
 }
 
-static json_t *render_volume(struct api_request *rq, const struct view *view)
+static json_t *render_volume(struct api_request *rq, const struct overview *overview)
 {
     const struct managed_volume *v = request_volume(rq);
-    return v ? view_volume(view, v) : NULL;
+    return v ? overview_volume(overview, v) : NULL;
 }
 
 void route_get_volume(struct api_request *rq)
 {
     const struct managed_volume *v = request_volume(rq);
     if (v)
-        operation_refresh_group(start_viewing(rq, render_volume), v->id, render);
+        operation_refresh_group(start_rendering(rq, render_volume), v->id, render);
 }
 
-static json_t *render_disks(struct api_request *rq, const struct view *v)
+static json_t *render_disks(struct api_request *rq, const struct overview *v)
 {
     return health_disks(&v->in);
 }
 
 void route_list_disks(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_disks), COLLECT_HEALTH, render);
+    operation_refresh(start_rendering(rq, render_disks), COLLECT_HEALTH, render);
 }
 
-static json_t *render_disk(struct api_request *rq, const struct view *v)
+static json_t *render_disk(struct api_request *rq, const struct overview *v)
 {
     const struct inventory_node *disk = request_disk(rq, rq->argument, false);
     return disk ? health_disk(&v->in, disk) : NULL;
@@ -148,20 +153,20 @@ static json_t *render_disk(struct api_request *rq, const struct view *v)
 
 void route_get_disk(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_disk), COLLECT_HEALTH, render);
+    operation_refresh(start_rendering(rq, render_disk), COLLECT_HEALTH, render);
 }
 
-static json_t *render_hosts(struct api_request *rq, const struct view *v)
+static json_t *render_hosts(struct api_request *rq, const struct overview *v)
 {
     return health_hosts(&v->in);
 }
 
 void route_list_hosts(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_hosts), COLLECT_HEALTH, render);
+    operation_refresh(start_rendering(rq, render_hosts), COLLECT_HEALTH, render);
 }
 
-static json_t *render_host(struct api_request *rq, const struct view *v)
+static json_t *render_host(struct api_request *rq, const struct overview *v)
 {
     json_t *host = health_host(&v->in, rq->argument);
     if (!host)
@@ -171,35 +176,36 @@ static json_t *render_host(struct api_request *rq, const struct view *v)
 
 void route_get_host(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_host), COLLECT_HEALTH, render);
+    operation_refresh(start_rendering(rq, render_host), COLLECT_HEALTH, render);
 }
 
-static json_t *render_ok_to_stop(struct api_request *rq, const struct view *v)
+static json_t *render_ok_to_stop(struct api_request *rq, const struct overview *v)
 {
     json_t *host = render_host(rq, v);
     if (!host)
         return NULL;
+
     json_decref(host);
     return health_ok_to_stop(&v->in, rq->argument);
 }
 
 void route_ok_to_stop(struct api_request *rq)
 {
-    struct operation *op = start_viewing(rq, render_ok_to_stop);
+    struct operation *op = start_rendering(rq, render_ok_to_stop);
     if (json_text_is(rq->query, "poll", "false"))
         render(op);
     else
         operation_refresh(op, COLLECT_HEALTH, render);
 }
 
-static json_t *render_orphans(struct api_request *rq, const struct view *view)
+static json_t *render_orphans(struct api_request *rq, const struct overview *overview)
 {
-    return view_orphans(rq->manager);
+    return overview_orphans(rq->manager);
 }
 
 void route_list_orphans(struct api_request *rq)
 {
-    operation_refresh(start_viewing(rq, render_orphans), COLLECT_ROWS, render);
+    operation_refresh(start_rendering(rq, render_orphans), COLLECT_ROWS, render);
 }
 
 void route_list_events(struct api_request *rq)
@@ -208,6 +214,7 @@ void route_list_events(struct api_request *rq)
                                   .search = json_text(rq->query, "search"),
                                   .severity = json_text(rq->query, "severity"),
                                   .is_public = rq->role < API_OPERATOR};
+
     if (*filter.severity && strcmp(filter.severity, "info") != 0 &&
         strcmp(filter.severity, "warning") != 0 && strcmp(filter.severity, "error") != 0) {
         api_fail(rq, 400, "invalid", "the parameter severity must be info, warning or error");

@@ -11,7 +11,8 @@
 #include "manager/history/events.h"
 
 /* Stores the mark, unless `obstacle` is set. Takes the reference to `obstacle`. */
-static void mark(struct api_request *rq, const struct view *v, json_t *obstacle, bool restarting)
+static void mark(struct api_request *rq, const struct overview *v, json_t *obstacle,
+                 bool restarting)
 {
     const char *host = rq->argument;
     json_t *known = health_host(&v->in, host);
@@ -46,20 +47,24 @@ static json_t *other_maintenance(const struct api_request *rq)
     return NULL;
 }
 
+/* Gives the host the turn if it may stop. `force` overrides that check, but not the turn of another
+ * host. */
 static void begin(struct operation *op)
 {
     struct api_request *rq = op->rq;
-    struct view v;
-    view_take(op->manager, &v);
+    struct overview v;
+    overview_take(op->manager, &v);
+
     json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
     bool may_stop = json_flag(verdict, "ok") ||
                     (json_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
     json_t *obstacle = may_stop ? NULL : json_incref(json_object_get(verdict, "message"));
     if (may_stop && !json_flag(rq->body, "force"))
         obstacle = other_maintenance(rq);
+
     mark(rq, &v, obstacle, true);
     json_decref(verdict);
-    view_free(&v);
+    overview_free(&v);
 }
 
 void route_begin_restart(struct api_request *rq)
@@ -74,11 +79,11 @@ void route_begin_restart(struct api_request *rq)
 
 static void end(struct operation *op)
 {
-    struct view v;
-    view_take(op->manager, &v);
+    struct overview v;
+    overview_take(op->manager, &v);
     mark(op->rq, &v, health_host_lag(&v.in, op->rq->argument, json_text(op->rq->query, "down")),
          false);
-    view_free(&v);
+    overview_free(&v);
 }
 
 void route_end_restart(struct api_request *rq)

@@ -46,15 +46,18 @@ static void reply(struct operation *op, unsigned status)
     const struct label *label = managed_label(v);
     enum label_rewrite kind = container_of(op, struct rewrite, op)->kind;
     bool running = label->rewrite == kind;
+
     /* A rewrite that was canceled or has failed is neither running nor done. */
     bool done =
         kind == LABEL_REWRITE_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
     uint64_t total = running ? v->progress.total_bytes : 0;
     uint64_t left = total - min_u64(v->progress.done_bytes, total);
+
     const char *trial = kind != LABEL_REWRITE_ROLLBACK     ? NULL
                         : rollback_trial_is_running(label) ? "running"
                         : rollback_trial_has_passed(label) ? "passed"
                                                            : NULL;
+
     api_reply(op->rq, status,
               json_pack("{ss ss sb sb sI sI ss? so* ss*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
@@ -80,9 +83,10 @@ static struct rewrite *start(struct api_request *rq, enum label_rewrite kind, co
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return NULL;
+
     struct rewrite *r = operation_start(rq, sizeof *r, "%s volume %s", action, managed_name(v));
     r->kind = kind;
-    operation_claim(&r->op, v);
+    operation_bind_volume(&r->op, v);
     return r;
 }
 
@@ -96,6 +100,7 @@ static int check_room_for_list(struct change *c)
     struct job job = {JOB_ROLLBACK, .needs = needs};
     json_t *id;
     size_t i;
+
     json_array_foreach(r->volume_ids, i, id) {
         struct managed_volume *v =
             managed_peek(r->op.manager, group_key_parse(json_string_value(id)));
@@ -103,6 +108,7 @@ static int check_room_for_list(struct change *c)
         if (need_bytes > 0)
             needs[job.n_needs++] = (struct job_need){v, .peak_bytes = need_bytes};
     }
+
     if (r->force || job.n_needs == 0)
         return 0;
 
@@ -138,6 +144,7 @@ static uint64_t base_bytes(const struct managed_volume *v)
 {
     const struct clone_base *base = &managed_label(v)->base;
     uint64_t size_bytes = base->size_blocks * BLOCK_SIZE, sum = 0;
+
     for (unsigned depth = 0; base->group && depth < CLONE_DEPTH_MAX; depth++) {
         const struct inventory_group *reports =
             inventory_find_group(v->manager->inventory, base->group);
@@ -147,6 +154,7 @@ static uint64_t base_bytes(const struct managed_volume *v)
         sum += space.used_bytes + space.snapshot_bytes;
         base = &reports->membership.label.base;
     }
+
     return min_u64(sum, size_bytes);
 }
 
@@ -177,21 +185,28 @@ static int begin_flatten(struct change *c, struct membership *m)
     int err = permission_ask(c, &m->label, ACTION_FLATTEN);
     if (err < 0)
         return err;
+
     if (!(m->label.flags & LABEL_CLONE))
         return change_refuse(c, -EINVAL, "it is not a clone");
+
+    /* A repeated request finds the flatten finished or running. */
     if (!m->label.base.group || m->label.rewrite == LABEL_REWRITE_FLATTEN)
         return 0;
+
+    /* A snapshot that a mirror does not need becomes a bookmark first, in a change of its own. */
     const struct snapshot_row *spare = mirror_find_spare_snapshot(c->group->volume);
     if (spare) {
         c->table_change = (struct table_change){.verb = TABLE_BOOKMARK, .id = spare->ref.id};
         c->is_prelude = true;
         return 0;
     }
+
     if (table_count_snapshots(c->group->volume->snapshots) > 0)
         return change_refuse(c, -EINVAL,
                              "its own snapshots need its base; delete them first (see `qbd "
                              "snapshot list %s`)",
                              m->label.name);
+
     m->label.rewrite = LABEL_REWRITE_FLATTEN;
     return admit_flatten(c);
 }
@@ -201,6 +216,7 @@ void route_flatten(struct api_request *rq)
     struct rewrite *r = start(rq, LABEL_REWRITE_FLATTEN, "flatten");
     if (!r || !request_unpack(rq, "{s?b}", "force", &r->force))
         return;
+
     r->op.change.needs_snapshots = true;
     operation_change(&r->op, begin_flatten, reply_accepted);
 }
@@ -212,8 +228,10 @@ static int begin_rollback(struct change *c, struct membership *m)
     struct rewrite *r = c->user;
     struct label *label = &m->label;
     const struct snapshot_row *row;
+
     if (r->token && label->token == r->token) /* An earlier attempt has taken effect. */
         return 0;
+
     int err = permission_ask(c, label, ACTION_ROLL_BACK);
     if (err == 0)
         err = snapshots_find_for_edit(c, r->snapshot, &r->id, &row);
@@ -221,21 +239,28 @@ static int begin_rollback(struct change *c, struct membership *m)
         err = check_room_for_list(c);
     if (err < 0)
         return err;
+
     TEXT_SET(r->op.rq->second_argument, row->name); /* The event names the snapshot. */
     if (r->trial && label->rewrite == LABEL_REWRITE_ROLLBACK && !rollback_trial_is_running(label))
         return change_refuse(c, -EINVAL, "a trial cannot replace its rollback; wait for that");
+
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
-    if (label->rewrite == LABEL_REWRITE_ROLLBACK && label->rollback_to == row->ref.at.slot &&
-        rollback_trial_is_running(label) == (r->trial != 0) &&
-        c->group->volume->progress.error != EDQUOT)
+    bool is_repeated = label->rewrite == LABEL_REWRITE_ROLLBACK &&
+                       label->rollback_to == row->ref.at.slot &&
+                       rollback_trial_is_running(label) == (r->trial != 0);
+    if (is_repeated && c->group->volume->progress.error != EDQUOT)
         return 0;
+
     /* M16: a token is offered for one revision only, because it may have been replaced since. */
     if (!r->token || r->token_slot != m->slot)
         r->token = manager_draw_token(c->group->manager);
     r->token_slot = m->slot;
+
+    /* The new token fences all clients, because the volume's contents are about to change. */
     label->rewrite = LABEL_REWRITE_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label_reset_attachments(label, "", r->token);
+
     label->rollback_room_bytes = r->trial   ? ROLLBACK_TRIAL
                                  : r->force ? 0
                                             : admission_room_for_rollback(c->group->volume, false);
@@ -252,7 +277,8 @@ static void on_rollback_begun(struct operation *op)
     reply_accepted(op);
 }
 
-/* The free space must reflect the writes that led to the wish for a rollback. */
+/* It runs after a poll, because the free space must include the latest writes, which are often the
+ * reason for the rollback. */
 static void command_rollback(struct operation *op)
 {
     op->change.needs_snapshots = true;
@@ -268,14 +294,17 @@ void route_rollback(struct api_request *rq)
                         "dry_run", &dry_run, "trial", &r->trial, "volume_ids", &r->volume_ids) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
+
     struct managed_volume *listed[SNAPSHOT_VOLUMES_MAX];
     if (r->volume_ids && request_volumes(rq, r->volume_ids, listed) == 0)
         return;
+
     if ((dry_run || r->trial) && book_settings(rq->manager->book).level == LEVEL_MIN) {
         operation_fail(&r->op, 409, "refused",
                        "a dry run or a trial needs format level 2; run `qbd cluster upgrade`");
         return;
     }
+
     r->op.change.only_checks = dry_run;
     rq->without_event |= dry_run || r->trial;
     operation_refresh_members(&r->op, command_rollback);
@@ -315,12 +344,14 @@ static void on_asked(struct change *c, int err)
     reply_state(c->user);
 }
 
-/* M4: watching is no reason to take a volume from its holder, so this is a single attempt. */
+/* M4: reading the progress is no reason to take a volume from its holder, so this is a single
+ * attempt. */
 static void get_progress(struct api_request *rq, enum label_rewrite kind)
 {
     struct rewrite *r = start(rq, kind, "read the progress of");
     if (!r)
         return;
+
     struct operation *op = &r->op;
     if (!managed_has_label(op->volume)) {
         operation_fail(op, 503, "unavailable", "no disk reports it; see `qbd status`");

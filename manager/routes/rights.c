@@ -23,20 +23,23 @@ bool rights_name_is_promised(const struct manager *m, const char *name, bool if_
 {
     bool found = client_list_has(settings_default_clients(m), name);
     const struct managed_volume *v;
-    for (uint32_t i = 0; !found && (v = managed_next(m, &i));)
-        found =
-            managed_is_missing(v)
-                ? if_unknown
-                : managed_is_wanted(v) && (client_list_has(label_clients(managed_label(v)), name) ||
-                                           label_find_attachment(managed_label(v), name, NULL));
+    for (uint32_t i = 0; !found && (v = managed_next(m, &i));) {
+        if (managed_is_missing(v))
+            found = if_unknown;
+        else if (managed_is_wanted(v))
+            found = client_list_has(label_clients(managed_label(v)), name) ||
+                    label_find_attachment(managed_label(v), name, NULL);
+    }
     return found;
 }
 
 bool rights_may_admit(const struct api_request *rq, const char *element)
 {
     bool is_csi = rq->role == API_CSI;
-    return !(rq->is_elevated || is_csi) ||
-           principal_find_host(rq->manager->book, element, &(struct node){0}) ||
+    if (!rq->is_elevated && !is_csi)
+        return true;
+
+    return principal_find_host(rq->manager->book, element, &(struct node){0}) ||
            strcmp(element, CLIENT_STORAGE_LISTED) == 0 ||
            (is_csi && client_element_kind(element) == ELEMENT_CSI);
 }
@@ -66,9 +69,12 @@ bool rights_check_rate(struct api_request *rq, const char *host)
 {
     struct manager *m = rq->manager;
     uint64_t now_ns = manager_now(m);
+
+    /* This is a token bucket. full_ns is the time at which the host has its whole burst again. */
     uint64_t full_ns = max_u64(json_count(m->client_changes, host), now_ns);
     if (full_ns >= now_ns + CLIENT_CHANGES_BURST * CLIENT_CHANGE_INTERVAL_NS)
         return refuse_excess(rq, host);
+
     json_put_count(m->client_changes, host, full_ns + CLIENT_CHANGE_INTERVAL_NS);
     return true;
 }
@@ -94,6 +100,7 @@ static bool check_client(struct api_request *rq, const struct managed_volume *v)
                  managed_name(v), rq->host, managed_name(v), rq->host);
         return false;
     }
+
     if (v && count_operations(v, rq->host) >= CLIENT_OPERATIONS_PER_VOLUME_MAX)
         return refuse_excess(rq, rq->host);
     return rights_check_rate(rq, rq->host);
@@ -104,6 +111,7 @@ static bool check_volume_count(struct api_request *rq, const char *party)
 {
     if (rq->route->handle != route_create_volume)
         return true;
+
     size_t n_volumes = json_object_size(catalog_all(rq->catalog, VOLUME_KIND));
     size_t n_schedules = json_object_size(catalog_all(rq->catalog, SCHEDULE_KIND));
     if (n_volumes >= DELEGATED_VOLUMES_MAX)
@@ -140,6 +148,8 @@ bool rights_may_elevate(const struct api_request *rq, const struct api_route *ro
     return health_key_manages_volumes(&host, &n);
 }
 
+/* Gives a client host that manages volumes the role of an operator for this request. It ends the
+ * request if it returns false. */
 static bool elevate(struct api_request *rq, const struct managed_volume *v)
 {
     if (v && !managed_has_label(v))
@@ -174,8 +184,11 @@ static bool sets_operators_property(const struct api_request *rq)
 static bool csi_exceeds_role(const struct api_request *rq)
 {
     bool fences = rq->route->handle == route_attach || rq->route->handle == route_detach;
-    return (!fences && (request_has_flag(rq, "force") || json_flag(rq->body, "force"))) ||
-           sets_operators_property(rq) || json_flag(rq->body, "shrink") ||
+    bool forces = request_has_flag(rq, "force") || json_flag(rq->body, "force");
+    if (forces && !fences)
+        return true;
+
+    return sets_operators_property(rq) || json_flag(rq->body, "shrink") ||
            draft_reserves_name(json_text(rq->body, "name"));
 }
 
@@ -212,6 +225,7 @@ static const struct managed_volume *find_subject(const struct api_request *rq, s
     if (!id)
         id = rq->argument[0] ? rq->argument
                              : json_text(json_object_get(rq->body, "from"), "volume_id");
+
     const struct managed_volume *v =
         rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
     return v && v->record.state == RECORD_LIVE ? v : NULL;
@@ -235,18 +249,31 @@ bool rights_check(struct api_request *rq)
                  "disks");
         return false;
     }
+
+    /* The remaining limits apply only to the changes that client hosts and the CSI driver ask for.
+     */
     if (rq->role == API_OPERATOR || rq->route->role < API_CLIENT || strcmp(rq->method, "GET") == 0)
         return true;
+
     /* The handler refuses a longer list. */
     size_t n = max_u64(1, min_u64(json_array_size(listed_subjects(rq)), SNAPSHOT_VOLUMES_MAX));
     bool elevates = rights_may_elevate(rq, rq->route), is_allowed = true;
+
+    /* For a volume of the CSI driver, a route that every client host may use is checked without the
+     * elevation. */
     for (size_t i = 0; i < n && rq->route->role == API_CLIENT; i++) {
         const struct managed_volume *v = find_subject(rq, i);
         elevates &= !v || !(managed_label(v)->flags & LABEL_CSI);
     }
-    for (size_t i = 0; is_allowed && i < n; i++)
-        is_allowed = (elevates              ? elevate
-                      : rq->role == API_CSI ? check_csi
-                                            : check_client)(rq, find_subject(rq, i));
+
+    for (size_t i = 0; is_allowed && i < n; i++) {
+        const struct managed_volume *v = find_subject(rq, i);
+        if (elevates)
+            is_allowed = elevate(rq, v);
+        else if (rq->role == API_CSI)
+            is_allowed = check_csi(rq, v);
+        else
+            is_allowed = check_client(rq, v);
+    }
     return is_allowed;
 }

@@ -15,9 +15,8 @@ static bool has_word(const char *words, const char *word)
     return false;
 }
 
-/* Refuses the parameters that a route does not know. A later version may add a condition or a
- * filter, and a manager that ignored it would delete or list more than the caller has asked for. */
-/* A client that is newer than this manager may then repeat the request without the parameter. */
+/* A client that is newer than this manager may then repeat the request without the parameter that
+ * the reply names. */
 static void refuse_parameter(struct api_request *rq, const char *key)
 {
     struct why why;
@@ -28,6 +27,8 @@ static void refuse_parameter(struct api_request *rq, const char *key)
                         json_lossy_string(why.text), "unknown_parameter", json_lossy_string(key)));
 }
 
+/* Refuses the parameters that a route does not know. A later version may add a condition or a
+ * filter, and a manager that ignored it would delete or list more than the caller has asked for. */
 static bool check_parameters(struct api_request *rq)
 {
     const char *key;
@@ -37,6 +38,7 @@ static bool check_parameters(struct api_request *rq)
         api_fail(rq, 400, "invalid", "the parameter expect must be a JSON object");
         return false;
     }
+
     json_object_foreach(rq->query, key, value) {
         if (has_word(rq->route->parameters, key) || has_word(RESTORE_PARAMETERS, key))
             continue;
@@ -48,33 +50,41 @@ static bool check_parameters(struct api_request *rq)
             continue;
         return false;
     }
+
     return true;
 }
 
-/* Sets the request's arguments. */
+/* Compares the request's path with a pattern in which "{}" stands for one segment. It copies those
+ * segments into the request's two arguments. */
 static bool path_matches(const char *pattern, struct api_request *rq)
 {
     const char *path = rq->path;
     char *argument = rq->argument;
     rq->argument[0] = rq->second_argument[0] = '\0';
+
     for (size_t prefix; pattern[prefix = strcspn(pattern, "{")]; argument = rq->second_argument) {
         if (strncmp(pattern, path, prefix) != 0)
             return false;
+
         size_t len = strcspn(path + prefix, "/");
         if (len == 0 || len >= NAME_MAX_BYTES)
             return false;
+
         memcpy(argument, path + prefix, len);
         argument[len] = '\0';
         pattern += prefix + strlen("{}");
         path += prefix + len;
     }
+
     return strcmp(pattern, path) == 0;
 }
 
+/* Refuses a request that needs the leader, and names the leader if this manager knows it. */
 static void refer_to_leader(struct manager *m, struct api_request *rq)
 {
     const char *name = leader_name(m);
     uint64_t since_s = outage_since_s(m->outages);
+
     /* No manager can check a login now, so the message names no volume and no host. */
     if (since_s) {
         api_reply(rq, 503,
@@ -117,7 +127,8 @@ static void refuse_role(struct api_request *rq, const struct api_route *route)
             rq->method, rq->path);
 }
 
-/* M1: a leader that is about to give way takes working disks for dead, or has a wrong clock. */
+/* M1: a leader that is about to give way to a better manager accepts no changes. It may take
+ * working disks for dead, or have a wrong clock. */
 static bool leaves_to_next_leader(const struct api_request *rq, const struct api_route *route)
 {
     return !route->without_leader && strcmp(rq->method, "GET") != 0 &&
@@ -148,11 +159,13 @@ static void refuse_without_hosts(struct manager *m, struct api_request *rq)
 static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
 {
     rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
+
     /* Only the leader can tell the role of a session, and the rights of a client host. */
-    bool role_is_known =
-        rq->catalog || !(rq->session || (rq->role == API_CLIENT && route->manages_volumes));
+    bool role_needs_catalog = rq->session || (rq->role == API_CLIENT && route->manages_volumes);
+    bool role_is_known = rq->catalog || !role_needs_catalog;
     if (rq->session && rq->catalog)
         logins_identify(rq);
+
     if (rq->host && book_host_is_removed(m->book, rq->host)) {
         api_fail(rq, 403, "host_removed", "the host %s was removed from the cluster", rq->host);
     } else if (role_is_known && rq->role < route->role && !rights_may_elevate(rq, route)) {
@@ -185,13 +198,16 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
 void router_submit(struct manager *m, struct api_request *rq)
 {
     bool path_exists = false;
+
+    /* A request may be submitted again, so the results of an earlier pass are cleared. */
     rq->manager = m;
-    rq->role = rq->is_elevated ? API_CLIENT : rq->role; /* It may be submitted again. */
+    rq->role = rq->is_elevated ? API_CLIENT : rq->role;
     rq->is_elevated = false;
     rq->op = NULL;
     rq->route = NULL;
     rq->user_name[0] = '\0';
     rq->response = (struct api_response){0};
+
     for (const struct api_route *r = m->routes; r->path; r++) {
         if (!path_matches(r->path, rq))
             continue;
@@ -201,11 +217,13 @@ void router_submit(struct manager *m, struct api_request *rq)
             return;
         }
     }
+
     /* During an upgrade, the leader may have routes that this manager lacks. */
     if (!manager_leads(m) && strncmp(rq->path, "/v1/", strlen("/v1/")) == 0) {
         refer_to_leader(m, rq);
         return;
     }
+
     api_fail(rq, path_exists ? 405 : 404, path_exists ? "method_not_allowed" : "not_found",
              "the API has no route %.16s %.200s; see /v1/openapi.json", rq->method, rq->path);
 }

@@ -149,7 +149,7 @@ bool progress_move_excludes(const struct managed_volume *v, const struct uuid *f
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher);
 
-/* Ends the turn of a restarting host when its life is over. Only the leader calls it. */
+/* Ends the turn of a host to restart when that turn has expired. Only the leader calls it. */
 void restart_tick(struct manager *m);
 
 #endif

@@ -29,8 +29,9 @@ static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group_key_parse(key));
-    if (!v || v->record.state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN ||
-        claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v) || is_unfinished(v))
+    if (!v || v->record.state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN)
+        return NULL;
+    if (claim_is_deleted(managed_label(v), v->id) || mirror_pause_of(v) || is_unfinished(v))
         return NULL;
     return managed_name(v);
 }
@@ -40,6 +41,7 @@ static const char *host_paused_name(void *user, const char *key)
     const struct managed_volume *v = managed_peek(user, group_key_parse(key));
     if (!v || v->record.state == RECORD_DELETED)
         return NULL;
+
     const struct label *label = managed_label(v);
     if (label_is_in_trash(label))
         return label->trash.name;
@@ -150,6 +152,7 @@ static json_t *describe(struct api_request *rq, const struct managed_volume *v,
         s.volume = group_key(v->id);
         return scheduler_describe_one(rq->manager->scheduler, &s, managed_name(v));
     }
+
     api_fail(rq, 404, "not_found",
              "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
              "for --name",
@@ -188,6 +191,7 @@ static unsigned find_scheduled(struct api_request *rq, bool has_list,
     json_t *ids = json_object_get(rq->body, "volume_ids");
     if (!ids && !has_list)
         return (ret[0] = request_volume(rq)) ? 1 : 0;
+
     /* A caller that knows no lists must not end the backups of the other volumes. */
     if (!json_has_text(ids, rq->argument)) {
         api_fail(rq, 400, "invalid",
@@ -196,6 +200,7 @@ static unsigned find_scheduled(struct api_request *rq, bool has_list,
                  requested_name(rq));
         return 0;
     }
+
     unsigned n = request_volumes(rq, ids, ret);
     return n && snapshots_check_level(rq, n) ? n : 0;
 }
@@ -208,8 +213,10 @@ static json_t *add_paused_volumes(struct api_request *rq, const struct schedule 
     for (unsigned i = 0; old && *old->list && i < schedule_count_volumes(old); i++)
         if (host_paused_name(rq->manager, schedule_volume(old, i).text))
             json_add_unique(ids, json_string(schedule_volume(old, i).text));
+
     if (json_array_size(ids) <= SNAPSHOT_VOLUMES_MAX)
         return request ? request : json_object();
+
     json_decref(request);
     api_fail(rq, 400, "invalid",
              "the schedule %s can have %u volumes, including its deleted ones that may return; "
@@ -285,6 +292,7 @@ void route_set_schedule(struct api_request *rq)
     unsigned n = find_scheduled(rq, exists && *old.list && !has_template, all);
     if (n == 0)
         return;
+
     json_auto_t *changes =
         (has_template ? follow_template : take_settings)(rq, v, exists ? &old : NULL);
     if (!changes)
@@ -297,12 +305,15 @@ void route_set_schedule(struct api_request *rq)
             return;
         }
     }
-    /* The mirror may wait for this space. A run whose snapshot exists only applies the retention.
-     */
-    if (exists && !*old.pending && json_count(changes, "keep") < old.keep &&
-        managed_label(v)->mirror_role != MIRROR_PRIMARY)
+
+    /* A mirror may be waiting for the space that a lower `keep` frees. The last snapshot is
+     * therefore made pending, because a run whose snapshot exists only applies the retention. */
+    bool keeps_fewer = exists && !*old.pending && json_count(changes, "keep") < old.keep;
+    if (keeps_fewer && managed_label(v)->mirror_role != MIRROR_PRIMARY)
         json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
 
+    /* The record of a list may have the key of another volume. It then moves to this volume's key.
+     */
     struct schedule_key own = schedule_key(rq->argument, requested_name(rq));
     struct proposal proposal = {SCHEDULE_KIND, own.text, changes,
                                 .former_key = exists ? key.text : ""};
@@ -314,6 +325,7 @@ void route_set_schedule(struct api_request *rq)
     else if (strcmp(key.text, own.text) != 0 &&
              !request_check_stored(rq, schedule_move(rq->catalog, key, own)))
         return;
+
     if (request_check_stored(
             rq, catalog_update(rq->catalog, SCHEDULE_KIND, own.text, json_incref(changes))))
         api_reply_when_durable(rq, 200, describe(rq, v, &own));
@@ -326,6 +338,8 @@ void route_delete_schedule(struct api_request *rq)
     json_auto_t *schedule = v && check_expected(rq, v, &key) ? describe(rq, v, &key) : NULL;
     if (!schedule)
         return;
+
+    /* The caller's rights were checked only for this volume. */
     if (json_object_get(schedule, "volume_ids") && (rq->role < API_OPERATOR || rq->is_elevated)) {
         api_fail(rq, 403, "forbidden",
                  "the schedule %s of volume %s also covers other volumes; run `qbd schedule set` "
@@ -333,8 +347,10 @@ void route_delete_schedule(struct api_request *rq)
                  requested_name(rq), managed_name(v));
         return;
     }
+
     if (!proposal_store(rq, SCHEDULE_KIND, key.text, NULL))
         return;
+
     log_info("the schedule %s of volume %s was deleted", requested_name(rq), managed_name(v));
     api_reply_when_durable(rq, 200, json_deep_copy(schedule));
 }
@@ -351,9 +367,11 @@ void route_list_templates(struct api_request *rq)
     json_t *records = catalog_all(rq->catalog, TEMPLATE_KIND), *all = json_array(), *record;
     const char **names = must_calloc(json_object_size(records) + 1, sizeof *names), *name;
     size_t n = 0;
+
     json_object_foreach(records, name, record)
         names[n++] = name;
     qsort(names, n, sizeof *names, compare_texts);
+
     for (size_t i = 0; i < n; i++)
         json_array_append_new(all, template_describe(rq->catalog, names[i]));
     free(names);
@@ -365,6 +383,7 @@ static json_t *request_template(struct api_request *rq)
 {
     if (!request_check_name(rq, "template", rq->argument))
         return NULL;
+
     json_t *template = template_describe(rq->catalog, rq->argument);
     if (!template)
         api_fail(rq, 404, "not_found",
@@ -388,6 +407,7 @@ void route_set_template(struct api_request *rq)
     if (!request_check_name(rq, "template", name) ||
         !expect_verify(rq, template_describe(rq->catalog, name)))
         return;
+
     json_auto_t *request = rq->body ? json_incref(rq->body) : json_object();
     json_auto_t *changes =
         template_configure(rq->catalog, name, request, manager_random(rq->manager), &why);
@@ -450,10 +470,12 @@ static void start_restore(struct api_request *rq)
                  other, name);
         return;
     }
+
     snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
     struct restore_record record = restore_record_get(rq->catalog, id);
     record.request = rq->body;
     record.created_s = record_now_s(rq->manager->reactor);
+
     if (request_check_stored(rq, restore_record_save(rq->catalog, id, &record)))
         api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
 }
@@ -510,6 +532,7 @@ static void await_listing(struct operation *op)
         s->is_listing = true;
         l->child = backup_job_add(&s->jobs, json_incref(l->request), BACKUP_SCHEDULED);
     }
+
     if (!l->child || !backup_job_has_ended(l->child))
         operation_retry(op, await_listing, "the target is slow, or other backup jobs came first");
     else if (l->child->state != BACKUP_DONE)
@@ -537,6 +560,7 @@ void route_list_backups(struct api_request *rq)
     struct schedule s;
     if (!v)
         return;
+
     bool has_target = schedule_find(rq->catalog, key.text, &s) && *s.target;
     /* The first backup creates the target. */
     if (!has_target || s.target_s) {
@@ -544,6 +568,7 @@ void route_list_backups(struct api_request *rq)
                   json_pack("{ss? s[]}", "target", has_target ? s.target : NULL, "backups"));
         return;
     }
+
     struct listing *l =
         operation_start(rq, sizeof *l, "list the backups of volume %s", managed_name(v));
     l->op.on_end = end_listing;

@@ -63,6 +63,7 @@ json_t *snapshots_describe(const struct managed_volume *v, const struct snapshot
                         : hidden                ? "hidden"
                         : pending               ? "pending"
                                                 : "live";
+
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack(
@@ -87,7 +88,7 @@ struct taking {
     bool repeated;           /* An earlier request has taken it. */
     bool was_ordered;        /* A command of this request may have taken it. */
     bool is_pending;
-    bool waits; /* The last attempt found parts that are not ready. */
+    bool waits; /* The last attempt found that the volume is not ready. */
 };
 
 static int check_fill(struct change *c)
@@ -109,6 +110,8 @@ static bool may_snapshot(const struct api_request *rq, const struct label *label
             label_admits_name(label, rq->host));
 }
 
+/* Returns the owner of the snapshots that the caller takes. It is 0 for an operator, and otherwise
+ * a hash of the caller that is never 0. */
 uint32_t snapshots_owner(const struct api_request *rq)
 {
     struct party p = request_party(rq);
@@ -117,14 +120,17 @@ uint32_t snapshots_owner(const struct api_request *rq)
 
 int snapshots_check_room(struct change *c, enum api_role role, bool force)
 {
+    /* An operator has no share of the table, and may use force on nearly full disks. */
     if (role == API_OPERATOR)
         return force ? 0 : check_fill(c);
+
     const struct group_table *t = c->group->volume->snapshots;
     unsigned n_own = 0, n_owned = 0;
     for (unsigned i = 0; i < table_n_rows(t); i++) {
         n_own += snapshot_has_data(&t->row[i]) && t->row[i].owner == c->table_change.owner;
         n_owned += snapshot_has_data(&t->row[i]) && t->row[i].owner != 0;
     }
+
     if (role == API_CLIENT && n_own >= SNAPSHOTS_PER_CLIENT_MAX)
         return change_refuse(c, -EDQUOT,
                              "a client host may keep %u snapshots of a volume; run `qbd snapshot "
@@ -146,6 +152,7 @@ int snapshots_check_caller(struct change *c, const struct api_request *rq,
             c, -EACCES,
             "a client host may take a snapshot only of a volume that is attached "
             "exclusively to it and admits it; run the command on a host with disks");
+
     /* Retention would count these snapshots, and delete the real ones in their place. */
     if (rq->role < API_OPERATOR && snapshot_kind_of_name(name, "") == KIND_SCHEDULE)
         return change_refuse(
@@ -173,34 +180,46 @@ struct snapshot_row snapshots_new_row(const struct table_change *wanted, const s
     return row;
 }
 
+/* The edit that takes a snapshot. It changes nothing if the volume is not ready, or if the snapshot
+ * exists. on_taken() then retries or replies. */
 static int take(struct change *c, struct membership *m)
 {
     struct taking *s = c->user;
     const struct api_request *rq = s->op.rq;
     const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &s->wanted.id);
+
     /* A repeated request changes nothing, and must not offer a snapshot that cannot be read. */
     int err = permission_ask(c, &m->label, ACTION_READ_SNAPSHOT);
     if (err < 0)
         return err;
     if (snapshots_check_caller(c, rq, &m->label, s->wanted.name) < 0)
         return -EACCES;
-    /* W11: until the volume has settled, a further group may have a deleted snapshot with this
-     * id. */
+
     s->was_ordered |= c->in_doubt;
     s->is_pending = row && label_snapshot_is_pending(&m->label, row->ref.at.slot);
-    s->waits = row ? s->is_pending
-                   : m->label.unsettled_from || rule_find_stalled_further(c->group->volume) ||
-                         mirror_is_in_round(c->group->volume);
+
+    /* W11: until the volume has settled, a further group may have a deleted snapshot with this
+     * id. */
+    if (row)
+        s->waits = s->is_pending;
+    else
+        s->waits = m->label.unsettled_from || rule_find_stalled_further(c->group->volume) ||
+                   mirror_is_in_round(c->group->volume);
     if (s->waits)
         return 0;
+
+    /* The snapshot exists. Either this request has taken it, or an earlier request with the same
+     * id. */
     if (row && strcmp(row->name, s->wanted.name) == 0) {
         s->row = *row;
         s->repeated = !s->was_ordered;
         return 0;
     }
+
     if (row || table_find_name(c->group->volume->snapshots, s->wanted.name))
         return change_refuse(c, -EEXIST, "the volume already has a snapshot with this %s",
                              row ? "id" : "name; choose another name, or delete that snapshot");
+
     s->wanted.created_at = io_wall_clock(s->op.manager->reactor) / NS_PER_S;
     s->row = snapshots_new_row(&s->wanted, m);
     c->table_change = s->wanted;
@@ -220,6 +239,9 @@ static void on_taken(struct operation *op)
             mirror_is_in_round(op->volume)
                 ? "a round of its mirror is unfinished"
                 : "a snapshot needs a majority of the replicas in every part of the volume";
+
+        /* A part that stays without a majority fails the request early, unless the snapshot may
+         * already exist. */
         if (!op->changed && rule_find_stalled_further(op->volume) &&
             manager_now(op->manager) - op->started_ns > manager_outage_wait_ns(op->manager))
             operation_fail(op, 503, "unavailable", "%s; see `qbd status`", why);
@@ -227,6 +249,7 @@ static void on_taken(struct operation *op)
             operation_retry(op, order_snapshot, "%s", why);
         return;
     }
+
     if (!s->repeated)
         log_info("snapshot %s@%s was taken", managed_name(op->volume), s->row.name);
     op->rq->without_event |= s->repeated;
@@ -246,16 +269,18 @@ void route_create_snapshot(struct api_request *rq)
     if (!v || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
         !snapshots_check_name(rq, name))
         return;
+
     struct taking *s = operation_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
     s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
     s->wanted.owner = snapshots_owner(rq);
     TEXT_SET(s->wanted.name, name);
     io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);
+
     if (id && !snapshot_id_parse(id, &s->wanted.id)) {
         operation_fail(&s->op, 400, "invalid", "the id must be 32 random lower-case hex digits");
     } else {
-        operation_claim(&s->op, v);
+        operation_bind_volume(&s->op, v);
         s->op.change.needs_snapshots = true;
         order_snapshot(&s->op);
     }
@@ -267,8 +292,12 @@ void route_renew_snapshot(struct api_request *rq)
     const struct managed_volume *v = request_volume(rq);
     if (!v || !request_unpack(rq, "{}"))
         return;
+
     leftovers_renew(v, rq->second_argument);
     struct mirror_record mirror = mirror_of(v);
+
+    /* The mirror then keeps its older snapshots for a while, because the caller may be cloning one.
+     */
     if (mirror.exists)
         mirror_state(rq->manager->mirrors, &mirror)->used_ns = manager_now(rq->manager);
     api_reply(rq, 200, json_object());
@@ -299,10 +328,13 @@ static int delete_row(struct change *c, struct membership *m)
     const struct api_request *rq = d->op.rq;
     bool was_found = !uuid_is_zero(&d->id), bookmark = request_has_flag(rq, "bookmark");
     const struct snapshot_row *row;
+
     int err = snapshots_find_for_edit(c, rq->second_argument, &d->id, &row);
     d->deferred = row && row->state == SNAPSHOT_HIDDEN;
     if (err < 0)
+        /* If an earlier attempt has found the row, its absence means success. */
         return was_found ? 0 : err;
+
     name_deletion(d, row);
     enum snapshot_kind kind = snapshot_kind_of(row);
     bool is_of_backup =
@@ -313,14 +345,18 @@ static int delete_row(struct change *c, struct membership *m)
             c, -EACCES,
             "a client host may delete only the snapshots that its qbd backup takes of "
             "its attached volumes; run the command on a host with disks");
+
     if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))
         return 0;
+
+    /* If clones need the snapshot, it can only be hidden until they are gone. */
     err = clones_refuse(c, row);
     bool may_defer = request_has_flag(rq, "deferred") || clones_are_in_trash(c->group->volume, row);
     /* A snapshot that is hidden before all its pins are back would be removed too early. */
     if (err < 0 &&
         (!may_defer || table_count_pins(c->group->volume->snapshots, row->ref.at.slot) == 0))
         return err;
+
     d->deferred = err < 0;
     if (row->state != SNAPSHOT_HIDDEN)
         c->table_change = (struct table_change){.verb = d->deferred ? TABLE_HIDE
@@ -337,6 +373,7 @@ static void on_row_deleted(struct operation *op)
         api_fail(op->rq, 404, "not_found", "volume %s was deleted", managed_name(op->volume));
         return;
     }
+
     log_info("snapshot %s@%s was %s", managed_name(op->volume),
              d->name[0] ? d->name : op->rq->second_argument, d->deferred ? "hidden" : "deleted");
     api_reply(op->rq, 200,
@@ -349,9 +386,10 @@ void route_delete_snapshot(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
+
     struct deletion *d = operation_start(rq, sizeof *d, "delete snapshot %s@%s", managed_name(v),
                                          rq->second_argument);
-    operation_claim(&d->op, v);
+    operation_bind_volume(&d->op, v);
     name_deletion(d, find_row(v->snapshots, rq->second_argument));
     d->op.change.needs_snapshots = true;
     operation_change(&d->op, delete_row, on_row_deleted);
@@ -401,7 +439,7 @@ void route_list_volume_snapshots(struct api_request *rq)
     route_get_snapshot(rq); /* The path names no snapshot, so the reply has all. */
 }
 
-/* The snapshots of all volumes. A volume whose table no replica gives is left out. */
+/* The snapshots of all volumes. A volume is left out if no replica returns its table. */
 struct listing {
     struct operation op;
     json_t *volumes; /* Their names and ids, sorted by name. */
@@ -431,6 +469,7 @@ static void list_next(struct listing *l)
         api_reply(op->rq, 200, json_incref(l->rows));
         return;
     }
+
     /* A list with some unknown figures is better than a request that runs out of time. */
     bool has_time = manager_now(op->manager) - op->started_ns < op->manager->timing.request_ns / 4;
     op->query.wants_space = has_time && request_has_flag(op->rq, "space");
@@ -453,11 +492,13 @@ void route_list_snapshots(struct api_request *rq)
     why_set(&l->op.why, "the replicas have not answered in time");
     l->volumes = json_array();
     l->rows = json_array();
+
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)
         if (managed_label(v)->table_version && v->record.state == RECORD_LIVE &&
             !label_is_in_trash(managed_label(v)))
             json_array_append_new(l->volumes,
                                   json_pack("{ss sI}", "name", managed_name(v), "id", v->id));
+
     health_sort(l->volumes);
     list_next(l);
 }

@@ -63,12 +63,14 @@ static int edit_snapshot(struct change *c, struct membership *m)
     struct participant *p = participant_of(c);
     const struct together *t = c->user;
     const struct snapshot_row *row = table_find_name(p->volume->snapshots, t->wanted.name);
+
     int err = permission_ask(c, &m->label, ACTION_READ_SNAPSHOT);
     if (err == 0)
         err = t->check ? t->check(c, m)
                        : snapshots_check_caller(c, t->op.rq, &m->label, t->wanted.name);
     if (err < 0)
         return err;
+
     if (row && !is_of_request(t, row))
         return change_refuse(c, -EEXIST,
                              "it already has a snapshot with this name; choose another name, or "
@@ -77,16 +79,19 @@ static int edit_snapshot(struct change *c, struct membership *m)
         return change_refuse(c, -EAGAIN, "some of its parts have not followed its last change");
     if (mirror_is_in_round(p->volume))
         return change_refuse(c, -EAGAIN, "a round of its mirror is unfinished");
+
     p->has_row = row;
     p->row = row ? *row : snapshots_new_row(&t->wanted, m);
     if (row)
         return 0;
+
     p->revision = *m;
     c->table_change = t->wanted;
     return snapshots_check_room(c, t->check ? API_OPERATOR : t->op.rq->role, t->force);
 }
 
-/* If there is no row, the change still ends a command that is on its way (M21). */
+/* Removes the snapshot of a failed attempt. If there is no row, the change is still needed (M21):
+ * it ends a command that is on its way, and could otherwise take the snapshot later. */
 static int edit_discard(struct change *c, struct membership *m)
 {
     const struct together *t = c->user;
@@ -105,14 +110,19 @@ static void on_participant_done(struct change *c, int err)
 {
     struct together *t = c->user;
     struct participant *own = participant_of(c);
+
     own->is_awaited = false;
     t->has_leftovers |= t->step == STEP_DISCARD && err < 0 && err != -EIDRM;
+
+    /* The first error is kept, but a refusal replaces it, because a refusal ends the request. */
     if (err < 0 && (!t->failure.err || change_is_refusal(err))) {
         t->failure.err = err;
         t->failure.volume = own->volume;
         why_set(&t->failure.why, "volume %s: %s", managed_name(own->volume), c->why.text);
         t->op.why = t->failure.why;
     }
+
+    /* The step ends only when no participant is awaited any more (G1). */
     for_each_participant(p, t) {
         if (p->is_awaited && !t->failure.err)
             why_set(&t->op.why, "volume %s: %s", managed_name(p->volume), p->change.why.text);
@@ -157,10 +167,12 @@ static void send_to_all(struct together *t, enum step step, enum command_verb ve
     struct manager *m = t->op.manager;
     t->step = step;
     t->op.changed |= step == STEP_SNAPSHOT;
+
     if (step == STEP_PAUSE)
         timer_set(m->reactor, &t->pause_timer, manager_now(m) + COMMAND_PAUSE_NS);
     else
         timer_cancel(m->reactor, &t->pause_timer);
+
     for_each_participant(p, t) {
         p->is_awaited = true;
         change_send(&p->change, verb, &p->revision);
@@ -176,6 +188,7 @@ static void on_pause_timer(struct timer *timer)
         late = p->is_awaited ? &p->change : late;
         p->is_awaited = false;
     }
+
     assert(late);
     on_participant_done(late,
                         change_refuse(late, -ETIMEDOUT, "its holder has not paused it in time"));
@@ -187,6 +200,7 @@ static void reply(struct together *t, unsigned status)
     for_each_participant(p, t) {
         json_array_append_new(list, snapshots_describe(p->volume, &p->row, NULL));
     }
+
     t->op.rq->without_event |= status == 200;
     api_reply(t->op.rq, status, list);
 }
@@ -198,7 +212,10 @@ static void retry_or_fail(struct together *t)
     bool has_waited =
         manager_now(op->manager) - op->started_ns >= manager_outage_wait_ns(op->manager);
     int err = t->failure.err;
+
     cancel_changes(t);
+
+    /* A refusal is final. An outage is final once it has lasted, and all else is tried again. */
     if (change_is_refusal(err) || (has_waited && err == -EHOSTDOWN))
         operation_fail_change(op, &(struct change){.why = t->failure.why},
                               err == -EIDRM ? -ENOENT : err);
@@ -219,6 +236,7 @@ static void on_opened(struct together *t)
         n_found += p->has_row;
         n_alike += p->has_row && uuid_equal(&p->row.ref.id, &t->all[0].row.ref.id);
     }
+
     if (n_alike == t->n)
         reply(t, 200);
     else if (n_found > 0)
@@ -228,6 +246,9 @@ static void on_opened(struct together *t)
     else
         send_to_all(t, STEP_CHECK, COMMAND_CHECK);
 }
+
+/* Starts the next step: open, check, pause, snapshot. If the last of them fails, some volumes may
+ * have the snapshot, so it is discarded before the next attempt. */
 
 static void end_step(struct together *t)
 {
@@ -275,10 +296,13 @@ static void begin_attempt(struct operation *op)
 {
     struct together *t = container_of(op, struct together, op);
     struct reactor *r = op->manager->reactor;
+
     if (repeats_running_request(t)) {
         operation_retry(op, begin_attempt, "the same request is still running");
         return;
     }
+
+    /* G4: the rest of the id is new for each attempt. */
     io_random(r, (uint8_t *)&t->wanted.id + REQUEST_BYTES, sizeof t->wanted.id - REQUEST_BYTES);
     t->wanted.created_at = io_wall_clock(r) / NS_PER_S;
     t->failure.err = 0;
@@ -302,6 +326,7 @@ static struct together *prepare(struct api_request *rq, struct managed_volume *c
     assert(n >= 1 && n <= SNAPSHOT_VOLUMES_MAX);
     if (!snapshots_check_level(rq, n))
         return NULL;
+
     struct together *t =
         operation_start(rq, sizeof *t + n * sizeof t->all[0], "take the snapshots %s", name);
     t->op.on_end = end_together;
@@ -310,7 +335,8 @@ static struct together *prepare(struct api_request *rq, struct managed_volume *c
     t->wanted = (struct table_change){.verb = TABLE_SNAPSHOT, .owner = owner};
     TEXT_SET(t->wanted.name, name);
     io_random(rq->manager->reactor, &t->wanted.id, sizeof t->wanted.id);
-    operation_claim(&t->op, volumes[0]);
+
+    operation_bind_volume(&t->op, volumes[0]);
     for (; t->n < n; t->n++) {
         struct managed_volume *v = t->all[t->n].volume = volumes[t->n];
         if (!managed_has_label(v) || managed_label(v)->level > LEVEL_MAX) {
@@ -335,8 +361,8 @@ void snapshots_take_together(struct api_request *rq, struct managed_volume *cons
     begin_attempt(&t->op);
 }
 
-/* A request may delete its own leftovers. The hash keeps a caller from claiming other snapshots,
- * whose ids it can read. The order of the volumes does not matter. */
+/* A request may delete its own leftovers. The hash keeps a caller from presenting other snapshots,
+ * whose ids it can read, as its leftovers. The order of the volumes does not matter. */
 static void derive_id(struct together *t, const struct uuid *request_id)
 {
     struct {
@@ -344,6 +370,7 @@ static void derive_id(struct together *t, const struct uuid *request_id)
         uint64_t volumes;
     } input = {*request_id, 0};
     uint8_t hash[SHA256_DIGEST_LENGTH];
+
     for_each_participant(p, t) {
         input.volumes += p->volume->id;
     }
@@ -361,14 +388,17 @@ void route_create_snapshots(struct api_request *rq)
                         &request_text, "force", &force) ||
         !snapshots_check_name(rq, name))
         return;
+
     if (request_text && !snapshot_id_parse(request_text, &request_id)) {
         api_fail(rq, 400, "invalid", "request_id must be 32 random lower-case hex digits");
         return;
     }
+
     unsigned n = request_volumes(rq, ids, volumes);
     struct together *t = n ? prepare(rq, volumes, n, name, snapshots_owner(rq)) : NULL;
     if (!t)
         return;
+
     t->force = force;
     if (request_text)
         derive_id(t, &request_id);

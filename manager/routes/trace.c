@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The route that shows where a volume's writes spend their time. It asks the holder and the
- * members for their status twice, and manager/analysis/metrics/trace.h compares the two rounds. */
+ * members for their status twice, and manager/analysis/metrics/trace.h compares the two passes. */
 #include "manager/analysis/metrics/trace.h"
 #include "manager/routes/routes.h"
 
@@ -11,7 +11,7 @@ struct tracing {
     struct operation op;
     uint64_t interval_ns;
     struct trace_collector collector;
-    json_t *before; /* The result of the first round. */
+    json_t *before; /* The result of the first pass. */
 };
 
 static void reply(struct tracing *t)
@@ -24,6 +24,7 @@ static void reply(struct tracing *t)
                       trace_find(t->before, json_text(part, "name")), part, false);
         json_array_append_new(volumes, trace_to_json(&report));
     }
+
     api_reply(t->op.rq, 200,
               json_pack("{sI so}", "interval_ms", (json_int_t)(t->interval_ns / NS_PER_MS),
                         "volumes", volumes));
@@ -38,10 +39,13 @@ static void on_status(void *op, const struct rpc_result *result)
     ask_next(op);
 }
 
+/* Asks the next daemon for its status. A replica that is down counts as silent at once. After the
+ * first pass, it waits for the interval and begins the second. */
 static void ask_next(struct operation *op)
 {
     struct tracing *t = container_of(op, struct tracing, op);
     struct trace_collector *c = &t->collector;
+
     while (trace_next_question(c)) {
         const struct inventory_node *n =
             inventory_find_node(op->manager->inventory, &c->daemon.identity);
@@ -53,10 +57,12 @@ static void ask_next(struct operation *op)
         }
         trace_take_answer(c, NULL);
     }
+
     if (t->before || json_array_size(c->volumes) == 0) {
         reply(t);
         return;
     }
+
     t->before = c->volumes;
     c->volumes = NULL;
     c->index = 0;
@@ -77,6 +83,7 @@ void route_trace_volume(struct api_request *rq)
     uint64_t seconds = SECONDS_DEFAULT;
     if (!volume || !request_number(rq, "seconds", 1, SECONDS_MAX, &seconds))
         return;
+
     const struct inventory_group *g = group_reports(&volume->first);
     struct tracing *t = operation_start(rq, sizeof *t, "trace volume %s", managed_name(volume));
     t->op.on_end = end;
@@ -84,6 +91,7 @@ void route_trace_volume(struct api_request *rq)
         .book = rq->manager->book, .volume = volume->id, .silent = json_object()};
     t->interval_ns = seconds * NS_PER_S;
     why_set(&t->op.why, "its daemons have not answered in time");
+
     if (g && book_find_name(rq->manager->book, inventory_holder(g, NULL), &t->collector.frontend))
         ask_next(&t->op);
     else

@@ -27,6 +27,7 @@ bool volumes_check_size(struct api_request *rq, json_int_t size_bytes)
     if (size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 &&
         (uint64_t)size_bytes / BLOCK_SIZE <= most_blocks)
         return true;
+
     api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
              units_size(most_blocks * BLOCK_SIZE).s);
     return false;
@@ -139,11 +140,13 @@ static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYT
 {
     const struct book *book = a->op.manager->book;
     bool keeps_limit = principal_list_limits_storage(book, list) && !lifts_storage_limit(a);
+
     if (a->clients)
         text_set(list, a->client_list, LABEL_CLIENTS_BYTES);
     client_list_remove(list, a->remove_clients);
     if (a->add_clients && client_list_add(list, a->add_clients, why) < 0)
         return -1;
+
     if (!keeps_limit || principal_list_limits_storage(book, list))
         return 0;
     json_auto_t *limit = client_list_split(CLIENT_STORAGE_LISTED);
@@ -154,6 +157,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
 {
     const struct alteration *a = c->user;
     const struct managed_group *stalled = rule_find_stalled_further(c->group->volume);
+
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(c, -EINVAL,
                              "it has %s, and a smaller size discards data; use --shrink to do that",
@@ -163,6 +167,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
                              "a shrink needs all its parts, and a majority of the replicas of part "
                              "%u does not answer; start their disks (see `qbd status`)",
                              stalled->index);
+
     /* A newer holder waits for the trim by itself. */
     if (size_blocks > m->size_blocks && label_untrimmed_end(&m->label) > m->size_blocks &&
         c->frontend.level_max == LEVEL_MIN)
@@ -211,27 +216,36 @@ static int alter(struct change *c, struct membership *m)
 {
     const struct alteration *a = c->user;
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
+
     const struct membership before = *m;
     size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class");
     bool only_places = n_placing > 0 && n_placing == json_object_size(a->op.rq->body);
-    /* The API has always answered `refused` here for a volume that is only hidden. */
+
+    /* A volume that is only hidden gets the code `refused` here, for compatibility. */
     if (permission_ask(c, &m->label, only_places ? ACTION_PLACE : ACTION_SET) < 0)
         return label_is(&m->label, IS_DELETED) ? -EIDRM : -EINVAL;
+
+    /* A coded volume consists of whole stripes, so its size is rounded up. */
     size_blocks += size_blocks % label_unit_blocks(&m->label);
     int err = check_resize(c, m, size_blocks);
     if (err < 0)
         return err;
+
     m->size_blocks = size_blocks;
+
     /* A restore must notice that other clients could write while its volume had another name. */
-    if (a->name && draft_has_name(a->name) && !label_is(&m->label, IS_RESTORING) &&
-        !m->label.attached_to[0])
+    bool gets_draft_name = a->name && draft_has_name(a->name) && !label_is(&m->label, IS_RESTORING);
+    if (gets_draft_name && !m->label.attached_to[0])
         label_reset_attachments(&m->label, "", manager_draw_token(a->op.manager));
     if (a->name)
         TEXT_SET(m->label.name, a->name);
-    if (a->replicas && label_is_coded(&m->label)) /* No disk may have reported that before. */
+
+    /* check_code() has missed this if no disk had reported the label yet. */
+    if (a->replicas && label_is_coded(&m->label))
         return change_refuse(c, -EINVAL, CODE_RULE);
     if (a->replicas)
         m->label.n_replicas = (uint8_t)a->replicas;
+
     struct why why;
     char list[LABEL_CLIENTS_BYTES];
     TEXT_SET(list, label_clients(&m->label));
@@ -239,12 +253,15 @@ static int alter(struct change *c, struct membership *m)
         return change_refuse(c, -EINVAL, "%s", why.text);
     if (rights_check_list(a->op.rq, label_clients(&m->label), list, &why) < 0)
         return change_refuse(c, -EACCES, "%s", why.text);
+
     err = attachment_set_clients(c, &m->label, list, !a->clients && !a->remove_clients);
     if (err == 0)
         err = alter_sector_size(c, &m->label);
     if (err < 0)
         return err;
+
     volumes_set_properties(a->op.rq, &m->label);
+
     /* A growth that is refused must create no groups. */
     err = permission_check_edit(c, &before, m);
     return err < 0 ? err : allocation_cover(c->user, m);
@@ -257,6 +274,7 @@ static int undelete(struct change *c, struct membership *m)
         return 0;
     if (!label_is_in_trash(&m->label))
         return change_refuse(c, -ENOENT, "it is not in the trash; see `qbd events`");
+
     MARK("manager: a volume is undeleted");
     TEXT_SET(m->label.name, a->name);
     m->label.flags &= ~LABEL_HIDDEN;
@@ -266,16 +284,17 @@ static int undelete(struct change *c, struct membership *m)
 
 static void warn_of_level(const struct operation *op, json_t *warnings)
 {
-    struct move_survey s;
+    struct moves_state s;
     if (!json_object_get(op->rq->body, "replicas") && !json_object_get(op->rq->body, "class"))
         return;
-    move_survey_take(op->manager, &s);
+
+    moves_collect_state(op->manager, &s);
     if (plan_needs_level(&s.input, op->volume->id))
         json_array_append_new(warnings,
                               json_string("the change waits, because a disk must change between a "
                                           "replica and a witness, which is safe only from format "
                                           "level 2 on; run `qbd cluster upgrade`, or add a disk"));
-    move_survey_free(&s);
+    moves_free_state(&s);
 }
 
 static void find_referrers(const struct operation *op, struct referrers *ret)
@@ -286,10 +305,12 @@ static void find_referrers(const struct operation *op, struct referrers *ret)
         scheduler_describe(op->manager->scheduler, op->rq->catalog, group_key(v->id).text);
     json_t *schedule;
     size_t i, used = 0;
+
     *ret = (struct referrers){.has_claim = (label->flags & LABEL_CSI) && label_is_visible(label) &&
                                            !claim_is_deleted(label, v->id)};
     TEXT_SET(ret->volume, managed_name(v));
     TEXT_SET(ret->site, mirror_of(v).site);
+
     json_array_foreach(schedules, i, schedule)
         if (used < sizeof ret->schedules)
             used += (size_t)snprintf(ret->schedules + used, sizeof ret->schedules - used, "%s%s",
@@ -328,6 +349,7 @@ static void leave_mirror_if_renamed(const struct operation *op, json_t *warnings
     struct mirror_record record = mirror_of(op->volume);
     const char *name;
     json_t *id;
+
     if (claim_is_deleted(managed_label(op->volume), op->volume->id))
         return;
     json_object_foreach(record.volumes, name, id) {
@@ -357,18 +379,20 @@ static void warn_of_sector_size(json_t *warnings)
 static void reply_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
-    struct view v;
-    view_take(op->manager, &v);
-    json_t *volume = view_volume(&v, op->volume);
-    json_object_set_new(volume, "warnings", view_warnings(&v, op->volume, op->rq->body));
+    struct overview v;
+    overview_take(op->manager, &v);
+    json_t *volume = overview_volume(&v, op->volume);
+    json_object_set_new(volume, "warnings", overview_warnings(&v, op->volume, op->rq->body));
+
     warn_of_level(op, json_object_get(volume, "warnings"));
     warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
     if (a->sector_bytes)
         warn_of_sector_size(json_object_get(volume, "warnings"));
     if (a->name)
         leave_mirror_if_renamed(op, json_object_get(volume, "warnings"));
+
     api_reply(op->rq, 200, volume);
-    view_free(&v);
+    overview_free(&v);
 }
 
 static void refresh_and_reply(struct operation *op)
@@ -417,6 +441,7 @@ static void reserve_name(struct alteration *a)
     const char *pending = v->record.new_name;
     struct volume_record record = v->record;
     record.new_name = a->name;
+
     if (user && user != v)
         operation_fail(&a->op, 409, "name_taken",
                        "a volume named %s already exists; choose another name", a->name);
@@ -435,6 +460,7 @@ static bool check_clients(struct alteration *a)
         operation_fail(&a->op, 400, "invalid", "%s", why.text);
         return false;
     }
+
     return volumes_take_clients(&a->op, a->clients, a->client_list) &&
            volumes_take_clients(&a->op, a->add_clients, a->client_list);
 }
@@ -448,20 +474,27 @@ static bool check_code(struct alteration *a)
     return false;
 }
 
+/* Refuses more replicas, or another class, if the cluster has too few hosts for them. It ends the
+ * request if it returns false. */
 static bool check_hosts(struct alteration *a)
 {
     const struct managed_volume *v = a->op.volume;
     struct label wanted = *managed_label(v);
     volumes_set_properties(a->op.rq, &wanted);
+
     struct plan_group g = {.id = v->id,
                            .n_wanted = a->replicas ? (uint8_t)a->replicas : wanted.n_replicas,
                            .class_id = plan_class_id(wanted.disk_class)};
     uint32_t disks[MEMBERS_MAX];
-    struct move_survey s;
+    struct moves_state s;
+
+    /* Two copies need a witness, so a change to two replicas can add a member too. */
     bool adds_member =
         a->replicas > wanted.n_replicas || (a->replicas == 2 && wanted.n_replicas != 2);
+
     if (!adds_member && !(g.class_id && asks_for(a, "class")))
         return true;
+
     struct uuid from = v->record.move.from;
     if (a->replicas > wanted.n_replicas && progress_move_excludes(v, &from, g.n_wanted)) {
         operation_fail(
@@ -471,13 +504,15 @@ static bool check_hosts(struct alteration *a)
             g.n_wanted, managed_name(v));
         return false;
     }
-    move_survey_take(v->manager, &s);
+
+    moves_collect_state(v->manager, &s);
     /* A lack of space can pass, and must not hide a lack of hosts. */
     for (uint32_t i = 0; i < s.input.n_disks; i++)
         for (uint32_t k = 0; k < s.disks[i].n_shards; k++)
             s.disks[i].shard[k].used_bytes = 0;
     int err = plan_place(&s.input, &g, disks);
-    move_survey_free(&s);
+    moves_free_state(&s);
+
     if (err == -ENODEV && g.n_wanted == 2)
         allocation_refuse_two_copies(&a->op, wanted.disk_class);
     else if (err == -ENODEV)
@@ -527,17 +562,21 @@ void route_change_volume(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
+
     struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
-    operation_claim(&a->op, v);
+    operation_bind_volume(&a->op, v);
     if (!check_code(a) || !read_alteration(a) || !check_clients(a) || !check_hosts(a) ||
         !check_proposal(a))
         return;
-    /* An import resizes its draft. That of version 0.2 does not say that it is one. */
+
+    /* An import resizes its draft. An import of version 0.2 does not set `restore`. */
     if (a->restore || book_settings(rq->manager->book).level == LEVEL_MIN)
         a->op.change.owned = CONDITION(IS_RESTORING);
+
     if (a->name && strcmp(a->name, managed_name(v)) != 0)
         find_referrers(&a->op, &a->referrers);
     a->referrers.site[0] = '\0'; /* A mirror never follows a volume to another name. */
+
     if (a->name)
         reserve_name(a);
     else if (a->shrink)
@@ -555,10 +594,12 @@ void route_undelete_volume(struct api_request *rq)
     struct managed_volume *v = request_volume(rq);
     if (!v)
         return;
+
     const char *name =
         label_is_in_trash(managed_label(v)) ? managed_label(v)->trash.name : managed_name(v);
     struct alteration *a = operation_start(rq, sizeof *a, "undelete volume %s", name);
-    operation_claim(&a->op, v);
+    operation_bind_volume(&a->op, v);
+
     TEXT_SET(a->former_name, name);
     a->name = a->former_name;
     if (request_unpack(rq, "{s?s}", "name", &a->name) && volumes_check_name(rq, a->name, false))
@@ -579,6 +620,7 @@ static void reply_deleted(struct api_request *rq, struct managed_volume *v,
 {
     if (!request_check_stored(rq, managed_write_tombstone(v)))
         return;
+
     log_info("volume %s was deleted", managed_name(v));
     json_t *warnings = json_array();
     if (referrers)
@@ -592,15 +634,20 @@ static void on_deleted(struct operation *op)
 {
     struct managed_volume *v = op->volume;
     const struct deletion *d = container_of(op, struct deletion, op);
+
+    /* A volume in the trash, or one that clones need, keeps its record and gets no tombstone yet.
+     */
     if (managed_label(v)->state == LABEL_DELETED || !d->hides) {
         reply_deleted(op->rq, v, &d->referrers);
         return;
     }
+
     struct volume_record record = v->record;
     record.name = managed_name(v);
     record.new_name = "";
     if (!request_check_stored(op->rq, managed_update_record(v, &record)))
         return;
+
     const struct label *label = managed_label(v);
     const struct inventory_node *full = shortage_find_disk(v);
     json_t *warnings = json_array();
@@ -608,33 +655,44 @@ static void on_deleted(struct operation *op)
                               !label_is_in_trash(label), "warnings", warnings);
     warn_of_referrers(&d->referrers, label_is_in_trash(label) ? "pause for it" : "end for it",
                       warnings);
+
     if (label_is_in_trash(label))
         json_put_count(reply, "trash_seconds", label->trash.keep_s);
     if (label_is_in_trash(label) && full)
         json_array_append_new(
             warnings, json_sprintf("disk %s is nearly full, so the trash may lose the volume early",
                                    full->node.name));
+
     api_reply(op->rq, 200, reply);
 }
 
+/* The edit that deletes a volume. The volume goes to the trash if that is allowed. Otherwise it is
+ * hidden while clones need it, or else marked as deleted. */
 static int mark_deleted(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
     bool now = request_has_flag(d->op.rq, "now") || label_is(&m->label, IS_RESTORING);
     now |= request_has_flag(d->op.rq, "force") && rule_find_stalled_further(c->group->volume);
+
     d->hides = true;
     if (label_is_in_trash(&m->label) && !now)
         return 0;
     if (clones_release_first(c, NULL))
         return 0;
+
     int err = clones_refuse(c, NULL);
-    if (err < 0 && !request_has_flag(d->op.rq, "deferred") && !label_is_in_trash(&m->label) &&
-        !clones_are_in_trash(c->group->volume, NULL))
-        return err;
+    if (err < 0) {
+        bool may_defer = request_has_flag(d->op.rq, "deferred") || label_is_in_trash(&m->label) ||
+                         clones_are_in_trash(c->group->volume, NULL);
+        if (!may_defer)
+            return err;
+    }
+
     if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->op.manager) > 0) {
         trash_put(c->group->volume, &m->label);
         return 0;
     }
+
     m->label.trash = (struct trash_entry){0};
     d->hides = err < 0;
     if (d->hides)
@@ -644,11 +702,13 @@ static int mark_deleted(struct change *c, struct membership *m)
     return 0;
 }
 
+/* Without a majority the label cannot change, so a forced deletion only writes the tombstone. */
 static void delete_volume(struct operation *op)
 {
     struct deletion *d = container_of(op, struct deletion, op);
     find_referrers(op, &d->referrers);
     op->change.needs_snapshots = true;
+
     if (rule_has_majority(&op->volume->first, 0))
         operation_change(op, mark_deleted, on_deleted);
     else if (!request_has_flag(op->rq, "force") || request_has_flag(op->rq, "deferred"))
@@ -663,12 +723,14 @@ static void delete_volume(struct operation *op)
 void route_delete_volume(struct api_request *rq)
 {
     struct managed_volume *v = find_argument(rq);
+
+    /* A repeated request finds the tombstone, and succeeds. */
     if (v && v->record.state == RECORD_DELETED) {
         reply_deleted(rq, v, NULL);
     } else if (request_volume(rq)) {
         struct operation *op =
             operation_start(rq, sizeof(struct deletion), "delete volume %s", managed_name(v));
-        operation_claim(op, v);
+        operation_bind_volume(op, v);
         operation_refresh(op, COLLECT_ROWS, delete_volume);
     }
 }
@@ -685,11 +747,13 @@ static const struct managed_volume *find_pinned(const struct manager *m, uint64_
     return v;
 }
 
-/* The tombstone has the pin removed, and the clone too if its disks return. */
+/* Writes a tombstone for the clone. The manager then removes its pin, and also the clone itself if
+ * its disks return. */
 static void delete_orphan_pin(struct api_request *rq, const struct managed_volume *origin)
 {
     struct managed_volume *v = managed_get(rq->manager, group_key_parse(rq->argument));
     struct group_key origin_key = group_key(origin->id);
+
     struct volume_record record = v->record;
     record.state = RECORD_DELETED;
     record.name = rq->argument;
@@ -705,6 +769,7 @@ static bool give_up_former_member(struct api_request *rq)
     struct uuid id;
     if (uuid_parse(rq->argument, &id) < 0 || uuid_is_zero(&id))
         return false;
+
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
         struct uuid own = given_up_orphan_id(v);
@@ -713,6 +778,7 @@ static bool give_up_former_member(struct api_request *rq)
             return true;
         }
     }
+
     for (uint32_t i = 0; (g = groups_next(rq->manager, &i));) {
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             struct uuid own = evidence_orphan_id(m);
@@ -727,7 +793,7 @@ static bool give_up_former_member(struct api_request *rq)
 
 static bool check_orphan(struct api_request *rq)
 {
-    json_auto_t *all = view_orphans(rq->manager);
+    json_auto_t *all = overview_orphans(rq->manager);
     json_t *orphan;
     size_t i;
     json_array_foreach(all, i, orphan)
@@ -740,9 +806,13 @@ static void delete_orphan(struct operation *op)
 {
     if (!check_orphan(op->rq))
         return;
+
     struct managed_volume *v = find_argument(op->rq);
     const struct managed_volume *origin =
         find_pinned(op->manager, group_key_parse(op->rq->argument));
+
+    /* The id names an orphaned volume, the pin of a vanished clone, or a former member that is
+     * kept. */
     if (v && v->orphan && !rule_has_majority(&v->first, 0))
         reply_deleted(op->rq, v, NULL);
     else if (origin)

@@ -29,11 +29,13 @@ static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backu
 {
     job->state = state;
     job->ended_s = record_now_s(jobs->reactor);
+
     if (job->child)
         jobs->launcher->free(job->child);
     job->child = NULL;
     free(job->output);
     job->output = NULL;
+
     jobs->on_end(jobs->user);
 }
 
@@ -63,6 +65,7 @@ static void free_job(struct backup_jobs *jobs, struct backup_job *job)
 static void take_line(struct backup_job *job)
 {
     job->line[job->line_len] = '\0';
+
     json_t *progress = json_loadb(job->line, job->line_len, 0, NULL);
     if (json_is_object(progress)) {
         job->has_advanced = true;
@@ -71,6 +74,7 @@ static void take_line(struct backup_job *job)
     } else if (job->line[0] && !job->canceled_ns) {
         TEXT_SET(job->why.text, job->line);
     }
+
     json_decref(progress);
     job->line_len = 0;
 }
@@ -112,15 +116,19 @@ static void finish_job(struct backup_jobs *jobs, struct backup_job *job, enum ch
 {
     take_line(job);
     job->result = job->output ? json_loadb(job->output, job->output_len, 0, NULL) : NULL;
+
+    /* A job that was canceled may still have succeeded. */
     if (state == CHILD_SUCCEEDED && job->result) {
         job->done_bytes = job->total_bytes;
         end_job(jobs, job, BACKUP_DONE);
         return;
     }
+
     if (job->canceled_ns) {
         end_job(jobs, job, BACKUP_CANCELED);
         return;
     }
+
     if (state == CHILD_FAILED)
         why_set(&why, "%s", job->why.text[0] ? job->why.text : "qbd backup has failed silently");
     else if (state == CHILD_SUCCEEDED && job->output_len > BACKUP_RESULT_MAX_BYTES)
@@ -135,11 +143,16 @@ static void finish_job(struct backup_jobs *jobs, struct backup_job *job, enum ch
 static void poll_job(struct backup_jobs *jobs, struct backup_job *job)
 {
     struct why why = {""};
+
+    /* The state is checked before the output is read, so that no output of an ended child is
+     * missed. */
     enum child_state state = jobs->launcher->check(job->child, &why);
     read_output(jobs->launcher, job);
+
     if (job->has_advanced)
         job->advanced_ns = io_now(jobs->reactor);
     job->has_advanced = false;
+
     if (state != CHILD_RUNNING)
         finish_job(jobs, job, state, why);
     else if (job->canceled_ns && io_now(jobs->reactor) >= job->canceled_ns + STOP_NS)
@@ -157,6 +170,7 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
             command.launch.variable = "QBD_BACKUP_SCHEDULED=1";
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
     }
+
     job->advanced_ns = io_now(jobs->reactor);
     if (job->child)
         job->state = BACKUP_RUNNING;
@@ -164,7 +178,8 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
         fail_job(jobs, job, why);
 }
 
-/* The list is in the order of creation, but the results that ended first must go first. */
+/* Frees the ended jobs that were released, and one result beyond the limit. The list is in the
+ * order of creation, but the result that ended first must be freed first. */
 static void forget_ended(struct backup_jobs *jobs)
 {
     struct backup_job *oldest = NULL;
@@ -173,6 +188,7 @@ static void forget_ended(struct backup_jobs *jobs)
         struct backup_job *job = job_of(p);
         if (!backup_job_has_ended(job))
             continue;
+
         if (job->released) {
             free_job(jobs, job);
         } else if (!(job->flags & BACKUP_SCHEDULED)) {
@@ -180,6 +196,7 @@ static void forget_ended(struct backup_jobs *jobs)
             n++;
         }
     }
+
     if (n > BACKUP_JOBS_ENDED_MAX) {
         free_job(jobs, oldest);
         wake(jobs);
@@ -190,6 +207,7 @@ static void forget_ended(struct backup_jobs *jobs)
 static bool may_start(const struct backup_jobs *jobs, const struct backup_job *job)
 {
     unsigned n_active = 0, n_stalled = 0;
+
     list_for_each(p, &jobs->all) {
         const struct backup_job *other = job_of(p);
         if (other->state != BACKUP_RUNNING)
@@ -205,9 +223,12 @@ static bool may_start(const struct backup_jobs *jobs, const struct backup_job *j
 static void on_timer(struct timer *timer)
 {
     struct backup_jobs *jobs = container_of(timer, struct backup_jobs, timer);
+
+    /* The running jobs are polled first, because those that end make room for waiting jobs. */
     list_for_each(p, &jobs->all)
         if (job_of(p)->state == BACKUP_RUNNING)
             poll_job(jobs, job_of(p));
+
     uint64_t poll_ns = UINT64_MAX;
     list_for_each(p, &jobs->all) {
         struct backup_job *job = job_of(p);
@@ -217,6 +238,7 @@ static void on_timer(struct timer *timer)
             poll_ns =
                 min_u64(poll_ns, backup_job_is_stalled(jobs, job) ? POLL_STALLED_NS : POLL_NS);
     }
+
     if (poll_ns != UINT64_MAX)
         timer_set(jobs->reactor, timer, io_now(jobs->reactor) + poll_ns);
     forget_ended(jobs);
@@ -228,10 +250,12 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
     uint64_t id;
     io_random(jobs->reactor, &id, sizeof id);
     snprintf(job->id, sizeof job->id, "%016" PRIx64, id);
+
     job->request = request;
     job->flags = flags;
     job->advanced_ns = io_now(jobs->reactor);
     job->created_s = record_now_s(jobs->reactor);
+
     list_push_back(&jobs->all, &job->link);
     wake(jobs);
     return job;
@@ -253,6 +277,7 @@ void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const c
 {
     if (backup_job_has_ended(job) || job->canceled_ns)
         return;
+
     why_set(&job->why, "the job was canceled, because %s", reason);
     job->canceled_ns = max_u64(io_now(jobs->reactor), 1);
     if (job->child)

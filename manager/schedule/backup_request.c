@@ -45,6 +45,7 @@ static const struct action {
 
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
+    /* The names are in the order of the bits of enum member. */
     static const char *const names[] = {"backup",  "name",     "keep",  "rate_bytes",
                                         "full",    "replicas", "part",  "salvage",
                                         "clients", "erasure",  "force", "schedule"};
@@ -70,25 +71,30 @@ static int check_values(json_t *request, struct why *why)
 {
     static const char *const numbers[] = {"keep", "rate_bytes", "replicas"};
     const char *target = json_text(request, "target"), *key = json_text(request, "key_file");
+
     if (!is_printable(target, TARGET_MAX_BYTES) ||
         (target[0] != '/' && !launcher_target_is_s3(target)))
         return why_set(why,
                        "the target must be an absolute path or s3://BUCKET/PREFIX, with at most %u "
                        "ASCII characters",
                        TARGET_MAX_BYTES);
+
     /* Viewers can read the target of a schedule. */
     if (launcher_target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
         return why_set(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
                             "server's address belong into /etc/qbd/backup.env");
+
     if (json_object_get(request, "key_file") &&
         (!is_printable(key, KEY_FILE_MAX_BYTES) || key[0] != '/'))
         return why_set(why, "the key file must be an absolute path of at most %u ASCII characters",
                        KEY_FILE_MAX_BYTES);
+
+    size_t backup_max_bytes =
+        json_text_is(request, "action", "create") ? LIST_MAX_BYTES : BACKUP_MAX_BYTES;
     if (json_object_get(request, "backup") &&
-        !is_printable(json_text(request, "backup"), json_text_is(request, "action", "create")
-                                                        ? LIST_MAX_BYTES
-                                                        : BACKUP_MAX_BYTES))
+        !is_printable(json_text(request, "backup"), backup_max_bytes))
         return why_set(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
+
     if (json_object_get(request, "part") &&
         !is_printable(json_text(request, "part"), PART_MAX_BYTES))
         return why_set(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
@@ -97,12 +103,14 @@ static int check_values(json_t *request, struct why *why)
     if (json_object_get(request, "schedule") &&
         !parse_is_valid_name(json_text(request, "schedule")))
         return why_set(why, "the name of the template is not valid; " NAME_RULE);
+
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
         if (json_object_get(request, numbers[i]) && json_count(request, numbers[i]) == 0)
             return why_set(why, "the member %s must be at least 1", numbers[i]);
     if (json_object_get(request, "erasure") &&
         (!json_text_is(request, "erasure", ERASURE_NAME) || json_object_get(request, "replicas")))
         return why_set(why, "the member erasure must be " ERASURE_NAME ", and excludes replicas");
+
     char list[LABEL_CLIENTS_BYTES] = "";
     json_t *clients = json_object_get(request, "clients");
     return clients ? client_list_add(list, clients, why) : 0;
@@ -117,12 +125,14 @@ int backup_request_check(json_t *request, struct why *why)
                        "replicas", "part", "salvage", "clients", "erasure", "force",
                        "schedule") < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
+
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, json_text(request, "action")) == 0)
             return check_members(request, a, why) < 0 ? -1 : check_values(request, why);
     return why_set(why, "the action must be create, restore, verify, prune or list");
 }
 
+/* Appends an argument, unless it is "". */
 static void add(struct launch *l, const char *word)
 {
     unsigned n = 0;
@@ -148,6 +158,7 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
                          .key_file = json_string_value(json_object_get(request, "key_file")),
                          .writes = creates || strcmp(action, "prune") == 0,
                          .may_create = creates && !(flags & BACKUP_TARGET_EXISTS)};
+
     if (l->key_file) {
         snprintf(c->key_file, sizeof c->key_file, "--key-file=%s", l->key_file);
         add(l, c->key_file);
@@ -163,16 +174,20 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         snprintf(c->schedule, sizeof c->schedule, "--schedule=%s", json_text(request, "schedule"));
         add(l, c->schedule);
     }
+
     struct why absent;
     if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),
                         &absent) == 0)
         add(l, c->clients);
+
     add(l, json_object_get(request, "erasure") ? "--erasure=" ERASURE_NAME : "");
     add(l, json_flag(request, "salvage") ? "--salvage" : "");
     add(l, json_flag(request, "force") ? "--force" : "");
     add(l, json_flag(request, "full") ? "--full" : "");
+
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");
+
     add(l, "--");
     add(l, creates ? backup : l->target);
     add(l, creates ? l->target : backup);

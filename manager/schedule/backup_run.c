@@ -45,15 +45,18 @@ bool backup_run_may_start(const struct scheduler *s, const struct schedule *sche
     for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++) {
         if (!r->job)
             continue;
+
         bool at_target = json_text_is(r->job->request, "target", schedule->target);
         /* A prune frees no space while another command uses the volume's backups. */
         if (at_target &&
             strcmp(schedule_key_volume(r->ref.key.text).text, schedule->volume.text) == 0)
             return false;
+
         n++;
         n_active += !backup_job_is_stalled(&s->jobs, r->job);
         n_at_target += at_target;
     }
+
     return n < BACKUP_RUNS_MAX && n_at_target < BACKUP_RUNS_SHARED &&
            n_active < (n_at_target ? BACKUP_RUNS_SHARED : BACKUP_RUNS_ACTIVE_MAX);
 }
@@ -95,6 +98,7 @@ static void back_up_volume(struct scheduler *s, struct backup_run *run,
     const char *name =
         s->host.volume_name(s->host.user, schedule_volume(schedule, run->volume).text);
     bool exists = !schedule->target_s || target_was_used(s, schedule);
+
     if (run->job)
         backup_job_release(&s->jobs, run->job);
     run->job = backup_job_add(
@@ -114,7 +118,8 @@ void backup_run_start(struct scheduler *s, const struct schedule *schedule)
 
 /* ---- the prune ---- */
 
-/* The size of the part follows the time since the last one, because slow backups skip runs. */
+/* Returns the part of the backups that the next prune verifies. Its size follows the time since the
+ * last verification, because slow backups skip runs. */
 static json_t *next_part(struct backup_run *run, const struct schedule *schedule, uint64_t now_s)
 {
     uint64_t since_s = schedule->verified_s ? now_s - min_u64(now_s, schedule->verified_s) : 0;
@@ -144,10 +149,13 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
 {
     struct why why;
     run->has_backup = run->job->state == BACKUP_DONE;
+
+    /* G5: all volumes of a list get their backup before the first prune. */
     if (run->has_backup && ++run->volume < schedule_count_volumes(schedule)) {
         back_up_volume(s, run, schedule);
         return;
     }
+
     run->volume = 0;
     if (run->has_backup) {
         prune(s, run, schedule);
@@ -158,9 +166,13 @@ static void on_created(struct scheduler *s, struct backup_run *run, const struct
         save(s, run, &record);
         return;
     }
-    run->has_stalled = false; /* The following error must stay. */
-    bool prunes = !*schedule->list && *schedule->backup_error && !schedule->target_s &&
-                  run->job->state == BACKUP_FAILED && strcmp(schedule->pruned, run->snapshot) != 0;
+
+    run->has_stalled = false; /* Otherwise watch_progress() would clear the following error. */
+    bool has_failed_again = run->job->state == BACKUP_FAILED && *schedule->backup_error;
+    bool is_first_backup = schedule->target_s != 0;
+    bool was_pruned = strcmp(schedule->pruned, run->snapshot) == 0;
+    bool prunes = has_failed_again && !is_first_backup && !was_pruned && !*schedule->list;
+
     why_set(&why, "cannot make a backup: %s", run->job->why.text);
     if (prunes)
         prune(s, run, schedule);
@@ -176,8 +188,10 @@ static bool take_findings(struct scheduler *s, struct backup_run *run,
     const json_t *result = run->job->result;
     const char *good = json_text(json_object_get(result, "newest_good"), "snapshot");
     bool is_intact = strcmp(good, schedule->backup) == 0;
+
     run->n_damaged += json_array_size(json_object_get(result, "damaged"));
     run->is_unswept |= !json_flag(result, "swept");
+
     bool is_last = run->volume + 1 == schedule_count_volumes(schedule);
     if (is_intact && !is_last)
         return true;
@@ -190,6 +204,9 @@ static bool take_findings(struct scheduler *s, struct backup_run *run,
     record.n_unswept = run->is_unswept ? schedule->n_unswept + 1 : 0;
     if (!run->is_unswept)
         record.pruned = run->snapshot;
+
+    /* The record falls back to the newest good backup, so that the damaged one is uploaded again.
+     */
     if (!is_intact) {
         record.backup = schedule_owns(schedule, good) ? good : "";
         record.backup_s = 0;
@@ -202,6 +219,7 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
 {
     struct why why = {""};
     bool has_more = run->volume + 1 < schedule_count_volumes(schedule);
+
     if (run->job->result && !take_findings(s, run, schedule))
         why_set(&why,
                 "the backup of %s in %s is damaged or missing; the next attempt uploads it again; "
@@ -209,6 +227,7 @@ static void on_pruned(struct scheduler *s, struct backup_run *run, const struct 
                 run->snapshot, json_text(run->job->request, "target"));
     else if (run->job->state != BACKUP_DONE)
         why_set(&why, "cannot verify and prune its backups: %s", run->job->why.text);
+
     /* After a failed backup, its own error stays. */
     if (run->has_backup && why.text[0]) {
         note_failure(s, run, &why);
@@ -241,19 +260,23 @@ static void watch_progress(struct scheduler *s, struct backup_run *run,
         record.backup_error = "";
         save(s, run, &record);
     }
+
     if (!is_stalled)
         return;
+
     why_set(&why,
             "on %s, the work in the target %s makes no progress; check that target and the volume",
             s->jobs.manager_name, schedule->target);
     if (io_now(s->jobs.reactor) - run->job->advanced_ns >= GIVE_UP_NS)
         backup_job_cancel(&s->jobs, run->job, why.text);
+
     if (!*schedule->backup_error) {
         run->has_stalled = true;
         note_failure(s, run, &why);
     }
 }
 
+/* Returns false if the schedule's settings have changed since the job began. */
 static bool is_wanted(const struct backup_run *run, const struct schedule *schedule)
 {
     const json_t *request = run->job->request;

@@ -15,7 +15,7 @@
 #include "manager/history/events.h"
 #include "manager/schedule/schedule.h"
 
-/* What the snapshots of a deleted claim demand at this moment. */
+/* The state of the snapshots of a deleted claim at this moment. */
 struct outlook {
     bool is_kept;                       /* An offered snapshot has not expired. */
     const struct snapshot_row *expired; /* The oldest one of a schedule, or NULL. */
@@ -42,6 +42,7 @@ static unsigned apply_retention(const struct managed_volume *v, const struct sch
 {
     uint64_t n_missed = age_s(v) / s->every_s, n_newer = 0;
     unsigned n_expired = 0;
+
     for (unsigned i = table_n_rows(v->snapshots); i-- > 0;) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (row->state != SNAPSHOT_LIVE || !schedule_owns(s, row->name))
@@ -52,6 +53,7 @@ static unsigned apply_retention(const struct managed_volume *v, const struct sch
         }
         n_newer++;
     }
+
     o->next_s = min_u64(o->next_s, s->every_s - age_s(v) % s->every_s);
     return n_expired;
 }
@@ -63,12 +65,15 @@ static struct outlook take_outlook(const struct managed_volume *v)
     unsigned n_offered = 0, n_expired = 0;
     struct schedule s;
     const char *key;
+
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++)
         n_offered += v->snapshots->row[i].state == SNAPSHOT_LIVE &&
                      snapshot_kind_is_offered(snapshot_kind_of(&v->snapshots->row[i]));
+
     json_object_foreach(all, key, record)
         if (schedule_record_covers(record, group_key(v->id).text) && schedule_read(record, &s))
             n_expired += apply_retention(v, &s, &o);
+
     o.is_kept = n_offered > n_expired;
     return o;
 }
@@ -79,13 +84,17 @@ static int edit(struct change *c, struct membership *m)
     const struct managed_volume *v = c->group->volume;
     if (!claim_is_deleted(&m->label, v->id))
         return change_refuse(c, -ESTALE, "it is no longer the volume of a deleted claim");
+
     struct outlook o = take_outlook(v);
     if (!o.is_kept) {
         trash_put(v, &m->label);
         return 0;
     }
+
     if (!o.expired || clones_release_first(c, o.expired))
         return 0;
+
+    /* A snapshot that clones still need can only be hidden. */
     bool is_pinned = table_count_pins(v->snapshots, o.expired->ref.at.slot) > 0;
     c->table_change = (struct table_change){.verb = is_pinned ? TABLE_HIDE : TABLE_DELETE,
                                             .id = o.expired->ref.id};
@@ -98,6 +107,7 @@ static void on_done(struct change *c, int err)
     struct manager *m = v->manager;
     struct why text;
     v->claim.is_changing = false;
+
     if (err == 0 && managed_is_hidden(v)) {
         why_set(&text, "deleted volume %s, because its claim was deleted and no snapshot keeps it",
                 managed_name(v));
@@ -112,32 +122,42 @@ static void on_done(struct change *c, int err)
             log_info("volume %s: the deletion of its claim has to wait: %s", managed_name(v),
                      c->why.text);
     }
+
     free(c);
 }
 
-static void tend(struct managed_volume *v)
+/* Counts the time since the claim was deleted, and starts a change if a snapshot has expired or
+ * none keeps the volume. */
+static void check_deleted_claim(struct managed_volume *v)
 {
     struct manager *m = v->manager;
     uint64_t now_ns = manager_now(m);
+
     if (!v->claim.counted_ns)
         v->claim.counted_ns = now_ns;
     if (now_ns - v->claim.counted_ns >= m->timing.stamps_ns)
         save_age(v);
+
+    /* The next check is due when a snapshot expires, or when the table of snapshots has changed. */
     bool is_due =
         now_ns >= v->claim.check_ns || v->claim.table_version != managed_label(v)->table_version;
     if (!is_due || v->claim.is_changing || !rule_has_majority(&v->first, 0) ||
         managed_label(v)->level > LEVEL_MAX)
         return;
+
     if (!managed_knows_snapshots(v)) {
         managed_fetch_snapshots(v);
         return;
     }
+
     struct outlook o = take_outlook(v);
     bool has_work = o.expired || !o.is_kept;
     v->claim.table_version = managed_label(v)->table_version;
     v->claim.check_ns = now_ns + (has_work ? 0 : o.next_s * NS_PER_S);
+
     if (!has_work || m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
         return;
+
     struct change *c = must_calloc(1, sizeof *c);
     *c = (struct change){.edit = edit, .done = on_done, .needs_snapshots = true, .user = v};
     v->claim.is_changing = true;
@@ -149,7 +169,7 @@ void claims_tick(struct manager *m)
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         if (v->record.state == RECORD_LIVE && claim_is_deleted(managed_label(v), v->id))
-            tend(v);
+            check_deleted_claim(v);
         else
             v->claim.counted_ns = v->claim.check_ns = 0;
     }

@@ -75,7 +75,8 @@ static void end_scan(struct lost_ranges *l, bool is_complete)
     lost_ranges_abort(l);
 }
 
-/* Keeps the rest of the finished range, and moves on. Returns false after the last range. */
+/* Keeps the lost blocks of the finished range, and selects the next range. Returns false after the
+ * last range. */
 static bool next_range(struct scan *s)
 {
     if (s->n_lost > 0)
@@ -202,6 +203,7 @@ void lost_ranges_tick(struct lost_ranges *l)
         const struct snapshot_row *row = find_own_snapshot(v->snapshots);
         if ((!row && !is_due) || !is_primary(v) || !is_ready_for_a_command(v))
             continue;
+
         if (!row && wants_snapshot(v))
             take_snapshot(v);
         else if (row && !l->scan.reader &&

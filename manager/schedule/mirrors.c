@@ -36,6 +36,7 @@ struct mirror_state *mirror_state(struct mirrors *all, const struct mirror_recor
     list_for_each(l, &all->states)
         if (strcmp(container_of(l, struct mirror_state, link)->key, key) == 0)
             return container_of(l, struct mirror_state, link);
+
     struct mirror_state *s = must_calloc(1, sizeof *s);
     TEXT_SET(s->key, key);
     s->reset_ns = s->due_ns = manager_now(all->manager);
@@ -88,7 +89,11 @@ uint64_t mirror_every_s(const struct manager *m, const struct mirror_record *rec
 {
     struct mirror_volumes volumes = mirror_volumes(m, record);
     uint64_t own_s = record->every_s, peer_s = record->peer_every_s;
+
+    /* The secondary starts the rounds, so a primary prefers the interval that the secondary
+     * reports. */
     uint64_t every_s = own_s && (volumes.roles != ROLE_BIT(PRIMARY) || !peer_s) ? own_s : peer_s;
+
     uint64_t n_parts = 0;
     for (unsigned i = 0; i < volumes.n; i++)
         n_parts += layout_count_groups(managed_label(volumes.at[i]));
@@ -103,18 +108,22 @@ static bool has_mixed_roles(const struct mirror_volumes *v)
 
 /* ---- leaving a list ---- */
 
+/* Removes a volume from the list of the history schedule. The schedule's key names one of its
+ * volumes, so it moves to the first volume that remains. */
 static void leave_history(struct catalog *c, const char *id)
 {
     struct schedule_key key = schedule_find_key(c, id, MIRROR_HISTORY);
     struct schedule s;
     if (!schedule_find(c, key.text, &s) || !*s.list)
         return;
+
     json_auto_t *rest = json_array();
     for (unsigned i = 0; i < schedule_count_volumes(&s); i++)
         if (strcmp(schedule_volume(&s, i).text, id) != 0)
             json_array_append_new(rest, json_string(schedule_volume(&s, i).text));
     if (json_array_size(rest) == 0)
         return;
+
     struct schedule_key heir =
         schedule_key(json_string_value(json_array_get(rest, 0)), MIRROR_HISTORY);
     if (strcmp(heir.text, key.text) != 0 && schedule_move(c, key, heir) < 0)
@@ -152,7 +161,7 @@ void mirror_take_out(struct manager *m, const struct mirror_record *record, cons
     mirror_release(id ? managed_peek(m, id) : NULL);
 }
 
-/* The record becomes invalid. */
+/* Takes the volumes for which `leaves` is true out of the mirror. The record becomes invalid. */
 static void take_out_if(struct mirrors *all, const struct mirror_state *s,
                         bool (*leaves)(const struct manager *m, const struct mirror_record *record,
                                        const char *name))
@@ -274,6 +283,7 @@ void mirror_end_run(struct mirrors *all, const struct mirror_record *record, con
     s->run_bytes = 0;
     turn_end(&s->turn);
 
+    /* A failed run is repeated soon, even if the mirror has a long interval. */
     if (*error)
         s->due_ns = min_u64(s->due_ns, manager_now(m) + RETRY_NS);
     if (*error && !(volumes.roles & ROLE_BIT(PRIMARY)))
@@ -304,13 +314,16 @@ static void reap(struct mirrors *all, struct mirror_state *s)
     enum child_state state = all->launcher->check(s->child, &why);
     if (state == CHILD_RUNNING)
         return;
+
     if (state != CHILD_ABORTED)
         all->launcher->read(s->child, CHILD_STDERR, why.text, sizeof why.text - 1);
     why.text[strcspn(why.text, "\n")] = '\0';
+
     all->launcher->free(s->child);
     s->child = NULL;
     turn_end(&s->turn);
     s->ended_ns = manager_now(all->manager);
+
     if (!s->run.text[0]) /* The run has reported its end, or the term is over. */
         return;
 
@@ -325,14 +338,17 @@ static void start_run(struct mirrors *all, struct mirror_state *s,
     struct manager *m = all->manager;
     struct why why, variable;
     bool is_primary = mirror_volumes(m, record).roles == ROLE_BIT(PRIMARY);
+
     s->run = group_key(manager_draw_token(m));
     s->run_bytes = 0;
     s->has_promoted = false;
     TEXT_SET(s->turn.site, record->site);
     s->began_ns = s->heard_ns = manager_now(m);
+
     /* Y14: a primary runs to learn the role and the managers of the other site. */
     s->due_ns = s->began_ns + min_u64(mirror_every_s(m, record) * NS_PER_S,
                                       is_primary ? PEER_ROLE_NS / 2 : UINT64_MAX);
+
     /* Other users of the host can read the arguments of a process, but not its environment. */
     why_set(&variable, "QBD_SITE=%s %s", site->token, site->addresses);
     struct launch launch = {.noun = "mirror",
@@ -351,6 +367,7 @@ static bool gives_way(const struct manager *m, const struct mirror_state *s,
     if ((volumes->roles & (ROLE_BIT(RECEIVING) | ROLE_BIT(PRIMARY))) ||
         manager_now(m) > max_u64(s->due_ns, s->ended_ns) + TURN_NS)
         return false;
+
     for (unsigned i = 0; i < volumes->n; i++)
         if (volumes->at[i]->n_operations > 0 ||
             scheduler_wants_snapshot(m->scheduler, m->term.catalog,
@@ -379,6 +396,8 @@ static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
         return;
 
     bool has_order = record.order != ORDER_NONE;
+
+    /* An order runs only when its record is durable. It does not wait for the limit of runs. */
     if (s->due_ns > manager_now(m))
         manager_wake(m, &all->timer, s->due_ns);
     else if (has_order && !catalog_is_durable(m->term.catalog, MIRROR_KIND, s->key))
@@ -387,7 +406,9 @@ static void consider(struct mirrors *all, struct mirror_state *s, bool has_room)
         start_run(all, s, &record, &site);
 }
 
-/* A mirror whose run has ended goes to the end of the list, so that it cannot starve the others. */
+/* Collects the processes that have ended, and returns the number of runs that count toward the
+ * limit. A mirror whose run has ended goes to the end of the list, so that it cannot starve the
+ * others. */
 static unsigned reap_all(struct mirrors *all)
 {
     struct manager *m = all->manager;
@@ -398,10 +419,12 @@ static unsigned reap_all(struct mirrors *all)
             continue; /* The next tick or the end of the term decides. */
         if (s->run.text[0] && !record_of(all, s).exists)
             stop_run(all, s);
+
         if (!s->child)
             continue;
         if (manager_now(m) - s->heard_ns > ABANDONED_NS)
             all->launcher->stop(s->child, true);
+
         reap(all, s);
         n_runs += s->child && !s->turn.is_large;
         if (!s->child) {
@@ -423,6 +446,7 @@ static void on_timer(struct timer *timer)
             wake(all, POLL_NS);
             continue;
         }
+
         if (!m->term.leading || !record_of(all, s).exists) {
             list_remove(l);
             list_remove(&s->turn.link);
@@ -432,6 +456,7 @@ static void on_timer(struct timer *timer)
             n_runs += s->child != NULL;
         }
     }
+
     if (n_runs > 0)
         wake(all, POLL_NS);
 }
@@ -441,9 +466,13 @@ static void free_snapshot(struct mirrors *all, struct managed_volume *v)
 {
     const struct snapshot_row *row = mirror_find_spare_snapshot(v);
     uint64_t now_ns = manager_now(all->manager);
-    if (!row || !managed_knows_snapshots(v) || !managed_is_wanted(v) || v->n_operations ||
-        group_is_busy(&v->first) || now_ns < v->first.retry_ns || !rule_has_majority(&v->first, 0))
+    if (!row || !managed_knows_snapshots(v) || !managed_is_wanted(v))
         return;
+    if (v->n_operations || group_is_busy(&v->first) || now_ns < v->first.retry_ns)
+        return;
+    if (!rule_has_majority(&v->first, 0))
+        return;
+
     struct mirror_record record = mirror_of(v);
     if (!record.exists || waited_ns(mirror_state(all, &record), now_ns) > ABANDONED_NS ||
         shortage_refuses_snapshot(v))
@@ -467,6 +496,7 @@ void mirrors_tick(struct mirrors *all)
     uint64_t now_ms = io_wall_clock(m->reactor) / NS_PER_MS;
     struct managed_volume *v;
     struct mirror_record record;
+
     for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
         const struct mirror_state *s = mirror_state(all, &record);
         if (s->run.text[0])
@@ -477,11 +507,13 @@ void mirrors_tick(struct mirrors *all)
         }
         take_out_if(all, s, is_destroyed);
     }
+
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         free_snapshot(all, v);
         if (managed_has_label(v) && managed_label(v)->mirror_role == MIRROR_PRIMARY)
             mirror_set_pause(v, PAUSE_NONE);
     }
+
     lost_ranges_tick(all->lost_ranges);
     if (!list_empty(&all->states))
         wake(all, 0);
@@ -550,6 +582,7 @@ static json_t *describe_volumes(const struct manager *m, const struct mirror_rec
     json_t *names = json_array(), *diverged = json_array(), *missing = json_array();
     json_t *paused = json_array(), *unreadable = json_array(), *id;
     const char *name;
+
     json_object_foreach(record->volumes, name, id) {
         const struct managed_volume *v = mirror_volume(m, record, name);
         const struct managed_volume *deleted = mirror_deleted_volume(m, record, name);
@@ -557,20 +590,24 @@ static json_t *describe_volumes(const struct manager *m, const struct mirror_rec
         const char *shown = deleted ? managed_name(deleted) : name;
         bool is_paused = deleted || (v && mirror_has_left_behind(record, v));
         size_t len = strlen(list);
+
         if (is_paused)
             json_array_append_new(paused, json_string(shown));
         if (!is_paused || is_all_paused(volumes)) {
             snprintf(list + len, sizeof list - len, "%s%s", len ? "," : "", shown);
             json_array_append_new(names, json_string(shown));
         }
+
         if (!v && !deleted)
             json_array_append_new(missing, json_string(shown));
         if (v)
             add_unreadable(v, shown, unreadable);
+
         for (unsigned i = 0; v && i < table_n_rows(v->snapshots); i++)
             if (v->snapshots->row[i].owner == MIRROR_OWNER_DIVERGED && v->snapshots->row[i].name[0])
                 json_add_unique(diverged, json_string(v->snapshots->row[i].name));
     }
+
     const char *role = has_mixed_roles(volumes)              ? "mixed"
                        : volumes->roles == ROLE_BIT(PRIMARY) ? "primary"
                        : volumes->roles == ROLE_BIT(DEMOTED) ? "demoted"
@@ -588,6 +625,7 @@ static json_t *find_cause(const struct manager *m, const struct mirror_record *r
     const char *site = record->site, *error = record->error;
     bool sends = roles == ROLE_BIT(PRIMARY) || (roles == ROLE_BIT(DEMOTED) && !s->peer_is_primary);
     bool is_active = s->active_ns && manager_now(m) - s->active_ns < EVERY_DEFAULT_S * NS_PER_S;
+
     if (record->order == ORDER_UNKNOWN)
         return json_string("a later version of qbd has given its order; upgrade the managers");
     /* A large round may take hours, and may then fail for the same reason. */
@@ -595,6 +633,7 @@ static json_t *find_cause(const struct manager *m, const struct mirror_record *r
         return json_sprintf("a round is fetching data; the one before it has failed: %s", error);
     if (*error && (roles != ROLE_BIT(PRIMARY) || record->order != ORDER_NONE))
         return json_string(error);
+
     if (!*site)
         return json_string("it is a secondary without a mirror; run `qbd mirror add`, run `qbd "
                            "mirror promote --force`, or delete it");
@@ -602,6 +641,7 @@ static json_t *find_cause(const struct manager *m, const struct mirror_record *r
         return json_sprintf("site %s reports: %s", site, record->peer_error);
     if (!sends && !site_record_get(m->term.catalog, site).exists)
         return json_sprintf("this cluster has no token for site %s; run `qbd site add`", site);
+
     if (!is_behind)
         return json_null();
     if (is_active) /* The rounds may be too slow, or may only be catching up after an outage. */
@@ -654,29 +694,38 @@ static json_t *describe(const struct manager *m, const struct mirror_record *rec
     uint64_t every_s = mirror_every_s(m, record), now_ns = manager_now(m);
     uint64_t lag_s =
         synced_ms ? (now_ms - min_u64(synced_ms, now_ms)) / 1000 : waited_ns(s, now_ns) / NS_PER_S;
+
     bool is_starting = !synced_ms || record->has_new_volumes;
     /* Rounds that always fail make progress too, but must not count as a start forever. */
     bool keeps_failing = is_starting && record->failures >= FAILURES_MAX;
     bool is_behind = lag_s >= 3 * every_s + 60 || keeps_failing || !*record->site;
     bool is_paused = is_all_paused(&volumes);
-    bool has_two = (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && s->peer_ns &&
-                   now_ns - s->peer_ns < PEER_ROLE_NS;
+    bool knows_peer_role = s->peer_ns && now_ns - s->peer_ns < PEER_ROLE_NS;
+    bool has_two_primaries =
+        (volumes.roles & ROLE_BIT(PRIMARY)) && s->peer_is_primary && knows_peer_role;
+
     json_t *o = describe_volumes(m, record, &volumes);
     json_object_set_new(o, "id", json_text_or_null(record->key));
     json_object_set_new(o, "site", json_text_or_null(record->site));
     json_put_text(o, "state",
-                  has_two       ? "two_primaries"
-                  : is_paused   ? "paused"
-                  : is_behind   ? "behind"
-                  : is_starting ? "starting"
-                                : "ok");
-    json_object_set_new(o, "lag_seconds",
-                        synced_ms && !is_paused ? json_integer((json_int_t)lag_s) : json_null());
-    json_object_set_new(o, "age_seconds",
-                        volumes.roles == ROLE_BIT(PRIMARY) ? json_null()
-                        : synced_ms && !is_paused && volumes.roles != ROLE_BIT(DEMOTED)
-                            ? json_integer((json_int_t)lag_s)
-                            : estimate_age(&volumes, now_ms / 1000));
+                  has_two_primaries ? "two_primaries"
+                  : is_paused       ? "paused"
+                  : is_behind       ? "behind"
+                  : is_starting     ? "starting"
+                                    : "ok");
+
+    bool has_lag = synced_ms && !is_paused;
+    json_object_set_new(o, "lag_seconds", has_lag ? json_integer((json_int_t)lag_s) : json_null());
+
+    json_t *age;
+    if (volumes.roles == ROLE_BIT(PRIMARY))
+        age = json_null();
+    else if (has_lag && volumes.roles != ROLE_BIT(DEMOTED))
+        age = json_integer((json_int_t)lag_s);
+    else
+        age = estimate_age(&volumes, now_ms / 1000);
+    json_object_set_new(o, "age_seconds", age);
+
     add_undo(o, record, &volumes);
     json_put_count(o, "every_seconds", every_s);
     json_put_count(o, "round_bytes", record->round_bytes);
@@ -707,10 +756,10 @@ static uint64_t estimate_outage_bytes(const struct managed_volume *v, struct inv
     return bytes < (double)space.used_bytes ? (uint64_t)bytes : space.used_bytes;
 }
 
-/* The blocks of a round would distort the figures, so the earlier ones stay until it ends. *survey
- * is taken at its first use, and the caller frees it. */
+/* The blocks of a round would distort the figures, so the earlier ones stay until it ends. *summary
+ * is computed at its first use, and the caller frees it. */
 static void add_room(json_t *o, struct manager *m, const struct mirror_record *record,
-                     struct space_survey **survey)
+                     struct space_summary **summary)
 {
     struct mirror_state *s = mirror_state(m->mirrors, record);
     struct mirror_volumes volumes = mirror_volumes(m, record);
@@ -718,9 +767,9 @@ static void add_room(json_t *o, struct manager *m, const struct mirror_record *r
         return;
 
     if (!(volumes.roles & ROLE_BIT(RECEIVING))) {
-        *survey = *survey ? *survey : admission_survey(m);
+        *summary = *summary ? *summary : admission_summarize(m);
         s->room = (struct mirror_room){
-            .room_bytes = admission_room_bytes(*survey, JOB_ROUND, volumes.at, volumes.n)};
+            .room_bytes = admission_room_bytes(*summary, JOB_ROUND, volumes.at, volumes.n)};
         s->room.is_known = s->room.room_bytes != UINT64_MAX;
         for (unsigned i = 0; i < volumes.n; i++) {
             const struct inventory_group *lead = group_reports(&volumes.at[i]->first);
@@ -730,6 +779,7 @@ static void add_room(json_t *o, struct manager *m, const struct mirror_record *r
             s->room.outage_bytes += estimate_outage_bytes(volumes.at[i], space);
         }
     }
+
     if (!s->room.is_known)
         return;
     json_put_count(o, "room_bytes", s->room.room_bytes);
@@ -747,14 +797,16 @@ json_t *mirrors_describe(struct mirrors *all)
     const struct managed_volume *v;
     struct mirror_record record;
     json_t *list = json_array();
-    struct space_survey *survey = NULL;
+    struct space_summary *summary = NULL;
     for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
         json_t *described = mirror_describe(all, &record);
-        add_room(described, all->manager, &record, &survey);
+        add_room(described, all->manager, &record, &summary);
         json_array_append_new(list, described);
     }
-    admission_survey_free(survey);
+    admission_summary_free(summary);
 
+    /* The list also has the secondaries, and the primaries with unreadable ranges, that have no
+     * mirror. */
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         bool is_primary = managed_label(v)->mirror_role == MIRROR_PRIMARY;
         if ((is_primary ? !mirror_lost_ranges(v) : v->n_operations > 0) || mirror_of(v).exists)

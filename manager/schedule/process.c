@@ -21,7 +21,7 @@
 
 enum { CHILD_REPORT = CHILD_STDERR + 1, N_PIPES };
 
-/* The actions of child_fail() for which explain() has an advice. */
+/* The actions of child_fail() for which explain() gives advice. */
 static const char at_directory[] = "use", at_config[] = "find backups in", at_key_file[] = "read",
                   at_reserved[] = "accept", at_program[] = "run";
 
@@ -49,15 +49,19 @@ static const char *below(const char *path, const char *dir)
 }
 
 /* Returns true if the existing part of the path leads to the host's keys or state, or to /proc,
- * which has the manager's environment. The closed standard input is the lowest free descriptor. */
+ * which has the manager's environment. */
 static bool is_reserved(const struct child *c, const char path[PATH_MAX])
 {
     char part[PATH_MAX], real[PATH_MAX] = "";
     memcpy(part, path, sizeof part);
+
+    /* realpath() is not async-signal-safe, so this opens the path and reads its link in /proc. The
+     * standard input is closed, so the new descriptor is 0. */
     for (char *slash; (slash = strrchr(part, '/')) && open(part, O_PATH) < 0;)
         *slash = '\0';
     (void)!readlink("/proc/self/fd/0", real, sizeof real - 1);
     close(STDIN_FILENO);
+
     const char *own = below(real, c->launcher->host_dir);
     return below(real, "/proc") || below(own, "/ca") || below(own, "/tls") ||
            below(own, "/operator") || below(own, "/nodes");
@@ -67,13 +71,19 @@ static void check_paths(const struct child *c, const struct launch *l)
 {
     if (is_reserved(c, c->directory) || is_reserved(c, c->key_file))
         child_fail(at_reserved, "a path");
+
+    /* A directory that does not exist yet is accepted if the command may and can create it. */
     int mode = R_OK | X_OK | (l->writes ? W_OK : 0);
-    if (c->directory[0] && access(c->directory, mode) < 0 &&
-        (errno != ENOENT || !l->may_create || access(c->parent, W_OK | X_OK) < 0))
-        child_fail(at_directory, c->directory);
+    if (c->directory[0] && access(c->directory, mode) < 0) {
+        bool can_create = errno == ENOENT && l->may_create && access(c->parent, W_OK | X_OK) >= 0;
+        if (!can_create)
+            child_fail(at_directory, c->directory);
+    }
+
     /* A mount point exists even while nothing is mounted on it. */
     if (c->directory[0] && !l->may_create && is_missing(c->config) && is_missing(c->manifests))
         child_fail(at_config, c->directory);
+
     if (c->key_file[0] && access(c->key_file, R_OK) < 0)
         child_fail(at_key_file, c->key_file);
 }
@@ -84,6 +94,7 @@ static _Noreturn void become_command(const struct child *c, const struct launch 
     const char *argv[LAUNCH_ARGUMENTS_MAX + 4] = {c->launcher->program, c->noun, l->arguments[0],
                                                   c->launcher->cluster_option};
     memcpy(argv + 4, l->arguments + 1, sizeof l->arguments - sizeof *argv);
+
     close(STDIN_FILENO);
     check_paths(c, l);
     execve(argv[0], (char **)argv, environment);
@@ -106,6 +117,7 @@ static char **environment_with(const char *variable)
     size_t n = 0;
     while (environ[n])
         n++;
+
     char **all = must_calloc(n + 2, sizeof *all);
     memcpy(all, environ, n * sizeof *all);
     all[n] = (char *)variable;
@@ -125,15 +137,18 @@ static int spawn(struct child *c, const struct launch *l)
         output[i] = ends[1];
         err = fcntl(ends[0], F_SETFL, O_NONBLOCK) < 0 ? -errno : 0;
     }
+
     struct child_setup setup = {{CHILD_DEV_NULL, output[CHILD_STDOUT], output[CHILD_STDERR]},
                                 .n_fds = 3,
                                 .death_signal = SIGTERM,
                                 .ret_report = &c->fd[CHILD_REPORT]};
     char **environment = environment_with(l->variable);
+
     if (!err && (c->pid = child_fork(setup)) < 0)
         err = -errno;
     if (!err && c->pid == 0)
         become_command(c, l, environment);
+
     free(environment);
     for (unsigned i = 0; i < ARRAY_LEN(output); i++)
         if (output[i] >= 0)
@@ -156,10 +171,12 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
                      "and restart the managers");
         return NULL;
     }
+
     char copy[PATH_MAX];
     struct child *c = must_calloc(1, sizeof *c);
     c->launcher = container_of(self, struct process_launcher, launcher);
     c->fd[CHILD_STDOUT] = c->fd[CHILD_STDERR] = c->fd[CHILD_REPORT] = -1;
+
     TEXT_SET(c->directory, launcher_target_is_s3(l->target) ? "" : l->target);
     TEXT_SET(c->noun, l->noun ? l->noun : "backup");
     TEXT_SET(c->key_file, l->key_file ? l->key_file : "");
@@ -167,9 +184,11 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     snprintf(c->manifests, sizeof c->manifests, "%s/backups", c->directory);
     TEXT_SET(copy, c->directory);
     TEXT_SET(c->parent, dirname(copy));
+
     int err = spawn(c, l);
     if (err == 0)
         return c;
+
     why_set(why, "cannot start a process: %s", error_text(err));
     free_child(c);
     return NULL;
@@ -181,32 +200,33 @@ static size_t read_output(struct child *c, enum child_stream stream, char *data,
     return n > 0 ? (size_t)n : 0;
 }
 
-static void explain(const struct child *c, const struct child_failure *o, struct why *why)
+static void explain(const struct child *c, const struct child_failure *failure, struct why *why)
 {
-    const char *cause = strerror(o->error);
-    if (o->action == at_program)
+    const char *cause = strerror(failure->error);
+    if (failure->action == at_program)
         why_set(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
                 c->launcher->program, cause);
-    else if (o->action == at_reserved)
+    else if (failure->action == at_reserved)
         why_set(why,
                 "the target and the key file cannot be in /proc, or among the keys and the state "
                 "in %s; use paths such as /var/backups/qbd and /etc/qbd/backup.key",
                 c->launcher->host_dir);
-    else if (o->action == at_config)
+    else if (failure->action == at_config)
         why_set(why,
                 "the directory %s has no backups; mount its file system on the host of each "
                 "manager, or start the target anew with qbd backup create",
                 c->directory);
-    else if (o->action == at_key_file)
+    else if (failure->action == at_key_file)
         why_set(why,
                 "cannot read the key file %s: %s; copy it to the host of each manager, and let the "
                 "manager's user read it",
                 c->key_file, cause);
-    else if (o->action != at_directory)
-        why_set(why, "cannot %s %s for qbd %s: %s", o->action, o->object, c->noun, cause);
+    else if (failure->action != at_directory)
+        why_set(why, "cannot %s %s for qbd %s: %s", failure->action, failure->object, c->noun,
+                cause);
     else
         why_set(why, "cannot use the directory %s: %s; %s", c->directory, cause,
-                o->error == EROFS
+                failure->error == EROFS
                     ? "use a directory below /var/backups/qbd, or add this one to ReadWritePaths= "
                       "of qbd-manager@.service"
                     : "mount or create it on the host of each manager, and give the manager's user "
@@ -215,17 +235,19 @@ static void explain(const struct child *c, const struct child_failure *o, struct
 
 static enum child_state check(struct child *c, struct why *why)
 {
-    struct child_failure o;
+    struct child_failure failure;
     int status = 0;
     if (!child_wait(c->pid, 0, &status))
         return CHILD_RUNNING;
-    bool has_failed = child_has_failed(c->fd[CHILD_REPORT], &o);
+
+    bool has_failed = child_has_failed(c->fd[CHILD_REPORT], &failure);
     c->fd[CHILD_REPORT] = -1;
     c->pid = 0;
+
     if (WIFSIGNALED(status))
         why_set(why, "a signal has ended qbd %s (%s)", c->noun, strsignal(WTERMSIG(status)));
     else if (has_failed)
-        explain(c, &o, why);
+        explain(c, &failure, why);
     else
         return WEXITSTATUS(status) == 0 ? CHILD_SUCCEEDED : CHILD_FAILED;
     return CHILD_ABORTED;
@@ -243,9 +265,11 @@ void process_launcher_init(struct process_launcher *p, const char *host_dir)
     p->launcher = (struct launcher){start, check, read_output, stop, free_child};
     snprintf(p->program, sizeof p->program, "%s/qbd",
              realpath("/proc/self/exe", path) ? dirname(path) : "/usr/bin");
+
     if (!realpath(host_dir, path))
         TEXT_SET(path, host_dir);
     TEXT_SET(p->host_dir, path);
+
     snprintf(marker, sizeof marker, "%s/local.json", path);
     snprintf(p->cluster_option, sizeof p->cluster_option, "--%s=%s",
              access(marker, F_OK) == 0 ? "dir" : "root", path);

@@ -6,6 +6,7 @@ void restore_jobs_reconcile(struct scheduler *s, struct catalog *c)
 {
     struct restore_record record;
     s->catalog = c;
+
     for (struct catalog_cursor at = {0}; restore_record_next(c, &at, &record);) {
         const struct backup_job *job = backup_jobs_find(&s->jobs, record.id);
         if (!job)
@@ -41,6 +42,7 @@ bool restore_jobs_admit(struct scheduler *s, const json_t *query)
     struct restore_record record;
     if (!*run)
         return true;
+
     for (struct catalog_cursor at = {0};
          s->catalog && restore_record_next(s->catalog, &at, &record);) {
         const struct backup_job *job = backup_jobs_find(&s->jobs, record.id);

@@ -93,11 +93,14 @@ struct schedule schedule_get(const struct catalog *c, const char *key)
 bool schedule_read(const json_t *record, struct schedule *ret)
 {
     struct schedule s = schedule_decode(record);
-    if (!group_key_parse(s.volume.text) || !parse_is_valid_name(s.name) ||
-        (*s.target && s.keep_backups == 0) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
-        s.keep == 0 || strspn(s.tag, "0123456789abcdef") != SCHEDULE_TAG_DIGITS ||
-        s.tag[SCHEDULE_TAG_DIGITS])
+    bool has_valid_key = group_key_parse(s.volume.text) && parse_is_valid_name(s.name);
+    bool has_valid_interval = s.every_s > 0 && s.every_s <= SCHEDULE_EVERY_MAX_S;
+    bool has_valid_retention = s.keep > 0 && (!*s.target || s.keep_backups > 0);
+    bool has_valid_tag =
+        strspn(s.tag, "0123456789abcdef") == SCHEDULE_TAG_DIGITS && !s.tag[SCHEDULE_TAG_DIGITS];
+    if (!has_valid_key || !has_valid_interval || !has_valid_retention || !has_valid_tag)
         return false;
+
     *ret = s;
     return true;
 }
@@ -107,6 +110,7 @@ struct schedule schedule_read_for_display(const json_t *record)
     struct schedule s;
     if (schedule_read(record, &s))
         return s;
+
     s = schedule_decode(record);
     s.due_s = 0;
     s.error = "it does not run, because version " QBD_VERSION
@@ -147,6 +151,7 @@ unsigned schedule_count_volumes(const struct schedule *s)
 
 struct group_key schedule_volume(const struct schedule *s, unsigned i)
 {
+    /* The loop skips i volumes that take part, and all paused ones before the result. */
     const char *p = s->list, *comma;
     for (uint32_t paused = s->paused; (i > 0 || (paused & 1)) && (comma = strchr(p, ','));
          paused >>= 1) {
@@ -192,6 +197,7 @@ int schedule_move(struct catalog *c, struct schedule_key from, struct schedule_k
     json_t *members = json_copy(catalog_get(c, SCHEDULE_KIND, from.text));
     json_object_del(members, "kind");
     json_object_del(members, "key");
+
     int err = catalog_update(c, SCHEDULE_KIND, to.text, members);
     if (err == 0)
         catalog_delete(c, SCHEDULE_KIND, from.text);
@@ -237,6 +243,7 @@ static int check_backup(const struct schedule *s, json_t *request, struct why *w
         return *s->key_file || s->rate_bytes || json_object_get(request, "keep_backups")
                    ? why_set(why, "a key file, a rate or a number of backups needs a target")
                    : 0;
+
     json_t *job = schedule_backup_request(s, "list");
     int err = backup_request_check(job, why);
     json_decref(job);
@@ -250,12 +257,14 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
     json_t *ids = NULL;
     const char *every;
     uint64_t every_ns;
+
     s->target = s->key_file = s->at = "";
     if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s s?o}", "every",
                        &every, "keep", &keep, "target", &s->target, "key_file", &s->key_file,
                        "rate_bytes", &rate_bytes, "keep_backups", &keep_backups, "at", &s->at,
                        "volume_ids", &ids) < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
+
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S ||
         every_ns / NS_PER_S > SCHEDULE_EVERY_MAX_S)
         return why_set(why, "the interval must be from 1s to 366d, such as 15m or 1h");
@@ -263,12 +272,14 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
         return why_set(why, "a schedule can keep from 1 to %u snapshots", SCHEDULE_KEEP_MAX);
     if (keep_backups < 1 || keep_backups > SCHEDULE_KEEP_BACKUPS_MAX)
         return why_set(why, "a schedule can keep from 1 to %u backups", SCHEDULE_KEEP_BACKUPS_MAX);
+
     /* JSON needs two bytes for these characters, and the list takes that room in the record. */
     if (json_array_size(ids) > 1 && (strpbrk(s->target, "\"\\") || strpbrk(s->key_file, "\"\\")))
         return why_set(why,
                        "with several volumes, a path cannot have quotation marks or backslashes");
     if (rate_bytes < 0)
         return why_set(why, "the rate must not be negative");
+
     s->every_s = every_ns / NS_PER_S;
     if (json_object_get(request, "at") && time_of_day_s(s->at) < 0)
         return why_set(why, "the time of day must be from 00:00 to 23:59, in UTC");
@@ -276,6 +287,7 @@ static int parse_request(json_t *request, struct schedule *s, struct why *why)
         return why_set(
             why,
             "a time of day needs an interval of whole days, or one that divides a day, such as 6h");
+
     s->keep = (uint64_t)keep;
     s->keep_backups = *s->target ? (uint64_t)keep_backups : 0;
     s->rate_bytes = (uint64_t)rate_bytes;
@@ -357,7 +369,7 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
     return changes;
 }
 
-/* What the other schedules of a volume leave for one schedule. */
+/* The room that the other schedules of a volume leave for one schedule. */
 struct room {
     uint64_t n_others, n_snapshots;
     bool is_name_taken;
@@ -368,6 +380,7 @@ static struct room find_room(const struct catalog *c, const char *key, const cha
     json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
     struct room room = {.n_snapshots = SCHEDULE_KEEP_MAX};
     const char *other;
+
     json_object_foreach(all, other, record) {
         if (!schedule_record_covers(record, volume_id) || strcmp(other, key) == 0)
             continue;
@@ -389,6 +402,7 @@ int schedule_check_room(const struct catalog *c, const char *key, const char *vo
                         uint64_t keep, struct why *why)
 {
     struct room room = find_room(c, key, volume_id);
+
     if (room.is_name_taken)
         return why_set(
             why, "it has another schedule with this name; delete that, or choose another name");
@@ -527,6 +541,7 @@ static json_t *lateness(const struct schedule *s, uint64_t now_s)
     if (*s->target && (since_s == 0 || since_s > now_s + SKEW_S))
         return json_string("the age of its newest backup is unknown, because the clock has gone "
                            "back; the next backup ends this warning");
+
     if (!*s->target || now_s <= since_s + 2 * s->every_s)
         return NULL;
 
@@ -580,6 +595,7 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
                           : cause ? "overdue"
                                   : "ok",
                           "error", cause, "next_at", record_show_time(s->due_s));
+
     json_object_update_new(o, json_pack("{so so so so}", "last_snapshot",
                                         json_text_or_null(s->snapshot), "last_snapshot_at",
                                         record_show_time(s->snapshot_s), "last_backup",
@@ -588,6 +604,7 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
     json_object_update_new(o, json_pack("{ss sI so so}", "name", s->name, "every_seconds",
                                         (json_int_t)s->every_s, "at", json_text_or_null(s->at),
                                         "keep_backups", number_or_null(s->keep_backups)));
+
     if (*s->template_tag)
         json_put_text(o, "template", s->name);
     if (s->snapshot_s)

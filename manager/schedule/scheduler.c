@@ -90,6 +90,7 @@ void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule
     schedule_save(s->catalog, key.text, &record);
 }
 
+/* Inserts a schedule in the order of since_s. If the list is full, its last element is dropped. */
 static void nominate(struct shortlist *l, const struct schedule *schedule, uint64_t since_s)
 {
     unsigned i = l->n;
@@ -157,19 +158,25 @@ static bool awaits_flatten(const struct scheduler *s, const struct schedule *c, 
            s->host.is_flattening && s->host.is_flattening(s->host.user, c->volume.text);
 }
 
-/* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
+/* Nominates the schedule for a snapshot and for a backup, if they are due. A schedule that fails
+ * goes to the end of the line, so that it cannot starve the others. */
 static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
                      struct shortlist *snapshots, struct shortlist *backups)
 {
     bool due = c->due_s <= now_s;
     bool awaits_round = !due && c->retry_s && scheduler_awaits_round(s, c);
-    if (wants_snapshot(c, now_s) && !awaits_round && !awaits_flatten(s, c, now_s) &&
-        !count_snapshot_runs(s, c->key))
+    bool wants_run = wants_snapshot(c, now_s) && !awaits_round;
+    if (wants_run && !awaits_flatten(s, c, now_s) && !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
-    if (*c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c) &&
-        schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
+
+    bool needs_backup =
+        *c->target && strcmp(c->snapshot, c->finished) != 0 && !has_lost_snapshot(s, c);
+    if (needs_backup && schedule_may_retry(c, c->backup_retry_s, now_s) &&
+        backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
-    /* This adds one run, and leaves the time of the next regular run as it is. */
+
+    /* A backup whose snapshot is gone needs a new snapshot. This adds one run, and leaves the time
+     * of the next regular run as it is. */
     if (!due && !*c->pending && has_lost_snapshot(s, c)) {
         struct schedule_name name = schedule_new_name(c, now_s);
         struct schedule changed = *c;
@@ -185,6 +192,7 @@ static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s
     json_t *changes = schedule_follow_clock(c, now_s, back_s);
     if (!changes)
         return true;
+
     struct schedule_ref ref = schedule_ref(c);
     schedule_update(s->catalog, ref.key.text, changes);
     return scheduler_find(s, &ref, c);
@@ -198,6 +206,7 @@ static bool follow_template(struct scheduler *s, struct schedule *c, uint64_t no
         return true;
     if (++*n_updates > TEMPLATE_UPDATES_MAX)
         return false;
+
     struct schedule_ref ref = schedule_ref(c);
     schedule_update(s->catalog, ref.key.text, template_follow(s->catalog, c, now_s));
     return scheduler_find(s, &ref, c);
@@ -210,6 +219,7 @@ static bool follow_volumes(struct scheduler *s, const json_t *record)
     struct schedule c;
     if (!json_object_get(record, "list") || !schedule_read(record, &c))
         return false;
+
     json_auto_t *remaining = json_array();
     struct group_key heir = c.volume;
     for (unsigned i = 0; i < min_u64(schedule_count_volumes(&c), SNAPSHOT_VOLUMES_MAX); i++) {
@@ -218,15 +228,19 @@ static bool follow_volumes(struct scheduler *s, const json_t *record)
         if (!runs && !paused_name(s, id.text))
             continue;
         json_array_append_new(remaining, json_string(id.text));
+
+        /* The key moves to a volume that takes part, or from a destroyed volume to a paused one. */
         if (!s->host.volume_name(s->host.user, heir.text) && (runs || !paused_name(s, heir.text)))
             heir = id;
     }
+
     struct schedule_key key = schedule_ref(&c).key;
     if (strcmp(heir.text, c.volume.text) != 0) {
         if (schedule_move(s->catalog, key, schedule_key(heir.text, c.name)) < 0)
             log_warning("the schedule %s does not run, because the catalog is full", key.text);
         return true;
     }
+
     if (json_array_size(remaining) == schedule_count_volumes(&c))
         return false;
     struct schedule_list list = schedule_encode_list(remaining);
@@ -235,8 +249,9 @@ static bool follow_volumes(struct scheduler *s, const json_t *record)
     return true;
 }
 
-static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
-                   struct shortlist *backups)
+/* Brings all records up to date, deletes those of destroyed volumes, and fills the shortlists. */
+static void scan_schedules(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
+                           struct shortlist *backups)
 {
     uint64_t now_s = record_now_s(s->jobs.reactor);
     struct schedule c;
@@ -244,11 +259,13 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
     json_t *record;
     void *next;
     unsigned n_updates = 0;
+
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
         struct group_key id = schedule_key_volume(key);
         if (follow_volumes(s, record) || paused_name(s, id.text))
             continue;
+
         if (!s->host.volume_name(s->host.user, id.text))
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
         else if (read_for_run(s, record, &c) && follow_clock(s, &c, now_s, back_s) &&
@@ -263,11 +280,14 @@ static bool start_runs(struct scheduler *s, uint64_t back_s)
     struct shortlist snapshots = {.n_max = s->tick_is_due ? count_snapshot_runs(s, "") : 0};
     struct shortlist backups = {.n_max = BACKUP_RUNS_SHARED};
     struct schedule c;
+
     s->tick_is_due = s->backup_is_done = false;
-    survey(s, back_s, &snapshots, &backups);
+    scan_schedules(s, back_s, &snapshots, &backups);
+
     for (unsigned i = 0, k = 0; i < SNAPSHOT_RUNS_MAX && k < snapshots.n; i++)
         if (!s->snapshot_run[i].ref.key.text[0] && scheduler_find(s, &snapshots.at[k++].ref, &c))
             snapshot_run_start(s, &s->snapshot_run[i], &c);
+
     bool has_begun = false;
     for (unsigned k = 0; k < backups.n; k++) {
         if (scheduler_find(s, &backups.at[k].ref, &c) && backup_run_may_start(s, &c)) {
@@ -284,6 +304,7 @@ static uint64_t watch_clock(struct scheduler *s)
     uint64_t now_ns = io_now(s->jobs.reactor), wall_ns = io_wall_clock(s->jobs.reactor);
     uint64_t expected_ns = s->wall_clock_ns ? s->wall_clock_ns + (now_ns - s->clock_ns) : 0;
     uint64_t back_s = expected_ns > wall_ns ? (expected_ns - wall_ns) / NS_PER_S : 0;
+
     s->clock_ns = now_ns;
     s->wall_clock_ns = wall_ns;
     for (unsigned i = 0; back_s && i < BACKUP_RUNS_MAX; i++)
@@ -298,15 +319,19 @@ static void on_timer(struct timer *timer)
     struct catalog *catalog = s->host.catalog(s->host.user);
     if (!catalog)
         return;
+
     s->catalog = catalog;
     restore_jobs_reconcile(s, catalog);
+
     uint64_t back_s = watch_clock(s);
     if (back_s) /* The records must be corrected before a run stores a time of the new clock. */
         start_runs(s, back_s);
+
     for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
         snapshot_run_continue(&s->snapshot_run[i]);
     for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
         backup_run_continue(s, &s->backup_run[i]);
+
     for (bool again = s->tick_is_due || s->backup_is_done; again;)
         again = start_runs(s, 0);
 }
@@ -377,6 +402,7 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
     json_t *o = schedule_describe(schedule, volume, record_now_s(s->jobs.reactor));
     if (!*schedule->list)
         return o;
+
     json_t *names = json_array(), *ids = json_array(), *paused = json_array();
     for (unsigned i = 0; i < schedule_count_volumes(schedule); i++) {
         struct group_key id = schedule_volume(schedule, i);
@@ -388,6 +414,7 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
             json_array_append_new(paused, json_lossy_string(paused_name(s, id.text)));
         }
     }
+
     json_object_update_new(
         o, json_pack("{so so so}", "volumes", names, "volume_ids", ids, "paused_volumes", paused));
     return o;
@@ -402,6 +429,7 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
     json_t **sorted = must_calloc(json_object_size(records) + 1, sizeof(json_t *));
     size_t n = 0;
     const char *key;
+
     json_object_foreach(records, key, record) {
         struct group_key id = schedule_key_volume(key);
         if (*volume_id && (!schedule_record_covers(record, volume_id) || paused_name(s, volume_id)))
@@ -409,12 +437,14 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, cons
         const char *volume = s->host.volume_name(s->host.user, id.text);
         if (!volume)
             continue;
+
         struct schedule schedule = schedule_read_for_display(record);
         if (n_ok && schedule_is_ok(&schedule, now_s))
             (*n_ok)++;
         else
             sorted[n++] = scheduler_describe_one(s, &schedule, volume);
     }
+
     qsort(sorted, n, sizeof(json_t *), compare_names);
     for (size_t i = 0; i < n; i++)
         json_array_append_new(all, sorted[i]);

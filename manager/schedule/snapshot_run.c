@@ -64,6 +64,7 @@ static void submit(struct snapshot_run *run, const char *method, json_t *json, s
                                    .without_event = true,
                                    .done = on_reply,
                                    .user = run};
+
     run->step = step;
     run->waiting = true;
     run->scheduler->host.submit(run->scheduler->host.user, &run->rq);
@@ -91,11 +92,14 @@ static bool succeeded(struct snapshot_run *run, const char *harmless)
     if (run->rq.response.status / 100 == 2 ||
         (harmless && strcmp(reply_error(run, "code"), harmless) == 0))
         return true;
+
     if (!run->why.text[0])
         why_set(&run->why, "%s", reply_error(run, "message"));
     return false;
 }
 
+/* Records the result and ends the run. After a failure or a deferral, the snapshot stays pending.
+ */
 static void finish(struct snapshot_run *run, const struct schedule *s)
 {
     struct schedule record = record_of(run);
@@ -122,6 +126,7 @@ static void next_volume(struct snapshot_run *run, const struct schedule *s)
         finish(run, s);
         return;
     }
+
     run->volume_id = schedule_volume(s, run->volume);
     run->has_deleted_bookmark = false;
     call(run, "GET", "", NULL, on_listed);
@@ -146,9 +151,11 @@ static void on_bookmark_deleted(struct snapshot_run *run, const struct schedule 
  * schedule has one bookmark at most, because a volume has few of them. */
 static void delete_next(struct snapshot_run *run, const struct schedule *s)
 {
+    /* A snapshot that a backup is reading stays until a later run. */
     while (json_array_size(run->expired) &&
            backup_run_reads(run->scheduler, json_text(json_array_get(run->expired, 0), "name")))
         json_array_remove(run->expired, 0);
+
     const json_t *oldest = json_array_get(run->expired, 0);
     const char *id = json_text(oldest, "id");
     bool is_base = json_text_is(oldest, "name", s->backup);
@@ -186,11 +193,13 @@ static void expire(struct snapshot_run *run, const struct schedule *s, bool is_d
 {
     size_t n = json_array_size(run->expired);
     bool lacks_room = run->n_listed > SCHEDULE_KEEP_MAX || (s->n_forced && !run->why.text[0]);
+
     for (size_t i = n; i-- > 0;) {
         bool is_recent = i + 1 == n || (n - i <= s->keep && !(lacks_room && i == s->keep));
         if (is_damaged ? i < s->keep || is_recent : is_kept(s, i, n))
             json_array_remove(run->expired, i);
     }
+
     if (is_damaged && n > s->keep && !run->why.text[0])
         why_set(&run->why, "its oldest snapshots do not expire, because the volume has damaged "
                            "blocks that they may have intact; see `qbd status`");
@@ -206,20 +215,24 @@ static void on_described(struct snapshot_run *run, const struct schedule *s)
         is_damaged |= json_text_is(problem, "code", "blocks_damaged") ||
                       json_text_is(problem, "code", "blocks_missing") ||
                       json_text_is(problem, "code", "data_unreadable");
+
     if (succeeded(run, NULL))
         expire(run, s, is_damaged);
     else
         next_volume(run, s);
 }
 
+/* Collects the schedule's snapshots in run->expired. expire() then removes those that stay. */
 static void on_listed(struct snapshot_run *run, const struct schedule *s)
 {
     json_t *all = succeeded(run, NULL) ? run->rq.response.json : NULL, *snapshot;
     struct schedule changed;
     size_t i;
+
     json_decref(run->expired);
     run->expired = json_array();
     run->n_listed = json_array_size(all);
+
     json_array_foreach(all, i, snapshot) {
         if (json_text_is(snapshot, "state", "live") &&
             schedule_owns(s, json_text(snapshot, "name")))
@@ -228,16 +241,23 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
         if (*s->list && *s->snapshot && json_text_is(snapshot, "name", s->snapshot))
             break;
     }
+
     size_t n = json_array_size(run->expired);
+
+    /* The first forced snapshot fixes the number of snapshots that the schedule may keep. */
     if (s->n_forced && !s->forced_keep) {
         struct schedule record = record_of(run);
         record.forced_keep = n;
         record.n_forced = 1;
         save(run, &record);
     }
+
     if (!scheduler_find(run->scheduler, &run->ref, &changed))
         return;
+
     const struct scheduler_host *host = &run->scheduler->host;
+
+    /* The volume's description is fetched only if it may have damaged blocks. */
     if (host->has_problem && host->has_problem(host->user, run->volume_id.text))
         call(run, "GET", NULL, NULL, on_described);
     else
@@ -274,6 +294,7 @@ static void order(struct snapshot_run *run, const struct schedule *s)
         call(run, "POST", "", body, on_taken);
         return;
     }
+
     json_object_set_new(body, "volume_ids", schedule_volume_ids(s));
     json_object_set_new(
         body, "request_id",
@@ -334,6 +355,8 @@ static void take(struct snapshot_run *run, const struct schedule *s)
 {
     run->volume_id = schedule_volume(s, 0);
     TEXT_SET(run->old_bookmark, s->bookmark);
+
+    /* If an earlier attempt has taken the snapshot, only the retention is left. */
     if (run->resumed && strcmp(s->pending, s->snapshot) == 0)
         call(run, "GET", "", NULL, on_listed);
     else if (scheduler_awaits_round(run->scheduler, s))
@@ -364,6 +387,8 @@ void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
         *run = (struct snapshot_run){0};
         return;
     }
+
+    /* A new run stores its name and the next due time, and waits until both are durable. */
     if (!run->resumed) {
         struct schedule_name name = schedule_new_name(schedule, at_s);
         struct schedule record = record_of(run);
@@ -373,6 +398,7 @@ void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
         record.retry_s = 0;
         save(run, &record);
     }
+
     catalog_sync(s->catalog, on_synced, run);
 }
 
@@ -391,6 +417,7 @@ void snapshot_run_end(struct snapshot_run *run)
 {
     if (!run->scheduler)
         return;
+
     assert(!run->waiting || !run->rq.method);
     catalog_cancel(run->scheduler->catalog, run);
     clear_request(run);

@@ -17,6 +17,7 @@ static int check_room(const struct catalog *c, const struct template_record *tem
     json_t *record;
     const char *key;
     struct schedule s;
+
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
         if (!schedule_read(record, &s) || follows(&s, template))
             continue;
@@ -47,6 +48,7 @@ json_t *template_configure(const struct catalog *c, const char *name, json_t *re
         why_set(why, "a template takes no volume_ids");
         return NULL;
     }
+
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, why);
     if (!settings || check_room(c, &record, json_count(settings, "keep"), why) < 0)
         return NULL;
@@ -122,10 +124,12 @@ json_t *template_describe(const struct catalog *c, const char *name)
     struct why why;
     if (!template.exists)
         return NULL;
+
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
         struct schedule s = schedule_decode(record);
         n_volumes += follows(&s, &template);
     }
+
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, &why);
     json_t *o = json_pack("{ss ss sI sI}", "name", name, "every", json_text(request, "every"),
                           "keep", (json_int_t)json_count(request, "keep"), "volumes", n_volumes);

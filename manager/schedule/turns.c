@@ -42,14 +42,19 @@ unsigned turn_ask(struct list *all, struct turn *t, uint64_t now_ns)
 {
     if (t->state != TURN_WAITING)
         enter(t, TURN_WAITING, now_ns);
+
     struct rivals r = find_rivals(all, t);
-    unsigned n_small = r.n_held[false] + r.n_ahead[false],
-             n_large = r.n_held[true] + r.n_ahead[true];
-    unsigned n_before =
-        n_small +
-        (t->is_large ? n_large : (unsigned)max_u64(r.n_held[true], min_u64(n_large, LARGE_TURNS)));
+    unsigned n_small = r.n_held[false] + r.n_ahead[false];
+    unsigned n_large = r.n_held[true] + r.n_ahead[true];
+
+    /* A small round does not wait for more large rounds than can hold a turn at the same time. */
+    unsigned n_large_before =
+        t->is_large ? n_large : (unsigned)max_u64(r.n_held[true], min_u64(n_large, LARGE_TURNS));
+    unsigned n_before = n_small + n_large_before;
+
     if (n_before >= TURNS_PER_SITE || (t->is_large && n_large >= LARGE_TURNS))
         return (unsigned)min_u64((uint64_t)POLL_MS * n_before, POLL_MAX_MS);
+
     enter(t, TURN_HELD, now_ns);
     return 0;
 }
@@ -58,6 +63,8 @@ bool turn_continues(struct list *all, struct turn *t, uint64_t now_ns)
 {
     if (t->state != TURN_HELD || now_ns - t->since_ns < TURN_SLICE_NS)
         return t->state == TURN_HELD;
+
+    /* A run that has used up its slice counts as large, and gives way to the other large runs. */
     struct rivals r = find_rivals(all, t);
     t->is_large = true;
     return r.n_held[true] < LARGE_TURNS && r.n_waiting[true] == 0;
@@ -68,6 +75,7 @@ unsigned turn_pay(struct list *all, struct turn *t, uint64_t now_ns, uint64_t by
 {
     if (rate_bytes == 0)
         return 0;
+
     double debt_ns = (double)(max_u64(find_rivals(all, t).paid_ns, now_ns) - now_ns) +
                      (double)bytes * NS_PER_S / (double)rate_bytes;
     t->paid_ns = now_ns + (debt_ns < DEBT_MAX_NS ? (uint64_t)debt_ns : DEBT_MAX_NS);

@@ -22,8 +22,8 @@
 #define DRAFT_SILENT_POLLS 30u
 #define ROUND_SILENT_POLLS 5u
 
-/* The limit of this claim applies to the fill after the job. */
-static const enum space_claim claims[] = {
+/* The limit of this purpose applies to the fill after the job. */
+static const enum space_purpose purposes[] = {
     [JOB_NONE] = SPACE_FOR_WRITES,     [JOB_DRAFT] = SPACE_FOR_VOLUME,
     [JOB_ROUND] = SPACE_FOR_SNAPSHOT,  [JOB_FLATTEN] = SPACE_FOR_WRITES,
     [JOB_ROLLBACK] = SPACE_FOR_WRITES,
@@ -36,6 +36,7 @@ uint64_t admission_stored_bytes(const struct managed_volume *v)
     const struct inventory_group *lead = group_reports(&v->first);
     if (!lead)
         return 0;
+
     struct inventory_space space = inventory_volume_space(v->manager->inventory, lead);
     return space.used_bytes + space.snapshot_bytes;
 }
@@ -169,6 +170,7 @@ uint64_t admission_expiring_bytes(const struct managed_volume *v)
     const struct inventory_group *lead = group_reports(&v->first);
     if (!t || !lead)
         return 0;
+
     for (unsigned i = 0; i < table_n_rows(t); i++)
         if (snapshot_has_data(&t->row[i]) && !admission_snapshot_expires(t, &t->row[i]))
             return 0;
@@ -257,16 +259,16 @@ static struct plan_shard with_load(struct plan_shard s, const struct disk_load *
     return s;
 }
 
-/* ---- the survey ---- */
+/* ---- the summary of all disks ---- */
 
-struct space_survey {
+struct space_summary {
     struct manager *manager;
     struct plan_disk *disks;    /* Only their shards are set. */
     struct disk_load *healing;  /* What the members that are new or behind have yet to receive. */
     struct disk_load *reserved; /* The unused reservations of all jobs. */
 };
 
-static void survey_disk(struct space_survey *s, const struct inventory_node *disk)
+static void summarize_disk(struct space_summary *s, const struct inventory_node *disk)
 {
     struct plan_disk *d = &s->disks[disk->index];
     d->n_shards = disk->n_shards;
@@ -277,14 +279,14 @@ static void survey_disk(struct space_survey *s, const struct inventory_node *dis
     }
 }
 
-struct space_survey *admission_survey(struct manager *m)
+struct space_summary *admission_summarize(struct manager *m)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    struct space_survey *s = must_calloc(1, sizeof *s);
-    *s = (struct space_survey){m, must_calloc(disks->n + 1, sizeof *s->disks), new_loads(m),
-                               new_loads(m)};
+    struct space_summary *s = must_calloc(1, sizeof *s);
+    *s = (struct space_summary){m, must_calloc(disks->n + 1, sizeof *s->disks), new_loads(m),
+                                new_loads(m)};
     for (uint32_t i = 0; i < disks->n; i++)
-        survey_disk(s, disks->at[i]);
+        summarize_disk(s, disks->at[i]);
 
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
@@ -295,7 +297,7 @@ struct space_survey *admission_survey(struct manager *m)
     return s;
 }
 
-void admission_survey_free(struct space_survey *s)
+void admission_summary_free(struct space_summary *s)
 {
     if (!s)
         return;
@@ -306,7 +308,7 @@ void admission_survey_free(struct space_survey *s)
 }
 
 /* Returns the member's shard as it will be when its healing has ended. */
-static struct plan_shard healed_shard(const struct space_survey *s,
+static struct plan_shard healed_shard(const struct space_summary *s,
                                       const struct inventory_member *m)
 {
     uint32_t disk = m->disk->index, shard = shard_index(m);
@@ -345,7 +347,7 @@ static bool limits_peak(const struct managed_group *g, const struct inventory_me
 
 /* The loads that a job adds to the present use. */
 struct forecast {
-    const struct space_survey *survey;
+    const struct space_summary *summary;
     struct disk_load *peak, *final;
 };
 
@@ -360,7 +362,7 @@ static bool job_has_volume(const struct job *job, const struct managed_volume *v
 /* The history of one mirror must not stop the rounds of all others until it has expired. */
 static void count_other_histories(struct forecast *f, const struct job *job)
 {
-    const struct manager *m = f->survey->manager;
+    const struct manager *m = f->summary->manager;
     struct mirror_record record;
     for (struct catalog_cursor at = {0}; mirror_record_next(m->term.catalog, &at, &record);) {
         struct mirror_volumes volumes = mirror_volumes(m, &record);
@@ -372,7 +374,8 @@ static void count_other_histories(struct forecast *f, const struct job *job)
     }
 }
 
-static struct forecast make_forecast(const struct space_survey *s, const struct job *job,
+/* Computes the loads at the job's peak and after its end. The caller frees both arrays. */
+static struct forecast make_forecast(const struct space_summary *s, const struct job *job,
                                      bool counts_other_jobs)
 {
     const struct manager *m = s->manager;
@@ -384,6 +387,8 @@ static struct forecast make_forecast(const struct space_survey *s, const struct 
 
     for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++) {
         const struct managed_volume *v = n->volume;
+
+        /* The job replaces the earlier reservation of its own volume. */
         double replaced = counts_other_jobs ? (double)reserved_bytes(v) : 0;
         distribute(f.peak, v, v->job.kind, -replaced);
         distribute(f.final, v, v->job.kind, -replaced);
@@ -396,13 +401,14 @@ static struct forecast make_forecast(const struct space_survey *s, const struct 
 }
 
 static struct shortfall judge_shard(const struct inventory_member *m, struct plan_shard space,
-                                    enum space_claim claim)
+                                    enum space_purpose purpose)
 {
-    if (space_admits(&space, claim))
+    if (space_admits(&space, purpose))
         return (struct shortfall){0};
-    int64_t room_bytes = space_room_bytes(&space, claim);
+
+    int64_t room_bytes = space_room_bytes(&space, purpose);
     uint64_t missing_bytes = room_bytes > 0 ? 0 : (uint64_t)-room_bytes + BLOCK_SIZE;
-    return (struct shortfall){m->disk, missing_bytes, .claim = claim};
+    return (struct shortfall){m->disk, missing_bytes, .purpose = purpose};
 }
 
 static struct shortfall worse_of(struct shortfall a, struct shortfall b)
@@ -411,42 +417,48 @@ static struct shortfall worse_of(struct shortfall a, struct shortfall b)
 }
 
 static struct shortfall judge_peak(const struct forecast *f, const struct managed_group *g,
-                                   enum space_claim claim)
+                                   enum space_purpose purpose)
 {
     struct shortfall worst = {0};
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (!limits_peak(g, m))
             continue;
+
         struct plan_shard space =
-            with_load(healed_shard(f->survey, m), &f->peak[m->disk->index], shard_index(m));
-        worst = worse_of(worst, judge_shard(m, space, claim));
+            with_load(healed_shard(f->summary, m), &f->peak[m->disk->index], shard_index(m));
+        worst = worse_of(worst, judge_shard(m, space, purpose));
     }
     return worst;
 }
 
 /* As for new volumes and snapshots, the trash counts as free, and a minority may be too full. */
 static struct shortfall judge_final(const struct forecast *f, const struct managed_group *g,
-                                    enum space_claim claim)
+                                    enum space_purpose purpose)
 {
     struct shortfall worst = {0};
     unsigned n_with_room = 0;
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
         if (!group_is_wanted(g) || !stores_new_blocks(g, m))
             continue;
+
         struct plan_shard space = space_without_trash(
-            with_load(healed_shard(f->survey, m), &f->final[m->disk->index], shard_index(m)));
-        struct shortfall lack = judge_shard(m, space, claim);
+            with_load(healed_shard(f->summary, m), &f->final[m->disk->index], shard_index(m)));
+        struct shortfall lack = judge_shard(m, space, purpose);
         n_with_room += !lack.disk;
         worst = worse_of(worst, lack);
     }
+
     return can_write_with(g, n_with_room) ? (struct shortfall){0} : worst;
 }
 
-static struct shortfall judge(const struct space_survey *s, const struct job *job,
+/* Returns the worst lack of space. A forced job only has to fit at its peak. Any other job must
+ * stay below one limit at its peak, and below the limit of its kind after its end. */
+static struct shortfall judge(const struct space_summary *s, const struct job *job,
                               bool counts_other_jobs)
 {
     struct forecast f = make_forecast(s, job, counts_other_jobs);
     struct shortfall worst = {0};
+
     for (const struct job_need *n = job->needs; n < job->needs + job->n_needs; n++) {
         if (n->peak_bytes == 0) /* The job only frees space in this volume. */
             continue;
@@ -455,7 +467,7 @@ static struct shortfall judge(const struct space_survey *s, const struct job *jo
                 worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_WRITES));
             } else {
                 worst = worse_of(worst, judge_peak(&f, g, SPACE_FOR_JOB));
-                worst = worse_of(worst, judge_final(&f, g, claims[job->kind]));
+                worst = worse_of(worst, judge_final(&f, g, purposes[job->kind]));
             }
         }
     }
@@ -466,7 +478,7 @@ static struct shortfall judge(const struct space_survey *s, const struct job *jo
 }
 
 /* The manager stops these jobs when a forced one takes their space. */
-static void ignore_stoppable_jobs(struct space_survey *s, const struct job *forced)
+static void ignore_stoppable_jobs(struct space_summary *s, const struct job *forced)
 {
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(s->manager, &i));) {
@@ -476,7 +488,7 @@ static void ignore_stoppable_jobs(struct space_survey *s, const struct job *forc
     }
 }
 
-static void assume_empty_trash(struct space_survey *s)
+static void assume_empty_trash(struct space_summary *s)
 {
     for (uint32_t i = 0; i < s->manager->inventory->disks.n; i++) {
         for (uint32_t k = 0; k < s->disks[i].n_shards; k++) {
@@ -489,17 +501,19 @@ static void assume_empty_trash(struct space_survey *s)
 
 struct shortfall admission_check(struct manager *m, const struct job *job)
 {
-    struct space_survey *s = admission_survey(m);
+    struct space_summary *s = admission_summarize(m);
     shortage_count_trash(m, s->disks);
     if (job->is_forced)
         ignore_stoppable_jobs(s, job);
 
     struct shortfall lack = judge(s, job, true);
+
+    /* Further judgments tell the user why the job does not fit. */
     lack.is_for_other_jobs = lack.disk && !judge(s, job, false).disk;
 
     assume_empty_trash(s);
     lack.is_for_trash = lack.disk && !judge(s, job, true).disk;
-    admission_survey_free(s);
+    admission_summary_free(s);
     return lack;
 }
 
@@ -523,15 +537,21 @@ static double room_on_shard(struct plan_shard space, const struct disk_load *sha
     return room_bytes > 0 ? (double)room_bytes / share->shard[shard] : 0;
 }
 
-static uint64_t find_room(const struct space_survey *s, enum job_kind kind, bool is_forced,
+/* Returns the largest peak that a job on these volumes may have. The shard that would reach its
+ * limit first decides. */
+static uint64_t find_room(const struct space_summary *s, enum job_kind kind, bool is_forced,
                           struct managed_volume *const *volumes, unsigned n_volumes)
 {
     const struct manager *m = s->manager;
     struct disk_load *shares = new_loads(m), *others = new_loads(m);
     double total = 0, least = (double)INT64_MAX;
     memcpy(others, s->reserved, m->inventory->disks.n * sizeof *others);
+
+    /* Each volume gets a share of the job in proportion to its data. Its own reservation does not
+     * count against it. */
     for (unsigned i = 0; i < n_volumes; i++)
         total += (double)admission_stored_bytes(volumes[i]) + 1;
+
     for (unsigned i = 0; i < n_volumes; i++) {
         const struct managed_volume *v = volumes[i];
         distribute(shares, v, kind, ((double)admission_stored_bytes(v) + 1) / total);
@@ -558,7 +578,7 @@ static uint64_t find_room(const struct space_survey *s, enum job_kind kind, bool
     return least < (double)INT64_MAX ? (uint64_t)least : UINT64_MAX;
 }
 
-uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
+uint64_t admission_room_bytes(const struct space_summary *s, enum job_kind kind,
                               struct managed_volume *const *volumes, unsigned n_volumes)
 {
     return find_room(s, kind, false, volumes, n_volumes);
@@ -566,11 +586,11 @@ uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
 
 uint64_t admission_room_for_rollback(struct managed_volume *v, bool is_forced)
 {
-    struct space_survey *s = admission_survey(v->manager);
+    struct space_summary *s = admission_summarize(v->manager);
     if (is_forced)
         shortage_count_trash(v->manager, s->disks);
     uint64_t room_bytes = find_room(s, JOB_ROLLBACK, is_forced, &v, 1);
-    admission_survey_free(s);
+    admission_summary_free(s);
 
     /* In the label, 0 means no limit. A rollback that needs no space passes with any value. */
     return room_bytes == UINT64_MAX ? 0 : max_u64(room_bytes, 1);
@@ -579,7 +599,8 @@ uint64_t admission_room_for_rollback(struct managed_volume *v, bool is_forced)
 struct why admission_explain(struct shortfall lack)
 {
     struct why text;
-    unsigned percent = space_limit_percent(lack.claim);
+    unsigned percent = space_limit_percent(lack.purpose);
+
     if (lack.bytes == 0)
         why_set(&text, "the region table of disk %s is at least %u %% full", lack.disk->node.name,
                 percent);
@@ -609,18 +630,20 @@ struct why admission_explain_stop(const struct inventory_node *disk)
 }
 
 /* Returns true if a group waits for a new member that would fit on this shard without the draft. */
-static bool blocks_healing(const struct space_survey *s, const struct inventory_member *draft)
+static bool blocks_healing(const struct space_summary *s, const struct inventory_member *draft)
 {
     const struct managed_group *g;
     struct plan_shard now = healed_shard(s, draft), without = now;
     without.used_bytes = minus_u64(now.used_bytes, inventory_member_bytes(draft));
 
     for (uint32_t i = 0; (g = groups_next(s->manager, &i));) {
-        bool waits_for_shard = g->unplaced && g->obstacle.fit == FIT_NO_ROOM &&
-                               g->obstacle.disk == draft->disk->index && group_reports(g) &&
+        bool waits_for_disk =
+            g->unplaced && g->obstacle.fit == FIT_NO_ROOM && g->obstacle.disk == draft->disk->index;
+        bool waits_for_shard = waits_for_disk && group_reports(g) &&
                                shard_of_group(g->id, draft->disk->n_shards) == shard_index(draft);
         if (!waits_for_shard || g->volume->id == draft->group->id)
             continue;
+
         int64_t bytes = (int64_t)inventory_stored_bytes(group_reports(g));
         if (space_room_bytes(&now, SPACE_FOR_HEALING) < bytes &&
             space_room_bytes(&without, SPACE_FOR_HEALING) >= bytes)
@@ -629,13 +652,14 @@ static bool blocks_healing(const struct space_survey *s, const struct inventory_
     return false;
 }
 
-static const struct inventory_node *find_stopping_disk(const struct space_survey *s,
+static const struct inventory_node *find_stopping_disk(const struct space_summary *s,
                                                        const struct managed_volume *v)
 {
     for_each_group(g, v) {
         for (const struct inventory_member *m = group_members(g); m; m = m->next) {
             if (!limits_peak(g, m))
                 continue;
+
             struct plan_shard space = healed_shard(s, m);
             if (!space_admits(&space, SPACE_FOR_JOB) || (is_draft(v) && blocks_healing(s, m)))
                 return m->disk;
@@ -710,7 +734,7 @@ static void review_reservation(struct managed_volume *v)
 
 void admission_tick(struct manager *m)
 {
-    struct space_survey *s = NULL;
+    struct space_summary *s = NULL;
     struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
         review_reservation(v);
@@ -718,10 +742,10 @@ void admission_tick(struct manager *m)
         if (!may_stop(v))
             continue;
 
-        s = s ? s : admission_survey(m);
+        s = s ? s : admission_summarize(m);
         v->job.stopping_disk = find_stopping_disk(s, v);
         if (v->job.stopping_disk)
             stop_job(v);
     }
-    admission_survey_free(s);
+    admission_summary_free(s);
 }

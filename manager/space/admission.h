@@ -32,15 +32,15 @@ struct job {
 struct shortfall {
     const struct inventory_node *disk;
     uint64_t bytes; /* Missing on that disk. It is 0 if the disk lacks rows of its region table. */
-    enum space_claim claim;
+    enum space_purpose purpose;
     bool is_for_other_jobs; /* The job would fit without the reservations of other jobs. */
     bool is_for_trash;      /* The job would fit if the trash were empty. */
 };
 
 /* The use of all disks at one moment. It is valid until the caller returns to the loop. */
-struct space_survey;
-struct space_survey *admission_survey(struct manager *m);
-void admission_survey_free(struct space_survey *s); /* Accepts NULL. */
+struct space_summary;
+struct space_summary *admission_summarize(struct manager *m);
+void admission_summary_free(struct space_summary *s); /* Accepts NULL. */
 
 /* Returns what the job lacks. Earlier reservations of its own volumes do not count. */
 struct shortfall admission_check(struct manager *m, const struct job *job);
@@ -51,7 +51,7 @@ struct shortfall admission_request(struct manager *m, const struct job *job);
 void admission_reserve(const struct job *job);
 /* Returns the largest peak that a job may have, if it changes these volumes in proportion to their
  * data. Returns UINT64_MAX if no disk reports them. */
-uint64_t admission_room_bytes(const struct space_survey *s, enum job_kind kind,
+uint64_t admission_room_bytes(const struct space_summary *s, enum job_kind kind,
                               struct managed_volume *const *volumes, unsigned n_volumes);
 /* Returns the value for the label's rollback_room_bytes. A forced promotion may use all space,
  * including that of the trash and of other jobs. */

@@ -81,46 +81,51 @@ static const struct pin_row *next_orphan_pin(const struct managed_volume *v, uns
     return NULL;
 }
 
-static void take_outlooks(struct manager *m, struct view *view)
+/* If a disk does not work, this asks the planner what will happen to its members. */
+static void take_outlooks(struct manager *m, struct overview *overview)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    struct move_survey s;
+    struct moves_state s;
     bool all_work = true;
     for (uint32_t i = 0; i < disks->n; i++)
         all_work &=
             inventory_is_removed(disks->at[i]) || disk_judgment(m, disks->at[i]).state > DISK_DOWN;
     if (all_work)
         return;
-    view->in.outlooks = view->outlooks = must_calloc(disks->n, sizeof *view->outlooks);
-    move_survey_take(m, &s);
-    view->in.guard = plan_foresee(&s.input, view->outlooks);
-    move_survey_free(&s);
+
+    overview->in.outlooks = overview->outlooks = must_calloc(disks->n, sizeof *overview->outlooks);
+    moves_collect_state(m, &s);
+    overview->in.guard = plan_foresee(&s.input, overview->outlooks);
+    moves_free_state(&s);
 }
 
 /* The planner's outlook covers only voters, but a lost disk also waits for the successors in the
  * coded groups that have dropped it. */
-static void add_vacancy_to_outlook(struct view *view, const struct managed_group *g)
+static void add_vacancy_to_outlook(struct overview *overview, const struct managed_group *g)
 {
-    const struct inventory_node *disk = health_vacated_disk(&view->in, &g->membership);
-    if (!disk || !view->outlooks || !g->unplaced)
+    const struct inventory_node *disk = health_vacated_disk(&overview->in, &g->membership);
+    if (!disk || !overview->outlooks || !g->unplaced)
         return;
 
-    struct plan_outlook *outlook = &view->outlooks[disk->index];
+    struct plan_outlook *outlook = &overview->outlooks[disk->index];
     if (outlook->n_unplaced++ == 0)
         outlook->obstacle = g->obstacle;
 }
 
-static void take_former_members(struct view *view, const struct managed_group *g)
+/* Counts the former members that are being verified, and lists those that must stay. */
+static void take_former_members(struct overview *overview, const struct managed_group *g)
 {
     if (!g->evidence && !g->given_up)
         return;
+
     for (const struct inventory_member *m = group_members(g); m; m = m->next) {
-        view->in.n_verifying += evidence_for(g, m) == EVIDENCE_PENDING;
+        overview->in.n_verifying += evidence_for(g, m) == EVIDENCE_PENDING;
         if (!evidence_obstacle(g, m) && given_up_state(g, m) != GIVEN_UP_HAS_WRITES)
             continue;
-        view->in.kept = view->kept =
-            must_realloc(view->kept, (view->in.n_kept + 1) * sizeof *view->kept);
-        view->kept[view->in.n_kept++] = (struct health_former){
+
+        overview->in.kept = overview->kept =
+            must_realloc(overview->kept, (overview->in.n_kept + 1) * sizeof *overview->kept);
+        overview->kept[overview->in.n_kept++] = (struct health_former){
             g->volume->id, managed_name(g->volume), m->disk->node.name, evidence_obstacle(g, m)};
     }
 }
@@ -129,63 +134,76 @@ static void take_former_members(struct view *view, const struct managed_group *g
  * only waits for an operator's decision. */
 static bool awaits_former_disk(const struct managed_group *g)
 {
-    for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if ((evidence_for(g, m) == EVIDENCE_PENDING || (m->shard->up && given_up_is_kept(g, m))) &&
-            !disk_facts(g->manager, m->disk).draining)
+    for (const struct inventory_member *m = group_members(g); m; m = m->next) {
+        bool may_free_disk =
+            evidence_for(g, m) == EVIDENCE_PENDING || (m->shard->up && given_up_is_kept(g, m));
+        if (may_free_disk && !disk_facts(g->manager, m->disk).draining)
             return true;
+    }
     return false;
 }
 
-void view_take(struct manager *m, struct view *view)
+void overview_take(struct manager *m, struct overview *overview)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    *view = (struct view){.in = {.inventory = m->inventory,
-                                 .now_ns = manager_now(m),
-                                 .wall_clock_s = io_wall_clock(m->reactor) / NS_PER_S,
-                                 .in_pods = m->in_pod,
-                                 .leader = leader_name(m)}};
+    *overview = (struct overview){.in = {.inventory = m->inventory,
+                                         .now_ns = manager_now(m),
+                                         .wall_clock_s = io_wall_clock(m->reactor) / NS_PER_S,
+                                         .in_pods = m->in_pod,
+                                         .leader = leader_name(m)}};
+
+    /* Only the leader knows more than the inventory. */
     if (!m->term.leading)
         return;
-    view->in.disks = view->disks = must_calloc(disks->n, sizeof *view->disks);
-    view->in.unplaced = view->unplaced = must_calloc(groups_count(m), sizeof *view->unplaced);
-    view->in.missing = view->missing = must_calloc(m->term.volumes.n, sizeof *view->missing);
-    view->in.heal_after_ns = settings_heal_after_ns(m);
-    view->in.guard = m->term.guard;
-    view->in.restarting = nodes_restarting_host(m->term.catalog);
-    view->in.leftovers = m->leftovers;
-    view->in.host_reports = m->host_reports;
-    view->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
-    view->in.late_hosts = late_hosts(m, true);
-    view->in.is_hidden = is_hidden;
-    view->in.snapshots_of = snapshots_of;
-    view->in.trash_share = trash_share;
-    view->in.rewrite_obstacle = rewrite_obstacle;
-    view->in.trash_entry = describe_trash_entry;
-    view->in.locality_state = locality_state;
-    view->in.last_backup = describe_last_backup;
-    view->in.user = m;
-    view->in.leading_since_ns = m->term.started_ns;
-    take_outlooks(m, view);
+
+    overview->in.disks = overview->disks = must_calloc(disks->n, sizeof *overview->disks);
+    overview->in.unplaced = overview->unplaced =
+        must_calloc(groups_count(m), sizeof *overview->unplaced);
+    overview->in.missing = overview->missing =
+        must_calloc(m->term.volumes.n, sizeof *overview->missing);
+    overview->in.heal_after_ns = settings_heal_after_ns(m);
+    overview->in.guard = m->term.guard;
+    overview->in.restarting = nodes_restarting_host(m->term.catalog);
+    overview->in.leftovers = m->leftovers;
+    overview->in.host_reports = m->host_reports;
+    overview->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
+    overview->in.late_hosts = late_hosts(m, true);
+
+    overview->in.is_hidden = is_hidden;
+    overview->in.snapshots_of = snapshots_of;
+    overview->in.trash_share = trash_share;
+    overview->in.rewrite_obstacle = rewrite_obstacle;
+    overview->in.trash_entry = describe_trash_entry;
+    overview->in.locality_state = locality_state;
+    overview->in.last_backup = describe_last_backup;
+    overview->in.user = m;
+    overview->in.leading_since_ns = m->term.started_ns;
+
+    take_outlooks(m, overview);
     for (uint32_t i = 0; i < disks->n; i++)
-        view->disks[i] = disk_facts(m, disks->at[i]);
+        overview->disks[i] = disk_facts(m, disks->at[i]);
+
     const struct managed_volume *v;
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        view->in.n_orphans += v->orphan;
+        overview->in.n_orphans += v->orphan;
         for (unsigned k = 0; next_orphan_pin(v, &k);)
-            view->in.n_orphan_pins++;
+            overview->in.n_orphan_pins++;
+
         for_each_group(g, v) {
-            take_former_members(view, g);
-            add_vacancy_to_outlook(view, g);
+            take_former_members(overview, g);
+            add_vacancy_to_outlook(overview, g);
             if (g->unplaced && !awaits_former_disk(g))
-                view->unplaced[view->in.n_unplaced++] =
+                overview->unplaced[overview->in.n_unplaced++] =
                     (struct health_unplaced){g->id, g->obstacle};
         }
+
         if (!v->n_operations && managed_is_missing(v))
-            view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
+            overview->missing[overview->in.n_missing++] =
+                (struct health_missing){v->id, managed_name(v)};
     }
 }
 
-void view_free(struct view *v)
+void overview_free(struct overview *v)
 {
     json_decref(v->in.late_hosts);
     free(v->disks);
@@ -195,13 +213,14 @@ void view_free(struct view *v)
     free(v->kept);
 }
 
-json_t *view_volume(const struct view *view, const struct managed_volume *v)
+json_t *overview_volume(const struct overview *overview, const struct managed_volume *v)
 {
     const struct inventory_group *reports = group_reports(&v->first);
     if (!reports)
         return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
-    json_t *volume = health_volume(&view->in, reports, true);
-    json_object_set_new(volume, "parts", health_parts(&view->in, reports));
+
+    json_t *volume = health_volume(&overview->in, reports, true);
+    json_object_set_new(volume, "parts", health_parts(&overview->in, reports));
     return volume;
 }
 
@@ -214,28 +233,33 @@ static bool is_unknown_client(const struct book *book, const char *element)
     return is_unknown;
 }
 
-json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request)
+json_t *overview_warnings(const struct overview *overview, const struct managed_volume *v,
+                          json_t *request)
 {
     json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
-    uint64_t most = health_volume_capacity_bytes(&view->in, managed_label(v));
+    uint64_t most = health_volume_capacity_bytes(&overview->in, managed_label(v));
     size_t i;
+
     if (json_count(request, "size_bytes") > most) {
-        uint64_t free_bytes = min_u64(most, health_volume_free_bytes(&view->in, managed_label(v)));
+        uint64_t free_bytes =
+            min_u64(most, health_volume_free_bytes(&overview->in, managed_label(v)));
         json_array_append_new(
             texts, json_sprintf("the volume is larger than the disks can hold; they have %s free "
                                 "for its data, and its writes fail only when that space is used up",
                                 units_size(free_bytes).s));
     }
+
     json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
         if (is_unknown_client(v->manager->book, json_string_value(element)))
             json_array_append_new(texts,
                                   json_sprintf("no host or client has the name %s yet; check it "
                                                "with `qbd host list` and `qbd client list`",
                                                json_string_value(element)));
+
     return texts;
 }
 
-json_t *view_status(const struct manager *m, const struct view *v)
+json_t *overview_status(const struct manager *m, const struct overview *v)
 {
     struct health_input in = v->in;
     in.schedules = scheduler_describe_faults(m->scheduler, m->term.catalog, &in.n_ok_schedules);
@@ -246,13 +270,14 @@ json_t *view_status(const struct manager *m, const struct view *v)
     return status;
 }
 
-json_t *view_page(const struct manager *m, const struct uuid *manager)
+json_t *overview_page(const struct manager *m, const struct uuid *manager)
 {
     struct node n;
     if (m->loopback_page)
         return *m->loopback_page && uuid_equal(manager, &m->self.identity)
                    ? json_string(m->loopback_page)
                    : NULL;
+
     if (!book_find(m->book, manager, &n) || !n.client_address[0])
         return NULL;
     return json_sprintf("https://%s/", n.client_address);
@@ -288,6 +313,7 @@ static void add_given_up_members(json_t *all, const struct managed_volume *v)
     struct uuid id = given_up_orphan_id(v);
     if (uuid_is_zero(&id))
         return;
+
     json_t *disks = json_array();
     uint64_t bytes = 0;
     for_each_group(g, v) {
@@ -298,6 +324,7 @@ static void add_given_up_members(json_t *all, const struct managed_volume *v)
             json_add_unique(disks, json_string(m->disk->node.name));
         }
     }
+
     json_array_append_new(all, json_pack("{so ss sI so ss sb}", "id", record_encode_id(&id), "name",
                                          "", "used_bytes", (json_int_t)bytes, "disks", disks,
                                          "former_replica_of", managed_name(v), "has_writes", true));
@@ -312,11 +339,12 @@ static json_t *describe_orphan(const struct managed_volume *v)
         for (const struct inventory_member *m = group_members(g); m; m = m->next)
             json_add_unique(disks, json_string(m->disk->node.name));
     }
+
     return json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name", managed_name(v),
                      "used_bytes", (json_int_t)bytes, "disks", disks);
 }
 
-json_t *view_orphans(const struct manager *m)
+json_t *overview_orphans(const struct manager *m)
 {
     json_t *all = json_array();
     const struct managed_volume *v;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds what commands have begun and not ended, with its owner and its deadline
+/* Finds the work that commands have begun and not ended, with its owner and its deadline
  * (docs/internals/cluster.md#leftovers).
  *
  * Invariant: a deadline only makes the status name the leftover. Nothing is deleted or released
@@ -22,12 +22,12 @@
 #define MAINTENANCE_DEADLINE_S 86400u
 #define FETCHES_PER_TICK 32u
 /* A leftover that appears later in a term is a new one. */
-#define FIRST_SURVEY_NS (60 * NS_PER_S)
+#define FIRST_SCAN_NS (60 * NS_PER_S)
 
 #define HOST_PREFIX "host:"
 #define HOST_HASH_OFFSET 8u /* See union own_id in tools/qbd/backup/engine/create.c. */
 
-struct survey {
+struct scan {
     struct manager *manager;
     json_t *found;
     unsigned n_fetches;
@@ -44,12 +44,12 @@ static bool was_overdue_in_last_term(struct manager *m, enum leftover_kind kind,
                                      const char *subject)
 {
     return kind != LEFTOVER_MAINTENANCE && kind != LEFTOVER_RESTART &&
-           manager_now(m) < m->term.started_ns + FIRST_SURVEY_NS &&
+           manager_now(m) < m->term.started_ns + FIRST_SCAN_NS &&
            conditions_have(m->term.catalog, "operation_unfinished", subject);
 }
 
 /* Returns the entry. Its age counts from the tick in which this leader has first seen it. */
-static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, const char *subject,
+static json_t *note(struct scan *s, const char *key, enum leftover_kind kind, const char *subject,
                     unsigned deadline_s)
 {
     uint64_t now_ns = manager_now(s->manager);
@@ -58,6 +58,8 @@ static json_t *note(struct survey *s, const char *key, enum leftover_kind kind, 
         entry = json_pack("{si si sI sb}", "kind", kind, "deadline_s", deadline_s, "since_ns",
                           (json_int_t)now_ns, "inherited",
                           was_overdue_in_last_term(s->manager, kind, subject));
+
+    /* A leftover that was overdue under the last leader stays overdue. */
     uint64_t earlier_s = json_flag(entry, "inherited") ? deadline_s : 0;
     json_put_text(entry, "subject", subject);
     json_put_count(entry, "age_s", earlier_s + (now_ns - json_count(entry, "since_ns")) / NS_PER_S);
@@ -81,12 +83,14 @@ static json_t *find_owner(const struct book *book, const struct snapshot_row *ro
     uint32_t hash =
         is_export ? htobe32((uint32_t)strtoul(row->name + strlen(SNAPSHOT_EXPORT_PREFIX), NULL, 16))
                   : 0;
+
     struct node n;
     struct uuid id;
     if (!snapshot_id_parse(strrchr(row->name, '-') + 1, &id))
         id = row->ref.id;
     if (!is_export)
         memcpy(&hash, id.b + HOST_HASH_OFFSET, sizeof hash);
+
     for (uint32_t i = 0; book_get(book, i, &n); i++)
         if (n.host[0] && memcmp(pki_digest(n.host, strlen(n.host)).bytes, &hash, sizeof hash) == 0)
             return json_sprintf(HOST_PREFIX "%s", n.host);
@@ -103,33 +107,39 @@ static bool can_report(const struct manager *m, const char *owner)
     return has_daemon(&m->inventory->disks, host) || json_object_get(m->host_reports, host);
 }
 
-static void note_snapshot(struct survey *s, const struct managed_volume *v,
+static void note_snapshot(struct scan *s, const struct managed_volume *v,
                           const struct snapshot_row *row)
 {
     const struct book *book = s->manager->book;
     enum snapshot_kind kind = snapshot_kind_of(row);
     if (kind != KIND_BACKUP && kind != KIND_EXPORT && kind != KIND_CSI_CLONE)
         return;
+
     struct why title;
     why_set(&title, "%s@%s", managed_name(v), row->name);
     json_t *entry = note(s, key_of(group_key(v->id).text, snapshot_id_text(&row->ref.id).s).text,
                          LEFTOVER_SNAPSHOT, title.text, UNREPORTED_DEADLINE_S);
+
     if (!json_object_get(entry, "owner"))
         json_object_set_new(entry, "owner",
                             kind == KIND_CSI_CLONE ? json_string("the CSI driver")
                                                    : find_owner(book, row, kind == KIND_EXPORT));
+
+    /* An owner that sends reports gets the short deadline. */
     if (json_flag(entry, "inherited") || can_report(s->manager, json_text(entry, "owner")))
         json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
 /* While a newer table is fetched, the last one keeps the ages of its snapshots. */
-static void survey_volume(struct survey *s, struct managed_volume *v)
+static void scan_volume(struct scan *s, struct managed_volume *v)
 {
     if (!managed_label(v)->table_version || !managed_is_wanted(v) || managed_is_hidden(v))
         return;
+
     if (!managed_knows_snapshots(v) && rule_has_majority(&v->first, 0) &&
         s->n_fetches++ < FETCHES_PER_TICK)
         managed_fetch_snapshots(v);
+
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++)
         if (v->snapshots->row[i].state == SNAPSHOT_LIVE)
             note_snapshot(s, v, &v->snapshots->row[i]);
@@ -149,7 +159,7 @@ void leftovers_renew(const struct managed_volume *v, const char *snapshot_id)
 /* ---- drafts ---- */
 
 /* A running restore or import keeps its draft open, however slow it is. */
-static void survey_draft(struct survey *s, const struct managed_volume *v)
+static void scan_draft(struct scan *s, const struct managed_volume *v)
 {
     if (managed_is_wanted(v) && !managed_is_hidden(v) && label_is(managed_label(v), IS_RESTORING) &&
         v->first.unleased_ns)
@@ -158,17 +168,20 @@ static void survey_draft(struct survey *s, const struct managed_volume *v)
 
 /* ---- joins ---- */
 
-static void survey_join(struct survey *s, const struct node *host)
+/* Notes a storage host that has joined, but whose daemons have not registered. */
+static void scan_join(struct scan *s, const struct node *host)
 {
     const struct manager *m = s->manager;
     char id[37];
     if (host->principal.role < PRINCIPAL_STORAGE || !host->host[0] ||
         has_daemon(&m->inventory->managers, host->host))
         return;
+
     bool manages = principal_runs_manager(m->book, host);
     if (!manages && (has_daemon(&m->inventory->frontends, host->host) ||
                      has_daemon(&m->inventory->disks, host->host)))
         return;
+
     const char *owner = node_record(m, &host->identity).created_by.name;
     json_t *entry =
         note(s, uuid_format(&host->identity, id), LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
@@ -180,11 +193,12 @@ static void survey_join(struct survey *s, const struct node *host)
 
 /* These deadlines may be longer than a term, so they use the date in the record. A mark of version
  * 0.2 has none. */
-static void survey_mark(struct survey *s, const struct host_record *host,
-                        const struct host_mark *mark, enum leftover_kind kind, unsigned deadline_s)
+static void scan_mark(struct scan *s, const struct host_record *host, const struct host_mark *mark,
+                      enum leftover_kind kind, unsigned deadline_s)
 {
     if (!mark->is_set || host->is_removed)
         return;
+
     uint64_t now_s = record_now_s(s->manager->reactor);
     struct why key = key_of(kind == LEFTOVER_RESTART ? "restarting" : "maintenance", host->name);
     json_t *entry = note(s, key.text, kind, host->name, deadline_s);
@@ -195,20 +209,24 @@ static void survey_mark(struct survey *s, const struct host_record *host,
 
 void leftovers_tick(struct manager *m)
 {
-    struct survey s = {.manager = m, .found = json_object()};
+    struct scan s = {.manager = m, .found = json_object()};
     struct managed_volume *v;
     struct node n;
     struct host_record host;
+
     for (struct catalog_cursor at = {0}; host_record_next(m->term.catalog, &at, &host);) {
-        survey_mark(&s, &host, &host.maintenance, LEFTOVER_MAINTENANCE, MAINTENANCE_DEADLINE_S);
-        survey_mark(&s, &host, &host.restarting, LEFTOVER_RESTART, RESTART_DEADLINE_S);
+        scan_mark(&s, &host, &host.maintenance, LEFTOVER_MAINTENANCE, MAINTENANCE_DEADLINE_S);
+        scan_mark(&s, &host, &host.restarting, LEFTOVER_RESTART, RESTART_DEADLINE_S);
     }
+
     for (uint32_t cursor = 0; principal_next(m->book, &cursor, &n);)
-        survey_join(&s, &n);
+        scan_join(&s, &n);
+
     for (uint32_t i = 0; (v = managed_next(m, &i));) {
-        survey_volume(&s, v);
-        survey_draft(&s, v);
+        scan_volume(&s, v);
+        scan_draft(&s, v);
     }
+
     json_decref(m->leftovers);
     m->leftovers = s.found;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The leader watches the cluster, and feeds manager/history/ with what it sees. The routes of the
- * events and of the charts read from there.
+/* The leader watches the cluster, and passes its observations to manager/history/. The routes of
+ * the events and of the charts read from there.
  *
  * Events about the cluster follow the status, which gives a cause that affects many volumes as one
  * problem. Their number therefore does not depend on the number of volumes. */
@@ -18,18 +18,18 @@
 #include "manager/watch/watch.h"
 
 /* Some problems, such as a failed schedule, do not change the inventory's version. */
-#define LOOK_INTERVAL_NS (10 * NS_PER_S)
-#define HEALTH_EVENTS_PER_LOOK 32u
+#define CHECK_INTERVAL_NS (10 * NS_PER_S)
+#define HEALTH_EVENTS_PER_CHECK 32u
 
 /* It exists during one term of leadership. */
 struct cluster_observer {
     struct manager *manager;
     struct conditions conditions;
     struct load_history load;
-    uint64_t looked_ns, looked_version; /* Of the inventory. */
-    uint64_t n_learners_created;        /* At the last look. */
-    bool is_looking, must_look_again;
-    bool all_healthy; /* According to the last look and to the records. */
+    uint64_t checked_ns, checked_version; /* Of the inventory. */
+    uint64_t n_learners_created;          /* At the last check. */
+    bool is_checking, must_check_again;
+    bool all_healthy; /* According to the last check and to the records. */
 };
 
 /* ---- conditions ---- */
@@ -42,6 +42,7 @@ static void note_silence(struct cluster_observer *o, const char *subject, const 
     const char *reason = n->error == -ECONNREFUSED ? "connection refused" : n->why.text;
     why_set(&down, "%s is unreachable: %s", name, reason);
     why_set(&up, "%s answers again", name);
+
     conditions_note(&o->conditions,
                     &(struct condition){
                         .subject = subject,
@@ -50,6 +51,8 @@ static void note_silence(struct cluster_observer *o, const char *subject, const 
                         .end_message = up.text});
 }
 
+/* Notes the daemons that do not answer. If their whole host is down, one condition of the host
+ * replaces those of its daemons. */
 static void note_daemons(struct cluster_observer *o, const struct health_input *in,
                          const struct inventory_nodes *nodes, const char *noun,
                          const char *down_code, const char *up_code)
@@ -62,6 +65,7 @@ static void note_daemons(struct cluster_observer *o, const struct health_input *
         char id[37];
         if (n->up || !n->polled)
             continue;
+
         uuid_format(&n->node.identity, id);
         bool is_silent =
             !inventory_is_removed(n) && !reach_is_cut_off(in->inventory, n, in->now_ns);
@@ -70,6 +74,7 @@ static void note_daemons(struct cluster_observer *o, const struct health_input *
             note_silence(o, id, name.text, n, down_code, up_code);
             continue;
         }
+
         conditions_drop(catalog, down_code, id);
         why_set(&name, "host %s", host);
         if (is_silent)
@@ -122,9 +127,11 @@ static void note_problem(struct cluster_observer *o, const json_t *problem)
             ? managed_name_owner(o->manager, json_string_value(json_array_get(volumes, 0)))
             : NULL;
     struct why end;
+
     for (size_t i = 0; i < ARRAY_LEN(repeated); i++)
         if (strcmp(code, repeated[i]) == 0)
             return;
+
     why_set(&end, "this problem is over: %s", message);
     conditions_note(&o->conditions,
                     &(struct condition){.subject = json_text(problem, "subject"),
@@ -142,6 +149,7 @@ static void note_volumes(struct cluster_observer *o, const json_t *volumes)
     struct why text;
     if (n == 0)
         return;
+
     why_set(&text, "%" PRIu64 " of %" PRIu64 " %s not healthy", n, total,
             total == 1 ? "volume is"
             : n == 1   ? "volumes is"
@@ -155,7 +163,8 @@ static void note_volumes(struct cluster_observer *o, const json_t *volumes)
             .end_message = "all volumes are healthy again"});
 }
 
-/* A health counts when two looks in a row have seen it. Returns true if another look is needed. */
+/* Records each change of a volume's health as an event. A health counts when two checks in a row
+ * have seen it. Returns true if another check is needed. */
 static bool note_each_volume(struct cluster_observer *o, const struct health_input *in,
                              const json_t *counts)
 {
@@ -165,20 +174,24 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
          is_healthy = json_count(counts, "healthy") == json_count(counts, "total");
     if (o->all_healthy && is_healthy)
         return false;
+
     for (uint32_t i = 0, n = 0; (v = managed_next(m, &i));) {
         const struct inventory_group *g = group_reports(&v->first);
         if (v->record.state != RECORD_LIVE || !label_is_visible(managed_label(v)))
             continue;
+
         enum health_level before = v->health;
         v->health = g ? health_volume_level(in, g) : HEALTH_ERROR;
         if (v->health == v->record.health)
             continue;
+
         is_unsettled = true;
         struct volume_record record = v->record;
         record.health = v->health;
-        if (v->health != before || n++ >= HEALTH_EVENTS_PER_LOOK ||
+        if (v->health != before || n++ >= HEALTH_EVENTS_PER_CHECK ||
             managed_update_record(v, &record) < 0)
             continue;
+
         struct why text;
         why_set(&text, "volume %s is %s%s", managed_name(v), health_volume_level_name(v->health),
                 v->health ? "" : " again");
@@ -189,11 +202,12 @@ static bool note_each_volume(struct cluster_observer *o, const struct health_inp
                                    .volume_id = v->id,
                                    .is_health = true});
     }
+
     o->all_healthy = is_healthy && !is_unsettled;
     return is_unsettled;
 }
 
-/* A small replica may be created and complete between two looks. Returns true if any is noted. */
+/* A small replica may be created and complete between two checks. Returns true if any is noted. */
 static bool note_healing(struct cluster_observer *o, const json_t *resync)
 {
     uint64_t n_created = o->manager->term.n_learners_created - o->n_learners_created;
@@ -202,6 +216,7 @@ static bool note_healing(struct cluster_observer *o, const json_t *resync)
     o->n_learners_created += n_created;
     if (n == 0)
         return false;
+
     why_set(&text, "began to copy data to %" PRIu64 " new or outdated replica%s", n,
             n == 1 ? "" : "s");
     conditions_note(
@@ -215,35 +230,41 @@ static bool note_healing(struct cluster_observer *o, const json_t *resync)
     return true;
 }
 
-static void look(void *user)
+/* Computes the status from fresh reports, and turns its changes into events. */
+static void check_cluster(void *user)
 {
     struct cluster_observer *o = user;
     struct manager *m = o->manager;
     const struct inventory *inv = m->inventory;
-    struct view v;
+    struct overview v;
     json_t *problem;
     size_t i;
-    o->is_looking = false;
+    o->is_checking = false;
     if (!manager_leads(m))
         return;
-    view_take(m, &v);
-    json_t *status = view_status(m, &v);
+
+    overview_take(m, &v);
+    json_t *status = overview_status(m, &v);
+
     note_daemons(o, &v.in, &inv->disks, "disk", "disk_down", "disk_up");
     for (uint32_t k = 0; k < inv->disks.n; k++)
         note_drive(o, &v.in, inv->disks.at[k]);
     note_daemons(o, &v.in, &inv->frontends, "front end", "frontend_down", "frontend_up");
     note_daemons(o, &v.in, &inv->managers, "manager", "manager_down", "manager_up");
+
     bool is_unsettled = note_each_volume(o, &v.in, json_object_get(status, "volumes"));
-    view_free(&v);
+    overview_free(&v);
+
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         note_problem(o, problem);
     note_volumes(o, json_object_get(status, "volumes"));
     bool heals = note_healing(o, json_object_get(status, "resync"));
     json_decref(status);
-    o->must_look_again =
+
+    o->must_check_again =
         conditions_update(&o->conditions, m->reactor, m->term.catalog) || heals || is_unsettled;
-    o->looked_ns = manager_now(m);
-    o->looked_version = inv->version;
+    o->checked_ns = manager_now(m);
+    o->checked_version = inv->version;
 }
 
 /* ---- capacity ---- */
@@ -260,6 +281,7 @@ static struct capacity_sample measure_capacity(const struct manager *m)
         struct health_disk facts = disk_facts(m, disk);
         if (facts.lost || facts.gone || class_is_witness(facts.disk_class))
             continue;
+
         if (disk->n_shards == 0)
             return (struct capacity_sample){.time_s = sample.time_s};
         struct shard_summary sum = inventory_disk_summary(disk);
@@ -286,8 +308,9 @@ void observer_begin(struct manager *m)
     struct why text;
     m->observer = must_calloc(1, sizeof *m->observer);
     m->observer->manager = m;
-    m->observer->looked_ns = manager_now(m);
+    m->observer->checked_ns = manager_now(m);
     inherit_failed_renewals(m);
+
     why_set(&text, "manager %s on host %s leads the cluster", m->self.name, m->self.host);
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = "info", .code = "leader_changed", .message = text.text});
@@ -297,15 +320,19 @@ void observer_tick(struct manager *m)
 {
     struct cluster_observer *o = m->observer;
     struct capacity_sample capacity = measure_capacity(m);
-    bool is_wanted = o->must_look_again || o->looked_version != m->inventory->version;
+    bool is_wanted = o->must_check_again || o->checked_version != m->inventory->version;
+
     load_take(&o->load, m->inventory, manager_now(m), capacity.time_s);
     if (capacity.capacity_bytes)
         capacity_store(m->term.catalog, &capacity);
-    if (o->is_looking ||
-        manager_now(m) < o->looked_ns + (is_wanted ? CONDITION_DELAY_NS : LOOK_INTERVAL_NS))
+
+    /* The next check comes sooner if something has changed, or if a condition is waiting. */
+    if (o->is_checking ||
+        manager_now(m) < o->checked_ns + (is_wanted ? CONDITION_DELAY_NS : CHECK_INTERVAL_NS))
         return;
-    o->is_looking = true;
-    collector_refresh(m->collector, COLLECT_PROBLEMS, look, o);
+
+    o->is_checking = true;
+    collector_refresh(m->collector, COLLECT_PROBLEMS, check_cluster, o);
 }
 
 void observer_end(struct manager *m)

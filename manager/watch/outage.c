@@ -23,8 +23,8 @@ struct outage_watch {
     json_t *account;        /* since_s, until_s, volumes, disks and witness. It may be NULL. */
     uint64_t since_s;       /* When the present outage was first seen, or 0. */
     uint64_t awake_since_s; /* This manager would have seen any outage after this time. */
-    uint64_t ticked_ns, looked_ns, leaderless_ns;
-    bool is_looking;
+    uint64_t ticked_ns, checked_ns, leaderless_ns;
+    bool is_checking;
     bool is_over; /* A manager has led since the account was written. */
 };
 
@@ -83,8 +83,11 @@ static void extend_account(struct outage_watch *w, uint64_t n_volumes, uint64_t 
         w->account = json_pack("{sI ss}", "since_s", (json_int_t)w->since_s, "witness",
                                w->manager->self.name);
     }
+
     w->is_over = false;
     json_put_count(w->account, "until_s", now_s);
+
+    /* The account keeps the worst moment of the outage. */
     if (n_volumes <= json_count(w->account, "volumes"))
         return;
     json_put_count(w->account, "volumes", n_volumes);
@@ -92,24 +95,26 @@ static void extend_account(struct outage_watch *w, uint64_t n_volumes, uint64_t 
 }
 
 /* Like a condition, an outage counts only if it is seen twice. */
-static void look(void *user)
+static void check_cluster(void *user)
 {
     struct outage_watch *w = user;
     struct manager *m = w->manager;
-    struct view v;
-    view_take(m, &v);
+    struct overview v;
+    overview_take(m, &v);
     json_t *status = health_status(&v.in);
     uint64_t n = json_count(json_object_get(status, "volumes"), "unavailable");
+
     if (n == 0 || has_leader(m))
         w->since_s = 0;
     else if (w->since_s == 0)
         w->since_s = v.in.wall_clock_s;
     else
         extend_account(w, n, v.in.wall_clock_s);
+
     json_decref(status);
-    view_free(&v);
-    w->is_looking = false;
-    w->looked_ns = manager_now(m);
+    overview_free(&v);
+    w->is_checking = false;
+    w->checked_ns = manager_now(m);
 }
 
 /* ---- the leader ---- */
@@ -155,6 +160,7 @@ static bool store_outage(struct manager *m, uint64_t at_s)
     return watch_record_save(m->term.catalog, &stored) == 0;
 }
 
+/* Renews the leader's time in the catalog, and adds the events for a gap and for an outage. */
 static void record(struct outage_watch *w, uint64_t now_s)
 {
     struct manager *m = w->manager;
@@ -165,15 +171,21 @@ static void record(struct outage_watch *w, uint64_t now_s)
     uint64_t since_s = json_count(account, "since_s"), until_s = json_count(account, "until_s");
     uint64_t n = json_count(account, "volumes");
     struct why text;
+
     /* A stored time may be in the future, if a clock was wrong. */
-    if ((now_s < led_s || now_s >= led_s + RENEW_S) && store_led(m, now_s) && now_s > led_s + GAP_S)
+    bool is_renewal_due = now_s < led_s || now_s >= led_s + RENEW_S;
+    if (is_renewal_due && store_led(m, now_s) && now_s > led_s + GAP_S)
         add_event(m,
                   (struct event){.severity = "warning",
                                  .code = "log_gap",
                                  .message = "no manager led the cluster, so events may be missing"},
                   led_s, now_s);
-    if (!account || (since_s <= told_s && told_s <= until_s + GAP_S) || !store_outage(m, until_s))
+
+    /* Each outage gets only one event, even if several managers have an account of it. */
+    bool has_event = since_s <= told_s && told_s <= until_s + GAP_S;
+    if (!account || has_event || !store_outage(m, until_s))
         return;
+
     why_set(&text,
             "%" PRIu64 " %s unavailable and no manager led; disks that did not answer %s: %s", n,
             n == 1 ? "volume was" : "volumes were", json_text(account, "witness"),
@@ -197,23 +209,29 @@ void outage_watch_tick(struct outage_watch *w)
 {
     struct manager *m = w->manager;
     uint64_t now_ns = manager_now(m), now_s = record_now_s(m->reactor);
+
+    /* After its start or a pause, this manager may have missed an outage. */
     if (!w->awake_since_s || now_ns - w->ticked_ns > PAUSE_NS) {
         w->awake_since_s = now_s;
         w->leaderless_ns = now_ns;
     }
     w->ticked_ns = now_ns;
+
     if (!has_leader(m)) {
         w->leaderless_ns = now_ns;
-        if (w->is_looking || now_ns < w->looked_ns + CONDITION_DELAY_NS)
+        if (w->is_checking || now_ns < w->checked_ns + CONDITION_DELAY_NS)
             return;
-        w->is_looking = true;
-        collector_refresh(m->collector, COLLECT_PROBLEMS, look, w);
+        w->is_checking = true;
+        collector_refresh(m->collector, COLLECT_PROBLEMS, check_cluster, w);
         return;
     }
+
     w->since_s = 0;
     w->is_over = true;
     if (manager_leads(m))
         record(w, now_s);
+
+    /* The account stays for a while, so that the new leader can read it. */
     if (now_ns - w->leaderless_ns >= ACCOUNT_KEPT_NS || was_cut_off(w, now_ns)) {
         json_decref(w->account);
         w->account = NULL;

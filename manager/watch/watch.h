@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How a manager watches the cluster: the view from which it computes the health, and the events
+/* How a manager watches the cluster: the overview from which it computes the health, and the events
  * that it records. Nothing here changes a volume. The caller owns all JSON that is returned. */
 #ifndef QBD_MANAGER_WATCH_WATCH_H
 #define QBD_MANAGER_WATCH_WATCH_H
@@ -10,7 +10,7 @@
 
 /* The input of manager/analysis/health/health.h. It borrows from the manager, so it is valid only
  * until the caller returns to the reactor's loop. */
-struct view {
+struct overview {
     struct health_input in;
     struct health_disk *disks;
     struct plan_outlook *outlooks;
@@ -18,15 +18,17 @@ struct view {
     struct health_missing *missing;
     struct health_former *kept;
 };
-void view_take(struct manager *m, struct view *ret);
-void view_free(struct view *v);
-json_t *view_volume(const struct view *view, const struct managed_volume *v);
+void overview_take(struct manager *m, struct overview *ret);
+void overview_free(struct overview *v);
+json_t *overview_volume(const struct overview *overview, const struct managed_volume *v);
 /* Returns texts about a size or a client in the request that is probably a mistake. */
-json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request);
-json_t *view_orphans(const struct manager *m); /* Returns an array of ORPHAN (openapi.json). */
-json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
+json_t *overview_warnings(const struct overview *overview, const struct managed_volume *v,
+                          json_t *request);
+json_t *overview_orphans(const struct manager *m); /* Returns an array of ORPHAN (openapi.json). */
+json_t *overview_status(const struct manager *m,
+                        const struct overview *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
-json_t *view_page(const struct manager *m, const struct uuid *manager);
+json_t *overview_page(const struct manager *m, const struct uuid *manager);
 
 /* ---- leftovers.c ---- */
 

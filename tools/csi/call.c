@@ -29,6 +29,7 @@ void *grpc_alloc(struct grpc_call *call, size_t bytes)
     struct allocation *a = bytes < SIZE_MAX / 2 ? calloc(1, sizeof *a + bytes) : NULL;
     if (!a)
         abort();
+
     a->next = call->allocations;
     a->bytes = bytes;
     call->allocations = a;
@@ -60,6 +61,7 @@ static size_t valid_prefix(const char *text, size_t len)
     return at;
 }
 
+/* Replaces each byte that is not valid UTF-8 with '?', in place. */
 static char *make_valid(char *text)
 {
     size_t len = strlen(text);
@@ -75,6 +77,7 @@ char *grpc_text(struct grpc_call *call, const char *fmt, ...)
     int len = vsnprintf(NULL, 0, fmt, ap);
     va_end(ap);
     assert(len >= 0);
+
     char *text = grpc_alloc(call, (size_t)len + 1);
     va_start(ap, fmt);
     vsnprintf(text, (size_t)len + 1, fmt, ap);
@@ -94,9 +97,11 @@ int grpc_fail(struct grpc_call *call, enum grpc_code code, const char *fmt, ...)
     struct why message;
     va_list ap;
     assert(code != GRPC_OK);
+
     va_start(ap, fmt);
     vsnprintf(message.text, sizeof message.text, fmt, ap);
     va_end(ap);
+
     call->code = code;
     return why_set(&call->message, "%s", make_valid(message.text));
 }
@@ -169,12 +174,14 @@ static void append(struct grpc_call *call, ProtobufCMessage *m, const ProtobufCF
     size_t *n = member(m, f->quantifier_offset);
     void ***items = member(m, f->offset);
     assert(f->label == PROTOBUF_C_LABEL_REPEATED);
+
     if ((*n & (*n - 1)) == 0) {
         void **larger = grpc_alloc(call, max_u64(1, 2 * *n) * sizeof *larger);
         if (*n)
             memcpy(larger, *items, *n * sizeof *larger);
         *items = larger;
     }
+
     (*items)[(*n)++] = item;
 }
 
@@ -186,8 +193,11 @@ void *grpc_child(struct grpc_call *call, ProtobufCMessage *m, const char *field)
         append(call, m, f, child);
     else
         *(void **)member(m, f->offset) = child;
+
+    /* In a oneof, the quantifier holds the id of the selected field. */
     if (f->flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
         *(uint32_t *)member(m, f->quantifier_offset) = f->id;
+
     return child;
 }
 
@@ -200,6 +210,7 @@ void grpc_put(struct grpc_call *call, ProtobufCMessage *m, const char *field, co
               const char *value)
 {
     struct grpc_pair *pair = grpc_child(call, m, field);
+
     assert(pair->base.descriptor->sizeof_message == sizeof *pair);
     pair->key = grpc_text(call, "%s", key);
     pair->value = grpc_text(call, "%s", value);
@@ -223,6 +234,7 @@ int grpc_call_route(struct grpc_call *call, const struct grpc_route *routes, con
             snprintf(known, sizeof known, "/%s/%s", m->service->name, m->name);
             if (strcmp(path, known) != 0)
                 continue;
+
             call->method = protobuf_c_service_descriptor_get_method_by_name(m->service, m->name);
             assert(call->method);
             call->handler = m->handler;
@@ -230,6 +242,7 @@ int grpc_call_route(struct grpc_call *call, const struct grpc_route *routes, con
             return 0;
         }
     }
+
     return grpc_fail(call, GRPC_UNIMPLEMENTED, "this process does not serve the method %s", path);
 }
 
@@ -252,6 +265,7 @@ static int check_message(struct grpc_call *call, ProtobufCMessage *m)
         const ProtobufCFieldDescriptor *f = &m->descriptor->fields[i];
         if (f->type != PROTOBUF_C_TYPE_STRING && f->type != PROTOBUF_C_TYPE_MESSAGE)
             continue;
+
         void **items = member(m, f->offset);
         size_t n = 1;
         if (f->label == PROTOBUF_C_LABEL_REPEATED) {
@@ -260,6 +274,7 @@ static int check_message(struct grpc_call *call, ProtobufCMessage *m)
         } else if (f->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) {
             n = *(uint32_t *)member(m, f->quantifier_offset) == f->id;
         }
+
         for (size_t k = 0; k < n; k++) {
             if (f->type == PROTOBUF_C_TYPE_STRING && !string_is_valid(items[k]))
                 return grpc_fail(call, GRPC_INVALID_ARGUMENT,
@@ -269,6 +284,7 @@ static int check_message(struct grpc_call *call, ProtobufCMessage *m)
                 return -1;
         }
     }
+
     return 0;
 }
 
@@ -277,16 +293,18 @@ static void *allocate(void *call, size_t bytes)
     return grpc_alloc(call, bytes);
 }
 
-static void keep(void *call, void *memory)
+/* The allocator frees nothing, because all memory is freed together with the call. */
+static void free_nothing(void *call, void *memory)
 {
 }
 
 static ProtobufCMessage *decode(struct grpc_call *call)
 {
     const ProtobufCMessageDescriptor *type = call->method->input;
-    ProtobufCAllocator allocator = {allocate, keep, call};
+    ProtobufCAllocator allocator = {allocate, free_nothing, call};
     ProtobufCMessage *request =
         protobuf_c_message_unpack(type, &allocator, call->request_bytes, call->request);
+
     if (!request)
         grpc_fail(call, GRPC_INTERNAL, "the request is not a valid %s", type->name);
     return request && check_message(call, request) == 0 ? request : NULL;
@@ -296,9 +314,12 @@ static void encode(struct grpc_call *call, const ProtobufCMessage *response)
 {
     size_t bytes = protobuf_c_message_get_packed_size(response);
     uint32_t length = htobe32((uint32_t)bytes);
+
+    /* The prefix begins with the flag for compression, which stays 0. */
     call->response_bytes = GRPC_PREFIX_BYTES + bytes;
     call->response = grpc_alloc(call, call->response_bytes);
     memcpy(call->response + 1, &length, sizeof length);
+
     protobuf_c_message_pack(response, call->response + GRPC_PREFIX_BYTES);
     call->code = GRPC_OK; /* The handler may have recovered from a failure. */
 }
@@ -314,11 +335,13 @@ void grpc_call_run(struct grpc_call *call)
     const ProtobufCMessage *request = decode(call);
     if (!request)
         return;
+
     ProtobufCMessage *response = new_message(call, call->method->output);
     if (call->handler(call, request, response) == 0)
         encode(call, response);
     else if (call->code == GRPC_OK)
         grpc_fail(call, GRPC_INTERNAL, "the call has failed without a reason; report this bug");
+
     run_deferred(call);
 }
 

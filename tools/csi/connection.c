@@ -49,6 +49,8 @@ static void close_stream(struct stream *s)
     list_remove(&s->link);
     s->connection = NULL;
     s->call.cancelled = true;
+
+    /* A running handler still uses the call, so grpc_connection_reply() frees the stream. */
     if (s->state != STREAM_RUNNING)
         stream_free(s);
 }
@@ -60,13 +62,15 @@ static nghttp2_nv header(const char *name, const char *value)
     return (nghttp2_nv){(uint8_t *)name, (uint8_t *)value, strlen(name), strlen(value), 0};
 }
 
-/* HTTP/2 allows no space at either end of a value. */
+/* Encodes a text for the header grpc-message. HTTP/2 allows no space at either end of a value. */
 static const char *percent_encode(struct grpc_call *call, const char *text)
 {
     char *encoded = grpc_alloc(call, 3 * strlen(text) + 1), *to = encoded;
     for (const char *p = text; *p; p++) {
         uint8_t c = (uint8_t)*p;
-        if (c < ' ' || c > '~' || c == '%' || (c == ' ' && (p == text || !p[1])))
+        bool is_outer_space = c == ' ' && (p == text || !p[1]);
+        bool is_printable = c >= ' ' && c <= '~';
+        if (!is_printable || c == '%' || is_outer_space)
             to += sprintf(to, "%%%02X", c);
         else
             *to++ = *p;
@@ -74,6 +78,7 @@ static const char *percent_encode(struct grpc_call *call, const char *text)
     return encoded;
 }
 
+/* nghttp2 calls this for each piece of the response's body. */
 static ssize_t read_response(nghttp2_session *session, int32_t id, uint8_t *to, size_t capacity,
                              uint32_t *flags, nghttp2_data_source *source, void *user)
 {
@@ -81,8 +86,11 @@ static ssize_t read_response(nghttp2_session *session, int32_t id, uint8_t *to, 
     size_t n = min_u64(capacity, s->call.response_bytes - s->response_sent);
     memcpy(to, s->call.response + s->response_sent, n);
     s->response_sent += n;
+
     if (s->response_sent == s->call.response_bytes) {
         nghttp2_nv trailer = header("grpc-status", "0");
+
+        /* The data ends here, but the stream must stay open for the trailer with the status. */
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
         if (nghttp2_submit_trailer(session, id, &trailer, 1) != 0)
             return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
@@ -96,10 +104,15 @@ static void submit_response(struct stream *s)
     struct grpc_call *call = &s->call;
     nghttp2_session *session = s->connection->session;
     nghttp2_data_provider body = {.source.ptr = s, .read_callback = read_response};
+
+    const char *http_status = "200";
+    if (!s->is_post)
+        http_status = "405";
+    else if (!s->is_grpc)
+        http_status = "415";
+
     nghttp2_nv headers[4] = {
-        header(":status", !s->is_post   ? "405"
-                          : !s->is_grpc ? "415"
-                                        : "200"),
+        header(":status", http_status),
         header("content-type", CONTENT_TYPE),
     };
     size_t n = 2;
@@ -107,6 +120,7 @@ static void submit_response(struct stream *s)
         headers[n++] = header("grpc-status", grpc_text(call, "%d", (int)call->code));
         headers[n++] = header("grpc-message", percent_encode(call, call->message.text));
     }
+
     if (nghttp2_submit_response(session, s->id, headers, n, call->response ? &body : NULL) != 0)
         nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_INTERNAL_ERROR);
 }
@@ -116,9 +130,11 @@ void grpc_connection_reply(struct grpc_call *call)
     struct stream *s = container_of(call, struct stream, call);
     assert(s->state != STREAM_ANSWERED && (call->code == GRPC_OK) == (call->response != NULL));
     s->state = STREAM_ANSWERED;
+
     if (call->code != GRPC_OK)
         log_warning("%s has failed with %s: %s", call->method ? call->method->name : "a call",
                     grpc_code_name(call->code), call->message.text);
+
     if (s->connection)
         submit_response(s);
     else
@@ -143,11 +159,13 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
 {
     if (!begins_request(frame))
         return 0;
+
     struct stream *s = calloc(1, sizeof *s);
     if (!s || nghttp2_session_set_stream_user_data(session, frame->hd.stream_id, s) != 0) {
         free(s);
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
     }
+
     s->connection = user;
     s->id = frame->hd.stream_id;
     list_push_back(&s->connection->streams, &s->link);
@@ -168,8 +186,13 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame,
 {
     struct stream *s = receiving_stream(session, frame->hd.stream_id);
     const char *name = (const char *)name_bytes, *value = (const char *)value_bytes;
-    if (!s || !begins_request(frame) || strlen(name) != name_len || strlen(value) != value_len)
+    if (!s || !begins_request(frame))
         return 0;
+
+    /* A NUL would cut the text short, so such a header is ignored. */
+    if (strlen(name) != name_len || strlen(value) != value_len)
+        return 0;
+
     if (strcmp(name, ":method") == 0)
         s->is_post = strcmp(value, "POST") == 0;
     else if (strcmp(name, ":path") == 0)
@@ -194,12 +217,14 @@ static int take_prefix(struct stream *s)
     uint32_t length;
     memcpy(&length, s->prefix + 1, sizeof length);
     length = be32toh(length);
+
     if (s->prefix[0] != 0)
         return grpc_fail(&s->call, GRPC_UNIMPLEMENTED, "compressed requests are not supported");
     if (length > GRPC_REQUEST_MAX_BYTES)
         return grpc_fail(&s->call, GRPC_RESOURCE_EXHAUSTED,
                          "the request has %u bytes, but the limit is %u", length,
                          GRPC_REQUEST_MAX_BYTES);
+
     s->call.request = grpc_alloc(&s->call, length);
     s->call.request_bytes = length;
     return 0;
@@ -207,13 +232,16 @@ static int take_prefix(struct stream *s)
 
 static int take_data(struct stream *s, const uint8_t *data, size_t len)
 {
+    /* The prefix may arrive in pieces. Once it is complete, the request gets its buffer. */
     for (; len > 0 && !s->call.request; len--) {
         s->prefix[s->prefix_received++] = *data++;
         if (s->prefix_received == GRPC_PREFIX_BYTES && take_prefix(s) < 0)
             return -1;
     }
+
     if (len > s->call.request_bytes - s->request_received)
         return grpc_fail(&s->call, GRPC_INTERNAL, "the request has more than one message");
+
     if (len > 0)
         memcpy(s->call.request + s->request_received, data, len);
     s->request_received += len;
@@ -225,6 +253,7 @@ static int take_end(struct stream *s)
     struct grpc_connection *c = s->connection;
     if (!s->call.request || s->request_received < s->call.request_bytes)
         return grpc_fail(&s->call, GRPC_INTERNAL, "the request has no complete message");
+
     s->state = STREAM_RUNNING;
     return c->transport->start(c->user, &s->call);
 }
@@ -249,7 +278,12 @@ static int on_frame_received(nghttp2_session *session, const nghttp2_frame *fram
     struct stream *s = receiving_stream(session, frame->hd.stream_id);
     if (!s)
         return 0;
-    if ((begins_request(frame) && take_headers(s) < 0) || (ends_stream(frame) && take_end(s) < 0))
+
+    bool has_failed = begins_request(frame) && take_headers(s) < 0;
+    if (!has_failed && ends_stream(frame))
+        has_failed = take_end(s) < 0;
+
+    if (has_failed)
         grpc_connection_reply(&s->call);
     return 0;
 }
@@ -280,7 +314,9 @@ static ssize_t on_send(nghttp2_session *session, const uint8_t *bytes, size_t le
 {
     struct grpc_connection *c = user;
     ssize_t n = c->transport->send(c->user, bytes, len);
-    return n >= 0 ? n : n == -EAGAIN ? NGHTTP2_ERR_WOULDBLOCK : NGHTTP2_ERR_CALLBACK_FAILURE;
+    if (n >= 0)
+        return n;
+    return n == -EAGAIN ? NGHTTP2_ERR_WOULDBLOCK : NGHTTP2_ERR_CALLBACK_FAILURE;
 }
 
 struct grpc_connection *grpc_connection_new(const struct grpc_route *routes,
@@ -292,8 +328,10 @@ struct grpc_connection *grpc_connection_new(const struct grpc_route *routes,
     nghttp2_option *option;
     if (!c || nghttp2_session_callbacks_new(&callbacks) != 0 || nghttp2_option_new(&option) != 0)
         abort();
+
     *c = (struct grpc_connection){.routes = routes, .transport = transport, .user = user};
     list_init(&c->streams);
+
     nghttp2_session_callbacks_set_send_callback(callbacks, on_send);
     nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, on_begin_headers);
     nghttp2_session_callbacks_set_on_header_callback(callbacks, on_header);
@@ -301,12 +339,15 @@ struct grpc_connection *grpc_connection_new(const struct grpc_route *routes,
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, on_frame_received);
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, on_frame_sent);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, on_stream_closed);
+
     /* Some clients send the socket's path as :authority, which the rules of HTTP do not allow. */
     nghttp2_option_set_no_http_messaging(option, 1);
     nghttp2_option_set_no_closed_streams(option, 1);
+
     if (nghttp2_session_server_new2(&c->session, callbacks, c, option) != 0 ||
         nghttp2_submit_settings(c->session, NGHTTP2_FLAG_NONE, &limit, 1) != 0)
         abort();
+
     nghttp2_option_del(option);
     nghttp2_session_callbacks_del(callbacks);
     return c;

@@ -17,6 +17,7 @@ static int get_capabilities(struct grpc_call *call,
     Csi__V1__PluginCapability *controller = GRPC_ADD(call, response, capabilities);
     Csi__V1__PluginCapability *expansion = GRPC_ADD(call, response, capabilities);
     Csi__V1__PluginCapability *groups = GRPC_ADD(call, response, capabilities);
+
     GRPC_SET(call, controller, service)->type =
         CSI__V1__PLUGIN_CAPABILITY__SERVICE__TYPE__CONTROLLER_SERVICE;
     GRPC_SET(call, groups, service)->type =

@@ -47,9 +47,12 @@ struct driver {
 
 static const char *parse_socket(const char *text)
 {
-    const char *path = strncmp(text, "unix://", 7) == 0 ? text + 7
-                       : strncmp(text, "unix:", 5) == 0 ? text + 5
-                                                        : text;
+    const char *path = text;
+    if (strncmp(text, "unix://", 7) == 0)
+        path += 7;
+    else if (strncmp(text, "unix:", 5) == 0)
+        path += 5;
+
     if (path[0] != '/')
         options_fail("\"%s\" is not the absolute path of a socket; use unix:///PATH", text);
     return path;
@@ -63,6 +66,7 @@ static int watch_signals(struct why *why)
     sigaddset(&signals, SIGTERM);
     sigaddset(&signals, SIGINT);
     sigprocmask(SIG_BLOCK, &signals, NULL);
+
     signal(SIGPIPE, SIG_IGN);
     int fd = signalfd(-1, &signals, SFD_CLOEXEC);
     return fd < 0 ? why_set(why, "cannot watch for signals: %s", strerror(errno)) : fd;
@@ -82,14 +86,19 @@ static int serve(struct driver *d, struct why *why)
         {registers ? registration_methods : NULL, &registration},
         {0},
     };
+
     int stop_fd = watch_signals(why);
-    if (stop_fd < 0 || grpc_socket_open(endpoint, why) < 0 ||
-        service->start(service->state, why) < 0 ||
-        (registers && grpc_socket_open(registration.socket, why) < 0))
+    if (stop_fd < 0 || grpc_socket_open(endpoint, why) < 0)
         return -1;
+    if (service->start(service->state, why) < 0)
+        return -1;
+    if (registers && grpc_socket_open(registration.socket, why) < 0)
+        return -1;
+
     log_info("version " QBD_VERSION " serves " CSI_DRIVER_NAME " on %s", endpoint->path);
     if (grpc_serve(d->sockets, registers ? 2 : 1, routes, stop_fd, why) < 0)
         return -1;
+
     if (service->stop)
         service->stop(service->state);
     return 0;
@@ -102,16 +111,19 @@ static int run(const struct mode *mode, int argc, char **argv)
     char name[NAME_MAX_BYTES];
     snprintf(name, sizeof name, "qbd-csi %s", mode->name);
     argv[0] = name;
+
     endpoint_url = getenv("CSI_ENDPOINT");
     d.service->parse(mode->options, argc, argv);
     if (!endpoint_url)
         options_fail("specify --endpoint, or set CSI_ENDPOINT");
     d.sockets[SOCKET_ENDPOINT].path = parse_socket(endpoint_url);
     d.sockets[SOCKET_REGISTRATION].path = registration_url ? parse_socket(registration_url) : NULL;
+
     log_open(name, LOG_INFO);
     int err = serve(&d, &why);
     grpc_socket_close(&d.sockets[SOCKET_REGISTRATION]);
     grpc_socket_close(&d.sockets[SOCKET_ENDPOINT]);
+
     if (err) {
         log_error("%s", why.text);
         _exit(1); /* Other threads may still use what the libraries' exit handlers would free. */

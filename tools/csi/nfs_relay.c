@@ -131,6 +131,7 @@ static void *probe_regularly(void *unused)
     return NULL;
 }
 
+/* Returns true if a reply has an error that a fenced or aborted file system could have caused. */
 static bool may_come_from_failed_mount(const struct rpc_header *h)
 {
     bool has_nfs_status = ntohl(h->reply_state) == RPC_ACCEPTED && h->verifier_bytes == 0 &&
@@ -161,7 +162,8 @@ static bool send_all(int fd, const void *data, size_t bytes)
     return send(fd, data, bytes, MSG_NOSIGNAL) == (ssize_t)bytes;
 }
 
-/* The call is counted first, so that the thread that stops the relay cannot miss it. */
+/* Blocks forever if the relay is stopping. The call is counted first, so that the thread that stops
+ * the relay cannot miss it. */
 static void admit_call(struct connection *c)
 {
     c->n_unanswered++;
@@ -198,6 +200,8 @@ static bool pass_fragment(struct connection *c, struct stream *s)
     bool is_reply = is_first && s == &c->from_server && ntohl(header.message_type) == RPC_REPLY;
     if (is_call)
         admit_call(c);
+
+    /* If the file system has caused the error, the process ends before the client sees it. */
     if (is_reply && may_come_from_failed_mount(&header))
         end_if_mount_has_failed();
 
@@ -229,6 +233,8 @@ static void *pass_calls(void *user)
     return NULL;
 }
 
+/* Returns when the connection has ended. It is in the list meanwhile, so that the main thread can
+ * end it or wait for its calls. */
 static void pass_both_directions(struct connection *c)
 {
     pthread_t thread;
@@ -375,6 +381,7 @@ static void drain(void)
     clock_sleep_ms(PAUSE_MS);
 }
 
+/* Disconnects the clients whenever no probe has ended for STALL_MS. */
 static void watch_until_signal(const sigset_t *signals)
 {
     uint64_t disconnected_ms = 0;

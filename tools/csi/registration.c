@@ -24,6 +24,7 @@ static int notify(struct grpc_call *call, const Pluginregistration__Registration
 {
     const struct registration *r = grpc_state(call);
     r->socket->renew_at_ms = request->plugin_registered ? 0 : clock_now_ms() + RETRY_MS;
+
     if (request->plugin_registered)
         log_info("kubelet has registered the driver");
     else

@@ -48,6 +48,7 @@ int csi_lock(struct grpc_call *call, const char *fmt, ...)
     vsnprintf(lock->key, sizeof lock->key, fmt, ap);
     va_end(ap);
     lock->owner = call;
+
     pthread_mutex_lock(&locks_mutex);
     list_for_each(link, &locks) {
         const struct lock *other = container_of(link, struct lock, link);
@@ -56,6 +57,7 @@ int csi_lock(struct grpc_call *call, const char *fmt, ...)
     if (!busy)
         list_push_back(&locks, &lock->link);
     pthread_mutex_unlock(&locks_mutex);
+
     if (busy)
         return grpc_fail(call, GRPC_ABORTED, "another call is working on %s; try again", lock->key);
     grpc_defer(call, unlock, lock);
@@ -79,6 +81,7 @@ int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_acc
         return refuse(-EINVAL, why, "the volume capability has neither block nor mount");
     if (!capability->access_mode || capability->access_mode->mode == MODE(UNKNOWN))
         return refuse(-EINVAL, why, "the volume capability has no access mode");
+
     Csi__V1__VolumeCapability__AccessMode__Mode mode = capability->access_mode->mode;
     bool block = capability->access_type_case == CSI__V1__VOLUME_CAPABILITY__ACCESS_TYPE_BLOCK;
     struct csi_access access = {
@@ -89,6 +92,7 @@ int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_acc
                   mode == MODE(MULTI_NODE_MULTI_WRITER),
         .single_writer = mode == MODE(SINGLE_NODE_SINGLE_WRITER),
     };
+
     if ((unsigned)mode > MODE(SINGLE_NODE_MULTI_WRITER))
         return refuse(-ENOTSUP, why, "the access mode is unknown to this driver");
     if (access.shared && !block && !access.read_only)
@@ -100,6 +104,7 @@ int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_acc
         why_set(why, "the file system \"%s\" is not supported; use ext4 or xfs", access.fs_type);
         return -ENOTSUP;
     }
+
     if (ret)
         *ret = access;
     return 0;
@@ -137,6 +142,7 @@ bool csi_snapshot_id_parse(const char *text, uint64_t *ret_volume, struct uuid *
     struct uuid snapshot;
     if (!volume || !snapshot_id_parse(at + 1, &snapshot))
         return false;
+
     *ret_volume = volume;
     *ret_snapshot = snapshot;
     return true;

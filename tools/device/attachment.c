@@ -81,12 +81,15 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
     const char *device = json_text_or(json, "device", NULL);
     const char *name = json_text_or(json, "volume", "");
     struct why ignored;
+
     if (strchr(name, '@') && !snapshot_id_parse(json_text_or(json, "snapshot", ""), &a.snapshot))
         return false;
+
     if (!attachment_name_is_valid(name) || !take_number(json, "id", 10, &a.id) || a.id == 0 ||
         !take_number(json, "token", 16, &a.token) ||
         (device && nbd_device_parse(device, &a.index, &ignored) < 0))
         return false;
+
     TEXT_SET(a.volume, name);
     TEXT_SET(a.socket, json_text_or(json, "socket", ""));
     TEXT_SET(a.tag, json_text_or(json, "tag", ""));
@@ -111,17 +114,22 @@ static json_t *export_name(const struct attachment *a)
                         snapshot_id_text(&a->snapshot).s, device, limit);
 }
 
-/* Only a new token must be durable. After a reboot, the old record serves for any other change. */
+/* Writes a record and its copy. Only a new token must be durable. After a reboot, the old record
+ * serves for any other change. */
 static int store(const struct cluster_handle *c, const char *file, json_t *json, struct why *why)
 {
     json_auto_t *old = NULL;
     (void)!node_json_load(directory(c).s, file, &old, why);
+
     int err = json_equal(old, json) ? 0 : node_json_save(directory(c).s, file, json, why);
+
+    /* If the token stays, a copy that is marked "unsaved" can stand in for the record. */
     bool keeps_token = json_equal(json_object_get(old, "token"), json_object_get(json, "token"));
     if (err && !keeps_token)
         return -1;
     if (err)
         json_object_set_new(json, "unsaved", json_true());
+
     return record_copy_save(c, file, json) || !err ? 0 : -1;
 }
 
@@ -132,6 +140,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
                   json_sprintf("%" PRIu64, a->id), "token", json_sprintf("%016" PRIx64, a->token),
                   "shared", a->shared, "fail_after_s", (json_int_t)a->fail_after_s, "socket",
                   a->socket, "owner", (json_int_t)a->owner, "export", export_name(a));
+
     if (a->index != ATTACHMENT_NO_DEVICE)
         json_object_set_new(json, "device", json_string(attachment_device(a).s));
     if (!uuid_is_zero(&a->snapshot))
@@ -146,6 +155,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
         json_object_update_new(
             json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
         return why_set(why, "the staging path of %s is not valid UTF-8", a->volume);
+
     return store(c, file_name(a).s, json, why);
 }
 
@@ -167,6 +177,7 @@ static int load(const char *dir, const char *name, struct attachment *ret, struc
     int err = node_json_load(dir, name, &json, why);
     if (err)
         return err == -ENOENT ? 0 : -1;
+
     bool is_valid = attachment_from_json(json, ret);
     json_decref(json);
     return is_valid ? 1
@@ -200,24 +211,34 @@ static void append(struct records *r, const struct attachment *a)
     r->all[r->n++] = *a;
 }
 
+/* Lets a copy override a record that could not be written, or restore a record that is missing. */
 static void apply_copy(const struct cluster_handle *c, struct records *r, json_t *copy)
 {
     struct attachment a;
     struct why ignored;
     bool is_recorded = false;
+
     if (!attachment_from_json(copy, &a))
         return;
+
     for (size_t i = 0; i < r->n; i++) {
         bool is_same = attachment_is_same(&r->all[i], &a);
         is_recorded |= is_same || strcmp(r->all[i].volume, a.volume) == 0;
         if (is_same && json_object_get(copy, "unsaved"))
             r->all[i] = a;
     }
-    /* qbd 0.2 removes no copies, so only the device or the socket proves that it still exists. */
-    if (is_recorded || !a.socket[0] ||
-        !(a.index == ATTACHMENT_NO_DEVICE ? json_is_true(json_object_get(copy, "has_socket_file"))
-                                          : attachment_has_device(c, &a)))
+
+    if (is_recorded || !a.socket[0])
         return;
+
+    /* qbd 0.2 removes no copies, so only the device or the socket proves that the attachment still
+     * exists. */
+    bool still_exists = a.index == ATTACHMENT_NO_DEVICE
+                            ? json_is_true(json_object_get(copy, "has_socket_file"))
+                            : attachment_has_device(c, &a);
+    if (!still_exists)
+        return;
+
     (void)!attachment_save(c, &a, &ignored);
     json_object_del(r->damaged, file_name(&a).s);
     append(r, &a);
@@ -231,9 +252,11 @@ static int read_records(const struct cluster_handle *c, struct records *r, struc
     struct why damage;
     const char *file;
     *r = (struct records){.damaged = json_object()};
+
     FILE_WALK w = file_walk("%s", path.s);
     if (!w.dir && errno != ENOENT)
         return why_set(why, "cannot read %s: %s", path.s, strerror(errno));
+
     while (file_walk_next(&w)) {
         int loaded = fnmatch("*.json", w.name, 0) == 0 ? load(path.s, w.name, &a, &damage) : 0;
         if (loaded < 0)
@@ -241,6 +264,7 @@ static int read_records(const struct cluster_handle *c, struct records *r, struc
         else if (loaded)
             append(r, &a);
     }
+
     json_t *copies = record_copy_load_all(c), *copy;
     json_object_foreach(copies, file, copy)
         apply_copy(c, r, copy);
@@ -253,6 +277,7 @@ int attachment_list(const struct cluster_handle *c, struct attachment **ret, siz
 {
     struct records r;
     int err = read_records(c, &r, why);
+
     json_t *reason = json_object_iter_value(json_object_iter(r.damaged));
     if (reason)
         err = why_set(why, "%s", json_string_value(reason));
@@ -270,14 +295,17 @@ static int find(const struct cluster_handle *c, const struct attachment *key, bo
     struct records r;
     int found = read_records(c, &r, why);
     const char *damage = json_text_or(r.damaged, file_name(key).s, NULL);
+
     for (size_t i = 0; i < r.n && !found; i++)
         if (key->id ? attachment_is_same(&r.all[i], key)
                     : strcmp(r.all[i].volume, key->volume) == 0) {
             *ret = r.all[i];
             found = 1;
         }
+
     if (damage && is_strict)
         found = why_set(why, "%s", damage);
+
     json_decref(r.damaged);
     free(r.all);
     return found;
@@ -290,12 +318,15 @@ int attachment_lock(const struct cluster_handle *c, struct why *why)
     if (frontend_find(c, &f, why) < 0)
         return -1;
     file_close(&f.short_fd);
+
     /* The directory is private, because a token gives access to a volume. */
     if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->host_dir) < 0 : errno != EEXIST)
         return why_set(why, "cannot create %s: %s", path.s, strerror(errno));
+
     int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && frontend_share_directory(&f, fd) && flock(fd, LOCK_EX) == 0)
         return fd;
+
     why_set(why, "cannot lock %s: %s", path.s, strerror(errno));
     if (fd >= 0)
         close(fd);
@@ -308,13 +339,20 @@ int attachment_of_device(const struct cluster_handle *c, uint32_t index, struct 
     struct attachment *all;
     size_t n;
     int found = attachment_list(c, &all, &n, why);
-    /* Other records may prefer the same number. */
-    for (size_t i = 0; i < n; i++)
-        if (all[i].index == index && (all[i].staged_at[0] || attachment_has_device(c, &all[i]) ||
-                                      (found != 1 && !nbd_device_is_attached(index)))) {
+
+    /* Several records may prefer the same number. A record that is staged or has the device wins.
+     * Any other record counts only as the first match, and only while the number is free. */
+    for (size_t i = 0; i < n; i++) {
+        if (all[i].index != index)
+            continue;
+
+        bool owns_number = all[i].staged_at[0] || attachment_has_device(c, &all[i]);
+        if (owns_number || (found != 1 && !nbd_device_is_attached(index))) {
             *ret = all[i];
             found = 1;
         }
+    }
+
     free(all);
     return found;
 }
@@ -348,15 +386,18 @@ static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, cons
     return err;
 }
 
+/* Asks a manager for the ids of VOLUME or VOLUME@NAME, and stores them in a new *key. */
 static int resolve(struct cluster_handle *c, const char *name, struct attachment *key,
                    struct why *why)
 {
     *key = (struct attachment){.index = ATTACHMENT_NO_DEVICE};
     TEXT_SET(key->volume, name);
+
     int len = (int)strcspn(name, "@");
     json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
     if (!list)
         return -1;
+
     bool exists = take_number(json_array_get(list, 0), "id", 10, &key->id);
     if (!exists)
         return why_set(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
@@ -380,16 +421,20 @@ enum name_state attachment_check_name(struct cluster_handle *c, const struct att
     struct api_client saved = c->api;
     struct attachment key;
     struct found_group group;
+
     c->api.command = NULL;
     c->api.wait_ms = BRIEF_MS;
     c->api.answer_ms = BRIEF_MS;
     int err = resolve(c, a->volume, &key, why);
     bool has_answered = c->api.status == 200 || c->api.status == 404;
     c->api = saved;
+
     if (!err)
         return attachment_is_same(a, &key) ? NAME_CURRENT : NAME_REUSED;
+
     if (has_answered)
         return NAME_UNUSED;
+
     /* The disks know the names too, but they answer only a storage host. */
     key.volume[strcspn(key.volume, "@")] = '\0';
     if (strcmp(c->role, "client") != 0 &&
@@ -404,13 +449,16 @@ bool attachment_find_second_host(struct cluster_handle *c, const struct attachme
     struct api_client saved = c->api;
     struct why ignored;
     const char *first, *second;
+
     c->api.command = NULL;
     c->api.wait_ms = c->api.answer_ms = BRIEF_MS;
     json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, a->id);
     c->api = saved;
+
     if (!json_text_or(volume, "attached_to", NULL) ||
         json_unpack(volume, "{s[ss]}", "attached_hosts", &first, &second) < 0)
         return false;
+
     bool is_first = strcmp(first, c->host) == 0;
     text_set(ret, is_first ? second : first, NAME_MAX_BYTES);
     return is_first || strcmp(second, c->host) == 0;
@@ -437,7 +485,7 @@ void attachment_backend(const struct cluster_handle *c, const struct attachment 
  * the same backend. This file says "BACKEND/HOST". A device of qbd 0.2 has none. */
 #define OWNER_FILE "qbd-owner-nbd%" PRIu32
 
-void attachment_claim_device(const struct cluster_handle *c, const struct attachment *a)
+void attachment_note_device_owner(const struct cluster_handle *c, const struct attachment *a)
 {
     char file[32], backend[NBD_BACKEND_BYTES];
     attachment_backend(c, a, backend);
@@ -475,9 +523,11 @@ int attachment_name_socket(const struct host_frontend *f, struct attachment *a, 
     if (snprintf(a->socket, sizeof a->socket, "%s.sock", a->volume) < (int)sizeof a->socket &&
         socket_fits(f, a))
         return 0;
+
     /* The ids replace a name that is too long. No name begins with "@". */
     struct file_name ids = file_name(a);
     snprintf(a->socket, sizeof a->socket, "@%.*s.sock", (int)strcspn(ids.s, "."), ids.s);
+
     if (socket_fits(f, a))
         return 0;
     return why_set(why,
@@ -536,13 +586,16 @@ enum token_state attachment_check_token(const struct host_frontend *f, const str
     struct stream s = {.fd = -1};
     struct nbd_export x;
     struct why ignored;
+
     frontend_address(f, a->socket, address);
     if (frontend_sync(f, file_name(a).s, timeout_ms, &state, &ignored) < 0 || !state.is_open)
         return TOKEN_UNKNOWN;
+
     if (client_nbd_ask(&s, address, timeout_ms, &x, &ignored) == 0) {
         stream_close(&s);
         return TOKEN_VALID;
     }
+
     /* If only its exclusive attachment has admitted a client host, a fence ends that admission too.
      * The host is then refused before it can show its token. */
     enum nbd_refusal code = attachment_refusal(f, a);
@@ -563,12 +616,16 @@ int attachment_close_socket(const struct cluster_handle *c, struct attachment *a
     struct socket_state state;
     bool was_open = a->socket[0];
     a->socket[0] = '\0';
-    /* A removal needs no free space, and qbd detach can also end an attachment without a record. */
+
     if (frontend_find(c, &f, why) < 0)
         return -1;
     FILE_FD short_fd __attribute__((unused)) = f.short_fd;
+
+    /* If the record cannot be written, it is removed. A removal needs no free space, and qbd detach
+     * can also end an attachment without a record. */
     if (was_open && attachment_save(c, a, why) < 0 && remove_record(c, a, why) < 0)
         return -1;
+
     if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
         return 0;
     return why_append(why, "the socket of %s may still be open, so run qbd detach %s%s again",
@@ -586,6 +643,7 @@ int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool forc
         cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
     if (!reply)
         return -1;
+
     bool has_token = take_number(reply, "token", 16, &a->token);
     return has_token ? 0 : why_set(why, "the manager's reply has no token for %s", a->volume);
 }
@@ -604,12 +662,14 @@ static int end_token(struct cluster_handle *c, const struct attachment *a, struc
                        strcmp(c->api.code, "host_removed") == 0;
         if (is_over)
             return 0;
+
         if (strcmp(c->api.code, "in_use") != 0 || clock_now_ms() > until_ms)
             return -1;
     }
 }
 
-/* A token that stays keeps no other host from a shared volume, so this needs no manager. */
+/* A leftover token does not keep other hosts from a shared volume, so a failure is only reported.
+ */
 static void end_shared_token(struct cluster_handle *c, const struct attachment *a)
 {
     struct api_client saved = c->api;
@@ -626,8 +686,11 @@ static void end_shared_token(struct cluster_handle *c, const struct attachment *
 int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why)
 {
     struct why cause;
+
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
+
+    /* The CSI controller ends the token of a staged volume, and a snapshot has no token. */
     if (!a->shared && !a->staged_at[0] && end_token(c, a, &cause) < 0)
         return why_set(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
@@ -635,6 +698,7 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
                        a->volume, cause.text, a->volume, c->option);
     if (a->shared && !a->staged_at[0] && uuid_is_zero(&a->snapshot))
         end_shared_token(c, a);
+
     if (remove_record(c, a, &cause) < 0)
         fprintf(stderr, "qbd: %s is detached, but stays in qbd attach --list, because %s\n",
                 a->volume, cause.text);

@@ -84,7 +84,7 @@ struct device_path attachment_device(const struct attachment *a);
 void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
                         char ret[NBD_BACKEND_BYTES]);
 /* Notes that the device which is about to be connected belongs to this host. */
-void attachment_claim_device(const struct cluster_handle *c, const struct attachment *a);
+void attachment_note_device_owner(const struct cluster_handle *c, const struct attachment *a);
 /* Returns true if the attachment's device is attached, and not to something else. */
 bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a);
 

@@ -70,7 +70,7 @@ static bool lock_agent_file(uint32_t index)
 }
 
 /* Each side sets its flag before it reads the other flags, so two sides never both continue. */
-bool device_service_claim(int dir, uint32_t index)
+bool device_service_become_worker(int dir, uint32_t index)
 {
     device_flag_set(dir, index, DEVICE_KEPT, true);
     if (dir < 0 || device_flags(dir, index) & (DEVICE_KEPT | DEVICE_PAUSED))
@@ -85,8 +85,11 @@ int device_service_pause(const struct cluster_handle *c, uint32_t index, struct 
     int err = 0;
     if (pause_fd < 0)
         pause_fd = device_service_open(c);
+
     device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
     device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
+
+    /* The service stops its worker when it sees the flag. An agent of qbd 0.2 needs a signal. */
     for (uint64_t start_ms = clock_now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
          clock_sleep_ms(POLL_MS)) {
         pid_t holder = holder_of(index, BYTE_RUNNING);
@@ -98,6 +101,7 @@ int device_service_pause(const struct cluster_handle *c, uint32_t index, struct 
                           "It is safe to run the same command again",
                           (unsigned)index, ANSWER_MS / 1000);
     }
+
     device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, false);
     return err;
 }
@@ -107,9 +111,11 @@ int device_service_reserve(const struct cluster_handle *c, uint32_t index, struc
     /* The worker of an earlier device with this number may still run, also for another cluster. */
     if (read_flags(c, index) & DEVICE_KEPT && device_service_pause(c, index, why) < 0)
         return -1;
+
     for (uint64_t until_ms = clock_now_ms() + DEVICE_SERVICE_KILL_MS;
          holder_of(index, BYTE_RUNNING) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
+
     if (lock_agent_file(index))
         return 0;
     return why_set(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
@@ -137,8 +143,9 @@ static bool uses_systemd(const struct cluster_handle *c)
     return has_units && access("/run/systemd/system", F_OK) == 0;
 }
 
-/* There, only the node plugin runs a service. One in the host's pod would die with the front end,
- * and could keep that pod from ending. */
+/* Returns true if the host runs in a pod of Kubernetes. Only the node plugin runs a device service
+ * there. A service in the host's pod would die with the front end, and could keep that pod from
+ * ending. */
 static bool belongs_to_pod(const char *host_dir)
 {
     json_auto_t *host = NULL;
@@ -153,12 +160,15 @@ int device_service_start(const struct cluster_handle *c, const struct attachment
     char qbd[PATH_MAX];
     struct why cause;
     bool is_staged = a->staged_at[0];
+
     if (read_flags(c, DEVICES_HOST) & (DEVICES_SERVED | (is_staged ? DEVICES_STAGED_SERVED : 0)))
         return 0;
     if (!is_staged && belongs_to_pod(c->host_dir))
         return why_set(why, "a host in a pod has devices only for claims; see qbd volume claim");
+
     if (program_find(NULL, "qbd", qbd, why) < 0)
         return -1;
+
     const char *as_unit[] = {"systemctl", "start", DEVICE_SERVICE_UNIT, NULL};
     const char *directly[] = {qbd,
                               "devices",
@@ -167,6 +177,7 @@ int device_service_start(const struct cluster_handle *c, const struct attachment
                               c->host_dir,
                               is_staged ? "--staged" : NULL,
                               NULL};
+
     if (program_run(uses_systemd(c) ? as_unit : directly, &cause) == 0)
         return 0;
     return why_set(why, "cannot start the device service, which keeps %s connected: %s", a->volume,
@@ -190,6 +201,7 @@ int device_service_await(const struct cluster_handle *c, const struct attachment
                           " or %s/logs/devices.log",
                           a->volume, attachment_device(a).s, c->host_dir);
     }
+
     return err;
 }
 
@@ -206,6 +218,7 @@ static int stop_service(const struct cluster_handle *c, struct why *why)
     return err;
 }
 
+/* Makes the host's service keep a device. With `anew`, it first ends an agent of qbd 0.2. */
 static int take_over(const struct cluster_handle *c, struct attachment *a, bool anew,
                      struct why *why)
 {
@@ -230,15 +243,18 @@ int device_service_await_all(const char *host_dir, bool anew, struct why *why)
     struct attachment *all;
     struct why ignored;
     size_t n;
+
     if (!may_have_devices(host_dir) || belongs_to_pod(host_dir))
         return 0;
     if (cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, why) < 0)
         return -1;
+
     int err = anew && !uses_systemd(&c) ? stop_service(&c, why) : 0;
     (void)!attachment_list(&c, &all, &n, &ignored); /* The service logs a damaged record. */
     for (size_t i = 0; !err && i < n; i++)
         if (attachment_has_device(&c, &all[i]))
             err = take_over(&c, &all[i], anew, why);
+
     free(all);
     cluster_close(&c);
     return err;
@@ -246,17 +262,21 @@ int device_service_await_all(const char *host_dir, bool anew, struct why *why)
 
 /* ---- devices without a closer ---- */
 
+/* Makes all requests of the queue fit into the socket. It waits for as long as requests complete.
+ */
 static void shrink_queue(uint32_t index)
 {
     struct device_queue q = {.index = index};
     uint64_t moved_ms = clock_now_ms(), requests = 0;
     queue_fit(&q, queue_shape_for_socket());
+
     for (; !queue_is_stable(&q) && clock_now_ms() - moved_ms < SHRINK_MS; clock_sleep_ms(POLL_MS)) {
         uint64_t before = requests;
         requests = nbd_device_work(index).requests;
         if (requests != before)
             moved_ms = clock_now_ms();
     }
+
     if (!q.writer)
         return;
     kill(q.writer, SIGKILL); /* It must not change the queue after the next worker. */

@@ -49,6 +49,6 @@ void device_service_resume(void);
 
 /* Makes this process the only worker of a device, until it exits. Returns false if the device is
  * paused or has a worker or an agent. The process must then exit. */
-MUST_USE bool device_service_claim(int dir, uint32_t index);
+MUST_USE bool device_service_become_worker(int dir, uint32_t index);
 
 #endif

@@ -27,6 +27,7 @@ static bool is_of_disk(dev_t device, const char *disk)
     snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(device), minor(device));
     ssize_t n = readlink(link, path, sizeof path - 1);
     path[n > 0 ? n : 0] = '\0';
+
     for (const char *part = strtok_r(path, "/", &rest); part; part = strtok_r(NULL, "/", &rest))
         if (strcmp(part, disk) == 0)
             return true;
@@ -88,8 +89,9 @@ dev_t disk_at(const char *path)
     return stat(path, &st) == 0 && S_ISBLK(st.st_mode) ? st.st_rdev : 0;
 }
 
-/* It uses the table of mounts, because a look at the file would wait for a volume that is stuck,
- * and because btrfs has device numbers of its own. */
+/* Returns the device that holds a file, which is that of the longest mount point in its path. It
+ * uses the table of mounts, because stat() would wait for a volume that is stuck, and because btrfs
+ * has device numbers of its own. */
 static dev_t disk_of_file(const char *path)
 {
     FILE *mounts = setmntent("/proc/self/mounts", "re");
@@ -103,24 +105,34 @@ static dev_t disk_of_file(const char *path)
         longest = len;
         device = strncmp(m.mnt_fsname, "/dev/", 5) == 0 ? disk_at(m.mnt_fsname) : 0;
     }
+
     if (mounts)
         endmntent(mounts);
     return device;
 }
 
+/* Returns true if the data of `device` ends up on `disk`. With `through_files`, it also follows a
+ * loop device into the file system of its backing file. */
 /* NOLINTNEXTLINE(misc-no-recursion) */
 static bool rests_on(dev_t device, dev_t disk, bool through_files, unsigned depth)
 {
     char text[PATH_MAX];
     if (device == disk || !device || depth == STACK_DEPTH_MAX)
         return device == disk;
+
     if (read_attribute(device, "partition", text))
         return rests_on(read_device(device, "../dev"), disk, through_files, depth + 1);
-    if (read_attribute(device, "loop/backing_file", text))
-        return rests_on(strncmp(text, "/dev/", 5) == 0 ? disk_at(text)
-                        : through_files                ? disk_of_file(text)
-                                                       : 0,
-                        disk, through_files, depth + 1);
+
+    if (read_attribute(device, "loop/backing_file", text)) {
+        dev_t backing = 0;
+        if (strncmp(text, "/dev/", 5) == 0)
+            backing = disk_at(text);
+        else if (through_files)
+            backing = disk_of_file(text);
+        return rests_on(backing, disk, through_files, depth + 1);
+    }
+
+    /* sysfs lists the members of a device-mapper or RAID device here. */
     FILE_WALK w = file_walk("/sys/dev/block/%u:%u/slaves", major(device), minor(device));
     while (file_walk_next(&w)) {
         snprintf(text, sizeof text, "slaves/%s/dev", w.name);
@@ -163,6 +175,7 @@ bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
     char text[4 * PATH_MAX];
     dev_t disk = nbd_disk(index);
     FILE *swaps = disk ? setmntent("/proc/swaps", "re") : NULL;
+
     bool found = false;
     for (struct mntent m; swaps && !found && getmntent_r(swaps, &m, text, sizeof text);) {
         snprintf(ret, PATH_MAX, "%s", m.mnt_fsname);
@@ -170,6 +183,7 @@ bool disk_swap_find(uint32_t index, char ret[PATH_MAX])
                 rests_on(strcmp(m.mnt_dir, "file") == 0 ? disk_of_file(ret) : disk_at(ret), disk,
                          true, 0);
     }
+
     if (swaps)
         endmntent(swaps);
     return found;

@@ -26,7 +26,8 @@
 
 /* ---- finding the file systems ---- */
 
-/* Other mount points are not touched, because a network file system may hang. */
+/* Returns the block device of a mount, or 0. It does not touch a mount whose source is not a local
+ * path, because a network file system may hang. */
 static dev_t device_of_mount(const struct mntent *m)
 {
     struct stat st;
@@ -42,15 +43,18 @@ static int add_mount(struct freeze *f, const struct mntent *m, dev_t device, str
     for (unsigned i = 0; i < f->n; i++)
         if (f->fs[i].device == device)
             return 0;
+
     int fd = open(m->mnt_dir, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return why_set(why, "cannot open %s to freeze it: %s", m->mnt_dir, strerror(errno));
+
     /* Another file system may be mounted over this one. btrfs has device numbers of its own. */
     if (fstat(fd, &st) < 0 ||
         (st.st_dev != device && (major(st.st_dev) || strcmp(m->mnt_type, "btrfs") != 0))) {
         close(fd);
         return 0;
     }
+
     f->fs = must_realloc(f->fs, (f->n + 1) * sizeof *f->fs);
     struct frozen_fs *fs = &f->fs[f->n++];
     *fs = (struct frozen_fs){.device = device, .fd = fd, .socket = -1};
@@ -64,11 +68,13 @@ static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
     char text[4 * PATH_MAX];
     struct mntent m;
     int err = mounts ? 0 : why_set(why, "cannot read /proc/self/mounts: %s", strerror(errno));
+
     while (!err && getmntent_r(mounts, &m, text, sizeof text)) {
         dev_t device = device_of_mount(&m);
         if (disk_rests_on(device, disk))
             err = add_mount(f, &m, device, why);
     }
+
     if (mounts)
         endmntent(mounts);
     return err;
@@ -98,24 +104,35 @@ static int confirm_frozen(int fd)
     return ioctl(fd, FITHAW, 0) < 0 ? errno : EINVAL;
 }
 
-/* It uses only system calls, because its parent may have threads. It closes the parent's ends of
- * all sockets, so that it sees the parent die. It keeps the lock until it has thawed. */
+/* The main function of the process that freezes and thaws one file system. It sends one result
+ * after the freeze, and a second result after the thaw.
+ *
+ * It uses only system calls, because its parent may have threads. It keeps the lock until it has
+ * thawed. */
 static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
 {
     setsid();
+
+    /* Descriptor 0 becomes the file system, 1 the socket, and 2 the lock. All others are closed,
+     * including the parent's ends of the sockets, so that the guard sees the parent die. */
     dup2(fd, 0);
     dup2(socket, 1);
     closefrom(dup2(lock, 2) < 0 ? 2 : 3);
+
     int error = ioctl(0, FIFREEZE, 0) < 0 ? errno : 0;
     if (error == EOPNOTSUPP && syncfs(0) < 0)
         error = errno;
     send_result(1, error);
+
+    /* Another program has frozen the file system, so the guard must not thaw it. */
     if (error == EBUSY) {
         TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, -1));
         send_result(1, confirm_frozen(0));
     }
     if (error)
         _exit(0);
+
+    /* The parent asks for the thaw by closing its end of the socket, or by dying. */
     int asked = TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, (int)limit_ms));
     error = ioctl(0, FITHAW, 0) < 0 ? errno : 0;
     send_result(1, error ? error : asked > 0 ? 0 : ETIMEDOUT);
@@ -128,12 +145,15 @@ static int start_guard(struct frozen_fs *fs, int lock, unsigned limit_ms, struct
     sigset_t all, previous;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
         return why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno));
+
+    /* The guard inherits the blocked signals, so that no signal ends it before the thaw. */
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &previous);
     fs->guard = fork();
     if (fs->guard == 0)
         guard(fs->fd, ends[1], lock, limit_ms);
     int err = fs->guard < 0 ? why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
+
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
     close(ends[1]);
     fs->socket = ends[0];
@@ -154,13 +174,17 @@ static int await_frozen(struct frozen_fs *fs, struct why *why)
 static int await_thawed(struct frozen_fs *fs, struct why *why)
 {
     int error = fs->must_thaw || fs->is_frozen ? receive_result(fs) : 0;
+
+    /* If the guard was killed, this process does the rest of its work. */
     if (error == ECHILD && !fs->must_thaw)
         error = confirm_frozen(fs->fd);
     else if (error == ECHILD)
         error = ioctl(fs->fd, FITHAW, 0) < 0 ? errno : 0;
+
     if (fs->guard > 0)
         TEMP_FAILURE_RETRY(waitpid(fs->guard, NULL, 0));
     fs->is_frozen &= error == 0;
+
     if (error == ETIMEDOUT || error == EINVAL)
         return why_set(why, "%s was thawed before the manager answered", fs->path);
     if (error)
@@ -172,6 +196,8 @@ static int await_thawed(struct frozen_fs *fs, struct why *why)
 int freeze_end(struct freeze *f, struct why *why)
 {
     int err = 0;
+
+    /* All guards are asked first, so that they thaw at the same time. */
     for (unsigned i = 0; i < f->n; i++)
         if (f->fs[i].socket >= 0)
             shutdown(f->fs[i].socket, SHUT_WR);
@@ -206,16 +232,21 @@ int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *
     struct freeze f = {0};
     struct why second;
     int lock = await_turn(disk, limit_ms), err = find_mounts(&f, disk, why);
+
+    /* The guards inherit the lock. */
     for (unsigned i = 0; !err && i < f.n; i++)
         err = start_guard(&f.fs[i], lock, limit_ms, why);
     if (lock >= 0)
         close(lock);
+
     for (unsigned i = 0; i < f.n && f.fs[i].guard > 0; i++)
         err |= await_frozen(&f.fs[i], why);
+
     if (!err) {
         *ret = f;
         return 0;
     }
+
     if (freeze_end(&f, &second) < 0)
         why_append(why, "%s", second.text);
     freeze_free(&f);

@@ -30,6 +30,7 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
         return why_set(
             why, "%s/nodes has no front end that serves attachments; run qbd cluster join again",
             c->host_dir);
+
     *ret =
         (struct host_frontend){.user = st.st_uid,
                                .group = st.st_gid,
@@ -45,7 +46,9 @@ bool frontend_share_directory(const struct host_frontend *f, int fd)
     struct stat st;
     if (fstat(fd, &st) < 0)
         return false;
-    /* The file system may be read-only. */
+
+    /* A directory that is already readable is not changed, because its file system may be
+     * read-only. */
     if (st.st_uid == f->user || (st.st_gid == f->group && (st.st_mode & 0777) == 0750))
         return true;
     return fchown(fd, st.st_uid, f->group) == 0 && fchmod(fd, 0750) == 0;
@@ -71,12 +74,17 @@ static int send_request(const struct host_frontend *f, const char *request, unsi
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = timeout_ms % 1000 * 1000 + 1};
     struct socket_path path;
     snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
+
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (fd < 0 ||
-        (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) == 0 &&
-         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) == 0 &&
-         file_connect(fd, path.s) >= 0 && send(fd, request, strlen(request), MSG_NOSIGNAL) >= 0))
+    if (fd < 0)
         return fd;
+
+    bool has_timeouts = setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) == 0 &&
+                        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) == 0;
+    if (has_timeouts && file_connect(fd, path.s) >= 0 &&
+        send(fd, request, strlen(request), MSG_NOSIGNAL) >= 0)
+        return fd;
+
     int cause = errno;
     close(fd);
     errno = cause;
@@ -112,6 +120,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
                                    .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
+
     if (state->is_down)
         return why_set(why,
                        "this host's front end %s does not listen in %s; run %s, or see its log if "
@@ -121,6 +130,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
         return why_set(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
                        f->sockets, error_text(-cause),
                        cause == EACCES ? "run the command as root" : "see its log");
+
     const char *error = json_text_or(reply, "error", "");
     return error[0] ? why_set(why, "this host's front end %s reports: %s", f->name, error) : 0;
 }
@@ -135,8 +145,10 @@ static int receive_descriptor(int socket)
                        .msg_iovlen = 1,
                        .msg_control = control,
                        .msg_controllen = sizeof control};
+
     if (recvmsg(socket, &m, MSG_CMSG_CLOEXEC) < 0)
         return -errno;
+
     const struct cmsghdr *h = CMSG_FIRSTHDR(&m);
     if (!h || h->cmsg_type != SCM_RIGHTS || h->cmsg_len != CMSG_LEN(sizeof fd))
         return m.msg_flags & MSG_CTRUNC ? -EPERM : -ENOENT; /* A security module may withhold it. */

@@ -20,6 +20,7 @@ static struct link_path link_path(const char *name)
     return p;
 }
 
+/* Returns N if the link with this name leads to /dev/nbdN, and otherwise ATTACHMENT_NO_DEVICE. */
 static uint32_t target_of(const char *name)
 {
     char target[32] = "";
@@ -45,6 +46,7 @@ int link_check(const struct cluster_handle *c, const struct attachment *a, struc
     uint32_t index = target_of(a->volume);
     attachment_backend(c, a, ours);
     nbd_device_backend(index, backend);
+
     if (!link_is_current(a->volume) || strcmp(backend, ours) == 0)
         return 0;
     return why_set(
@@ -59,10 +61,14 @@ static int create(const char *name, uint32_t index, struct why *why)
     char target[32];
     if (target_of(name) == index)
         return 0;
+
     snprintf(target, sizeof target, "../nbd%u", (unsigned)index);
+
+    /* chmod() undoes the caller's umask. */
     if (mkdir(LINK_DIR, 0755) == 0)
         chmod(LINK_DIR, 0755);
     unlink(path.s);
+
     if (symlink(target, path.s) == 0 || errno == EEXIST) /* udev may have been faster. */
         return 0;
     return why_set(why, "cannot create %s: %s", path.s, strerror(errno));
@@ -85,8 +91,10 @@ int link_prepare(const struct cluster_handle *c, const struct attachment *a, str
     if (nbd_device_is_attached(a->index))
         return why_set(why, "another program has just taken %s; run the same command again",
                        attachment_device(a).s);
+
     link_remove(a->index);
-    attachment_claim_device(c, a);
+    attachment_note_device_owner(c, a);
+
     if (!a->is_guest && !a->is_raw)
         return 0;
     if (mark_as_guest(attachment_device(a).s, a->index, why) < 0)

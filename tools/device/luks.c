@@ -47,6 +47,7 @@ static int has_data(const struct luks_request *r, uint32_t first, struct why *wh
     struct export_spec spec = luks_export(r->cluster, r->attachment);
     struct export_link link = {.spec = &spec};
     int found = spec.size_bytes ? 0 : why_set(why, "%s was detached", spec.title);
+
     for (uint64_t at = 0; !found && at < spec.size_bytes; at += MAP_BYTES, first = 0) {
         uint64_t bits[MAP_BLOCKS / 64] = {0};
         uint32_t n_blocks = (uint32_t)min_u64(MAP_BLOCKS, (spec.size_bytes - at) / BLOCK_SIZE);
@@ -54,6 +55,7 @@ static int has_data(const struct luks_request *r, uint32_t first, struct why *wh
                     ? -1
                     : bits_next(bits, first, MAP_BLOCKS) < n_blocks;
     }
+
     export_close(&link);
     return found;
 }
@@ -65,6 +67,7 @@ static int make_header(const struct luks_request *r, uint8_t *header, struct why
     char path[64], offset[24], sector[24];
     FILE_FD fd = memfd_create("header", MFD_CLOEXEC);
     int err = 0;
+
     snprintf(path, sizeof path, "/proc/%d/fd/%d", (int)getpid(), fd);
     snprintf(offset, sizeof offset, "--offset=%d", LUKS_HEADER_BYTES / 512);
     file_read_text(sector, sizeof sector, "/sys/block/nbd%u/queue/logical_block_size",
@@ -83,6 +86,7 @@ static int make_header(const struct luks_request *r, uint8_t *header, struct why
                           offset,
                           path,
                           NULL};
+
     if (fd < 0 || ftruncate(fd, LUKS_HEADER_BYTES + BLOCK_SIZE) < 0)
         err = why_set(why, "cannot create a file in memory: %s", strerror(errno));
     else if (program_feed(argv, r->key, r->key_bytes, why) != 0)
@@ -102,16 +106,21 @@ static int write_header(const struct luks_request *r, int fd, struct why *why)
 {
     uint8_t *header = must_calloc(1, LUKS_HEADER_BYTES);
     int err = make_header(r, header, why);
+
+    /* The first block is written last. After a crash, the marker in its place shows that the header
+     * is unfinished, and may be written again. */
     if (!err &&
         !(write_durably(fd, marker, BLOCK_SIZE, 0) &&
           write_durably(fd, header + BLOCK_SIZE, LUKS_HEADER_BYTES - BLOCK_SIZE, BLOCK_SIZE) &&
           write_durably(fd, header, BLOCK_SIZE, 0)))
         err = why_set(why, "cannot write the LUKS header of %s: %s; run qbd status, and try again",
                       r->attachment->volume, strerror(errno));
+
     free(header);
     return err;
 }
 
+/* Writes a header, unless the volume has data. The blocks of an unfinished header are not data. */
 static enum luks_result format(const struct luks_request *r, int fd, bool is_unfinished,
                                struct why *why)
 {
@@ -119,6 +128,7 @@ static enum luks_result format(const struct luks_request *r, int fd, bool is_unf
     int found = has_data(r, is_unfinished ? LUKS_HEADER_BYTES / BLOCK_SIZE : 0, why);
     if (found < 0)
         return LUKS_FAILED;
+
     if (found)
         why_set(why,
                 "%s holds data but no LUKS header, so it is not formatted; copy the data to a new "
@@ -139,7 +149,8 @@ static enum luks_result format(const struct luks_request *r, int fd, bool is_unf
 
 /* ---- opening ---- */
 
-/* O_EXCL keeps two commands on this host from formatting the device at the same time. */
+/* Returns LUKS_OPEN if the volume has a header, or has just got one. O_EXCL keeps two commands on
+ * this host from formatting the device at the same time. */
 static enum luks_result require_header(const struct luks_request *r, bool read_only,
                                        struct why *why)
 {
@@ -147,6 +158,7 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     bool may_format = r->may_format && !a->shared && !read_only;
     enum luks_result result = LUKS_REFUSED;
     char first[BLOCK_SIZE];
+
     errno = EIO; /* A short read sets none. */
     int fd = open(attachment_device(a).s, (may_format ? O_RDWR : O_RDONLY) | O_EXCL | O_CLOEXEC);
     if (fd < 0 || pread(fd, first, sizeof first, 0) != sizeof first) {
@@ -160,6 +172,7 @@ static enum luks_result require_header(const struct luks_request *r, bool read_o
     } else {
         why_set(why, "%s has no LUKS header; %s", a->volume, r->advice);
     }
+
     if (fd >= 0)
         program_close(fd);
     return result;
@@ -175,12 +188,14 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
     char flag[8];
     file_read_text(flag, sizeof flag, "/sys/block/nbd%u/ro", (unsigned)a->index);
     bool read_only = flag[0] == '1', is_open = mapping_find(a->index, &m) && m.size_bytes > 0;
+
     /* An interrupted cryptsetup may have left a mapping that is not active. */
     if (!is_open && mapping_close(a->index, false, why) < 0)
         return LUKS_FAILED;
     enum luks_result result = is_open ? LUKS_OPEN : require_header(r, read_only, why);
     if (result != LUKS_OPEN)
         return result;
+
     const char *mode = is_open     ? "--test-passphrase"
                        : read_only ? "--readonly"
                                    : "--allow-discards";
@@ -194,9 +209,11 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
                           device.s,
                           path.s + strlen(MAPPING_DIR),
                           NULL};
+
     int status = program_feed(argv, r->key, r->key_bytes, &cause);
     if (status == 0)
         return LUKS_OPEN;
+
     if (status == CRYPTSETUP_WRONG_KEY) {
         why_set(why,
                 "the key does not open %s; use the key with which the volume or its source was "
@@ -204,6 +221,7 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
                 a->volume);
         return LUKS_REFUSED;
     }
+
     why_set(why, "cannot open the encrypted volume %s (see dmesg and dmsetup ls): %s", a->volume,
             cause.text);
     return LUKS_FAILED;

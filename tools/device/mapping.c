@@ -38,15 +38,18 @@ bool mapping_find(uint32_t index, struct mapping *ret)
     snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
     if (!find_neighbor(disk, "holders", holder))
         return false;
+
     file_read_text(m.name, sizeof m.name, "/sys/block/%s/dm/name", holder);
     file_read_text(text, sizeof text, "/sys/block/%s/dm/uuid", holder);
     if (strncmp(m.name, MAPPING_PREFIX, strlen(MAPPING_PREFIX)) != 0 ||
         strncmp(text, "CRYPT-", 6) != 0)
         return false;
+
     file_read_text(text, sizeof text, "/sys/block/%s/size", holder);
     m.size_bytes = strtoull(text, NULL, 10) * 512;
     m.read_only = file_read_text(text, sizeof text, "/sys/block/%s/ro", holder) && text[0] == '1';
     snprintf(m.device.s, sizeof m.device.s, "/dev/%s", holder);
+
     if (ret)
         *ret = m;
     return true;
@@ -69,19 +72,23 @@ int mapping_grow(uint32_t index, uint64_t *ret_offset_bytes, struct why *why)
 {
     struct mapping m;
     struct why cause;
-    for (uint64_t followed_bytes = 0; mapping_find(index, &m);) {
+    for (uint64_t last_resize_bytes = 0; mapping_find(index, &m);) {
         uint64_t size_bytes = nbd_device_size_bytes(index);
         if (size_bytes < m.size_bytes)
             break;
-        if (size_bytes == followed_bytes || size_bytes == m.size_bytes + LUKS_HEADER_BYTES) {
+
+        /* The mapping is complete if it has just followed this size, or lacks only qbd's header. */
+        if (size_bytes == last_resize_bytes || size_bytes == m.size_bytes + LUKS_HEADER_BYTES) {
             if (ret_offset_bytes)
                 *ret_offset_bytes = size_bytes - m.size_bytes;
             return 0;
         }
+
         if (program_run((const char *[]){"cryptsetup", "resize", m.name, NULL}, &cause) != 0)
             return why_set(why, "cannot grow " MAPPING_DIR "%s: %s", m.name, cause.text);
-        followed_bytes = size_bytes;
+        last_resize_bytes = size_bytes;
     }
+
     return why_set(why, "the encrypted device on /dev/nbd%u was closed; attach the volume again",
                    (unsigned)index);
 }

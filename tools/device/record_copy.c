@@ -13,7 +13,7 @@
 #include "base/util/file.h"
 #include "base/util/json.h"
 
-/* Returns a descriptor or -1. The front end owns the parent, and must not supply any records. */
+/* Returns a descriptor of the directory of the copies, or -1. */
 static int open_directory(const struct cluster_handle *c, bool creates)
 {
     struct host_frontend f;
@@ -23,12 +23,17 @@ static int open_directory(const struct cluster_handle *c, bool creates)
         return -1;
     if (f.short_fd >= 0)
         close(f.short_fd);
+
     FILE_PIN parent = file_pin(f.sockets);
     if (creates)
         mkdirat(parent.fd, NODE_RECORD_COPIES, 0700);
     int fd = openat(parent.fd, NODE_RECORD_COPIES, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    if (fd < 0 || (fstat(fd, &st) == 0 && (st.st_uid == geteuid() || st.st_uid == 0) &&
-                   (!creates || frontend_share_directory(&f, fd))))
+    if (fd < 0)
+        return fd;
+
+    /* The front end owns the parent, and must not be able to supply records of its own. */
+    bool has_trusted_owner = fstat(fd, &st) == 0 && (st.st_uid == geteuid() || st.st_uid == 0);
+    if (has_trusted_owner && (!creates || frontend_share_directory(&f, fd)))
         return fd;
     close(fd);
     return -1;
@@ -44,11 +49,14 @@ json_t *record_copy_load_all(const struct cluster_handle *c)
         if (fnmatch("*.json", e->d_name, 0) == 0 &&
             file_read_text(text, sizeof text, "/proc/self/fd/%d/%s", fd, e->d_name))
             json_object_set_new(copies, e->d_name, json_loads(text, 0, NULL));
+
+        /* The sockets are in the parent directory. */
         json_t *copy = json_object_get(copies, e->d_name);
         snprintf(text, sizeof text, "../%s", json_text_or(copy, "socket", ""));
         if (copy && faccessat(fd, text, F_OK, 0) == 0)
             json_object_set_new(copy, "has_socket_file", json_true());
     }
+
     if (dir)
         closedir(dir);
     else if (fd >= 0)
@@ -62,11 +70,13 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
     FILE_FD dir = open_directory(c, true);
     if (dir < 0)
         return false;
+
     snprintf(temporary, sizeof temporary, "new-%d", (int)gettid());
     FILE_FD fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
     bool is_saved = fd >= 0 && fchmod(fd, 0644) == 0 &&
                     json_dumpfd(record, fd, JSON_COMPACT) == 0 &&
                     renameat(dir, temporary, dir, file) == 0;
+
     if (!is_saved) {
         unlinkat(dir, temporary, 0);
         unlinkat(dir, file, 0);

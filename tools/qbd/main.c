@@ -171,31 +171,38 @@ int main(int argc, char **argv)
     reserve_standard_descriptors();
     signal(SIGPIPE, SIG_IGN);
     on_exit(outcome_check_stdout, NULL);
+
     if (argc >= 2 && (strcmp(argv[1], "--version") == 0 || strcmp(argv[1], "version") == 0)) {
         puts(version_text());
         return 0;
     }
+
     /* "qbd help WORD..." means "qbd WORD... --help". */
     char help[] = "--help";
     if (argc >= 2 && (strcmp(argv[1], "help") == 0 || strcmp(argv[1], "-h") == 0)) {
         memmove(argv + 1, argv + 2, (size_t)(argc - 2) * sizeof *argv);
         argv[argc - 1] = help;
     }
+
     for (int i = 2; i < argc && strcmp(argv[i], "--") != 0; i++)
         if (strcmp(argv[i], "-h") == 0)
             argv[i] = help;
+
     if (argc >= 2 && strcmp(argv[1], help) == 0) {
         usage(stdout);
         return 0;
     }
+
     for (size_t i = 0; argc >= 2 && i < ARRAY_LEN(subcommands); i++) {
         if (strcmp(argv[1], subcommands[i].name) != 0)
             continue;
+
         char name[64];
         snprintf(name, sizeof name, "qbd %s", subcommands[i].name);
         argv[1] = name; /* the subcommand uses this name in its messages */
         return subcommands[i].run(argc - 1, argv + 1);
     }
+
     if (argc >= 2 && argv[1][0] == '-')
         fprintf(stderr, "qbd: expected a command before %s; qbd --help lists the commands\n",
                 argv[1]);

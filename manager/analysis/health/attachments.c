@@ -17,7 +17,7 @@ static const struct trouble {
     const char *state;
     enum health_level level;
     const char *message, *advice;
-} stuck[] = {
+} stuck_states[] = {
     {"disconnected", HEALTH_ERROR,
      "an attachment on this host is not connected to its front end, so its requests wait or fail",
      "Run `qbd cluster start` on that host, and then `qbd doctor`."},
@@ -39,7 +39,8 @@ static uint64_t received_ns(json_t *report)
     return (uint64_t)json_number_or(report, "received_ns", 0);
 }
 
-static bool is_polled(const struct health_input *in, const char *host)
+/* Returns true for a storage host. The managers do not poll the front end of a client host. */
+static bool has_polled_frontend(const struct health_input *in, const char *host)
 {
     const struct inventory_nodes *all = &in->inventory->frontends;
     for (uint32_t i = 0; i < all->n; i++)
@@ -58,13 +59,13 @@ static bool sends_no_reports(const struct health_input *in, const char *host)
 static bool is_unguarded_socket(const struct health_input *in, json_t *writers, const char *host)
 {
     return in->host_records && strstr(json_text_or(writers, host, ""), "socket") &&
-           !is_polled(in, host) && sends_no_reports(in, host);
+           !has_polled_frontend(in, host) && sends_no_reports(in, host);
 }
 
 /* The silence of a client host that has never reported means nothing, because it may run 0.2. */
 static bool attached_host_is_down(const struct health_input *in, const char *host)
 {
-    if (is_polled(in, host))
+    if (has_polled_frontend(in, host))
         return health_host_is_down(in, host);
     return health_host_record(in, host).has_reported && sends_no_reports(in, host);
 }
@@ -84,6 +85,8 @@ static void set_state(json_t *by_host, const char *host, const char *state, bool
                                   "can_be_fenced", can_be_fenced));
 }
 
+/* Records the state that a front end or a host has reported, if the label accepts its token. The
+ * state "fenced" needs no valid token, but replaces no other state. */
 static void take_state(json_t *by_host, const struct label *label, const char *host,
                        const char *token_text, const char *state)
 {
@@ -94,11 +97,12 @@ static void take_state(json_t *by_host, const struct label *label, const char *h
         set_state(by_host, host, state, true);
 }
 
-/* A client host may lie, and can compute the other tokens of a volume from one that it has had. */
+/* Returns true if the host's report about this volume counts. A client host may lie, and can
+ * compute the other tokens of a volume from a token that it has had. */
 static bool may_report(const struct health_input *in, const struct label *label, const char *host)
 {
     return label_find_attachment(label, host, NULL) || label_admits_name(label, host) ||
-           is_polled(in, host);
+           has_polled_frontend(in, host);
 }
 
 static bool has_foreign_token(const struct label *label, const char *host, json_t *reported)
@@ -116,16 +120,20 @@ static void take_host_reports(const struct health_input *in, const struct invent
     json_t *report;
     char id[24];
     snprintf(id, sizeof id, "%" PRIu64, g->id);
+
     json_object_foreach(in->host_reports, host, report) {
-        json_t *one = json_object_get(json_object_get(report, "volumes"), id);
-        const char *state = json_text_or(one, "state", "");
-        if (!one || !may_report(in, &g->membership.label, host) ||
-            has_foreign_token(&g->membership.label, host, one))
+        json_t *attachment = json_object_get(json_object_get(report, "volumes"), id);
+        const char *state = json_text_or(attachment, "state", "");
+        if (!attachment || !may_report(in, &g->membership.label, host) ||
+            has_foreign_token(&g->membership.label, host, attachment))
             continue;
-        /* The front ends were polled a moment ago, so they know better that a client is there. */
-        if (!is_silent_since(in, received_ns(report)) &&
-            !(json_object_get(writers, host) && strcmp(state, "idle") == 0))
-            take_state(by_host, &g->membership.label, host, json_text_or(one, "token", ""), state);
+
+        /* The front ends were polled a moment ago. If they list a writer, "idle" is outdated. */
+        bool is_outdated = is_silent_since(in, received_ns(report)) ||
+                           (json_object_get(writers, host) && strcmp(state, "idle") == 0);
+        if (!is_outdated)
+            take_state(by_host, &g->membership.label, host, json_text_or(attachment, "token", ""),
+                       state);
     }
 }
 
@@ -136,21 +144,28 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
     const char *host;
     if (label_is(label, IS_RESTORING))
         return all;
+
+    /* Each source overrides the earlier ones: the label, the front ends, and the hosts' reports. */
     json_auto_t *by_host = json_object(), *writers = health_volume_writers(in, g->id);
     for (struct host_token t = {0}; label_next_attachment(label, &t);)
         set_state(by_host, t.host, "unknown", true);
+
     json_object_foreach(writers, host, value)
         take_state(by_host, label, host, json_string_value(value), "connected");
     take_host_reports(in, g, writers, by_host);
+
     json_object_foreach(by_host, host, value) {
         bool is_fenced = strcmp(json_text_or(value, "state", ""), "fenced") == 0;
         if (!is_fenced && !json_object_get(writers, host) && attached_host_is_down(in, host))
             json_put_text(value, "state", "host_down");
+
         if (is_unguarded_socket(in, writers, host))
             json_object_set_new(value, "can_be_fenced", json_false());
+
         struct host_token own;
         if (label_find_attachment(label, host, &own))
             json_put_text(value, "attachment_id", attachment_id_of_token(own.token).text);
+
         json_array_append(all, value);
     }
     return all;
@@ -172,22 +187,27 @@ static void check_attachment(const struct health_input *in, const struct label *
             advice_format("Start %s, or check its network%s. To use a volume on another host, run "
                           "`qbd attach --force VOLUME` there, which fences all other hosts. To "
                           "fence only this host, run `qbd detach VOLUME --host %s --force`.",
-                          host, is_polled(in, host) ? "" : " and its service qbd-renew", host)
+                          host, has_polled_frontend(in, host) ? "" : " and its service qbd-renew",
+                          host)
                 .s,
             "this host is down or cut off, and still has volumes attached");
+
     if (strcmp(state, "swap") == 0)
         problems_add(p, HEALTH_ERROR, "swap_on_volume", host,
                      "Run `swapoff` for that swap space on the host, and use a local disk instead.",
                      "this host swaps to a volume, so it can hang when its memory is short");
+
     if (strcmp(state, "fenced") == 0 && label_find_attachment(label, host, NULL))
         problems_add(p, HEALTH_WARNING, "attachment_stuck", host,
                      in->in_pods ? "Delete the pods that use the volume on that node."
                                  : "Detach the volume on that host, and attach it again.",
                      "a device on this host was disconnected for good, and returns I/O errors");
+
     /* The front end of a storage host reports its waiting requests itself, with their cause. */
-    if (strcmp(state, "waiting") == 0 && is_polled(in, host))
+    if (strcmp(state, "waiting") == 0 && has_polled_frontend(in, host))
         return;
-    for (const struct trouble *t = stuck; t < stuck + ARRAY_LEN(stuck); t++)
+
+    for (const struct trouble *t = stuck_states; t < stuck_states + ARRAY_LEN(stuck_states); t++)
         if (strcmp(state, t->state) == 0)
             problems_add(p, t->level, "attachment_stuck", host,
                          health_advice_for_daemons(in, host, t->advice).s, "%s", t->message);
@@ -197,9 +217,10 @@ void health_check_attachments(const struct health_input *in, const struct invent
                               struct problems *p)
 {
     json_auto_t *all = health_attachments(in, g);
-    json_t *one;
+    json_t *attachment;
     size_t i;
-    json_array_foreach(all, i, one)
-        check_attachment(in, &g->membership.label, json_text_or(one, "host", ""),
-                         json_text_or(one, "state", ""), p);
+
+    json_array_foreach(all, i, attachment)
+        check_attachment(in, &g->membership.label, json_text_or(attachment, "host", ""),
+                         json_text_or(attachment, "state", ""), p);
 }

@@ -39,12 +39,15 @@ static json_t *sort_by(json_t *array, const char *key)
     size_t i, n = json_array_size(array);
     struct sort_item *items = must_calloc(n + 1, sizeof *items);
     json_t *value;
+
     json_array_foreach(array, i, value)
         items[i] = (struct sort_item){key ? json_text_or(value, key, "") : json_string_value(value),
                                       i, json_incref(value)};
+
     qsort(items, n, sizeof *items, compare_items);
     for (i = 0; i < n; i++)
         json_array_set_new(array, i, items[i].value);
+
     free(items);
     return array;
 }
@@ -56,6 +59,7 @@ json_t *health_sort(json_t *array)
 
 /* ---- volumes ---- */
 
+/* Describes the members that a volume has on one disk. */
 static json_t *member_json(const struct health_input *in, const struct disk_share *s)
 {
     const struct copy *c = &s->copy;
@@ -70,11 +74,13 @@ static json_t *member_json(const struct health_input *in, const struct disk_shar
     health_count(o, "part_count", s->n_parts);
     if (s->n_parts == 1 && member_position(c->identity) == POSITION_PARITY)
         json_put_flag(o, "parity", true);
+
     if (!c->member) {
         if (c->disk && !c->disk->up)
             json_put_text(o, "error", health_silence_cause(in, c->disk));
         return o;
     }
+
     health_count(o, "position", s->position);
     if (inventory_member_works(c->member))
         health_count(o, "behind", s->behind);
@@ -82,25 +88,30 @@ static json_t *member_json(const struct health_input *in, const struct disk_shar
     health_count(o, "snapshot_bytes", s->snapshot_bytes);
     health_count(o, "resync_done_bytes", s->resync_done_bytes);
     health_count(o, "resync_left_bytes", s->resync_left_bytes);
+
     /* The result may go to another thread, so it shares nothing with the inventory. */
     if (c->member->detail)
         json_object_set_new(o, "detail", json_deep_copy(c->member->detail->json));
     return o;
 }
 
+/* Returns a sentence such as "2 of 3 replicas up to date; none of them may fail". */
 static json_t *redundancy_json(const struct verdict *v)
 {
     const struct weakest_part *w = &v->weakest;
     uint32_t n_parts = layout_count_groups(&v->lead->membership.label);
     bool is_coded = verdict_is_coded(v);
     char margin[32], parts[48] = "";
+
     if (w->n_alike < n_parts)
         snprintf(parts, sizeof parts, "%u of %u parts %s ", w->n_alike, n_parts,
                  w->n_alike == 1 ? "has" : "have");
     snprintf(margin, sizeof margin, "any %d may fail", v->may_fail);
+
     const char *witness = w->n_witnesses == 0                     ? ""
                           : w->n_up_to_date > w->n_current_copies ? ", and a witness"
                                                                   : ", and no working witness";
+
     return json_sprintf("%s%u of %u %s up to date%s; %s", parts, w->n_current_copies,
                         is_coded ? ERASURE_MEMBERS : w->n_voters - w->n_witnesses,
                         is_coded ? "fragments" : "replicas", witness,
@@ -130,21 +141,25 @@ static void list_voter(json_t *o, const struct copy *c)
                           json_string(c->name));
 }
 
+/* Adds the lists of the volume's disks, and the sums of their bytes. */
 static void add_disks(json_t *o, const struct health_input *in, const struct verdict *v,
                       bool detailed)
 {
     uint32_t n;
     struct disk_share *shares = verdict_shares(in, v, &n);
+
     json_object_set_new(o, "witnesses", json_array());
     json_object_set_new(o, "unavailable_disks", json_array());
     if (detailed)
         json_object_set_new(o, "members", json_array());
+
     for (const struct disk_share *s = shares; s < shares + n; s++) {
         if (s->copy.is_witness && s->copy.member)
             health_count(o, "witness_bytes", s->temporary_bytes);
         if (verdict_is_coded(v))
             health_count(o, "temporary_bytes", s->temporary_bytes);
         health_count(o, "raw_bytes", s->raw_bytes);
+
         if (s->votes)
             list_voter(o, &s->copy);
         if (s->votes && s->copy.state != COPY_UP_TO_DATE && !copy_catches_up(&s->copy))
@@ -153,6 +168,7 @@ static void add_disks(json_t *o, const struct health_input *in, const struct ver
         if (detailed)
             json_array_append_new(json_object_get(o, "members"), member_json(in, s));
     }
+
     sort_by(json_object_get(o, "disks"), NULL);
     sort_by(json_object_get(o, "witnesses"), NULL);
     if (detailed && layout_count_groups(&v->lead->membership.label) > 1)
@@ -174,10 +190,13 @@ static void add_locality(json_t *o, const struct health_input *in, const struct 
     struct host_name host = health_user_host(in->inventory, g);
     double share = host.s[0] ? health_local_share(in->inventory, g, host.s) : 0;
     const char *state = in->locality_state ? in->locality_state(in->user, g->id) : NULL;
+
     json_object_set_new(o, "local_host", json_text_or_null(host.s));
     json_object_set_new(o, "local_share", host.s[0] ? json_real(share) : json_null());
+
     if (!state)
         return;
+
     bool is_on = strcmp(state, "off") != 0;
     if (is_on && host.s[0] && share <= 0 && !has_disk(in->inventory, host.s))
         state = "no_host";
@@ -236,6 +255,7 @@ json_t *health_rollback(const struct label *label)
         [ROLLBACK_COPYING] = "copying",       [ROLLBACK_DONE] = "done",
         [ROLLBACK_PARTIAL] = "partial",       [ROLLBACK_CANCELED] = "canceled",
         [ROLLBACK_UNREADABLE] = "unreadable", [ROLLBACK_NO_SPACE] = "no_space"};
+
     if (label->rollback_state == ROLLBACK_NONE || label->rollback_state >= ARRAY_LEN(states))
         return json_null();
     return json_pack("{ss sI so}", "state", states[label->rollback_state], "position",
@@ -251,6 +271,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     struct problems p = {0};
     struct verdict v;
     health_check_volume(in, g, &p, &v);
+
     json_t *disks = json_array(), *problems = problems_finish(&p);
     json_t *o = json_pack(
         "{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
@@ -265,6 +286,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                      "base", health_describe_base(in, &label->base), "job",
                                      label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
                                      "hidden", label->flags & LABEL_HIDDEN));
+
     health_count(o, "hidden_snapshots", health_count_hidden_snapshots(in, g));
     if (in->last_backup)
         json_object_set_new(o, "last_backup", in->last_backup(in->user, g->id));
@@ -278,6 +300,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     property_describe_all(label, detailed, o);
     if (label_is_in_trash(label) && in->trash_entry)
         json_object_set_new(o, "trash", in->trash_entry(in->user, g));
+
     json_t *connected = json_array(), *hosts = json_array();
     for (struct host_token t = {0}; label_next_attachment(label, &t);)
         json_array_append_new(hosts, json_lossy_string(t.host));
@@ -286,13 +309,16 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);
+
     add_locality(o, in, g);
     add_disks(o, in, &v, detailed);
+
     if (detailed) {
         add_details(o, &v);
         json_object_set_new(o, "rollback", health_rollback(label));
         json_object_set(o, "problems", problems);
     }
+
     json_decref(problems);
     return o;
 }
@@ -301,6 +327,8 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
 {
     struct layout layout = layout_of(lead->id, &lead->membership.label);
     json_t *parts = json_array();
+
+    /* Each part begins as unavailable, and stays so if no disk reports it. */
     for (uint32_t i = 0; i < layout.n_groups; i++) {
         struct stripe_set set = layout_stripe_set_of(&layout, i);
         uint64_t n_blocks = stripe_set_end(&set) - set.block;
@@ -312,6 +340,7 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
                       (json_int_t)n_blocks * BLOCK_SIZE, "width", (int)set.width, "used_bytes", 0,
                       "health", health_volume_level_name(HEALTH_ERROR), "disks", "witnesses"));
     }
+
     struct problems scratch = {0};
     struct verdict v;
     verdict_take(in, lead, &v);
@@ -324,6 +353,7 @@ json_t *health_parts(const struct health_input *in, const struct inventory_group
         for (unsigned i = 0; i < v.n_voters; i++)
             list_voter(part, &v.copy[i]);
     } while (verdict_next_part(in, &v));
+
     json_decref(problems_finish(&scratch));
     return parts;
 }
@@ -345,22 +375,27 @@ static uint32_t *count_volumes(const struct health_input *in)
 {
     const struct inventory *inv = in->inventory;
     uint32_t *counts = must_calloc(inv->disks.n + 1, sizeof *counts);
-    uint64_t *last = must_calloc(inv->disks.n + 1, sizeof *last);
+    uint64_t *last_volume = must_calloc(inv->disks.n + 1, sizeof *last_volume);
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *lead = inv->groups[i], *g;
         if (!health_is_volume(in, lead) || label_is_in_trash(&lead->membership.label))
             continue;
+
         for (uint32_t part = 0; (g = inventory_next_part(inv, lead, &part));) {
             for (unsigned k = 0; k < g->membership.n_voters; k++) {
                 const struct inventory_node *n = inventory_find_node(inv, &g->membership.voter[k]);
                 if (!n || n->node.role != ROLE_REPLICA)
                     continue;
-                counts[n->index] += last[n->index] != lead->id;
-                last[n->index] = lead->id;
+
+                /* A volume counts once for a disk, even if several of its parts are there. */
+                counts[n->index] += last_volume[n->index] != lead->id;
+                last_volume[n->index] = lead->id;
             }
         }
     }
-    free(last);
+
+    free(last_volume);
     return counts;
 }
 
@@ -373,16 +408,19 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
                           uuid_format(&disk->node.identity, id), "host", disk->node.host, "rack",
                           disk_marks(in, disk).rack, "state", health_judge(in, disk).name,
                           "address", json_lossy_string(disk->node.address));
+
     health_count(o, "capacity_bytes", sum.capacity_bytes);
     health_count(o, "used_bytes", sum.used_bytes);
     health_count(o, "fill_percent", (uint64_t)health_disk_fill_percent(disk));
     health_count(o, "volumes", n_volumes);
+
     static const char *const keys[] = {"directory", "device", "serial"};
     struct health_disk marks = disk_marks(in, disk);
     const char *texts[] = {marks.directory, marks.device, marks.serial};
     for (size_t i = 0; i < ARRAY_LEN(keys); i++)
         json_object_set_new(o, keys[i], json_text_or_null(texts[i] ? texts[i] : ""));
     json_object_set_new(o, "class", json_text_or_null(marks.disk_class ? marks.disk_class : ""));
+
     if (disk->up) {
         json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
     } else {
@@ -407,6 +445,7 @@ json_t *health_disks(const struct health_input *in)
     for (uint32_t i = 0; i < in->inventory->disks.n; i++)
         if (!inventory_is_removed(in->inventory->disks.at[i]))
             json_array_append_new(array, disk_json(in, in->inventory->disks.at[i], counts[i]));
+
     free(counts);
     return health_sort(array);
 }

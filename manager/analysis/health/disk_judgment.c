@@ -25,6 +25,7 @@ struct incidents incidents_add(struct incidents past, uint64_t now_s)
     return (struct incidents){incidents_count(past, now_s) + 1, now_s};
 }
 
+/* Returns true if the disk is silent, and a disk with the same name and host answers. */
 static bool has_successor(const struct inventory_nodes *all, const struct inventory_node *disk)
 {
     for (uint32_t i = 0; !disk->up && i < all->n; i++)
@@ -36,20 +37,25 @@ static bool has_successor(const struct inventory_nodes *all, const struct invent
 
 static bool is_slow(const struct inventory_nodes *all, const struct inventory_node *disk)
 {
-    /* An idle shard cannot know that it waits for a busy one. */
+    /* All shards must be slow, because an idle shard cannot know that it waits for a busy shard. */
     for (uint32_t i = 0; i < disk->n_shards; i++)
         if (!(disk->shard[i].symptoms & SYMPTOM_SLOW))
             return false;
+
+    /* The disk is slow only if most of the other disks in a sample are fast. */
     uint32_t n_peers = 0, n_fast = 0;
     for (uint32_t i = 1; i < all->n && n_peers < PEERS_COMPARED; i++) {
         const struct inventory_node *peer = all->at[(disk->index + i) % all->n];
         bool is_fast = !(inventory_symptoms(peer) & (SYMPTOM_DELAYED | SYMPTOM_HUNG));
-        /* The disks of a slow host must not excuse each other. */
+
+        /* The other slow disks of the same host must not make this disk look normal. */
         if (!peer->up || (!is_fast && strcmp(peer->node.host, disk->node.host) == 0))
             continue;
+
         n_peers++;
         n_fast += is_fast;
     }
+
     return 2 * n_fast > n_peers;
 }
 
@@ -66,6 +72,7 @@ static enum disk_state find_state(const struct inventory *inv, const struct inve
         return DISK_REMOVED;
     if (marks.lost)
         return DISK_LOST;
+
     if (!disk->up)
         return marks.gone ? DISK_GONE : DISK_DOWN;
     if (disk_failure(disk) || (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST))
@@ -74,6 +81,7 @@ static enum disk_state find_state(const struct inventory *inv, const struct inve
         return DISK_HANGS;
     if (disk->expires_s && disk->expires_s < wall_clock_s)
         return DISK_EXPIRED;
+
     if (is_unreliable(marks))
         return DISK_UNRELIABLE;
     return is_slow(&inv->disks, disk) ? DISK_SLOW : DISK_UP;
@@ -100,15 +108,19 @@ struct judgment judgment_of_disk(const struct inventory *inv, const struct inven
         [DISK_DOWN] = "down",       [DISK_HANGS] = "hung",
         [DISK_EXPIRED] = "expired", [DISK_UNRELIABLE] = "unreliable",
         [DISK_SLOW] = "slow",       [DISK_UP] = "up"};
+
     struct judgment j = {.state = find_state(inv, disk, marks, wall_clock_s)};
     j.plan = plan_state(j.state, marks);
     j.is_impaired = (j.state >= DISK_HANGS && j.state < DISK_UP) || is_unreliable(marks);
     if (j.is_impaired)
         j.condition = marks.overdue ? PLAN_DISK_FAILING : PLAN_DISK_SUSPECT;
-    /* A name proves too little to pass the guards, so the planner waits for heal-after. */
+
+    /* The planner's state stays as it is. An equal name is too little evidence to skip the guards
+     * against mass failure, so the planner waits for heal-after. */
     j.has_successor = j.state != DISK_REMOVED && has_successor(&inv->disks, disk);
     if (j.has_successor)
         j.state = DISK_LOST;
+
     j.name = names[j.state];
     if (marks.draining && j.state > DISK_EXPIRED)
         j.name = disk->n_members > 0 ? "draining" : "drained";

@@ -13,7 +13,7 @@ struct judgment health_judge(const struct health_input *in, const struct invento
     return judgment_of_disk(in->inventory, disk, disk_marks(in, disk), in->wall_clock_s);
 }
 
-/* A status is out of date if the shards no longer flag anything. */
+/* If no shard has a flag any more, the disk's last status is out of date. */
 static bool is_flagged(const struct inventory_node *disk)
 {
     return inventory_disk_summary(disk).flags != 0;
@@ -24,14 +24,18 @@ const char *disk_failure(const struct inventory_node *disk)
     return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
 }
 
+/* Adds the problems that a disk reports about itself. */
 static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
     problems_add_bad_key(p, disk->node.name, disk->status.bad_key);
+
     /* host_checks_check() reports an unwritable state once for the whole host. */
     for (size_t i = 0; flags && i < disk->status.n_problems; i++)
         if (strcmp(disk->status.problems[i].code, "state_unwritable") != 0)
             problems_add_reported(p, disk->node.name, &disk->status.problems[i], 1);
+
+    /* Without a status, only the flags of the shards are known. */
     if (disk->status.json)
         return;
     if (flags & SHARD_STORAGE_LOST)
@@ -44,12 +48,14 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
                      "it has a problem, but has not described it");
 }
 
-/* A hung disk describes its problem itself, and an expired certificate is that of the host. */
+/* Adds the problem of a slow or unreliable disk. A hung disk describes its problem itself, and an
+ * expired certificate is reported for the host. */
 static void check_impairment(const struct health_input *in, const struct inventory_node *disk,
                              enum disk_state state, struct problems *p)
 {
     const char *name = disk->node.name;
     struct health_disk marks = disk_marks(in, disk);
+
     if (state == DISK_SLOW)
         problems_add(p, HEALTH_WARNING, "disk_slow", name,
                      advice_format("Check the drive, and what else uses it. If it stays slow, "
@@ -84,6 +90,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
 {
     const char *name = disk->node.name, *failure = disk_failure(disk);
     struct judgment j = health_judge(in, disk);
+
     if (j.state == DISK_LOST)
         problems_add(p, HEALTH_WARNING, "disk_lost", name, health_advice_for_lost_disk(in, disk).s,
                      "this disk is lost%s", j.has_successor ? ", and a new disk has its name" : "");
@@ -102,6 +109,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
         health_check_silence(in, disk, p);
     else
         check_flags(disk, p);
+
     check_impairment(in, disk, j.state, p);
 }
 
@@ -110,6 +118,7 @@ void health_check_full(const struct health_input *in, const struct inventory_nod
 {
     if (!s->up || !(s->summary.flags & SHARD_FULL))
         return;
+
     if (health_is_witness_disk(in, disk))
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      health_advice_for_witness_disk(disk).s,
@@ -143,6 +152,7 @@ void health_check_scrub(const struct inventory_node *disk, uint64_t group, struc
 {
     static const char advice[] = "Start all disks and run `qbd scrub --now`. Overwrite the blocks "
                                  "that it still lists with data from a backup, and scrub again.";
+
     if (affects(&disk->status.unrepaired, group))
         problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,
                      "%" PRId64 " damaged blocks could not be repaired",

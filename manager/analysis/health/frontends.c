@@ -50,11 +50,13 @@ static bool is_later(const struct relayed_report *a, const struct relayed_report
     return !b || a->counter > b->counter;
 }
 
+/* Keeps the best report of each front end: a live report, or else the newest. */
 static void take_report(struct verdict *v, const struct relayed_report *report)
 {
     unsigned k = 0;
     while (k < v->n_reports && !is_same_frontend(v->report[k], report))
         k++;
+
     if (k < v->n_reports && is_better(report, v->report[k]))
         v->report[k] = report;
     else if (k == v->n_reports && k < VERDICT_REPORTS_MAX)
@@ -66,13 +68,16 @@ void verdict_take_reports(struct verdict *v)
     for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
         for (size_t k = 0; k < c->detail->n_reports; k++)
             take_report(v, &c->detail->reports[k]);
+
+    /* If several front ends say that they serve, the highest ballot counter wins. */
     for (unsigned i = 0; i < v->n_reports; i++)
         if (is_live(v->report[i]) && v->report[i]->role == REPORT_SERVING &&
             is_later(v->report[i], v->serving))
             v->serving = v->report[i];
 }
 
-/* Without a problem, no report is fetched. The rows then say whom a serving holder hears. */
+/* Returns a mask of the voters that answer the holder. The rows of the leased members have it,
+ * which matters because the reports are only fetched if there is a problem. */
 static uint32_t voters_heard(const struct verdict *v)
 {
     uint32_t heard = 0;
@@ -87,9 +92,12 @@ bool verdict_holder_hears(const struct verdict *v, const struct copy *c, uint64_
 {
     if (v->serving)
         return !health_report_stall(v->serving, c);
+
     if (v->index == 0 || voters_heard(v))
         return voters_heard(v) >> (c - v->copy) & 1;
-    /* A served volume has closed further groups. Other groups may show that their disks run. */
+
+    /* A further group may be closed while its volume is served. Other groups may then show that a
+     * holder hears the disk. */
     return c->disk->holder_heard_ns != 0 && now_ns - c->disk->holder_heard_ns < REPORT_FRESH_NS;
 }
 
@@ -113,6 +121,7 @@ void health_check_frontend(const struct inventory_node *n, struct problems *p)
     const struct reported_outage *lookups = n->status.lookups;
     check_accepting(n->node.name, n->status.accept_error, p);
     problems_add_bad_key(p, n->node.name, n->status.bad_key);
+
     for (size_t i = 0; i < n->status.n_lookups; i++)
         if (lookups[i].waiting_ms >= STALL_MS)
             problems_add(p, HEALTH_ERROR, "requests_wait", n->node.name, fix_others,
@@ -126,6 +135,7 @@ static bool is_served(const struct verdict *v)
            membership_has_quorum(&v->group->membership, v->n_leases);
 }
 
+/* Adds the problems that a live front end reports about this volume. */
 static void check_live(const struct verdict *v, const struct relayed_report *report,
                        struct problems *p)
 {
@@ -140,6 +150,7 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
     else if (report->role == REPORT_WAITING)
         problems_add(p, v->serving || voters_heard(v) ? HEALTH_WARNING : HEALTH_ERROR,
                      "frontend_waiting", name, fix_others, "it cannot serve: %s", cause);
+
     check_accepting(name, report->accept_error, p);
 }
 
@@ -184,16 +195,20 @@ static bool has_left_idle(const struct relayed_report *report)
     return was_idle && (!report->connected || is_forgotten(report));
 }
 
-/* A front end that has restarted opens the volume again when a client returns. */
 bool health_report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
 {
     if (is_live(report))
         return false;
+
     const struct inventory_node *n = health_find_frontend(in, report->name);
     if (is_forgotten(report) || has_left_idle(report) || (n && inventory_is_removed(n)))
         return true;
+
     if (report->role == REPORT_STOPPED)
         return report->n_clients == 0 || (n && n->up);
+
+    /* A front end that has restarted since the report opens the volume again when a client
+     * returns. */
     return has_status(n) && n->up &&
            (n->status.uptime_ms <= report->age_ms || has_released(n, report));
 }
@@ -201,17 +216,19 @@ bool health_report_is_obsolete(const struct health_input *in, const struct relay
 /* Returns true if the last holder has left the volume while it was in use. */
 static bool is_abandoned(const struct health_input *in, const struct verdict *v)
 {
-    const struct relayed_report *last = NULL;
-    unsigned n_unseen = 0; /* These voters may grant a lease. */
+    const struct relayed_report *last_holder = NULL;
+    unsigned n_unseen = 0; /* This inventory cannot reach them, but they may grant a lease. */
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
         n_unseen += c->disk && reach_is_cut_off(in->inventory, c->disk, in->now_ns);
     if (membership_has_quorum(&v->group->membership, v->n_leases + n_unseen))
         return false;
+
     for (unsigned i = 0; i < v->n_reports; i++)
-        if (is_later(v->report[i], last))
-            last = v->report[i];
-    if (last && (!is_forgotten(last) || has_left_idle(last)))
-        return !health_report_is_obsolete(in, last);
+        if (is_later(v->report[i], last_holder))
+            last_holder = v->report[i];
+    if (last_holder && (!is_forgotten(last_holder) || has_left_idle(last_holder)))
+        return !health_report_is_obsolete(in, last_holder);
+
     /* The rows name a holder until it releases the volume. Its clients may wait without limit. */
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
     return n && !n->up && !inventory_is_removed(n);
@@ -229,18 +246,33 @@ static struct advice advice_for_abandoned(const struct health_input *in, const s
 {
     const struct label *label = &v->lead->membership.label;
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
-    struct advice last = {""}, fence = {""};
+    struct advice last_holder = {""}, fence = {""};
+
     if (n)
-        last = advice_format("%s on %s was the last to serve %s. ", n->node.name, n->node.host,
-                             label->name);
+        last_holder = advice_format("%s on %s was the last to serve %s. ", n->node.name,
+                                    n->node.host, label->name);
+
     if (n && label_find_attachment(label, n->node.host, NULL) &&
         health_host_is_down(in, n->node.host))
         fence =
             advice_format("To continue without that host, run `qbd detach %s --host %s --force`. ",
                           label->name, n->node.host);
+
     return advice_format("%sStart the front end, or connect the clients to another front end. %sIf "
                          "its host is gone for good, remove that host.",
-                         last.s, fence.s);
+                         last_holder.s, fence.s);
+}
+
+/* Returns true if the front end has stopped reporting, and may still have clients of the volume. */
+static bool has_fallen_silent(const struct health_input *in, const struct verdict *v,
+                              const struct relayed_report *report)
+{
+    if (report->role == REPORT_STOPPED || health_report_is_obsolete(in, report) ||
+        is_down(in, report->name))
+        return false;
+
+    /* If the volume is served, a front end that answers polls would list its own outage. */
+    return !(is_served(v) && has_status(health_find_frontend(in, report->name)));
 }
 
 void health_check_reports(const struct health_input *in, const struct verdict *v,
@@ -250,17 +282,17 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
         const struct relayed_report *report = v->report[i];
         if (is_live(report))
             check_live(v, report, p);
-        else if (report->role != REPORT_STOPPED && !health_report_is_obsolete(in, report) &&
-                 !is_down(in, report->name) &&
-                 !(is_served(v) && has_status(health_find_frontend(in, report->name))))
+        else if (has_fallen_silent(in, v, report))
             problems_add(p, HEALTH_WARNING, "frontend_silent", report->name,
                          "Check its daemon and its network to the disks.",
                          "this front end has been silent or disconnected for %" PRId64
                          " s; the requests of clients that still use it wait or fail",
                          report->age_ms / 1000);
     }
-    /* The writer of an exclusive volume has gone down with its host, so it does not wait. */
-    if (!is_served(v) && p->volume_level < HEALTH_ERROR && is_abandoned(in, v) &&
+
+    /* If the host of an exclusive volume is down, so is its writer, and no request waits. */
+    bool is_unexplained = !is_served(v) && p->volume_level < HEALTH_ERROR;
+    if (is_unexplained && is_abandoned(in, v) &&
         !health_owner_is_down(in, &v->lead->membership.label))
         problems_add(p, HEALTH_ERROR, "no_frontend", "", advice_for_abandoned(in, v).s,
                      "no front end serves the volume, so clients' requests wait or fail");
@@ -268,7 +300,8 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
 
 /* ---- outages ---- */
 
-/* A holder that answers would list its own outage if it did not serve. */
+/* Returns true if another front end that runs has the lease. That holder would list its own outage
+ * if it did not serve. */
 static bool is_held_by_another(const struct health_input *in, const struct inventory_node *n,
                                const struct reported_outage *outage)
 {
@@ -286,6 +319,7 @@ static void check_outage(const struct health_input *in, const struct inventory_n
     const char *name = n->node.name, *volume = outage->volume;
     const char *cause = outage->cause;
     bool held = is_held_by_another(in, n, outage);
+
     if (outage->waiting_ms >= STALL_MS)
         problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_or_limit,
                      "requests for %s have waited for %" PRId64 " s: %s", volume,

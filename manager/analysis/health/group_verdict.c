@@ -46,6 +46,7 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
         return COPY_QUARANTINED;
     if (inventory_disk_hangs(c->member->disk))
         return COPY_DISK_HANGS;
+
     if (!(row->flags & MEMBER_COMPLETE))
         return row->resync_left_bytes || row->resync_done_bytes ? COPY_RESYNCING
                                                                 : COPY_NEEDS_RESYNC;
@@ -53,13 +54,17 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
         return COPY_BEHIND;
     if (health_report_stall(v->serving, c))
         return COPY_STALLED;
+
     /* The rows were taken at different moments, so the positions in a stream are not comparable.
      * Without a lease, the stream may be a half-open connection of an earlier session. */
     if ((row->flags & MEMBER_IN_STREAM) && (row->leased || row->last >= v->commit))
         return COPY_UP_TO_DATE;
-    /* A member that a holder has not reached yet cannot stand in for another one. */
+
+    /* While a holder streams to the others, a member outside the stream cannot replace any of them,
+     * so it counts as behind. */
     bool others_stream =
         (v->flags & MEMBER_IN_STREAM) && membership_has_quorum(&v->group->membership, v->n_leases);
+
     /* A holder keeps entries back from a witness while both copies have them (T2). */
     return !others_stream && (c->is_witness || row->last >= v->commit) ? COPY_UP_TO_DATE
                                                                        : COPY_BEHIND;
@@ -119,7 +124,8 @@ static bool takes_writes(const struct copy *c, struct absence away)
            !(away.host && strcmp(c->member->disk->node.host, away.host) == 0);
 }
 
-/* T10: each majority includes a copy, so no margin relies on a witness alone. */
+/* Returns how many of these voters may fail, or a negative number if they have no majority. No
+ * margin relies on a witness alone, because each majority includes a copy (T10). */
 static int margin_of(const struct verdict *v, const struct uuid *voters, size_t n,
                      struct absence away)
 {
@@ -128,6 +134,7 @@ static int margin_of(const struct verdict *v, const struct uuid *voters, size_t 
         for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
             n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, away) &&
                          !(away.cut_off >> (c - v->copy) & 1);
+
     return membership_failures_tolerated(n, n_working);
 }
 
@@ -135,6 +142,7 @@ static int margin_without(const struct verdict *v, struct absence away)
 {
     const struct membership *m = &v->group->membership;
     int margin = margin_of(v, m->voter, m->n_voters, away);
+
     /* While the voters change, a write needs a majority of the new voters too (P9). */
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct member_detail *d = v->copy[i].detail;
@@ -143,9 +151,11 @@ static int margin_without(const struct verdict *v, struct absence away)
             margin = other < margin ? other : margin;
         }
     }
+
     return margin;
 }
 
+/* Returns true if the manager or the front end on the host of `from` cannot reach the disk `to`. */
 static bool is_path_broken(const struct health_input *in, const struct inventory_node *from,
                            const struct inventory_node *to)
 {
@@ -154,18 +164,22 @@ static bool is_path_broken(const struct health_input *in, const struct inventory
         if (strcmp(managers->at[i]->node.host, from->node.host) == 0 &&
             reach_is_broken(in->inventory, managers->at[i], to, in->now_ns))
             return true;
+
     return from && to && host_checks_path_is_blocked(in, from->node.host, to);
 }
 
 bool verdict_works_without(const struct health_input *in, const struct verdict *v, const char *host)
 {
+    /* Try each voter's host as the place of the holder, which must reach a majority. */
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
         struct absence away = {host, .impaired = true};
+
         for (unsigned i = 0; i < v->n_copies; i++)
             if (is_path_broken(in, c->disk, v->copy[i].disk) ||
                 is_path_broken(in, v->copy[i].disk, c->disk) ||
                 (v->copy[i].disk && disk_marks(in, v->copy[i].disk).maintenance))
                 away.cut_off |= 1u << i;
+
         if (!(away.cut_off >> (c - v->copy) & 1) && takes_writes(c, away) &&
             margin_without(v, away) >= 0)
             return true;
@@ -178,6 +192,7 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
     static const struct member_detail none;
     const struct inventory_member *m = inventory_find_member(v->group, identity);
     struct copy *c = &v->copy[v->n_copies++];
+
     c->identity = identity;
     c->stores_data = membership_stores_data(&v->group->membership, identity);
     c->is_witness = member_is_witness(identity);
@@ -187,6 +202,8 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
     if (c->disk)
         c->judgment = health_judge(in, c->disk);
     c->name = c->disk ? c->disk->node.name : "unknown";
+
+    /* Only working voters count for the group's figures. */
     if (v->n_copies > v->n_voters || !m || !inventory_member_works(m))
         return;
     v->commit = max_u64(v->commit, m->row.commit);
@@ -202,10 +219,13 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         add_copy(in, v, &g->membership.voter[i]);
     for (unsigned i = 0; i < g->membership.n_learners; i++)
         add_copy(in, v, &g->membership.learner[i]);
+
     v->holder = inventory_holder(g, &v->leased);
     verdict_take_reports(v);
+
     for (unsigned i = 0; i < v->n_copies; i++)
         v->copy[i].state = state_of_copy(v, &v->copy[i]);
+
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct copy *c = &v->copy[i];
         v->n_answering += c->member || (c->disk && c->disk->up);
@@ -215,8 +235,11 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         v->n_lost += has_lost_its_data(c);
         v->n_full += copy_is_full(c);
     }
+
     v->may_fail = margin_without(v, (struct absence){.impaired = true});
-    if (v->may_fail < 0) { /* An impaired disk may still complete a majority. */
+
+    /* An impaired disk gives no margin, but it may still complete a majority. */
+    if (v->may_fail < 0) {
         int present = margin_without(v, (struct absence){0});
         v->may_fail = present < 0 ? present : 0;
     }
@@ -229,35 +252,42 @@ bool verdict_next_part(const struct health_input *in, struct verdict *v)
     const struct inventory_group *g = inventory_next_part(in->inventory, lead, &cursor);
     if (!g)
         return false;
+
     verdict_take(in, g, v);
     v->lead = lead;
     v->index = cursor - 1;
     return true;
 }
 
-/* A member that replays a peer's log has no stale blocks to count. That is usual for a thin
- * part. */
 uint64_t verdict_resync_left_bytes(const struct verdict *v, const struct copy *c)
 {
     const struct member_row *row = &c->member->row;
     if (row->resync_left_bytes > 0 || (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC))
         return row->resync_left_bytes;
+
+    /* A member that replays a peer's log has no stale blocks to count, which is usual for a thin
+     * part. Estimate the rest from the data that the group stores. */
     uint64_t stored = inventory_stored_bytes(v->group);
     return stored - min_u64(stored, row->used_bytes + row->snapshot_bytes);
 }
 
 static void add_to_share(struct disk_share *s, const struct verdict *v, const struct copy *c)
 {
-    if (s->n_parts++ == 0 || c->state > s->copy.state ||
+    /* The share shows its worst copy. */
+    bool is_first = s->n_parts++ == 0;
+    if (is_first || c->state > s->copy.state ||
         (c->state == s->copy.state && c->detail->n_problems > s->copy.detail->n_problems))
         s->copy = *c;
     s->votes |= c < v->copy + v->n_voters;
+
     if (!c->member)
         return;
+
     const struct member_row *row = &c->member->row;
     s->position += row->last;
     if (!c->is_witness || c->state != COPY_UP_TO_DATE)
         s->behind += v->commit - min_u64(v->commit, row->last);
+
     s->raw_bytes += inventory_member_bytes(c->member);
     s->temporary_bytes += inventory_temporary_bytes(c->member);
     s->used_bytes += row->used_bytes;
@@ -273,8 +303,10 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
     struct disk_share *all = must_calloc(n_parts * ARRAY_LEN(lead->copy), sizeof *all);
     struct hash by_disk = {0};
     struct verdict v = *lead;
+
     do {
         for (const struct copy *c = v.copy; c < v.copy + v.n_copies; c++) {
+            /* A copy and a witness on the same disk have different shares. */
             uint64_t key = (uintptr_t)c->disk + c->is_witness;
             /* The lead group's members stay apart, even a lost voter and its successor on one
              * disk. */
@@ -284,6 +316,7 @@ struct disk_share *verdict_shares(const struct health_input *in, const struct ve
             add_to_share(s, &v, c);
         }
     } while (verdict_next_part(in, &v));
+
     hash_free(&by_disk);
     *ret_n = n;
     return all;

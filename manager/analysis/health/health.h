@@ -68,7 +68,7 @@ struct health_input {
     json_t *host_reports;    /* A host -> its HostReport (openapi.json), with `received_ns`. */
     json_t *late_hosts;      /* The names of the storage hosts that may lack a removal. */
     json_t *host_records;    /* A host -> its record, for host_record_decode(). */
-    /* What commands have begun and not ended. Each value has `kind` (enum leftover_kind),
+    /* The operations that commands have begun and not ended. Each has `kind` (enum leftover_kind),
      * `subject`, `owner`, `age_s` and `deadline_s`, which is the age from which it is a problem. */
     json_t *leftovers;
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
@@ -172,7 +172,7 @@ bool health_awaits_turn(const struct health_input *in, const char *host);
  * catching up. Returns NULL if there is neither. Lost disks do not count, nor do those in `down`,
  * which is a list of names with commas. */
 json_t *health_host_lag(const struct health_input *in, const char *host, const char *down);
-/* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
+/* Returns only the problems that warn of a cluster that fills up. It checks no volume's health. */
 json_t *health_space_warnings(const struct health_input *in);
 
 /* Returns how much data the volume with this label could hold if all disks were empty. */

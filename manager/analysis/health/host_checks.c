@@ -10,7 +10,8 @@
 
 #define HOST_REPORT_MISSING_NS (120 * NS_PER_S)
 
-/* Iterates over the daemons that answer. Start with *cursor = 0. */
+/* Iterates over the daemons that answer: the front ends, the managers, and then the disks. Start
+ * with *cursor = 0. */
 static const struct inventory_node *next_running(const struct inventory *inv, uint32_t *cursor)
 {
     uint32_t n_others = inv->frontends.n + inv->managers.n;
@@ -32,12 +33,14 @@ static json_t *finding_of(const struct inventory_node *n, const char *key)
 
 /* ---- ports ---- */
 
-/* Returns an address or NULL. A failure counts only if the daemon was running at that time. */
+/* Returns an address of the daemon that is among the failed `ports`, or NULL. A failure counts only
+ * if the daemon was running at that time. */
 static const char *find_blocked(const struct inventory_node *n, json_t *ports, uint64_t found_ns)
 {
     if (found_ns < n->changed_ns + PORT_CHECK_SETTLE_NS ||
         strcmp(json_text_or(n->status.json, "state", ""), "stopping") == 0)
         return NULL;
+
     if (json_object_get(ports, n->node.address))
         return n->node.address;
     return n->node.client_address[0] && json_object_get(ports, n->node.client_address)
@@ -45,7 +48,8 @@ static const char *find_blocked(const struct inventory_node *n, json_t *ports, u
                : NULL;
 }
 
-/* A front end that was cut off still has the findings from that time. */
+/* Returns the addresses to which the daemon could not connect, or NULL. A front end that has just
+ * returned is ignored, because it still has the findings from the time when it was cut off. */
 static json_t *failed_ports(const struct inventory_node *n)
 {
     bool is_settled = n->up && n->status_ns >= n->changed_ns + PORT_CHECK_SETTLE_NS;
@@ -61,8 +65,11 @@ bool host_checks_path_is_blocked(const struct health_input *in, const char *from
         json_t *ports = strcmp(from->node.host, from_host) == 0 ? failed_ports(from) : NULL;
         if (!ports)
             continue;
+
         if (find_blocked(disk, ports, from->status_ns))
             return true;
+
+        /* The front end and the manager on the disk's host must be reachable too. */
         for (uint32_t k = 0; (n = next_running(inv, &k)) && n->node.role != ROLE_REPLICA;)
             if (strcmp(n->node.host, disk->node.host) == 0 &&
                 find_blocked(n, ports, from->status_ns))
@@ -77,12 +84,14 @@ static struct advice advice_to_open(const struct inventory *inv, const char *fro
     struct advice list = {""};
     struct host_port parts;
     const struct inventory_node *n;
+
     for (uint32_t i = 0; (n = next_running(inv, &i));) {
         const char *both[] = {n->node.address, n->node.client_address};
         for (size_t k = 0; k < ARRAY_LEN(both) && strcmp(n->node.host, to) == 0; k++)
             if (json_object_get(ports, both[k]) && parse_host_port(both[k], &parts) == 0)
                 list = advice_format("%s%s%u", list.s, list.s[0] ? ", " : "", (unsigned)parts.port);
     }
+
     return advice_format(
         "Open these TCP ports of %s in each firewall between the hosts: %s. If they are open, `qbd "
         "doctor` on %s shows the cause.",
@@ -140,6 +149,7 @@ static void check_configured_address(const struct inventory_node *n, struct prob
     if (!configured || parse_host_port(configured, &was) < 0 ||
         parse_host_port(n->node.address, &is) < 0 || strcmp(was.host, is.host) == 0)
         return;
+
     problems_add(p, HEALTH_WARNING, "address_changed", n->node.host,
                  advice_format("Repair the link that had %s. To keep the new address, run `qbd "
                                "cluster reconnect MANAGER_ADDRESS --address %s` on %s, which "
@@ -151,7 +161,7 @@ static void check_configured_address(const struct inventory_node *n, struct prob
                  was.host, is.host);
 }
 
-/* A host that has returned to version 0.2 sends no reports. */
+/* Warns if the reports of the daemon's host have stopped, because qbd-renew sends them. */
 static void check_renewer_runs(const struct health_input *in, const struct inventory_node *n,
                                struct problems *p)
 {
@@ -160,6 +170,8 @@ static void check_renewer_runs(const struct health_input *in, const struct inven
     bool is_missing =
         json_object_get(report, "is_missing") ||
         (json_object_get(report, "findings") && in->now_ns > since_ns + HOST_REPORT_MISSING_NS);
+
+    /* A host that has returned to version 0.2 (format level 1) sends no reports. */
     if (n->node.level_max >= 2 && is_missing)
         problems_add(
             p, HEALTH_WARNING, "renewal_fails", n->node.host,
@@ -178,14 +190,17 @@ static void check_host_report(const struct health_input *in, const char *host, j
     if (json_object_size(findings) == 0 || in->now_ns > found_ns + HOST_REPORT_FRESH_NS ||
         book_host_is_removed(in->inventory->book, host))
         return;
+
     check_failed_ports(in, host, json_object_get(findings, FINDING_PORTS), found_ns, p);
     add_state_error(host, json_text_or(findings, FINDING_STATE, NULL), p);
+
     if (json_object_get(findings, FINDING_RENEWAL))
         problems_add(p, HEALTH_WARNING, "renewal_fails", host,
                      "Remove that cause before the certificate expires. `qbd cluster renew` on "
                      "that host tries again at once.",
                      "this host cannot renew its certificate: %s",
                      json_text_or(findings, FINDING_RENEWAL, ""));
+
     if (json_object_get(findings, FINDING_KEY))
         problems_add(p, HEALTH_WARNING, "renewal_fails", host,
                      "Run `qbd cluster renew` as root on that host.",
@@ -233,14 +248,17 @@ void host_checks_check(const struct health_input *in, struct problems *p)
     const struct inventory_node *n;
     const char *host;
     json_t *report;
+
     for (uint32_t i = 0; i < in->inventory->disks.n; i++)
         check_drive_is_unique(in, in->inventory->disks.at[i], p);
+
     for (uint32_t i = 0; (n = next_running(in->inventory, &i));) {
         check_failed_ports(in, n->node.host, failed_ports(n), n->status_ns, p);
         add_state_error(n->node.host, state_error_of(n), p);
         check_configured_address(n, p);
         check_renewer_runs(in, n, p);
     }
+
     json_object_foreach(in->host_reports, host, report)
         check_host_report(in, host, report, p);
 }

@@ -14,6 +14,7 @@ static void set_text(json_t *o, const char *key, const char *text)
     json_object_set_new(o, key, json_string(text));
 }
 
+/* Adds one daemon to the description of its host. */
 static void add_daemon(json_t *host, const struct health_input *in, const struct inventory_node *n)
 {
     struct host_port address;
@@ -22,6 +23,7 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
         json_put_text(host, "address", address.host);
     if (n->up && n->node.role == ROLE_FRONTEND)
         json_put_text(host, "nbd_address", n->node.client_address);
+
     health_count(host, "daemons", 1);
     health_count(host, "daemons_up", n->up);
     int64_t n_up = json_number_or(host, "daemons_up", 0);
@@ -29,19 +31,25 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
              n_up == json_number_or(host, "daemons", 0) ? "up"
              : n_up > 0                                 ? "degraded"
                                                         : "down");
+
     if (n->node.role == ROLE_MANAGER)
         set_text(host, "role", "manager");
     else if (strcmp(json_text_or(host, "role", ""), "manager") != 0)
         set_text(host, "role", "storage");
+
     if (n->node.role != ROLE_REPLICA)
         return;
+
     struct shard_summary sum = inventory_disk_summary(n);
     struct health_disk marks = disk_marks(in, n);
     health_count(host, "disks", 1);
+
+    /* A host is a witness only if all its disks are. */
     if (!json_is_false(json_object_get(host, "witness")))
         json_put_flag(host, "witness", health_is_witness_disk(in, n));
     health_count(host, "capacity_bytes", sum.capacity_bytes);
     health_count(host, "used_bytes", sum.used_bytes);
+
     if (marks.rack)
         set_text(host, "rack", marks.rack);
     if (marks.maintenance)
@@ -63,18 +71,21 @@ static json_t *hosts_by_name(const struct health_input *in)
     for (uint32_t i = 0; book_get(in->inventory->book, i, &node); i++) {
         if ((node.flags & NODE_REMOVED) || !node.host[0])
             continue;
+
         if (!json_object_get(hosts, node.host))
             json_object_set_new(hosts, node.host,
                                 json_pack("{s:s, s:s, s:s, s:n, s:b, s:i, s:i, s:i}", "name",
                                           node.host, "role", "client", "state", "joined", "rack",
                                           "maintenance", false, "disks", 0, "capacity_bytes", 0,
                                           "used_bytes", 0));
+
         const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
         json_t *host = json_object_get(hosts, node.host);
         struct host_record record = health_host_record(in, node.host);
         char key[PKI_DIGEST_TEXT_BYTES];
         if (principal_runs_manager(in->inventory->book, &node))
             set_text(host, "manager_key", pki_digest_text((const void *)node.principal.key, key));
+
         if (n)
             add_daemon(host, in, n);
         else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))
@@ -120,6 +131,7 @@ void health_check_certificates(const struct health_input *in, struct problems *p
         int64_t left_s = (int64_t)n.principal.expires_s - (int64_t)in->wall_clock_s;
         if (!n.host[0] || left_s > (int64_t)n.principal.life_s / 3)
             continue;
+
         struct advice advice =
             advice_format("Run `qbd cluster renew` on %s, and check its service qbd-renew and the "
                           "clocks. If the host is gone, run `qbd host remove %s`.",
@@ -144,15 +156,18 @@ static bool is_on_host(const struct inventory_group *g, const char *host)
     return false;
 }
 
-/* Returns a part that needs the host, or NULL. A part that has no majority even now needs each of
- * its remaining members to come back. */
+/* Returns a part of the volume that would have no majority without the host, or NULL. A part that
+ * has no majority even now needs each of its remaining members to come back. */
 static const struct inventory_group *
 needs_host(const struct health_input *in, const struct inventory_group *lead, const char *host)
 {
     const struct inventory_group *g;
+
+    /* A volume in the trash matters only if clones pin its snapshots. */
     bool is_used = !label_is_in_trash(&lead->membership.label);
     for (const struct inventory_member *m = lead->members; m; m = m->next)
         is_used |= m->row.n_pins > 0;
+
     for (uint32_t i = 0; is_used && (g = inventory_next_part(in->inventory, lead, &i));) {
         struct verdict v;
         if (!is_on_host(g, host))
@@ -173,6 +188,7 @@ static bool leaves_one_copy(const struct health_input *in, const struct inventor
         struct verdict v;
         if (!membership_lists_witness(&g->membership) || !is_on_host(g, host))
             continue;
+
         verdict_take(in, g, &v);
         unsigned n = 0;
         for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
@@ -192,9 +208,10 @@ static bool stores_fragments(const struct inventory *inv, const char *host)
     return false;
 }
 
-static json_t *stop_message(const char *host, const char *proviso, json_t *names, uint32_t count,
-                            bool has_catalog, bool has_only_copy, uint32_t n_one_copy,
-                            bool has_fragments)
+/* Returns the message of ok-to-stop. `names` has some of the n_volumes that need the host. */
+static json_t *stop_message(const char *host, const char *proviso, json_t *names,
+                            uint32_t n_volumes, bool has_catalog, bool has_only_copy,
+                            uint32_t n_one_copy, bool has_fragments)
 {
     const char *advice = has_only_copy
                              ? "the host has the only replica of a volume, so add replicas, or "
@@ -202,14 +219,16 @@ static json_t *stop_message(const char *host, const char *proviso, json_t *names
                              : "bring the other replicas up to date first, on disks without a "
                                "problem, a blocked port or a broken path (see `qbd status`), or "
                                "accept a pause with `qbd host restart --force`";
+
     const char *first = json_string_value(json_array_get(names, 0));
-    if (count > 1)
+    if (n_volumes > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
                             "majority; %s",
-                            host, count, first, advice);
-    if (count == 1 || has_catalog)
+                            host, n_volumes, first, advice);
+    if (n_volumes == 1 || has_catalog)
         return json_sprintf("%s must not stop: %s would have no majority; %s", host,
                             first ? first : "the catalog", advice);
+
     const char *coded = has_fragments ? "; volumes with erasure coding will have no redundancy for "
                                         "their older data, and grow on the other disks"
                                       : "";
@@ -228,21 +247,23 @@ static bool is_under_maintenance(const struct health_input *in, const char *host
     return record.maintenance.is_set && !record.is_removed;
 }
 
-/* R2: a host that boots serves only if half of the storage hosts answer it. */
-static bool leaves_half(const struct health_input *in, const char *host)
+/* Returns true if stopping the host leaves half of the storage hosts running, or changes nothing. A
+ * host that boots serves only if so many answer it (R2). */
+static bool leaves_half_running(const struct health_input *in, const char *host)
 {
-    struct book_poll round = book_poll_begin(in->inventory->book, host, false);
+    struct book_poll poll = book_poll_begin(in->inventory->book, host, false);
     json_auto_t *hosts = hosts_by_name(in);
     uint32_t n_others = 0;
-    bool counts = false;
-    for (uint32_t i = 0; i < round.n_hosts; i++) {
-        bool is_up =
-            json_number_or(json_object_get(hosts, round.host[i].name), "daemons_up", 0) > 0;
-        n_others += is_up && !round.host[i].is_own && !is_under_maintenance(in, round.host[i].name);
-        counts |= is_up && round.host[i].is_own;
+    bool is_own_up = false;
+
+    for (uint32_t i = 0; i < poll.n_hosts; i++) {
+        bool is_up = json_number_or(json_object_get(hosts, poll.host[i].name), "daemons_up", 0) > 0;
+        n_others += is_up && !poll.host[i].is_own && !is_under_maintenance(in, poll.host[i].name);
+        is_own_up |= is_up && poll.host[i].is_own;
     }
-    bool is_enough = !counts || book_poll_is_half(&round, n_others);
-    book_poll_end(&round);
+
+    bool is_enough = !is_own_up || book_poll_is_half(&poll, n_others);
+    book_poll_end(&poll);
     return is_enough;
 }
 
@@ -272,10 +293,12 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host)
         return json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
                             "repeat it, or run `qbd host maintenance %s off`",
                             host, in->restarting, in->restarting);
+
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
         const struct inventory_group *g = in->inventory->groups[i];
         if (g != catalog && !health_is_volume(in, g))
             continue;
+
         other = find_maintenance(in, needs_host(in, g, host), host);
         if (other)
             return json_sprintf(
@@ -283,9 +306,12 @@ json_t *health_turn_obstacle(const struct health_input *in, const char *host)
                 "majority; when that host is back, run `qbd host maintenance %s off`",
                 host, other, g == catalog ? "the catalog" : g->membership.label.name, other);
     }
+
+    /* A host under maintenance also counts as stopped for the half that must keep running. */
     json_t *record;
     json_object_foreach(in->host_records, other, record)
-        if (is_under_maintenance(in, other) && strcmp(other, host) != 0 && !leaves_half(in, host))
+        if (is_under_maintenance(in, other) && strcmp(other, host) != 0 &&
+            !leaves_half_running(in, host))
             return json_sprintf("%s must not stop while %s is under maintenance, because fewer "
                                 "than half of the storage hosts would run; when that host is back, "
                                 "run `qbd host maintenance %s off`",
@@ -310,7 +336,8 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
     bool has_catalog = catalog && needs_host(in, catalog, host);
     bool has_only_copy = has_catalog && membership_count_copies(&catalog->membership) == 1;
     json_t *names = json_array();
-    uint32_t count = 0, n_one_copy = 0;
+    uint32_t n_volumes = 0, n_one_copy = 0;
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
         const struct inventory_group *part =
@@ -319,46 +346,56 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
                       leaves_one_copy(in, g, host);
         if (!part)
             continue;
+
         has_only_copy |= membership_count_copies(&part->membership) == 1;
-        if (count++ < PROBLEM_VOLUMES_NAMED)
+        if (n_volumes++ < PROBLEM_VOLUMES_NAMED)
             json_array_append_new(names, json_lossy_string(g->membership.label.name));
     }
+
     json_t *obstacle = health_turn_obstacle(in, host);
-    if (count == 0 && !has_catalog && !obstacle && !leaves_half(in, host))
+    bool keeps_majorities = n_volumes == 0 && !has_catalog;
+    if (keeps_majorities && !obstacle && !leaves_half_running(in, host))
         obstacle = json_sprintf("%s must not stop: fewer than half of the storage hosts would run, "
                                 "so none of them would serve after a reboot; start or remove the "
                                 "hosts that are down first",
                                 host);
-    if (count == 0 && !has_catalog && !obstacle)
+    if (keeps_majorities && !obstacle)
         obstacle = state_obstacle(in, host);
 
-    json_t *verdict = json_pack("{s:s, s:b, s:i, s:o}", "host", host, "ok",
-                                count == 0 && !has_catalog && !obstacle, "volume_count", (int)count,
-                                "volumes", names);
+    json_t *verdict =
+        json_pack("{s:s, s:b, s:i, s:o}", "host", host, "ok", keeps_majorities && !obstacle,
+                  "volume_count", (int)n_volumes, "volumes", names);
+
     struct advice proviso = health_add_remote_clients(in, host, verdict);
     json_t *message = obstacle
                           ? obstacle
-                          : stop_message(host, proviso.s, names, count, has_catalog, has_only_copy,
-                                         n_one_copy, stores_fragments(inv, host));
+                          : stop_message(host, proviso.s, names, n_volumes, has_catalog,
+                                         has_only_copy, n_one_copy, stores_fragments(inv, host));
     json_object_set_new(verdict, "message", message);
     return verdict;
 }
 
+/* Returns a daemon of the host that is not up, or NULL. It ignores lost disks, and the disks in the
+ * list `except`. */
 static const struct inventory_node *find_down(const struct health_input *in,
                                               const struct inventory_nodes *all, const char *host,
                                               const char *except)
 {
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *n = all->at[i];
-        if (!n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0 &&
-            !(n->node.role == ROLE_REPLICA &&
-              (health_judge(in, n).state == DISK_LOST || client_list_has(except, n->node.name))))
+        if (n->up || inventory_is_removed(n) || strcmp(n->node.host, host) != 0)
+            continue;
+
+        bool is_ignored = n->node.role == ROLE_REPLICA && (health_judge(in, n).state == DISK_LOST ||
+                                                           client_list_has(except, n->node.name));
+        if (!is_ignored)
             return n;
     }
     return NULL;
 }
 
-/* The other bad states do not end by waiting. They need healing, which maintenance prevents. */
+/* Returns true if a voter of the volume on this host is catching up. The other bad states do not
+ * end by waiting. They need healing, which maintenance prevents. */
 static bool catches_up(const struct health_input *in, const struct inventory_group *g,
                        const char *host)
 {
@@ -382,14 +419,16 @@ json_t *health_host_lag(const struct health_input *in, const char *host, const c
         if (n)
             return json_sprintf("%s is not up; see `qbd status`", n->node.name);
     }
+
     const struct inventory_group *catalog = inventory_find_catalog(inv);
-    uint32_t count = 0;
+    uint32_t n_volumes = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
-        count += (g == catalog || health_is_volume(in, g)) && catches_up(in, g, host);
+        n_volumes += (g == catalog || health_is_volume(in, g)) && catches_up(in, g, host);
     }
-    return count == 0
-               ? NULL
-               : json_sprintf("%" PRIu32 " %s on %s %s catching up", count,
-                              count == 1 ? "replica" : "replicas", host, count == 1 ? "is" : "are");
+
+    return n_volumes == 0 ? NULL
+                          : json_sprintf("%" PRIu32 " %s on %s %s catching up", n_volumes,
+                                         n_volumes == 1 ? "replica" : "replicas", host,
+                                         n_volumes == 1 ? "is" : "are");
 }

@@ -28,12 +28,15 @@ static const char *rack_of(const struct health_input *in, const struct node *hos
     return rack ? rack : "";
 }
 
-/* The advice relies on needs_manager() in manager/join/join.c. */
+/* Warns if all managers are on one host or in one rack, and another host could run a manager. The
+ * advice relies on needs_manager() in manager/join/join.c. */
 static void check_spread(const struct health_input *in, struct problems *p)
 {
     const struct book *book = in->inventory->book;
     struct node n, first = {0};
     unsigned n_managers = 0;
+
+    /* There is no problem if several managers are not all known to be in the same rack. */
     for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
         if (!principal_runs_manager(book, &n))
             continue;
@@ -42,12 +45,16 @@ static void check_spread(const struct health_input *in, struct problems *p)
         else if (!*rack_of(in, &n) || strcmp(rack_of(in, &n), rack_of(in, &first)) != 0)
             return;
     }
+
+    /* Find a storage host on which a further manager would help. */
     const char *rack = rack_of(in, &first);
     for (uint32_t cursor = 0; n_managers && principal_next(book, &cursor, &n);) {
         const struct inventory_node *disk = find_disk(in->inventory, n.host);
-        if (!disk || !disk->up || principal_runs_manager(book, &n) ||
-            (n_managers > 1 && (!*rack_of(in, &n) || strcmp(rack_of(in, &n), rack) == 0)))
+        if (!disk || !disk->up || principal_runs_manager(book, &n))
             continue;
+        if (n_managers > 1 && (!*rack_of(in, &n) || strcmp(rack_of(in, &n), rack) == 0))
+            continue;
+
         problems_add(p, HEALTH_WARNING, "managers_not_spread", "",
                      advice_format("Run `qbd host promote` on %s.", n.host).s,
                      "the loss of the %s %s would leave no manager and no key of the CA",
@@ -69,6 +76,7 @@ bool health_knows_managers(const struct book *book, const struct host_record *ho
                   !(n.flags & NODE_REMOVED) && principal_runs_manager(book, &n) &&
                   strcmp(n.host, without) != 0;
     }
+
     return 2 * n_left >= json_array_size(keys);
 }
 
@@ -82,6 +90,7 @@ static void check_client_host(const struct health_input *in, const char *host, s
         "HOST` prints both values for a host with a manager. If %s is gone, run `qbd host remove "
         "%s`.",
         host, host, host);
+
     struct host_record record = health_host_record(in, host);
     if (!health_knows_managers(in->inventory->book, &record, ""))
         problems_add(p, HEALTH_WARNING, "address_book_outdated", host, advice.s,
@@ -98,10 +107,15 @@ static void check_client_host(const struct health_input *in, const char *host, s
 static void check_clone(const struct health_input *in, const struct inventory_node *n,
                         struct problems *p)
 {
-    if (inventory_is_removed(n) || n->n_returns < CLONE_RETURNS_MIN ||
-        (n->own_move_ns && in->now_ns < n->own_move_ns + FINDING_MOVED_S * NS_PER_S) ||
-        in->now_ns >= n->moved_ns + INVENTORY_RETURN_NS)
+    if (inventory_is_removed(n) || n->n_returns < CLONE_RETURNS_MIN)
         return;
+
+    bool has_moved_itself =
+        n->own_move_ns && in->now_ns < n->own_move_ns + FINDING_MOVED_S * NS_PER_S;
+    bool has_settled = in->now_ns >= n->moved_ns + INVENTORY_RETURN_NS;
+    if (has_moved_itself || has_settled)
+        return;
+
     const char *a = n->node.address, *b = n->former_address;
     problems_add(p, HEALTH_WARNING, "host_cloned", n->node.host,
                  "Keep the machine that has run longer, because it has the newest data. Run `qbd "
@@ -127,8 +141,10 @@ void health_check_layout(const struct health_input *in, struct problems *p)
     for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &key);)
         if (key.principal.role == PRINCIPAL_CLIENT)
             check_client_host(in, key.host, p);
+
     if (in->leader) /* Only the leader knows the racks. */
         check_spread(in, p);
+
     for (uint32_t i = 0; i < in->inventory->frontends.n; i++)
         check_clone(in, in->inventory->frontends.at[i], p);
     for (uint32_t i = 0; i < in->inventory->managers.n; i++)
@@ -140,14 +156,17 @@ struct advice health_advice_for_silent_managers(const struct inventory *inv)
     struct advice tried = {""};
     struct node n;
     bool any_up = false, has_hosts = false;
+
     for (uint32_t cursor = 0; !has_hosts && principal_next(inv->book, &cursor, &n);)
         has_hosts = n.host[0]; /* A local cluster has none. */
+
     for (uint32_t i = 0; has_hosts && i < inv->managers.n; i++) {
         const struct inventory_node *m = inv->managers.at[i];
         any_up |= m->up;
         if (!m->up && !inventory_is_removed(m))
             tried = advice_format("%s%s%s", tried.s, tried.s[0] ? ", " : "", m->node.address);
     }
+
     if (!tried.s[0])
         return tried;
     return advice_format(" No manager answers at %.200s. If the addresses have changed, run `qbd "

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The problems of what a command has left behind (docs/internals/cluster.md#leftovers). */
+/* The problems of operations that a command has begun and not ended
+ * (docs/internals/cluster.md#leftovers). */
 #include "manager/analysis/health/health_internal.h"
 
 /* For snapshots and drafts. The size of the status must not depend on the number of volumes. */
@@ -10,6 +11,7 @@ static void add_problem(json_t *leftover, struct problems *p)
     const char *subject = json_text_or(leftover, "subject", ""),
                *owner = json_text_or(leftover, "owner", "");
     uint64_t deadline_ns = (uint64_t)json_number_or(leftover, "deadline_s", 0) * NS_PER_S;
+
     switch (json_number_or(leftover, "kind", 0)) {
     case LEFTOVER_SNAPSHOT:
         problems_add(
@@ -73,13 +75,18 @@ void health_check_leftovers(const struct health_input *in, struct problems *p)
 {
     unsigned n_snapshots = 0, n_drafts = 0;
     const char *key;
-    json_t *one;
+    json_t *leftover;
+
     problems_select(p, 0, NULL);
-    json_object_foreach(in->leftovers, key, one) {
-        int64_t kind = json_number_or(one, "kind", 0);
-        if (json_number_or(one, "age_s", 0) >= json_number_or(one, "deadline_s", 0) &&
-            (kind != LEFTOVER_SNAPSHOT || n_snapshots++ < NAMED_MAX) &&
-            (kind != LEFTOVER_DRAFT || n_drafts++ < NAMED_MAX))
-            add_problem(one, p);
+    json_object_foreach(in->leftovers, key, leftover) {
+        int64_t kind = json_number_or(leftover, "kind", 0);
+        if (json_number_or(leftover, "age_s", 0) < json_number_or(leftover, "deadline_s", 0))
+            continue;
+        if (kind == LEFTOVER_SNAPSHOT && n_snapshots++ >= NAMED_MAX)
+            continue;
+        if (kind == LEFTOVER_DRAFT && n_drafts++ >= NAMED_MAX)
+            continue;
+
+        add_problem(leftover, p);
     }
 }

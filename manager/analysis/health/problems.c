@@ -32,12 +32,15 @@ void problems_select(struct problems *p, uint64_t id, const char *name)
     p->volume_level = HEALTH_OK;
 }
 
+/* Counts the selected volume for the problem. The problems of a volume are added together, so
+ * `last_id` is enough to count it only once. */
 static void add_volume(const struct problems *p, json_t *problem)
 {
     json_t *last = json_object_get(problem, "last_id");
     json_t *count = json_object_get(problem, "volume_count");
     if (!p->volume || json_integer_value(last) == (json_int_t)p->volume_id)
         return;
+
     json_integer_set(last, (json_int_t)p->volume_id);
     json_integer_set(count, json_integer_value(count) + 1);
     if (json_integer_value(count) <= PROBLEM_VOLUMES_NAMED)
@@ -49,6 +52,7 @@ static void add_part(const struct problems *p, json_t *problem)
 {
     if (!p->volume || p->n_parts <= 1 || json_number_or(problem, "volume_count", 0) > 1)
         return;
+
     json_t *parts = json_object_get(problem, "parts"), *old = json_object_get(parts, p->volume);
     if (json_number_or(old, "last", -1) != p->part)
         json_object_set_new(parts, p->volume,
@@ -116,6 +120,8 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
     struct advice key = key_of(code, subject);
     if (!p->by_key)
         p->by_key = json_object();
+
+    /* A known problem keeps its first description. Only its level can rise. */
     json_t *problem = json_object_get(p->by_key, key.s);
     if (!problem) {
         int used = snprintf(message, sizeof message, "%.131s%s", subject, *subject ? ": " : "");
@@ -123,6 +129,7 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
         va_start(ap, fmt);
         vsnprintf(message + used, sizeof message - (size_t)used, fmt, ap);
         va_end(ap);
+
         problem =
             json_pack("{s:s, s:s, s:o, s:o, s:o, s:i, s:[], s:i, s:{}}", "level",
                       health_level_name(level), "code", code, "subject", json_lossy_string(subject),
@@ -132,6 +139,7 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
     } else if (level == HEALTH_ERROR) {
         json_string_set(json_object_get(problem, "level"), health_level_name(level));
     }
+
     add_volume(p, problem);
     add_part(p, problem);
     p->n_added++;
@@ -165,6 +173,7 @@ static void name_volumes(json_t *problem)
     json_t *name;
     if (count == 0)
         return;
+
     size_t used = (size_t)snprintf(text, sizeof text, "%s (volume%s",
                                    json_text_or(problem, "message", ""), count > 1 ? "s" : "");
     json_array_foreach(json_object_get(problem, "volumes"), i, name) {
@@ -176,6 +185,7 @@ static void name_volumes(json_t *problem)
                                      (int)json_number_or(parts, "count", 0),
                                      (int)json_number_or(parts, "total", 0));
     }
+
     if (count > PROBLEM_VOLUMES_NAMED)
         used += (size_t)snprintf(text + used, sizeof text - used, " and %lld more",
                                  (long long)(count - PROBLEM_VOLUMES_NAMED));
@@ -191,6 +201,7 @@ static json_t *find_cause(const struct problems *p, const json_t *problem)
                            key_of(json_text(cause, "code"), json_text(cause, "subject")).s);
 }
 
+/* Makes the problem of a silent host or disk the cause of a problem that was blamed on it. */
 static void link_to_silence(struct problems *p, json_t *problem)
 {
     static const struct {
@@ -261,7 +272,10 @@ json_t *problems_finish(struct problems *p)
             json_put_text(problem, "advice", json_text(cause, "advice"));
         if (cause)
             add_effect(effects, cause, problem);
+
         name_volumes(problem);
+
+        /* These keys are only for the set's own use. */
         json_object_del(problem, "silence");
         json_object_del(problem, "ways_out");
         json_object_del(problem, "last_id");

@@ -30,6 +30,7 @@ enum health_level health_volume_level(const struct health_input *in,
     return v.level;
 }
 
+/* Sets m->rank to the volume's value for the sort key. Returns false for an unknown key. */
 static bool find_rank(const struct health_input *in, const char *key, struct match *m)
 {
     const struct inventory_group *g = m->group;
@@ -55,14 +56,17 @@ bool health_can_sort(const char *key)
 static void sort_matches(const struct health_input *in, const char *key, struct match *all,
                          uint32_t n)
 {
+    /* The ranks are still zero, so this sorts by name. */
     qsort(all, n, sizeof *all, compare_matches);
     if (!*key)
         return;
+
     for (uint32_t i = 0; i < n; i++) {
         all[i].rank = i; /* It stays if the key is the name. */
         find_rank(in, key + (*key == '-'), &all[i]);
         all[i].rank *= *key == '-' ? -1 : 1;
     }
+
     qsort(all, n, sizeof *all, compare_matches);
 }
 
@@ -71,6 +75,7 @@ static bool matches_verdict(const struct health_input *in, const struct volume_s
 {
     if (*s->health && strcmp(s->health, health_volume_level_name(v->level)) != 0)
         return false;
+
     bool resyncs = false, has_disk = false;
     do {
         for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++) {
@@ -78,6 +83,7 @@ static bool matches_verdict(const struct health_input *in, const struct volume_s
             has_disk |= strcmp(c->name, s->disk) == 0;
         }
     } while (verdict_next_part(in, v));
+
     return (resyncs || !s->resyncing) && (has_disk || !*s->disk);
 }
 
@@ -86,10 +92,15 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
 {
     const struct label *label = &g->membership.label;
     struct verdict v;
-    if (!strcasestr(label->name, s->search) || (s->base && label->base.group != s->base) ||
-        (s->trash ? !label_is_in_trash(label) : !s->hidden && (label->flags & LABEL_HIDDEN)) ||
-        !health_is_volume(in, g))
+    if (!strcasestr(label->name, s->search) || (s->base && label->base.group != s->base))
         return false;
+
+    bool is_left_out =
+        s->trash ? !label_is_in_trash(label) : !s->hidden && (label->flags & LABEL_HIDDEN);
+    if (is_left_out || !health_is_volume(in, g))
+        return false;
+
+    /* The verdict is costly, so it is only taken if a condition needs it. */
     if (!*s->health && !*s->disk && !s->resyncing)
         return true;
     health_check_volume(in, g, scratch, &v);
@@ -110,21 +121,25 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
     struct match *all = must_calloc((size_t)inv->n_groups + in->n_missing + 1, sizeof *all);
     struct problems scratch = {0};
     uint32_t n = 0;
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
         if (matches_group(in, s, g, &scratch))
             all[n++] = (struct match){g->membership.label.name, g->id, g, 0};
     }
     json_decref(problems_finish(&scratch));
+
     for (uint32_t i = 0; i < in->n_missing; i++)
         if (matches_missing(in, s, &in->missing[i]))
             all[n++] = (struct match){in->missing[i].name, in->missing[i].id, NULL, 0};
+
     sort_matches(in, s->sort ? s->sort : "", all, n);
     json_t *array = json_array();
     for (uint64_t i = s->offset; i < n && i - s->offset < s->limit; i++)
         json_array_append_new(array, all[i].group ? health_volume(in, all[i].group, s->detailed)
                                                   : health_missing_volume(&(struct health_missing){
                                                         all[i].id, all[i].name}));
+
     free(all);
     *ret_total = n;
     return array;

@@ -41,11 +41,13 @@ const char *health_guard_text(enum plan_guard guard)
                                          : "many disks are unreachable at once";
 }
 
+/* Says why the replicas of a disk on `host` cannot be replaced, and what would help. */
 static struct advice describe_obstacle(const struct health_input *in, struct plan_obstacle o,
                                        const char *host)
 {
     const struct node *disk =
         o.fit >= FIT_SAME_RACK ? &in->inventory->disks.at[o.disk]->node : NULL;
+
     if (o.fit == FIT_OTHER_CLASS)
         return advice_format("%s. %s", health_obstacle_text(o.fit).cause,
                              health_obstacle_text(o.fit).remedy);
@@ -66,6 +68,7 @@ static struct advice describe_unplaced(const struct health_input *in, struct pla
                                           : "their volumes have no majority.");
 }
 
+/* Returns sentences that say when healing begins, and which replicas it cannot replace. */
 static struct advice describe_healing(const struct health_input *in, struct plan_outlook o,
                                       const char *host, uint64_t wait_ns)
 {
@@ -77,6 +80,7 @@ static struct advice describe_healing(const struct health_input *in, struct plan
         start = advice_format(" Healing begins in %s.", units_duration(wait_ns).s);
     else if (o.n_placeable > 0)
         start = advice_format(" Healing has begun.");
+
     if (o.n_unplaced + o.n_without_majority == 0)
         return start;
     return advice_format("%s %s", start.s, describe_unplaced(in, o, host).s);
@@ -139,6 +143,7 @@ bool health_check_paths(const struct health_input *in, const struct inventory_no
         if ((from_host && strcmp(a, from_host) != 0) ||
             !reach_is_broken(in->inventory, manager, n, in->now_ns))
             continue;
+
         problems_add(p, HEALTH_WARNING, "path_broken", health_path_name(a, b).s,
                      advice_format("Repair the network or the firewall between them. `qbd doctor` "
                                    "on %s tests each path.",
@@ -153,26 +158,31 @@ bool health_check_paths(const struct health_input *in, const struct inventory_no
 
 /* ---- hosts ---- */
 
-/* A single daemon says nothing about its host, and neither do those of `qbd local`. */
 bool health_host_is_down(const struct health_input *in, const char *host)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_nodes *roles[] = {&inv->frontends, &inv->managers, &inv->disks};
     bool has_disk = false, has_other = false;
+
     for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
         for (uint32_t i = 0; i < roles[r]->n; i++) {
             const struct inventory_node *n = roles[r]->at[i];
             if (strcmp(n->node.host, host) != 0)
                 continue;
+
             if (n->up || n->error == -EBUSY || reach_is_cut_off(inv, n, in->now_ns))
                 return false;
             has_disk |= n->node.role == ROLE_REPLICA;
             has_other |= n->node.role != ROLE_REPLICA && !inventory_is_removed(n);
         }
     }
+
+    /* The silence of a single daemon says nothing about its host, and neither does that of the
+     * daemons of `qbd local`. */
     return has_disk && has_other;
 }
 
+/* Returns the advice for a host that is down. It sums up the outlooks of the host's disks. */
 static struct advice advice_for_host(const struct health_input *in, const char *host)
 {
     const struct inventory_node *disk = NULL;
@@ -182,16 +192,19 @@ static struct advice advice_for_host(const struct health_input *in, const char *
         const struct inventory_node *n = in->inventory->disks.at[i];
         if (inventory_is_removed(n) || strcmp(n->node.host, host) != 0)
             continue;
+
         struct plan_outlook o = outlook_of(in, n);
         sum.n_placeable += o.n_placeable;
         sum.n_unplaced += o.n_unplaced;
         sum.n_without_majority += o.n_without_majority;
         sum.obstacle = o.obstacle.fit > sum.obstacle.fit ? o.obstacle : sum.obstacle;
+
         if (!disk_marks(in, n).lost)
             rebuild = advice_format("`qbd rebuild %s`%s and ", n->node.name,
                                     rebuild.s[0] ? ", the same for its other disks," : "");
         disk = n;
     }
+
     if (disk && disk_marks(in, disk).maintenance)
         return advice_for_maintenance(in, host);
     return advice_format(
@@ -229,6 +242,7 @@ static struct advice advice_for_disk(const struct health_input *in,
     const char *host = disk->node.host, *name = disk->node.name;
     if (disk_marks(in, disk).maintenance)
         return advice_for_maintenance(in, host);
+
     struct advice check =
         host_checks_unmounted_drive(in, disk)
             ? advice_format("Connect the drive, and run `qbd cluster start` on %s.", host)
@@ -259,6 +273,7 @@ struct advice health_advice_for_lost_disk(const struct health_input *in,
     return advice_format("Run %s.", rebuild.s);
 }
 
+/* Adds the problem of a host whose daemons run, but wait for the other hosts before they serve. */
 static void add_closed_host(const struct inventory_node *n, struct problems *p)
 {
     struct advice advice = advice_format(
@@ -283,8 +298,10 @@ void health_check_silence(const struct health_input *in, const struct inventory_
     struct unit_text silence = units_duration(in->now_ns - n->heard_ns);
     struct advice state = n->n_shards > 0 ? advice_format("has been unreachable for %s", silence.s)
                                           : advice_format("is unreachable");
+
     if (health_check_paths(in, n, NULL, p) || n->up)
         return;
+
     if (n->error == -EBUSY)
         add_closed_host(n, p);
     else if (health_host_is_down(in, host))
@@ -338,6 +355,7 @@ void health_narrow_blame(const struct health_input *in, const struct membership 
         if (may_return(in, disk) && strcmp(disk->node.host, host) == 0)
             found = &disk->node;
     }
+
     problems_narrow_blame(p, code, "", found);
 }
 
@@ -355,7 +373,7 @@ bool health_host_explains_guard(const struct health_input *in)
     return host && health_host_is_down(in, host);
 }
 
-/* The advice of these problems says what keeps the disk's replicas from being replaced. */
+/* Returns true if `p` has a problem of the disk or its host whose advice names this obstacle. */
 static bool names_obstacle(const struct health_input *in, const struct inventory_node *disk,
                            enum fit fit, bool heals_early, const struct problems *p)
 {
@@ -363,16 +381,22 @@ static bool names_obstacle(const struct health_input *in, const struct inventory
     struct plan_outlook o = outlook_of(in, disk);
     struct health_disk marks = disk_marks(in, disk);
     bool is_due = (heals_early || marks.gone) && !marks.maintenance;
+
     if (o.n_unplaced == 0)
         return false;
+
     if (is_due && health_host_is_down(in, disk->node.host))
         return true;
+
     /* The outlook has the obstacle of only one of the disk's replicas. */
     if (health_obstacle_text(fit).cause != health_obstacle_text(o.obstacle.fit).cause)
         return false;
-    return problems_have(p, "disk_lost", name) ||
-           (disk_failure(disk) && problems_have(p, "replica_failed", name)) ||
-           (is_due && (problems_have(p, "disk_gone", name) || problems_have(p, "disk_down", name)));
+
+    if (problems_have(p, "disk_lost", name))
+        return true;
+    if (disk_failure(disk) && problems_have(p, "replica_failed", name))
+        return true;
+    return is_due && (problems_have(p, "disk_gone", name) || problems_have(p, "disk_down", name));
 }
 
 static bool has_voter_on(const struct inventory *inv, const struct membership *m, const char *host)

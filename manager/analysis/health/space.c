@@ -37,6 +37,7 @@ struct plan_shard health_shard_space(const struct inventory_node *disk,
                                .regions_max = s->regions_max,
                                .groups = s->groups,
                                .groups_max = s->groups_max};
+
     /* Under a quota, the file system reports free space that the shard cannot get. */
     if ((s->flags & SHARD_FULL) && !health_shard_lacks_rows(s))
         space.capacity_bytes = space.limit_bytes = space.used_bytes;
@@ -64,6 +65,7 @@ double health_disk_fill_percent(const struct inventory_node *disk)
 
 enum resource { RESOURCE_BYTES, RESOURCE_ROWS, RESOURCE_PLACES };
 
+/* Returns the resource that determines the shard's fill. */
 static enum resource scarcest(const struct inventory_node *disk,
                               const struct inventory_shard *shard)
 {
@@ -71,6 +73,8 @@ static enum resource scarcest(const struct inventory_node *disk,
     double percent = plan_fill_percent(&s);
     if (shard->summary.flags & SHARD_FULL)
         return health_shard_lacks_rows(&shard->summary) ? RESOURCE_ROWS : RESOURCE_BYTES;
+
+    /* A resource determines the fill if the fill is lower without it. */
     s.groups = 0;
     if (plan_fill_percent(&s) < percent)
         return RESOURCE_PLACES;
@@ -89,25 +93,28 @@ static const struct inventory_shard *fullest_shard(const struct inventory_node *
 
 enum measure { DATA_BYTES, SNAPSHOT_BYTES, ROWS, PARTS };
 
+/* Returns how much of the measure a volume takes on the disk. */
 static uint64_t measure_on(const struct inventory *inv, const struct inventory_group *lead,
-                           const struct inventory_node *disk, enum measure what)
+                           const struct inventory_node *disk, enum measure measure)
 {
     const struct inventory_group *g;
     uint64_t sum = 0;
-    if (what == ROWS) {
+    if (measure == ROWS) {
         json_t *store = json_object_get(disk->status.json, "store");
         return (uint64_t)json_number_or(json_object_get(store, "regions_by_volume"),
                                         advice_format("%" PRIu64, lead->id).s, 0);
     }
+
     for (uint32_t i = 0; (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->disk == disk)
-                sum += what == PARTS        ? 1
-                       : what == DATA_BYTES ? inventory_member_bytes(m) - m->row.snapshot_bytes
-                                            : m->row.snapshot_bytes;
+                sum += measure == PARTS        ? 1
+                       : measure == DATA_BYTES ? inventory_member_bytes(m) - m->row.snapshot_bytes
+                                               : m->row.snapshot_bytes;
     return sum;
 }
 
+/* The volumes that take a resource on one disk. */
 struct users {
     const char *largest; /* NULL if no volume uses any. */
     uint64_t of_largest, of_trash;
@@ -115,7 +122,7 @@ struct users {
 };
 
 static struct users find_users(const struct health_input *in, const struct inventory_node *disk,
-                               enum measure what)
+                               enum measure measure)
 {
     struct users u = {0};
     for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
@@ -123,7 +130,8 @@ static struct users find_users(const struct health_input *in, const struct inven
         const struct label *label = &g->membership.label;
         if (label_is_further(label) || (label->flags & LABEL_CATALOG))
             continue;
-        uint64_t amount = measure_on(in->inventory, g, disk, what);
+
+        uint64_t amount = measure_on(in->inventory, g, disk, measure);
         u.n += amount > 0;
         u.of_trash += label_is_in_trash(label) ? amount : 0;
         u.largest = amount > u.of_largest ? label->name : u.largest;
@@ -132,12 +140,14 @@ static struct users find_users(const struct health_input *in, const struct inven
     return u;
 }
 
+/* Returns sentences that name the largest users of the disk's space. */
 static struct advice users_of_bytes(const struct health_input *in,
                                     const struct inventory_node *disk)
 {
     struct users data = find_users(in, disk, DATA_BYTES),
                  held = find_users(in, disk, SNAPSHOT_BYTES);
     struct advice text = {""};
+
     if (data.largest)
         text = advice_format("On %s, the largest volume is %s with %s. ", disk->node.name,
                              data.largest, units_size(data.of_largest).s);
@@ -158,10 +168,12 @@ static struct advice advice_for(const struct health_input *in, const struct inve
         return health_advice_for_witness_disk(disk);
     if (resource == RESOURCE_BYTES)
         return advice_format("%s%s", users_of_bytes(in, disk).s, make_room);
+
     struct users u = find_users(in, disk, resource == RESOURCE_ROWS ? ROWS : PARTS);
     struct advice most = {""};
     if (u.largest)
         most = advice_format("The volume %s uses the most: %" PRIu64 ". ", u.largest, u.of_largest);
+
     if (resource == RESOURCE_ROWS)
         return advice_format(
             "Each 256 MiB of a volume that ever held data takes a row. %sDelete "
@@ -188,6 +200,7 @@ static void check_full(const struct health_input *in, const struct inventory_nod
 
 /* ---- warnings ---- */
 
+/* Reports each full disk, and gives one warning for all disks that are nearly full. */
 static void check_fill(const struct health_input *in, struct problems *p)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
@@ -197,15 +210,19 @@ static void check_fill(const struct health_input *in, struct problems *p)
         const struct inventory_node *disk = disks->at[i];
         for (uint32_t k = 0; k < disk->n_shards; k++)
             check_full(in, disk, &disk->shard[k], p);
+
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
             space_admits_fill(health_disk_fill_percent(disk), SPACE_FOR_BALANCE))
             continue;
+
         n++;
         if (!worst || health_disk_fill_percent(disk) > health_disk_fill_percent(worst))
             worst = disk;
     }
+
     if (!worst)
         return;
+
     static const char *const names[] = {[RESOURCE_BYTES] = "its space",
                                         [RESOURCE_ROWS] = "the rows of its region table",
                                         [RESOURCE_PLACES] = "its places for parts"};
@@ -218,6 +235,7 @@ static void check_fill(const struct health_input *in, struct problems *p)
                  space_limit_percent(SPACE_FOR_VOLUME), space_limit_percent(SPACE_FOR_HEALING));
 }
 
+/* Warns of the shard that will be full first, if that happens within a week. */
 static void check_growth(const struct health_input *in, struct problems *p)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
@@ -229,33 +247,38 @@ static void check_growth(const struct health_input *in, struct problems *p)
         for (uint32_t k = 0; k < disks->at[i]->n_shards; k++) {
             const struct inventory_shard *s = &disks->at[i]->shard[k];
             double room = (double)s->summary.capacity_bytes - (double)s->summary.used_bytes;
-            if (s->up && !(s->summary.flags & SHARD_FULL) && room > 0 &&
-                room < least_s * s->growth.per_s) {
+            bool has_room = s->up && !(s->summary.flags & SHARD_FULL) && room > 0;
+            if (has_room && room < least_s * s->growth.per_s) {
                 least_s = room / s->growth.per_s;
                 first = disks->at[i]->node.name;
             }
         }
     }
+
     if (first)
         problems_add(p, HEALTH_WARNING, "full_soon", "", make_room,
                      "at its present rate, %s will be full in %s", first,
                      units_duration((uint64_t)(least_s * NS_PER_S)).s);
 }
 
+/* Warns if the other hosts would lack the room to replace the replicas of the largest host. */
 static void check_largest_host(const struct health_input *in, struct problems *p)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
     json_t *by_host = json_object();
     uint64_t capacity = 0, used = 0, largest = 0;
     const char *host = "";
+
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
         struct shard_summary sum = inventory_disk_summary(disk);
         if (health_is_witness_disk(in, disk))
             continue;
+
         used += disk->up ? sum.used_bytes : 0;
         if (!disk->up || disk_marks(in, disk).draining)
             continue;
+
         capacity += sum.capacity_bytes;
         health_count(by_host, disk->node.host, sum.capacity_bytes);
         uint64_t of_host = (uint64_t)json_number_or(by_host, disk->node.host, 0);
@@ -264,6 +287,7 @@ static void check_largest_host(const struct health_input *in, struct problems *p
             host = disk->node.host;
         }
     }
+
     uint64_t room = space_share(capacity - largest, SPACE_FOR_HEALING);
     if (json_object_size(by_host) > HOSTS_WITHOUT_SPARE && used > room)
         problems_add(p, HEALTH_WARNING, "no_room_to_heal", "", make_room,
@@ -290,6 +314,7 @@ json_t *health_space_warnings(const struct health_input *in)
 
 uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas)
 {
+    /* A binary search for the largest amount of which n_replicas copies fit. */
     uint64_t usable = 0;
     for (uint64_t step = UINT64_C(1) << 60; step >= BLOCK_SIZE; step /= 2) {
         const char *name;
@@ -315,6 +340,7 @@ uint64_t health_volume_capacity_bytes(const struct health_input *in, const struc
     const struct inventory_nodes *disks = &in->inventory->disks;
     json_t *by_host = json_object();
     uint64_t largest = 0;
+
     for (uint32_t i = 0; i < disks->n; i++) {
         uint64_t bytes = inventory_disk_summary(disks->at[i]).capacity_bytes;
         if (bytes == 0 || !is_of_class(in, disks->at[i], label->disk_class))
@@ -322,14 +348,18 @@ uint64_t health_volume_capacity_bytes(const struct health_input *in, const struc
         largest = max_u64(largest, bytes);
         health_count(by_host, disks->at[i]->node.host, bytes);
     }
+
     /* The capacity of a host that has never answered is unknown. */
     uint64_t n_replicas = max_u64(min_u64(label->n_replicas, json_object_size(by_host)), 1);
     uint64_t usable = health_usable_bytes(by_host, n_replicas);
     json_decref(by_host);
+
+    /* No group can be larger than a disk. */
     return min_u64(usable, largest * layout_count_groups(label)) * label_unit_blocks(label);
 }
 
-/* `hosts` has the hosts with a disk for data. */
+/* Returns the number of replicas that the status assumes for its available space. `hosts` has the
+ * hosts with a disk for data. Two of them mean two replicas if a third host has a witness disk. */
 static uint64_t usual_replicas(const struct health_input *in, json_t *hosts)
 {
     for (uint32_t i = 0; json_object_size(hosts) == 2 && i < in->inventory->disks.n; i++) {
@@ -341,7 +371,8 @@ static uint64_t usual_replicas(const struct health_input *in, json_t *hosts)
     return json_object_size(hosts) >= 3 ? 3 : 1;
 }
 
-/* While a host is away, the volumes go on with the replicas on the other hosts. */
+/* Returns how much data with n_replicas fits into the rooms. While a host is away, the volumes
+ * continue with the replicas on the other hosts. */
 static uint64_t room_for_replicas(json_t *rooms, uint64_t witness_room, uint64_t n_replicas)
 {
     json_auto_t *all = json_copy(rooms);
@@ -363,6 +394,7 @@ static json_t *describe_layout(json_t *rooms, uint64_t witness_room, unsigned la
     /* Without the third host, the other two also keep temporary fragments. */
     if (is_coded && json_object_size(rooms) >= ERASURE_MEMBERS)
         bytes *= STRIPE_BLOCKS;
+
     json_t *o = is_coded ? json_pack("{ss}", "erasure", ERASURE_NAME)
                          : json_pack("{si}", "replicas", layout);
     health_count(o, "available_bytes", bytes);
@@ -382,12 +414,14 @@ static void add_layouts(json_t *array, json_t *rooms, uint64_t witness_room,
     }
 }
 
+/* Sets the space that is left for data on the disks of this class, or on all disks for "". */
 static void set_available(const struct health_input *in, const char *disk_class,
                           struct layout_counts layouts, json_t *o)
 {
     json_t *hosts = json_object(), *racks = json_object();
     json_t *by_host = json_object(), *by_rack = json_object();
     uint64_t witness_room = 0;
+
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
         const struct inventory_node *disk = in->inventory->disks.at[i];
         struct health_disk marks = disk_marks(in, disk);
@@ -395,23 +429,29 @@ static void set_available(const struct health_input *in, const char *disk_class,
         uint64_t room =
             s.flags & SHARD_FULL ? 0 : s.capacity_bytes - min_u64(s.capacity_bytes, s.used_bytes);
         witness_room += disk->up && health_is_witness_disk(in, disk) ? room : 0;
+
         if (!is_of_class(in, disk, disk_class))
             continue;
+
         health_count(hosts, disk->node.host, 1);
         if (*disk_class)
             health_count(o, "used_bytes", disk->up ? s.used_bytes : 0);
         if (marks.rack)
             health_count(racks, marks.rack, 1);
+
         if (!disk->up || marks.draining || marks.lost || (s.flags & SHARD_STORAGE_LOST))
             continue;
         health_count(by_host, disk->node.host, room);
         health_count(by_rack, marks.rack ? marks.rack : disk->node.host, room);
     }
+
+    /* With three or more racks, the failure domains are the racks. */
     json_t *rooms = json_object_size(racks) >= 3 ? by_rack : by_host;
     uint64_t n_replicas = usual_replicas(in, hosts);
     health_count(o, "replicas", n_replicas);
     health_count(o, "available_bytes", room_for_replicas(rooms, witness_room, n_replicas));
     add_layouts(json_object_get(o, "layouts"), rooms, witness_room, layouts);
+
     json_decref(hosts);
     json_decref(racks);
     json_decref(by_host);
@@ -433,17 +473,20 @@ void health_add_available(const struct health_input *in, struct layout_counts la
 {
     json_t *counts = json_object(), *classes = json_array(), *n_disks;
     const char *name;
+
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
         name = disk_marks(in, in->inventory->disks.at[i]).disk_class;
         if (name && is_of_class(in, in->inventory->disks.at[i], name))
             health_count(counts, name, 1);
     }
+
     json_object_foreach(counts, name, n_disks) {
         json_t *one = json_pack("{ss sO}", "name", name, "disks", n_disks);
         set_available(in, name, (struct layout_counts){0}, one);
         json_array_append_new(classes, one);
     }
     json_decref(counts);
+
     json_object_set_new(capacity, "layouts", json_array());
     set_available(in, "", layouts, capacity);
     json_object_set_new(capacity, "classes", health_sort(classes));

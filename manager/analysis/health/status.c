@@ -44,6 +44,8 @@ static void count_snapshots(const struct health_input *in, struct totals *t,
     t->n_clones += label->base.group != 0;
     t->n_hidden += hidden;
     t->n_rollbacks += label->rewrite == LABEL_REWRITE_ROLLBACK;
+
+    /* Only the table says which snapshots still wait for other parts of the volume. */
     const struct group_table *table = NULL;
     if (!label->unsettled_from || !in->snapshots_of || !in->snapshots_of(in->user, g->id, &table))
         return;
@@ -71,13 +73,16 @@ static void count_part(const struct health_input *in, struct totals *t, const st
         t->snapshot_bytes += snapshot_bytes - trash_bytes;
         t->hidden_bytes += m->disk->up && hidden ? inventory_member_bytes(m) : 0;
     }
+
     for (unsigned i = 0; i < v->n_copies; i++) {
         const struct copy *c = &v->copy[i];
-        if (c->state == COPY_LOST && !c->is_witness && v->n_copies == v->n_voters &&
-            v->n_current_copies > 0)
+        bool awaits_learner = c->state == COPY_LOST && !c->is_witness && v->n_copies == v->n_voters;
+        if (awaits_learner && v->n_current_copies > 0)
             t->queued_bytes += inventory_stored_bytes(v->group);
+
         if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
             continue;
+
         t->n_resyncs++;
         t->resync_done_bytes += member_row_resynced_bytes(&c->member->row);
         t->resync_left_bytes += verdict_resync_left_bytes(v, c);
@@ -88,8 +93,10 @@ static void count_attachments(const struct health_input *in, struct totals *t,
                               const struct inventory_group *g)
 {
     json_auto_t *all = health_attachments(in, g);
-    json_t *one;
+    json_t *attachment;
     size_t i;
+
+    /* An exclusive volume has two hosts while its guest migrates. */
     const struct label *label = &g->membership.label;
     unsigned n_hosts = 0;
     for (struct host_token h = {0}; label_next_attachment(label, &h);)
@@ -98,25 +105,30 @@ static void count_attachments(const struct health_input *in, struct totals *t,
         t->n_migrating++;
         t->migrating = label;
     }
-    json_array_foreach(all, i, one) {
+
+    json_array_foreach(all, i, attachment) {
         size_t used = strlen(t->unfenced);
-        health_count(t->attachments, json_text_or(one, "state", ""), 1);
-        if (json_is_false(json_object_get(one, "can_be_fenced")) &&
+        health_count(t->attachments, json_text_or(attachment, "state", ""), 1);
+        if (json_is_false(json_object_get(attachment, "can_be_fenced")) &&
             t->n_unfenced++ < UNFENCED_NAMED)
             snprintf(t->unfenced + used, sizeof t->unfenced - used, "%s%s on %.63s",
-                     used ? ", " : "", label->name, json_text_or(one, "host", ""));
+                     used ? ", " : "", label->name, json_text_or(attachment, "host", ""));
     }
 }
 
+/* Adds a volume to the totals. It replaces *v with the verdicts of the further parts. */
 static void count_volume(const struct health_input *in, struct totals *t, struct verdict *v)
 {
     const struct membership *m = &v->group->membership;
     uint64_t size_bytes = (uint64_t)m->size_blocks * BLOCK_SIZE;
+
     if (t->n_volumes++ == 0 || v->may_fail < t->may_fail)
         t->may_fail = v->may_fail;
     t->by_level[v->level]++;
+
     count_snapshots(in, t, v->group);
     count_attachments(in, t, v->group);
+
     if (label_is(&m->label, IS_RESTORING)) {
         t->n_drafts++;
         t->draft = &m->label;
@@ -125,11 +137,13 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
         t->n_unconnected++;
         t->unconnected = &m->label;
     }
+
     struct host_name user = health_user_host(in->inventory, v->group);
     if (json_object_get(t->hosts_with_disks, user.s)) {
         t->n_with_user++;
         t->local_shares += health_local_share(in->inventory, v->group, user.s);
     }
+
     t->n_in_use += v->leased;
     t->n_with_clients += v->leased && v->n_clients > 0;
     t->n_plain += client_list_count(label_clients(&m->label), ELEMENT_PLAIN) > 0;
@@ -137,12 +151,14 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
     t->layouts.n_volumes[health_layout_index(&m->label)]++;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas) /
                             label_unit_blocks(&m->label);
+
     do
         count_part(in, t, v);
     while (verdict_next_part(in, v));
 }
 
-/* No client waits for such a volume. Its clones report the problems that affect them. */
+/* A volume in the trash is only counted, and not checked, because no client waits for it. Its
+ * clones report the problems that affect them. */
 static void count_trash(const struct inventory *inv, struct totals *t,
                         const struct inventory_group *lead)
 {
@@ -163,14 +179,17 @@ static void count_deleted_claim(struct totals *t, const struct inventory_group *
     t->deleted_claim = label;
 }
 
+/* Adds the problems of all volumes and of the catalog, and fills in the totals. */
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     struct verdict v;
+
     for (uint32_t i = 0; i < inv->disks.n; i++)
         if (!inventory_is_removed(inv->disks.at[i]) && inv->disks.at[i]->node.host[0])
             json_put_flag(t->hosts_with_disks, inv->disks.at[i]->node.host, true);
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (!health_is_volume(in, inv->groups[i]))
             continue;
@@ -182,8 +201,10 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
             count_deleted_claim(t, inv->groups[i]);
         }
     }
+
     if (catalog)
         health_check_volume(in, catalog, p, &v);
+
     for (uint32_t i = 0; i < in->n_missing; i++) {
         problems_select(p, in->missing[i].id, in->missing[i].name);
         health_add_missing(in, p);
@@ -191,6 +212,7 @@ static void check_volumes(const struct health_input *in, struct problems *p, str
         t->by_level[HEALTH_ERROR]++;
         t->may_fail = t->may_fail < 0 ? t->may_fail : -1;
     }
+
     problems_select(p, 0, NULL);
 }
 
@@ -210,12 +232,14 @@ static void check_daemons(const struct health_input *in, struct problems *p)
             health_check_scrub(inv->disks.at[i], 0, p);
         }
     }
+
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
         if (!inventory_is_removed(inv->frontends.at[i])) {
             health_check_silence(in, inv->frontends.at[i], p);
             health_check_frontend(inv->frontends.at[i], p);
         }
     }
+
     for (uint32_t i = 0; i < inv->managers.n; i++)
         if (!inventory_is_removed(inv->managers.at[i]))
             health_check_silence(in, inv->managers.at[i], p);
@@ -319,6 +343,7 @@ static void check_healing(const struct health_input *in, struct problems *p)
                      "Check the power and the network. Run `qbd rebuild DISK` for each "
                      "disk that is really lost.",
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
+
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
         const struct inventory_group *lead =
@@ -327,6 +352,7 @@ static void check_healing(const struct health_input *in, struct problems *p)
         if (!lead || label_is_in_trash(&lead->membership.label) ||
             health_explains_obstacle(in, g, in->unplaced[i].obstacle.fit, p))
             continue;
+
         problems_select(p, lead->id,
                         health_is_volume(in, lead) ? lead->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
@@ -341,6 +367,7 @@ static void check_orphans(const struct health_input *in, struct problems *p)
                      "Run `qbd orphan list` to see them. Start the missing disks of those that you "
                      "need, and remove the others with `qbd orphan delete ID`.",
                      "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
+
     if (in->n_orphan_pins > 0)
         problems_add(p, HEALTH_WARNING, "orphan_pins", "",
                      "Start all disks. If the clones are gone for good, see `qbd orphan list` and "
@@ -349,7 +376,8 @@ static void check_orphans(const struct health_input *in, struct problems *p)
                      in->n_orphan_pins);
 }
 
-/* The ranges of one volume follow each other. */
+/* Adds one problem for each volume with ranges that the primary could not read. The ranges of one
+ * volume are adjacent in the array. */
 static void check_unreadable(const json_t *mirror, struct problems *p)
 {
     const json_t *ranges = json_object_get(mirror, "unreadable_ranges");
@@ -399,6 +427,7 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
         const char *paused =
             json_string_value(json_array_get(json_object_get(m, "paused_volumes"), 0));
         const json_t *diverged = json_array_get(json_object_get(m, "diverged_snapshots"), 0);
+
         if (json_text_is(m, "state", "two_primaries"))
             problems_add(p, HEALTH_ERROR, "mirror_two_primaries", first,
                          "Stop the applications at the site that you give up, and run `qbd mirror "
@@ -417,6 +446,7 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                          "show the same volumes at both sites.",
                          "after a switch, this site could not fetch %s: %s", name,
                          json_text(m, "way_back_error"));
+
         if (paused && json_text_is(m, "role", "secondary"))
             problems_add(
                 p, HEALTH_WARNING, "mirror_paused", paused,
@@ -426,12 +456,14 @@ static void check_mirrors(const struct health_input *in, struct problems *p)
                 "the mirror with site %s pauses for volume %s, because that was deleted "
                 "or has had no round since it was added; a promotion leaves it out",
                 json_text(m, "site"), paused);
+
         if (diverged)
             problems_add(
                 p, HEALTH_WARNING, "mirror_diverged", first,
                 "Clone the snapshot to rescue what you need, and then run `qbd snapshot delete`.",
                 "%s@%s keeps writes that the other site may never have received", name,
                 json_string_value(diverged));
+
         check_unreadable(m, p);
         check_mirror_room(m, first, p);
     }
@@ -444,14 +476,17 @@ static json_t *check_schedules(const struct health_input *in, struct problems *p
     json_t *s;
     if (!in->schedules)
         return NULL;
+
     json_t *counts = json_pack("{s:i, s:i, s:i}", "total",
                                (int)(json_array_size(in->schedules) + in->n_ok_schedules), "failed",
                                0, "overdue", 0);
+
     json_array_foreach(in->schedules, i, s) {
         const char *state = json_text_or(s, "state", "failed"),
                    *volume = json_text_or(s, "volume", "");
         if (strcmp(state, "ok") == 0)
             continue;
+
         health_count(counts, state, 1);
         const char *name = json_text_or(s, "name", "");
         problems_select(p, strtoull(json_text_or(s, "volume_id", "0"), NULL, 10), volume);
@@ -470,6 +505,7 @@ static json_t *check_schedules(const struct health_input *in, struct problems *p
                          "the schedule %s of %s is overdue: %s", name, volume,
                          json_text_or(s, "error", ""));
     }
+
     problems_select(p, 0, NULL);
     return counts;
 }
@@ -541,6 +577,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
     const struct inventory_nodes *all = &in->inventory->disks;
     json_t *disks = nodes_json(all), *resync = json_object();
     json_t *capacity = json_pack("{s:i, s:i}", "capacity_bytes", 0, "used_bytes", 0);
+
     health_count(capacity, "provisioned_bytes", t->provisioned_bytes);
     health_count(capacity, "snapshot_bytes", t->snapshot_bytes);
     health_count(capacity, "trash_bytes", t->trash_bytes);
@@ -548,10 +585,12 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
     health_count(resync, "done_bytes", t->resync_done_bytes);
     health_count(resync, "left_bytes",
                  t->n_resyncs > 0 ? t->resync_left_bytes + t->queued_bytes : 0);
+
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *disk = all->at[i];
         if (inventory_is_removed(disk))
             continue;
+
         health_count(disks, "draining", disk_marks(in, disk).draining);
         health_count(disks, "maintenance", disk_marks(in, disk).maintenance);
         bool is_witness = health_is_witness_disk(in, disk);
@@ -563,6 +602,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
             count_rate(resync, "bytes_per_second", &disk->shard[k].resync);
         }
     }
+
     health_add_available(in, t->layouts, capacity);
     json_object_set_new(status, "disks", disks);
     json_object_set_new(status, "capacity", capacity);
@@ -584,7 +624,8 @@ static json_t *describe_unfenced(const struct health_input *in, const struct tot
         needs_level ? "run `qbd cluster upgrade`, then " : "");
 }
 
-/* Each plain connection leads to a disk, which ends it once it knows that encrypt-data is on. */
+/* Each plain connection leads to a disk, which ends it once it knows that encrypt-data is on. The
+ * disks therefore show whether any data is still unencrypted. */
 static void note_unencrypted_data(json_t *notes, const struct inventory *inv)
 {
     const struct inventory_node *late = NULL;
@@ -593,6 +634,7 @@ static void note_unencrypted_data(json_t *notes, const struct inventory *inv)
         if (!inventory_is_removed(disk) && (disk->shard[0].symptoms & SYMPTOM_UNENCRYPTED))
             late = disk;
     }
+
     if (!book_encrypts_data(inv->book))
         add_note(notes, "unencrypted_data",
                  json_string("encrypt-data is off, so anyone with access to the storage network "
@@ -618,29 +660,35 @@ static void note_deleted_volumes(json_t *notes, const struct totals *t)
                               t->n_deleted_claims, t->deleted_claim->name));
 }
 
+/* Returns the notes, which are facts that do not affect the health. */
 static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
+
     json_t *missing_hosts = health_describe_missing_hosts(in);
     if (missing_hosts)
         add_note(notes, "too_few_hosts", missing_hosts);
+
     if (t->n_plain > 0 && !book_requires_tls(in->inventory->book))
         add_note(notes, "plain_access",
                  json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
     note_unencrypted_data(notes, in->inventory);
+
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "
                               "its capacity",
                               (double)t->provisioned_bytes / (double)capacity));
+
     int64_t used = json_number_or(json_object_get(status, "capacity"), "used_bytes", 0);
     if (t->provisioned_bytes > 0 && (uint64_t)used > t->provisioned_bytes + t->trash_bytes)
         add_note(notes, "overhead",
                  json_sprintf("the disks use more than full volumes would, because %sblock maps "
                               "and recently overwritten data also take space",
                               t->snapshot_bytes > 0 ? "snapshots, " : ""));
+
     note_deleted_volumes(notes, t);
     if (in->n_verifying > 0)
         add_note(
@@ -648,16 +696,19 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
             json_sprintf(
                 "former replicas that stay until the others have verified their data: %" PRIu32,
                 in->n_verifying));
+
     if (t->n_rollbacks > 0)
         add_note(notes, "rollback",
                  json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
                               t->n_rollbacks,
                               t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
+
     if (t->pending)
         add_note(notes, "snapshots_pending",
                  json_sprintf("snapshots that cannot be used until all parts of their volume have "
                               "taken them: %" PRIu64 "; see `qbd snapshot list %s`",
                               t->n_pending, t->pending->name));
+
     if (t->draft)
         add_note(
             notes, "incomplete_restores",
@@ -665,20 +716,24 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                          ", such as %s; unless its restore or import is running, repeat that or "
                          "delete the volume",
                          t->n_drafts, t->draft->name));
+
     if (t->migrating)
         add_note(notes, "attached_twice",
                  json_sprintf("exclusive volumes that two hosts can write to: %" PRIu64
                               ", such as %s; unless its guest is migrating, detach it on the host "
                               "that does not run the guest",
                               t->n_migrating, t->migrating->name));
+
     if (t->n_unfenced > 0)
         add_note(notes, "cannot_be_fenced", describe_unfenced(in, t));
+
     if (t->unconnected)
         add_note(
             notes, "host_not_connected",
             json_sprintf("volumes that are attached but not open: %" PRIu64
                          ", such as %s on %s; its client has stopped, or that host is unreachable",
                          t->n_unconnected, t->unconnected->name, t->unconnected->attached_to));
+
     if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
         add_note(notes, "incomplete",
                  json_string("without a manager, a volume is known only if one of its disks "
@@ -692,6 +747,9 @@ json_t *health_status(const struct health_input *in)
     struct problems p = {.covers_cluster = true};
     struct totals t = {.attachments = json_object(), .hosts_with_disks = json_object()};
     char id[37];
+
+    /* The order matters, because a problem keeps its first description, and later checks look for
+     * the problems of earlier ones. */
     health_check_certificates(in, &p);
     health_check_layout(in, &p);
     check_daemons(in, &p);
@@ -707,6 +765,7 @@ json_t *health_status(const struct health_input *in)
     health_check_leftovers(in, &p);
     json_t *schedules = check_schedules(in, &p);
     check_mirrors(in, &p);
+
     json_t *problems = problems_finish(&p);
     json_t *status =
         json_pack("{s:s, s:o, s:s, s:s?, s:o, s:o, s:o, s:o}", "health", health_level_name(p.level),
@@ -714,6 +773,7 @@ json_t *health_status(const struct health_input *in)
                   "leader", in->leader, "managers", nodes_json(&inv->managers), "frontends",
                   nodes_json(&inv->frontends), "volumes", volumes_json(&t), "clients",
                   clients_json(&inv->frontends));
+
     add_disks(status, in, &t);
     json_object_set_new(status, "attachments", attachments_json(&t));
     json_decref(t.attachments);
@@ -721,12 +781,14 @@ json_t *health_status(const struct health_input *in)
     json_object_set(status, "mirrors", in->mirrors);
     if (schedules)
         json_object_set_new(status, "schedules", schedules);
+
     json_t *upgrade = health_add_versions(in, status), *notes = notes_json(status, in, &t);
     json_t *remote_writers = health_describe_remote_writers(in);
     if (remote_writers)
         add_note(notes, "remote_writers", remote_writers);
     if (upgrade)
         add_note(notes, "upgrade_unfinished", upgrade);
+
     json_object_set_new(status, "notes", notes);
     return status;
 }

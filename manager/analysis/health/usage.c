@@ -17,15 +17,18 @@ struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t
     struct traffic_rates sum = {0};
     char key[24];
     snprintf(key, sizeof key, "%" PRIu64, id);
+
     for (uint32_t i = 0; i < all->n; i++) {
         json_t *usage = json_object_get(json_object_get(all->at[i]->status.json, "usage"), key);
         if (!usage || !all->at[i]->up)
             continue;
+
         json_t *counters = json_array_get(usage, AT_COUNTERS), *name;
         double interval_s = json_number_value(json_array_get(usage, AT_INTERVAL_MS)) / 1000;
         size_t k;
         for (k = 0; interval_s > 0 && k < TRAFFIC_COUNTERS; k++)
             sum.per_s[k] += json_number_value(json_array_get(counters, k)) / interval_s;
+
         json_array_foreach(json_array_get(usage, AT_CLIENTS), k, name)
             if (clients && json_is_string(name))
                 json_add_unique(clients, json_copy(name));
@@ -39,6 +42,7 @@ json_t *health_volume_writers(const struct health_input *in, uint64_t id)
     json_t *writers = json_object();
     char key[24];
     snprintf(key, sizeof key, "%" PRIu64, id);
+
     for (uint32_t i = 0; i < all->n; i++) {
         json_t *usage = json_object_get(json_object_get(all->at[i]->status.json, "usage"), key);
         if (all->at[i]->up)
@@ -47,7 +51,8 @@ json_t *health_volume_writers(const struct health_input *in, uint64_t id)
     return writers;
 }
 
-/* The holder sees all writers, and moves to their host if they have only one (C8). */
+/* Returns the holder's host if all writers of the volume are there, or NULL. The holder sees all
+ * writers, and moves to their host if they are all on one host (C8). */
 static const char *host_of_all_writers(const struct inventory *inv,
                                        const struct inventory_group *lead)
 {
@@ -58,6 +63,7 @@ static const char *host_of_all_writers(const struct inventory *inv,
         char key[24];
         if (!n->up || strcmp(n->node.name, holder) != 0)
             continue;
+
         snprintf(key, sizeof key, "%" PRIu64, lead->id);
         json_t *usage = json_object_get(json_object_get(n->status.json, "usage"), key);
         if (json_is_true(json_array_get(usage, AT_WRITERS_ARE_LOCAL)))
@@ -66,18 +72,22 @@ static const char *host_of_all_writers(const struct inventory *inv,
     return NULL;
 }
 
-/* A restore or an import is no user, because it never reads the data. A coded volume has none
- * either, because no host can have a copy of it. */
 struct host_name health_user_host(const struct inventory *inv, const struct inventory_group *lead)
 {
     struct host_name host = {""};
+
+    /* A restore or an import does not count as a use, because it never reads the data. A coded
+     * volume has no user either, because no host can have a copy of it. */
     if (!lead || label_is(&lead->membership.label, IS_RESTORING) ||
         label_is_coded(&lead->membership.label))
         return host;
+
     const struct label *label = &lead->membership.label;
     unsigned n_attached = 0;
     for (struct host_token t = {0}; label_next_attachment(label, &t); n_attached++)
         TEXT_SET(host.s, n_attached == 0 ? t.host : "");
+
+    /* Unless the volume is exclusive, the place of the writers counts more than the tokens. */
     const char *writing = label->attached_to[0] ? NULL : host_of_all_writers(inv, lead);
     if (writing)
         TEXT_SET(host.s, writing);
@@ -86,11 +96,15 @@ struct host_name health_user_host(const struct inventory *inv, const struct inve
 
 static bool has_copy_on(const struct inventory_group *g, const char *host)
 {
-    for (const struct inventory_member *m = g->members; m; m = m->next)
-        if (strcmp(m->disk->node.host, host) == 0 && inventory_member_works(m) &&
-            (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity) &&
-            membership_has_voter(&g->membership, &m->row.identity))
+    for (const struct inventory_member *m = g->members; m; m = m->next) {
+        if (strcmp(m->disk->node.host, host) != 0 || !inventory_member_works(m))
+            continue;
+
+        bool is_complete_copy =
+            (m->row.flags & MEMBER_COMPLETE) && !member_is_witness(&m->row.identity);
+        if (is_complete_copy && membership_has_voter(&g->membership, &m->row.identity))
             return true;
+    }
     return false;
 }
 
@@ -137,6 +151,7 @@ bool health_load_figure(struct traffic_rates r, const char *name, double *ret)
     const struct figure *f = figures, *end = figures + ARRAY_LEN(figures);
     while (f < end && strcmp(f->name, name) != 0)
         f++;
+
     if (f < end)
         *ret = value_of(&r, f);
     else if (strcmp(name, "iops") == 0)

@@ -30,6 +30,7 @@ static uint64_t room_bytes(const struct inventory_shard *s)
     return s->summary.capacity_bytes - min_u64(s->summary.capacity_bytes, s->summary.used_bytes);
 }
 
+/* Returns the time until the witnesses fill the shard, or -1 if that is unknown. */
 static double shard_full_in_s(const struct inventory_shard *s)
 {
     double room = (double)room_bytes(s);
@@ -41,6 +42,7 @@ static double shard_full_in_s(const struct inventory_shard *s)
     return room < FORECAST_MAX_S * per_s ? room / per_s : FORECAST_MAX_S;
 }
 
+/* A negative time is unknown, and counts as the latest. */
 static bool is_sooner(double a_s, double b_s)
 {
     return a_s >= 0 && (b_s < 0 || a_s < b_s);
@@ -62,6 +64,7 @@ static struct advice describe_forecast(const struct health_input *in,
     const char *name = witness->disk->node.name;
     double left_s = shard_full_in_s(s);
     struct unit_text room = units_size(room_bytes(s));
+
     if (left_s < 0)
         return advice_format("%s has %s free, and its growth is not measured yet", name, room.s);
     return advice_format("at the rate of the last %s, %s is full in %s%s",
@@ -79,6 +82,7 @@ struct holdings {
     bool on_several_disks;
 };
 
+/* Adds the data that the group's other voters keep for its copy on this disk. */
 static void add_holdings(struct holdings *h, const struct inventory_group *g,
                          const struct uuid *disk)
 {
@@ -88,11 +92,13 @@ static void add_holdings(struct holdings *h, const struct inventory_group *g,
         has_copy |= !member_is_witness(id) && uuid_same_disk(id, disk);
     if (!has_copy || is_coded != h->is_coded)
         return;
+
     for (const struct uuid *id = all->voter; id < all->voter + all->n_voters; id++) {
         const struct inventory_member *witness = inventory_find_member(g, id);
-        if ((is_coded ? uuid_same_disk(id, disk) : !member_is_witness(id)) ||
-            !inventory_member_works(witness))
+        bool stands_in = is_coded ? !uuid_same_disk(id, disk) : member_is_witness(id);
+        if (!stands_in || !inventory_member_works(witness))
             continue;
+
         h->bytes += inventory_temporary_bytes(witness);
         h->on_several_disks |= h->first_full && witness->disk != h->first_full->disk;
         if (!h->first_full ||
@@ -101,22 +107,27 @@ static void add_holdings(struct holdings *h, const struct inventory_group *g,
     }
 }
 
+/* Says how much data is kept for the absent copy, and when the space for that runs out. */
 static struct advice describe_holdings(const struct health_input *in, const struct verdict *v,
                                        const struct copy *absent, bool of_cluster)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *g;
     struct holdings h = {.is_coded = verdict_is_coded(v)};
+
     for (uint32_t i = 0; of_cluster && i < inv->n_groups; i++)
         add_holdings(&h, inv->groups[i], absent->identity);
     for (uint32_t i = 0; !of_cluster && (g = inventory_next_part(inv, v->lead, &i));)
         add_holdings(&h, g, absent->identity);
+
     assert(h.first_full); /* The groups include that of the verdict. */
     struct advice forecast = describe_forecast(in, h.first_full);
+
     /* A row counts only the blocks that were written back. */
     struct advice amount =
         h.bytes ? advice_format("%s %s", h.is_coded ? "about" : "at least", units_size(h.bytes).s)
                 : advice_format("any new writes");
+
     return advice_format("the %s %s for it; %s",
                          h.is_coded           ? "other disks hold"
                          : h.on_several_disks ? "witnesses hold"
@@ -130,10 +141,12 @@ static struct advice describe_holdings(const struct health_input *in, const stru
 static const struct copy *find_absent(const struct verdict *v)
 {
     const struct copy *witness = verdict_witness(v);
-    if (verdict_is_coded(v)
-            ? v->n_up_to_date != STRIPE_BLOCKS
-            : !witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies != 1)
+    bool has_current_witness = witness && witness->state == COPY_UP_TO_DATE;
+    bool lacks_one_voter = verdict_is_coded(v) ? v->n_up_to_date == STRIPE_BLOCKS
+                                               : has_current_witness && v->n_current_copies == 1;
+    if (!lacks_one_voter)
         return NULL;
+
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
         if (c->state != COPY_UP_TO_DATE)
             return c;
@@ -164,6 +177,7 @@ bool health_check_witness_full(const struct verdict *v, struct problems *p)
     const struct copy *absent = find_absent(v), *witness = verdict_witness(v);
     if (!absent || !witness || !copy_is_full(witness))
         return false;
+
     problems_add(p, HEALTH_ERROR, "witness_full", witness->name,
                  advice_format("%s" ACCEPT_ONE_COPY, advice_for_absent(absent).s).s,
                  "writes %s, because this witness has no more space for the writes that %s lacks",
@@ -177,6 +191,7 @@ bool health_check_witness_alone(const struct verdict *v, struct problems *p)
     const struct copy *witness = verdict_witness(v);
     if (!witness || witness->state != COPY_UP_TO_DATE || v->n_current_copies > 0)
         return false;
+
     for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
         if (!copy_catches_up(c))
             continue;
@@ -189,6 +204,7 @@ bool health_check_witness_alone(const struct verdict *v, struct problems *p)
             witness->name);
         return true;
     }
+
     problems_add(
         p, HEALTH_ERROR, "no_majority", witness->name,
         "Bring back one of the disks with a copy. The witness has the writes that it has missed.",
@@ -209,6 +225,7 @@ static void name_cause(struct problems *p, const char *code, const struct copy *
         problems_set_cause(p, code, absent->name, "host_down", absent->disk->node.host);
 }
 
+/* Warns if the witness takes the writes of a copy that is not up to date. */
 static void check_absent(const struct health_input *in, const struct verdict *v, struct problems *p)
 {
     const struct copy *absent = find_absent(v);
@@ -216,25 +233,32 @@ static void check_absent(const struct health_input *in, const struct verdict *v,
     if (!absent || copy_is_full(verdict_witness(v)) ||
         (absent->state == COPY_BEHIND && !verdict_witness(v)->member->row.used_bytes))
         return;
+
     bool is_urgent =
         !space_admits_fill(health_disk_fill_percent(verdict_witness(v)->disk), SPACE_FOR_HEALING);
+
+    /* The set keeps the first description, so the costly sum is computed only once. */
     bool is_described = problems_have(p, "one_copy_reachable", absent->name);
+
     problems_add(p, HEALTH_WARNING, "one_copy_reachable", absent->name,
                  advice_format("%s Writes fail when the witness is full.%s",
                                advice_for_absent(absent).s, is_urgent ? ACCEPT_ONE_COPY : "")
                      .s,
                  "without this disk, only one copy is up to date; %s",
                  is_described ? "" : describe_holdings(in, v, absent, p->covers_cluster).s);
+
     if (!is_urgent) /* The urgent advice has a way out that the disk's advice lacks. */
         name_cause(p, "one_copy_reachable", absent);
 }
 
+/* Like check_absent(), for a coded group. */
 static void check_fragments(const struct health_input *in, const struct verdict *v,
                             struct problems *p)
 {
     const struct copy *absent = find_absent(v);
     if (!absent || (absent->state == COPY_BEHIND && inventory_witness_bytes(v->group) == 0))
         return;
+
     bool is_described = problems_have(p, "fragments_missing", absent->name);
     problems_add(p, HEALTH_WARNING, "fragments_missing", absent->name,
                  advice_format("%s Until then, even overwrites take space on the other disks, and "
@@ -254,6 +278,7 @@ static void add_witness_down(const struct copy *witness, struct problems *p)
             : advice_format("Bring %s back. If it is lost, add a disk on a third host, and run "
                             "`qbd rebuild %s`.",
                             witness->name, witness->name);
+
     problems_add(p, HEALTH_WARNING, "witness_down", witness->name, advice.s,
                  "this witness does not work; there are two copies, but one more failure stops "
                  "the volume");

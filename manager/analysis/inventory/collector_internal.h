@@ -43,7 +43,7 @@ void poller_poll(struct poller *p);
 /* Returns false for a removed node, and for a shard that the disk does not have. */
 bool poller_is_needed(const struct poller *p);
 
-/* Makes the refreshes check whether they can go on. */
+/* Makes the refreshes check whether they can continue. */
 void refresh_wake_all(struct collector *c);
 /* Returns the group for the STATUS of a front end. With 0, it describes many volumes. */
 uint64_t refresh_status_group(const struct collector *c);

@@ -45,6 +45,7 @@ struct inventory_node *inventory_add_node(struct inventory *inv, const struct no
     n->index = nodes->n++;
     for (unsigned i = 0; i < INVENTORY_SHARDS_MAX; i++)
         list_init(&n->shard[i].members);
+
     nodes->at = must_realloc(nodes->at, nodes->n * sizeof(struct inventory_node *));
     nodes->at[n->index] = n;
     hash_put(&inv->nodes_by_id, node_key(inv, &node->identity), n);
@@ -62,6 +63,7 @@ static void link_name(struct inventory *inv, struct inventory_group *g)
 {
     if (label_is_further(&g->membership.label))
         return;
+
     uint64_t key = name_key(g->membership.label.name);
     g->next_named = hash_get(&inv->groups_by_name, key);
     hash_put(&inv->groups_by_name, key, g);
@@ -71,11 +73,13 @@ static void unlink_name(struct inventory *inv, struct inventory_group *g)
 {
     if (label_is_further(&g->membership.label))
         return;
+
     uint64_t key = name_key(g->membership.label.name);
     struct inventory_group *first = hash_remove(&inv->groups_by_name, key), **p = &first;
     while (*p != g)
         p = &(*p)->next_named;
     *p = g->next_named;
+
     if (first)
         hash_put(&inv->groups_by_name, key, first);
 }
@@ -102,10 +106,12 @@ static struct inventory_group *add_group(struct inventory *inv, const struct mem
     struct inventory_group *g = must_calloc(1, sizeof *g);
     g->id = row->group;
     g->membership = row->membership;
+
     if (inv->n_groups == inv->groups_cap) {
         inv->groups_cap = 2 * inv->groups_cap + 16;
         inv->groups = must_realloc(inv->groups, inv->groups_cap * sizeof(struct inventory_group *));
     }
+
     g->index = inv->n_groups++;
     inv->groups[g->index] = g;
     hash_put(&inv->groups_by_id, g->id, g);
@@ -136,12 +142,15 @@ static bool knows_better(const struct member_row *a, const struct member_row *b)
     return membership_is_later(&a->membership, &b->membership);
 }
 
+/* Sets the group's membership to the best one that its members report. */
 static void choose_membership(struct inventory *inv, struct inventory_group *g)
 {
     const struct member_row *best = &g->members->row;
     for (const struct inventory_member *m = g->members->next; m; m = m->next)
         if (knows_better(&m->row, best))
             best = &m->row;
+
+    /* The chain of a name depends on the label, so the group must leave it before that changes. */
     bool renamed = strcmp(best->membership.label.name, g->membership.label.name) != 0 ||
                    best->membership.label.lead_group != g->membership.label.lead_group;
     if (renamed)
@@ -170,6 +179,7 @@ static struct inventory_member *add_member(struct inventory *inv, struct invento
     struct inventory_group *g = inventory_find_group(inv, row->group);
     if (!g)
         g = add_group(inv, row);
+
     struct inventory_member *m = must_calloc(1, sizeof *m);
     *m = (struct inventory_member){.disk = disk, .shard = shard, .group = g, .next = g->members};
     g->members = m;
@@ -197,10 +207,12 @@ void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
     bool changed = !m || !same_state(&m->row, row);
     if (!m)
         m = add_member(inv, disk, shard, row);
+
     disk->n_flagged =
         disk->n_flagged - inventory_row_has_detail(&m->row) + inventory_row_has_detail(row);
     m->row = *row;
     m->listing = shard->listing;
+
     if (changed) {
         choose_membership(inv, m->group);
         inventory_note_change(inv, row->group);
@@ -212,15 +224,18 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
     struct inventory_group *g = m->group;
     struct inventory_member **p = &g->members;
     uint64_t id = g->id;
+
     while (*p != m)
         p = &(*p)->next;
     *p = m->next;
+
     list_remove(&m->shard_link);
     list_remove(&m->detail_link);
     m->disk->n_members--;
     m->disk->n_flagged -= inventory_row_has_detail(&m->row);
     status_free_member(m->detail);
     free(m);
+
     if (g->members)
         choose_membership(inv, g);
     else
@@ -234,6 +249,9 @@ struct inventory *inventory_new(const struct book *book)
 {
     struct inventory *inv = must_calloc(1, sizeof *inv);
     inv->book = book;
+
+    /* This digest differs from the book's, so that the first inventory_take_book() reads the book.
+     */
     inv->book_digest = ~book_digest(book);
     list_init(&inv->detailed);
     return inv;
@@ -252,6 +270,7 @@ void inventory_free(struct inventory *inv)
 {
     if (!inv)
         return;
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         for (struct inventory_member *m = inv->groups[i]->members, *next; m; m = next) {
             next = m->next;
@@ -260,6 +279,7 @@ void inventory_free(struct inventory *inv)
         }
         free(inv->groups[i]);
     }
+
     free_nodes(&inv->disks);
     free_nodes(&inv->frontends);
     free_nodes(&inv->managers);

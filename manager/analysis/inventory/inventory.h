@@ -208,7 +208,7 @@ struct inventory_space inventory_space(const struct inventory_group *g);
  * snapshots. */
 struct inventory_space inventory_volume_space(const struct inventory *inv,
                                               const struct inventory_group *lead);
-/* Returns what a new member has to store of both sizes. */
+/* Returns the bytes that a new member has to store, for the present data and the snapshots. */
 uint64_t inventory_stored_bytes(const struct inventory_group *g);
 /* Returns what the voting witness holds, or 0 if none works. For a coded group, it returns the most
  * that a working voter has in temporary fragments. */

@@ -61,6 +61,7 @@ const struct inventory_group *inventory_next_part(const struct inventory *inv,
 {
     if (!lead || *cursor >= layout_count_groups(&lead->membership.label))
         return NULL;
+
     struct layout layout = layout_of(lead->id, &lead->membership.label);
     const struct inventory_group *g = NULL;
     while (!g && *cursor < layout.n_groups)
@@ -85,6 +86,7 @@ struct inventory_group *inventory_find_catalog(const struct inventory *inv)
     return best;
 }
 
+/* Returns true if the member's log is that of its group, even if its row is old. Accepts NULL. */
 static bool shares_the_log(const struct inventory_member *m)
 {
     return m && !(m->row.flags & (MEMBER_QUARANTINED | MEMBER_DIVERGED)) &&
@@ -121,6 +123,7 @@ bool inventory_is_durable(const struct inventory_group *g)
     return membership_has_quorum(&g->membership, n);
 }
 
+/* Counts the working voters that name the same holder as this row. */
 static unsigned count_holder(const struct inventory_group *g, const struct member_row *row)
 {
     unsigned n = 0;
@@ -130,17 +133,21 @@ static unsigned count_holder(const struct inventory_group *g, const struct membe
     return n;
 }
 
+/* Returns true if row `a` is better evidence of the group's holder than row `b`. */
 static bool names_holder_better(const struct inventory_group *g, const struct member_row *a,
                                 const struct member_row *b)
 {
     if (a->leased != b->leased)
         return a->leased;
+
     /* A member that has missed later sessions still names an earlier holder. */
     if (!a->leased && a->commit != b->commit)
         return a->commit > b->commit;
+
     /* A member that was away when the lease was promised lacks the holder's name. */
     if (!a->holder[0] != !b->holder[0])
         return a->holder[0];
+
     return count_holder(g, a) > count_holder(g, b);
 }
 
@@ -150,6 +157,7 @@ const char *inventory_holder(const struct inventory_group *g, bool *ret_leased)
     for (const struct inventory_member *m = g->members; m; m = m->next)
         if (is_working_voter(m) && (!best || names_holder_better(g, &m->row, best)))
             best = &m->row;
+
     if (ret_leased)
         *ret_leased = best && best->leased;
     return best ? best->holder : "";
@@ -166,12 +174,16 @@ struct inventory_space inventory_space(const struct inventory_group *g)
     for (const struct inventory_member *m = g->members; m; m = m->next) {
         if (member_is_witness(&m->row.identity))
             continue;
+
         if (member_is_witness(&largest->identity) || stored_bytes(&m->row) > stored_bytes(largest))
             largest = &m->row;
+
         if (is_working_voter(m) && (m->row.flags & MEMBER_COMPLETE) &&
             (!best || m->row.commit > best->commit))
             best = &m->row;
     }
+
+    /* Without a complete voter, the copy with the most data is the best estimate. */
     best = best ? best : largest;
     uint32_t unit = label_unit_blocks(&g->membership.label);
     return (struct inventory_space){unit * best->used_bytes, unit * best->snapshot_bytes,

@@ -56,7 +56,8 @@ void refresh_wake_all(struct collector *c)
         wake(container_of(l, struct refresh, link));
 }
 
-/* Describing volumes takes a front end's time from its clients, so it happens only on request. */
+/* Describing its volumes costs a front end time that its clients need, so only a refresh asks for
+ * that. */
 uint64_t refresh_status_group(const struct collector *c)
 {
     uint64_t group = NO_SUCH_GROUP;
@@ -76,6 +77,7 @@ static void refresh_free(struct refresh *f)
         rpc_cancel(f->collector->rpc, q);
         free(q);
     }
+
     timer_cancel(f->collector->reactor, &f->timer);
     list_remove(&f->link);
     free(f);
@@ -100,6 +102,7 @@ void collector_cancel(struct collector *c, void *user)
 
 static void on_status(void *user, const struct rpc_result *result);
 
+/* Sends those of the disk's first QUERIES_PER_DISK queries that are not in flight yet. */
 static void send_queries(struct refresh *f, const struct inventory_node *disk)
 {
     unsigned n = 0;
@@ -107,6 +110,7 @@ static void send_queries(struct refresh *f, const struct inventory_node *disk)
         struct query *q = container_of(l, struct query, link);
         if (q->disk != disk || n++ >= QUERIES_PER_DISK || q->is_sent)
             continue;
+
         q->is_sent = true;
         rpc_call(f->collector->rpc, &disk->node.identity,
                  &(struct msg){.type = MSG_STATUS, .group = q->group}, COLLECTOR_TIMEOUT_NS,
@@ -119,14 +123,18 @@ static void on_status(void *user, const struct rpc_result *result)
     struct query *q = user;
     struct collector *c = q->refresh->collector;
     json_t *status = collector_parse_status(result);
+
     /* The reply for one group describes the disk too, but it must not replace a complete one. */
     if (status && q->group && q->disk->status_ns >= q->refresh->began_ns)
         inventory_take_details(c->inventory, q->disk, status, io_now(c->reactor));
     else if (status)
         inventory_take_status(c->inventory, q->disk, json_incref(status), io_now(c->reactor));
     json_decref(status);
+
     wake(q->refresh);
     list_remove(&q->link);
+
+    /* A disk that has timed out gets no further query. */
     if (result->error != -ETIMEDOUT)
         send_queries(q->refresh, q->disk);
     free(q);
@@ -153,7 +161,8 @@ static bool frontend_is_silent(const struct inventory *inv, const char *name)
     return false;
 }
 
-/* A front end that has died leaves its flag or its name on all its volumes for a long time. */
+/* Returns how much the health needs the member's detail. A silent front end is less urgent, because
+ * a dead front end leaves its flag or its name on all its volumes for a long time. */
 static enum urgency urgency_of(const struct refresh *f, const struct inventory_member *m)
 {
     uint32_t flags = m->row.flags & INVENTORY_DETAIL_FLAGS;
@@ -185,6 +194,7 @@ static void ask_all_members(struct refresh *f, enum urgency urgency)
 {
     const struct inventory_nodes *disks = &f->collector->inventory->disks;
     uint32_t before = f->n_details;
+
     for (uint32_t i = 0; i < disks->n; i++)
         ask_members(f, disks->at[i], urgency, 0, DETAILS_PER_DISK);
     for (uint32_t i = 0; f->n_details > before && i < disks->n; i++)
@@ -200,20 +210,26 @@ static bool uses_many_rows(const struct inventory_node *disk)
     return false;
 }
 
+/* Asks the disks for the statuses that the rows call for. */
 static void ask_for_details(struct refresh *f)
 {
     const struct inventory *inv = f->collector->inventory;
     const struct inventory_group *lead = inventory_find_group(inv, f->group), *g;
+
+    /* The status of each whole disk that has something to explain. */
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags ||
                          uses_many_rows(disk)))
             ask(f, disk, 0);
     }
+
+    /* The members of the selected volume, if there is one. */
     for (uint32_t i = 0; f->n_details < DETAILS_MAX && (g = inventory_next_part(inv, lead, &i));)
         for (const struct inventory_member *m = g->members; m; m = m->next)
             if (m->shard->up && (g == lead || urgency_of(f, m) != NO_DETAIL))
                 ask(f, m->disk, g->id);
+
     if (!f->group) {
         ask_all_members(f, URGENT);
         ask_all_members(f, MAYBE_HARMLESS);
@@ -222,11 +238,13 @@ static void ask_for_details(struct refresh *f)
 
 /* ---- polls ---- */
 
+/* Returns true if the refresh needs a new answer from this poller. */
 static bool concerns(const struct refresh *f, const struct poller *p)
 {
     bool selected = f->n_voters == 0;
     for (unsigned i = 0; i < f->n_voters; i++)
         selected |= uuid_same_disk(&f->voter[i], &p->node->node.identity);
+
     return selected && poller_is_needed(p) &&
            (f->depth != COLLECT_ROWS || p->node->node.role == ROLE_REPLICA);
 }
@@ -260,6 +278,8 @@ static uint64_t polls_deadline_ns(const struct refresh *f)
         const struct poller *p = c->pollers[i];
         if (p->ended > f->last_old_request || !concerns(f, p))
             continue;
+
+        /* A daemon that is not known to hang gets all the time but that for the details. */
         if (!p->hangs)
             return f->began_ns + COLLECTOR_REFRESH_MAX_NS - COLLECTOR_TIMEOUT_NS;
         if (f->depth != COLLECT_ROWS)
@@ -274,31 +294,39 @@ static void finish(struct refresh *f)
     void (*done)(void *) = f->done;
     void *user = f->user;
     const struct refresh *oldest = container_of(c->refreshes.next, struct refresh, link);
+
+    /* Details from before the oldest running refresh are outdated for all refreshes. */
     if (f->depth != COLLECT_ROWS) {
         inventory_expire_details(c->inventory, oldest->began_ns);
         inventory_take_holders(c->inventory, io_now(c->reactor));
     }
+
+    /* The callback may free the collector, so it comes last. */
     refresh_free(f);
     done(user);
 }
 
+/* Advances the refresh as far as it can. Each reply and each deadline runs this timer. */
 static void on_timer(struct timer *t)
 {
     struct refresh *f = container_of(t, struct refresh, timer);
     struct reactor *r = f->collector->reactor;
     if (f->phase == REFRESH_STARTING)
         begin_polls(f);
+
     if (f->phase == REFRESH_POLLING) {
         uint64_t deadline = polls_deadline_ns(f);
         if (io_now(r) < deadline) {
             timer_set(r, t, deadline);
             return;
         }
+
         f->phase = REFRESH_ASKING;
         f->asked_ns = io_now(r);
         if (f->depth != COLLECT_ROWS)
             ask_for_details(f);
     }
+
     if (list_empty(&f->queries) || io_now(r) >= f->asked_ns + COLLECTOR_TIMEOUT_NS)
         finish(f);
     else
@@ -317,6 +345,7 @@ static struct refresh *start(struct collector *c, enum collector_depth depth, ui
                           .timer.fn = on_timer,
                           .began_ns = io_now(c->reactor),
                           .last_old_request = c->n_requests};
+
     list_init(&f->queries);
     list_push_back(&c->refreshes, &f->link);
     wake(f);

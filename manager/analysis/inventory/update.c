@@ -19,6 +19,7 @@
 #define WITNESS_SAMPLE_NS (5 * NS_PER_S)
 #define WITNESS_WINDOW_MIN_NS (30 * NS_PER_S)
 
+/* Feeds a counter's value to its rate, which changes at most once in a window. */
 static void sample(struct inventory_rate *r, uint64_t value, uint64_t now_ns, uint64_t window_ns)
 {
     if (r->at_ns != 0) {
@@ -28,6 +29,7 @@ static void sample(struct inventory_rate *r, uint64_t value, uint64_t now_ns, ui
         r->per_s = (double)grown * NS_PER_S / (double)(now_ns - r->at_ns);
         r->known = true;
     }
+
     r->value = value;
     r->at_ns = now_ns;
 }
@@ -50,6 +52,7 @@ static void forget_unlisted(struct inventory *inv, struct inventory_shard *s)
     }
 }
 
+/* Forgets all rows of the shards from `first` on. */
 static void forget_shards(struct inventory *inv, struct inventory_node *n, uint32_t first)
 {
     for (uint32_t i = first; i < n->n_shards; i++) {
@@ -72,6 +75,7 @@ bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
             forgot = true;
         }
     }
+
     if (forgot)
         s->listing_id = s->cursor = s->listed_ns = 0;
     return forgot;
@@ -87,13 +91,16 @@ static void forget_node(struct inventory *inv, struct inventory_node *n)
     set_up(inv, n, false);
 }
 
+/* Gives each disk the latest expiry among the certificates of its host. */
 static void take_certificates(struct inventory *inv)
 {
     json_t *by_host = json_object();
     struct node n;
+
     for (uint32_t cursor = 0; principal_next(inv->book, &cursor, &n);)
         if (n.host[0] && (int64_t)n.principal.expires_s > json_number_or(by_host, n.host, 0))
             json_put_count(by_host, n.host, n.principal.expires_s);
+
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         struct inventory_node *disk = inv->disks.at[i];
         disk->expires_s = (uint64_t)json_number_or(by_host, disk->node.host, 0);
@@ -101,10 +108,12 @@ static void take_certificates(struct inventory *inv)
     json_decref(by_host);
 }
 
+/* Counts how often a node quickly returns to its former address, which points to a cloned host. */
 static void note_address(struct inventory_node *n, const char *address, uint64_t now_ns)
 {
     if (strcmp(address, n->node.address) == 0)
         return;
+
     bool is_quick = now_ns < n->moved_ns + INVENTORY_RETURN_NS;
     n->n_returns = is_quick ? n->n_returns + (strcmp(address, n->former_address) == 0) : 0;
     n->moved_ns = now_ns;
@@ -116,23 +125,28 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
     uint64_t digest = book_digest(inv->book);
     if (digest == inv->book_digest)
         return false;
+
     inv->book_digest = digest;
     struct node node;
     for (uint32_t i = 0; book_get(inv->book, i, &node); i++) {
         if (node_is_principal(&node))
             continue;
+
         struct inventory_node *n = inventory_find_node(inv, &node.identity);
         if (!n) {
             n = inventory_add_node(inv, &node);
             n->heard_ns = now_ns;
             TEXT_SET(n->why.text, "it has not answered yet");
         }
+
         note_address(n, node.address, now_ns);
         if (node.role == n->node.role)
             n->node = node;
+
         if (inventory_is_removed(n))
             forget_node(inv, n);
     }
+
     take_certificates(inv);
     inventory_note_change(inv, 0);
     return true;
@@ -151,13 +165,15 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 static void take_summary(struct inventory *inv, struct inventory_shard *s,
                          const struct shard_summary *summary, uint64_t now_ns)
 {
-    /* The other symptoms change often, and affect no member. */
+    /* The other symptoms are no change of the inventory: they vary often, and affect no member. */
     uint32_t watched = ~SYMPTOM_MASK | SYMPTOM_HUNG | SYMPTOM_CRASHED;
     bool changed = ((summary->flags ^ (s->summary.flags | s->symptoms)) & watched) ||
                    summary->stamp.incarnation != s->summary.stamp.incarnation;
+
     /* A resync fills a disk, but it is no growth of the cluster's data. */
     if (summary->resynced_bytes > s->summary.resynced_bytes)
         s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
+
     /* Space that was freed lowers the trend at once, and not only after the present window. */
     if (s->growth.known && summary->used_bytes < min_u64(s->growth.value, s->summary.used_bytes)) {
         uint64_t freed = min_u64(s->growth.value, s->summary.used_bytes) - summary->used_bytes;
@@ -165,9 +181,11 @@ static void take_summary(struct inventory *inv, struct inventory_shard *s,
         s->growth.per_s = s->growth.per_s > less ? s->growth.per_s - less : 0;
         s->growth.value -= freed;
     }
+
     s->summary = *summary;
     s->summary.flags &= ~SYMPTOM_MASK;
     s->symptoms = summary->flags & SYMPTOM_MASK;
+
     sample(&s->resync, summary->resynced_bytes, now_ns, RATE_WINDOW_NS);
     sample(&s->growth, summary->used_bytes, now_ns, GROWTH_WINDOW_NS);
     if (changed)
@@ -186,24 +204,31 @@ static bool stands_in(const struct inventory_member *m)
     const struct membership *all = &m->group->membership;
     for (unsigned i = 0; acts_as_witness(&m->row) && i < all->n_voters; i++) {
         const struct inventory_member *copy = inventory_find_member(m->group, &all->voter[i]);
+        if (copy == m || member_is_witness(&all->voter[i]))
+            continue;
+
+        /* If a holder streams to the witness, a current copy is in that stream too. */
         uint32_t needed = MEMBER_COMPLETE | (m->row.flags & MEMBER_IN_STREAM);
-        if (copy != m && !member_is_witness(&all->voter[i]) &&
-            (!inventory_member_works(copy) || inventory_disk_hangs(copy->disk) ||
-             (copy->row.flags & (needed | MEMBER_BEHIND)) != needed))
+        if (!inventory_member_works(copy) || inventory_disk_hangs(copy->disk) ||
+            (copy->row.flags & (needed | MEMBER_BEHIND)) != needed)
             return true;
     }
     return false;
 }
 
+/* Measures how fast the shard grows while one of its witnesses stands in for a copy. The rate is
+ * the mean since that began, or since the used space fell below its first value. */
 static void sample_witnesses(struct inventory_shard *s, uint64_t now_ns)
 {
     struct inventory_rate *r = &s->witness_growth;
     bool is_needed = false;
     if (s->witness_due_ns == 0 || now_ns < s->witness_due_ns)
         return;
+
     s->witness_due_ns = now_ns + WITNESS_SAMPLE_NS;
     list_for_each(l, &s->members)
         is_needed = is_needed || stands_in(container_of(l, struct inventory_member, shard_link));
+
     if (!is_needed) {
         *r = (struct inventory_rate){0};
     } else if (r->at_ns == 0 || s->summary.used_bytes < r->value) {
@@ -220,19 +245,24 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
 {
     assert(shard < reply->shard.n_shards && reply->shard.n_shards <= INVENTORY_SHARDS_MAX);
     struct inventory_shard *s = &disk->shard[shard];
+
     /* A daemon that cannot open its disk reports a single empty shard. */
     forget_shards(inv, disk, reply->shard.n_shards);
     disk->n_shards = reply->shard.n_shards;
     disk->drive = reply->drive;
+
     take_summary(inv, s, &reply->shard, now_ns);
     for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
         sample(&s->traffic[i], reply->traffic.count[i], now_ns, RATE_WINDOW_NS);
+
+    /* A new listing id means that the shard lists all its rows again. */
     if (reply->epoch != s->listing_id) {
         s->listing++;
         s->relisting = true;
     }
     s->listing_id = reply->epoch;
     s->cursor = reply->cursor;
+
     for (uint32_t i = 0; i < reply->n; i++) {
         struct inventory_member *m;
         if (s->witness_due_ns == 0 && acts_as_witness(&reply->row[i]))
@@ -242,14 +272,19 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
         else if ((m = inventory_member_on(inv, reply->row[i].group, disk)))
             inventory_remove_member(inv, m);
     }
+
     if (reply->more)
         return;
+
+    /* The listing is complete, so the rows that it has left out no longer exist. */
     if (s->relisting)
         forget_unlisted(inv, s);
     s->relisting = false;
     s->listed_ns = sent_ns;
     s->up = true;
     sample_witnesses(s, now_ns);
+
+    /* The disk is up only if all its shards are. */
     for (uint32_t i = 0; i < disk->n_shards; i++) {
         if (!disk->shard[i].up) {
             if (disk->up)
@@ -268,8 +303,7 @@ static bool holder_is_on_host(const struct inventory *inv, const struct member_r
            strcmp(holder.host, host) == 0;
 }
 
-/* A holder reaches the disks of its own host without the network. That proves that they run, but
- * must not keep the volumes of all other hosts from healing. */
+/* Notes the disks that the holder hears, according to this row. */
 static void take_voters_heard(struct inventory *inv, const struct member_row *row, uint64_t now_ns)
 {
     for (unsigned i = 0; i < row->membership.n_voters; i++) {
@@ -277,17 +311,21 @@ static void take_voters_heard(struct inventory *inv, const struct member_row *ro
         if (!disk || !(row->voters_heard >> i & 1))
             continue;
         disk->holder_heard_ns = now_ns;
+
+        /* A holder reaches the disks of its own host without the network. That proves that they
+         * run, but must not keep the volumes of all other hosts from healing. */
         if (!disk->up && !holder_is_on_host(inv, row, disk->node.host))
             disk->remote_heard_ns = now_ns;
     }
 }
 
-/* The rows of a hung disk may stay unchanged, so they say nothing about the present. */
 void inventory_take_holders(struct inventory *inv, uint64_t now_ns)
 {
     bool any_silent = false;
     for (uint32_t i = 0; i < inv->disks.n; i++)
         any_silent |= !inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]);
+
+    /* The rows of a hung disk may stay unchanged, so they say nothing about the present. */
     for (uint32_t i = 0; any_silent && i < inv->n_groups; i++)
         for (const struct inventory_member *m = inv->groups[i]->members; m; m = m->next)
             if (m->row.leased && inventory_member_works(m) && !inventory_disk_hangs(m->disk))
@@ -311,14 +349,17 @@ void inventory_take_details(struct inventory *inv, struct inventory_node *disk, 
 {
     size_t i;
     json_t *detail;
+
     json_array_foreach(json_object_get(status, "groups"), i, detail) {
         uint64_t group = (uint64_t)json_number_or(detail, "group", 0);
         struct uuid id;
         bool has_id = uuid_parse(json_text_or(detail, "member", ""), &id) == 0;
         struct inventory_member *m =
             inventory_member_on(inv, has_id ? member_key(group, &id) : group, disk);
+
         if (!m)
             continue;
+
         status_free_member(m->detail);
         m->detail = status_decode_member(json_incref(detail));
         m->detail_ns = now_ns;
@@ -340,12 +381,16 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
     status_clear(&n->status);
     n->status_ns = now_ns;
     n->status = status_decode(n->node.role, status);
+
     if (n->node.role == ROLE_REPLICA)
         inventory_take_details(inv, n, status, now_ns);
+
     if (n->node.role != ROLE_FRONTEND)
         return;
+
     if (json_object_get(json_object_get(status, "findings"), FINDING_MOVED))
         n->own_move_ns = now_ns;
+
     sample_counter(&n->reads, n, "reads");
     sample_counter(&n->writes, n, "writes");
     sample_counter(&n->read_bytes, n, "read_bytes");
@@ -359,6 +404,8 @@ void inventory_expire_details(struct inventory *inv, uint64_t before_ns)
     for (uint32_t i = 0; i < inv->disks.n; i++)
         if (inv->disks.at[i]->status_ns < before_ns)
             status_clear(&inv->disks.at[i]->status);
+
+    /* The list is in the order of arrival. */
     list_for_each_safe(l, &inv->detailed) {
         struct inventory_member *m = container_of(l, struct inventory_member, detail_link);
         if (m->detail_ns >= before_ns)

@@ -62,6 +62,7 @@ static void put_cluster(struct page *p)
 {
     json_t *status = health_status(p->in), *problem;
     size_t i;
+
     put(p, METRIC_HEALTH, &p->cluster, level_at(status, "health"));
     json_array_foreach(json_object_get(status, "problems"), i, problem) {
         struct metric_labels code =
@@ -69,6 +70,7 @@ static void put_cluster(struct page *p)
         put_with(p, METRIC_PROBLEM, &code, "subject", json_text_or(problem, "subject", ""),
                  level_at(problem, "level"));
     }
+
     put_table(p, METRICS_CLUSTER, &p->cluster, status);
     json_decref(status);
 }
@@ -84,6 +86,7 @@ static void put_certificates(struct page *p)
 
 /* ---- volumes ---- */
 
+/* Returns the entry for the member's group in the scrub status of its disk, or NULL. */
 static json_t *scrub_of(const struct inventory_member *m)
 {
     json_t *groups = json_object_get(json_object_get(m->disk->status.json, "scrub"), "groups"), *g;
@@ -112,6 +115,7 @@ static json_t *detail_of(const struct disk_share *s)
     const struct member_detail *own = s->copy.member->detail;
     if (!own || s->n_parts == 1)
         return own ? json_incref(own->json) : NULL;
+
     json_t *detail = json_deep_copy(own->json), *resync = json_object_get(detail, "resync");
     json_put_count(detail, "used_bytes", s->used_bytes);
     if (resync) {
@@ -121,6 +125,7 @@ static json_t *detail_of(const struct disk_share *s)
     return detail;
 }
 
+/* Adds the series of a volume's members on one disk. */
 static void put_share(struct page *p, const struct metric_labels *volume,
                       const struct disk_share *s)
 {
@@ -128,14 +133,17 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     struct metric_labels labels = metrics_label(volume, "replica", c->name);
     if (c->is_witness) /* The disk may also have copies of other parts. */
         labels = metrics_label(&labels, "role", "witness");
+
     char state[32];
     snprintf(state, sizeof state, "%s", copy_state_name(c->state));
     for (char *space; (space = strchr(state, ' '));)
         *space = '_';
     put_with(p, METRIC_REPLICA_STATE, &labels, "state", state, 1);
+
     const struct inventory_member *m = c->member;
     if (!m)
         return;
+
     json_t *detail = detail_of(s);
     json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
@@ -143,6 +151,7 @@ static void put_share(struct page *p, const struct metric_labels *volume,
     put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
     if (resync)
         put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
+
     put_table(p, METRICS_MEMBER, &labels, detail);
     put_table(p, METRICS_RESYNC, &labels, resync);
     put_table(p, METRICS_MEMBER_SCRUB, &labels, scrub_of(m));
@@ -156,10 +165,12 @@ static void put_volume(struct page *p, const struct inventory_group *g)
     struct problems scratch = {0};
     health_check_volume(p->in, g, &scratch, &v);
     json_decref(problems_finish(&scratch));
+
     json_t *described = health_volume(p->in, g, true);
     put(p, METRIC_VOLUME_HEALTH, &labels, v.level);
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
+
     put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.weakest.n_full);
     put(p, METRIC_VOLUME_QUORUM, &labels,
         membership_is_majority(v.weakest.n_voters, v.weakest.n_up_to_date));
@@ -167,6 +178,7 @@ static void put_volume(struct page *p, const struct inventory_group *g)
         put(p, METRIC_VOLUME_IN_USE, &labels, v.leased);
     if (v.leased && *v.holder)
         put_with(p, METRIC_VOLUME_HOLDER, &labels, "holder", v.holder, 1);
+
     uint32_t n;
     struct disk_share *shares = verdict_shares(p->in, &v, &n);
     for (const struct disk_share *s = shares; s < shares + n; s++)
@@ -198,6 +210,7 @@ static void put_volumes(struct page *p)
     struct problems problems = {0};
     struct verdict v;
     uint32_t n = 0;
+
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (health_is_volume(p->in, inv->groups[i])) {
             health_check_volume(p->in, inv->groups[i], &problems, &v);
@@ -205,6 +218,8 @@ static void put_volumes(struct page *p)
         }
     }
     json_decref(problems_finish(&problems));
+
+    /* The volumes with problems come first, and then those in use, so the limit spares them. */
     qsort(all, n, sizeof *all, compare_ranks);
     for (uint32_t i = 0; i < n && i < VOLUMES_MAX; i++)
         put_volume(p, all[i].group);
@@ -220,6 +235,7 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
     json_array_foreach(p->in->schedules, i, s) {
         if (has_text(s, "state", "ok") != ok || (*n)++ >= VOLUMES_MAX)
             continue;
+
         struct metric_labels labels =
             metrics_label(&p->cluster, "volume", json_text_or(s, "volume", ""));
         labels = metrics_label(&labels, "schedule", json_text_or(s, "name", ""));
@@ -255,14 +271,17 @@ static void put_disk(struct page *p, const struct inventory_node *n)
     put(p, METRIC_REPLICA_UP, &labels, n->up);
     if (!n->up)
         return;
+
     struct metric_labels info =
         metrics_label(&labels, "identity", uuid_format(&n->node.identity, id));
     info = metrics_label(&info, "host", n->node.host);
     put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
              1);
+
     put(p, METRIC_REPLICA_FILL_RATIO, &labels, health_disk_fill_percent(n) / 100);
     if (health_witness_full_in_s(n) >= 0)
         put(p, METRIC_REPLICA_WITNESS_LEFT, &labels, health_witness_full_in_s(n));
+
     json_t *scrub = json_object_get(n->status.json, "scrub");
     if (scrub)
         put(p, METRIC_REPLICA_SCRUB_RUNNING, &labels, json_object_get(scrub, "now") != NULL);
@@ -276,6 +295,7 @@ static void put_peers(struct page *p, const struct metric_labels *session, json_
     json_array_foreach(peers, i, peer) {
         if (has_text(peer, "name", "") || has_text(peer, "link", "up") != up)
             continue;
+
         struct metric_labels labels =
             metrics_label(session, "peer", json_text_or(peer, "name", ""));
         put(p, METRIC_FRONTEND_PEER_UP, &labels, up);
@@ -288,11 +308,13 @@ static void put_session(struct page *p, const struct metric_labels *frontend, js
     static const char *const state[] = {"attached", "held", "waiting"};
     struct metric_labels labels =
         metrics_label(frontend, "volume", json_text_or(volume, "name", ""));
+
     for (size_t i = 0; i < ARRAY_LEN(state); i++)
         put_with(p, METRIC_FRONTEND_VOLUME_STATE, &labels, "state", state[i],
                  has_text(volume, "state", state[i]));
     put_table(p, METRICS_SESSION, &labels, volume);
-    /* Of two peers with one name, the page keeps the first. */
+
+    /* Of two peers with one name, the page keeps the first, so the connected peers come first. */
     put_peers(p, &labels, json_object_get(volume, "replicas"), true);
     put_peers(p, &labels, json_object_get(volume, "replicas"), false);
 }
@@ -305,10 +327,12 @@ static void put_frontend(struct page *p, const struct inventory_node *n)
     put(p, METRIC_FRONTEND_UP, &labels, n->up);
     if (!n->up)
         return;
+
     struct metric_labels info = metrics_label(&labels, "host", n->node.host);
     put_with(p, METRIC_FRONTEND_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
              1);
     put_table(p, METRICS_FRONTEND, &labels, n->status.json);
+
     json_array_foreach(json_object_get(n->status.json, "volumes"), i, volume)
         if (!has_text(volume, "name", ""))
             put_session(p, &labels, volume);
@@ -322,7 +346,7 @@ static void put_manager(struct page *p, const struct inventory_node *n)
         p->in->leader && strcmp(p->in->leader, n->node.name) == 0);
 }
 
-/* Of two daemons with one name, the page keeps the first. That must be the one that answers. */
+/* Of two daemons with one name, the page keeps the first, so the daemons that answer come first. */
 static void put_nodes(struct page *p, const struct inventory_nodes *nodes,
                       void (*put_node)(struct page *, const struct inventory_node *))
 {
@@ -343,16 +367,21 @@ char *metrics_describe(const struct health_input *in)
     struct page p = {.in = in};
     char id[37];
     p.cluster = metrics_label(&p.cluster, "cluster", uuid_format(book_cluster(inv->book), id));
+
     put_cluster(&p);
     put_certificates(&p);
     put_volumes(&p);
     put_mirrors(&p);
+
+    /* The schedules with a problem come first, so the limit spares them. */
     uint32_t n_schedules = 0;
     put_schedules(&p, false, &n_schedules);
     put_schedules(&p, true, &n_schedules);
+
     put_nodes(&p, &inv->managers, put_manager);
     put_nodes(&p, &inv->disks, put_disk);
     put_nodes(&p, &inv->frontends, put_frontend);
+
     put_with(&p, METRIC_EXPORTER_INFO, &p.cluster, "version", QBD_VERSION, 1);
     put(&p, METRIC_EXPORTER_SCRAPE_ERRORS, &p.cluster, p.n_silent);
     return metrics_finish(&p.text);

@@ -374,6 +374,7 @@ bool metrics_number(json_t *o, const struct metric_row *m, double *ret)
 {
     static const double scale[] = {[PLAIN] = 1, [MILLI] = 1e-3, [MICRO] = 1e-6};
     const char *p = m->path;
+
     while (o) {
         char key[KEY_MAX];
         size_t n = strcspn(p, ".");
@@ -385,6 +386,7 @@ bool metrics_number(json_t *o, const struct metric_row *m, double *ret)
             break;
         p += n + 1;
     }
+
     if (!json_is_number(o) && !json_is_boolean(o))
         return false;
     *ret = json_is_number(o) ? json_number_value(o) * scale[m->unit] : json_is_true(o);

@@ -24,6 +24,7 @@ struct metric_labels metrics_label(const struct metric_labels *labels, const cha
         escaped[n++] = (char)(c < ' ' || c >= 0x7f ? '?' : c);
     }
     escaped[n] = '\0';
+
     struct metric_labels more;
     int len = snprintf(more.text, sizeof more.text, "%s%s%s=\"%s\"", labels->text,
                        labels->text[0] ? "," : "", name, escaped);
@@ -36,11 +37,13 @@ void metrics_sample(struct metrics_text *t, const struct metric_family *m,
 {
     if (!t->families)
         t->families = json_object();
+
     json_t *family = json_object_get(t->families, m->name);
     if (!family) {
         family = json_pack("{s:s, s:s, s:{}}", "help", m->help, "type", m->type, "series");
         json_object_set_new(t->families, m->name, family);
     }
+
     json_t *series = json_object_get(family, "series");
     if (!json_object_get(series, labels->text))
         json_object_set_new_nocheck(series, labels->text, json_real(value));
@@ -63,6 +66,7 @@ char *metrics_finish(struct metrics_text *t)
     FILE *f = open_memstream(&text, &len);
     if (!f)
         abort(); /* Out of memory. */
+
     json_object_foreach(t->families, name, family) {
         json_t *series = json_object_get(family, "series");
         fprintf(f, "# HELP %s %s\n# TYPE %s %s\n", name, json_text_or(family, "help", ""), name,
@@ -70,6 +74,7 @@ char *metrics_finish(struct metrics_text *t)
         json_object_foreach(series, labels, value)
             put_sample(f, name, labels, json_real_value(value));
     }
+
     if (fclose(f) != 0)
         abort();
     json_decref(t->families);

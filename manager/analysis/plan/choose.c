@@ -91,6 +91,7 @@ void choose_sum_up_class(struct planner *p, uint32_t class_id)
     struct class_totals *t = &p->totals;
     if (t->n_disks > 0 && t->class_id == class_id)
         return;
+
     *t = (struct class_totals){.class_id = class_id};
     for (uint32_t d = 0; d < p->in->n_disks; d++) {
         if (!planner_is_target(p, d) || !place_suits_class(p, class_id, d))
@@ -105,7 +106,8 @@ void choose_sum_up_class(struct planner *p, uint32_t class_id)
     }
 }
 
-/* Returns the bytes that the group stores on disks that may receive members. */
+/* Adds one group of the volume to the counts of its disks. Returns the bytes that the group stores
+ * on disks that may receive members. */
 static uint64_t add_presence(struct choice *c, const struct placement *o, bool in_stripe_set)
 {
     const struct planner *p = c->planner;
@@ -113,6 +115,7 @@ static uint64_t add_presence(struct choice *c, const struct placement *o, bool i
     for (const uint32_t *d = o->disks.disk; d < o->disks.disk + o->disks.n; d++) {
         if (!planner_is_target(p, *d))
             continue;
+
         unsigned shard = shard_of_group(o->group->id, p->in->disks[*d].n_shards);
         c->on_disk[*d].in_volume++;
         c->on_disk[*d].in_stripe_set += in_stripe_set;
@@ -124,15 +127,17 @@ static uint64_t add_presence(struct choice *c, const struct placement *o, bool i
     return used_bytes;
 }
 
-/* The later stripe sets of a new span do not count for the share, because a volume may never use
+/* Counts where the volume's other groups are, and computes the volume's even share of each shard.
+ * The later stripe sets of a new span do not count for the share, because a volume may never use
  * them. */
-static void survey_volume(struct choice *c, const struct search *s)
+static void count_volume_presence(struct choice *c, const struct search *s)
 {
     struct planner *p = c->planner;
     const struct plan_group *g = s->group;
     uint64_t size_bytes = g->size_bytes, used_bytes = 0;
     c->stripe_set_members = s->n_copies;
     c->pending_bytes = g->size_bytes;
+
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_VOLUME, o));) {
         bool in_stripe_set = o->group->stripe_set == g->stripe_set;
         used_bytes += add_presence(c, o, in_stripe_set);
@@ -140,9 +145,12 @@ static void survey_volume(struct choice *c, const struct search *s)
         c->packs = s->n_copies == 1;
         if (o->disks.n > 0 || in_stripe_set)
             size_bytes += max_u64(o->group->size_bytes, o->group->used_bytes);
+
+        /* These groups have no disk yet, or are on the disk that this group leaves. */
         if (o->disks.n == 0 || (g->n_voters > 0 && o->disks.disk[0] == g->voter[0].disk))
             c->pending_bytes += o->group->size_bytes;
     }
+
     c->share = (double)size_bytes * s->n_copies / (p->totals.free_bytes + (double)used_bytes);
 }
 
@@ -184,6 +192,8 @@ static struct rank rank_to_pack(const struct choice *c, const struct plan_group 
     const struct plan_shard *shard = planner_shard(c->planner, g, disk);
     struct plan_shard filled = *shard;
     double left_over = (double)c->pending_bytes;
+
+    /* Assume that this group, and the volume's groups on the disk, are written in full. */
     filled.used_bytes += g->size_bytes;
     for (uint32_t i = 0; i < d->n_shards; i++) {
         *(&d->shard[i] == shard ? &filled.used_bytes : &filled.others_used_bytes) +=
@@ -191,6 +201,7 @@ static struct rank rank_to_pack(const struct choice *c, const struct plan_group 
         left_over -= (double)space_share(d->shard[i].capacity_bytes, SPACE_FOR_VOLUME) -
                      (double)d->shard[i].used_bytes;
     }
+
     if (!space_admits(&filled, SPACE_FOR_VOLUME))
         return (struct rank){{[OVERFLOWS] = share_on(c, g, disk, g->size_bytes)}};
     if (own->in_volume > 0)
@@ -214,18 +225,22 @@ static uint32_t draw_disk(struct planner *p, uint32_t i)
     return disk;
 }
 
-/* Returns PLAN_NONE if no disk fits at least as well as `needed`. */
+/* Returns the disk with the lowest rank, or PLAN_NONE if no disk fits at least as well as `needed`.
+ * It examines the disks in a random order. */
 static uint32_t best_disk(const struct choice *c, const struct search *s, enum fit needed)
 {
     struct planner *p = c->planner;
     struct rank lowest = {{INFINITY}};
     uint32_t best = PLAN_NONE, n_ties = 0;
     for (uint32_t i = 0; i < p->in->n_disks; i++) {
+        /* A sample is enough, once it has a disk without a flaw. */
         if (i >= CANDIDATES && !adds_flaw(&lowest, &(struct rank){0}))
             break;
+
         uint32_t disk = draw_disk(p, i);
         if (place_fit(p, s, disk) < needed)
             continue;
+
         struct rank rank = rank_of(c, s->group, disk);
         int order = compare_ranks(&rank, &lowest);
         if (order < 0) {
@@ -234,14 +249,16 @@ static uint32_t best_disk(const struct choice *c, const struct search *s, enum f
             n_ties = 0;
         } else if (order == 0 && (n_ties++ == 0 || !s->resyncs) &&
                    expected_fill(p, s->group, disk) < expected_fill(p, s->group, best)) {
+            /* A move compares the fill of only two equal disks, so that resyncs are spread. */
             best = disk;
         }
     }
     return best;
 }
 
-/* A move waits for a busy disk rather than use a bad one. A stripe set may exceed the mean by one
- * member, because all moves would otherwise wait for the one disk that replaces a lost one. */
+/* Returns true if a move should wait for a busy disk rather than use this disk. A stripe set may
+ * exceed the mean by one member, because all moves would otherwise wait for the single disk that
+ * replaces a lost disk. */
 static bool is_bad(const struct choice *c, uint32_t disk)
 {
     if (c->packs)
@@ -271,6 +288,8 @@ static bool add_best_disks(const struct choice *c, struct option *o, unsigned n_
         uint32_t disk = best_disk(c, &o->search, FIT_OK);
         if (disk == PLAN_NONE)
             return false;
+
+        /* A better disk that is busy with other moves is worth waiting for. */
         if (o->search.resyncs && is_bad(c, disk)) {
             uint32_t later = best_disk(c, &o->search, FIT_BUSY);
             disk = is_bad(c, later) ? disk : later;
@@ -317,9 +336,12 @@ static struct option reuse_copyset(const struct choice *c, const struct option *
         if (!index_copyset_suits(sets->at[i], &start->search))
             continue;
         struct option o = *start;
+
         double cost = add_copyset(c, &o, sets->at[i]);
         if (isinf(cost) || adds_flaw(&o.rank, &fresh->rank))
             continue;
+
+        /* An option that need not wait beats any option that must. The cost decides otherwise. */
         if (isinf(lowest) || (o.waits == best.waits ? cost < lowest : best.waits)) {
             lowest = cost;
             best = o;
@@ -348,14 +370,20 @@ bool choose_best(struct planner *p, const struct search *s, struct disk_set *dis
     struct option start = {.search = *s};
     index_build(p);
     choose_sum_up_class(p, s->group->class_id);
-    survey_volume(&c, s);
+    count_volume_presence(&c, s);
+
+    /* The first disk is chosen alone, because its copysets are the candidates for reuse. */
     bool found = add_best_disks(&c, &start, 1);
     struct option best = start;
     found = found && add_best_disks(&c, &best, disks->n);
+
+    /* Fewer copysets mean fewer combinations of failed disks that lose data. */
     if (found && disks->n == s->n_copies && choose_has_enough_copysets(p, &best.search.kept))
         best = reuse_copyset(&c, &start, &best);
+
     if (found)
         *disks = best.search.kept;
+
     choice_free(&c);
     return !best.waits;
 }
@@ -374,11 +402,13 @@ bool choose_keeps_stripe_set_spread(struct planner *p, const struct plan_group *
     uint32_t on_source = 1, on_target = 0, n_members = planner_copies(g);
     index_build(p);
     choose_sum_up_class(p, g->class_id);
+
     for (const struct placement *o = NULL; (o = index_next(p, g, SAME_STRIPE_SET, o));) {
         on_source += disk_set_has(&o->disks, from);
         on_target += disk_set_has(&o->disks, to);
         n_members += planner_copies(o->group);
     }
+
     return on_target < on_source ||
            on_target * p->totals.capacity_bytes < n_members * capacity_bytes;
 }
@@ -423,12 +453,16 @@ void choose_gather(struct planner *p, const struct plan_group *lead)
     } moves[PLAN_MOVES_INTO_DISK];
     unsigned n = 0;
     bool fits = true;
+
     for (const struct placement *o = NULL; (o = index_next(p, &all, SAME_VOLUME, o));)
         add_presence(&c, o, false);
+
+    /* Find a target for every group on the least used disk. */
     uint32_t from = find_least_used_disk(&c);
     for (const struct placement *o = NULL; fits && (o = index_next(p, &all, SAME_VOLUME, o));) {
         if (o->disks.disk[0] != from)
             continue;
+
         struct search s = place_successor(o->group, 0, SPACE_FOR_VOLUME);
         s.n_avoided = o->group->memory.n_avoided;
         uint32_t to = find_gathering_disk(&c, &s);
@@ -436,14 +470,18 @@ void choose_gather(struct planner *p, const struct plan_group *lead)
             .id = o->group->id, .size_bytes = max_u64(o->group->size_bytes, o->group->used_bytes)};
         add_presence(&c, &(struct placement){.group = &arriving, .disks = {1, {to}}}, false);
         fits = to != PLAN_NONE;
+
         if (n < ARRAY_LEN(moves)) {
             moves[n].group = o->group;
             moves[n++].to = to;
         }
     }
+
+    /* Moves help only if the volume can leave that disk entirely. */
     for (unsigned i = 0; fits && i < n; i++)
         if (p->load[moves[i].to].moves_into < PLAN_MOVES_INTO_DISK &&
             planner_source(p, moves[i].group) != PLAN_NONE)
             planner_add_move(p, moves[i].group, PLAN_REBALANCE, from, moves[i].to);
+
     choice_free(&c);
 }

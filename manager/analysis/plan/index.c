@@ -43,6 +43,7 @@ struct placement *index_add(struct planner *p, const struct plan_group *g)
     assert(p->index->n_placements < p->index->cap);
     struct placement *placement = &p->index->placements[p->index->n_placements++];
     placement->group = g;
+
     for (enum relation r = 0; r < RELATIONS && g->volume != 0; r++) {
         struct placement **chain = chain_of(p->index, g, r);
         placement->next[r] = *chain;
@@ -51,13 +52,22 @@ struct placement *index_add(struct planner *p, const struct plan_group *g)
     return placement;
 }
 
+static bool is_related(const struct plan_group *other, const struct plan_group *g,
+                       enum relation relation)
+{
+    if (other->volume != g->volume || other->id == g->id)
+        return false;
+    return relation != SAME_STRIPE_SET || other->stripe_set == g->stripe_set;
+}
+
 const struct placement *index_next(const struct planner *p, const struct plan_group *g,
                                    enum relation relation, const struct placement *previous)
 {
     const struct placement *o =
         previous ? previous->next[relation] : *chain_of(p->index, g, relation);
-    while (o && (o->group->volume != g->volume || o->group->id == g->id ||
-                 (relation == SAME_STRIPE_SET && o->group->stripe_set != g->stripe_set)))
+
+    /* A hash chain also has unrelated groups. */
+    while (o && !is_related(o->group, g, relation))
         o = o->next[relation];
     return o;
 }
@@ -95,16 +105,20 @@ static void append(struct copysets *list, struct copyset *c)
 static struct copyset *find_or_add_copyset(struct plan_index *x, const struct disk_set *disks,
                                            unsigned n_copies)
 {
+    /* A sum does not depend on the order of the disks. */
     uint64_t hash = 0;
     for (unsigned i = 0; i < disks->n; i++)
         hash += mix(disks->disk[i]);
+
     struct bucket *bucket = bucket_of(x, hash);
     for (struct copyset *c = bucket->copysets; c; c = c->next)
         if (c->n_copies == n_copies && c->disks.n == disks->n && includes(&c->disks, disks))
             return c;
+
     struct copyset *c = must_calloc(1, sizeof *c);
     *c = (struct copyset){*disks, .n_copies = n_copies, .next = bucket->copysets};
     bucket->copysets = c;
+
     for (unsigned i = 0; i < disks->n; i++)
         if (disks->disk[i] != PLAN_NONE)
             append(&x->of_disk[disks->disk[i]], c);
@@ -123,8 +137,8 @@ void index_set_disks(struct planner *p, struct placement *placement, struct disk
 
 /* ---- the whole index ---- */
 
-/* The source still counts for the volume and the stripe set, because it stays if another voter
- * fails. */
+/* Sets the disks of a group that moves. Its copyset is the one after the move. The source still
+ * counts for the volume and the stripe set, because it stays if another voter fails. */
 static void set_moving(struct planner *p, struct placement *placement, struct disk_set disks,
                        struct plan_memory memory)
 {
@@ -150,11 +164,13 @@ void index_build(struct planner *p)
     const struct plan_input *in = p->in;
     if (p->index)
         return;
+
     struct plan_index *x = must_calloc(1, sizeof *x + in->n_disks * sizeof x->of_disk[0]);
     p->index = x;
     x->cap = in->n_groups + p->n_new_groups + 1;
     x->placements = must_calloc(x->cap, sizeof *x->placements);
     x->buckets = must_calloc(x->cap, sizeof *x->buckets);
+
     for (uint32_t i = 0; i < in->n_groups; i++) {
         const struct plan_group *g = &in->groups[i];
         if (g->n_learners > 0)
@@ -169,12 +185,14 @@ void index_free(struct planner *p)
     struct plan_index *x = p->index;
     if (!x)
         return;
+
     for (uint32_t i = 0; i < x->cap; i++) {
         for (struct copyset *c = x->buckets[i].copysets, *next; c; c = next) {
             next = c->next;
             free(c);
         }
     }
+
     for (uint32_t d = 0; d < p->in->n_disks; d++)
         free(x->of_disk[d].at);
     free(x->placements);

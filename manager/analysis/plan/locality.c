@@ -39,21 +39,25 @@ bool locality_keeps(struct planner *p, const struct plan_group *g, unsigned vote
 
 /* ---- the choice of a move ---- */
 
-/* A disk takes one such move at a time, so that a repair always finds it ready. */
+/* Returns true if the disk may get a local copy of the group. */
 static bool may_arrive(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
-    return planner_is_target(p, disk) && p->load[disk].moves_into == 0 &&
-           points_above_mean(p, g, disk, planner_shard(p, g, disk)->used_bytes) <=
+    /* A disk takes one such move at a time, so that a repair always finds it ready. */
+    if (!planner_is_target(p, disk) || p->load[disk].moves_into != 0)
+        return false;
+
+    /* Otherwise rebalancing, or the spreading of the stripe set, would undo the move. */
+    return points_above_mean(p, g, disk, planner_shard(p, g, disk)->used_bytes) <=
                REBALANCE_START_POINTS &&
            local_copies_fit(p, g, disk, planner_load(p, g, disk)->local_bytes + g->used_bytes,
                             ARRIVAL_POINTS) &&
            rebalance_stripe_set_excess(p, g, disk) < 0;
 }
 
-/* The same distance keeps small changes of the fill from making room_relieve() undo the move. */
+/* The margin keeps small changes of the fill from making room_relieve() undo the move. */
 static bool fits_with_margin(const struct planner *p, struct search s, uint32_t to)
 {
-    s.claim = SPACE_FOR_BALANCE;
+    s.purpose = SPACE_FOR_BALANCE;
     s.extra_bytes += planner_shard(p, s.group, to)->capacity_bytes / 100 *
                      (REBALANCE_START_POINTS - ARRIVAL_POINTS);
     return place_fit(p, &s, to) == FIT_OK;
@@ -64,6 +68,7 @@ static bool can_replace_witness(struct planner *p, const struct plan_group *g, u
 {
     struct search s = place_search(g, planner_witness_mask(g), 3);
     bool can = fits_with_margin(p, s, to);
+
     for (unsigned i = 0; can && i < s.kept.n; i++) {
         struct search later = place_witness_search(g, (struct disk_set){2, {s.kept.disk[i], to}});
         can = witness_choose(p, &later, &(struct plan_step){0}) >= FIT_BUSY;
@@ -71,10 +76,12 @@ static bool can_replace_witness(struct planner *p, const struct plan_group *g, u
     return can;
 }
 
+/* Returns true if the move would form a new copyset on disks that already have enough. */
 static bool adds_copyset(const struct planner *p, struct search s, uint32_t to)
 {
     const struct copysets *sets = index_copysets(p, to);
     s.kept.disk[s.kept.n++] = to;
+
     for (uint32_t i = 0; i < sets->n; i++)
         if (index_copyset_suits(sets->at[i], &s))
             return false;
@@ -87,11 +94,13 @@ struct candidate {
     double fill_difference; /* It breaks the ties. */
 };
 
+/* Rates the move of this voter to the disk `to`. A higher merit is better. */
 static struct candidate rate(struct planner *p, const struct plan_group *g, unsigned voter,
                              uint32_t to)
 {
     struct candidate c = {PLAN_NONE, to, NO_MOVE, -plan_fill_percent(planner_shard(p, g, to))};
     struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
+
     if (g->voter[voter].is_witness) {
         c.merit = can_replace_witness(p, g, to) ? REPLACES_WITNESS : NO_MOVE;
     } else if (fits_with_margin(p, s, to)) {
@@ -109,6 +118,7 @@ struct disk_lists {
     uint32_t first_of_host, next_of_disk;
 };
 
+/* Adds the best move of one of the group's voters to a disk of the host that uses the volume. */
 static void move_group(struct planner *p, const struct plan_group *g,
                        const struct disk_lists *lists)
 {
@@ -117,6 +127,7 @@ static void move_group(struct planner *p, const struct plan_group *g,
          to = lists[to].next_of_disk) {
         if (!may_arrive(p, g, to))
             continue;
+
         for (unsigned voter = 0; voter < g->n_voters; voter++) {
             struct candidate c = rate(p, g, voter, to);
             if (c.merit == best.merit ? c.fill_difference > best.fill_difference
@@ -124,16 +135,22 @@ static void move_group(struct planner *p, const struct plan_group *g,
                 best = c;
         }
     }
+
     if (best.merit != NO_MOVE)
         planner_add_move(p, g, PLAN_LOCALITY, best.from, best.to);
 }
 
-/* A volume with one copy and several groups stays, because each further disk adds to its risk. */
 static bool wants_move(struct planner *p, const struct plan_group *g)
 {
-    return g->locality == PLAN_LOCALITY_FOLLOW && !plan_local_voters(p->in, g) &&
-           !g->volume_has_move && g->n_leftovers == 0 && planner_copies(g) == planner_wanted(g) &&
-           rebalance_may_move(p, g) && !choose_packs(p, g) &&
+    bool lacks_local_copy = g->locality == PLAN_LOCALITY_FOLLOW && !plan_local_voters(p->in, g);
+    bool is_settled =
+        !g->volume_has_move && g->n_leftovers == 0 && planner_copies(g) == planner_wanted(g);
+    if (!lacks_local_copy || !is_settled || !rebalance_may_move(p, g))
+        return false;
+
+    /* A volume with one copy and several groups stays, because each further disk adds to its
+     * risk. Half of a source's moves are kept for repairs. */
+    return !choose_packs(p, g) &&
            p->load[planner_source(p, g)].moves_from < PLAN_MOVES_FROM_DISK / 2;
 }
 
@@ -141,12 +158,14 @@ void locality_add_moves(struct planner *p)
 {
     const struct plan_input *in = p->in;
     struct disk_lists *lists = must_calloc(in->n_disks, sizeof *lists);
+
     for (uint32_t host = 0; host < in->n_disks; host++)
         lists[host].first_of_host = PLAN_NONE;
     for (uint32_t d = 0; d < in->n_disks; d++) {
         lists[d].next_of_disk = lists[in->disks[d].host].first_of_host;
         lists[in->disks[d].host].first_of_host = d;
     }
+
     index_build(p);
     for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++)
         if (wants_move(p, g))

@@ -25,6 +25,7 @@ struct disk_set place_members(const struct plan_group *g, unsigned without)
 struct disk_set place_copies(const struct plan_group *g, unsigned without)
 {
     struct disk_set set = place_members(g, without | planner_witness_mask(g));
+    /* The learners are the last disks of the set. Replace them by those that are no witnesses. */
     set.n -= g->n_learners;
     for (unsigned i = 0; i < g->n_learners; i++)
         if (!g->learner[i].is_witness)
@@ -38,7 +39,7 @@ struct search place_search(const struct plan_group *g, unsigned without, unsigne
                            .kept = place_copies(g, without),
                            .witness = place_members(g, without | ~planner_witness_mask(g)),
                            .n_copies = n_copies,
-                           .claim = SPACE_FOR_HEALING,
+                           .purpose = SPACE_FOR_HEALING,
                            .resyncs = true};
 }
 
@@ -48,15 +49,17 @@ struct search place_witness_search(const struct plan_group *g, struct disk_set c
                            .kept = copies,
                            .n_copies = 2,
                            .for_witness = true,
-                           .claim = SPACE_FOR_HEALING,
+                           .purpose = SPACE_FOR_HEALING,
                            .resyncs = true};
 }
 
-struct search place_successor(const struct plan_group *g, unsigned voter, enum space_claim claim)
+struct search place_successor(const struct plan_group *g, unsigned voter,
+                              enum space_purpose purpose)
 {
     struct search s = place_search(g, 1u << voter, planner_copies(g));
     s.for_witness = g->voter[voter].is_witness;
-    s.claim = claim;
+    s.purpose = purpose;
+
     /* The temporary fragments are kept for a voter that is away, so its successor needs none. */
     if (g->is_coded && g->voter[voter].state == PLAN_MEMBER_COMPLETE)
         s.extra_bytes = g->witness_bytes;
@@ -151,6 +154,7 @@ static enum fit fit_of_members(const struct planner *p, const struct search *s, 
     const struct plan_group *g = s->group;
     unsigned of_other_role = s->for_witness ? g->former_copies : g->former_witnesses;
     enum fit fit = FIT_OK;
+
     for (unsigned i = 0; i < g->n_voters; i++) {
         const struct plan_member *m = &g->voter[i];
         if (m->disk != disk || m->state == PLAN_MEMBER_FAILED || (s->vacated >> i & 1))
@@ -159,16 +163,20 @@ static enum fit fit_of_members(const struct planner *p, const struct search *s, 
             return FIT_HAS_MEMBER;
         fit = p->in->has_second_members ? FIT_OK : FIT_NEEDS_LEVEL;
     }
+
     for (unsigned i = 0; i < g->n_learners; i++)
         if (g->learner[i].disk == disk)
             return FIT_HAS_MEMBER;
+
+    /* A former member blocks its disk, unless it works and has the other role. */
     for (unsigned i = 0; i < g->n_leftovers; i++)
         if (g->leftover[i] == disk && !(p->in->has_second_members && (of_other_role >> i & 1)))
             return FIT_HAS_MEMBER;
     return fit;
 }
 
-/* Returns the space that a shard with a complete copy uses beside the data of its members. */
+/* Returns the space that a shard with a complete copy uses beside the data of its members. That is
+ * an upper bound for the size of the group's map. */
 static uint64_t overhead_of_source(const struct planner *p, const struct plan_group *g)
 {
     for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
@@ -182,7 +190,7 @@ static struct space_demand demand_of(const struct planner *p, const struct searc
 {
     uint64_t bytes = planner_bytes(s->group, s->for_witness) + s->extra_bytes;
     return (struct space_demand){
-        .claim = s->claim,
+        .purpose = s->purpose,
         .bytes = bytes,
         .map_bytes = space_map_bytes(bytes, s->group->size_bytes, overhead_of_source(p, s->group)),
         .adds_member = true,
@@ -196,7 +204,7 @@ bool place_has_room(const struct planner *p, const struct search *s, struct plan
     if (s->tolerated == TOLERATE_NEARLY_FULL)
         return space_admits(&shard, SPACE_FOR_WRITES);
     if (s->group->ignores_data)
-        return space_admits_members(shard.groups + 1, shard.groups_max, s->claim);
+        return space_admits_members(shard.groups + 1, shard.groups_max, s->purpose);
     return space_ask(&shard, demand_of(p, s)) >=
            (s->accepts_purge ? SPACE_AFTER_PURGE : SPACE_GRANTED);
 }
@@ -209,21 +217,30 @@ struct plan_purge place_purge(const struct planner *p, const struct search *s, u
                                .demand = demand_of(p, s)};
 }
 
+/* Returns FIT_NO_ROOM if the shard is too full as it is, and FIT_BUSY if only the moves into its
+ * disk are in the way. */
 static enum fit fit_of_space(const struct planner *p, const struct search *s, uint32_t disk)
 {
     struct plan_shard shard = *planner_shard(p, s->group, disk);
     const struct shard_load *own = planner_load(p, s->group, disk), *all = p->load[disk].shard;
     uint64_t released = s->accepts_release ? own->releasable_bytes : 0;
     shard.used_bytes = minus_u64(shard.used_bytes, released);
-    /* A new group does not count on them, because the voter that they wait for may stay away. */
+
+    /* Only a required member counts on space that will be freed. A new group does not, because the
+     * voter for which the temporary data is kept may stay away. */
     if (s->is_required)
         shard.transient_bytes = minus_u64(own->temporary_bytes, released) + own->leaving_bytes;
+
+    /* The voters that leave first give their space to the new member. */
     for (unsigned i = 0; s->vacated >> i; i++)
         if ((s->vacated >> i & 1) && s->group->voter[i].disk == disk)
             shard.used_bytes -=
                 min_u64(shard.used_bytes, planner_bytes(s->group, s->group->voter[i].is_witness));
+
     if (!place_has_room(p, s, shard))
         return FIT_NO_ROOM;
+
+    /* Check again with the data that other moves will bring. */
     for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)
         *(l == own ? &shard.used_bytes : &shard.others_used_bytes) += l->arriving_bytes;
     shard.groups += own->arriving_groups;
@@ -234,12 +251,16 @@ static enum fit fit_of_space(const struct planner *p, const struct search *s, ui
 static enum fit fit_of_state(const struct planner *p, const struct search *s, uint32_t disk)
 {
     bool is_suspect = p->in->disks[disk].condition != PLAN_DISK_SOUND;
+
+    /* The target of a failed move counts as suspect. */
     for (unsigned i = 0; i < s->n_avoided; i++)
         is_suspect |= s->group->memory.avoided[i] == disk;
+
     if (!planner_is_up(p, disk)) {
         enum tolerance needed = p->load[disk].has_voters ? TOLERATE_DOWN : TOLERATE_EMPTIED;
         return s->tolerated >= needed ? FIT_OK : FIT_DOWN;
     }
+
     if (is_suspect && s->tolerated < TOLERATE_SUSPECT)
         return FIT_SUSPECT;
     if (p->in->disks[disk].maintenance && s->tolerated < TOLERATE_MAINTENANCE)
@@ -247,14 +268,17 @@ static enum fit fit_of_state(const struct planner *p, const struct search *s, ui
     return fit_of_space(p, s, disk);
 }
 
+/* Returns the first rule that keeps the member off the disk, or FIT_OK. It ignores drains. */
 static enum fit fit_without_drain(const struct planner *p, const struct search *s, uint32_t disk)
 {
     const struct plan_disk *d = &p->in->disks[disk];
     if (d->state == PLAN_DISK_LOST && (d->is_removed || s->tolerated < TOLERATE_LOST))
         return FIT_LEAVING;
+
     bool suits = place_suits_member(p, s->group, disk, s->for_witness);
     if (!suits && d->only_witnesses)
         return FIT_LEAVING;
+
     enum fit of_members = fit_of_members(p, s, disk);
     if (of_members == FIT_HAS_MEMBER)
         return suits ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
@@ -262,6 +286,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
         return FIT_SAME_HOST;
     if (!suits)
         return FIT_OTHER_CLASS;
+
     if (kept_neighbors(p, s, DOMAIN_RACK, disk) >= voters_per_rack(p, s->group, s->n_copies))
         return FIT_SAME_RACK;
     return of_members != FIT_OK ? of_members : fit_of_state(p, s, disk);
@@ -280,6 +305,8 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
     enum fit fit = fit_without_drain(p, s, disk);
     if (!p->in->disks[disk].draining && !opposes_operator(s, disk))
         return fit;
+
+    /* The drain is named as the obstacle only if the disk would otherwise fit. */
     return fit >= FIT_BUSY ? FIT_DRAINING : FIT_LEAVING;
 }
 
@@ -312,6 +339,8 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
 {
     if (s->for_witness)
         return witness_choose(p, s, step);
+
+    /* First find any legal disks. */
     const struct search start = *s;
     enum fit fit = FIT_OK;
     while (fit == FIT_OK && s->kept.n < s->n_copies) {
@@ -322,16 +351,19 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
         else if (s->n_avoided == 0 && fit > p->obstacle.fit)
             p->obstacle = (struct plan_obstacle){fit, disk};
     }
-    if (s->kept.n > start.kept.n && wants_best(p, s) && !choose_best(p, &start, &s->kept) &&
-        fit == FIT_OK)
+
+    /* Then replace them with the best disks, which may be busy with other moves. */
+    bool has_found_disks = s->kept.n > start.kept.n;
+    if (has_found_disks && wants_best(p, s) && !choose_best(p, &start, &s->kept) && fit == FIT_OK)
         fit = FIT_BUSY;
+
     for (unsigned i = start.kept.n; i < s->kept.n; i++)
         step->add[step->n_add++] = s->kept.disk[i];
     return fit;
 }
 
 /* A clone is the way back to a snapshot if the disks have no room for a rollback. */
-enum space_claim plan_claim_of_new(bool is_clone)
+enum space_purpose plan_purpose_of_new(bool is_clone)
 {
     return is_clone ? SPACE_FOR_HEALING : SPACE_FOR_VOLUME;
 }
@@ -361,6 +393,7 @@ static void choose_parity(const struct planner *p, uint32_t disks[ERASURE_MEMBER
     }
 }
 
+/* Like plan_place(), with the caller's planner. */
 static int place_group(struct planner *p, const struct plan_group *g,
                        uint32_t ret_disk[MEMBERS_MAX])
 {
@@ -368,25 +401,33 @@ static int place_group(struct planner *p, const struct plan_group *g,
     /* A new group has no data. The trash gives up its space when writes need it. */
     struct search s = {.group = g,
                        .n_copies = g->n_wanted,
-                       .claim = plan_claim_of_new(g->is_new_clone),
+                       .purpose = plan_purpose_of_new(g->is_new_clone),
                        .counts_freed = true,
                        .accepts_purge = true};
+
     struct search witness = s;
     assert(g->n_wanted <= MEMBERS_MAX);
     witness.for_witness = g->n_wanted == 2;
+
+    /* Only a minority of the voters may be on impaired disks. */
     enum fit fit = place_choose(p, &s, &step);
     bool is_degraded = fit != FIT_OK;
     if (is_degraded &&
         membership_is_majority(plan_count_voters(g->n_wanted), step.n_add + witness.for_witness))
         fit = choose_impaired(p, &s, &step);
+
     if (fit == FIT_OK && witness.for_witness) {
         witness.kept = s.kept;
         fit = place_choose(p, &witness, &step);
+
+        /* An impaired copy and an impaired witness would be a majority. */
         if (fit != FIT_OK && !is_degraded)
             fit = choose_impaired(p, &witness, &step);
     }
+
     if (fit != FIT_OK)
         return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;
+
     if (g->is_coded)
         choose_parity(p, step.add);
     memcpy(ret_disk, step.add, step.n_add * sizeof step.add[0]);
@@ -407,14 +448,18 @@ unsigned plan_default_copies(const struct plan_input *in, uint32_t class_id)
 {
     const struct planner p = {.in = in};
     struct disk_set set = {0};
-    for (uint32_t d = 0; d < in->n_disks && set.n < 3; d++)
-        if (!in->disks[d].is_removed && !in->disks[d].draining &&
-            place_suits_class(&p, class_id, d) &&
+    for (uint32_t d = 0; d < in->n_disks && set.n < 3; d++) {
+        bool stays = !in->disks[d].is_removed && !in->disks[d].draining;
+        if (stays && place_suits_class(&p, class_id, d) &&
             neighbors(&p, DOMAIN_HOST, d, set.disk, set.n) == 0)
             set.disk[set.n++] = d;
+    }
+
     return set.n == 2 ? 2 : 3;
 }
 
+/* Adds a placed group to the loads and the index, so that the span's next groups take it into
+ * account. */
 static void count_new_group(struct planner *p, struct placement *placement, const uint32_t *disks)
 {
     const struct plan_group *g = placement->group;
@@ -424,21 +469,23 @@ static void count_new_group(struct planner *p, struct placement *placement, cons
         set.disk[i] = disks[i];
         if (g->is_coded)
             planner_count_position(p, disks[i], POSITION_FIRST_BLOCK + i);
+
         if (!planner_is_up(p, disks[i]))
             continue;
         planner_count_member(p, g, disks[i], is_witness);
         planner_load(p, g, disks[i])->arriving_groups++;
         p->totals.expected_bytes += is_witness ? 0 : (double)planner_weight(g);
     }
+
     index_set_disks(p, placement, set);
 }
 
-/* Returns true if the number of its groups keeps the closest disk from taking this one. */
+/* Returns true if the closest disk refuses the group because its shard has too many groups. */
 static bool lacks_groups(const struct planner *p, const struct plan_group *g)
 {
     const struct plan_shard *s = planner_shard(p, g, p->obstacle.disk);
     uint32_t n = s->groups + planner_load(p, g, p->obstacle.disk)->arriving_groups + 1;
-    return !space_admits_members(n, s->groups_max, plan_claim_of_new(g->is_new_clone));
+    return !space_admits_members(n, s->groups_max, plan_purpose_of_new(g->is_new_clone));
 }
 
 int plan_place_span(const struct plan_input *in, const struct membership *lead,
@@ -452,9 +499,12 @@ int plan_place_span(const struct plan_input *in, const struct membership *lead,
     } *added = must_calloc(span->n_groups, sizeof *added);
     struct planner p;
     int err = 0;
+
     planner_init(&p, in);
     p.n_new_groups = span->n_groups;
     index_build(&p);
+
+    /* All new groups enter the index first, because each choice considers the whole volume. */
     for (uint32_t i = 0; i < span->n_groups; i++) {
         plan_describe(&added[i].group, span->first_group + i, lead);
         added[i].group.volume = l.span[0].first_group;
@@ -462,20 +512,24 @@ int plan_place_span(const struct plan_input *in, const struct membership *lead,
         added[i].group.is_new_clone = l.n_spans == 1 && (lead->label.flags & LABEL_CLONE);
         added[i].placement = index_add(&p, &added[i].group);
     }
+
     for (uint32_t i = 0; i < span->n_groups && err == 0; i++) {
         p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
         err = place_group(&p, &added[i].group, ret_disk[i]);
+
         /* Growing stores no data, and the volume's other parts are on such disks too. */
         if (err < 0 && (l.n_spans > 1 || in->ignores_fill)) {
             added[i].group.ignores_data = true;
             p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
             err = place_group(&p, &added[i].group, ret_disk[i]);
         }
+
         if (err == 0)
             count_new_group(&p, added[i].placement, ret_disk[i]);
         else if (err == -ENOSPC && lacks_groups(&p, &added[i].group))
             err = -EMFILE;
     }
+
     planner_free(&p);
     free(added);
     return err;

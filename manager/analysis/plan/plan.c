@@ -18,15 +18,19 @@
 /* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. */
 enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
 
+/* Returns true if healing should replace the member. A maintenance, or a guard against mass
+ * failure, delays that for a disk that is only silent. */
 static bool is_dead(const struct planner *p, const struct plan_member *m)
 {
     if (m->disk == PLAN_NONE || m->state == PLAN_MEMBER_FAILED)
         return true;
+
     const struct plan_disk *d = &p->in->disks[m->disk];
     return d->state == PLAN_DISK_LOST ||
            (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
+/* Returns true if the member should leave a disk that still answers. */
 static bool is_losing_disk(const struct planner *p, const struct plan_member *m)
 {
     const struct plan_disk *d = &p->in->disks[m->disk];
@@ -48,6 +52,7 @@ static bool blocks_writes(const struct planner *p, const struct plan_group *g,
 {
     if (planner_is_up(p, m->disk))
         return false;
+
     for (const struct plan_member *w = g->voter; w < g->voter + g->n_voters; w++)
         if ((w->is_witness || g->is_coded) && planner_is_up(p, w->disk) &&
             !space_admits(planner_shard(p, g, w->disk), SPACE_FOR_WRITES))
@@ -64,10 +69,12 @@ static enum leave leave_of(const struct planner *p, const struct plan_group *g, 
         return LEAVE_MOVED;
     if (must_leave_disk(p, g, m))
         return LEAVE_DRAINING;
+
     if (m->state != PLAN_MEMBER_COMPLETE)
         return LEAVE_INCOMPLETE;
-    return g->n_learners && g->memory.frees_disk && g->memory.freed_disk == m->disk ? LEAVE_FOR_ROOM
-                                                                                    : LEAVE_NO;
+
+    bool makes_room = g->n_learners && g->memory.frees_disk && g->memory.freed_disk == m->disk;
+    return makes_room ? LEAVE_FOR_ROOM : LEAVE_NO;
 }
 
 static unsigned count_complete(const struct plan_member *members, unsigned n, unsigned without)
@@ -94,9 +101,9 @@ static bool is_dependable(const struct planner *p, const struct plan_member *m)
            (m->disk == PLAN_NONE || p->in->disks[m->disk].condition != PLAN_DISK_FAILING);
 }
 
-/* Returns the claim of a new member for which the group has no dependable voter yet. The catalog is
- * small, and all volumes need it. */
-static enum space_claim claim_of_missing(const struct planner *p, const struct plan_group *g)
+/* Returns the purpose, and thus the limit of the fill, for a new member that replaces no dependable
+ * voter. The catalog may always fill a shard, because it is small and all volumes need it. */
+static enum space_purpose purpose_of_missing(const struct planner *p, const struct plan_group *g)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < g->n_voters; i++)
@@ -106,11 +113,11 @@ static enum space_claim claim_of_missing(const struct planner *p, const struct p
                : SPACE_FOR_HEALING;
 }
 
-static enum space_claim claim_of_successor(const struct planner *p, const struct plan_group *g,
-                                           unsigned voter)
+static enum space_purpose purpose_of_successor(const struct planner *p, const struct plan_group *g,
+                                               unsigned voter)
 {
     return is_dependable(p, &g->voter[voter]) && !g->is_catalog ? SPACE_FOR_HEALING
-                                                                : claim_of_missing(p, g);
+                                                                : purpose_of_missing(p, g);
 }
 
 static bool needs_successor(const struct planner *p, const struct plan_group *g)
@@ -125,13 +132,15 @@ static bool needs_successor(const struct planner *p, const struct plan_group *g)
 static unsigned conflicts(const struct planner *p, const struct plan_group *g, unsigned without)
 {
     struct disk_set set = place_members(g, without);
+
     set.n -= g->n_learners;
     return place_host_conflicts(p, &set) + place_rack_conflicts(p, g, &set, planner_copies(g));
 }
 
 /* ---- ending a move ---- */
 
-/* A volume with one copy prefers a disk that it keeps anyway, and then the one with most of it. */
+/* A volume with one copy prefers a disk that it keeps anyway, and then the disk with most of its
+ * groups. */
 static uint64_t cost_of_scattering(const struct planner *p, const struct plan_group *g,
                                    uint32_t disk)
 {
@@ -141,6 +150,7 @@ static uint64_t cost_of_scattering(const struct planner *p, const struct plan_gr
         n_absent += !disk_set_has(&o->disks, disk);
         is_new &= o->disks.n > 1 || !disk_set_has(&o->disks, disk);
     }
+
     return is_new * LAYOUT_GROUPS_MAX + n_absent;
 }
 
@@ -150,8 +160,9 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
                                  unsigned retire)
 {
     struct disk_set set = place_members(g, retire);
-    uint64_t racks = place_rack_conflicts(p, g, &set, place_copies(g, retire).n), should_leave = 0,
-             fill = 0;
+    uint64_t racks = place_rack_conflicts(p, g, &set, place_copies(g, retire).n);
+    uint64_t should_leave = 0, fill = 0;
+
     for (unsigned i = 0; i < g->n_voters; i++) {
         if (retire >> i & 1)
             continue;
@@ -159,6 +170,9 @@ static uint64_t cost_of_retiring(const struct planner *p, const struct plan_grou
         if (planner_is_up(p, g->voter[i].disk))
             fill += (uint64_t)(1000 * plan_fill_percent(planner_shard(p, g, g->voter[i].disk)));
     }
+
+    /* The criteria are packed into one number, with the most important one in the highest bits.
+     * The placement rules come first, and the fill of the remaining voters comes last. */
     uint64_t cost = place_host_conflicts(p, &set);
     cost = cost << 1 | (racks > conflicts(p, g, 0));
     cost = cost << 8 | should_leave;
@@ -177,6 +191,7 @@ struct shape {
     bool is_strict; /* The learners must break no placement rule. */
 };
 
+/* Returns true if the learners, which are the last disks of `all`, break a placement rule. */
 static bool learners_conflict(const struct planner *p, const struct plan_group *g,
                               struct disk_set all, unsigned n_copies)
 {
@@ -186,20 +201,29 @@ static bool learners_conflict(const struct planner *p, const struct plan_group *
            place_rack_conflicts(p, g, &all, n_copies) > place_rack_conflicts(p, g, &kept, n_copies);
 }
 
+/* Returns true if it is safe to promote all learners and remove the voters in the mask `retire`,
+ * and the group then has this shape. */
 static bool may_retire(const struct planner *p, const struct plan_group *g, unsigned retire,
                        struct shape shape)
 {
     struct disk_set all = place_members(g, retire);
     unsigned n_complete = count_complete_copies(g, retire) + place_copies(g, ~0u).n;
+
+    /* Only an operator may give up the data of a protected voter. */
     for (unsigned i = 0; i < g->n_voters; i++)
         if ((retire >> i & 1) && g->voter[i].state == PLAN_MEMBER_PROTECTED)
             return false;
+
     if (all.n > MEMBERS_MAX || all.n != shape.n_copies + shape.has_witness ||
         place_copies(g, retire).n != shape.n_copies)
         return false;
+
     /* T7: a witness completes the majority, but does not replace a copy. */
     if (shape.n_copies == 2 && n_complete < min_u64(count_complete_copies(g, 0), 2))
         return false;
+
+    /* A majority of the new voters must be complete. The learners are complete when they are
+     * promoted. */
     return membership_is_majority(all.n,
                                   count_complete(g->voter, g->n_voters, retire) + g->n_learners) &&
            !(shape.is_strict && learners_conflict(p, g, all, shape.n_copies));
@@ -213,6 +237,7 @@ static int choose_retirees(struct planner *p, const struct plan_group *g, struct
     int best = -1;
     if (shape.n_copies == 1)
         index_build(p);
+
     for (unsigned retire = 0; retire < 1u << g->n_voters; retire++) {
         uint64_t cost =
             may_retire(p, g, retire, shape) ? cost_of_retiring(p, g, retire) : UINT64_MAX;
@@ -221,6 +246,7 @@ static int choose_retirees(struct planner *p, const struct plan_group *g, struct
             best = (int)retire;
         }
     }
+
     return best;
 }
 
@@ -237,10 +263,14 @@ static int choose_beside_two_copies(struct planner *p, const struct plan_group *
         retire = choose_retirees(p, g, (struct shape){2u + g->n_learners, .is_strict = true});
     if (retire >= 0 || g->n_learners > 1)
         return retire;
+
     retire =
         choose_retirees(p, g, (struct shape){2, planner_witness_mask(g) != 0, .is_strict = true});
+
+    /* The new local copy replaces the witness. A new witness replaces an old copy later. */
     if (retire < 0 && g->memory.localizes)
         retire = choose_retirees(p, g, (struct shape){3, .is_strict = true});
+
     /* The copy that should leave keeps its vote for now, because even a dead one may return. */
     for (unsigned n = 3; n >= 2 && retire < 0 && needs_successor(p, g); n--)
         retire = choose_retirees(p, g, (struct shape){n, .is_strict = true});
@@ -271,7 +301,7 @@ static bool has_place_without_move(const struct planner *p, const struct plan_gr
 {
     struct plan_group settled = *g;
     settled.n_learners = 0;
-    struct search s = place_successor(&settled, voter, claim_of_successor(p, g, voter));
+    struct search s = place_successor(&settled, voter, purpose_of_successor(p, g, voter));
     s.is_required = s.counts_freed = true;
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
         if (place_fit(p, &s, disk) == FIT_OK)
@@ -285,10 +315,12 @@ static int choose_by_position(const struct planner *p, const struct plan_group *
 {
     unsigned retire = voter_at(g, g->learner[0].position);
     bool may_yield = g->learner[0].state != PLAN_MEMBER_COMPLETE;
+
     for (unsigned i = 0; may_yield && i < g->n_voters; i++)
         if (!(retire >> i & 1) && g->voter[i].state != PLAN_MEMBER_COMPLETE &&
             leave_of(p, g, i) == LEAVE_DEAD && has_place_without_move(p, g, i))
             return -1;
+
     struct shape shape = {.n_copies = g->n_voters + (retire ? 0u : 1u)};
     return may_retire(p, g, retire, shape) ? (int)retire : -1;
 }
@@ -300,13 +332,17 @@ static int choose_predecessors(struct planner *p, const struct plan_group *g)
     bool adds_witness = place_copies(g, ~0u).n < g->n_learners;
     if (g->is_coded)
         return choose_by_position(p, g);
+
     /* A full volume must not wait for a copy that the operator no longer wants. */
-    if (n == 2 ? wanted == 1 : adds_witness && wanted != 2)
+    bool is_unwanted = n == 2 ? wanted == 1 : adds_witness && wanted != 2;
+    if (is_unwanted)
         return -1;
+
     if (adds_witness)
         return choose_retirees(p, g, (struct shape){2, .has_witness = true, .is_strict = n > 2});
     if (needs_witness(g) || planner_witness_mask(g))
         return choose_beside_two_copies(p, g);
+
     /* One learner replaces a voter, and several learners enlarge the group. */
     bool grows = g->n_learners > 1 || n % 2 == 0;
     return choose_retirees(p, g, (struct shape){.n_copies = n + (grows ? g->n_learners : 0u)});
@@ -336,9 +372,10 @@ static bool yields_to_writes(const struct planner *p, const struct plan_group *g
 {
     if (space_admits(planner_shard(p, g, learner->disk), SPACE_FOR_WRITES))
         return false;
+
     for (unsigned i = 0; i < g->n_voters; i++)
         if (g->voter[i].position == learner->position && !is_dependable(p, &g->voter[i]) &&
-            claim_of_missing(p, g) == SPACE_FOR_REDUNDANCY)
+            purpose_of_missing(p, g) == SPACE_FOR_REDUNDANCY)
             return has_place_without_move(p, g, i);
     return g->n_voters != 2;
 }
@@ -352,27 +389,33 @@ static bool learner_cannot_finish(const struct planner *p, const struct plan_gro
            (g->memory.is_stalled || yields_to_writes(p, g, m));
 }
 
-/* A move for locality ends if it could delay a repair, or if its host no longer counts. If a voter
- * of its own group has to leave meanwhile, the learner may be the fastest repair, and stays. */
+/* A move for locality is given up if it could delay a repair, or if the learner's host no longer
+ * uses the volume. If a voter of its own group has to leave meanwhile, the learner may be the
+ * fastest repair, and stays. */
 static void continue_for_locality(const struct planner *p, const struct plan_group *g, int retire,
                                   struct plan_step *step)
 {
     const struct plan_member *learner = &g->learner[0];
-    bool ends = !planner_is_target(p, learner->disk);
+    bool gives_up = !planner_is_target(p, learner->disk);
+
     if (retire <= 0 || leave_of(p, g, (unsigned)__builtin_ctz((unsigned)retire)) == LEAVE_NO) {
         step->reason = PLAN_LOCALITY;
-        ends |=
+        gives_up |=
             p->repairs || is_degraded(g) || !p->in->rebalance || !plan_is_local(p->in, g, learner);
     }
-    step->unlist |= ends && learner->state != PLAN_MEMBER_COMPLETE;
+
+    step->unlist |= gives_up && learner->state != PLAN_MEMBER_COMPLETE;
 }
 
-/* Returns the move's reason. */
+/* Promotes the learners of a move if all are complete, or gives the move up if it cannot finish.
+ * Otherwise the move continues without a step. Returns the move's reason. */
 static enum plan_reason continue_move(struct planner *p, const struct plan_group *g)
 {
     uint8_t all = (uint8_t)((1u << g->n_learners) - 1);
     int retire = choose_predecessors(p, g);
     struct plan_step step = {.reason = PLAN_GROW, .unlist = retire < 0 ? all : 0};
+
+    /* Derive the reason from the voter that will leave. */
     if (retire > 0) {
         unsigned copies = (unsigned)retire & ~planner_witness_mask(g);
         unsigned voter = (unsigned)__builtin_ctz(copies ? copies : planner_witness_mask(g));
@@ -380,15 +423,19 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
             step.reason = reason_for_leaving(p, g, voter);
         planner_count_leaving(p, g, g->voter[voter].disk);
     }
+
     if (g->memory.localizes && g->n_learners == 1)
         continue_for_locality(p, g, retire, &step);
+
     for (unsigned i = 0; i < g->n_learners; i++)
         if (learner_cannot_finish(p, g, &g->learner[i]))
             step.unlist = all;
+
     if (!step.unlist && count_complete(g->learner, g->n_learners, 0) == g->n_learners) {
         step.promote = all;
         step.retire = (uint8_t)retire;
     }
+
     if (!g->busy && (step.unlist || step.promote))
         planner_add_step(p, g, step);
     return step.reason;
@@ -406,24 +453,27 @@ static enum fit choose_avoiding(struct planner *p, struct search *s, struct plan
     return fit;
 }
 
-/* The claim is only used if no disk stays below the limit for healing as it is now. An optional
- * move has nothing more to claim. */
-static enum fit choose_learners(struct planner *p, struct search *s, enum space_claim claim,
+/* The limit of `purpose` is only used if no disk stays below the limit for healing as it is now. An
+ * optional move (SPACE_FOR_BALANCE) gets no such second attempt. */
+static enum fit choose_learners(struct planner *p, struct search *s, enum space_purpose purpose,
                                 struct plan_step *step)
 {
     s->is_required = true;
     enum fit fit = choose_avoiding(p, s, step);
-    if (fit == FIT_NO_ROOM && claim != SPACE_FOR_BALANCE) {
-        s->claim = claim;
+    if (fit == FIT_NO_ROOM && purpose != SPACE_FOR_BALANCE) {
+        s->purpose = purpose;
         s->counts_freed = true;
         fit = choose_avoiding(p, s, step);
     }
+
     if (fit < FIT_BUSY && s->group->awaits_drop && planner_copies(s->group) == 2)
         return FIT_BUSY; /* A disk may be changing its role. */
+
     return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
 }
 
-/* A copy is replaced by a copy, and a witness by a witness. */
+/* Finds a disk for the learner that will replace this voter, and adds it to the step. A copy is
+ * replaced by a copy, and a witness by a witness. */
 static enum fit find_successor(struct planner *p, const struct plan_group *g, unsigned voter,
                                struct plan_step *step)
 {
@@ -431,19 +481,24 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     bool has_failed = leave_of(p, g, voter) == LEAVE_DEAD;
     /* A move to another class puts no data at risk while it waits, so it purges no trash. */
     bool is_optional = !has_failed && step->reason != PLAN_HEAL && !is_losing_disk(p, m);
-    enum space_claim claim = claim_of_successor(p, g, voter);
+    enum space_purpose purpose = purpose_of_successor(p, g, voter);
     struct search s = place_successor(g, voter, SPACE_FOR_HEALING);
     step->position = m->position;
+
+    /* The operator has named the target, so no other disk is considered. */
     if (step->reason == PLAN_MOVE && g->move_to != PLAN_NONE) {
         step->add[step->n_add++] = g->move_to;
         step->adds_witness = s.for_witness;
         p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
         return p->obstacle.fit;
     }
-    enum fit fit = choose_learners(p, &s, is_optional ? SPACE_FOR_BALANCE : claim, step);
+
+    enum fit fit = choose_learners(p, &s, is_optional ? SPACE_FOR_BALANCE : purpose, step);
     has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
     if (fit >= FIT_BUSY || step->reason == PLAN_SPREAD)
         return fit;
+
+    /* A copy's successor may fit only on the witness's host or rack. */
     enum plan_reason reason = has_failed                 ? PLAN_HEAL
                               : must_leave_disk(p, g, m) ? PLAN_DRAIN
                                                          : PLAN_MOVE;
@@ -451,9 +506,11 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     if (p->only_checks && step->reason == PLAN_MOVE)
         reason = PLAN_MOVE;
     enum fit other =
-        witness_make_way(p, g, voter, reason, is_optional ? SPACE_FOR_HEALING : claim, step);
+        witness_make_way(p, g, voter, reason, is_optional ? SPACE_FOR_HEALING : purpose, step);
     if (other >= FIT_BUSY)
         return other;
+
+    /* The last resort is the space of temporary fragments and of the trash. */
     return fit == FIT_NO_ROOM && room_reclaim(p, &s) ? FIT_BUSY : fit;
 }
 
@@ -465,11 +522,14 @@ static enum fit find_learners(struct planner *p, const struct plan_group *g, uns
     bool lacks_voter = g->n_voters == 2;
     enum fit fit = choose_learners(
         p, &s, lacks_voter || g->is_catalog ? SPACE_FOR_REDUNDANCY : SPACE_FOR_HEALING, step);
+
     if (fit == FIT_OK && n_copies == 2) {
         /* A new witness is empty. It gives the group redundancy, or frees the space of a copy. */
         s = place_witness_search(g, s.kept);
         fit = choose_learners(p, &s, SPACE_FOR_REDUNDANCY, step);
     }
+
+    /* Temporary fragments and the trash give up space only for the missing third voter. */
     bool is_last = lacks_voter && plan_count_voters(n_copies) == 3 && step->n_add == 0;
     return fit == FIT_NO_ROOM && is_last && room_reclaim(p, &s) ? FIT_BUSY : fit;
 }
@@ -507,6 +567,7 @@ static bool shrink_to_two(struct planner *p, const struct plan_group *g)
     int best = choose_retirees(p, g, two);
     if (best <= 0)
         return false;
+
     unsigned first = (unsigned)__builtin_ctz((unsigned)best);
     for (unsigned i = 0; i < g->n_voters; i++) {
         unsigned voter = (first + i) % g->n_voters;
@@ -514,10 +575,12 @@ static bool shrink_to_two(struct planner *p, const struct plan_group *g)
             start_move(p, g, 1u << voter, 2))
             return true;
     }
+
     uint32_t disk = g->voter[first].disk;
     return (disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST) && shrink(p, g, 2);
 }
 
+/* Starts the most urgent replacement that is possible. Returns the same as start_step(). */
 static bool replace_a_voter(struct planner *p, const struct plan_group *g)
 {
     static const enum plan_reason reasons[] = {PLAN_HEAL, PLAN_MOVE, PLAN_DRAIN, PLAN_SPREAD};
@@ -556,24 +619,29 @@ enum plan_catalog_fate plan_catalog_fate(const struct plan_input *in, const stru
     bool has_survivor = false, is_needed = in->lacks_volumes;
     for (unsigned i = 0; i < g->n_voters; i++)
         has_survivor |= disk_stays(in, g->voter[i].disk);
+
     if (g->n_voters == 1 || !has_survivor || three_hosts_stay(in))
         return PLAN_CATALOG_HAS_HOSTS;
+
     for (const struct plan_group *o = in->groups; o < in->groups + in->n_groups; o++)
         is_needed |= !o->is_catalog && (o->n_wanted > 1 || o->n_voters > 1);
     return is_needed ? PLAN_CATALOG_IS_NEEDED : PLAN_CATALOG_SHRINKS;
 }
 
-/* A cluster of two hosts is likelier to keep the one with data than the one with witnesses. */
+/* Keeps one voter of the catalog, if possible not on a disk of the class witness. A cluster of two
+ * hosts is likelier to keep the host with data than the host with witnesses. */
 static bool shrink_catalog_to_one(struct planner *p, const struct plan_group *g)
 {
     unsigned retire = 0;
     for (unsigned i = 0; i < g->n_voters; i++) {
         unsigned others = ((1u << g->n_voters) - 1) & ~(1u << i);
-        if (leave_of(p, g, i) == LEAVE_NO && planner_is_target(p, g->voter[i].disk) &&
-            may_retire(p, g, others, (struct shape){.n_copies = 1}) &&
-            (!retire || !p->in->disks[g->voter[i].disk].only_witnesses))
+        bool can_stay_alone = leave_of(p, g, i) == LEAVE_NO &&
+                              planner_is_target(p, g->voter[i].disk) &&
+                              may_retire(p, g, others, (struct shape){.n_copies = 1});
+        if (can_stay_alone && (!retire || !p->in->disks[g->voter[i].disk].only_witnesses))
             retire = others;
     }
+
     if (retire)
         planner_add_step(p, g,
                          (struct plan_step){.reason = PLAN_SHRINK, .retire = (uint8_t)retire});
@@ -587,6 +655,8 @@ static bool resize_catalog(struct planner *p, const struct plan_group *g)
         return shrink(p, g, 3);
     if (needs_successor(p, g))
         return plan_catalog_fate(p->in, g) == PLAN_CATALOG_SHRINKS && shrink_catalog_to_one(p, g);
+
+    /* Grow to the next odd number of voters. */
     unsigned next = (g->n_voters + 1u) | 1;
     return next <= CATALOG_VOTERS_MAX && start_move(p, g, 0, next);
 }
@@ -609,28 +679,38 @@ static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
     for (int n = (int)wanted; n > (int)planner_copies(g); n -= 2)
         if (start_move(p, g, planner_witness_mask(g), (unsigned)n))
             return true;
+
     if (lacks_witness(g))
         return start_move(p, g, 0, 2);
     return wanted > 2 && start_step(p, g, witness_give_disk(p, g, &step), &step);
 }
 
-/* Returns true if the group has work that rebalancing must wait for. */
+/* Plans the next step of one group. Returns true if the group has work that rebalancing must wait
+ * for. */
 static bool plan_group(struct planner *p, const struct plan_group *g)
 {
     unsigned wanted = planner_wanted(g);
     if (g->n_learners > 0)
         return continue_move(p, g) < PLAN_ROOM;
+
     p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
     if (g->busy || p->has_step[g - p->in->groups])
         return needs_successor(p, g);
+
+    /* Shrinking comes first, so that no voter is replaced that is no longer wanted. */
     if (plan_count_voters(wanted) < g->n_voters)
         return shrink(p, g, plan_count_voters(wanted));
     if (wanted < planner_copies(g) && shrink_to_two(p, g))
         return true;
+
+    /* A coded group gets a member for its vacant position before any voter is replaced. */
     if (vacant_position(g) && grow(p, g, wanted))
         return true;
+
     if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) || grow(p, g, wanted))
         return true;
+
+    /* No step is possible. The status reports the obstacle. */
     if (!has_wanted_shape(g) || needs_successor(p, g))
         p->out.unplaced[p->out.n_unplaced++] =
             (struct plan_unplaced){(uint32_t)(g - p->in->groups), p->obstacle};
@@ -656,6 +736,7 @@ static uint64_t urgency_rank(const struct plan_group *g)
         return 0;
     if (g->is_deleted)
         return UINT32_MAX;
+
     return (is_degraded(g) ? copies : MEMBERS_MAX + (g->has_move ? 0u : 1u)) +
            2u * g->memory.n_stalls;
 }
@@ -673,6 +754,7 @@ void plan(const struct plan_input *in, struct plan_output *ret)
 {
     struct planner p;
     planner_init(&p, in);
+
     /* An element has the rank in its high half and the group's index in its low half. */
     uint64_t *queue = must_calloc(in->n_groups, sizeof *queue);
     uint32_t n = 0;
@@ -690,15 +772,19 @@ void plan(const struct plan_input *in, struct plan_output *ret)
         p.repairs |= has_work && is_degraded(g);
         moving |= g->n_learners > 0;
     }
+
     room_release(&p);
+
     /* Optional moves could take the room that a degraded group needs. */
     bool waits = healing || p.out.guard;
     room_relieve(&p, in->rebalance && !waits ? SPACE_FOR_BALANCE : SPACE_FOR_HEALING);
     if (in->rebalance)
         p.out.rebalancing = waits ? in->rebalancing : rebalance(&p, moving);
+
     p.out.localizing = in->rebalance && !waits && !p.out.rebalancing && !any_is_degraded(in);
     if (p.out.localizing)
         locality_add_moves(&p);
+
     *ret = p.out;
     free(queue);
     planner_free(&p);
@@ -721,12 +807,16 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
         m.rebalances = step->reason == PLAN_REBALANCE || m.localizes;
         m.freed_disk = step->from;
     }
+
     if (step->promote)
         m.n_stalls = m.n_avoided = 0;
     if (step->reason == PLAN_LOCALITY)
         return m; /* Its failure must not lower the group's rank for a later repair. */
+
     if (step->unlist && m.is_stalled && m.n_stalls < UINT16_MAX)
         m.n_stalls++;
+
+    /* The next attempts avoid the disks of the learners that did not finish. */
     for (const struct plan_member *l = g->learner; step->unlist && l < g->learner + g->n_learners;
          l++) {
         if (l->state == PLAN_MEMBER_COMPLETE || (m.n_avoided > 0 && m.avoided[0] == l->disk))
@@ -738,16 +828,20 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
     return m;
 }
 
+/* Counts the voter in the outlook of its disk, by whether healing could replace it. */
 static void foresee_voter(struct planner *p, const struct plan_group *g, unsigned voter,
                           struct plan_outlook *o)
 {
     struct plan_step step = {.reason = PLAN_HEAL};
     struct plan_group settled;
+
+    /* A learner at another position of a coded group cannot replace this voter. */
     if (g->n_learners > 0 && g->learner[0].position != g->voter[voter].position) {
         settled = *g;
         settled.n_learners = 0;
         g = &settled;
     }
+
     p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
     if (!planner_has_majority(g)) {
         o->n_without_majority++;
@@ -766,6 +860,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
     planner_init(&p, in);
     p.only_checks = true;
     enum plan_guard guard = p.out.guard;
+
     for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++) {
         for (unsigned i = 0; i < g->n_voters; i++) {
             uint32_t disk = g->voter[i].disk;
@@ -773,6 +868,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
                 foresee_voter(&p, g, i, &ret[disk]);
         }
     }
+
     plan_output_free(&p.out);
     planner_free(&p);
     return guard;
@@ -782,18 +878,23 @@ bool plan_needs_level(const struct plan_input *in, uint64_t volume)
 {
     if (in->has_second_members)
         return false;
+
     struct plan_group *groups = must_calloc(in->n_groups, sizeof *groups);
     struct plan_input alone = *in;
     struct plan_output out;
     bool needs = false;
+
+    /* Plan for this volume alone. A busy group gets no step. */
     for (uint32_t i = 0; i < in->n_groups; i++) {
         groups[i] = in->groups[i];
         groups[i].busy = groups[i].volume != volume;
     }
+
     alone.groups = groups;
     plan(&alone, &out);
     for (uint32_t i = 0; i < out.n_unplaced; i++)
         needs |= out.unplaced[i].obstacle.fit == FIT_NEEDS_LEVEL;
+
     plan_output_free(&out);
     free(groups);
     return needs;
@@ -823,6 +924,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
                              "the disks that could take it are under maintenance"},
         [FIT_NO_ROOM] = {"the target disk would be too full", "no other disk has enough room"},
     };
+
     struct plan_group settled = *g;
     struct planner p;
     unsigned voter = 0;
@@ -830,18 +932,23 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         voter++;
     if (voter == g->n_voters)
         return "the volume has no replica on the source disk";
+
     settled.n_learners = 0;
+
     /* The planner only waits during a change of roles, so look at the time after the drop. */
     if (g->awaits_drop && planner_copies(g) == 2) {
         settled.awaits_drop = false;
         settled.n_leftovers = 0;
     }
+
     /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
     if (settled.voter[voter].state == PLAN_MEMBER_FAILED)
         settled.voter[voter].state = PLAN_MEMBER_INCOMPLETE;
+
     planner_init(&p, in);
     p.only_checks = true;
     enum fit fit = find_successor(&p, &settled, voter, &(struct plan_step){.reason = PLAN_MOVE});
+
     plan_output_free(&p.out);
     planner_free(&p);
     return g->move_to == PLAN_NONE ? reasons[fit].of_any : reasons[fit].of_target;

@@ -303,7 +303,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
 
 /* Returns 0 for NULL and for "". */
 uint32_t plan_class_id(const char *name);
-/* Returns the claim with which plan_place() asks for the space of a new group. */
-enum space_claim plan_claim_of_new(bool is_clone);
+/* Returns the purpose with which plan_place() asks for the space of a new group. */
+enum space_purpose plan_purpose_of_new(bool is_clone);
 
 #endif

@@ -60,9 +60,11 @@ void planner_count_leaving(struct planner *p, const struct plan_group *g, uint32
 {
     if (!planner_is_up(p, disk))
         return;
+
     struct shard_load *load = planner_load(p, g, disk);
     load->leaving_bytes += planner_bytes(g, planner_has_witness_on(g, disk));
     load->leaving_groups++;
+
     for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++) {
         if (m->disk != disk)
             continue;
@@ -77,6 +79,7 @@ void planner_count_member(struct planner *p, const struct plan_group *g, uint32_
 {
     if (!planner_is_up(p, disk))
         return;
+
     struct shard_load *load = planner_load(p, g, disk);
     load->weight_bytes += is_witness ? g->witness_bytes : planner_weight(g);
     load->witnessed_bytes += is_witness ? planner_weight(g) : 0;
@@ -85,13 +88,15 @@ void planner_count_member(struct planner *p, const struct plan_group *g, uint32_
         load->local_bytes += g->used_bytes;
 }
 
-/* The data that a learner already has is counted twice, which errs on the safe side. */
+/* Counts a resync against the limits for moves, and its data as arriving on the disk. */
 static void count_resync(struct planner *p, const struct plan_group *g, uint32_t disk,
                          bool is_witness)
 {
+    /* The data that a learner already has is counted twice, which errs on the safe side. */
     uint32_t source = planner_source(p, g);
     if (source != PLAN_NONE)
         p->load[source].moves_from++;
+
     p->load[disk].moves_into++;
     planner_load(p, g, disk)->arriving_bytes += planner_bytes(g, is_witness);
     planner_load(p, g, disk)->arriving_groups++;
@@ -130,30 +135,37 @@ void planner_count_position(struct planner *p, uint32_t disk, unsigned position)
         p->load[disk].parity_excess += position == POSITION_PARITY ? (int)STRIPE_BLOCKS : -1;
 }
 
+/* Adds the group's members and its present move to the loads of their disks. */
 static void count_group(struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++) {
-        planner_count_member(p, g, g->voter[i].disk, g->voter[i].is_witness);
-        if (g->voter[i].disk != PLAN_NONE)
-            p->load[g->voter[i].disk].has_voters = true;
+        const struct plan_member *m = &g->voter[i];
+        planner_count_member(p, g, m->disk, m->is_witness);
+        if (m->disk != PLAN_NONE)
+            p->load[m->disk].has_voters = true;
         if (g->is_coded)
-            planner_count_position(p, g->voter[i].disk, g->voter[i].position);
-        if ((g->is_coded || g->voter[i].is_witness) && g->voter[i].state == PLAN_MEMBER_COMPLETE &&
-            planner_is_up(p, g->voter[i].disk))
-            planner_load(p, g, g->voter[i].disk)->temporary_bytes += g->witness_bytes;
-        if (g->witness_bytes && planner_is_up(p, g->voter[i].disk) && planner_can_release(p, g))
-            planner_load(p, g, g->voter[i].disk)->releasable_bytes += g->witness_bytes;
+            planner_count_position(p, m->disk, m->position);
+
+        /* Witnesses and coded members keep data for voters that are away. */
+        bool keeps_temporary = (g->is_coded || m->is_witness) && m->state == PLAN_MEMBER_COMPLETE;
+        if (keeps_temporary && planner_is_up(p, m->disk))
+            planner_load(p, g, m->disk)->temporary_bytes += g->witness_bytes;
+        if (g->witness_bytes && planner_is_up(p, m->disk) && planner_can_release(p, g))
+            planner_load(p, g, m->disk)->releasable_bytes += g->witness_bytes;
     }
+
     p->makes_room |=
         g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);
+
     for (unsigned i = 0; i < g->n_learners; i++) {
         const struct plan_member *m = &g->learner[i];
         planner_count_member(p, g, m->disk, m->is_witness);
-        /* A move that cannot go on must not keep other groups from healing. */
+        /* A move that cannot make progress must not keep other groups from healing. */
         if (planner_is_up(p, m->disk) && m->state == PLAN_MEMBER_INCOMPLETE &&
             planner_has_majority(g))
             count_resync(p, g, m->disk, m->is_witness);
     }
+
     for (unsigned i = 0; i < g->n_leftovers; i++)
         planner_count_leaving(p, g, g->leftover[i]);
 }
@@ -164,15 +176,18 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
         p->steps_cap = 2 * p->steps_cap + 16;
         p->out.steps = must_realloc(p->out.steps, p->steps_cap * sizeof step);
     }
+
     step.group = (uint32_t)(g - p->in->groups);
     assert(!p->has_step[step.group]);
     assert(!g->is_coded || step.n_add == (step.position != 0));
     p->has_step[step.group] = true;
     p->out.steps[p->out.n_steps++] = step;
+
     for (unsigned i = 0; i < step.n_add; i++) {
         planner_count_member(p, g, step.add[i], plan_adds_witness(&step, i));
         count_resync(p, g, step.add[i], plan_adds_witness(&step, i));
     }
+
     if (step.n_add > 0 || step.reason == PLAN_SHRINK) {
         index_build(p);
         index_note_step(p, &step);
@@ -222,15 +237,18 @@ static bool many_disks_are_away(const struct planner *p)
             first_host = d->host;
         several_hosts |= d->host != first_host;
     }
+
     return several_hosts && n_away * 100 > in->n_disks * MASS_FAILURE_PERCENT;
 }
 
-static void survey_racks(struct planner *p)
+/* Counts the usable racks, and sets the guard against healing if a whole rack is silent. */
+static void count_racks(struct planner *p)
 {
     const struct plan_input *in = p->in;
     struct {
         bool stays, takes_data, has_up, has_away;
     } *racks = must_calloc(in->n_disks, sizeof *racks);
+
     for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
         if (d->rack == PLAN_NONE)
             continue;
@@ -240,12 +258,14 @@ static void survey_racks(struct planner *p)
         racks[d->rack].has_up |= d->state == PLAN_DISK_UP;
         racks[d->rack].has_away |= is_unexpectedly_away(p, d);
     }
+
     for (uint32_t i = 0; i < in->n_disks; i++) {
         p->n_racks += racks[i].stays;
         p->n_data_racks += racks[i].takes_data;
         if (racks[i].has_away && !racks[i].has_up)
             p->out.guard = PLAN_GUARD_RACK_AWAY;
     }
+
     free(racks);
 }
 
@@ -254,11 +274,14 @@ void planner_init(struct planner *p, const struct plan_input *in)
     *p = (struct planner){
         .in = in, .load = must_calloc(in->n_disks, sizeof *p->load), .random = in->seed};
     p->has_step = must_calloc(in->n_groups, sizeof *p->has_step);
+
     for (uint32_t i = 0; i < in->n_groups; i++)
         count_group(p, &in->groups[i]);
+
     if (many_disks_are_away(p))
         p->out.guard = PLAN_GUARD_MANY_DISKS;
-    survey_racks(p);
+    count_racks(p);
+
     p->shuffled = must_calloc(in->n_disks, sizeof *p->shuffled);
     p->targets_in_domain = must_calloc(in->n_disks, 2 * sizeof *p->targets_in_domain);
     for (uint32_t d = 0; d < in->n_disks; d++) {

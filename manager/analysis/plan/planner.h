@@ -175,7 +175,7 @@ struct search {
     unsigned n_copies; /* After the change. */
     bool for_witness;  /* The search is for one witness instead of the missing copies. */
     unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
-    enum space_claim claim;
+    enum space_purpose purpose;
     bool counts_freed;    /* As in space_demand. */
     bool accepts_purge;   /* A disk fits even if the trash must first give up space. */
     bool accepts_release; /* Likewise, for its releasable bytes. */
@@ -191,7 +191,8 @@ struct search place_search(const struct plan_group *g, unsigned without, unsigne
 /* Returns the search for a witness beside these copies. */
 struct search place_witness_search(const struct plan_group *g, struct disk_set copies);
 /* Returns the search for the successor of a voter. */
-struct search place_successor(const struct plan_group *g, unsigned voter, enum space_claim claim);
+struct search place_successor(const struct plan_group *g, unsigned voter,
+                              enum space_purpose purpose);
 /* Returns a number below 2 * n_disks for the disk's rack, or for its host if racks do not count. */
 uint32_t place_domain(const struct planner *p, uint32_t disk);
 /* Returns true if the disk may have copies of a volume with this class. */
@@ -245,7 +246,8 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
 /* Begins to replace a copy whose successor fits only on the witness's host or rack. The reason is
  * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one only moves the witness. */
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          enum plan_reason reason, enum space_claim claim, struct plan_step *step);
+                          enum plan_reason reason, enum space_purpose purpose,
+                          struct plan_step *step);
 
 /* ---- room.c ---- */
 
@@ -257,11 +259,11 @@ bool room_make(struct planner *p, const struct search *s);
 bool room_reclaim(struct planner *p, const struct search *s);
 /* Adds the steps that release those fragments. Call it after all calls of room_reclaim(). */
 void room_release(struct planner *p);
-/* Adds moves from shards that refuse a claim to shards that will still admit it. It considers the
- * claims from SPACE_FOR_HEALING to `last`. */
-void room_relieve(struct planner *p, enum space_claim last);
-/* Returns the last of those claims that the shard admits, or else the first one. */
-enum space_claim room_last_claim(const struct plan_shard *s);
+/* Adds moves from shards that refuse a purpose to shards that will still admit it. It considers the
+ * purposes from SPACE_FOR_HEALING to `last`. */
+void room_relieve(struct planner *p, enum space_purpose last);
+/* Returns the last of those purposes that the shard admits, or else the first one. */
+enum space_purpose room_last_purpose(const struct plan_shard *s);
 
 /* ---- rebalance.c ---- */
 

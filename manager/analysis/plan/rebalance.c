@@ -54,10 +54,12 @@ static double mean_fill(const struct balance *b)
     return percent_of(&sum, sum.used_bytes);
 }
 
-static void survey(struct balance *b)
+/* Computes the mean, lowest and highest fill, and lists the possible targets. */
+static void measure_fills(struct balance *b)
 {
     const struct planner *p = b->planner;
     b->mean = b->lowest = b->highest = mean_fill(b);
+
     for (uint32_t d = 0; d < p->in->n_disks; d++) {
         bool below_mean = false;
         for (uint32_t i = 0; takes_part(b, d) && i < p->in->disks[d].n_shards; i++) {
@@ -66,6 +68,7 @@ static void survey(struct balance *b)
             b->highest = fill > b->highest ? fill : b->highest;
             below_mean |= fill < b->mean;
         }
+
         if (below_mean)
             b->targets[b->n_targets++] = d;
     }
@@ -75,6 +78,7 @@ static void update_targets(struct balance *b)
 {
     const struct planner *p = b->planner;
     b->n_targets = planner_drop_busy(p, b->targets, b->n_targets);
+
     b->has_empty_target = false;
     for (const uint32_t *d = b->targets; d < b->targets + b->n_targets && !b->has_empty_target; d++)
         for (uint32_t i = 0; i < p->in->disks[*d].n_shards; i++)
@@ -82,13 +86,14 @@ static void update_targets(struct balance *b)
                                    b->mean - END_POINTS;
 }
 
-/* Returns the fill above which a move from a shard can pay. */
+/* Returns the fill above which a move from a shard can be worth its cost. */
 static double source_fill_min(const struct balance *b)
 {
     return b->n_targets == 0 ? b->highest : b->mean + (b->has_empty_target ? 0 : END_POINTS);
 }
 
-/* A new disk hardly lowers the mean of a large cluster, so an empty shard also counts. */
+/* Returns true if rebalancing should start or continue. A new disk hardly lowers the mean of a
+ * large cluster, so an empty shard also counts. */
 static bool is_uneven(const struct balance *b)
 {
     double points = space_admits_fill(b->highest, SPACE_FOR_VOLUME) ? REBALANCE_START_POINTS
@@ -108,25 +113,27 @@ static bool evens_out_data(const struct planner *p, const struct plan_group *g, 
            percent_of(source, minus_u64(planner_load(p, g, from)->stored_bytes, g->used_bytes));
 }
 
-static bool move_pays(const struct balance *b, const struct plan_group *g, uint32_t from,
-                      uint32_t to)
+static bool move_is_worthwhile(const struct balance *b, const struct plan_group *g, uint32_t from,
+                               uint32_t to)
 {
     const struct planner *p = b->planner;
     const struct plan_shard *source = planner_shard(p, g, from), *target = planner_shard(p, g, to);
     double source_fill = future_fill(source, planner_load(p, g, from));
     double target_fill = future_fill(target, planner_load(p, g, to));
-    return (source_fill > b->mean + END_POINTS || target_fill < b->mean - END_POINTS) &&
-           target_fill + percent_of(target, g->used_bytes) <=
-               source_fill - percent_of(source, g->used_bytes) &&
-           evens_out_data(p, g, from, to);
+
+    bool is_off_mean = source_fill > b->mean + END_POINTS || target_fill < b->mean - END_POINTS;
+    bool target_stays_emptier = target_fill + percent_of(target, g->used_bytes) <=
+                                source_fill - percent_of(source, g->used_bytes);
+    return is_off_mean && target_stays_emptier && evens_out_data(p, g, from, to);
 }
 
 static bool try_move(struct balance *b, const struct search *s, uint32_t from, uint32_t to)
 {
     struct planner *p = b->planner;
-    if (!move_pays(b, s->group, from, to) || place_fit(p, s, to) != FIT_OK ||
+    if (!move_is_worthwhile(b, s->group, from, to) || place_fit(p, s, to) != FIT_OK ||
         !choose_keeps_stripe_set_spread(p, s->group, from, to))
         return false;
+
     planner_add_move(p, s->group, PLAN_REBALANCE, from, to);
     update_targets(b);
     return true;
@@ -134,6 +141,7 @@ static bool try_move(struct balance *b, const struct search *s, uint32_t from, u
 
 typedef bool move_fn(struct balance *b, const struct search *s, uint32_t from);
 
+/* Tries the targets with which the group would join an existing copyset. */
 static bool move_to_copyset(struct balance *b, const struct search *s, uint32_t from)
 {
     const struct planner *p = b->planner;
@@ -142,22 +150,27 @@ static bool move_to_copyset(struct balance *b, const struct search *s, uint32_t 
         const struct disk_set *disks = &sets->at[i]->disks;
         if (!index_copyset_suits(sets->at[i], s))
             continue;
-        for (const uint32_t *to = disks->disk; to < disks->disk + disks->n; to++)
-            if (*to != from && !disk_set_has(&s->kept, *to) && planner_is_up(p, *to) &&
-                future_fill(planner_shard(p, s->group, *to), planner_load(p, s->group, *to)) <
-                    b->mean &&
-                try_move(b, s, from, *to))
+
+        for (const uint32_t *to = disks->disk; to < disks->disk + disks->n; to++) {
+            if (*to == from || disk_set_has(&s->kept, *to) || !planner_is_up(p, *to))
+                continue;
+            double fill =
+                future_fill(planner_shard(p, s->group, *to), planner_load(p, s->group, *to));
+            if (fill < b->mean && try_move(b, s, from, *to))
                 return true;
+        }
     }
     return false;
 }
 
-/* The bound on copysets yields only for a target that would otherwise get no move. */
+/* Tries a few targets, from a random start. A move may exceed the bound on copysets only if its
+ * target would otherwise get no move. */
 static bool move_to_any_target(struct balance *b, const struct search *s, uint32_t from)
 {
     struct planner *p = b->planner;
     struct disk_set disks = s->kept;
     uint32_t first = planner_random(p, b->n_targets), *to = &disks.disk[disks.n++];
+
     for (uint32_t i = 0; i < min_u64(b->n_targets, TARGETS_PER_MEMBER); i++) {
         *to = b->targets[(first + i) % b->n_targets];
         if ((p->load[*to].moves_into == 0 || !choose_has_enough_copysets(p, &disks)) &&
@@ -172,13 +185,15 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     struct planner *p = b->planner;
     uint32_t from = g->voter[voter].disk;
     const struct plan_shard *source = planner_shard(p, g, from);
+
     /* Moving a group that is far smaller than its neighbors changes too little. */
     if (future_fill(source, planner_load(p, g, from)) <= source_fill_min(b) ||
         g->used_bytes <= source->used_bytes / 4 / (source->groups + 1) ||
         locality_keeps(p, g, voter))
         return false;
-    /* Above the limit of this claim, room_relieve() would move the member back. */
-    struct search s = place_successor(g, voter, room_last_claim(source));
+
+    /* Above the limit of this purpose, room_relieve() would move the member back. */
+    struct search s = place_successor(g, voter, room_last_purpose(source));
     s.n_avoided = g->memory.n_avoided;
     return move(b, &s, from);
 }
@@ -188,12 +203,15 @@ bool rebalance_may_move(const struct planner *p, const struct plan_group *g)
     if (g->busy || g->is_catalog || g->has_move || g->n_learners > 0 ||
         p->has_step[g - p->in->groups])
         return false;
+
     for (unsigned i = 0; i < g->n_voters; i++)
         if (g->voter[i].state != PLAN_MEMBER_COMPLETE || !planner_is_target(p, g->voter[i].disk))
             return false;
+
     return planner_source(p, g) != PLAN_NONE;
 }
 
+/* Tries to move one copy of each of at most n_max groups, from a random start. */
 static void move_groups(struct balance *b, move_fn *move, uint32_t n_max)
 {
     struct planner *p = b->planner;
@@ -212,13 +230,17 @@ static void rebalance_class(struct planner *p, uint32_t class_id)
     const struct plan_input *in = p->in;
     struct balance b = {
         .planner = p, .class_id = class_id, .targets = must_calloc(in->n_disks, sizeof *b.targets)};
-    survey(&b);
+
+    measure_fills(&b);
     update_targets(&b);
+
     if (is_uneven(&b) && b.highest > source_fill_min(&b)) {
         index_build(p);
+        /* Moves that form no new copyset come first. */
         move_groups(&b, move_to_copyset, COPYSET_SEARCHES_PER_DISK * in->n_disks);
         move_groups(&b, move_to_any_target, in->n_groups);
     }
+
     free(b.targets);
 }
 
@@ -267,8 +289,9 @@ static double halfway_fill(const struct planner *p, const struct plan_group *g, 
     return future_fill(s, planner_load(p, g, disk)) + sign * percent_of(s, g->used_bytes) / 2;
 }
 
-/* The move makes the stripe set more even, and does not raise the variance of the fill. The moves
- * for the fill lower that variance, so the two kinds cannot form a cycle. */
+/* Moves the voter to a disk with less of its stripe set, if there is one. The move does not raise
+ * the variance of the fill. The moves for the fill lower that variance, so the two kinds cannot
+ * form a cycle. */
 static void spread_voter(struct planner *p, const struct plan_group *g, unsigned voter)
 {
     uint32_t from = g->voter[voter].disk, best = PLAN_NONE;
@@ -276,13 +299,16 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
     if (on_source < 2 || on_source <= stripe_set_share(p, g, from) ||
         !all_may_move(p, g, SAME_STRIPE_SET))
         return;
+
     if (plan_is_local(p->in, g, &g->voter[voter]) && rebalance_stripe_set_excess(p, g, from) < 1)
         return; /* A move for locality would bring the copy back. */
+
     struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
     s.n_avoided = g->memory.n_avoided;
     for (uint32_t to = 0; to < p->in->n_disks; to++) {
         if (place_fit(p, &s, to) != FIT_OK)
             continue;
+
         unsigned n = count_stripe_set(p, g, to);
         double fill = halfway_fill(p, g, to, 1);
         bool is_better =
@@ -293,6 +319,7 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
             fewest = n;
         }
     }
+
     if (best != PLAN_NONE)
         planner_add_move(p, g, PLAN_REBALANCE, from, best);
 }
@@ -305,15 +332,18 @@ static bool is_scattered(const struct planner *p, const struct plan_group *lead)
     return false;
 }
 
+/* Gathers the volumes with one copy on fewer disks, and spreads the stripe sets of the others. */
 static void reshape_volumes(struct planner *p)
 {
     index_build(p);
     for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
         if (g->was_moved || planner_copies(g) != planner_wanted(g) || !rebalance_may_move(p, g))
             continue;
+
         if (g->n_voters == 1 && g->id == g->volume && is_scattered(p, g) &&
             all_may_move(p, g, SAME_VOLUME))
             choose_gather(p, g);
+
         for (unsigned i = 0; g->n_voters > 1 && i < g->n_voters; i++)
             if (!g->voter[i].is_witness)
                 spread_voter(p, g, i);
@@ -325,6 +355,8 @@ bool rebalance(struct planner *p, bool moves_under_way)
     const struct plan_input *in = p->in;
     uint32_t n_steps = p->out.n_steps;
     rebalance_class(p, 0);
+
+    /* Each class is rebalanced once, at its first disk. */
     for (uint32_t d = 0; d < in->n_disks; d++) {
         uint32_t first = 0;
         while (in->disks[first].class_id != in->disks[d].class_id)
@@ -332,8 +364,9 @@ bool rebalance(struct planner *p, bool moves_under_way)
         if (first == d && in->disks[d].class_id)
             rebalance_class(p, in->disks[d].class_id);
     }
-    bool goes_on = p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
-    if (!goes_on)
+
+    bool is_evening_out = p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
+    if (!is_evening_out)
         reshape_volumes(p);
-    return goes_on;
+    return is_evening_out;
 }

@@ -67,14 +67,18 @@ static struct plan_shard foresee_shard(const struct planner *p, const struct sea
 static bool takes_needed_room(const struct planner *p, const struct search *s,
                               const struct plan_group *g, uint32_t to)
 {
+    /* The disk matters if the search has chosen it for a new member, or could use it now. */
     bool is_chosen = disk_set_has(&s->kept, to);
     for (unsigned i = 0; i < s->group->n_voters; i++)
         is_chosen &= s->group->voter[i].disk != to;
+
     if (!is_chosen && place_fit(p, s, to) < FIT_NO_ROOM)
         return false;
+
     struct plan_shard shard = foresee_shard(p, s, to);
     if (!is_chosen && !place_has_room(p, s, shard))
         return false;
+
     bool same_shard = planner_shard(p, g, to) == planner_shard(p, s->group, to);
     *(same_shard ? &shard.used_bytes : &shard.others_used_bytes) += g->used_bytes;
     return !place_has_room(p, s, shard);
@@ -88,6 +92,7 @@ static uint32_t find_target(const struct planner *p, const struct search *needy,
         if (g->voter[i].disk != from || g->voter[i].is_witness ||
             g->voter[i].state != PLAN_MEMBER_COMPLETE)
             continue;
+
         struct search s = place_successor(g, i, SPACE_FOR_HEALING);
         s.resyncs = false;
         for (uint32_t to = 0; to < p->in->n_disks; to++)
@@ -105,24 +110,31 @@ static bool find_evictions(struct planner *p, struct evictions *list, uint32_t d
     const struct plan_shard *present = planner_shard(p, s->group, disk);
     struct plan_shard shard = foresee_shard(p, s, disk), empty = shard;
     uint32_t n_before = list->n;
+
+    /* Give up if the plan has searched enough, or if even an empty disk would be too small. */
     empty.used_bytes = empty.others_used_bytes = empty.groups = 0;
     if (p->n_visits >= max_u64(VISITS_MAX, 2 * (uint64_t)p->in->n_groups) ||
         !place_has_room(p, s, empty))
         return false;
+
     p->n_visits += p->in->n_groups;
     for (uint32_t i = 0; i < p->in->n_groups && !place_has_room(p, s, shard); i++) {
         const struct plan_group *g = &p->in->groups[i];
         bool same_shard = planner_shard(p, g, disk) == present;
+
+        /* A group on another shard helps only if the shards share their free space. */
         bool helps = g->id != s->group->id && !list->has_group[i] &&
                      (same_shard || shard.limit_bytes > shard.capacity_bytes);
         uint32_t to = helps && may_move(p, g) ? find_target(p, s, g, disk) : PLAN_NONE;
         if (to == PLAN_NONE)
             continue;
+
         push_eviction(p, list, (struct eviction){g, disk, to});
         uint64_t *used = same_shard ? &shard.used_bytes : &shard.others_used_bytes;
         *used -= min_u64(*used, g->used_bytes);
         shard.groups -= same_shard && shard.groups > 0;
     }
+
     if (place_has_room(p, s, shard))
         return true;
     pop_evictions(p, list, n_before);
@@ -135,9 +147,12 @@ static bool free_a_disk(struct planner *p, struct evictions *list)
     struct search *s = &list->search;
     for (int may_evict = 0; may_evict <= 1; may_evict++) {
         for (uint32_t disk = 0; disk < p->in->n_disks; disk++) {
-            if (place_fit(p, s, disk) >= FIT_NO_ROOM &&
-                (may_evict ? find_evictions(p, list, disk)
-                           : place_has_room(p, s, foresee_shard(p, s, disk)))) {
+            if (place_fit(p, s, disk) < FIT_NO_ROOM)
+                continue;
+
+            bool gets_room = may_evict ? find_evictions(p, list, disk)
+                                       : place_has_room(p, s, foresee_shard(p, s, disk));
+            if (gets_room) {
                 s->kept.disk[s->kept.n++] = disk;
                 return true;
             }
@@ -151,17 +166,22 @@ bool room_make(struct planner *p, const struct search *s)
 {
     if (p->makes_room)
         return true;
+
     struct evictions list = {*s, must_calloc(p->in->n_groups, sizeof *list.at),
                              .has_group = must_calloc(p->in->n_groups, sizeof *list.has_group)};
+
     do
         p->makes_room = free_a_disk(p, &list);
     while (p->makes_room && !s->for_witness && list.search.kept.n < s->n_copies);
+
+    /* Take back the tentative counts. The moves that can start now are counted again. */
     uint32_t n = p->makes_room ? list.n : 0;
     pop_evictions(p, &list, 0);
     for (const struct eviction *e = list.at; e < list.at + n; e++)
         if (p->load[e->to].moves_into < PLAN_MOVES_INTO_DISK &&
             planner_source(p, e->group) != PLAN_NONE)
             planner_add_move(p, e->group, PLAN_ROOM, e->from, e->to);
+
     free(list.at);
     free(list.has_group);
     return p->makes_room;
@@ -169,11 +189,14 @@ bool room_make(struct planner *p, const struct search *s)
 
 /* ---- temporary fragments and the trash ---- */
 
+/* Marks a disk that would have room without its temporary fragments, for room_release(). Returns
+ * false if there is none. */
 static bool ask_for_release(struct planner *p, const struct search *s)
 {
     struct search after = *s;
     after.accepts_release = true;
     after.accepts_purge = !s->group->is_deleted;
+
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
         if (planner_is_up(p, disk) && planner_load(p, s->group, disk)->releasable_bytes > 0 &&
             place_fit(p, &after, disk) >= FIT_BUSY)
@@ -185,24 +208,29 @@ static bool ask_for_release(struct planner *p, const struct search *s)
 void room_release(struct planner *p)
 {
     for (const struct plan_group *g = p->in->groups; g < p->in->groups + p->in->n_groups; g++) {
-        if (g->witness_bytes == 0 || g->busy || g->n_learners > 0 ||
-            p->has_step[g - p->in->groups] || !planner_can_release(p, g))
+        bool is_idle = !g->busy && g->n_learners == 0 && !p->has_step[g - p->in->groups];
+        if (g->witness_bytes == 0 || !is_idle || !planner_can_release(p, g))
             continue;
+
         struct plan_step step = {.reason = PLAN_SHRINK,
                                  .retire = (uint8_t)planner_lost_voters(p, g)};
         bool helps = false;
         for (const struct plan_member *m = g->voter; m < g->voter + g->n_voters; m++)
             helps |= m->disk != PLAN_NONE && p->load[m->disk].needs_release;
+
         if (helps && step.retire)
             planner_add_step(p, g, step);
     }
 }
 
+/* Returns true if a disk would have room after a purge of the trash. A plan asks for at most one
+ * purge. */
 static bool ask_for_purge(struct planner *p, const struct search *s)
 {
     struct search after = *s;
     bool waits = false;
     after.accepts_purge = true;
+
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++) {
         enum fit fit = place_fit(p, &after, disk);
         waits |= fit >= FIT_BUSY;
@@ -221,24 +249,27 @@ bool room_reclaim(struct planner *p, const struct search *s)
 
 /* ---- relieving full disks ---- */
 
-static const enum space_claim claims[] = {SPACE_FOR_HEALING, SPACE_FOR_VOLUME, SPACE_FOR_BALANCE};
+static const enum space_purpose purposes[] = {SPACE_FOR_HEALING, SPACE_FOR_VOLUME,
+                                              SPACE_FOR_BALANCE};
 
-enum space_claim room_last_claim(const struct plan_shard *s)
+enum space_purpose room_last_purpose(const struct plan_shard *s)
 {
-    size_t i = ARRAY_LEN(claims) - 1;
-    while (i > 0 && !space_admits(s, claims[i]))
+    size_t i = ARRAY_LEN(purposes) - 1;
+    while (i > 0 && !space_admits(s, purposes[i]))
         i--;
-    return claims[i];
+    return purposes[i];
 }
 
 struct relief {
-    enum space_claim claim;
-    uint32_t *targets; /* The disks with a shard that admits the claim, which may start a resync. */
+    enum space_purpose purpose;
+    uint32_t
+        *targets; /* The disks with a shard that admits the purpose, which may start a resync. */
     uint32_t n_targets;
 };
 
+/* Returns true if the shard will refuse the purpose even after its leaving members have gone. */
 static bool stays_above(const struct planner *p, const struct plan_group *g, uint32_t disk,
-                        enum space_claim claim)
+                        enum space_purpose purpose)
 {
     struct plan_shard shard = *planner_shard(p, g, disk);
     const struct shard_load *own = planner_load(p, g, disk), *all = p->load[disk].shard;
@@ -247,43 +278,54 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
         *used -= min_u64(*used, l->leaving_bytes);
     }
     shard.groups -= (uint32_t)min_u64(shard.groups, own->leaving_groups);
-    return !space_admits(&shard, claim);
+
+    return !space_admits(&shard, purpose);
 }
 
-/* A mere warning is no reason to put more of a stripe set on one disk. */
+/* The limit for balance is only a warning, which is no reason to put more of a stripe set on one
+ * disk. */
 static bool suits_stripe_set(struct planner *p, const struct search *s, uint32_t from, uint32_t to)
 {
-    return s->for_witness || s->claim != SPACE_FOR_BALANCE ||
+    return s->for_witness || s->purpose != SPACE_FOR_BALANCE ||
            choose_keeps_stripe_set_spread(p, s->group, from, to);
 }
 
+/* Adds a move of the voter if its shard is above the limit, and another shard can take it. */
 static void relieve_voter(struct planner *p, struct relief *r, const struct plan_group *g,
                           unsigned voter)
 {
     uint32_t from = g->voter[voter].disk;
-    if (!planner_is_up(p, from) || p->in->disks[from].maintenance ||
-        g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->claim) ||
-        !may_move(p, g) || planner_source(p, g) == PLAN_NONE)
+    if (!planner_is_up(p, from) || p->in->disks[from].maintenance)
         return;
+    if (g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->purpose))
+        return;
+    if (!may_move(p, g) || planner_source(p, g) == PLAN_NONE)
+        return;
+
     /* An empty group frees no space, but it cannot grow on a full disk. */
     const struct plan_shard *shard = planner_shard(p, g, from);
     bool helps = planner_bytes(g, g->voter[voter].is_witness) > 0 ||
-                 !space_admits_members(shard->groups, shard->groups_max, r->claim);
-    if (r->claim != SPACE_FOR_HEALING && (!helps || choose_packs(p, g)))
+                 !space_admits_members(shard->groups, shard->groups_max, r->purpose);
+    if (r->purpose != SPACE_FOR_HEALING && (!helps || choose_packs(p, g)))
         return;
-    /* For a mere warning, a local copy leaves only when no other member does. */
-    if (r->claim == SPACE_FOR_BALANCE && locality_keeps(p, g, voter) &&
+
+    /* At the limit for balance, a local copy leaves only when no other member does. */
+    if (r->purpose == SPACE_FOR_BALANCE && locality_keeps(p, g, voter) &&
         planner_load(p, g, from)->leaving_groups > 0)
         return;
-    struct search s = place_successor(g, voter, r->claim);
+
+    /* The short list of targets is checked first, because the full choice examines all disks. */
+    struct search s = place_successor(g, voter, r->purpose);
     struct plan_step step = {0};
     bool has_target = false;
     for (uint32_t i = 0; i < r->n_targets && !has_target; i++)
         has_target = place_fit(p, &s, r->targets[i]) == FIT_OK &&
                      suits_stripe_set(p, &s, from, r->targets[i]);
+
     if (!has_target || place_choose(p, &s, &step) != FIT_OK ||
         !suits_stripe_set(p, &s, from, step.add[0]))
         return;
+
     planner_add_move(p, g, PLAN_ROOM, from, step.add[0]);
     r->n_targets = planner_drop_busy(p, r->targets, r->n_targets);
 }
@@ -297,7 +339,7 @@ static void relieve_voters(struct planner *p, struct relief *r, bool local)
                 relieve_voter(p, r, g, voter);
 }
 
-/* Returns true if any shard refuses the claim. */
+/* Lists the disks that can take members. Returns true if any shard refuses the purpose. */
 static bool find_targets(const struct planner *p, struct relief *r)
 {
     bool any_above = false;
@@ -306,22 +348,26 @@ static bool find_targets(const struct planner *p, struct relief *r)
         const struct plan_disk *disk = &p->in->disks[d];
         uint32_t n_below = 0;
         for (uint32_t i = 0; i < disk->n_shards; i++)
-            n_below += space_admits(&disk->shard[i], r->claim);
+            n_below += space_admits(&disk->shard[i], r->purpose);
         any_above |= n_below < disk->n_shards;
+
         if (n_below > 0 && planner_is_target(p, d) && p->load[d].moves_into < PLAN_MOVES_INTO_DISK)
             r->targets[r->n_targets++] = d;
     }
     return any_above;
 }
 
-void room_relieve(struct planner *p, enum space_claim last)
+void room_relieve(struct planner *p, enum space_purpose last)
 {
     const struct plan_input *in = p->in;
     struct relief r = {.targets = must_calloc(in->n_disks, sizeof *r.targets)};
-    for (size_t t = 0; t < ARRAY_LEN(claims) && claims[t] <= last; t++) {
-        r.claim = claims[t];
+
+    for (size_t t = 0; t < ARRAY_LEN(purposes) && purposes[t] <= last; t++) {
+        r.purpose = purposes[t];
         if (!find_targets(p, &r))
             continue;
+
+        /* Local copies leave last. */
         relieve_voters(p, &r, false);
         relieve_voters(p, &r, true);
     }

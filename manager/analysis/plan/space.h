@@ -2,8 +2,8 @@
 /* Decides who may take the space of a shard (docs/guide/space.md#limits). This is the only place
  * with limits for the fill. Its functions are pure.
  *
- * The store's reserve for overwrites, trims and small writes ranks above all claims, because it is
- * not part of the capacity that a shard reports. */
+ * The store's reserve for overwrites, trims and small writes ranks above all purposes, because it
+ * is not part of the capacity that a shard reports. */
 #ifndef QBD_MANAGER_ANALYSIS_PLAN_SPACE_H
 #define QBD_MANAGER_ANALYSIS_PLAN_SPACE_H
 
@@ -28,8 +28,8 @@ struct plan_shard {
     uint64_t freeing_bytes;
 };
 
-/* No claim may fill a shard further than an earlier one. */
-enum space_claim {
+/* The reason for which space is needed. No purpose may fill a shard further than an earlier one. */
+enum space_purpose {
     SPACE_FOR_REDUNDANCY, /* A new member of a group that survives no further failure. */
     SPACE_FOR_WRITES,
     SPACE_FOR_JOB,     /* The peak of a job, such as a restore or a round of a mirror. */
@@ -40,7 +40,7 @@ enum space_claim {
 };
 
 struct space_demand {
-    enum space_claim claim;
+    enum space_purpose purpose;
     uint64_t bytes, map_bytes;
     bool adds_member;
     bool counts_freed; /* The trash and the transient bytes do not count toward the limit. */
@@ -52,27 +52,27 @@ enum space_answer {
     SPACE_GRANTED,
 };
 
-/* Grants a demand if the shard can store it now, and stays below the claim's limit. */
+/* Grants a demand if the shard can store it now, and stays below the purpose's limit. */
 enum space_answer space_ask(const struct plan_shard *s, struct space_demand demand);
-/* Returns true if the shard's present fill is below the claim's limit. */
-bool space_admits(const struct plan_shard *s, enum space_claim claim);
+/* Returns true if the shard's present fill is below the purpose's limit. */
+bool space_admits(const struct plan_shard *s, enum space_purpose purpose);
 /* Likewise for a fill in percent, or for the number of members alone. */
-bool space_admits_fill(double fill_percent, enum space_claim claim);
-bool space_admits_members(uint32_t n, uint32_t n_max, enum space_claim claim);
+bool space_admits_fill(double fill_percent, enum space_purpose purpose);
+bool space_admits_members(uint32_t n, uint32_t n_max, enum space_purpose purpose);
 
-/* Returns how many bytes the shard can take until it reaches the claim's limit. The result is
+/* Returns how many bytes the shard can take until it reaches the purpose's limit. The result is
  * negative if the shard is beyond that limit. */
-int64_t space_room_bytes(const struct plan_shard *s, enum space_claim claim);
+int64_t space_room_bytes(const struct plan_shard *s, enum space_purpose purpose);
 /* Returns the shard as it would be after a purge of the whole trash. */
 struct plan_shard space_without_trash(struct plan_shard s);
 
 /* Members do not report their maps, so this returns an upper bound. The group has these bytes and
  * this size. All maps of a shard with one of its copies take at most all_maps_bytes. */
 uint64_t space_map_bytes(uint64_t bytes, uint64_t size_bytes, uint64_t all_maps_bytes);
-/* Returns the fill from which the claim is refused. */
-unsigned space_limit_percent(enum space_claim claim);
-/* Returns the part of a capacity that the claim may fill, in the unit of the capacity. */
-uint64_t space_share(uint64_t capacity, enum space_claim claim);
+/* Returns the fill from which the purpose is refused. */
+unsigned space_limit_percent(enum space_purpose purpose);
+/* Returns the part of a capacity that the purpose may fill, in the unit of the capacity. */
+uint64_t space_share(uint64_t capacity, enum space_purpose purpose);
 /* Returns how full a shard is, from 0 to 100, in blocks, in region rows or in groups. */
 double plan_fill_percent(const struct plan_shard *s);
 

@@ -13,7 +13,8 @@ static double exposure(const struct planner *p, const struct plan_group *g, uint
            (double)(s->capacity_bytes - min_u64(s->capacity_bytes, s->used_bytes) + 1);
 }
 
-/* A move waits for a busy disk of the class witness rather than use another disk. */
+/* Rates a disk for a witness. A higher value is better. A usable disk of the class witness beats
+ * all others, so a move waits for such a disk if it is busy. */
 static unsigned merit(const struct planner *p, const struct search *s, struct plan_obstacle o)
 {
     bool is_usable = o.fit >= (s->resyncs ? FIT_BUSY : FIT_OK);
@@ -37,6 +38,7 @@ enum fit witness_choose(struct planner *p, const struct search *s, struct plan_s
         if (is_better(p, s, o, best))
             best = o;
     }
+
     if (best.fit == FIT_OK) {
         step->add[step->n_add++] = best.disk;
         step->adds_witness = true;
@@ -69,22 +71,29 @@ enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct
     unsigned witness = planner_witness_mask(g);
     if (!witness || has_usable_leftover(p, g))
         return FIT_LEAVING;
+
+    /* Moving the witness helps only if a third copy would then fit on its disk. */
     unsigned voter = (unsigned)__builtin_ctz(witness);
     struct search later = place_search(g, witness, 3);
     later.vacated = witness;
+
     if (g->voter[voter].disk == PLAN_NONE || place_fit(p, &later, g->voter[voter].disk) < FIT_BUSY)
         return FIT_LEAVING;
+
     return try_search(p, place_successor(g, voter, SPACE_FOR_HEALING), step);
 }
 
 enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigned voter,
-                          enum plan_reason reason, enum space_claim claim, struct plan_step *step)
+                          enum plan_reason reason, enum space_purpose purpose,
+                          struct plan_step *step)
 {
     unsigned witness = planner_witness_mask(g), leaving = 1u << voter;
     if (!witness || witness == leaving || has_usable_leftover(p, g))
         return FIT_LEAVING;
+
+    /* Find the disk that the new copy could take if the witness were gone. */
     struct search copy = place_search(g, witness | leaving, 2);
-    copy.claim = claim;
+    copy.purpose = purpose;
     struct search later = copy;
     struct plan_step target = {0};
     later.vacated = witness;
@@ -97,7 +106,7 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     uint32_t disk = g->voter[voter].disk;
     bool is_lost = disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST;
     struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
-    aside.claim = claim;
+    aside.purpose = purpose;
     aside.kept.disk[aside.kept.n++] = target.add[0];
     enum fit fit = try_search(p, aside, step);
     if (fit >= FIT_BUSY || reason == PLAN_MOVE)

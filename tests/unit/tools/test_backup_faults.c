@@ -417,14 +417,14 @@ TEST(a_corrupt_map_stops_the_garbage_collection_only_for_a_day)
     struct file *map = last_object();
     map->data[0] ^= 1;
     REQUIRE(!prune());
-    world.now_s += SURVEY_GIVE_UP_S;
+    world.now_s += DAMAGE_SCAN_GIVE_UP_S;
     REQUIRE(!prune()); /* No newer backup exists. */
     map->data[0] ^= 1;
     REQUIRE(prune() && restore(2) && create());
 
     map->data[0] ^= 1;
     REQUIRE(!prune() && !prune());
-    world.now_s += SURVEY_GIVE_UP_S;
+    world.now_s += DAMAGE_SCAN_GIVE_UP_S;
     map->key[0] ^= 1;
     REQUIRE(!prune()); /* The map is missing. */
     map->key[0] ^= 1;

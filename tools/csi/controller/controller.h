@@ -133,7 +133,7 @@ struct volume_view {
  * volume has for a LUKS header. No size in a call includes it. */
 int64_t controller_header_bytes(json_t *object);
 int64_t controller_capacity_bytes(json_t *object);
-struct volume_view controller_view(json_t *volume);
+struct volume_view controller_describe_volume(json_t *volume);
 /* Returns true if a majority of the replicas answers, apart from any on `host`. It may be "". */
 bool controller_has_majority_without(json_t *volume, const char *host);
 /* Gets any volume that the manager has. It fails with GRPC_NOT_FOUND only if there is none. */

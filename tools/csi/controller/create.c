@@ -132,7 +132,7 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
             managers_ask(c->call, "GET", NULL, "/v1/volumes?detailed=true&search=%s", hash).json;
     size_t i;
     json_array_foreach(volumes, i, volume) {
-        struct volume_view v = controller_view(volume);
+        struct volume_view v = controller_describe_volume(volume);
         if (!names_is_volume(v.name, hash))
             continue;
         if (controller_require_current(c->call, &v) < 0)
@@ -422,7 +422,7 @@ int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolume
         json_t *volume = create_from_source(&c);
         if (!volume)
             return -1;
-        v = controller_view(volume);
+        v = controller_describe_volume(volume);
         /* The description of a volume that no disk has reported lacks its base. */
         if (controller_require_current(call, &v) < 0)
             return -1;

@@ -113,7 +113,7 @@ static void add_volume(struct grpc_call *call, json_t *volume,
 {
     Csi__V1__ListVolumesResponse__Entry *entry = GRPC_ADD(call, response, entries);
     Csi__V1__ListVolumesResponse__VolumeStatus *status = GRPC_SET(call, entry, status);
-    struct volume_view v = controller_view(volume);
+    struct volume_view v = controller_describe_volume(volume);
     json_t *nodes = controller_published_nodes(call, &v), *node;
     size_t i;
     describe_volume(call, &v, GRPC_SET(call, entry, volume));
@@ -139,7 +139,7 @@ int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRe
         return -1;
     page_reserve(call, &page, json_array_size(volumes));
     json_array_foreach(volumes, i, volume)
-        if (!controller_view(volume).is_deleted)
+        if (!controller_describe_volume(volume).is_deleted)
             page_offer(&page,
                        (struct row){grpc_text(call, "%s", answer_text(volume, "id")), volume});
     response->next_token = page_end(call, &page);
@@ -169,7 +169,7 @@ static json_t *get_all_snapshots(struct grpc_call *call)
     json_array_foreach(all, i, item)
         json_object_set_new(listed, answer_text(item, "volume_id"), json_true());
     json_array_foreach(volumes, i, item) {
-        struct volume_view v = controller_view(item);
+        struct volume_view v = controller_describe_volume(item);
         if (v.is_current &&
             (json_object_get(listed, v.id) || json_number_or(item, "snapshots", 0) == 0))
             continue;

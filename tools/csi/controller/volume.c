@@ -48,7 +48,7 @@ int64_t controller_capacity_bytes(json_t *object)
 
 /* The view is current if a majority of the replicas answers, because a majority knows every change
  * that was answered (P14). */
-struct volume_view controller_view(json_t *volume)
+struct volume_view controller_describe_volume(json_t *volume)
 {
     struct volume_view v = {.json = volume,
                             .id = answer_text(volume, "id"),
@@ -89,7 +89,7 @@ int controller_find(struct grpc_call *call, const char *id, struct volume_view *
         a = managers_ask(call, "GET", NULL, "/v1/volumes/%s", id);
     if (!a.json)
         return -1;
-    *ret = controller_view(a.json);
+    *ret = controller_describe_volume(a.json);
     return 0;
 }
 

@@ -91,6 +91,7 @@ static bool has_input(int fd, unsigned timeout_ms)
     return poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, (int)timeout_ms) != 0;
 }
 
+/* Reads and drops requests until the connection ends, or until it is safe to end it. */
 static void discard_requests(int fd)
 {
     struct closer_position position = {0};
@@ -148,6 +149,7 @@ int closer_start(int fd, int notice, uint32_t index)
             run_closer(0, 1, index);
         _exit(closer < 0 ? errno : 0);
     }
+
     if (child < 0)
         return -errno;
     child_wait(child, CHILD_NO_TIMEOUT, &status);

@@ -38,6 +38,7 @@ static struct nlmsghdr *begin(struct nbd_driver *d, struct message *m, uint16_t 
     h->nlmsg_type = type;
     h->nlmsg_flags = NLM_F_REQUEST | NLM_F_ACK;
     h->nlmsg_seq = ++d->sequence;
+
     struct genlmsghdr *g = mnl_nlmsg_put_extra_header(h, sizeof *g);
     g->cmd = command;
     g->version = version;
@@ -53,12 +54,14 @@ static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answ
     struct message m;
     if (mnl_socket_sendto(d->calls, h, h->nlmsg_len) < 0)
         return -errno;
+
     for (;;) {
         ssize_t n = mnl_socket_recvfrom(d->calls, m.b, sizeof m.b);
         if (n < 0 && errno == EINTR)
             continue; /* The reply still arrives. */
         if (n < 0)
             return -errno;
+
         int rc = mnl_cb_run(m.b, (size_t)n, d->sequence, mnl_socket_get_portid(d->calls), on_answer,
                             user);
         if (rc < 0)
@@ -98,6 +101,7 @@ int nbd_driver_open(struct nbd_driver *d, struct why *why)
         !d->calls || mnl_socket_bind(d->calls, 0, MNL_SOCKET_AUTOPID) < 0 ? -errno : find_family(d);
     if (rc == 0)
         return 0;
+
     nbd_driver_close(d);
     if (rc == -ENOENT)
         why_set(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install a kernel "
@@ -185,12 +189,14 @@ int nbd_driver_resize_drained(struct nbd_driver *d, const struct nbd_setup *s)
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
         return -errno;
     close(ends[1]);
+
     for (size_t i = 0; i < ARRAY_LEN(m); i++)
         h[i] = begin_device(d, &m[i], NBD_CMD_RECONFIGURE, s->index);
     put_limits(h[0], s, DRAINED_LIMIT_S, DRAINED_LIMIT_S);
     mnl_attr_put_u64(h[1], NBD_ATTR_SIZE_BYTES, s->size_bytes);
     put_socket(h[1], s, ends[0]);
     put_limits(h[2], s, 0, s->socket_timeout_s);
+
     for (size_t i = 0; i < ARRAY_LEN(m); i++)
         parts[i] = (struct iovec){h[i], h[i]->nlmsg_len};
     int rc = writev(mnl_socket_get_fd(d->calls), parts, ARRAY_LEN(parts)) < 0 ? -errno : 0;
@@ -239,6 +245,7 @@ int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd)
     char before[NBD_BACKEND_BYTES], after[NBD_BACKEND_BYTES];
     sigset_t all, previous;
     nbd_device_backend(index, before);
+
     /* A flag that stayed would disconnect the device when its last user closes it. */
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &previous);
@@ -247,6 +254,8 @@ int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd)
     if (rc == 0 && nbd_device_is_attached(index))
         rc = set_client_flags(d, index, before, 0);
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
+
+    /* The device is gone, or its number already belongs to another volume. */
     nbd_device_backend(index, after);
     if (!nbd_device_is_attached(index) || strcmp(before, after) != 0)
         return 0;
@@ -326,6 +335,7 @@ int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why)
     const char *name = strncmp(device, "/dev/", 5) == 0 ? device + 5 : device;
     const char *number = strncmp(name, "nbd", 3) == 0 ? name + 3 : "";
     size_t n = strlen(number);
+
     if (n == 0 || n > 6 || strspn(number, "0123456789") != n) {
         why_set(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
         return -EINVAL;

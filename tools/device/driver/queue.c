@@ -28,10 +28,13 @@ struct queue_shape queue_shape_for(struct rate_limit limit)
         depth = min_u64(depth, limit.iops * (uint64_t)QUEUE_TIMER_MS / 2 / 1000);
     if (limit.kib_per_s) {
         uint64_t queue_kib = limit.kib_per_s * (uint64_t)QUEUE_TIMER_MS / 2 / 1000;
+
+        /* Requests get smaller only if even the smallest depth would hold too much data. */
         while (request_kib > REQUEST_MIN_KIB && DEPTH_MIN * request_kib > queue_kib)
             request_kib /= 2;
         depth = min_u64(depth, queue_kib / request_kib);
     }
+
     return (struct queue_shape){(unsigned)max_u64(depth, DEPTH_MIN), (unsigned)request_kib};
 }
 
@@ -162,6 +165,8 @@ void queue_freeze(struct device_queue *q)
         char text[16];
         file_read_text(text, sizeof text, "/sys/block/nbd%u/queue/nr_requests", (unsigned)q->index);
         unsigned present = (unsigned)strtoul(text, NULL, 10);
+
+        /* Any other depth will do, as long as the kernel accepts it. */
         struct setting depth =
             setting_of(q->index, "nr_requests", present > DEPTH_MIN ? present - 1 : DEPTH_MIN + 1);
         write_or_exit(&depth);

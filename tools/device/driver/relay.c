@@ -52,12 +52,12 @@ static bool transfer(int fd, void *data, size_t len, bool sends)
     return true;
 }
 
-static bool take(int fd, void *data, size_t len)
+static bool receive_all(int fd, void *data, size_t len)
 {
     return transfer(fd, data, len, false);
 }
 
-static bool give(int fd, void *data, size_t len)
+static bool send_all(int fd, void *data, size_t len)
 {
     return transfer(fd, data, len, true);
 }
@@ -67,7 +67,7 @@ static bool copy(int from, int to, size_t len)
     char buffer[COPY_BYTES];
     for (size_t n; len > 0; len -= n) {
         n = min_u64(len, sizeof buffer);
-        if (!take(from, buffer, n) || !give(to, buffer, n))
+        if (!receive_all(from, buffer, n) || !send_all(to, buffer, n))
             return false;
     }
     return true;
@@ -78,23 +78,28 @@ static uint32_t length_if(const struct nbd_request_header *r, uint16_t type)
     return be16toh(r->type) == type ? be32toh(r->length) : 0;
 }
 
+/* Forwards one request, and remembers its header, because a reply does not state its own length.
+ * Returns false if the relay is broken. */
 static bool pass_request(struct resize_relay *relay)
 {
     struct nbd_request_header r;
-    if (!take(relay->kernel, &r, sizeof r))
+    if (!receive_all(relay->kernel, &r, sizeof r))
         return false;
+
     for (struct slot *s = relay->slots; s < relay->slots + REQUESTS_MAX; s++) {
         if (s->is_used)
             continue;
+
         relay->n_waiting++;
         s->request = r;
         s->is_used = true;
-        return give(relay->frontend, &r, sizeof r) &&
+        return send_all(relay->frontend, &r, sizeof r) &&
                copy(relay->kernel, relay->frontend, length_if(&r, NBD_CMD_WRITE));
     }
     return false;
 }
 
+/* Passes a reply and its data to the kernel, or keeps them if this is the read to be held. */
 static bool deliver(struct resize_relay *relay, const struct nbd_request_header *r,
                     struct nbd_simple_reply *reply)
 {
@@ -104,13 +109,14 @@ static bool deliver(struct resize_relay *relay, const struct nbd_request_header 
         relay->held = *reply;
         relay->held_bytes = len;
         relay->held_data = must_realloc(relay->held_data, len);
-        bool is_complete = take(relay->frontend, relay->held_data, len);
+        bool is_complete = receive_all(relay->frontend, relay->held_data, len);
         relay->is_holding = is_complete;
         return is_complete;
     }
+
     pthread_mutex_lock(&relay->replying);
     bool is_sent =
-        give(relay->kernel, reply, sizeof *reply) && copy(relay->frontend, relay->kernel, len);
+        send_all(relay->kernel, reply, sizeof *reply) && copy(relay->frontend, relay->kernel, len);
     relay->is_torn = !is_sent;
     pthread_mutex_unlock(&relay->replying);
     return is_sent;
@@ -119,13 +125,15 @@ static bool deliver(struct resize_relay *relay, const struct nbd_request_header 
 static bool pass_reply(struct resize_relay *relay)
 {
     struct nbd_simple_reply reply;
-    if (!take(relay->frontend, &reply, sizeof reply))
+    if (!receive_all(relay->frontend, &reply, sizeof reply))
         return false;
+
     for (struct slot *s = relay->slots; s < relay->slots + REQUESTS_MAX; s++) {
         if (!s->is_used || s->request.cookie != reply.cookie)
             continue;
         if (!deliver(relay, &s->request, &reply))
             return false;
+
         s->is_used = false;
         relay->moved_ms = clock_now_ms();
         relay->n_waiting--;
@@ -178,6 +186,7 @@ struct resize_relay *resize_relay_open(int kernel, int frontend, uint32_t index)
     relay->moved_ms = clock_now_ms();
     relay->n_threads = 2;
     pthread_mutex_init(&relay->replying, NULL);
+
     if (thread_start(pass_requests, relay) < 0)
         end_thread(relay);
     if (thread_start(pass_replies, relay) < 0)
@@ -198,22 +207,22 @@ void resize_relay_hold(struct resize_relay *relay, uint64_t offset_bytes)
 }
 
 /* After a torn reply, the kernel would take these bytes for its missing data. */
-static void give_held(struct resize_relay *relay, void *data, size_t len)
+static void send_held(struct resize_relay *relay, void *data, size_t len)
 {
     if (!relay->is_torn)
-        give(relay->kernel, data, len);
+        send_all(relay->kernel, data, len);
 }
 
 void resize_relay_begin_release(struct resize_relay *relay)
 {
     assert(relay->is_holding);
     pthread_mutex_lock(&relay->replying);
-    give_held(relay, &relay->held, sizeof relay->held);
+    send_held(relay, &relay->held, sizeof relay->held);
 }
 
 void resize_relay_finish_release(struct resize_relay *relay)
 {
-    give_held(relay, relay->held_data, relay->held_bytes);
+    send_held(relay, relay->held_data, relay->held_bytes);
     relay->is_holding = false;
     relay->moved_ms = clock_now_ms();
     pthread_mutex_unlock(&relay->replying);
@@ -225,13 +234,16 @@ void resize_relay_close(struct resize_relay *relay, bool is_drained)
     if (is_drained)
         shutdown(relay->kernel, SHUT_RD);
     shutdown(relay->frontend, SHUT_RDWR);
+
     if (relay->is_holding) {
         resize_relay_begin_release(relay);
         resize_relay_finish_release(relay);
     }
+
     closer_end_connection(relay->kernel, relay->index);
     while (relay->n_threads > 0)
         clock_sleep_ms(1);
+
     if (relay->notice >= 0)
         close(relay->notice);
     close(relay->kernel);

@@ -112,7 +112,7 @@ static int ask_driver(const struct nbd_setup *s)
 /* ---- the steps ---- */
 
 /* Sleeps briefly. Returns false if the resize must be given up. */
-static bool may_wait(const struct resize *r)
+static bool keep_waiting(const struct resize *r)
 {
     clock_sleep_ms(POLL_MS);
     struct resize_relay_state state = resize_relay_state(r->relay);
@@ -122,7 +122,7 @@ static bool may_wait(const struct resize *r)
 static bool await_stable(const struct resize *r)
 {
     while (!queue_is_stable(r->queue))
-        if (!may_wait(r))
+        if (!keep_waiting(r))
             return false;
     return true;
 }
@@ -134,22 +134,26 @@ static bool drain(const struct resize *r)
     uint64_t n_blocks =
         min_u64(r->setup->size_bytes, nbd_device_size_bytes(r->setup->index)) / BLOCK_SIZE;
     held_offset = clock_now_ms() % max_u64(n_blocks, 1) * BLOCK_SIZE;
+
+    /* A freeze ends with its last request, so the relay holds back the reply to one read. */
     resize_relay_hold(r->relay, held_offset);
     pid_t reader = start_child(read_held_block, r->setup);
-    while (!resize_relay_state(r->relay).is_holding && !has_ended(reader) && may_wait(r))
+    while (!resize_relay_state(r->relay).is_holding && !has_ended(reader) && keep_waiting(r))
         ;
     reap_later(reader);
     if (!resize_relay_state(r->relay).is_holding)
         return false;
+
     queue_freeze(r->queue);
     await_freeze(r->queue->writer);
-    for (uint64_t frozen_ms = clock_now_ms(); may_wait(r) && !queue_is_stable(r->queue);) {
+    for (uint64_t frozen_ms = clock_now_ms(); keep_waiting(r) && !queue_is_stable(r->queue);) {
         struct resize_relay_state state = resize_relay_state(r->relay);
-        if (state.n_waiting == 0 &&
-            clock_now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS &&
-            nbd_device_work(r->setup->index).under_way <= 1)
+        bool is_quiet =
+            state.n_waiting == 0 && clock_now_ms() >= max_u64(frozen_ms, state.moved_ms) + QUIET_MS;
+        if (is_quiet && nbd_device_work(r->setup->index).under_way <= 1)
             return true;
     }
+
     return false;
 }
 
@@ -161,8 +165,9 @@ static bool set_size(const struct resize *r)
     await_freeze(child);
     if (child > 0) /* A child that has not called the driver yet must not do so later. */
         kill(child, SIGKILL);
+
     resize_relay_finish_release(r->relay);
-    while (!has_ended(child) && may_wait(r))
+    while (!has_ended(child) && keep_waiting(r))
         ;
     bool is_done = has_ended(child);
     reap_later(child);
@@ -180,8 +185,12 @@ static int connect_kernel(struct nbd_driver *driver, const struct nbd_setup *set
             break;
         rc = nbd_driver_offer(driver, setup, ends[1]);
         close(ends[1]);
+
+        /* The driver closes a socket that it ignores, which it does while the old socket is alive.
+         */
         if (rc == 0 && poll(&(struct pollfd){.fd = ends[0]}, 1, 0) == 0)
             return ends[0];
+
         close(ends[0]);
     }
     return -1;
@@ -196,15 +205,20 @@ void resize_device(struct nbd_driver *driver, const struct nbd_setup *setup,
         close(connection);
         return;
     }
+
     struct resize r = {setup, queue, resize_relay_open(kernel, connection, setup->index), stop};
     struct queue_shape shape = queue->shape;
     bool is_drained = false;
-    /* The relay cannot count the requests that were lost with the old connection. */
+
+    /* The relay cannot count the requests that were lost with the old connection. This first freeze
+     * waits until they have ended. */
     queue_freeze(queue);
     if (await_stable(&r) && drain(&r) && set_size(&r) && await_stable(&r)) {
         queue_fit(queue, shape);
-        /* No request is lost with the relay, so none waits for its timer. */
+        /* A second drain ensures that no request is lost with the relay, and has to wait for its
+         * timer. */
         is_drained = await_stable(&r) && drain(&r);
     }
+
     resize_relay_close(r.relay, is_drained);
 }

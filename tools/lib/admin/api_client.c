@@ -36,6 +36,7 @@ static size_t on_data(char *data, size_t size, size_t n, void *user)
     char *text = n <= REPLY_MAX_BYTES - x->len ? realloc(x->text, x->len + n + 1) : NULL;
     if (!text)
         return 0;
+
     memcpy(text + x->len, data, n);
     x->text = text;
     x->len += n;
@@ -55,8 +56,11 @@ static size_t on_header(char *line, size_t size, size_t n, void *user)
 
 static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 {
+    /* For a renewal, the manager's recorded key suffices, because its certificate may have expired.
+     */
     if (manager_curl_pin(curl, c->keys ? c->keys : c->book, NULL) && c->renews)
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
+
     if (c->tls_dir)
         return manager_curl_credentials(curl, c->tls_dir, !c->renews, why);
     if (c->authority) {
@@ -152,6 +156,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     struct manager_route route;
     struct curl_slist origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
+
     /* If it is NULL, all of the following calls fail. */
     CURL *curl = curl_easy_init();
     manager_curl_route(curl, c->manager, &route);
@@ -160,6 +165,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
         curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
         headers.next = &origin; /* A manager accepts no change with a cookie alone. */
     }
+
     curl_easy_setopt(curl, CURLOPT_URL, url);
     curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, x->method);
     curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
@@ -231,26 +237,32 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
     if (!c->renews && !responds(c, x->extra_ms, why))
         return false;
+
     c->status = 0;
     x->len = 0;
     bool had_key = manager_curl_has_operator_key(c->tls_dir);
     bool sent = transfer(c, x, why);
+
     /* The daemons' key has lost its role during this request, which has changed nothing. */
     if (c->status == 403 && !had_key && manager_curl_has_operator_key(c->tls_dir))
         return ask(c, x, why);
+
     if (!c->status) {
+        /* A change that was sent may have taken effect, so it must not be sent again. */
         bool unknown = sent && !c->renews && strcmp(x->method, "GET") != 0;
         TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");
         if (unknown)
             why_append(why, "the outcome is unknown");
         return unknown;
     }
+
     json_auto_t *json = printable_json(json_loadb(x->text, x->len, 0, NULL));
     const char *code = "invalid", *message = "the manager's reply is not valid";
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
     else
         json_unpack(json, "{s{ss ss}}", "error", "code", &code, "message", &message);
+
     if (!x->reply && c->error)
         json_object_update(c->error, json_object_get(json, "error"));
     TEXT_SET(c->code, x->reply ? "" : code);
@@ -266,12 +278,15 @@ static bool is_expired(const struct api_client *c)
     return strcmp(c->code, "certificate_expired") == 0;
 }
 
+/* Asks the previous manager first, and then all of the book. Returns true if the result is final.
+ */
 static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
 {
     struct node n;
     char refuser[ADDRESS_MAX_BYTES] = "";
     if (c->manager[0] && ask(c, x, why) && (c->renews || !is_expired(c)))
         return true;
+
     for (uint32_t cursor = 0; !c->renews && book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
         TEXT_SET(c->manager, n.client_address);
         if (!ask(c, x, why))
@@ -280,6 +295,8 @@ static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
             return true;
         TEXT_SET(refuser, c->manager);
     }
+
+    /* Without a better result, the caller gets the refusal of an expired certificate. */
     TEXT_SET(c->manager, refuser);
     return refuser[0] && ask(c, x, why);
 }
@@ -290,9 +307,11 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
     struct exchange x = {.method = method, .path = path, .body = json_dumps(body, JSON_COMPACT)};
     x.timeout_ms = c->answer_ms;
     json_decref(body);
+
     c->status = 0;
     TEXT_SET(c->code, "no_leader");
     why_set(why, "this host knows no manager");
+
     bool announces = c->command;
     for (uint64_t began = clock_now_ms();
          !ask_all(c, &x, why) && clock_now_ms() < began + c->wait_ms;) {
@@ -305,6 +324,7 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
         x.extra_ms = (clock_now_ms() - began) / 2;
         clock_sleep_ms(RETRY_MS);
     }
+
     free(x.body);
     free(x.text);
     return x.reply;

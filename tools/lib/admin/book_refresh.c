@@ -21,7 +21,7 @@ struct question {
     struct book_poll_host *host;
     const struct book *book;
     struct api_client api;
-    char address[ADDRESS_MAX_BYTES]; /* The one that was tried last. */
+    char address[ADDRESS_MAX_BYTES]; /* The address that was tried last. */
     struct why why;
     pthread_t thread;
     bool has_thread;
@@ -36,10 +36,12 @@ static void *ask_for_book(void *user)
     for (uint32_t cursor = 0; principal_next(q->book, &cursor, &n);)
         if (strcmp(n.host, q->host->name) == 0 && n.principal.role == PRINCIPAL_MANAGER)
             book_merge(keys, &n);
+
     q->api.book = keys;
     TEXT_SET(q->api.manager, q->address);
     json_auto_t *reply =
         book_size(keys) > 0 ? api_client_call(&q->api, "GET", "/v1/book", NULL, &q->why) : NULL;
+
     if (reply && !book_merge_json(answer, reply))
         q->host->answer = answer;
     else
@@ -85,7 +87,7 @@ static void ask_silent_hosts(struct question *all, uint32_t n, const struct book
     await_questions(all, n);
 }
 
-/* The managers of a local cluster share one key, so none of them can be a removed one. */
+/* The managers of a local cluster share one key, so none of them can have been removed. */
 static int ask_any_manager(struct book *book, const char *tls_dir, struct why *why)
 {
     struct api_client api = {.book = book, .tls_dir = tls_dir};
@@ -98,44 +100,51 @@ static int ask_any_manager(struct book *book, const char *tls_dir, struct why *w
 
 static bool has_storage_hosts(const struct book *book)
 {
-    struct book_poll round = book_poll_begin(book, "", false);
-    bool has_any = round.n_hosts > 0;
-    book_poll_end(&round);
+    struct book_poll poll = book_poll_begin(book, "", false);
+    bool has_any = poll.n_hosts > 0;
+    book_poll_end(&poll);
     return has_any;
 }
 
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why)
 {
-    struct book_poll round = book_poll_begin(book, "", true);
+    struct book_poll poll = book_poll_begin(book, "", true);
     struct why cause;
     if (!has_storage_hosts(book))
         return ask_any_manager(book, tls_dir, why);
-    if (round.n_hosts == 0)
+    if (poll.n_hosts == 0)
         return why_set(why, "this host knows no manager");
+
     curl_easy_cleanup(curl_easy_init()); /* This initializes libcurl before the threads start. */
-    struct question *all = must_calloc(round.n_hosts, sizeof *all);
-    for (uint32_t i = 0; i < round.n_hosts; i++)
-        all[i] = (struct question){.host = &round.host[i],
+    struct question *all = must_calloc(poll.n_hosts, sizeof *all);
+    for (uint32_t i = 0; i < poll.n_hosts; i++)
+        all[i] = (struct question){.host = &poll.host[i],
                                    .book = book,
                                    .api = {.tls_dir = tls_dir, .answer_ms = ANSWER_MS}};
-    ask_silent_hosts(all, round.n_hosts, book);
-    ask_silent_hosts(all, round.n_hosts, hints);
-    for (uint32_t i = 0; i < round.n_hosts; i++)
-        ask_silent_hosts(all, round.n_hosts, round.host[i].answer);
+
+    /* A manager may have moved, so its address is sought in the book, in the hints, and in the
+     * answers of the other managers. */
+    ask_silent_hosts(all, poll.n_hosts, book);
+    ask_silent_hosts(all, poll.n_hosts, hints);
+    for (uint32_t i = 0; i < poll.n_hosts; i++)
+        ask_silent_hosts(all, poll.n_hosts, poll.host[i].answer);
+
     int err =
-        book_poll_decide(&round, book, 0, false, &cause)
+        book_poll_decide(&poll, book, 0, false, &cause)
             ? 0
             : why_set(why,
                       "this host cannot confirm its address book with the managers, because %s",
                       cause.text);
-    for (uint32_t i = 0; err && i < round.n_hosts; i++) {
-        if (!round.host[i].answer && all[i].why.text[0]) {
+
+    for (uint32_t i = 0; err && i < poll.n_hosts; i++) {
+        if (!poll.host[i].answer && all[i].why.text[0]) {
             why_append(why, "%s", all[i].why.text);
             break;
         }
     }
+
     free(all);
-    book_poll_end(&round);
+    book_poll_end(&poll);
     return err;
 }
 
@@ -151,6 +160,7 @@ static struct book *read_book_of(const struct node *daemon, const struct book *k
     struct client client;
     if (client_open(&client, daemon->address, keys, &daemon->identity, BOOK_POLL_LIMIT_MS, why) < 0)
         return NULL;
+
     struct book *book = book_new(book_cluster(keys));
     bool more = true;
     client.until_ms = clock_now_ms() + ANSWER_MS;
@@ -161,52 +171,59 @@ static struct book *read_book_of(const struct node *daemon, const struct book *k
         request.first += reply.u.book_reply->n;
         more = reply.u.book_reply->more;
     }
+
     client_close(&client);
     if (more)
         book_free(book);
     return more ? NULL : book;
 }
 
+/* Asks the daemons of one host in turn, until a daemon sends its book. Only that host's key is
+ * accepted. */
 static void *ask_daemons_for_book(void *user)
 {
     struct question *q = user;
     struct book *keys = book_new(book_cluster(q->book));
     struct node n;
     uint64_t until_ms = clock_now_ms() + BOOK_POLL_LIMIT_MS;
+
     struct cluster_settings settings = book_settings(q->book);
     book_merge_settings(keys, &settings);
     if (book_find(q->book, &q->host->key, &n))
         book_merge(keys, &n);
+
     for (uint32_t i = 0; !q->host->answer && clock_now_ms() < until_ms && book_get(q->book, i, &n);
          i++)
         if (!node_is_principal(&n) && !(n.flags & NODE_REMOVED) &&
             strcmp(n.host, q->host->name) == 0)
             q->host->answer = read_book_of(&n, keys, &q->why);
+
     book_free(keys);
     return NULL;
 }
 
-static void ask_all_hosts(struct book_poll *round, const struct book *book, void *(*ask)(void *))
+static void ask_all_hosts(struct book_poll *poll, const struct book *book, void *(*ask)(void *))
 {
-    struct question *all = must_calloc(round->n_hosts + 1, sizeof *all);
-    for (uint32_t i = 0; i < round->n_hosts; i++) {
-        all[i] = (struct question){.host = &round->host[i], .book = book};
+    struct question *all = must_calloc(poll->n_hosts + 1, sizeof *all);
+    for (uint32_t i = 0; i < poll->n_hosts; i++) {
+        all[i] = (struct question){.host = &poll->host[i], .book = book};
         start_question(&all[i], ask);
     }
-    await_questions(all, round->n_hosts);
+    await_questions(all, poll->n_hosts);
     free(all);
 }
 
 int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
                             struct why *why)
 {
-    struct book_poll round = book_poll_begin(book, own_host, false);
+    struct book_poll poll = book_poll_begin(book, own_host, false);
     struct why cause;
-    if (round.n_hosts == 0)
+    if (poll.n_hosts == 0)
         return 0;
-    ask_all_hosts(&round, book, ask_daemons_for_book);
-    bool is_confirmed = book_poll_decide(&round, book, 0, waives_half, &cause);
-    book_poll_end(&round);
+
+    ask_all_hosts(&poll, book, ask_daemons_for_book);
+    bool is_confirmed = book_poll_decide(&poll, book, 0, waives_half, &cause);
+    book_poll_end(&poll);
     return is_confirmed
                ? 0
                : why_set(why, "this host cannot confirm its address book, because %s", cause.text);
@@ -221,10 +238,12 @@ static void *ask_frontend_for_managers(void *user)
     struct stream s;
     if (book_find(q->book, &q->host->key, &n))
         book_merge(keys, &n);
+
     for (uint32_t cursor = 0; !q->host->answer && book_next(q->book, ROLE_FRONTEND, &cursor, &n);) {
         if (strcmp(n.host, q->host->name) != 0 ||
             stream_open(&s, n.client_address, clock_now_ms() + BOOK_POLL_LIMIT_MS, &q->why) < 0)
             continue;
+
         struct book *answer = book_new(book_cluster(q->book));
         if (client_nbd_fetch_managers(&s, keys, clock_now_ms() + ANSWER_MS, answer, &q->why) == 0)
             q->host->answer = answer;
@@ -232,6 +251,7 @@ static void *ask_frontend_for_managers(void *user)
             book_free(answer);
         stream_close(&s);
     }
+
     book_free(keys);
     return NULL;
 }
@@ -241,11 +261,13 @@ int book_refresh_as_client(struct book *book, const struct book *hints, const ch
 {
     if (book_refresh(book, hints, tls_dir, why) == 0)
         return 0;
+
     uint64_t before = book_digest(book);
-    struct book_poll round = book_poll_begin(book, "", false);
+    struct book_poll poll = book_poll_begin(book, "", false);
     stream_use_tls(tls_dir);
-    ask_all_hosts(&round, book, ask_frontend_for_managers);
-    book_poll_take_agreed(&round, book);
-    book_poll_end(&round);
+    ask_all_hosts(&poll, book, ask_frontend_for_managers);
+    book_poll_take_agreed(&poll, book);
+    book_poll_end(&poll);
+
     return book_digest(book) == before ? -1 : book_refresh(book, hints, tls_dir, why);
 }

@@ -13,7 +13,7 @@
  * besides the saved ones. Returns 0 or -1. The book may have changed after a failure too. */
 int book_refresh(struct book *book, const struct book *hints, const char *tls_dir, struct why *why);
 /* The same on a storage host, but it asks the daemons of all storage hosts, with the credentials of
- * stream.h. It needs no manager. round_decide() explains `waives_half`. */
+ * stream.h. It needs no manager. book_poll_decide() explains `waives_half`. */
 int book_refresh_from_hosts(struct book *book, const char *own_host, bool waives_half,
                             struct why *why);
 /* The same as book_refresh(). If that fails, it asks the front ends of all storage hosts who the

@@ -31,6 +31,7 @@ static int client_send(struct client *c, const struct msg *m, struct why *why)
     uint8_t *frame = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
     if (!frame)
         return why_set(why, "out of memory");
+
     size_t len = wire_encode(m, 0, frame);
     int err = stream_send(&c->stream, frame, len, c->until_ms, why);
     free(frame);
@@ -43,16 +44,20 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     struct wire_header h;
     if (stream_recv(&c->stream, &h, sizeof h, c->until_ms, why) < 0)
         return -1;
+
     const char *wrong = wire_check_header(&h);
     if (!wrong && h.payload_len)
         wrong = "unexpected payload";
     if (wrong)
         return why_set(why, "invalid reply: %s", wrong);
+
     if (stream_recv(&c->stream, c->body, h.body_len, c->until_ms, why) < 0)
         return -1;
+
     wrong = wire_decode(c->arena, &h, c->body, ret);
     if (wrong)
         return why_set(why, "invalid reply: %s", wrong);
+
     if (ret->type == MSG_REFUSED) {
         c->refusal = refusal_code_of(ret);
         return why_set(why, "refused: %.255s", ret->u.refused.reason);
@@ -63,23 +68,26 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
 int client_greet(struct client *c, const char *address, const struct book *book, struct why *why)
 {
     const struct uuid *target = &c->target;
-    struct tls_identity who;
+    struct tls_identity peer;
     char id[37];
-    if (stream_secure(&c->stream, c->until_ms, &who, why) < 0) {
+    if (stream_secure(&c->stream, c->until_ms, &peer, why) < 0) {
         stream_close(&c->stream);
         return -1;
     }
+
     c->arena = arena_new(CLIENT_ARENA_BYTES);
     c->body = malloc(WIRE_BODY_MAX);
     struct uuid self;
     command_random_uuid(&self);
     struct msg hello = hello_make(book, ROLE_TOOL, &self, "qbd"), answer;
+
     int err = c->arena && c->body ? client_send(c, &hello, why) : why_set(why, "out of memory");
     if (!err)
         err = client_recv(c, &answer, why);
     if (!err && answer.type != MSG_HELLO)
         err = why_set(why, "the daemon did not reply with HELLO");
-    const char *wrong = err ? NULL : hello_check(book, &who, &answer);
+
+    const char *wrong = err ? NULL : hello_check(book, &peer, &answer);
     if (wrong)
         err = why_set(why, "cannot use the daemon at %s: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
@@ -87,6 +95,7 @@ int client_greet(struct client *c, const char *address, const struct book *book,
                       "the disk at %s is not the disk that the address book names (found %.63s, "
                       "identity %s)",
                       address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
+
     if (err)
         client_close(c);
     return err;
@@ -184,6 +193,7 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
     uint16_t type = 0;
     if (len >= sizeof type)
         memcpy(&type, text, sizeof type);
+
     if (be16toh(type) == NBD_INFO_QBD_SECTOR && len == sizeof s) {
         memcpy(&s, text, sizeof s);
         ret->sector_bytes = be32toh(s.sector_bytes);
@@ -219,12 +229,14 @@ static int take_replies(struct stream *s, uint64_t until_ms, struct nbd_export *
         char text[NBD_STRING_MAX + 1];
         if (stream_recv(s, &r, sizeof r, until_ms, why) < 0)
             return -1;
+
         uint32_t type = be32toh(r.type), len = be32toh(r.length);
         if (be64toh(r.magic) != NBD_REPLY_MAGIC || len >= sizeof text)
             return why_set(why, "the NBD server's reply is malformed");
         if (stream_recv(s, text, len, until_ms, why) < 0)
             return -1;
         text[len] = '\0';
+
         if (type == NBD_REP_INFO)
             take_info(text, len, ret);
         if (type == NBD_REP_QBD_NODE && book)
@@ -253,6 +265,7 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
         !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
         return why_set(
             why, "the server does not use the NBD fixed newstyle handshake; check the address");
+
     /* NO_ZEROES is not needed, because the reply to NBD_OPT_GO is never padded. */
     uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE);
     return stream_send(s, &client_flags, sizeof client_flags, until_ms, why);
@@ -262,16 +275,19 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
 static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32_t len,
                      uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
-    struct why unsaid;
+    struct why ignored_why;
     if (send_option(s, option, data, len, until_ms, why) < 0)
         return -1;
+
     if (take_ack(s, until_ms, ret, why) == 0)
         return 0;
-    (void)!send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid);
+
+    (void)!send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &ignored_why);
     return -1;
 }
 
-/* It requests the sector size, and the information of the type `info`. */
+/* Sends NBD_OPT_GO or NBD_OPT_INFO, and requests the sector size and the information of the type
+ * `info`. An empty `volume` means the volume of an attachment's socket. */
 static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *volume,
                   uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
@@ -282,15 +298,18 @@ static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *
              be_name_len = htobe32(name_len);
     uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(info)};
     uint8_t go[4 + sizeof name + sizeof infos], *p = go;
-    struct nbd_export told = {.sector_bytes = BLOCK_SIZE};
+    struct nbd_export reported = {.sector_bytes = BLOCK_SIZE};
+
     p = mempcpy(p, &be_name_len, 4);
     p = mempcpy(p, name, name_len);
     p = mempcpy(p, infos, sizeof infos); /* The number of information requests comes first. */
-    if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
+
+    if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &reported, why) < 0)
         return -1;
-    if (told.size_bytes == 0)
+    if (reported.size_bytes == 0)
         return why_set(why, "the NBD server did not report the volume's size");
-    *ret = told;
+
+    *ret = reported;
     return 0;
 }
 
@@ -301,6 +320,7 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     uint64_t until_ms = clock_now_ms() + timeout_ms;
     if (stream_open(s, address, until_ms, why) < 0)
         return -1;
+
     int err = nbd_begin(s, until_ms, why);
     if (!err && secure)
         err = nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, ret, why);
@@ -308,6 +328,7 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
         err = stream_secure(s, until_ms, NULL, why);
     if (!err && volume)
         err = nbd_go(s, NBD_OPT_GO, NBD_INFO_QBD_LIMIT, volume, until_ms, ret, why);
+
     if (err)
         stream_close(s);
     return err;
@@ -317,16 +338,18 @@ char *client_nbd_fetch_certificate(struct stream *s, const struct book *book, ui
                                    struct why *why)
 {
     struct nbd_export ignored;
-    struct tls_identity who;
-    struct why unsaid;
+    struct tls_identity peer;
+    struct why ignored_why;
     if (nbd_begin(s, until_ms, why) < 0 ||
         nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, &ignored, why) < 0 ||
-        stream_secure(s, until_ms, &who, why) < 0)
+        stream_secure(s, until_ms, &peer, why) < 0)
         return NULL;
-    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid) == 0)
-        (void)!take_ack(s, until_ms, &ignored, &unsaid);
+
+    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &ignored_why) == 0)
+        (void)!take_ack(s, until_ms, &ignored, &ignored_why);
+
     const char *wrong =
-        tls_is_cluster_host(&who) ? principal_check(book, &who) : "it is no storage host";
+        tls_is_cluster_host(&peer) ? principal_check(book, &peer) : "it is no storage host";
     char *text = wrong ? NULL : stream_peer_certificate(s);
     if (!text)
         why_set(why, "the server at its address is refused: %s", wrong ? wrong : "out of memory");
@@ -337,20 +360,23 @@ int client_nbd_fetch_managers(struct stream *s, const struct book *keys, uint64_
                               struct book *to, struct why *why)
 {
     struct nbd_export ignored;
-    struct tls_identity who;
-    struct why unsaid;
+    struct tls_identity peer;
+    struct why ignored_why;
     if (nbd_begin(s, until_ms, why) < 0 ||
         nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, &ignored, why) < 0 ||
-        stream_secure(s, until_ms, &who, why) < 0)
+        stream_secure(s, until_ms, &peer, why) < 0)
         return -1;
+
     /* The role in its certificate may be newer than the entry of its key. */
-    if (!principal_find(keys, &who.key, &(struct node){0}))
+    if (!principal_find(keys, &peer.key, &(struct node){0}))
         return why_set(why, "the server at its address has the key of another host");
+
     if (send_option(s, NBD_OPT_QBD_MANAGERS, NULL, 0, until_ms, why) < 0)
         return -1;
     int err = take_replies(s, until_ms, &ignored, to, why);
-    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid) == 0)
-        (void)!take_ack(s, until_ms, &ignored, &unsaid);
+
+    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &ignored_why) == 0)
+        (void)!take_ack(s, until_ms, &ignored, &ignored_why);
     return err;
 }
 
@@ -361,6 +387,7 @@ int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export 
     struct stream s;
     if (nbd_connect(&s, address, "", false, timeout_ms, ret, why) < 0)
         return -1;
+
     setsockopt(s.fd, SOL_SOCKET, SO_SNDTIMEO, &none, sizeof none);
     return s.fd;
 }
@@ -407,11 +434,12 @@ int client_nbd_probe(const char *address, const char *volume, unsigned timeout_m
 {
     struct nbd_export ignored;
     struct stream s;
-    struct why unsaid;
+    struct why ignored_why;
     if (nbd_connect(&s, address, volume, true, timeout_ms, &ignored, why) < 0)
         return -1;
+
     struct nbd_request_header request = disconnect_request();
-    (void)!stream_send(&s, &request, sizeof request, clock_now_ms() + timeout_ms, &unsaid);
+    (void)!stream_send(&s, &request, sizeof request, clock_now_ms() + timeout_ms, &ignored_why);
     stream_close(&s);
     return 0;
 }
@@ -432,8 +460,9 @@ static void percent_encode(const char *s, char *buf, size_t cap)
     size_t n = 0;
     for (; *s && n + 4 < cap; s++) {
         unsigned char c = (unsigned char)*s;
-        if ((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||
-            strchr("/-._~", c))
+        bool is_letter = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z');
+        bool is_digit = c >= '0' && c <= '9';
+        if (is_letter || is_digit || strchr("/-._~", c))
             buf[n++] = (char)c;
         else
             n += (size_t)snprintf(buf + n, cap - n, "%%%02X", c);
@@ -449,6 +478,7 @@ void client_nbd_uri(const char *address, const char *export, const char *certifi
     if (certificates)
         percent_encode(certificates, dir, sizeof dir);
     percent_encode(export, name, sizeof name);
+
     if (strncmp(address, "unix:", 5) == 0) {
         percent_encode(address + 5, path, sizeof path);
         snprintf(buf, cap, "nbd%s+unix:///%s?socket=%s%s%s%s", tls, name, path,

@@ -46,9 +46,11 @@ char **cluster_parse_options(struct command_line line, int argc, char **argv,
          .text = &host},
         {0},
     };
+
     assert(!line.shared[0]);
     line.shared[0] = options;
     char **words = options_parse(&line, argc, argv);
+
     const char *dir = local ? local : host;
     if ((local && host) || (dir && !*dir))
         options_fail("specify the cluster with either --dir DIR or --root DIR");
@@ -59,15 +61,15 @@ char **cluster_parse_options(struct command_line line, int argc, char **argv,
 
 /* ---- the host directory ---- */
 
-static int no_cluster(const struct cluster_option *o, struct why *why)
+static int no_cluster(const struct cluster_option *option, struct why *why)
 {
-    if (o->local)
+    if (option->local)
         return why_set(why, "%s contains no local cluster; create one with qbd local start",
-                       o->host_dir);
+                       option->host_dir);
     return why_set(why,
                    "this host is not in a cluster, because %s/host.json does not exist; run qbd "
                    "cluster init or qbd cluster join, or name a local cluster with --dir DIR",
-                   o->host_dir);
+                   option->host_dir);
 }
 
 /* The addresses and pids in a copy of a local cluster belong to the original's daemons. */
@@ -83,21 +85,25 @@ static int check_place(const char *host_dir, const char *original, struct why *w
                    host_dir, original);
 }
 
-static int load_host(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
+static int load_host(struct cluster_handle *c, const struct cluster_option *option, struct why *why)
 {
     struct uuid id;
     json_auto_t *json = NULL;
-    if (!realpath(o->host_dir, c->host_dir))
-        return errno == ENOENT ? no_cluster(o, why)
-                               : why_set(why, "cannot access %s: %s", o->host_dir, strerror(errno));
+    if (!realpath(option->host_dir, c->host_dir))
+        return errno == ENOENT
+                   ? no_cluster(option, why)
+                   : why_set(why, "cannot access %s: %s", option->host_dir, strerror(errno));
+
     int load_err = node_json_load(c->host_dir, "host.json", &json, why);
     if (load_err)
-        return load_err == -ENOENT ? no_cluster(o, why) : -1;
+        return load_err == -ENOENT ? no_cluster(option, why) : -1;
+
     TEXT_SET(c->host, json_text_or(json, "host", ""));
     TEXT_SET(c->role, json_text_or(json, "role", ""));
     int err = check_place(c->host_dir, json_text_or(json, "directory", c->host_dir), why);
     if (!err && uuid_parse(json_text_or(json, "cluster", ""), &id) < 0)
         err = why_set(why, "%s/host.json is damaged: it does not name a cluster", c->host_dir);
+
     if (!err)
         c->book = book_new(&id);
     return err;
@@ -113,16 +119,18 @@ int cluster_load_books(const char *host_dir, struct book *book, struct why *why)
     return loaded ? 0 : -1;
 }
 
-int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
+int cluster_open(struct cluster_handle *c, const struct cluster_option *option, struct why *why)
 {
-    *c = (struct cluster_handle){.local = o->local};
-    if (load_host(c, o, why) < 0 || cluster_load_books(c->host_dir, c->book, why) < 0) {
+    *c = (struct cluster_handle){.local = option->local};
+    if (load_host(c, option, why) < 0 || cluster_load_books(c->host_dir, c->book, why) < 0) {
         cluster_close(c);
         return -1;
     }
-    if (o->given)
-        snprintf(c->option, sizeof c->option, " --%s %.1000s", o->local ? "dir" : "root",
+
+    if (option->given)
+        snprintf(c->option, sizeof c->option, " --%s %.1000s", option->local ? "dir" : "root",
                  shell_word(c->host_dir).s);
+
     snprintf(c->tls, sizeof c->tls, "%s/tls", c->host_dir);
     stream_use_tls(c->tls);
     c->api = (struct api_client){.book = c->book, .tls_dir = c->tls, .wait_ms = API_CLIENT_WAIT_MS};
@@ -143,14 +151,15 @@ void cluster_refresh(struct cluster_handle *c)
     uint64_t before = book_digest(c->book);
     cluster_load_books(c->host_dir, c->book, &ignored);
     book_refresh(c->book, NULL, c->tls, &ignored);
-    /* The daemons of a storage host believe this file. They may accept a book only after half of
-     * the hosts have answered (R4), and the managers may be fewer than that. */
+
+    /* Only a client host saves the book. The daemons of a storage host believe this file, but may
+     * accept a book only after half of the hosts have answered (R4). The managers may be fewer. */
     if (strcmp(c->role, "client") == 0 && book_digest(c->book) != before)
         (void)!node_book_save(c->host_dir, c->book, &ignored);
 }
 
-/* The book may lack the removal of a manager's host. A daemon that serves proves nothing, because
- * it may be isolated. */
+/* Confirms that the managers in the book still belong to the cluster. The book may lack the removal
+ * of a manager's host. A daemon that serves proves nothing, because it may be isolated. */
 static int confirm_managers(struct cluster_handle *c, struct why *why)
 {
     if (strcmp(c->role, "client") == 0)
@@ -162,11 +171,13 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
                      const char *path, ...)
 {
     assert(c->book);
+
     char text[API_PATH_BYTES];
     va_list ap;
     va_start(ap, path);
     vsnprintf(text, sizeof text, path, ap);
     va_end(ap);
+
     if (json_object_get(body, "password") && confirm_managers(c, why) < 0) {
         why_append(why, "the password was not sent, because a removed manager could receive it");
         c->api.status = 0;
@@ -174,6 +185,7 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
         json_decref(body);
         return NULL;
     }
+
     return api_client_call(&c->api, method, text, body, why);
 }
 
@@ -182,9 +194,11 @@ void cluster_admit_self(struct cluster_handle *c, uint64_t volume_id)
     struct why ignored;
     if (strcmp(c->role, "client") != 0)
         return;
+
     json_auto_t *host = cluster_call(c, "GET", NULL, &ignored, "/v1/hosts/%s", c->host);
     if (!json_flag(host, "manages_volumes"))
         return;
+
     json_auto_t *volume = cluster_call(c, "GET", NULL, &ignored, "/v1/volumes/%" PRIu64, volume_id);
     const json_t *list = json_object_get(volume, "clients");
     if (volume && !json_has_text(list, c->host) && !json_has_text(list, "all"))
@@ -238,10 +252,12 @@ static int ask_disk(struct search *s, const struct node *disk, struct why *why)
     if (cluster_connect(s->cluster, disk, s->timeout_ms, &client, why) < 0)
         return -1;
     int err = client_call(&client, &m, MSG_FOUND, &reply, why);
+
     pthread_mutex_lock(&s->lock);
     for (uint32_t i = 0; !err && i < reply.u.found->n; i++)
         note_group(s, &reply.u.found->found[i]);
     pthread_mutex_unlock(&s->lock);
+
     client_close(&client);
     return err;
 }
@@ -263,13 +279,15 @@ static void *ask_disks(void *user)
     return NULL;
 }
 
-/* Returns 0, or -1. *ret_is_open tells whether a disk that has not answered may have the volume. */
+/* Returns 0, or -1. *ret_is_uncertain tells whether a disk that has not answered may have the
+ * volume. */
 static int search(const struct cluster_handle *c, const char *name, unsigned timeout_ms,
-                  struct found_group *ret, bool *ret_is_open, struct why *why)
+                  struct found_group *ret, bool *ret_is_uncertain, struct why *why)
 {
     struct search s = {.cluster = c, .timeout_ms = timeout_ms, .lock = PTHREAD_MUTEX_INITIALIZER};
     pthread_t threads[FIND_THREADS];
     unsigned n = 0, n_live = 0;
+
     TEXT_SET(s.request.name, name);
     while (n < FIND_THREADS && n < book_size(c->book) &&
            pthread_create(&threads[n], NULL, ask_disks, &s) == 0)
@@ -277,11 +295,13 @@ static int search(const struct cluster_handle *c, const char *name, unsigned tim
     ask_disks(&s);
     while (n > 0)
         pthread_join(threads[--n], NULL);
+
     for (size_t i = 0; i < s.n_found; i++) {
         const struct label *label = &s.found[i].membership.label;
         if (label->state == LABEL_LIVE && strcmp(label->name, name) == 0)
             s.found[n_live++] = s.found[i];
     }
+
     if (n_live == 1)
         *ret = s.found[0];
     else if (n_live > 1)
@@ -291,8 +311,9 @@ static int search(const struct cluster_handle *c, const char *name, unsigned tim
                 s.n_silent, s.silence.text);
     else
         why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+
     free(s.found);
-    *ret_is_open = n_live == 0 && s.n_silent > 0;
+    *ret_is_uncertain = n_live == 0 && s.n_silent > 0;
     return n_live == 1 ? 0 : -1;
 }
 
@@ -306,7 +327,7 @@ int cluster_find_volume_briefly(const struct cluster_handle *c, const char *name
 int cluster_find_volume(const struct cluster_handle *c, const char *name, struct found_group *ret,
                         struct why *why)
 {
-    bool is_open;
-    int err = search(c, name, FIND_TIMEOUT_MS, ret, &is_open, why);
-    return is_open ? search(c, name, FIND_AGAIN_MS, ret, &is_open, why) : err;
+    bool is_uncertain;
+    int err = search(c, name, FIND_TIMEOUT_MS, ret, &is_uncertain, why);
+    return is_uncertain ? search(c, name, FIND_AGAIN_MS, ret, &is_uncertain, why) : err;
 }

@@ -13,7 +13,7 @@ struct cluster_scan {
 };
 
 /* Asks all daemons of the book in parallel. It blocks for about 2 s if some of them hang. `tls_dir`
- * has the host's credentials. The book must outlive the survey. Returns 0 even if no
+ * has the host's credentials. The book must outlive the scan. Returns 0 even if no
  * daemon answers, or -1. */
 MUST_USE int cluster_scan_take(struct cluster_scan *s, const struct book *book, const char *tls_dir,
                                enum collector_depth depth, struct why *why);

@@ -50,11 +50,14 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
                                    ANSWER_TIMEOUT_MS, &cause);
     json_t *member = NULL, *each;
     size_t i;
+
+    /* A disk may list both a copy and a witness of the group, so the kind must match. */
     json_array_foreach(json_object_get(status, "groups"), i, each)
         if (!member &&
             ((m->row.flags & MEMBER_CAN_BECOME_COPY) ||
              json_is_true(json_object_get(each, "witness")) == member_is_witness(&m->row.identity)))
             member = json_incref(each);
+
     json_decref(status);
     if (!member)
         why_set(why, "cannot ask %s about %s: %s", disk->name, r->name.s, cause.text);
@@ -75,7 +78,7 @@ static bool has_all_data(const struct inventory_member *m)
            (member_is_witness(&m->row.identity) ? MEMBER_CAN_BECOME_COPY : MEMBER_COMPLETE);
 }
 
-/* A copy that needs a resync is the last resort. */
+/* Also true for a copy that still needs a resync, which is the last resort of a recovery. */
 static bool has_some_data(const struct inventory_member *m)
 {
     return has_all_data(m) || (m->row.commit > 0 && !member_is_witness(&m->row.identity));
@@ -101,8 +104,8 @@ static bool is_coded(const struct recovery *r)
     return r->group && label_is_coded(&r->group->membership.label);
 }
 
-/* Returns an incomplete voter of a coded group if another voter is complete, or else NULL. That one
- * has both fragments of all writes that the first one lacks. */
+/* Returns an incomplete voter of a coded group if another voter is complete, or else NULL. The
+ * complete voter has both fragments of all writes that the incomplete voter lacks. */
 static const struct inventory_member *find_fetching_voter(const struct recovery *r)
 {
     const struct inventory_member *fetching = NULL;
@@ -112,6 +115,7 @@ static const struct inventory_member *find_fetching_voter(const struct recovery 
         if (!inventory_member_works(m) ||
             !membership_has_voter(&r->group->membership, &m->row.identity))
             continue;
+
         has_source |= has_all_data(m);
         fetching = has_all_data(m) ? fetching : m;
     }
@@ -125,10 +129,10 @@ static bool lacks_room(const struct recovery *r, const struct inventory_member *
            json_is_true(json_object_get(json_object_get(status, "resync"), "waits_for_space"));
 }
 
-/* A recovered coded group needs its resync as much as before. An incomplete copy and the witness
- * have all data together, although neither is a survivor. */
+/* Refuses a recovery that would not help, or that would lose writes which a resync can save. */
 static int check_no_resync(const struct recovery *r, struct why *why)
 {
+    /* A recovered coded group needs its resync as much as before. */
     const struct inventory_member *fetching = find_fetching_voter(r);
     if (fetching && lacks_room(r, fetching))
         return why_set(why,
@@ -136,6 +140,8 @@ static int check_no_resync(const struct recovery *r, struct why *why)
                        "cannot change that. Enlarge it with `qbd disk grow %s`, or %s",
                        fetching->disk->node.name, r->name.s, fetching->disk->node.name,
                        advice_to_export);
+
+    /* An incomplete copy and the witness have all data together, although neither is a survivor. */
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next)
         if (inventory_member_works(m) && !has_all_data(m) && has_working_witness(r) &&
             membership_stores_data(&r->group->membership, &m->row.identity))
@@ -148,12 +154,14 @@ static int check_no_resync(const struct recovery *r, struct why *why)
     return 0;
 }
 
-/* An unfinished change of voters also needs a majority of the new voters (P9). */
+/* Returns true if an unfinished change of voters lacks a majority of the new voters, which it needs
+ * (P9). */
 static bool change_is_stuck(const struct recovery *r)
 {
     if (!(r->survivor->row.flags & MEMBER_CHANGING) ||
         r->survivor->row.membership.slot != r->group->membership.slot)
         return false;
+
     struct why ignored;
     json_t *member = ask_member(r, r->survivor, &ignored), *voter;
     json_t *voters = json_object_get(member, "uncommitted_voters");
@@ -163,6 +171,7 @@ static bool change_is_stuck(const struct recovery *r)
         working += json_is_string(voter) && uuid_parse(json_string_value(voter), &id) == 0 &&
                    can_vote(r, &id);
     }
+
     json_decref(member);
     return n > 0 && working <= n / 2;
 }
@@ -175,6 +184,7 @@ static int check_no_coded_resync(const struct recovery *r, struct why *why)
     bool has_third = r->group->membership.n_voters == ERASURE_MEMBERS;
     if (!m || (r->disk && has_third) || lacks_room(r, m))
         return 0;
+
     return why_set(why,
                    "%s is fetching the newer writes of %s; wait for that, because the volume then "
                    "has a majority. If qbd status says that it cannot finish, %s",
@@ -182,6 +192,7 @@ static int check_no_coded_resync(const struct recovery *r, struct why *why)
                    has_third ? "add --from with the other disk" : advice_to_export);
 }
 
+/* Returns 0 if the current group needs a recovery, or -1 with the reason why it does not. */
 static int check_need(const struct recovery *r, struct why *why)
 {
     const struct membership *m = &r->group->membership;
@@ -189,12 +200,15 @@ static int check_need(const struct recovery *r, struct why *why)
     unsigned working = 0;
     if (r->request->given_up)
         return 0;
+
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
     if (is_coded(r) && !membership_has_quorum(m, working))
         return check_no_coded_resync(r, why);
     if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
+
+    /* The group has a majority. The rest only chooses the message. */
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
         return why_set(why, "%s is the only voter of %s, so there is nothing to recover", from,
                        r->name.s);
@@ -231,6 +245,8 @@ static bool has_better_log(json_t *a, json_t *b)
     return order ? order > 0 : json_number_or(x, "slot", 0) > json_number_or(y, "slot", 0);
 }
 
+/* Refuses the survivor if another member has a better log and could be recovered instead. If that
+ * member cannot be used, it only warns. `own` is the survivor's status. */
 static int check_rival(const struct recovery *r, json_t *own, const struct inventory_member *other,
                        struct why *why)
 {
@@ -241,13 +257,16 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
                r->name.s, disk);
         return 0;
     }
+
     json_t *status = ask_member(r, other, why);
     if (!status)
         return -1;
     bool better = has_better_log(status, own);
     json_decref(status);
+
     if (!better)
         return 0;
+
     if (has_all_data(other) && membership_lists(&r->group->membership, &other->row.identity))
         return why_set(why,
                        "%s has also survived and has a more recent log of %s (it ends at slot "
@@ -255,6 +274,7 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
                        "session); recover from that disk instead",
                        disk, r->name.s, (unsigned long long)other->row.last,
                        r->survivor->disk->node.name, (unsigned long long)r->survivor->row.last);
+
     printf("%s: %s has newer writes (its log ends at slot %llu), but it is %s, so those writes are "
            "discarded\n",
            r->name.s, disk, (unsigned long long)other->row.last,
@@ -263,7 +283,8 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
     return 0;
 }
 
-/* Lists what an incomplete survivor lacks. `stale` is that part of its status, or NULL. */
+/* Lists the data that an incomplete survivor lacks, and accepts that survivor only if nothing is
+ * listed or --zero-lost is given. `stale` is that part of its status, or NULL. */
 static int check_incomplete(const struct recovery *r, json_t *stale, struct why *why)
 {
     const char *disk = r->survivor->disk->node.name;
@@ -273,22 +294,26 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
         if (can_survive(m))
             return why_set(why, "%s does not have all data of %s; recover from %s instead", disk,
                            r->name.s, m->disk->node.name);
+
     if (!stale)
         return why_set(why,
                        "%s has not said which data of %s it lacks; upgrade qbd on its host if it "
                        "runs version 0.2, and run this command again",
                        disk, r->name.s);
+
     if (json_array_size(chunks) == 0) {
         printf("%s: warning: %s was waiting for a resync, so its data may be much older than the "
                "last write\n",
                r->name.s, disk);
         return 0;
     }
+
     if (label->flags & LABEL_CATALOG)
         return why_set(why,
                        "%s has only a part of the catalog; recover from another disk, or run "
                        "qbd cluster rebuild-catalog",
                        disk);
+
     struct membership lead = parts_find_lead(r->inv, label_volume(label, r->group->id));
     printf("%s: warning: %s has not finished its resync, so the result is NOT crash-consistent. "
            "These ranges may read as older data or as zeroes:\n",
@@ -298,6 +323,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
         printf("%s: warning: the same applies to the snapshot %s, to all later ones, and to their "
                "clones\n",
                r->name.s, json_text_or(stale, "first_snapshot", ""));
+
     if (r->request->zeroes_lost)
         return 0;
     return why_set(why,
@@ -318,27 +344,34 @@ static int check_survivor(const struct recovery *r, struct why *why)
     if (!has_some_data(r->survivor))
         return why_set(why, "%s has no data of %s yet; recover from another disk",
                        r->survivor->disk->node.name, r->name.s);
+
     json_t *own = ask_member(r, r->survivor, why);
     int err = own ? 0 : -1;
     if (own && !has_all_data(r->survivor))
         err = check_incomplete(r, json_object_get(own, "stale"), why);
+
     for (const struct inventory_member *m = r->group->members; m && !err; m = m->next)
         if (m != r->survivor)
             err = check_rival(r, own, m, why);
+
     json_decref(own);
     return err;
 }
 
-/* A disk that the address book lacks cannot be asked. It may be healthy, and the book may be old.
- */
+/* Prints that a member is given up, unless the recovery keeps it. It fails for a disk that the
+ * address book lacks, because that disk cannot be asked. It may be healthy, and the book may be
+ * old. */
 static int give_up(const struct recovery *r, const struct uuid *member, struct why *why)
 {
     const struct inventory_node *disk = inventory_find_node(r->inv, member);
     char id[37];
     bool known = disk;
-    if (uuid_equal(member, &r->survivor->row.identity) ||
-        (r->partner && (uuid_equal(member, &r->partner->row.identity) || disk == r->partner->disk)))
+
+    if (uuid_equal(member, &r->survivor->row.identity))
         return 0;
+    if (r->partner && (uuid_equal(member, &r->partner->row.identity) || disk == r->partner->disk))
+        return 0;
+
     uuid_format(member, id);
     for (unsigned i = 0; i < r->request->n_retired; i++)
         known |= uuid_same_disk(&r->request->retired[i], member);
@@ -348,15 +381,19 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
                        "still be intact; run this command on a host with a running daemon. If that "
                        "disk is permanently lost, add --retired %s",
                        id, r->name.s, id);
+
     printf("%s: the replica on %s is given up%s\n", r->name.s, disk ? disk->node.name : id,
            (disk && disk->up) || inventory_find_member(r->group, member)
                ? ""
                : "; that disk does not answer, and may have newer data");
+
+    /* A witness and a working copy would be a majority. */
     const struct membership *m = &r->group->membership;
     const struct uuid *own = &r->survivor->row.identity;
-    if (member_is_witness(member) && disk && !disk->up && !inventory_is_removed(disk) &&
-        membership_has_voter(m, member) && membership_has_voter(m, own) &&
-        inventory_member_works(r->survivor))
+    bool is_silent_witness =
+        member_is_witness(member) && disk && !disk->up && !inventory_is_removed(disk);
+    bool are_both_voters = membership_has_voter(m, member) && membership_has_voter(m, own);
+    if (is_silent_witness && are_both_voters && inventory_member_works(r->survivor))
         printf("%s: %s has the witness. If you can start it, do that instead: no recovery is "
                "needed then, and no write is lost\n",
                r->name.s, disk->node.name);
@@ -371,6 +408,7 @@ static int describe(const struct recovery *r, struct why *why)
            "committed up to slot %llu\n",
            r->name.s, r->survivor->disk->node.name, (unsigned long long)row->last,
            (unsigned long long)row->commit);
+
     if (row->flags & MEMBER_CAN_BECOME_COPY)
         printf("%s: this witness becomes a copy. It has kept all blocks that it has received, "
                "because it has never seen both copies up to date\n",
@@ -383,6 +421,7 @@ static int describe(const struct recovery *r, struct why *why)
         printf("%s: warning: this replica is quarantined, so its data may be much older than the "
                "last write\n",
                r->name.s);
+
     for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
         if (give_up(r, i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters], why) < 0)
             return -1;
@@ -398,20 +437,23 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
         json_t *m = ask_member(r, r->survivor, why);
         if (!m)
             return -1;
+
         int64_t slot = json_number_or(m, "membership_slot", 0);
         bool durable = json_number_or(m, "recoveries", 0) == recoveries &&
                        json_is_true(json_object_get(m, "complete")) &&
                        json_number_or(m, "applied", 0) >= slot &&
                        json_number_or(m, "membership_durable_slot", -1) == slot;
         json_decref(m);
+
         if (durable)
             return 0;
     }
     return why_set(why, "it has not become durable in time");
 }
 
-/* A disk that does not answer may have been recovered too. With equal counts, the manager would
- * compare the slots of two different logs, and could drop this survivor. The clock orders them. */
+/* Returns the new count of recoveries, which is at least the time in seconds. A disk that does not
+ * answer may have been recovered too. With equal counts, the manager would compare the slots of two
+ * different logs, and could drop this survivor. The clock orders them. */
 static uint32_t next_recoveries(const struct recovery *r)
 {
     uint64_t now_s = min_u64((uint64_t)time(NULL), CLOCK_MAX_S);
@@ -429,16 +471,22 @@ static int perform(const struct recovery *r, struct why *why)
     struct client c;
     struct why cause;
     int err;
+
     command_random_uuid(&m.ballot.proposer);
     if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause) <
         0)
         return why_set(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name.s,
                        cause.text);
+
     outcome_if_interrupted("%s", outcome_unknown);
+
+    /* The disk refuses while it has granted a lease, so the request is repeated until old leases
+     * have expired. */
     while ((err = client_call(&c, &m, MSG_DONE, &done, &cause)) == 0 && done.u.done.error &&
            clock_now_ms() < r->leases_end_ms)
         clock_sleep_ms(POLL_MS);
     client_close(&c);
+
     if (!err && done.u.done.error)
         return why_set(why, "%s cannot recover %s: %s%s%s; nothing was changed", disk->name,
                        r->name.s, done.u.done.text,
@@ -447,6 +495,7 @@ static int perform(const struct recovery *r, struct why *why)
     if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
         return why_set(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
                        r->name.s, cause.text, outcome_unknown);
+
     *r->has_recovered = true;
     printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name.s,
            disk->name);
@@ -466,13 +515,16 @@ static int send_pair_step(const struct recovery *r, const struct inventory_membe
                           .u.recover_pair = p};
     struct client c;
     int err;
+
     command_random_uuid(&m.ballot.proposer);
     if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
         return -1;
+
     while ((err = client_call(&c, &m, MSG_DONE, &done, why)) == 0 && done.u.done.error &&
            p->step != PAIR_CHECK && clock_now_ms() < r->leases_end_ms)
         clock_sleep_ms(POLL_MS);
     client_close(&c);
+
     if (err || !done.u.done.error)
         return err ? -1 : 0;
     why_set(why, "%s%s%s", done.u.done.text, to->row.leased ? "; the holder is " : "",
@@ -482,12 +534,12 @@ static int send_pair_step(const struct recovery *r, const struct inventory_membe
 
 static struct recovery_partner parse_partner(json_t *status)
 {
-    json_t *o = json_object_get(status, "partner");
+    json_t *partner = json_object_get(status, "partner");
     struct recovery_partner p = {
-        .commit = {json_count(o, "slot"), {.counter = json_count(o, "round")}},
+        .commit = {json_count(partner, "slot"), {.counter = json_count(partner, "round")}},
         .recoveries = json_count(status, "recoveries")};
-    bool is_valid = uuid_parse(json_text_or(o, "identity", ""), &p.identity) == 0 &&
-                    uuid_parse(json_text_or(o, "proposer", ""), &p.commit.e.proposer) == 0;
+    bool is_valid = uuid_parse(json_text_or(partner, "identity", ""), &p.identity) == 0 &&
+                    uuid_parse(json_text_or(partner, "proposer", ""), &p.commit.e.proposer) == 0;
     return is_valid ? p : (struct recovery_partner){0};
 }
 
@@ -511,15 +563,18 @@ static int find_partner(const struct recovery *r, const struct inventory_member 
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
         if (m == survivor || !has_fragments(m))
             continue;
+
         json_auto_t *status = ask_member(r, m, why);
         if (!status)
             return -1;
+
         struct pair_recovery check = {.step = PAIR_CHECK, .partner = parse_partner(status)};
         struct why cause;
         int result = send_pair_step(r, survivor, &check, &cause);
         if (result < 0)
             return why_set(why, "cannot ask %s about %s: %s", survivor->disk->node.name, r->name.s,
                            cause.text);
+
         if (result == 0 && (!best || exact_through(status) > best_slot)) {
             best = m;
             best_slot = exact_through(status);
@@ -539,11 +594,18 @@ static int choose_pair(struct recovery *r, struct why *why)
         json_auto_t *status = ask_member(r, m, why);
         if (!status || (has_fragments(m) && find_partner(r, m, &partner, why) < 0))
             return -1;
+
         bool is_better = inventory_member_works(m) ? !has_better_log(best, status)
                                                    : has_better_log(status, best);
-        if (!partner ||
-            (best && m->disk != r->disk && (r->survivor->disk == r->disk || !is_better)))
+        if (!partner)
             continue;
+
+        /* The disk of --from wins over any log. */
+        bool keeps_choice =
+            best && m->disk != r->disk && (r->survivor->disk == r->disk || !is_better);
+        if (keeps_choice)
+            continue;
+
         r->survivor = m;
         r->partner = partner;
         json_decref(best);
@@ -558,17 +620,20 @@ static int describe_pair(const struct recovery *r, struct why *why)
     json_auto_t *own = ask_member(r, r->survivor, why), *other = ask_member(r, r->partner, why);
     if (!own || !other || describe(r, why) < 0)
         return -1;
+
     printf("%s: %s supplies the second fragment of each stripe\n", r->name.s, partner);
     for (const struct inventory_member *m = r->group->members; m; m = m->next)
         if (m->row.last > r->survivor->row.last)
             printf("%s: warning: the log of %s ends at slot %llu, and its newer writes are "
                    "discarded\n",
                    r->name.s, m->disk->node.name, (unsigned long long)m->row.last);
+
     if ((r->partner->shard->summary.flags & SHARD_FULL) &&
         exact_through(other) < r->survivor->row.last)
         printf("%s: warning: %s is full, and the volume does not serve until that disk has stored "
                "the writes that it has missed. If they do not fit, run `qbd disk grow %s`, or %s\n",
                r->name.s, partner, partner, advice_to_export);
+
     if (exact_through(other) < json_count(own, "stable_slot"))
         printf("%s: warning: %s is outdated, so the stripes that were last written in the slots "
                "%llu to %llu may have only one fragment. Reads of them fail until they are "
@@ -578,7 +643,8 @@ static int describe_pair(const struct recovery *r, struct why *why)
     return 0;
 }
 
-/* A partner that is in use must prevent the recovery before the survivor has changed. */
+/* Waits until the partner has no refusal. A partner that is in use must prevent the recovery before
+ * the survivor has changed. */
 static int await_partner(const struct recovery *r, struct recovery_partner *ret, struct why *why)
 {
     for (;; clock_sleep_ms(POLL_MS)) {
@@ -586,6 +652,7 @@ static int await_partner(const struct recovery *r, struct recovery_partner *ret,
         const char *refusal = json_text_or(json_object_get(status, "partner"), "refusal", NULL);
         if (!status)
             return -1;
+
         if (!refusal) {
             *ret = parse_partner(status);
             return 0;
@@ -604,6 +671,7 @@ static int ask_membership(const struct recovery *r, struct membership *ret, stru
     struct client c;
     if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
         return -1;
+
     int err = client_call(&c, &find, MSG_FOUND, &found, why);
     if (!err && found.u.found->n != 1)
         err = why_set(why, "%s no longer has the volume", disk->name);
@@ -619,18 +687,22 @@ static int perform_pair(const struct recovery *r, struct why *why)
     struct pair_recovery commit = {.step = PAIR_COMMIT, .recoveries = next_recoveries(r)},
                          join = {.step = PAIR_JOIN};
     struct why cause;
+
     if (await_partner(r, &commit.partner, why) < 0)
         return -1;
+
     outcome_if_interrupted("%s", outcome_unknown);
     int result = send_pair_step(r, r->survivor, &commit, &cause);
     if (result > 0)
         return why_set(why, "%s cannot recover %s: %s; nothing was changed", first, r->name.s,
                        cause.text);
+
     if (result < 0 || ask_membership(r, &join.membership, &cause) < 0 ||
         wait_until_durable(r, join.membership.label.recoveries, &cause) < 0 ||
         send_pair_step(r, r->partner, &join, &cause) != 0)
         return why_set(why, "%s and %s have not both confirmed the recovery of %s: %s; %s", first,
                        second, r->name.s, cause.text, outcome_unknown);
+
     *r->has_recovered = true;
     printf("%s: recovered; it serves when %s has caught up with %s, and is lost if either disk "
            "fails\n",
@@ -647,6 +719,7 @@ static int recover_pair(const struct recovery *r, struct why *why)
                        "%s is coded, and no two disks that answer have matching fragments of it; "
                        "start its other disks, or restore a backup. If a disk refuses to start, %s",
                        r->name.s, advice_to_export);
+
     if (describe_pair(r, why) < 0)
         return -1;
     outcome_flush_stdout();
@@ -669,12 +742,17 @@ static int recover_group(const struct recovery *r, struct why *why)
 static const struct inventory_member *find_given_up(const struct recovery *r)
 {
     const struct inventory_member *best = NULL;
-    for (const struct inventory_member *m = r->group->members; m; m = m->next)
-        if (m->row.membership.label.recoveries < r->group->membership.label.recoveries &&
-            (!best || m->disk == r->disk ||
-             (best->disk != r->disk &&
-              membership_is_later(&m->row.membership, &best->row.membership))))
+    for (const struct inventory_member *m = r->group->members; m; m = m->next) {
+        bool was_given_up =
+            m->row.membership.label.recoveries < r->group->membership.label.recoveries;
+        if (!was_given_up)
+            continue;
+
+        bool is_later = best && best->disk != r->disk &&
+                        membership_is_later(&m->row.membership, &best->row.membership);
+        if (!best || m->disk == r->disk || is_later)
             best = m;
+    }
     return best;
 }
 
@@ -685,11 +763,13 @@ static const struct inventory_group *select_given_up(struct recovery *r)
     struct inventory_member *copy = r->side_members;
     if (!chosen)
         return NULL;
+
     r->side = (struct inventory_group){.id = r->group->id, .membership = chosen->row.membership};
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
         if (m->row.membership.label.recoveries != r->side.membership.label.recoveries ||
             copy == r->side_members + ARRAY_LEN(r->side_members))
             continue;
+
         if (membership_is_later(&m->row.membership, &r->side.membership))
             r->side.membership = m->row.membership;
         *copy = *m;
@@ -706,15 +786,18 @@ static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
     r->group = inventory_find_group(r->inv, id);
     if (r->group && r->request->given_up)
         r->group = select_given_up(r);
+
     r->name = name;
     r->survivor = r->partner = NULL;
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next) {
         const struct inventory_member *s = r->survivor;
         if (s && s->disk == m->disk && member_is_witness(&m->row.identity))
             continue; /* The disk also has a copy. */
-        if (!s || m->disk == r->disk ||
-            (s->disk != r->disk && can_survive(m) &&
-             (!can_survive(s) || m->row.commit > s->row.commit)))
+
+        /* The disk of --from wins. Otherwise the usable member with the highest commit does. */
+        bool is_better = s && s->disk != r->disk && can_survive(m) &&
+                         (!can_survive(s) || m->row.commit > s->row.commit);
+        if (!s || m->disk == r->disk || is_better)
             r->survivor = m;
     }
 }
@@ -731,15 +814,19 @@ static bool lacks_less(const struct inventory_member *a, const struct inventory_
                : a->row.commit > b->row.commit;
 }
 
-/* A member that is no longer listed has old data, which is still better than none. */
+/* Prefers a member with all data, then a member that is still listed, and then the better log. A
+ * member that is no longer listed has old data, which is still better than none. */
 static void choose_best_survivor(struct recovery *r)
 {
     struct why ignored; /* check_survivor() reports a disk that cannot be asked. */
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
         const struct inventory_member *s = r->survivor;
-        if (has_some_data(m) && !has_all_data(s) &&
-            (!has_some_data(s) || (s->disk != r->disk && lacks_less(m, s))))
-            r->survivor = m;
+        if (has_some_data(m) && !has_all_data(s)) {
+            bool is_less_incomplete = !has_some_data(s) || (s->disk != r->disk && lacks_less(m, s));
+            if (is_less_incomplete)
+                r->survivor = m;
+        }
+
         if (m == r->survivor || !has_all_data(m))
             continue;
         json_t *own = ask_member(r, r->survivor, &ignored), *other = ask_member(r, m, &ignored);
@@ -751,12 +838,14 @@ static void choose_best_survivor(struct recovery *r)
     }
 }
 
+/* Founds an empty part in place of a part without a survivor, if --zero-lost allows that. */
 static int replace_lost(const struct recovery *r, const struct membership *lead, uint32_t index,
                         struct why *why)
 {
     const char *name = lead->label.name;
     if (check_no_resync(r, why) < 0)
         return -1;
+
     if (!r->request->zeroes_lost)
         return why_set(why,
                        "%s of part %u of %s; start its disks, or give up its data with --volume %s "
@@ -764,6 +853,7 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
                        is_coded(r) ? "no two disks that answer have matching fragments"
                                    : "no disk that answers has data",
                        index, name, name, advice_to_export);
+
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
            "lost\n",
            name, index, lead->label.base.group ? "the base of the clone" : "zeroes");
@@ -772,8 +862,10 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
             "%s: warning: this part has described the volume. The volume and its "
             "snapshots will have a size of %llu bytes. Set its clients, limits and class again\n",
             name, (unsigned long long)lead->size_blocks * BLOCK_SIZE);
+
     if (!r->request->accepted)
         return 0;
+
     outcome_if_interrupted("%s", outcome_unknown);
     int err = parts_found_anew(r->inv, lead, index, next_recoveries(r), why);
     *r->has_recovered |= !err;
@@ -792,26 +884,31 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
         source[i] = r->request->given_up ? NULL : r->survivor;
         if (r->group ? check_need(r, &(struct why){""}) < 0 : r->request->given_up)
             continue;
+
         n++;
         parts_print_range(lead, i);
         if (r->group && !is_coded(r))
             choose_best_survivor(r);
         if (is_coded(r) && choose_pair(r, why) < 0)
             return -1;
+
         bool survives =
             is_coded(r) ? r->partner != NULL : r->survivor && has_some_data(r->survivor);
         /* A coded part has a snapshot for certain only if its older member has it. */
         const struct inventory_member *oldest = is_coded(r) ? r->partner : r->survivor;
         source[i] = oldest && has_all_data(oldest) && !r->request->given_up ? oldest : NULL;
+
         if ((survives ? recover_group(r, why) : replace_lost(r, lead, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
             n_failed++;
         }
     }
+
     if (n == 0)
         return why_set(why, "all parts of %s have a majority%s, so no recovery is needed",
                        lead->label.name,
                        label_is_coded(&lead->label) ? " or get it by a running resync" : "");
+
     if (!r->request->given_up)
         parts_print_outcome(r->inv, lead, source);
     else if (n < layout.n_groups)
@@ -846,11 +943,14 @@ static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
     struct membership lead = parts_find_lead(r->inv, id);
     if (r->request->given_up && check_no_holder(r, id, why) < 0)
         return -1;
+
     if (layout_count_groups(&lead.label) > 1)
         return recover_parts(r, &lead, why);
+
     enter_group(r, id, layout_part_name(lead.label.name, 0));
     if (!r->survivor || check_need(r, why) < 0)
         return -1;
+
     if (!r->disk && !is_coded(r))
         choose_best_survivor(r);
     if (is_coded(r) && choose_pair(r, why) < 0)
@@ -862,7 +962,7 @@ static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
 
 /* Makes the group the current one, and returns the id of its volume. Returns 0 if the group is not
  * on the disk of --from, or is of no use any more. */
-static uint64_t consider(struct recovery *r, const struct inventory_group *g)
+static uint64_t enter_candidate(struct recovery *r, const struct inventory_group *g)
 {
     uint64_t volume = label_volume(&g->membership.label, g->id);
     const struct inventory_group *lead = inventory_find_group(r->inv, volume);
@@ -873,7 +973,7 @@ static uint64_t consider(struct recovery *r, const struct inventory_group *g)
     return r->survivor && is_useful && (!r->disk || r->survivor->disk == r->disk) ? volume : 0;
 }
 
-static const char *searched(const struct recovery *r)
+static const char *search_scope_text(const struct recovery *r)
 {
     return r->disk ? r->request->from : "the reachable part of the cluster";
 }
@@ -883,22 +983,26 @@ static int recover_one(struct recovery *r, struct why *why)
     const char *name = r->request->volume;
     uint64_t found = 0;
     for (uint32_t i = 0; i < r->inv->n_groups; i++) {
-        uint64_t volume = consider(r, r->inv->groups[i]);
+        uint64_t volume = enter_candidate(r, r->inv->groups[i]);
         char id[24];
         snprintf(id, sizeof id, "%llu", (unsigned long long)volume);
-        if (volume == 0 || (strcmp(name, r->name.s) != 0 && strcmp(name, id) != 0))
+        bool has_name = volume != 0 && (strcmp(name, r->name.s) == 0 || strcmp(name, id) == 0);
+        if (!has_name)
             continue;
+
         if (found != 0 && found != volume)
             return why_set(why,
                            "%s has several volumes named %s; give the id %llu or %s to --volume",
-                           searched(r), name, (unsigned long long)found, id);
+                           search_scope_text(r), name, (unsigned long long)found, id);
         found = volume;
     }
+
     if (found == 0 && r->request->given_up)
-        return why_set(why, "%s has no replica of %s that a recovery has given up", searched(r),
-                       name);
+        return why_set(why, "%s has no replica of %s that a recovery has given up",
+                       search_scope_text(r), name);
     if (found == 0)
-        return why_set(why, "%s has no data of %s; recover from another disk", searched(r), name);
+        return why_set(why, "%s has no data of %s; recover from another disk", search_scope_text(r),
+                       name);
     return recover_volume(r, found, why);
 }
 
@@ -907,12 +1011,15 @@ static int recover_all(struct recovery *r, struct why *why)
     struct hash done = {0};
     unsigned n = 0, n_failed = 0;
     for (uint32_t i = 0; i < r->inv->n_groups; i++) {
-        uint64_t volume = consider(r, r->inv->groups[i]);
-        if (volume == 0 || hash_get(&done, volume) ||
-            (!is_coded(r) &&
-             !membership_lists(&r->group->membership, &r->survivor->row.identity)) ||
-            check_need(r, &(struct why){""}) < 0)
+        uint64_t volume = enter_candidate(r, r->inv->groups[i]);
+        if (volume == 0 || hash_get(&done, volume))
             continue;
+
+        bool is_former_member =
+            !is_coded(r) && !membership_lists(&r->group->membership, &r->survivor->row.identity);
+        if (is_former_member || check_need(r, &(struct why){""}) < 0)
+            continue;
+
         hash_put(&done, volume, r);
         n++;
         if (recover_volume(r, volume, why) < 0) {
@@ -921,10 +1028,11 @@ static int recover_all(struct recovery *r, struct why *why)
         }
     }
     hash_free(&done);
+
     if (n == 0)
         return why_set(why,
                        "%s has no volume that lacks a majority, so there is nothing to recover",
-                       searched(r));
+                       search_scope_text(r));
     return n_failed
                ? why_append(why, "%u of %u recoveries have failed, as listed above", n_failed, n)
                : 0;
@@ -938,10 +1046,13 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
                          .request = request,
                          .leases_end_ms =
                              clock_now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};
-    /* A new disk may have taken over the name of a lost one. */
+
+    /* A new disk may have taken over the name of a lost disk, so a disk that answers is preferred.
+     */
     for (uint32_t i = 0; request->from && i < inv->disks.n; i++)
         if (strcmp(inv->disks.at[i]->node.name, request->from) == 0 && !(r.disk && r.disk->up))
             r.disk = inv->disks.at[i];
+
     if (request->from && !r.disk)
         return why_set(why, "the cluster has no disk %s; qbd status lists the disks",
                        request->from);
@@ -950,5 +1061,6 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
                        "%s does not answer (%s); start it, because the recovery uses its data. If "
                        "it was removed or has lost its host, run qbd disk adopt DRIVE",
                        request->from, r.disk->why.text);
+
     return request->volume ? recover_one(&r, why) : recover_all(&r, why);
 }

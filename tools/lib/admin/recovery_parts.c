@@ -27,22 +27,26 @@ static void add_spans(const struct inventory *inv, uint64_t volume, bool unused_
                       struct label *lead)
 {
     for (uint32_t i = 0; i < inv->n_groups; i++) {
-        const struct label *l = &inv->groups[i]->membership.label;
-        if (l->lead_group == volume && (unused_too || is_used(inv->groups[i])) &&
-            memcmp(l->span, lead->span, layout_of(volume, lead).n_spans * sizeof *l->span) == 0)
-            memcpy(lead->span, l->span, sizeof l->span);
+        const struct label *label = &inv->groups[i]->membership.label;
+        bool is_candidate = label->lead_group == volume && (unused_too || is_used(inv->groups[i]));
+        if (is_candidate && memcmp(label->span, lead->span,
+                                   layout_of(volume, lead).n_spans * sizeof *label->span) == 0)
+            memcpy(lead->span, label->span, sizeof label->span);
     }
 }
 
+/* Makes a label for a lost lead group from the newest label of the volume's further groups. */
 static struct label derive_label(const struct inventory *inv, uint64_t volume)
 {
     const struct label *newest = NULL;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
-        const struct label *l = &inv->groups[i]->membership.label;
-        if (l->lead_group == volume && (!newest || l->change_number > newest->change_number))
-            newest = l;
+        const struct label *label = &inv->groups[i]->membership.label;
+        if (label->lead_group == volume &&
+            (!newest || label->change_number > newest->change_number))
+            newest = label;
     }
     assert(newest);
+
     struct label lead = {.flags = newest->flags,
                          .n_replicas = newest->n_replicas,
                          .n_data_fragments = newest->n_data_fragments,
@@ -92,6 +96,7 @@ void parts_print_chunks(const struct membership *lead, uint64_t group, json_t *r
                     set.group_blocks);
         if (first >= end)
             continue;
+
         printf("%s:   ", lead->label.name);
         if (set.width > 1 && end - first > CHUNK_BLOCKS)
             printf("the first of every %u MiB of ", set.width);
@@ -103,8 +108,9 @@ void parts_print_chunks(const struct membership *lead, uint64_t group, json_t *r
 
 /* ---- groups without a survivor ---- */
 
-/* The manager moves the new member if its disk does not suit the volume. `first` is the disk of
- * another new member, or NULL. */
+/* Returns a working disk without a member of the group, or NULL. `first` is the disk of another new
+ * member, or NULL, and its host is avoided. The manager later moves the new member if its disk does
+ * not suit the volume. */
 static const struct node *choose_disk(const struct inventory *inv, uint64_t group,
                                       const struct node *first)
 {
@@ -117,11 +123,13 @@ static const struct node *choose_disk(const struct inventory *inv, uint64_t grou
                      !(inventory_disk_summary(disk).flags & (SHARD_FULL | SHARD_STORAGE_LOST));
         for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
             suits &= m->disk != disk;
+
         if (suits && (!first || strcmp(first->host, disk->node.host) != 0))
             return &disk->node;
         if (suits && &disk->node != first)
             on_same_host = &disk->node;
     }
+
     return on_same_host;
 }
 
@@ -132,6 +140,7 @@ static struct membership found_lead(const struct membership *lead)
     struct uuid random;
     command_random_uuid(&random);
     memcpy(&m.label.token, random.b, sizeof m.label.token);
+
     m.label.state = LABEL_LIVE;
     m.label.rewrite = LABEL_REWRITE_NONE;
     m.label.rollback_state = ROLLBACK_NONE;
@@ -149,6 +158,7 @@ static bool choose_founders(const struct inventory *inv, uint64_t group, struct 
         struct uuid *voter = &m->voter[m->n_voters];
         if (!(disk = choose_disk(inv, group, disk)))
             return false;
+
         command_random_uuid(voter);
         memcpy(voter->b, disk->identity.b, MEMBER_DISK_BYTES);
         voter->b[MEMBER_POSITION_BYTE] =
@@ -157,12 +167,13 @@ static bool choose_founders(const struct inventory *inv, uint64_t group, struct 
     return true;
 }
 
-/* Returns true if an interrupted command has created only the first of two founders. Nothing was
- * chosen without that one, so the second cannot have forgotten anything. */
+/* Returns true if an interrupted command has created only the first of two founders. Its log is
+ * empty, so nothing was chosen, and the second founder cannot have forgotten anything. */
 static bool is_half_founded(const struct inventory *inv, const struct inventory_group *g)
 {
     if (!g || !label_is_coded(&g->membership.label) || g->membership.n_voters != STRIPE_BLOCKS)
         return false;
+
     const struct inventory_member *first = inventory_find_member(g, &g->membership.voter[0]);
     const struct inventory_node *second = inventory_find_node(inv, &g->membership.voter[1]);
     return inventory_member_works(first) && first->row.last == 0 && second && second->up;
@@ -175,6 +186,7 @@ static int create_founder(const struct inventory *inv, const struct node *disk,
     struct client c;
     if (client_open(&c, disk->address, inv->book, &disk->identity, ANSWER_TIMEOUT_MS, why) < 0)
         return -1;
+
     int err = client_call(&c, create, MSG_CREATED, &created, why);
     client_close(&c);
     return !err && created.u.created.error ? why_set(why, "%s", strerror(created.u.created.error))
@@ -191,9 +203,11 @@ int parts_found_anew(const struct inventory *inv, const struct membership *lead,
     m.label.recoveries = recoveries;
     if (is_half_founded(inv, g))
         m = g->membership;
+
     if (!choose_founders(inv, group, &m))
         return why_set(why, "no %sdisk can take a new part %u of %s; add a disk",
                        m.n_voters ? "second " : "", index, lead->label.name);
+
     for (const struct uuid *voter = m.voter; voter < m.voter + m.n_voters; voter++) {
         const struct node *disk = &inventory_find_node(inv, voter)->node;
         struct msg create = {
@@ -204,6 +218,7 @@ int parts_found_anew(const struct inventory *inv, const struct membership *lead,
                            "%s has not confirmed the new part %u of %s: %s. It is safe to run the "
                            "same command again",
                            disk->name, index, lead->label.name, cause.text);
+
         printf("%s: part %u was created anew on %s\n", lead->label.name, index, disk->name);
     }
     return 0;
@@ -220,11 +235,13 @@ static struct group_table *ask_table(const struct inventory *inv, const struct i
     if (!m || client_open(&c, m->disk->node.address, inv->book, &m->disk->node.identity,
                           ANSWER_TIMEOUT_MS, &ignored) < 0)
         return NULL;
+
     struct msg reply, ask = {.type = MSG_TABLE, .group = m->row.group, .target = m->row.identity};
     if (!(m->row.flags & (MEMBER_QUARANTINED | MEMBER_DIVERGED)) &&
         client_call(&c, &ask, MSG_TABLE_REPLY, &reply, &ignored) == 0 &&
         reply.u.table_reply->status == SOURCE_OK)
         table = table_copy(table_reply_table(reply.u.table_reply));
+
     client_close(&c);
     return table;
 }
@@ -236,6 +253,8 @@ void parts_print_outcome(const struct inventory *inv, const struct membership *l
     struct layout layout = layout_of(0, &lead->label);
     struct group_table *table = ask_table(inv, source[0]);
     bool is_damaged[TABLE_ROWS_MAX] = {false};
+
+    /* A snapshot is damaged if a further group that holds some of its blocks lacks its data. */
     for (uint32_t i = 1; i < layout.n_groups && table_n_rows(table) > 0; i++) {
         struct stripe_set set = layout_stripe_set_of(&layout, i);
         struct group_table *own = ask_table(inv, source[i]);
@@ -246,11 +265,15 @@ void parts_print_outcome(const struct inventory *inv, const struct membership *l
         }
         free(own);
     }
-    for (unsigned k = 0; k < table_n_rows(table); k++)
-        if (!is_damaged[k] && !snapshot_recovery_has_adopted(&table->row[k]) &&
-            table->row[k].state == SNAPSHOT_LIVE &&
-            !label_snapshot_is_pending(&lead->label, table->row[k].ref.at.slot))
-            newest = table->row[k].name;
+
+    for (unsigned k = 0; k < table_n_rows(table); k++) {
+        const struct snapshot_row *row = &table->row[k];
+        bool is_intact = !is_damaged[k] && !snapshot_recovery_has_adopted(row);
+        if (is_intact && row->state == SNAPSHOT_LIVE &&
+            !label_snapshot_is_pending(&lead->label, row->ref.at.slot))
+            newest = row->name;
+    }
+
     printf("%s: warning: the result is NOT crash-consistent, because only these parts go back in "
            "time. A file system or database may be damaged beyond repair\n",
            name);

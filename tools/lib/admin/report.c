@@ -24,10 +24,12 @@ static int ask_daemons(struct cluster_handle *c, enum collector_depth depth, str
     if (c->api.status == 401 ||
         (c->api.status == 403 && strcmp(c->api.code, "certificate_expired") != 0))
         return -1;
+
     if (strcmp(c->role, "client") == 0)
         return why_append(why,
                           "a client host cannot ask the disks; run the command on a storage host, "
                           "or qbd cluster reconnect ADDRESS if the managers have new addresses");
+
     return cluster_scan_take(s, c->book, c->tls, depth, why);
 }
 
@@ -52,6 +54,7 @@ json_t *report_status(struct cluster_handle *c, struct why *why)
     note_old_leader(status);
     if (status || ask_daemons(c, COLLECT_HEALTH, &s, why) < 0)
         return status;
+
     status = health_status(&s.health);
     cluster_scan_free(&s);
     return status;
@@ -66,12 +69,13 @@ char *report_metrics(struct cluster_handle *c, struct why *why)
     char *text = json_is_string(page) ? strdup(json_string_value(page)) : NULL;
     if (text || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return text;
+
     text = metrics_describe(&s.health);
     cluster_scan_free(&s);
     return text;
 }
 
-static json_t *find_in_survey(const struct cluster_scan *s, const char *name, struct why *why)
+static json_t *find_in_scan(const struct cluster_scan *s, const char *name, struct why *why)
 {
     const struct inventory_group *g = NULL, *live = NULL;
     unsigned n = 0;
@@ -81,6 +85,7 @@ static json_t *find_in_survey(const struct cluster_scan *s, const char *name, st
             n++;
         }
     }
+
     if (n == 1)
         return health_volume(&s->health, live, true);
     why_set(why, "no manager answers, and the disks that answer have %s volume %s; see qbd status",
@@ -100,10 +105,12 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
         why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
         return NULL;
     }
+
     json_t *volume = exists ? ask_leader(c, path, why) : NULL;
     if (volume || c->api.status == 404 || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return volume;
-    volume = find_in_survey(&s, name, why);
+
+    volume = find_in_scan(&s, name, why);
     cluster_scan_free(&s);
     return volume;
 }

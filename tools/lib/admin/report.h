@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Gets the health report of a cluster from the leading manager. If no manager answers in time, the
- * same code computes it here from a survey of the daemons. */
+ * same code computes it here from a scan of the daemons. */
 #ifndef QBD_TOOLS_LIB_ADMIN_REPORT_H
 #define QBD_TOOLS_LIB_ADMIN_REPORT_H
 

@@ -55,6 +55,7 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return why_set(why, "cannot create a socket: %s", strerror(errno));
+
     limit_connect(fd, until_ms);
     if (file_connect(fd, path) < 0) {
         why_set(why, "cannot connect to %s: %s", path,
@@ -79,32 +80,36 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
     char port[8];
     if (parse_host_port(address, &parts) < 0)
         return why_set(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
+
     snprintf(port, sizeof port, "%u", parts.port);
     struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
     int err = getaddrinfo(parts.host, port, &hints, &found);
     if (err)
         return why_set(why, "cannot resolve %s: %s", address,
                        err == EAI_SYSTEM ? strerror(errno) : gai_strerror(err));
-    int fd = -1, last = 0;
+
+    int fd = -1, last_error = 0;
     for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
         fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
         if (fd < 0) {
-            last = errno;
+            last_error = errno;
             continue;
         }
         limit_connect(fd, until_ms);
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
         if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
             connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
-            last = errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
+            last_error =
+                errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
             close(fd);
             fd = -1;
         }
     }
+
     freeaddrinfo(found);
     return fd >= 0 ? fd
                    : why_set(why, "cannot connect to %s: %s", address,
-                             strerror(last == EINPROGRESS ? ETIMEDOUT : last));
+                             strerror(last_error == EINPROGRESS ? ETIMEDOUT : last_error));
 }
 
 /* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
@@ -114,12 +119,14 @@ static int wait_ready(const struct stream *s, short events, uint64_t until_ms, s
     for (unsigned ms; (ms = left_ms(until_ms));) {
         if (s->check && s->check(why) < 0)
             return -1;
+
         int n = poll(&p, 1, (int)(s->check ? min_u64(ms, CHECK_MS) : ms));
         if (n > 0)
             return 0;
         if (n < 0 && errno != EINTR)
             return why_set(why, "cannot wait for the daemon: %s", strerror(errno));
     }
+
     /* The deadline applies even if more data is available, because a peer may send forever. */
     return why_set(why, "%s",
                    interrupted        ? "interrupted"
@@ -196,19 +203,23 @@ void stream_close(struct stream *s)
 static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *why)
 {
     char text[WHY_MAX - 64];
-    int socket_errno = errno, what = SSL_get_error(s->ssl, r);
-    if (what == SSL_ERROR_WANT_READ || what == SSL_ERROR_WANT_WRITE)
-        return wait_ready(s, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
-    if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
+    int socket_errno = errno, ssl_error = SSL_get_error(s->ssl, r);
+    if (ssl_error == SSL_ERROR_WANT_READ || ssl_error == SSL_ERROR_WANT_WRITE)
+        return wait_ready(s, ssl_error == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
+
+    if (ssl_error == SSL_ERROR_SYSCALL && socket_errno != 0) {
         bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
         return why_set(why, "%s%s: %s",
                        closed ? "the daemon closed the connection" : "the connection failed",
                        SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake",
                        strerror(socket_errno));
     }
-    if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
+
+    if (ssl_error == SSL_ERROR_ZERO_RETURN ||
+        (ssl_error == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
         return why_set(why, "the daemon closed the connection%s",
                        SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake");
+
     tls_session_why(s->ssl, text, sizeof text);
     return why_set(why, "%s", text);
 }
@@ -220,6 +231,7 @@ static int shake_hands(struct stream *s, uint64_t until_ms, struct why *why)
         return why_set(why, "cannot prepare a socket for TLS: %s", strerror(errno));
     if (SSL_set_fd(s->ssl, s->fd) != 1)
         return why_set(why, "cannot prepare a socket for TLS: out of memory");
+
     while (ERR_clear_error(), (r = SSL_do_handshake(s->ssl)) != 1)
         if (wait_for_tls(s, r, until_ms, why) < 0)
             return -1;
@@ -248,8 +260,7 @@ char *stream_peer_certificate(const struct stream *s)
     return text;
 }
 
-static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms,
-                       struct why *why)
+static int send_tls(struct stream *s, const char *p, size_t n, uint64_t until_ms, struct why *why)
 {
     size_t sent;
     while (n && (ERR_clear_error(), !SSL_write_ex(s->ssl, p, n, &sent)))
@@ -258,7 +269,7 @@ static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until
     return 0;
 }
 
-static int recv_sealed(struct stream *s, char *p, size_t n, uint64_t until_ms, struct why *why)
+static int recv_tls(struct stream *s, char *p, size_t n, uint64_t until_ms, struct why *why)
 {
     for (size_t got; n;) {
         ERR_clear_error();
@@ -275,15 +286,18 @@ static int recv_sealed(struct stream *s, char *p, size_t n, uint64_t until_ms, s
 int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, struct why *why)
 {
     if (s->ssl)
-        return send_sealed(s, p, n, until_ms, why);
+        return send_tls(s, p, n, until_ms, why);
+
     for (const char *c = p; n;) {
         if (wait_ready(s, POLLOUT, until_ms, why) < 0)
             return -1;
+
         ssize_t w = send(s->fd, c, n, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (w < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (w < 0)
             return why_set(why, "cannot send: %s", strerror(errno));
+
         c += w;
         n -= (size_t)w;
     }
@@ -293,10 +307,12 @@ int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, st
 int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why)
 {
     if (s->ssl)
-        return recv_sealed(s, p, n, until_ms, why);
+        return recv_tls(s, p, n, until_ms, why);
+
     for (char *c = p; n;) {
         if (wait_ready(s, POLLIN, until_ms, why) < 0)
             return -1;
+
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
@@ -304,6 +320,7 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
             return why_set(why, "cannot receive: %s", strerror(errno));
         if (r == 0)
             return why_set(why, "the daemon closed the connection");
+
         c += r;
         n -= (size_t)r;
     }

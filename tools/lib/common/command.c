@@ -42,21 +42,25 @@ static int remove_at(int parent, const char *name)
 {
     if (unlinkat(parent, name, 0) == 0 || errno == ENOENT)
         return 0;
+
     /* A mount point gives EBUSY, and keeps its contents. */
     if (errno == EISDIR && unlinkat(parent, name, AT_REMOVEDIR) == 0)
         return 0;
     if (errno != ENOTEMPTY && errno != EEXIST)
         return -errno;
+
     int fd = openat(parent, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC), err = 0;
     if (fd < 0)
         return -errno;
     DIR *dir = fdopendir(fd);
     if (!dir)
         must_fail();
+
     for (const struct dirent *e; !err && (e = readdir(dir));)
         if (strcmp(e->d_name, ".") != 0 && strcmp(e->d_name, "..") != 0)
             err = remove_at(fd, e->d_name);
     closedir(dir);
+
     return !err && unlinkat(parent, name, AT_REMOVEDIR) < 0 ? -errno : err;
 }
 
@@ -70,6 +74,7 @@ int command_confirm(const char *text, struct why *why)
     char answer[16];
     if (!isatty(STDIN_FILENO))
         return why_set(why, "this %s; add --yes to confirm; nothing was changed", text);
+
     fprintf(stderr, "This %s. Continue? [y/N] ", text);
     if (fgets(answer, sizeof answer, stdin) &&
         (strcasecmp(answer, "y\n") == 0 || strcasecmp(answer, "yes\n") == 0))

@@ -35,9 +35,11 @@ void outcome_if_interrupted(const char *fmt, ...)
     sigemptyset(&action.sa_mask);
     for (size_t i = 0; i < ARRAY_LEN(signals); i++)
         sigaddset(&action.sa_mask, signals[i]);
+
     sigprocmask(SIG_BLOCK, &action.sa_mask, &mask); /* the handler must not see half a line */
     snprintf(interrupt_line, sizeof interrupt_line, "qbd: interrupted; %s\n", text);
     command_pid = getpid();
+
     for (size_t i = 0; i < ARRAY_LEN(signals); i++)
         if (sigaction(signals[i], NULL, &previous) == 0 && previous.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);

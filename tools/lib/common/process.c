@@ -28,9 +28,12 @@ static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
     char text[1024];
     if (!file_read_text(text, sizeof text, "/proc/%d/stat", (int)pid))
         return false;
+
     char *p = strrchr(text, ')');
     if (!p || p[1] != ' ')
         return false;
+
+    /* The state is field 3, and the start time is field 22. */
     p += 2;
     *ret_state = *p;
     for (int field = 3; field < 22; field++) {
@@ -39,6 +42,7 @@ static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
             return false;
         p++;
     }
+
     *ret_start_ticks = strtoull(p, NULL, 10);
     return true;
 }
@@ -55,22 +59,26 @@ static int error_unless_gone(void)
 struct process process_find(const char *pid_file)
 {
     struct process gone = {.state = PROCESS_GONE};
-    char text[256], boot[64], now[64], state;
+    char text[256], boot[64], boot_now[64], state;
     int pid;
     unsigned long long start;
     uint64_t start_now;
+
     if (!file_read_text(text, sizeof text, "%s", pid_file))
         return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
     if (sscanf(text, "%d %llu %63s", &pid, &start, boot) != 3 || pid <= 0)
         return gone;
-    if (!file_read_text(now, sizeof now, BOOT_ID_PATH))
+
+    /* After a reboot, or with another start time, the pid belongs to another process. */
+    if (!file_read_text(boot_now, sizeof boot_now, BOOT_ID_PATH))
         return (struct process){.state = PROCESS_GONE, .error = errno};
-    if (strcmp(boot, now) != 0)
+    if (strcmp(boot, boot_now) != 0)
         return gone;
     if (!read_stat(pid, &state, &start_now))
         return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
     if (start_now != start || state == 'Z' || state == 'X')
         return gone;
+
     return (struct process){.state =
                                 state == 'T' || state == 't' ? PROCESS_PAUSED : PROCESS_RUNNING,
                             .pid = pid,
@@ -89,6 +97,7 @@ static void write_pid_file(const char *path)
     if (!read_stat(getpid(), &state, &start_ticks) ||
         !file_read_text(boot_id, sizeof boot_id, BOOT_ID_PATH))
         child_fail("read", "/proc");
+
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
     int n = fd < 0 ? 0
                    : dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks,
@@ -97,7 +106,7 @@ static void write_pid_file(const char *path)
         child_fail("write", path);
 }
 
-static _Noreturn void become(const struct process_start *s)
+static _Noreturn void exec_daemon(const struct process_start *s)
 {
     signal(SIGPIPE, SIG_DFL);
     /* The daemon logs to a file, even if this command logs to the journal. */
@@ -107,10 +116,12 @@ static _Noreturn void become(const struct process_start *s)
         unsetenv("AWS_SECRET_ACCESS_KEY");
         unsetenv("AWS_SESSION_TOKEN");
     }
+
     if (setsid() < 0 || chdir("/") < 0)
         child_fail("create", "a session");
     if (s->pid_file)
         write_pid_file(s->pid_file);
+
     execv(s->argv[0], (char *const *)s->argv);
     child_fail("execute", "the program");
 }
@@ -123,16 +134,20 @@ pid_t process_start(const struct process_start *s, struct why *why)
                                 .keeps_others_until_exec = true,
                                 .death_signal = s->dies_with_us ? SIGTERM : 0,
                                 .ret_report = &report};
+
     if (log < 0)
         return why_set(why, "cannot start %s: cannot open %s: %s", s->argv[0], s->log,
                        strerror(errno));
+
     pid_t pid = child_fork(setup);
     if (pid == 0)
-        become(s);
+        exec_daemon(s);
+
     struct child_failure failure = {"create", "a process", errno};
     close(log);
     if (pid > 0 && !child_has_failed(report, &failure))
         return pid;
+
     if (pid > 0)
         child_wait(pid, CHILD_NO_TIMEOUT, NULL);
     return why_set(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
@@ -174,10 +189,12 @@ int process_quote_error(const char *log, off_t log_start, struct why *why)
     FILE *f = open_log(log, log_start);
     if (!f)
         return why_append(why, "its log %s cannot be read: %s", log, strerror(errno));
+
     while (getline(&line, &cap, f) > 0) {
         line[strcspn(line, "\n")] = '\0';
         if (!line[0])
             continue;
+
         const char *error = at_level(line, "error: ");
         bool plain = !error && !at_level(line, "warning: ") && !at_level(line, "info: ") &&
                      !at_level(line, "debug: ");
@@ -185,6 +202,7 @@ int process_quote_error(const char *log, off_t log_start, struct why *why)
             snprintf(last, sizeof last, "%s", error ? error : line);
         in_plain_text = plain;
     }
+
     free(line);
     fclose(f);
     return last[0] ? why_append(why, "its log %s says \"%s\"", log, last)
@@ -212,6 +230,7 @@ void process_print_warnings(const char *log, off_t log_start)
                 strerror(errno));
         return;
     }
+
     while (getline(&line, &cap, f) > 0) {
         const char *warning = at_level(line, "warning: ");
         if (warning)
@@ -232,11 +251,13 @@ static int open_checked(const struct process *p)
     int fd = pidfd_open(p->pid, 0);
     if (fd < 0)
         return -errno;
+
     char state;
     uint64_t start;
     bool readable = read_stat(p->pid, &state, &start);
     if (readable && start == p->start_ticks && state != 'Z')
         return fd;
+
     int err = readable ? 0 : error_unless_gone();
     close(fd);
     return err ? -err : -ESRCH;
@@ -259,6 +280,7 @@ bool process_wait_gone(const struct process *p, unsigned timeout_ms)
         return true;
     if (fd < 0)
         return false;
+
     struct pollfd pfd = {.fd = fd, .events = POLLIN};
     int n;
     while ((n = poll(&pfd, 1, (int)timeout_ms)) < 0 && errno == EINTR)
@@ -275,9 +297,11 @@ int process_lock(const char *name_format, ...)
     /* The leading NUL makes the address abstract. */
     vsnprintf(address.sun_path + 1, sizeof address.sun_path - 1, name_format, ap);
     va_end(ap);
+
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd >= 0 && bind(fd, (struct sockaddr *)&address, sizeof address) == 0)
         return fd;
+
     int err = -errno;
     if (fd >= 0)
         close(fd);

@@ -99,6 +99,7 @@ static int spawn(const char *path, const char *const argv[], int input, int outp
 {
     struct child_failure failure = {0};
     int report = -1;
+
     pthread_mutex_lock(&lock);
     child->pid =
         child_fork((struct child_setup){{input, output, output}, 3, .ret_report = &report});
@@ -108,6 +109,7 @@ static int spawn(const char *path, const char *const argv[], int input, int outp
         execvp(path, (char *const *)argv);
         child_fail("run", argv[0]);
     }
+
     if (child->pid < 0)
         failure.error = errno;
     else if (child_has_failed(report, &failure))
@@ -128,6 +130,7 @@ static void read_output(int fd, char *text, size_t cap)
         memcpy(text + len, chunk, kept);
         len += kept;
     }
+
     while (len > 0 && text[len - 1] == '\n')
         len--;
     text[len] = '\0';
@@ -139,20 +142,24 @@ static int run(const char *const argv[], int input, char *output, size_t cap, st
     char path[PATH_MAX];
     struct child child;
     int ends[2], status;
+
     if (program_search(argv[0], path, why) < 0)
         return -1;
     if (pipe2(ends, O_CLOEXEC) < 0)
         return why_set(why, "cannot run %s: %s", argv[0], strerror(errno));
+
     int err = spawn(path, argv, input, ends[1], &child);
     close(ends[1]);
     read_output(ends[0], output, cap);
     close(ends[0]);
     if (err)
         return why_set(why, "cannot run %s: %s", argv[0], strerror(err));
+
     child_wait(child.pid, CHILD_NO_TIMEOUT, &status);
     pthread_mutex_lock(&lock);
     list_remove(&child.link);
     pthread_mutex_unlock(&lock);
+
     if (WIFSIGNALED(status))
         return why_set(why, "%s was killed by signal %d", argv[0], WTERMSIG(status));
     why_set(why, "%s exited with status %d: %s", argv[0], WEXITSTATUS(status), output);
@@ -166,9 +173,11 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) < 0)
         return why_set(why, "cannot run %s: %s", argv[0], strerror(errno));
+
     bool fits =
         fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 && write(ends[1], input, len) == (ssize_t)len;
     close(ends[1]);
+
     int status = fits ? run(argv, ends[0], output, sizeof output, why)
                       : why_set(why, "the input for %s is too long", argv[0]);
     close(ends[0]);
@@ -189,6 +198,8 @@ bool program_read(const char *const argv[], char *output, size_t cap)
 void program_close(int fd)
 {
     close(fd);
+
+    /* spawn() holds the lock until its child has called exec, which closes the child's copy. */
     pthread_mutex_lock(&lock);
     pthread_mutex_unlock(&lock);
 }
@@ -204,6 +215,8 @@ static bool is_awaited(pid_t pid)
 void program_reap_orphans(void)
 {
     siginfo_t info = {0};
+
+    /* It stops at a child of run(), whose own thread needs the exit status. */
     pthread_mutex_lock(&lock);
     while (waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) == 0 && info.si_pid != 0 &&
            !is_awaited(info.si_pid))

@@ -17,6 +17,7 @@ void removal_print(json_t *reply)
         {"these tokens, which it had created or could intercept, are revoked:", "revoked_tokens"},
         {"it has added these users or set their passwords, and they can still log in:", "users"},
         {"it has admitted these hosts and clients, which keep their access:", "admitted"}};
+
     for (const struct line *l = lines; l < lines + ARRAY_LEN(lines); l++) {
         json_t *name, *names = json_object_get(reply, l->key);
         size_t i;
@@ -24,6 +25,7 @@ void removal_print(json_t *reply)
             printf("%s %s%s", i ? "," : l->heading, json_string_value(name),
                    i + 1 == json_array_size(names) ? "\n" : "");
     }
+
     if (json_is_true(json_object_get(reply, "has_authority_key")))
         puts("it still has the key of the CA; erase its old /var/lib/qbd, or replace the CA if it "
              "was "

@@ -44,14 +44,17 @@ static bool limit_files(const struct sandbox *s, const char *program)
         "/lib",           "/lib64",           "/usr/lib",        "/usr/lib64",
         "/usr/local/lib", "/usr/local/lib64", "/etc/ld.so.cache"};
     struct landlock_ruleset_attr all = {.handled_access_fs = ACCESS_ALL};
+
     long rules = syscall(SYS_landlock_create_ruleset, &all, sizeof all, 0);
     if (rules < 0)
         return !sandbox_limits_files();
+
     for (size_t i = 0; i < ARRAY_LEN(libraries); i++)
         allow_path(rules, libraries[i], ACCESS_RUN);
     allow_path(rules, "/dev/null", ACCESS_WRITE); /* qemu tries its locks there. */
     allow_path(rules, s->reads_all ? "/" : program, ACCESS_RUN);
     allow_path(rules, SANDBOX_FILE, s->writes ? ACCESS_WRITE : LANDLOCK_ACCESS_FS_READ_FILE);
+
     return syscall(SYS_landlock_restrict_self, rules, 0) == 0;
 }
 
@@ -65,11 +68,13 @@ static bool drop_rights(const struct sandbox *s)
     struct stat st;
     if (fstat(UNTRUSTED_FD, &st) < 0 || syscall(SYS_capget, &header, had) < 0)
         return false;
+
     if (s->reads_all)
         kept[0].permitted = kept[0].effective =
             had[0].permitted & (1u << CAP_DAC_READ_SEARCH | 1u << CAP_DAC_OVERRIDE);
     else if (geteuid() == 0 && setgroups(0, NULL) == 0 && setgid(st.st_gid) == 0)
         (void)!setuid(st.st_uid);
+
     return syscall(SYS_capset, &header, kept) == 0;
 }
 
@@ -81,6 +86,7 @@ static void allow_call_if(scmp_filter_ctx filter, int call, unsigned argument, u
                      SCMP_CMP(argument, SCMP_CMP_MASKED_EQ, mask, value));
 }
 
+/* Permits only the listed system calls. All others fail with ENOSYS. */
 static bool limit_calls(void)
 {
     static const unsigned commands[] = {F_GETFD, F_SETFD,         F_GETFL,     F_SETFL,
@@ -95,16 +101,19 @@ static bool limit_calls(void)
         "recvmsg restart_syscall rseq rt_sigaction rt_sigprocmask rt_sigreturn rt_sigsuspend "
         "sched_getaffinity sched_yield sendmsg set_robust_list set_tid_address setsockopt shutdown "
         "sigaltstack signalfd4 statx sysinfo uname write writev";
+
     scmp_filter_ctx filter = seccomp_init(SCMP_ACT_ERRNO(ENOSYS));
     for (char *rest = names; rest;)
         seccomp_rule_add(filter, SCMP_ACT_ALLOW, seccomp_syscall_resolve_name(strsep(&rest, " ")),
                          0);
+
     for (size_t i = 0; i < ARRAY_LEN(commands); i++)
         allow_call_if(filter, SCMP_SYS(fcntl), 1, UINT32_MAX, commands[i]);
     allow_call_if(filter, SCMP_SYS(openat), 2, O_TRUNC, 0); /* Landlock permits a truncation. */
     allow_call_if(filter, SCMP_SYS(ioctl), 1, IOCTL_TYPE_MASK, IOCTL_TYPE_BLOCK);
     allow_call_if(filter, SCMP_SYS(prlimit64), 0, UINT32_MAX, 0);
     allow_call_if(filter, SCMP_SYS(tgkill), 0, UINT32_MAX, (uint32_t)getpid());
+
     errno = -seccomp_load(filter);
     return errno == 0;
 }
@@ -115,10 +124,13 @@ static _Noreturn void become_program(const struct sandbox *s, const char *progra
     char pid[32];
     const char *environment[] = {s->listener ? "LISTEN_FDS=1" : NULL, pid, NULL};
     snprintf(pid, sizeof pid, "LISTEN_PID=%d", getpid());
+
     /* Without PR_SET_NO_NEW_PRIVS, root would get its capabilities back from execve(). */
-    if ((!s->dir || chdir(s->dir) == 0) && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
-        limit_files(s, program) && drop_rights(s) && limit_calls())
+    bool is_in_dir = !s->dir || chdir(s->dir) == 0;
+    bool is_prepared = is_in_dir && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0;
+    if (is_prepared && limit_files(s, program) && drop_rights(s) && limit_calls())
         execve(program, (char **)argv, (char **)environment);
+
     dprintf(STDERR_FILENO, "cannot run %s in a sandbox: %s\n", program, strerror(errno));
     _exit(SANDBOX_FAILED);
 }

@@ -37,20 +37,24 @@ void terminal_wrap(FILE *f, size_t at, size_t indent, const char *fmt, ...)
     if (vasprintf(&text, fmt, ap) < 0)
         must_fail();
     va_end(ap);
+
     for (const char *p = text; *p;) {
         size_t gap = strspn(p, " "), length = word_length(p + gap);
         /* A long word gets less indentation. */
         size_t start = min_u64(indent, width - min_u64(length, width));
         p += gap;
+
         if (at + gap + length > width && at + gap > start) {
             fputc('\n', f);
             at = 0;
             gap = start;
         }
+
         fprintf(f, "%*s%.*s", (int)gap, "", (int)length, p);
         at += gap + length;
         for (p += length; *p == '\n'; p++, at = 0)
             fputc('\n', f);
     }
+
     free(text);
 }

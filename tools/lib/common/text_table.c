@@ -36,10 +36,12 @@ void text_table_add(struct text_table *t, const char *fmt, ...)
         t->cells_max = 2 * t->cells_max + COLUMNS_MAX;
         t->cells = reallocarray(t->cells, t->cells_max, sizeof *t->cells);
     }
+
     va_start(ap, fmt);
     if (!t->cells || vasprintf(&text, fmt, ap) < 0)
         must_fail();
     va_end(ap);
+
     t->cells[t->n_cells++] = escape(text);
     free(text);
 }
@@ -82,6 +84,7 @@ static bool narrow_widest(const struct text_table *t, size_t widths[COLUMNS_MAX]
             widest = widths[i];
         }
     }
+
     if (widest)
         widths[column] = width_below(t, column, widest);
     return widest > 0;
@@ -94,13 +97,19 @@ static void choose_widths(const struct text_table *t, size_t room, size_t widths
         if (t->columns[i].priority == COLUMN_PROSE)
             widths[i] = min_u64(widths[i], PROSE_WIDTH_MIN);
     }
+
     if (fits(widths, room))
         return;
+
+    /* The table is too wide. It first gets only the required columns, and these are narrowed if
+     * needed. */
     for (size_t i = 0; i < t->n_columns; i++)
         if (t->columns[i].priority >= COLUMN_HIGH || is_empty(t, i))
             widths[i] = 0;
     while (!fits(widths, room) && narrow_widest(t, widths))
         continue;
+
+    /* The optional columns return in the order of their priority, as far as they fit. */
     for (unsigned priority = COLUMN_HIGH; priority <= COLUMN_LOW; priority++) {
         for (size_t i = 0; i < t->n_columns; i++) {
             if (t->columns[i].priority != priority || is_empty(t, i))
@@ -121,13 +130,17 @@ static void print_row(const struct text_table *t, char *const *cells, const size
     for (size_t i = 0; i < t->n_columns; i++) {
         if (!widths[i])
             continue;
+
         bool is_prose = t->columns[i].priority == COLUMN_PROSE;
         size_t length = strlen(cells[i]);
         size_t start = is_prose ? next : min_u64(next, room - min_u64(length, room));
+
+        /* If the previous cell has overflowed, the row continues on the next line. */
         if (at > 0 && at >= start) {
             putchar('\n');
             at = 0;
         }
+
         printf("%*s", (int)(start - at), "");
         if (is_prose)
             terminal_wrap(stdout, start, start, "%s", cells[i]);
@@ -143,13 +156,16 @@ void text_table_print(struct text_table *t)
 {
     size_t room = terminal_width(stdout), widths[COLUMNS_MAX] = {0}, n_hidden = 0;
     assert(t->n_columns > 0 && t->n_cells % t->n_columns == 0);
+
     choose_widths(t, room, widths);
     for (size_t i = 0; i < t->n_cells; i += t->n_columns)
         print_row(t, t->cells + i, widths, room);
+
     for (size_t i = 0; i < t->n_columns; i++)
         n_hidden += !widths[i];
     if (n_hidden > 0 && t->n_cells > t->n_columns)
         printf("(--wide shows %zu more column%s)\n", n_hidden, n_hidden == 1 ? "" : "s");
+
     for (size_t i = 0; i < t->n_cells; i++)
         free(t->cells[i]);
     free(t->cells);

@@ -38,6 +38,7 @@ bool hex_parse(const char *text, void *ret, size_t n)
 
 static struct digest_slot *find_slot(const struct digest_set *s, const struct digest *key)
 {
+    /* A digest is evenly distributed, so its first bytes serve as the hash. */
     size_t i;
     memcpy(&i, key->b, sizeof i);
     while (s->slot[i % s->n_slots].value && !digest_equal(&s->slot[i % s->n_slots].key, key))
@@ -55,6 +56,7 @@ static void grow(struct digest_set *s)
     struct digest_set old = *s;
     s->n_slots = old.n_slots ? 2 * old.n_slots : 64;
     s->slot = must_calloc(s->n_slots, sizeof *s->slot);
+
     for (size_t i = 0; i < old.n_slots; i++)
         if (old.slot[i].value)
             *find_slot(s, &old.slot[i].key) = old.slot[i];
@@ -66,6 +68,7 @@ void digest_set_put(struct digest_set *s, const struct digest *key, uint32_t val
     assert(value != 0);
     if (4 * s->n >= 3 * s->n_slots)
         grow(s);
+
     struct digest_slot *slot = find_slot(s, key);
     s->n += slot->value == 0;
     *slot = (struct digest_slot){*key, value};

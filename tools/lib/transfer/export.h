@@ -39,31 +39,31 @@ struct export_link {
     bool lacks_space; /* A write has failed with ENOSPC. */
 };
 
-void export_close(struct export_link *l);
+void export_close(struct export_link *link);
 /* Connects anew. Returns 1 if the server offers spec->bitmap, and 0 if not. */
-MUST_USE int export_offers_bitmap(struct export_link *l, struct why *why);
+MUST_USE int export_offers_bitmap(struct export_link *link, struct why *why);
 
 /* Sets a bit for each block of the region that may hold data, and for each that is dirty. The
  * bitmaps have MAP_BLOCKS bits, and the caller zeroes them. `dirty` may be NULL without
  * spec->bitmap. */
-MUST_USE int export_status(struct export_link *l, uint64_t region, uint32_t n_blocks,
+MUST_USE int export_status(struct export_link *link, uint64_t region, uint32_t n_blocks,
                            uint64_t *allocated, uint64_t *dirty, struct why *why);
 /* Counts the regions without data from `region` on, with a single request. The count ends at the
  * first region that may have data, and after EXPORT_SCAN_REGIONS. */
-MUST_USE int export_count_empty(struct export_link *l, uint64_t region, uint8_t *ret_n,
+MUST_USE int export_count_empty(struct export_link *link, uint64_t region, uint8_t *ret_n,
                                 struct why *why);
 /* These functions transfer the blocks of the pack that have a place in the region. `data` has
  * pack->n_blocks blocks. */
-MUST_USE int export_read(struct export_link *l, uint64_t region, const struct pack *pack,
+MUST_USE int export_read(struct export_link *link, uint64_t region, const struct pack *pack,
                          uint8_t *data, struct why *why);
-MUST_USE int export_write(struct export_link *l, uint64_t region, const struct pack *pack,
+MUST_USE int export_write(struct export_link *link, uint64_t region, const struct pack *pack,
                           uint8_t *data, struct why *why);
 /* Makes n_blocks blocks of the region read as zeroes, from its block `first` on. */
-MUST_USE int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t n_blocks,
-                         struct why *why);
+MUST_USE int export_zero(struct export_link *link, uint64_t region, uint32_t first,
+                         uint32_t n_blocks, struct why *why);
 /* Writes the data and the zeroes of a decoded batch. */
-MUST_USE int export_write_batch(struct export_link *l, const struct mirror_batch *batch,
+MUST_USE int export_write_batch(struct export_link *link, const struct mirror_batch *batch,
                                 const uint8_t *data, struct why *why);
-MUST_USE int export_flush(struct export_link *l, struct why *why);
+MUST_USE int export_flush(struct export_link *link, struct why *why);
 
 #endif

@@ -39,8 +39,8 @@ static bool format_is_known(const char *format)
     return found;
 }
 
-/* The suffix comes before the contents: a guest can write any header into a raw image, and an image
- * with a damaged header looks raw. */
+/* Takes the format from the file's suffix. The suffix counts more than the contents: a guest can
+ * write any header into a raw image, and an image with a damaged header looks raw. */
 static void take_suffix(struct image *im)
 {
     const char *dot = strrchr(im->name, '.');
@@ -83,6 +83,7 @@ static int connect_privately(int listener)
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     if (!mkdtemp(dir))
         return -1;
+
     snprintf(address.sun_path, sizeof address.sun_path, "%s/socket", dir);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd >= 0 &&
@@ -91,28 +92,33 @@ static int connect_privately(int listener)
         close(fd);
         fd = -1;
     }
+
     unlink(address.sun_path);
     rmdir(dir);
     return fd;
 }
 
+/* Starts qemu-nbd for the image in a sandbox, and connects im->nbd to it. */
 static int start_server(struct image *im, const char *path, struct why *why)
 {
     struct sandbox s = sandbox_of(im);
     const char *argv[] = {"qemu-nbd", s.writes ? "--cache=writeback" : "--read-only",
                           "--format", im->format,
                           path,       NULL};
+
     s.listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     int fd = connect_privately(s.listener);
     im->server =
         fd < 0 ? fail(im, "create a socket in /tmp for", errno, why) : sandbox_start(&s, argv, why);
     close(s.listener);
+
     im->nbd = im->server > 0 ? nbd_create() : NULL;
     bool is_prepared =
         im->nbd && nbd_add_meta_context(im->nbd, LIBNBD_CONTEXT_BASE_ALLOCATION) == 0;
     if (!is_prepared && fd >= 0)
         close(fd);
     int err = is_prepared ? nbd_connect_socket(im->nbd, fd) : -1;
+
     struct why cause = take_errors(&s);
     if (err && im->server > 0)
         why_set(why, "qemu-nbd cannot open %s: %s", im->name,
@@ -131,9 +137,11 @@ static int run_qemu_img(const struct image *im, const char *const argv[], json_t
     s.dir = s.writes ? dirname(memcpy(dir, im->temporary, sizeof dir)) : NULL;
     pid_t pid = sandbox_start(&s, argv, why);
     bool has_exited = pid > 0 && child_wait(pid, CHILD_NO_TIMEOUT, &status) && WIFEXITED(status);
+
     if (ret)
         *ret = lseek(s.output, 0, SEEK_SET) == 0 ? json_loadfd(s.output, 0, NULL) : NULL;
     struct why cause = take_errors(&s);
+
     if (pid < 0)
         return why_append(why, "raw data can also pass through a pipe, with - as the file");
     if (!has_exited)
@@ -142,7 +150,7 @@ static int run_qemu_img(const struct image *im, const char *const argv[], json_t
     return WEXITSTATUS(status) == SANDBOX_FAILED ? -1 : WEXITSTATUS(status);
 }
 
-/* A signal does not end a read or a write of a pipe. */
+/* Waits in poll(), because a signal would not end a read or a write of a pipe. */
 static int await_stream(const struct image *im, short event, struct why *why)
 {
     while (task_check(why) == 0)
@@ -161,6 +169,7 @@ static int open_stream(struct image *im, bool writes, struct why *why)
         return 0;
     else if ((im->fd = open(im->name, (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC)) < 0)
         return fail(im, "open", errno, why);
+
     if (isatty(im->fd))
         return why_set(why, "a terminal cannot carry an image; use a pipe or a file");
     if (im->format && strcmp(im->format, "raw") != 0)
@@ -180,6 +189,7 @@ static const char *detect_format(const uint8_t *start)
         {0, "vhdxfile", "vhdx"},     {0, "conectix", "vpc"}, {64, "\x7f\x10\xda\xbe", "vdi"},
         {0, "\x1f\x8b\x08", "gzip"}, {0, "\3757zXZ", "xz"},  {0, "\x28\xb5\x2f\xfd", "zstd"},
         {4, "1AY&SY", "bzip2"},      {0, "PK\3\4", "zip"},   {257, "ustar", "tar"}};
+
     for (size_t i = 0; i < ARRAY_LEN(known); i++)
         if (memcmp(start + known[i].offset, known[i].magic, strlen(known[i].magic)) == 0)
             return known[i].format;
@@ -212,6 +222,7 @@ static int check_references(const struct image *im, const char *path, json_t *in
     if (json_object_get(info, "backing-filename"))
         return refuse_reference(im, "the backing file ", json_text_or(info, "backing-filename", ""),
                                 why);
+
     json_array_foreach(json_object_get(data, "extents"), i, extent)
         if (strcmp(json_text_or(extent, "filename", ""), path) != 0)
             return refuse_reference(im, "the file ", json_text_or(extent, "filename", ""), why);
@@ -225,10 +236,12 @@ static int check_layer(const struct image *im, json_t *info, struct why *why)
                *format = json_text_or(info, "format", "");
     const char *name = im->follows ? path : im->name;
     struct why cause;
+
     if (json_is_true(json_object_get(info, "encrypted")))
         return why_set(why, "%s is encrypted; decrypt it with qemu-img convert", name);
     if (strcmp(format, "raw") == 0)
         return 0;
+
     int status = run_qemu_img(im, (const char *[]){"qemu-img", "check", "-f", format, path, NULL},
                               NULL, &cause);
     if (status == 0 || status == CHECK_FOUND_LEAKS)
@@ -246,6 +259,8 @@ static bool names_other_file(const char *error)
            !strstr(error, "': Could not open '" SANDBOX_FILE "'");
 }
 
+/* Refuses an image that is damaged or encrypted, or that refers to other files without permission.
+ * With --backing-chain, qemu-img prints an array with an element for each layer. */
 static int inspect(const struct image *im, const char *path, struct why *why)
 {
     const char *argv[] = {"qemu-img", "info",     "--output=json",
@@ -254,6 +269,7 @@ static int inspect(const struct image *im, const char *path, struct why *why)
     json_t *info, *layer;
     struct why cause;
     size_t i;
+
     int err = run_qemu_img(im, argv, &info, &cause);
     if (err < 0)
         *why = cause;
@@ -264,6 +280,7 @@ static int inspect(const struct image *im, const char *path, struct why *why)
                       cause.text);
     else if (!im->follows)
         err = check_references(im, path, info, why) < 0 ? -1 : check_layer(im, info, why);
+
     json_array_foreach(info, i, layer)
         err = err ? err : check_layer(im, layer, why);
     json_decref(info);
@@ -274,38 +291,47 @@ int image_open(struct image *im, bool follows, struct why *why)
 {
     char path[PATH_MAX]; /* qemu would take a relative path such as nbd:x for a protocol. */
     uint8_t start[BLOCK_SIZE] = {0};
+
     int is_stream = open_stream(im, false, why);
     im->size_bytes = UINT64_MAX;
     if (is_stream)
         return is_stream < 0 ? -1 : 0;
+
     if (!realpath(im->name, path) || (im->fd = open(path, O_RDONLY | O_CLOEXEC)) < 0 ||
         read(im->fd, start, sizeof start) < 0)
         return fail(im, "read", errno, why);
-    const char *ordered = im->format, *detected = detect_format(start);
+
+    const char *requested = im->format, *detected = detect_format(start);
     take_suffix(im);
     im->format = im->format ? im->format : detected;
-    if (!ordered && strcmp(im->format, "raw") == 0 && strcmp(detected, "raw") != 0)
+    if (!requested && strcmp(im->format, "raw") == 0 && strcmp(detected, "raw") != 0)
         return why_set(why,
                        "%s is named like a raw image, but its data has the format %s; correct its "
                        "name, or add --format raw to import these bytes as they are",
                        im->name, detected);
+
     if (!format_is_known(im->format))
         return refuse_format(im->format, why);
+
     /* Even qemu-img info may open a data file (CVE-2024-4467), so its feature bit is read here. */
-    if (!follows && strcmp(im->format, "qcow2") == 0 && memcmp(start, "QFI\xfb\0\0\0\3", 8) == 0 &&
-        (start[79] & 4))
+    bool is_qcow2_v3 = strcmp(im->format, "qcow2") == 0 && memcmp(start, "QFI\xfb\0\0\0\3", 8) == 0;
+    bool has_data_file = is_qcow2_v3 && (start[79] & 4);
+    if (!follows && has_data_file)
         return refuse_reference(im, "an external data file", "", why);
+
     if (!follows && strcmp(im->format, "raw") != 0 && !sandbox_limits_files())
         return why_set(
             why,
             "%s could name any file of this host, and the kernel has no Landlock to prevent that; "
             "enable Landlock, or add --follow-backing if you trust the image",
             im->name);
+
     /* The names of backing files are relative to the image's real path. */
     const char *source = follows ? path : SANDBOX_FILE;
     im->follows = follows;
     if (inspect(im, source, why) < 0 || start_server(im, source, why) < 0)
         return -1;
+
     im->size_bytes = (uint64_t)nbd_get_size(im->nbd);
     return 0;
 }
@@ -360,6 +386,7 @@ static int count_by_map(struct image *im, uint64_t *ret_bytes, struct why *why)
         if (nbd_block_status(im->nbd, len, start, callback, 0) < 0 || c.end == start)
             return fail(im, "read the map of", nbd_get_errno(), why);
     }
+
     *ret_bytes = c.data_bytes;
     return 0;
 }
@@ -391,10 +418,12 @@ static int read_stream(struct image *im, uint8_t *data, size_t len, struct why *
         ssize_t n = read(im->fd, data + done, len - done);
         if (n < 0)
             return fail(im, "read", errno, why);
+
         done += (size_t)n;
         if (n == 0)
             im->size_bytes = im->position + done;
     }
+
     return task_check(why); /* Ctrl-C also ends the writer, which looks like the end of the data. */
 }
 
@@ -402,6 +431,7 @@ int image_read(struct image *im, uint8_t *data, size_t len, struct why *why)
 {
     if (!im->nbd && read_stream(im, data, len, why) < 0)
         return -1;
+
     size_t n = min_u64(len, im->size_bytes - im->position);
     if (im->nbd && n > 0 && nbd_pread(im->nbd, data, n, im->position, 0) < 0)
         return task_check(why) < 0 ? -1
@@ -409,8 +439,11 @@ int image_read(struct image *im, uint8_t *data, size_t len, struct why *why)
                                              "%s is damaged or unreadable after byte %" PRIu64
                                              " of its contents (%s); get it again",
                                              im->name, im->position, strerror(nbd_get_errno()));
+
     memset(data + n, 0, len - n);
     im->position += n;
+
+    /* The format of a stream shows in its first bytes. */
     if (im->format)
         return 0;
     im->format = detect_format(data);
@@ -423,32 +456,39 @@ int image_create(struct image *im, uint64_t size_bytes, struct why *why)
 {
     char path[PATH_MAX], size[24];
     struct stat st;
+
     int is_stream = open_stream(im, true, why);
     im->size_bytes = size_bytes;
     if (is_stream)
         return is_stream < 0 ? -1 : 0;
+
     if (stat(im->name, &st) == 0 && (S_ISBLK(st.st_mode) || S_ISCHR(st.st_mode)))
         return why_set(why, "%s is a device; to overwrite it, give - as the file and add >%s",
                        im->name, im->name);
     if (lstat(im->name, &st) == 0)
         return why_set(why, "%s already exists; remove it, or choose another name", im->name);
+
     take_suffix(im);
     im->format = im->format ? im->format : "raw";
+
     /* A vmdk image contains the name of its file, so only the directory is temporary. */
     snprintf(path, sizeof path, "%s%s.partial-XXXXXX", im->name[0] == '/' ? "" : "./", im->name);
     if (!mkdtemp(path))
         return fail(im, "create", errno, why);
-    im->lock_fd = partial_claim(path);
+    im->lock_fd = partial_lock(path);
+
     const char *slash = strrchr(im->name, '/');
     if (snprintf(im->temporary, PATH_MAX, "%s/%s", path, slash ? slash + 1 : im->name) >=
             PATH_MAX ||
         (im->fd = open(im->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)) < 0)
         return fail(im, "create", errno, why);
+
     snprintf(size, sizeof size, "%" PRIu64, size_bytes);
     snprintf(path, sizeof path, ".%s", strrchr(im->temporary, '/'));
     if (run_qemu_img(im, (const char *[]){"qemu-img", "create", "-f", im->format, path, size, NULL},
                      NULL, why) != 0)
         return -1;
+
     return start_server(im, SANDBOX_FILE, why);
 }
 
@@ -464,6 +504,7 @@ static int write_stream(struct image *im, const uint8_t *data, uint64_t len, str
             return fail(im, "write to", errno, why);
         done += (uint64_t)n;
     }
+
     im->position += len;
     return 0;
 }
@@ -484,9 +525,11 @@ static void stop_server(struct image *im)
 {
     if (im->server <= 0)
         return;
-    /* A server that only reads has nothing to save, and a subverted one might never end. */
+
+    /* A server that only reads has nothing to save, and a subverted server might never end. */
     if (!im->temporary[0] || !im->nbd || nbd_shutdown(im->nbd, 0) < 0)
         kill(im->server, SIGKILL);
+
     nbd_close(im->nbd);
     child_wait(im->server, CHILD_NO_TIMEOUT, NULL);
     im->server = 0;
@@ -497,9 +540,11 @@ int image_finish(struct image *im, struct why *why)
 {
     if (!im->nbd)
         return write_stream(im, NULL, im->size_bytes - im->position, why);
+
     if (nbd_flush(im->nbd, 0) < 0)
         return fail(im, "write to", nbd_get_errno(), why);
     stop_server(im);
+
     /* NFS cannot rename without replacing. */
     bool is_named = renameat2(AT_FDCWD, im->temporary, AT_FDCWD, im->name, RENAME_NOREPLACE) == 0 ||
                     (errno == EINVAL && rename(im->temporary, im->name) == 0);

@@ -22,7 +22,7 @@ struct image {
     pid_t server;           /* The process of qemu-nbd, if it is positive. */
     int fd;
     bool follows;
-    int lock_fd; /* From partial_claim(), if `temporary` is set. */
+    int lock_fd; /* From partial_lock(), if `temporary` is set. */
 };
 
 /* Refuses a damaged image. Without `follows`, it also refuses one that refers to other files. */

@@ -31,6 +31,7 @@ static bool is_abandoned(int dir, const char *machine)
     struct stat st;
     if (fstat(dir, &st) < 0 || st.st_uid != geteuid())
         return false;
+
     int fd = openat(dir, OWNER_FILE, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return false;
@@ -46,6 +47,7 @@ static void remove_if_abandoned(int parent, const char *name, const char *machin
     int dir = open_directory(parent, name);
     if (dir < 0)
         return;
+
     snprintf(image, sizeof image, "%.*s", (int)(strlen(name) - strlen(SUFFIX)), name);
     if (is_abandoned(dir, machine)) {
         unlinkat(dir, image, 0);
@@ -65,19 +67,22 @@ static void remove_abandoned(const char *directory, const char *machine)
             remove_if_abandoned(dirfd(w.dir), w.name, machine);
 }
 
-int partial_claim(const char *directory)
+int partial_lock(const char *directory)
 {
     char machine[OWNER_BYTES], id[40] = "";
     struct utsname names = {0};
     uname(&names);
     (void)!file_read_text(id, sizeof id, "/etc/machine-id");
     snprintf(machine, sizeof machine, "%s %s\n", names.nodename, id);
+
     remove_abandoned(directory, machine);
+
     int dir = open_directory(AT_FDCWD, directory);
     if (dir < 0)
         return -1;
     int fd = openat(dir, OWNER_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     close(dir);
+
     /* The lock comes before the name, so that no other command finds the name without the lock. */
     if (fd < 0 || (flock(fd, LOCK_EX | LOCK_NB) == 0 && dprintf(fd, "%s", machine) > 0))
         return fd;
@@ -92,6 +97,7 @@ void partial_release(const char *directory, int lock_fd)
         close(lock_fd);
     if (dir < 0)
         return;
+
     unlinkat(dir, OWNER_FILE, 0);
     close(dir);
     rmdir(directory);

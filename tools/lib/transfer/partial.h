@@ -8,7 +8,7 @@
 
 /* Marks a new directory, and removes the abandoned ones beside it. Returns the lock, or -1 if the
  * file system has no locks. The directory can then still be used. */
-int partial_claim(const char *directory);
+int partial_lock(const char *directory);
 /* Closes the lock, and removes the directory unless it still has the image. */
 void partial_release(const char *directory, int lock_fd);
 

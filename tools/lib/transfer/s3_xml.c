@@ -56,6 +56,7 @@ static void on_end(void *user, const char *name)
     struct reader *r = user;
     if (r->is_refused)
         return;
+
     r->text[r->text_len] = '\0';
     r->text_len = 0;
     if (!r->handle(r->user, r->path, r->text))
@@ -75,10 +76,12 @@ static bool read_elements(const struct blob *xml, element_handler *handle, void 
     struct reader r = {.parser = XML_ParserCreate(NULL), .handle = handle, .user = user};
     if (!r.parser)
         must_fail();
+
     XML_SetUserData(r.parser, &r);
     XML_SetElementHandler(r.parser, on_start, on_end);
     XML_SetCharacterDataHandler(r.parser, on_text);
     XML_SetStartDoctypeDeclHandler(r.parser, on_doctype);
+
     bool ok = xml->len > 0 && xml->len <= INT_MAX &&
               XML_Parse(r.parser, (const char *)xml->p, (int)xml->len, XML_TRUE) == XML_STATUS_OK;
     XML_ParserFree(r.parser);
@@ -148,6 +151,7 @@ static bool take_entry(struct page *p)
     size_t len = strlen(p->prefix);
     if (p->fields != (HAS_KEY | HAS_SIZE | HAS_TIME) || strncmp(p->key, p->prefix, len) != 0)
         return false;
+
     p->fields = 0;
     p->entry.name = p->key + len;
     if (*p->entry.name && !strchr(p->entry.name, '/'))
@@ -161,6 +165,7 @@ static bool take_listing(void *user, const char *path, const char *text)
     struct page *p = user;
     if (strncmp(path, top, strlen(top)) != 0)
         return false;
+
     path += strlen(top);
     if (strcmp(path, "/IsTruncated") == 0) {
         p->is_truncated = strcmp(text, "true") == 0;
@@ -188,6 +193,7 @@ bool s3_xml_page(const struct blob *xml, const char *prefix, target_visit *visit
     struct page p = {.prefix = prefix, .visit = visit, .user = user};
     if (!read_elements(xml, take_listing, &p) || !(p.is_last || (p.is_truncated && p.token[0])))
         return false;
+
     text_set(ret_token, p.is_last ? "" : p.token, S3_TEXT_BYTES);
     return true;
 }

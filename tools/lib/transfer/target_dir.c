@@ -65,9 +65,11 @@ static int make_folder(const struct target *t, const char *key, int objects)
     int fd = open_folder(t, key);
     if (fd != -ENOENT || name_of(key) == key)
         return fd;
+
     snprintf(path, sizeof path, "%s/%.*s", t->name, (int)strcspn(key, "/"), key);
     int err = mkdir(path, 0700) == 0 || errno == EEXIST ? file_sync_dir(t->name) : -errno;
     fd = err ? err : open_folder(t, key);
+
     if (fd >= 0 && objects >= 0)
         hand_over(fd, objects);
     return fd;
@@ -80,17 +82,20 @@ static int read_file(int fd, struct blob *ret)
         return -errno;
     if (!S_ISREG(st.st_mode) || (uint64_t)st.st_size > TARGET_FILE_MAX_BYTES)
         return -EBADMSG;
+
     struct blob b = {must_realloc(NULL, (size_t)st.st_size + 1), 0};
     ssize_t n;
     while ((n = read(fd, b.p + b.len, min_u64((size_t)st.st_size - b.len, PIECE_BYTES))) > 0) {
         b.len += (size_t)n;
         target_note_progress();
     }
+
     if (n < 0) {
         int err = -errno;
         free(b.p);
         return err;
     }
+
     *ret = b;
     return 0;
 }
@@ -136,12 +141,14 @@ static int write_new_file(int objects, int folder, const char *name, const struc
     int fd = openat(folder, name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600), err = 0;
     if (fd < 0)
         return -errno;
+
     hand_over(fd, objects);
     for (size_t done = 0; !err && done < data->len;) {
         ssize_t n = write(fd, data->p + done, data->len - done);
         err = n < 0 ? -errno : 0;
         done += (size_t)n;
     }
+
     if (!err && data->len)
         err = sync_in_pieces(fd, data->len);
     return close(fd) < 0 && !err ? -errno : err;
@@ -163,6 +170,7 @@ static int put_file(int objects, int folder, const char *name, const struct blob
     char temporary[TARGET_KEY_BYTES];
     struct uuid random;
     int err;
+
     /* Only the name and the time of an empty file matter, so it needs no temporary name. */
     if (data->len == 0) {
         err = write_new_file(objects, folder, name, data);
@@ -170,9 +178,11 @@ static int put_file(int objects, int folder, const char *name, const struct blob
             return utimensat(folder, name, NULL, AT_SYMLINK_NOFOLLOW) < 0 ? -errno : 0;
         return err;
     }
+
     command_random_uuid(&random);
     snprintf(temporary, sizeof temporary, "%.16s." TARGET_UNFINISHED "%s", name, HEX(random).s);
     err = write_new_file(objects, objects, temporary, data);
+
     if (!err)
         err = move_file(objects, temporary, folder, name, mode);
     if (err)
@@ -186,9 +196,11 @@ static int dir_put(struct target *t, const char *key, const struct blob *data, e
     int err = name_of(key) == key ? make_top(t, why) : 0;
     if (err)
         return err;
+
     FILE_FD objects = make_folder(t, "objects/", -EBADF);
     if (objects < 0)
         return failed(objects, "write to", t, "objects", why);
+
     FILE_FD folder = make_folder(t, key, objects);
     err = folder < 0 ? folder : put_file(objects, folder, name_of(key), data, mode);
     return err ? failed(err, "write", t, key, why) : 0;
@@ -197,7 +209,9 @@ static int dir_put(struct target *t, const char *key, const struct blob *data, e
 static int dir_remove(struct target *t, const char *key, struct why *why)
 {
     FILE_FD folder = open_folder(t, key);
-    int err = folder < 0 ? folder : unlinkat(folder, name_of(key), 0) < 0 ? -errno : 0;
+    int err = folder;
+    if (folder >= 0)
+        err = unlinkat(folder, name_of(key), 0) < 0 ? -errno : 0;
     return err && err != -ENOENT ? failed(err, "remove", t, key, why) : 0;
 }
 
@@ -207,6 +221,7 @@ static int list_folder(int folder, const char *start, target_visit *visit, void 
     size_t len = strlen(start);
     struct stat st;
     DIR *dir = fdopendir(folder);
+
     for (const struct dirent *e; dir && (errno = 0, e = readdir(dir));) {
         if (strncmp(e->d_name, start, len) != 0)
             continue;
@@ -217,6 +232,7 @@ static int list_folder(int folder, const char *start, target_visit *visit, void 
             visit(user, &(struct target_entry){e->d_name + len, (uint64_t)st.st_size, st.st_mtime});
         }
     }
+
     int err = -errno;
     if (dir)
         closedir(dir);
@@ -258,6 +274,7 @@ struct target *target_dir_open(const char *path, struct why *why)
                 path);
         return NULL;
     }
+
     struct target *t = must_calloc(1, sizeof *t);
     t->ops = &ops;
     TEXT_SET(t->name, path);

@@ -92,6 +92,7 @@ static size_t on_data(char *data, size_t size, size_t n, void *user)
     struct request *r = user;
     if (n == 0 || n > TARGET_FILE_MAX_BYTES - r->reply.len)
         return 0;
+
     if (r->reply.len + n > r->room) {
         r->room = 2 * (r->reply.len + n);
         r->reply.p = must_realloc(r->reply.p, r->room);
@@ -134,6 +135,7 @@ static struct curl_slist *headers_of(const struct s3 *s, const struct request *r
     char hash[128];
     struct digest d = r->body ? digest_sha256(r->body->p, r->body->len) : digest_sha256("", 0);
     snprintf(hash, sizeof hash, "x-amz-content-sha256: %s", HEX(d).s);
+
     struct curl_slist *list = add_header(NULL, hash);
     if (s->token_header)
         list = add_header(list, s->token_header);
@@ -170,6 +172,7 @@ static void transfer(struct s3 *s, struct request *r)
     CURL *curl = take_handle(s);
     snprintf(url, sizeof url, "%s%s%s", s->bucket_url, r->key ? s->prefix : "?",
              r->key ? r->key : r->query);
+
     set_server(curl, s);
     curl_easy_setopt(curl, CURLOPT_URL, url);
     curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, r->method);
@@ -178,10 +181,12 @@ static void transfer(struct s3 *s, struct request *r)
         curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE_LARGE, (curl_off_t)r->body->len);
         curl_easy_setopt(curl, CURLOPT_POSTFIELDS, r->body->len ? (const char *)r->body->p : "");
     }
+
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
     curl_easy_setopt(curl, CURLOPT_WRITEDATA, r);
     curl_easy_setopt(curl, CURLOPT_XFERINFODATA, r);
     curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
+
     r->reply.len = 0;
     r->status = 0;
     r->error = (struct s3_error){0};
@@ -190,20 +195,27 @@ static void transfer(struct s3 *s, struct request *r)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &r->status);
     else
         TEXT_SET(r->error.message, error[0] ? error : curl_easy_strerror(r->result));
+
     if (r->status >= 300)
         r->error = s3_xml_error(&r->reply);
+
     return_handle(s, curl);
     curl_slist_free_all(headers);
 }
 
-static bool may_pass(const struct request *r)
+/* Returns true if the failure may be temporary, so that the request is worth repeating. */
+static bool is_transient(const struct request *r)
 {
     if (r->result != CURLE_OK)
         return r->result != CURLE_PEER_FAILED_VERIFICATION && r->result != CURLE_WRITE_ERROR &&
                r->result != CURLE_SSL_CACERT_BADFILE && r->result != CURLE_URL_MALFORMAT;
-    return (r->status >= 500 && r->status != 501 && r->status != 507) || r->status == 408 ||
-           r->status == 409 || r->status == 429 || strcmp(r->error.code, "RequestTimeout") == 0 ||
-           strcmp(r->error.code, "XAmzContentSHA256Mismatch") == 0;
+
+    /* 501 is "Not Implemented", and 507 is "Insufficient Storage". */
+    bool is_outage = r->status >= 500 && r->status != 501 && r->status != 507;
+    bool is_busy = r->status == 408 || r->status == 409 || r->status == 429;
+    bool is_bad_transfer = strcmp(r->error.code, "RequestTimeout") == 0 ||
+                           strcmp(r->error.code, "XAmzContentSHA256Mismatch") == 0;
+    return is_outage || is_busy || is_bad_transfer;
 }
 
 static const char *advice_for(const struct request *r)
@@ -231,15 +243,18 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
             s->has_answered = true;
         if (r->status / 100 == 2)
             return 0;
+
         if (!until_ms)
             until_ms = clock_now_ms() + (s->has_answered ? RETRY_TIMEOUT_MS : FIRST_TIMEOUT_MS);
-        if (!may_pass(r) || clock_now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
+        if (!is_transient(r) || clock_now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
             break;
     }
-    if (may_pass(r)) /* The cleanup must not wait for the same outage again. */
+
+    if (is_transient(r)) /* The cleanup must not wait for the same outage again. */
         s->has_answered = false;
     if (task_check(why) < 0)
         return -EIO;
+
     char status[96] = "";
     if (r->status)
         snprintf(status, sizeof status, "HTTP %ld %s: ", r->status, r->error.code);
@@ -295,18 +310,23 @@ static int list_page(struct s3 *s, const char *prefix, char token[S3_TEXT_BYTES]
     char *safe_token = curl_easy_escape(NULL, token, 0);
     if (!safe_prefix || !safe_token)
         must_fail();
+
     snprintf(query, sizeof query, "%s%s%slist-type=2&prefix=%s",
              *token ? "continuation-token=" : "", safe_token, *token ? "&" : "", safe_prefix);
     curl_free(safe_prefix);
     curl_free(safe_token);
+
     struct request r = {.method = "GET", .query = query};
     int err = perform(s, &r, why);
+
+    /* A page that repeats its own token would make the listing endless. */
     if (!err && (!s3_xml_page(&r.reply, prefix, visit, user, next) ||
                  (*next && strcmp(next, token) == 0))) {
         why_set(why, "the listing of %s%s is not valid; check AWS_ENDPOINT_URL", s->bucket_url,
                 prefix);
         err = -EIO;
     }
+
     memcpy(token, next, sizeof next);
     free(r.reply.p);
     return err;
@@ -317,12 +337,14 @@ static int s3_list(struct target *t, const char *prefix, target_visit *visit, vo
 {
     char whole[PREFIX_BYTES + TARGET_KEY_BYTES], token[S3_TEXT_BYTES] = "";
     snprintf(whole, sizeof whole, "%s%s", s3_of(t)->prefix, prefix);
+
     bool names_objects = strstr(prefix, "objects/") || strstr(prefix, "damaged/");
     for (unsigned i = 0; i < (names_objects ? OBJECT_PAGES_MAX : PAGES_MAX); i++) {
         int err = list_page(s3_of(t), whole, token, visit, user, why);
         if (err || !*token)
             return err;
     }
+
     why_set(why, "the listing of %s/%s does not end; check the server", t->name, prefix);
     return -EIO;
 }
@@ -349,6 +371,8 @@ static const char *variable_or(const char *name, const char *otherwise)
     return value && *value ? value : otherwise;
 }
 
+/* Copies the path's parts to s->prefix. It refuses a part that has an invalid character, or has
+ * only dots. */
 static bool take_prefix(struct s3 *s, const char *path)
 {
     size_t used = 0;
@@ -367,14 +391,18 @@ static int take_location(struct s3 *s, const char *url, struct why *why)
     const char *server = variable_or("AWS_ENDPOINT_URL_S3", variable_or("AWS_ENDPOINT_URL", NULL));
     const char *bucket = url + strlen("s3://"), *cn = strncmp(region, "cn-", 3) == 0 ? ".cn" : "";
     int n = (int)strspn(bucket, WORD);
-    if (n == 0 || n > 255 || (bucket[n] && bucket[n] != '/') || !take_prefix(s, bucket + n))
+
+    bool is_bucket_valid = n > 0 && n <= 255 && (!bucket[n] || bucket[n] == '/');
+    if (!is_bucket_valid || !take_prefix(s, bucket + n))
         return why_set(why,
                        "\"%.200s\" is not a valid target; expected s3://BUCKET/PREFIX with "
                        "letters, digits, '.', '_', '-' and '/'",
                        url);
+
     if (region[strspn(region, WORD)] || strlen(region) > 64)
         return why_set(why, "\"%.100s\" is not a valid region; check AWS_REGION", region);
     snprintf(s->signing, sizeof s->signing, "aws:amz:%s:s3", region);
+
     if (!server) {
         /* Amazon's certificates do not cover a host name that has a bucket with dots. */
         if (memchr(bucket, '.', (size_t)n))
@@ -385,6 +413,7 @@ static int take_location(struct s3 *s, const char *url, struct why *why)
                      bucket, region, cn);
         return 0;
     }
+
     int len = (int)strnlen(server, 512);
     if ((strncmp(server, "http://", 7) != 0 && strncmp(server, "https://", 8) != 0) || server[len])
         return why_set(why, "AWS_ENDPOINT_URL must be like https://HOST[:PORT], not \"%.100s\"",
@@ -402,6 +431,7 @@ static int take_credentials(struct s3 *s, struct why *why)
     if (!s->access_key || !s->secret_key)
         return why_set(why, "%s needs credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
                        s->target.name);
+
     if (token && strpbrk(token, "\r\n"))
         return why_set(why, "AWS_SESSION_TOKEN must not contain a line break");
     if (token && asprintf(&s->token_header, "x-amz-security-token: %s", token) < 0)

@@ -73,6 +73,7 @@ static void call_release(struct call *c)
 {
     if (--c->references > 0)
         return;
+
     if (c->has_timed_out)
         c->guard->n_hung--;
     guard_release(&c->guard->target);
@@ -95,9 +96,11 @@ static void *run_call(void *user)
     struct call *c = user;
     struct target *t = c->guard->inner;
     running_call = c;
+
     sigset_t all;
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, NULL); /* A blocked thread could not run the handler. */
+
     switch (c->kind) {
     case CALL_GET:
         c->err = t->ops->get(t, c->key, &c->data, &c->why);
@@ -115,6 +118,7 @@ static void *run_call(void *user)
         c->err = t->ops->sync(t, c->key, &c->why);
         break;
     }
+
     call_release(c);
     return NULL;
 }
@@ -135,7 +139,8 @@ static int timed_out(const struct guard *g, struct why *why)
     return -ETIMEDOUT;
 }
 
-/* It counts ticks, so that the time in which the process was stopped does not count. */
+/* Runs the call on a new thread, and waits until it ends, times out or is interrupted. It counts
+ * ticks, so that the time in which the process was stopped does not count. */
 static int wait_for_call(struct call *c, struct why *why)
 {
     pthread_t thread;
@@ -146,6 +151,7 @@ static int wait_for_call(struct call *c, struct why *why)
         why_set(why, "cannot start a thread: %s", error_text_thread(err));
         return err;
     }
+
     while (!err && !ends_within_a_tick(thread)) {
         c->idle_ms += TICK_MS;
         unsigned idle_ms = c->idle_ms;
@@ -158,11 +164,14 @@ static int wait_for_call(struct call *c, struct why *why)
             err = -EINTR;
         }
     }
+
     if (!err) {
         if (c->err)
             *why = c->why;
         return c->err;
     }
+
+    /* The thread is abandoned. It must no longer call the visitor, whose data may be freed. */
     pthread_detach(thread);
     pthread_mutex_lock(&c->lock);
     c->visit = NULL;

@@ -48,6 +48,7 @@ void task_begin(enum progress_style style, uint64_t rate_bytes_per_s)
     for (size_t i = 0; i < ARRAY_LEN(signals); i++)
         if (sigaction(signals[i], NULL, &old) == 0 && old.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);
+
     progress.style = style;
     progress.json_line_ms = clock_now_ms();
     pace.bytes_per_s = rate_bytes_per_s;
@@ -82,6 +83,8 @@ int task_sleep(uint64_t ms, struct why *why)
 int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
     uint64_t next_ms = progress.next_notice_ms, now = clock_now_ms();
+
+    /* The exchange lets only one of the waiting threads print the notice. */
     if (progress.style != PROGRESS_NONE && now >= max_u64(began_ms + METER_LINE_MS, next_ms) &&
         atomic_compare_exchange_strong(&progress.next_notice_ms, &next_ms, now + NOTICE_MS))
         fprintf(stderr, "%swaiting: %-*s\n", isatty(STDERR_FILENO) ? "\r" : "",
@@ -93,11 +96,14 @@ int task_pace(uint64_t bytes, struct why *why)
 {
     if (!pace.bytes_per_s)
         return task_check(why);
+
+    /* Each caller reserves the next period of time for its bytes, and sleeps until its end. */
     uint64_t now_us = clock_now_ms() * 1000;
     pthread_mutex_lock(&pace.lock);
     pace.next_us = max_u64(pace.next_us, now_us) + bytes * 1000000 / pace.bytes_per_s;
     uint64_t until_ms = pace.next_us / 1000;
     pthread_mutex_unlock(&pace.lock);
+
     for (uint64_t now; (now = clock_now_ms()) < until_ms; task_advance(0))
         if (task_sleep(min_u64(until_ms - now, CHECK_MS), why) < 0)
             return -1;
@@ -162,11 +168,14 @@ int task_run(uint64_t n, task_step *step, void *user, struct why *why)
     pthread_t threads[TASK_THREADS];
     unsigned started = 0;
     int err = 0;
+
     while (started < min_u64(n, TASK_THREADS) &&
            (err = pthread_create(&threads[started], NULL, work, &r)) == 0)
         started++;
     if (err && started == 0)
         return why_set(why, "cannot start a thread: %s", error_text_thread(-err));
+
+    /* While it waits for the threads, this thread shows the progress once a second. */
     while (started > 0) {
         struct timespec until;
         clock_gettime(CLOCK_REALTIME, &until);
@@ -177,6 +186,7 @@ int task_run(uint64_t n, task_step *step, void *user, struct why *why)
             meter_show(&progress.meter, "%s %s", progress.verb,
                        meter_text(progress.done_bytes, progress.total_bytes, progress.began_ms).s);
     }
+
     meter_erase(&progress.meter);
     if (progress.done_bytes >= progress.total_bytes)
         progress.verb = NULL;

@@ -23,7 +23,7 @@
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/drive_probe.h"
 
-#define LOOK_MS 5000u
+#define CHECK_MS 5000u
 #define REPEAT_MS 15000u
 #define RENEWAL_PATIENCE_MS 9000u /* Within this time, a report notices that no manager leads. */
 /* So many attachments fit into one request. The last places are kept for those with a fault. */
@@ -111,11 +111,13 @@ static struct silent_disk *find_silent(struct silent_disk *d, const char *name)
     return d;
 }
 
-/* `names` is the member `silent_disks` of the leader's reply. */
+/* Updates the list of silent disks. `names` is the member `silent_disks` of the leader's reply. */
 static void take_silent_disks(struct reporter *r, const json_t *names)
 {
     for (struct silent_disk *d = r->silent; d; d = d->next)
         d->has_returned = true;
+
+    /* A disk that has newly become silent makes the next report due at once. */
     for (size_t i = 0; i < json_array_size(names); i++) {
         const char *name = json_string_value(json_array_get(names, i));
         if (!name)
@@ -130,6 +132,7 @@ static void take_silent_disks(struct reporter *r, const json_t *names)
         }
         d->has_returned = false;
     }
+
     for (struct silent_disk **link = &r->silent, *d; (d = *link);) {
         if (d->has_returned && drive_probe_end(&d->probe)) {
             *link = d->next;
@@ -158,6 +161,7 @@ static int check_drive_of(void *user, const struct node_config *c, struct why *w
 {
     const struct drive_check *check = user;
     struct drive_mount m;
+
     if (!drive_mount_find(c->data, &m))
         return 0;
 
@@ -177,21 +181,27 @@ static json_t *collect_findings(const struct reporter *r, const struct host *h, 
 {
     json_t *findings = NULL;
     struct why why;
+
+    /* A client host adds the findings that its front end has saved. */
     if (!is_settled || !host_is(h, "client") ||
         node_json_load(host_path(h, "nodes/%s-frontend", h->name).s, FINDINGS_FILE, &findings,
                        &why) < 0)
         findings = json_object();
+
     if (r->silent)
         (void)!host_each_node(h, probe_drive_of, r->silent, &why);
     for (const struct silent_disk *d = r->silent; d; d = d->next)
         if (d->probe.finding && !d->has_returned)
             note_drive(findings, d->probe.finding, d->name, &d->probe.why);
+
     /* This comes second, because it knows more about a drive that is not mounted. */
     (void)!host_each_node(h, check_drive_of, &(struct drive_check){r->silent, findings}, &why);
+
     if (write_check(host_path(h, "tls").s, &why) < 0)
         json_put_text(findings, FINDING_STATE, why.text);
     add_lasting_failure(&failed_renewals, findings);
     add_lasting_failure(&failed_refreshes, findings);
+
     return findings;
 }
 
@@ -233,7 +243,8 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
                                             : state_of_device(c, a, socket);
 }
 
-static json_t *look(const struct cluster_handle *c)
+/* Returns the token and the state of each attached volume, by its id. It leaves out snapshots. */
+static json_t *collect_states(const struct cluster_handle *c)
 {
     struct socket_state socket = {.has_answered = true};
     struct host_frontend f;
@@ -243,12 +254,14 @@ static json_t *look(const struct cluster_handle *c)
     size_t n;
     if (frontend_find(c, &f, &ignored) < 0)
         return volumes;
+
     (void)!attachment_list(c, &all, &n, &ignored);
     for (size_t i = 0; i < n; i++) {
         const struct attachment *a = &all[i];
         char id[24];
         if (!a->socket[0] || !uuid_is_zero(&a->snapshot))
             continue;
+
         if (socket.has_answered) /* A front end that hangs costs only one timeout. */
             socket = attachment_peek(&f, a);
         snprintf(id, sizeof id, "%" PRIu64, a->id);
@@ -256,74 +269,84 @@ static json_t *look(const struct cluster_handle *c)
                             json_pack("{so ss}", "token", json_sprintf("%" PRIx64, a->token),
                                       "state", state_of(c, a, &socket)));
     }
+
     free(all);
     if (f.short_fd >= 0)
         close(f.short_fd);
     return volumes;
 }
 
-static bool has_fault(json_t *one)
+static bool has_fault(json_t *entry)
 {
-    const char *state = json_text_or(one, "state", "idle");
+    const char *state = json_text_or(entry, "state", "idle");
     return strcmp(state, "idle") != 0 && strcmp(state, "connected") != 0;
 }
 
-/* An attach or a restart looks like a fault for a moment, so a new fault waits for a second look.
- */
-static json_t *settle(json_t *seen, json_t *seen_before)
+/* Returns the states to report. An attach or a restart looks like a fault for a moment, so a new
+ * fault is reported only when a second check sees it too. */
+static json_t *confirm_faults(json_t *seen, json_t *seen_before)
 {
-    json_t *volumes = json_object(), *one;
+    json_t *volumes = json_object(), *entry;
     const char *id;
-    json_object_foreach(seen, id, one) {
-        if (has_fault(one) && !has_fault(json_object_get(seen_before, id)))
-            one = json_object_get(seen_before, id);
-        if (one &&
-            json_object_size(volumes) < (has_fault(one) ? REPORTED_MAX : REPORTED_WORKING_MAX))
-            json_object_set(volumes, id, one);
+    json_object_foreach(seen, id, entry) {
+        if (has_fault(entry) && !has_fault(json_object_get(seen_before, id)))
+            entry = json_object_get(seen_before, id);
+        if (entry &&
+            json_object_size(volumes) < (has_fault(entry) ? REPORTED_MAX : REPORTED_WORKING_MAX))
+            json_object_set(volumes, id, entry);
     }
     return volumes;
 }
 
 static json_t *list_managers(const struct book *book)
 {
-    struct book_poll round = book_poll_begin(book, "", true);
+    struct book_poll poll = book_poll_begin(book, "", true);
     json_t *keys = json_array();
     char id[37];
-    for (uint32_t i = 0; i < round.n_hosts; i++)
-        json_array_append_new(keys, json_string(uuid_format(&round.host[i].key, id)));
-    book_poll_end(&round);
+    for (uint32_t i = 0; i < poll.n_hosts; i++)
+        json_array_append_new(keys, json_string(uuid_format(&poll.host[i].key, id)));
+    book_poll_end(&poll);
     return keys;
 }
 
+/* Checks the host, and sends a report if one is due or something has changed. */
 static void report(struct reporter *r, const struct host *h, struct cluster_handle *c)
 {
     struct why why;
     json_auto_t *seen_before = r->seen, *sent_before = r->sent, *managers_before = r->managers;
     r->managers = host_is(h, "client") ? list_managers(c->book) : NULL;
-    r->seen = look(c);
-    r->sent = settle(r->seen, seen_before);
-    if (clock_now_ms() < r->due_ms && json_equal(r->sent, sent_before) &&
-        (!r->managers || json_equal(r->managers, managers_before)) &&
-        !has_failed(&failed_renewals) && !has_failed(&failed_refreshes))
+    r->seen = collect_states(c);
+    r->sent = confirm_faults(r->seen, seen_before);
+
+    bool is_unchanged = json_equal(r->sent, sent_before) &&
+                        (!r->managers || json_equal(r->managers, managers_before));
+    if (clock_now_ms() < r->due_ms && is_unchanged && !has_failed(&failed_renewals) &&
+        !has_failed(&failed_refreshes))
         return;
+
     json_auto_t *findings = collect_findings(r, h, clock_now_ms() >= r->settled_ms);
     c->api.wait_ms = 0;
-    c->api.answer_ms = LOOK_MS;
+    c->api.answer_ms = CHECK_MS;
     json_auto_t *reply =
         cluster_call(c, "PUT",
                      json_pack("{sO sO ss sO*}", "volumes", r->sent, "findings", findings,
                                "version", QBD_VERSION, "managers", r->managers),
                      &why, "/v1/hosts/%s/attachments", c->host);
+
     /* A leader of 0.2 has no such route. */
     bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
     r->due_ms = failed || json_object_size(findings) > 0 ? 0 : clock_now_ms() + REPEAT_MS;
+
     if (reply)
         take_silent_disks(r, json_object_get(reply, "silent_disks"));
+
+    /* Failures count only while the leader is reachable, so those so far are forgotten. */
     if (failed) {
         reporter_note_renewal(FINDING_RENEWAL, NULL);
         reporter_note_book(NULL);
-        r->settled_ms = clock_now_ms() + REPEAT_MS + LOOK_MS;
+        r->settled_ms = clock_now_ms() + REPEAT_MS + CHECK_MS;
     }
+
     if (failed && json_object_size(r->sent) > 0 &&
         error_filter_admits(&r->filter, clock_now_ms() * NS_PER_MS, c->api.code))
         log_warning("cannot report the attachments of %s, and will try again: %s", c->host,
@@ -335,11 +358,11 @@ void reporter_wake(void)
     sem_post(&wakeups);
 }
 
-static void await_next_look(void)
+static void await_next_check(void)
 {
     struct timespec until;
     clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_sec += LOOK_MS / 1000;
+    until.tv_sec += CHECK_MS / 1000;
     sem_clockwait(&wakeups, CLOCK_MONOTONIC, &until);
 }
 
@@ -350,7 +373,7 @@ static void *keep_reporting(void *arg)
     for (;;) {
         struct cluster_handle c;
         struct why ignored;
-        await_next_look();
+        await_next_check();
         if (cluster_open(&c, &(struct cluster_option){.host_dir = h->dir}, &ignored) == 0)
             report(&r, h, &c);
         cluster_close(&c);

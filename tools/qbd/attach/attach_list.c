@@ -33,10 +33,12 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
         return "incomplete";
     if (!socket->is_open)
         return "no-socket";
+
     if (a->index == ATTACHMENT_NO_DEVICE)
         return state_of_socket(socket);
     if (!attachment_has_device(c, a))
         return "no-device";
+
     unsigned flags = device_service_flags(c, a->index);
     if (flags & DEVICE_FENCED)
         return "fenced";
@@ -54,12 +56,14 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
     char swap[PATH_MAX];
     bool is_device = a->index != ATTACHMENT_NO_DEVICE;
     const char *state = state_of(c, a, socket);
+
     is_fenced |= strcmp(state, "fenced") == 0;
     bool has_swap = attachment_has_device(c, a) && disk_swap_find(a->index, swap);
     const struct passwd *user = getpwuid(a->owner);
     json_t *path = json_lossy_string(is_device ? mapping_path(a).s : frontend_path(f, a->socket).s);
     json_t *owner =
         user ? json_lossy_string(user->pw_name) : json_sprintf("%u", (unsigned)a->owner);
+
     return json_pack("{ss so ss so so sb sb sI si ss sb sb sb sb so}", "volume", a->volume, "id",
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
                      "path", path, "owner", owner, "shared", a->shared, "encrypted",
@@ -84,21 +88,26 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
     struct why problem;
     size_t n;
     int err = attachment_list(c, &all, &n, why);
-    bool answers = n > 0 && frontend_sync(f, "0.json", timeout_ms, &socket, &problem) == 0;
+
+    /* No volume has the id 0, so this request only tests whether the front end answers. */
+    bool is_answering = n > 0 && frontend_sync(f, "0.json", timeout_ms, &socket, &problem) == 0;
     uint64_t until_ms = clock_now_ms() + min_u64(timeout_ms, PROBE_MS);
     if (n > 0)
         qsort(all, n, sizeof *all, by_name);
+
     for (size_t i = 0; i < n; i++) {
         socket = (struct socket_state){0};
-        bool has_failed = !answers || attachment_sync(f, &all[i], &socket, &problem) < 0;
+        bool has_failed = !is_answering || attachment_sync(f, &all[i], &socket, &problem) < 0;
         bool is_fenced = socket.refusal == NBD_REFUSAL_STALE_TOKEN;
-        answers = socket.has_answered;
+        is_answering = socket.has_answered;
+
         /* A fence disconnects the clients. Without a client, only a handshake reveals it. */
         uint64_t at_ms = clock_now_ms();
         if (socket.is_open && !socket.clients && !is_fenced && at_ms < until_ms)
             is_fenced =
                 attachment_check_token(f, &all[i], (unsigned)(until_ms - at_ms)) == TOKEN_ENDED;
         socket.was_refused |= is_fenced;
+
         json_t *row = describe(c, f, &all[i], &socket, is_fenced);
         if (all[i].token)
             json_put_text(row, "attachment_id", attachment_id_of_token(all[i].token).text);
@@ -108,6 +117,7 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
             json_object_set_new(row, "error", json_lossy_string(problem.text));
         json_array_append_new(rows, row);
     }
+
     free(all);
     return err;
 }
@@ -131,19 +141,22 @@ int attach_list(const struct cluster_handle *c, const struct host_frontend *f, b
     json_t *rows = json_array(), *row;
     int err = attach_list_collect(c, f, FRONTEND_SYNC_MS, rows, why);
     size_t i, n = json_array_size(rows);
-    const char *said = "";
+
+    const char *last_error = "";
     json_array_foreach(rows, i, row) {
-        const char *error = json_text_or(row, "error", said),
+        const char *error = json_text_or(row, "error", last_error),
                    *swap = json_text_or(row, "swap", NULL);
-        if (strcmp(error, said) != 0)
+        if (strcmp(error, last_error) != 0)
             fprintf(stderr, "qbd attach: %s\n", error);
-        said = error;
+        last_error = error;
         if (swap)
             fprintf(stderr, "qbd attach: swap on %s can freeze this host; run swapoff %s\n",
                     json_text_or(row, "volume", ""), swap);
+
         if (!as_json)
             explain_state(row);
     }
+
     if (as_json && (n > 0 || !err))
         output_json(rows);
     else if (n > 0)

@@ -61,11 +61,14 @@ static void check_arguments(struct attach_arguments *a)
         options_fail("--guest needs a device; this host never looks inside a socket");
     if (a->key_file && a->socket)
         options_fail("--key-file needs a device; with --socket, give the key to qemu");
-    if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force || a->guest ||
-                    a->beside || a->foreground || a->has_fail_after || a->tag[0]))
+
+    bool has_attach_option = a->key_file || a->socket || a->shared || a->force || a->guest ||
+                             a->beside || a->foreground || a->has_fail_after || a->tag[0];
+    if (a->list && (a->volume || has_attach_option))
         options_fail("--list takes no volume, and none of the options for attaching");
     if (a->list)
         return;
+
     if (a->json)
         options_fail("--json needs --list");
     if (a->socket && (a->foreground || a->index != ATTACHMENT_NO_DEVICE))
@@ -79,6 +82,7 @@ static void check_arguments(struct attach_arguments *a)
     if (a->beside && (a->force || a->foreground || a->format || strchr(a->volume, '@')))
         options_fail("--beside is a step of a migration, so it takes no snapshot, and none "
                      "of --force, --foreground and --format");
+
     a->shared |= strchr(a->volume, '@') != NULL;
     if (a->format && a->shared)
         options_fail(
@@ -138,6 +142,7 @@ static void parse_command_line(struct attach_arguments *a, int argc, char **argv
                 "detach. The host's device service keeps the device connected. A snapshot is "
                 "attached read-only, on any number of hosts."};
     char **words = cluster_parse_options(line, argc, argv, &a->cluster);
+
     a->volume = words[0];
     a->fail_after_s = (uint32_t)min_u64(fail_after_ns / NS_PER_S, UINT32_MAX);
     a->owner = owner ? parse_owner(owner) : 0;
@@ -181,10 +186,12 @@ static int read_key(struct attach_command *c, struct why *why)
         setbuf(file, NULL); /* A buffer would keep a copy of the key. */
         c->key_bytes = fread(c->key, 1, sizeof c->key, file);
     }
+
     if (!file || ferror(file))
         err = why_set(why, "cannot read the key file %s: %s", path, strerror(errno));
     else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
         err = why_set(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
+
     if (file)
         fclose(file);
     return err;
@@ -211,6 +218,7 @@ static int abandon(struct attach_command *c, struct why *why)
     *why = c->unlock_failure;
     if (c->had_device || mapping_find(c->attachment.index, NULL))
         return -1;
+
     if (detach_end_device(&c->cluster, &c->attachment, true, &second) < 0)
         return why_append(why, "%s", second.text);
     c->is_tentative = true;
@@ -219,16 +227,23 @@ static int abandon(struct attach_command *c, struct why *why)
 
 /* ---- the attachment ---- */
 
-/* Returns the name of the user of a device, or NULL if `a` can have it. Another record only prefers
- * its number, except that the mounts of qbd-csi may outlive their device. */
+/* Returns the name of the user of the attachment's device number, or NULL if the number is free. */
 static const char *device_user(const struct attach_command *c, const struct attachment *all,
                                size_t n, bool is_demanded)
 {
     const struct attachment *a = &c->attachment;
-    for (size_t i = 0; i < n; i++)
-        if (all[i].index == a->index && !attachment_is_same(&all[i], a) &&
-            (!is_demanded || all[i].staged_at[0] || attachment_has_device(&c->cluster, &all[i])))
+
+    for (size_t i = 0; i < n; i++) {
+        if (all[i].index != a->index || attachment_is_same(&all[i], a))
+            continue;
+
+        /* Another record only prefers its number, and gives way to a demand for it. It keeps the
+         * number if it has the device, or is staged, because the mounts of qbd-csi may outlive
+         * their device. */
+        if (!is_demanded || all[i].staged_at[0] || attachment_has_device(&c->cluster, &all[i]))
             return all[i].volume;
+    }
+
     return nbd_device_is_attached(a->index) ? "another program" : NULL;
 }
 
@@ -240,16 +255,19 @@ static int choose_device(struct attach_command *c, struct why *why)
     bool is_named = c->arguments.index != ATTACHMENT_NO_DEVICE,
          is_demanded = is_named || a->staged_at[0];
     (void)!attachment_list(&c->cluster, &all, &n, why); /* A damaged record reserves no number. */
+
     if (is_named)
         a->index = c->arguments.index;
     else if (a->index == ATTACHMENT_NO_DEVICE)
         a->index = 0;
+
     int err = link_check(&c->cluster, a, why);
     uint32_t next = 0;
     for (const char *user; !err && (user = device_user(c, all, n, is_demanded)); a->index = next++)
         if (is_demanded)
             err = why_set(why, "%s is in use by %s; choose another device, or detach it first",
                           attachment_device(a).s, user);
+
     free(all);
     return err;
 }
@@ -271,6 +289,7 @@ static int check_existing(const struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     const struct attachment *a = &c->attachment;
+
     /* qbd-csi runs this command with the name that it has put into the file. */
     if (a->staged_at[0] && (args->force || args->beside || strcmp(args->volume, a->volume) != 0))
         return why_set(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
@@ -281,25 +300,29 @@ static int check_existing(const struct attach_command *c, struct why *why)
     if (args->key_file && !a->is_encrypted)
         return why_set(why, "this host has attached %s without --key-file; detach it first",
                        args->volume);
-    if (!args->key_file && a->is_encrypted && !a->staged_at[0] && !c->had_mapping)
+    bool needs_key = a->is_encrypted && !a->staged_at[0] && !c->had_mapping;
+    if (!args->key_file && needs_key)
         return why_set(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
     if (args->guest && !a->is_guest && c->had_device)
         return why_set(why, "this host has attached %s without --guest; detach it first",
                        args->volume);
+
     /* A client never gets a new token, because its cache may be older than that token. */
-    if (attachment_has_device(&c->cluster, a) &&
-        (needs_token(c) || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
+    bool names_other_device = args->index != ATTACHMENT_NO_DEVICE && args->index != a->index;
+    if (attachment_has_device(&c->cluster, a) && (needs_token(c) || names_other_device))
         return why_set(why, "%s is already attached as %s; detach it first", args->volume,
                        attachment_device(a).s);
     if (args->socket && a->socket[0] && (needs_token(c) || changes_socket(args, a)))
         return why_set(why, "%s is already attached as %s; stop its clients and detach it first",
                        args->volume, frontend_path(&c->frontend, a->socket).s);
+
     if (!args->force && a->shared != args->shared)
         return why_set(why, "this host has attached %s %s --shared; detach it first", args->volume,
                        a->shared ? "with" : "without");
     return 0;
 }
 
+/* Gets a new token from a manager. A snapshot needs no token, but this host must be admitted. */
 static int acquire(struct attach_command *c, struct why *why)
 {
     struct attachment *a = &c->attachment;
@@ -308,18 +331,21 @@ static int acquire(struct attach_command *c, struct why *why)
      * id 0, so a damaged record does not matter. */
     if (frontend_sync(&c->frontend, "0.json", FRONTEND_SYNC_MS, &state, why) < 0)
         return -1;
+
     a->shared = c->arguments.shared;
     if (a->shared)
         cluster_admit_self(&c->cluster, a->id);
     if (uuid_is_zero(&a->snapshot) &&
         attachment_acquire(&c->cluster, a, c->arguments.force, c->arguments.beside, why) < 0)
         return -1;
+
     c->is_tentative = true;
     cluster_refresh(&c->cluster);
     return 0;
 }
 
-/* qbd-csi selects its volumes by id, and a unit that restarts continues with its device. */
+/* Returns true if the cluster must confirm a record's name. That is not needed for qbd-csi, which
+ * selects its volumes by id, or for a unit that restarts and continues with its device. */
 static bool needs_check(const struct attach_command *c, const struct attachment *a)
 {
     return !a->staged_at[0] && !(c->arguments.foreground && attachment_has_device(&c->cluster, a));
@@ -329,16 +355,20 @@ static bool needs_check(const struct attach_command *c, const struct attachment 
 static const struct record_check *check_record(struct attach_command *c)
 {
     const struct attachment *a = &c->attachment;
-    struct record_check *k = &c->check;
-    if (attachment_is_same(a, &k->record) && a->token == k->record.token)
-        return k;
-    *k = (struct record_check){.record = *a, .token = TOKEN_UNKNOWN};
-    k->name = attachment_check_name(&c->cluster, a, &k->why);
-    if (k->name != NAME_UNKNOWN && !c->arguments.foreground &&
-        (k->name == NAME_CURRENT || strcmp(a->volume, c->arguments.volume) != 0 ||
-         attachment_has_device(&c->cluster, a)))
-        k->token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
-    return k;
+    struct record_check *check = &c->check;
+    if (attachment_is_same(a, &check->record) && a->token == check->record.token)
+        return check;
+
+    *check = (struct record_check){.record = *a, .token = TOKEN_UNKNOWN};
+    check->name = attachment_check_name(&c->cluster, a, &check->why);
+    if (check->name == NAME_UNKNOWN || c->arguments.foreground)
+        return check;
+
+    bool is_for_named_volume =
+        check->name == NAME_CURRENT || strcmp(a->volume, c->arguments.volume) != 0;
+    if (is_for_named_volume || attachment_has_device(&c->cluster, a))
+        check->token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+    return check;
 }
 
 /* Discards a record whose token has ended. Its file stays until there is a new token, because it
@@ -351,7 +381,9 @@ static int check_token(struct attach_command *c, struct why *why)
     c->is_confirmed = token == TOKEN_VALID;
     if (a->socket[0] ? token != TOKEN_ENDED : attachment_has_device(&c->cluster, a))
         return 1;
-    /* A user never gets a new token, because its cache may be older than that token. */
+
+    /* The old attachment must have no user left. A user must never get a new token, because its
+     * cache may be older than that token. */
     for (uint64_t until_ms = clock_now_ms() + DISABLE_MS;; clock_sleep_ms(50)) {
         if (attachment_sync(&c->frontend, a, &state, why) < 0)
             return -1;
@@ -363,6 +395,7 @@ static int check_token(struct attach_command *c, struct why *why)
                            "unmount it or stop its user, and run qbd detach --force %s%s first",
                            a->volume, a->volume, c->cluster.option);
     }
+
     *a = (struct attachment){.id = a->id,
                              .snapshot = a->snapshot,
                              .is_guest = a->is_guest && !c->arguments.socket,
@@ -384,18 +417,21 @@ static int free_name(struct attach_command *c, struct why *why)
                        "this host has attached an earlier volume under the name %s, which does not "
                        "answer; detach %s first",
                        a->volume, attachment_device(a).s);
+
     if (detach_attachment(&c->cluster, a, false, &cause) < 0)
         return why_set(
             why,
             "this host has attached an earlier volume under the name %s, and cannot detach it: %s",
             a->volume, cause.text);
+
     device_service_resume();
     fprintf(stderr, "qbd attach: detached the unused volume that had the name %s before\n",
             a->volume);
     return 0;
 }
 
-/* A program may fence its own attachment from another host, so no other user may get its token. */
+/* Refuses an attachment that has another tag. A program may fence its own attachment from another
+ * host, so no other user may get its token. */
 static int check_tag(struct attach_command *c, struct why *why)
 {
     const struct attachment *a = &c->attachment;
@@ -419,6 +455,7 @@ static int find_record(struct attach_command *c, struct why *why)
     int found = attachment_of_name(&c->cluster, name, a, why);
     if (found < 0 || (found && !needs_check(c, a)))
         return found;
+
     switch (found ? check_record(c)->name : NAME_CURRENT) {
     case NAME_CURRENT:
         break;
@@ -436,10 +473,12 @@ static int find_record(struct attach_command *c, struct why *why)
             return -1;
         found = 0;
     }
+
     if (!found)
         found = attachment_of_volume(&c->cluster, name, a, why);
     if (found <= 0 || a->staged_at[0])
         return found;
+
     if (a->index != ATTACHMENT_NO_DEVICE && !attachment_has_device(&c->cluster, a))
         TEXT_SET(a->volume, name); /* A new device gets the present name. */
     if (check_tag(c, why) < 0)
@@ -454,14 +493,17 @@ static int fence_others(struct attach_command *c, struct why *why)
     struct attachment a = c->attachment;
     if (!beside && (!c->arguments.force || needs_token(c)))
         return 0;
+
     if (!beside) { /* A manager of qbd 0.2 knows neither a second host nor "beside". */
         json_auto_t *volume =
             cluster_call(&c->cluster, "GET", NULL, why, "/v1/volumes/%" PRIu64, a.id);
         if (!json_object_get(volume, "attached_hosts"))
             return volume ? 0 : -1;
     }
+
     if (attachment_acquire(&c->cluster, &a, false, beside ? beside : c->cluster.host, why) < 0)
         return -1;
+
     if (a.token != c->attachment.token)
         return why_set(why,
                        "this host's attachment of %s has an older token; detach it, and run the "
@@ -470,38 +512,51 @@ static int fence_others(struct attach_command *c, struct why *why)
     return 0;
 }
 
-/* After an interrupted migration both hosts have a token, and either of them may run the guest. */
+/* Refuses a volume that a second host has too. After an interrupted migration both hosts have a
+ * token, and either of them may run the guest. */
 static int check_alone(struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     const struct attachment *a = &c->attachment;
     char other[NAME_MAX_BYTES];
-    if (args->shared || args->force || args->beside || c->had_device || a->staged_at[0] ||
-        c->check.name == NAME_UNKNOWN || !attachment_find_second_host(&c->cluster, a, other))
+
+    bool expects_other_host = args->shared || args->force || args->beside;
+    bool is_in_use_here = c->had_device || a->staged_at[0];
+    if (expects_other_host || is_in_use_here)
         return 0;
+    if (c->check.name == NAME_UNKNOWN || !attachment_find_second_host(&c->cluster, a, other))
+        return 0;
+
     return why_set(why,
                    "%s is also attached to %s for a migration, and may be in use there; detach it "
                    "there, fence that host with --force, or migrate with --beside %s",
                    args->volume, other, other);
 }
 
-static int obtain(struct attach_command *c, struct why *why)
+/* Continues this host's attachment of the volume or acquires a new one, and saves its record. The
+ * caller holds the lock of the attachments. */
+static int obtain_attachment(struct attach_command *c, struct why *why)
 {
     const struct attach_arguments *args = &c->arguments;
     struct attachment *a = &c->attachment;
+
     int found = find_record(c, why);
     c->had_device = found > 0 && attachment_has_device(&c->cluster, a);
     c->had_mapping = c->had_device && mapping_find(a->index, NULL);
+
     if (found < 0 || (found && (check_tag(c, why) < 0 || check_existing(c, why) < 0)))
         return -1;
+
     /* The unit of a device that is in use must start, even if the key file is gone. */
     if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
         return -1;
     if (check_alone(c, why) < 0 || (found && fence_others(c, why) < 0))
         return -1;
+
     TEXT_SET(a->tag, args->tag);
     a->is_guest |= args->guest;
     a->is_encrypted |= args->key_file != NULL;
+
     if (c->had_device) {
         if (a->socket[0] && !changes_socket(args, a)) {
             (void)!attachment_save(&c->cluster, a, why); /* The record may lack its copy. */
@@ -513,10 +568,12 @@ static int obtain(struct attach_command *c, struct why *why)
     } else if (!args->socket && choose_device(c, why) < 0) {
         return -1;
     }
+
     if (args->has_owner)
         a->owner = args->owner;
     if (args->has_fail_after)
         a->fail_after_s = args->fail_after_s;
+
     if (attachment_name_socket(&c->frontend, a, why) < 0 ||
         ((!found || needs_token(c)) && acquire(c, why) < 0))
         return -1;
@@ -561,21 +618,26 @@ static int prepare(struct attach_command *c, struct why *why)
         return -1;
     if (c->arguments.key_file && check_encryption_programs(why) < 0)
         return -1;
+
     outcome_if_interrupted(
         "%s may be attached to this host. Run the same command again, or run qbd detach %s",
         c->arguments.volume, c->arguments.volume);
-    /* The units of a host that boots without its cluster must not wait for each other's checks. */
+
+    /* The record is checked before the lock is taken. The units of a host that boots without its
+     * cluster must not wait for each other's checks. */
     if (attachment_of_name(&c->cluster, c->arguments.volume, &c->attachment, why) == 1 &&
         needs_check(c, &c->attachment))
         check_record(c);
+
     int lock = attachment_lock(&c->cluster, why);
     if (lock < 0)
         return -1;
-    int err = obtain(c, why);
+    int err = obtain_attachment(c, why);
     close(lock);
     return err;
 }
 
+/* Asks the volume's holder, through the attachment's socket, for the volume's present name. */
 static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct why *why)
 {
     const struct attachment *a = &c->attachment;
@@ -585,10 +647,14 @@ static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct w
     unsigned timeout_ms = c->had_device ? BRIEF_MS : FRONTEND_HANDSHAKE_MS;
     uint64_t until_ms = c->had_device || c->arguments.socket ? 0 : clock_now_ms() + START_MS;
     int err;
+
     frontend_address(&c->frontend, a->socket, address);
+
+    /* For a new device, it waits for a front end that is still starting. */
     while ((err = attachment_sync(&c->frontend, a, &state, &cause)) < 0 &&
            clock_now_ms() < until_ms)
         clock_sleep_ms(100);
+
     if (err || client_nbd_ask_name(address, timeout_ms, ret, &cause) < 0)
         return why_set(why, "cannot use %s: %s", a->volume, cause.text);
     return 0;
@@ -599,28 +665,30 @@ static int ask_volume(struct attach_command *c, struct nbd_export *ret, struct w
 static int confirm_name(struct attach_command *c, struct why *why)
 {
     const struct attachment *a = &c->attachment;
-    struct nbd_export x = {0};
-    if (!c->arguments.foreground && uuid_is_zero(&a->snapshot) && ask_volume(c, &x, why) < 0 &&
-        !c->had_device)
+    struct nbd_export export = {0};
+
+    bool must_ask = !c->arguments.foreground && uuid_is_zero(&a->snapshot);
+    if (must_ask && ask_volume(c, &export, why) < 0 && !c->had_device)
         return -1;
-    if (!x.name[0])
+
+    if (!export.name[0])
         fprintf(stderr,
                 "qbd attach: no manager answers, so %s means the volume that this host has "
                 "attached under that name before\n",
                 a->volume);
-    else if (strcmp(x.name, a->volume) != 0)
+    else if (strcmp(export.name, a->volume) != 0)
         return why_set(why,
                        "the volume that this host has attached as %s was renamed to %s, and no "
                        "manager answers; run the same command again when one does",
-                       a->volume, x.name);
+                       a->volume, export.name);
     return 0;
 }
 
 /* Prints the socket's path once the volume can be reached through it. */
 static int publish_socket(struct attach_command *c, struct why *why)
 {
-    struct nbd_export x;
-    if (ask_volume(c, &x, why) < 0)
+    struct nbd_export export;
+    if (ask_volume(c, &export, why) < 0)
         return -1;
     puts(frontend_path(&c->frontend, c->attachment.socket).s);
     return 0;
@@ -657,24 +725,29 @@ static void clear_read_only(const struct attachment *a)
     close(fd);
 }
 
+/* Unlocks an encrypted device, and then prints the path of the device. */
 static int publish_device(struct attach_command *c)
 {
     /* The unit of a volume that is already open starts even if the key no longer fits. */
     bool is_open = c->had_mapping && c->arguments.foreground;
     if (is_open)
         announce(c);
+
     bool is_new = !c->had_device && !c->attachment.staged_at[0];
     if (is_new)
         clear_read_only(&c->attachment);
+
     enum luks_result result = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
     if (is_open && result != LUKS_OPEN)
         log_error("%s stays open, but %s may not open it at the next boot: %s",
                   c->attachment.volume, c->arguments.key_file, c->unlock_failure.text);
     if (is_open)
         return 0;
+
     c->unlocking = result;
     if (result != LUKS_OPEN)
         return -1;
+
     if (is_new)
         scan_partitions(&c->attachment);
     announce(c);
@@ -686,6 +759,7 @@ static int attach_device(struct attach_command *c, struct why *why)
     log_open("qbd attach", c->arguments.foreground ? LOG_INFO : LOG_WARNING);
     if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
         return -1;
+
     c->is_tentative = false;
     if (device_service_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
         return -1;
@@ -697,8 +771,10 @@ static int attach(struct attach_command *c, struct why *why)
     if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0 ||
         frontend_find(&c->cluster, &c->frontend, why) < 0)
         return -1;
+
     if (c->arguments.list)
         return attach_list(&c->cluster, &c->frontend, c->arguments.json, why);
+
     if (prepare(c, why) < 0 || (c->has_unconfirmed_name && confirm_name(c, why) < 0))
         return -1;
     return c->arguments.socket ? publish_socket(c, why) : attach_device(c, why);
@@ -706,7 +782,7 @@ static int attach(struct attach_command *c, struct why *why)
 
 /* Returns true if the unit was fenced, or stopped by qbd detach while it waited for the volume. If
  * it started again, it would take the volume as soon as the record is gone. */
-static bool has_lost_claim(const struct attach_command *c)
+static bool has_lost_attachment(const struct attach_command *c)
 {
     return device_was_interrupted() ||
            (c->attachment.socket[0] &&
@@ -719,14 +795,19 @@ int command_attach(int argc, char **argv)
     c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE, .tag = ""};
     struct why why, second;
     parse_command_line(&c.arguments, argc, argv);
+
     int err = attach(&c, &why);
     if (c.unlocking != LUKS_OPEN)
         err = abandon(&c, &why);
+
+    /* A failed command releases the attachment that it has acquired, so that other hosts can attach
+     * the volume. */
     if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
         struct why first = why;
         why_set(&why, "%s. %s", first.text, second.text);
     }
+
     int status = command_end("qbd attach", err, &why);
-    bool is_over = err && c.arguments.foreground && has_lost_claim(&c);
+    bool is_over = err && c.arguments.foreground && has_lost_attachment(&c);
     return c.unlocking == LUKS_REFUSED || is_over ? EXIT_FINAL : status;
 }

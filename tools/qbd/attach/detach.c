@@ -63,10 +63,13 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         .arguments_max = 1,
         .help = "Flush and detach a block device that qbd attach has attached, or close the socket "
                 "of qbd attach --socket. Other hosts can then attach the volume."};
+
     char *arg = *cluster_parse_options(line, argc, argv, &a->cluster);
     if (!arg)
         options_fail("specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
     a->is_path = arg[0] == '/';
+
+    /* The path of a socket, a link or a mapping stands for the volume whose name it contains. */
     if (fnmatch("/*.sock", arg, 0) == 0 && strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) != 0) {
         *strrchr(arg, '.') = '\0';
         arg = strrchr(arg, '/') + 1;
@@ -75,10 +78,12 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         arg += sizeof LINK_DIR;
     else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
         arg += strlen(MAPPING_DIR MAPPING_PREFIX);
+
     if (attachment_name_is_valid(arg))
         a->volume = arg;
     else if (nbd_device_parse(arg, &a->index, &why) < 0)
         options_fail("%s", why.text);
+
     if (a->host && (a->is_path || !a->volume || !parse_is_valid_name(a->volume)))
         options_fail("--host needs the name of a volume");
     if (a->attachment_id && !(a->host && a->force))
@@ -108,6 +113,7 @@ static pid_t start_reminder(const struct cluster_handle *c, uint32_t index, cons
     pid_t child = child_fork((struct child_setup){0});
     if (child != 0)
         return child;
+
     sleep(SILENCE_S);
     fprintf(stderr,
             "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
@@ -128,6 +134,8 @@ static void end_reminder(pid_t child)
     child_wait(child, CHILD_NO_TIMEOUT, NULL);
 }
 
+/* Fails with a message that names the user of a busy device, or says `otherwise` if none is found.
+ */
 static int explain_use(const char *device, const char *otherwise, struct why *why)
 {
     char user[PATH_MAX];
@@ -151,6 +159,7 @@ static int flush(int fd, uint32_t index, const char *device, struct why *why)
         return why_set(why, "cannot flush %s: %s; use --force to discard the unflushed writes",
                        device, strerror(error));
     }
+
     if (link_has_lost_writes(index))
         return why_set(why,
                        "an earlier flush of %s has failed, so the volume lacks some writes; check "
@@ -168,6 +177,7 @@ static int quiesce(uint32_t index, const char *device, struct why *why)
         return explain_use(device, "unmount it first, also in containers", why);
     if (fd < 0)
         return why_set(why, "cannot open %s: %s", device, strerror(errno));
+
     if (check_unused(device, why) == 0 && flush(fd, index, device, why) == 0)
         return fd;
     close(fd);
@@ -194,11 +204,13 @@ static int disconnect_unused(struct nbd_driver *d, uint32_t index, const char *d
         clock_sleep_ms(i ? RETRY_MS : 0);
         if (!nbd_device_is_attached(index))
             return 0;
+
         int fd = quiesce(index, device, why);
         if (fd < 0)
             return -1;
         rc = nbd_driver_disconnect_unused(d, index, fd);
     }
+
     if (rc == -EBUSY)
         return explain_use(device, "a container or the kernel has it open; stop that user first",
                            why);
@@ -214,6 +226,7 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
         return why_set(why, "%s is not attached", device);
+
     outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
                            device);
     if (!force) {
@@ -225,15 +238,18 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
         link_remove(index);
         return device_service_pause(c, index, why);
     }
+
     /* The service would reconnect a device that is still open. */
     if (device_service_pause(c, index, why) < 0)
         return -1;
     link_remove(index);
+
     int rc = nbd_driver_disconnect(d, index);
     if (rc == -EPERM)
         return why_set(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return why_set(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
+
     /* A process that still has the device open keeps the device's name in use. Make sure that this
      * process gets errors, regardless of the state of the network. */
     if (nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
@@ -243,9 +259,11 @@ static int detach_device(const struct cluster_handle *c, struct nbd_driver *d, u
                        device, strerror(-rc), device);
     if (!keeps_mapping && mapping_close(index, true, why) < 0)
         return -1;
+
     for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS;
          nbd_device_is_attached(index) && clock_now_ms() < until;)
         clock_sleep_ms(10);
+
     if (nbd_device_is_attached(index))
         fprintf(stderr,
                 "qbd detach: programs that still use %s now get I/O errors; it can be attached "
@@ -281,49 +299,53 @@ static int disconnect(const struct cluster_handle *c, uint32_t index, bool force
 
 /* Ends an attachment of which this host has no file: that of another host, or one whose qbd attach
  * was interrupted. */
-static int detach_unrecorded(struct cluster_handle *c, const struct attachment *t, bool force,
-                             struct why *why)
+static int detach_unrecorded(struct cluster_handle *c, const struct attachment *attachment,
+                             bool force, struct why *why)
 {
-    json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", t->volume);
+    json_auto_t *list =
+        cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", attachment->volume);
     const char *host = json_text_or(json_array_get(list, 0), "attached_to", NULL);
     json_auto_t *reply =
         list ? cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
-                            t->id, force ? "force=true" : "host=", force ? "" : c->host)
+                            attachment->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
     int err = reply ? 0 : -1;
-    const char *sharer = json_string_value(
+
+    const char *sharing_host = json_string_value(
         json_array_get(json_object_get(json_array_get(list, 0), "attached_hosts"), 0));
     host = json_text_or(reply, "host", host);
     if (reply && host)
-        printf("ended the attachment of %s to %s\n", t->volume, host);
-    else if (reply && force && sharer) /* The caller must not take this for a fence. */
+        printf("ended the attachment of %s to %s\n", attachment->volume, host);
+    else if (reply && force && sharing_host) /* The caller must not take this for a fence. */
         err = why_set(why,
                       "%s is shared and not attached to this host, so nothing was changed; to "
                       "fence one of its hosts, add an option such as --host %s",
-                      t->volume, sharer);
+                      attachment->volume, sharing_host);
     else if (reply)
         printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
                "changed\n",
-               t->volume);
+               attachment->volume);
     return err;
 }
 
 static int detach_other_host(struct cluster_handle *c, const struct detach_arguments *a,
                              struct why *why)
 {
-    struct attachment t;
+    struct attachment attachment;
     /* The user of a host that is cut off, or whose front end restarts, has no connection. */
     if (!a->force)
         return why_set(why,
                        "only %s can tell whether it still uses %s; run qbd detach there, or fence "
                        "that host with --force",
                        a->host, a->volume);
-    if (attachment_of_volume(c, a->volume, &t, why) < 0)
+
+    if (attachment_of_volume(c, a->volume, &attachment, why) < 0)
         return -1;
-    json_auto_t *reply = cluster_call(c, "DELETE", NULL, why,
-                                      "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true%s%s",
-                                      t.id, a->host, a->attachment_id ? "&attachment_id=" : "",
-                                      a->attachment_id ? a->attachment_id : "");
+    json_auto_t *reply = cluster_call(
+        c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?only=%s&force=true%s%s",
+        attachment.id, a->host, a->attachment_id ? "&attachment_id=" : "",
+        a->attachment_id ? a->attachment_id : "");
+
     if (reply)
         printf("ended the attachment of %s to %s\n", a->volume, a->host);
     return reply ? 0 : -1;
@@ -341,74 +363,92 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
     return disconnect(c, a->index, a->force, false, why);
 }
 
-static int check_socket_unused(const struct cluster_handle *c, const struct attachment *t,
+static int check_socket_unused(const struct cluster_handle *c, const struct attachment *attachment,
                                struct why *why)
 {
     struct host_frontend f;
     struct socket_state state;
     if (frontend_find(c, &f, why) < 0)
         return -1;
+
     for (uint64_t until = clock_now_ms() + BRIEF_OPEN_MS;; clock_sleep_ms(20)) {
-        if (attachment_sync(&f, t, &state, why) < 0)
+        if (attachment_sync(&f, attachment, &state, why) < 0)
             return why_append(why,
                               "a client of %s may be waiting to reconnect; if none is, use --force",
-                              t->volume);
+                              attachment->volume);
+
+        /* A process that has lost its connection still counts as a user, unless the token has
+         * ended. */
         if (state.clients == 0 &&
-            (!state.absent_pid || attachment_check_token(&f, t, FRONTEND_SYNC_MS) == TOKEN_ENDED))
+            (!state.absent_pid ||
+             attachment_check_token(&f, attachment, FRONTEND_SYNC_MS) == TOKEN_ENDED))
             return 0;
+
         if (state.clients == 0 && clock_now_ms() > until)
             return refuse_in_use(why,
                                  "%s is in use: process %d has lost its connection to %s, and may "
                                  "connect again; stop it first, or use --force",
-                                 t->volume, state.absent_pid, frontend_path(&f, t->socket).s);
+                                 attachment->volume, state.absent_pid,
+                                 frontend_path(&f, attachment->socket).s);
         if (clock_now_ms() > until)
             return refuse_in_use(
                 why, "%s is in use: a client is connected to %s; stop it first, or use --force",
-                t->volume, frontend_path(&f, t->socket).s);
+                attachment->volume, frontend_path(&f, attachment->socket).s);
     }
 }
 
-int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
+int detach_end_device(const struct cluster_handle *c, struct attachment *attachment, bool force,
                       struct why *why)
 {
-    if (!nbd_device_is_attached(t->index)) {
-        link_remove(t->index);
-        return device_service_pause(c, t->index, why); /* qbd attach may wait for a connection. */
+    if (!nbd_device_is_attached(attachment->index)) {
+        link_remove(attachment->index);
+        return device_service_pause(c, attachment->index,
+                                    why); /* qbd attach may wait for a connection. */
     }
-    if (!attachment_has_device(c, t))
+
+    if (!attachment_has_device(c, attachment))
         return 0;
+
     /* The driver cannot disconnect while it waits to send a request, so the front end closes the
      * connection first. The service pauses before that, so that no resize is in progress. */
-    if (force &&
-        (device_service_pause(c, t->index, why) < 0 || attachment_close_socket(c, t, why) < 0))
+    if (force && (device_service_pause(c, attachment->index, why) < 0 ||
+                  attachment_close_socket(c, attachment, why) < 0))
         return -1;
+
     /* A pod may have a node with the mapping's number, which no other volume may get. qbd-csi
      * closes the mapping when that pod is gone. */
-    return disconnect(c, t->index, force, t->is_raw, why);
+    return disconnect(c, attachment->index, force, attachment->is_raw, why);
 }
 
-int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force, struct why *why)
+int detach_attachment(struct cluster_handle *c, struct attachment *attachment, bool force,
+                      struct why *why)
 {
-    bool is_device = t->index != ATTACHMENT_NO_DEVICE;
-    if (is_device && detach_end_device(c, t, force, why) < 0)
+    bool is_device = attachment->index != ATTACHMENT_NO_DEVICE;
+    if (is_device && detach_end_device(c, attachment, force, why) < 0)
         return -1;
-    if (!is_device && t->socket[0] && !force && check_socket_unused(c, t, why) < 0)
+    if (!is_device && attachment->socket[0] && !force &&
+        check_socket_unused(c, attachment, why) < 0)
         return -1;
+
     outcome_if_interrupted(
         "%s may still be exclusive to this host. It is safe to run the same command again",
-        t->volume);
-    return attachment_release(c, t, why);
+        attachment->volume);
+    return attachment_release(c, attachment, why);
 }
 
 /* The recorded name comes first, because qbd attach --list shows it, and it needs no manager. */
 static int find_by_name(struct cluster_handle *c, const struct detach_arguments *a,
-                        struct attachment *t, struct why *why)
+                        struct attachment *attachment, struct why *why)
 {
-    int found = attachment_of_name(c, a->volume, t, why);
+    int found = attachment_of_name(c, a->volume, attachment, why);
     if (found == 0)
-        return attachment_of_volume(c, a->volume, t, why);
-    if (found > 0 && a->force && !a->is_path && !t->staged_at[0] &&
-        attachment_check_name(c, t, why) == NAME_REUSED)
+        return attachment_of_volume(c, a->volume, attachment, why);
+
+    /* With --force, the user may mean the volume that has the name now, and not the recorded
+     * volume. */
+    bool is_forced_by_name = a->force && !a->is_path;
+    if (found > 0 && is_forced_by_name && !attachment->staged_at[0] &&
+        attachment_check_name(c, attachment, why) == NAME_REUSED)
         return why_set(why,
                        "%s is now the name of another volume than the one that this host has "
                        "attached, so nothing was changed. To detach the old one, omit --force, or "
@@ -418,44 +458,52 @@ static int find_by_name(struct cluster_handle *c, const struct detach_arguments 
 }
 
 /* A socket outlives a record that is lost or damaged. Returns 1 if there was one, 0, or -1. */
-static int end_leftovers(const struct cluster_handle *c, struct attachment *t, bool force,
+static int end_leftovers(const struct cluster_handle *c, struct attachment *attachment, bool force,
                          struct why *why)
 {
     struct host_frontend f;
     struct socket_state state = {0};
     if (frontend_find(c, &f, why) == 0)
-        (void)!attachment_sync(&f, t, &state, why);
+        (void)!attachment_sync(&f, attachment, &state, why);
+
     if (state.clients && !force)
         return refuse_in_use(
             why, "%s is in use: a client is connected to its socket; stop it first, or use --force",
-            t->volume);
-    return attachment_forget(c, t, why) < 0 && state.is_open ? -1 : state.is_open;
+            attachment->volume);
+    return attachment_forget(c, attachment, why) < 0 && state.is_open ? -1 : state.is_open;
 }
 
 static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
 {
-    struct attachment t;
+    struct attachment attachment;
+
     /* A device can outlive the directory of a local cluster. */
     if (cluster_open(c, &a->cluster, why) < 0)
         return a->force && !a->volume ? disconnect(c, a->index, true, false, why) : -1;
     c->api.command = "qbd detach";
+
     if (a->attachment_id || (a->host && strcmp(a->host, c->host) != 0))
         return detach_other_host(c, a, why);
-    int found =
-        a->volume ? find_by_name(c, a, &t, why) : attachment_of_device(c, a->index, &t, why);
+
+    int found = a->volume ? find_by_name(c, a, &attachment, why)
+                          : attachment_of_device(c, a->index, &attachment, why);
     if (!a->volume && (!found || (found < 0 && a->force)))
         return detach_unknown_device(c, a, why);
-    int leftovers = found ? 0 : end_leftovers(c, &t, a->force, why);
+
+    int leftovers = found ? 0 : end_leftovers(c, &attachment, a->force, why);
     if (found < 0 || leftovers < 0)
         return -1;
-    if (!found && !uuid_is_zero(&t.snapshot))
+    if (!found && !uuid_is_zero(&attachment.snapshot))
         return leftovers ? 0 : why_set(why, "%s is not attached to this host", a->volume);
+
     /* A path, or a socket without a record, concerns only this host. It fences no other one. */
+    bool may_fence = a->force && !a->is_path && !a->host && !leftovers;
     if (!found)
-        return detach_unrecorded(c, &t, a->force && !a->is_path && !a->host && !leftovers, why);
-    if (detach_attachment(c, &t, a->force, why) < 0)
+        return detach_unrecorded(c, &attachment, may_fence, why);
+
+    if (detach_attachment(c, &attachment, a->force, why) < 0)
         return -1;
-    warn_of_next_boot(t.volume);
+    warn_of_next_boot(attachment.volume);
     return 0;
 }
 

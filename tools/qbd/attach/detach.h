@@ -6,11 +6,11 @@
 #include "tools/device/attachment.h"
 
 /* Ends the attachment's device, but does not release it. Returns 0 or -1. */
-MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
-                               struct why *why);
+MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *attachment,
+                               bool force, struct why *why);
 
 /* Ends the device or the socket, and releases the attachment. Returns 0 or -1. */
-MUST_USE int detach_attachment(struct cluster_handle *c, struct attachment *t, bool force,
+MUST_USE int detach_attachment(struct cluster_handle *c, struct attachment *attachment, bool force,
                                struct why *why);
 
 #endif

@@ -8,12 +8,15 @@
 #include "tools/qbd/backup/command_internal.h"
 #include "tools/qbd/backup/engine/prune.h"
 
+/* The pattern is the id of a backup, or [CLUSTER/]VOLUME[@SNAPSHOT]. NULL matches every backup. */
 static bool matches(const struct backup *b, const char *pattern)
 {
     const struct manifest *m = &b->manifest;
     const char *const volumes[] = {m->volume, m->volume_id};
     if (!pattern || strcmp(pattern, HEX(b->id).s) == 0)
         return true;
+
+    /* The part before a slash is the start of a cluster's id. */
     const char *slash = strchr(pattern, '/');
     if (slash) {
         char cluster[NAME_MAX_BYTES];
@@ -22,6 +25,8 @@ static bool matches(const struct backup *b, const char *pattern)
             return false;
         pattern = slash + 1;
     }
+
+    /* The pattern may name the volume by its name or by its id. */
     for (size_t i = 0; backup_is_loaded(b) && i < ARRAY_LEN(volumes); i++) {
         struct backup_name name;
         snprintf(name.s, sizeof name.s, "%.63s@%s", volumes[i], m->snapshot);
@@ -41,10 +46,12 @@ static struct parts parts_option(struct invocation *in)
     char *end;
     if (!text)
         return (struct parts){0};
+
     unsigned long first = strtoul(text, &end, 10);
     unsigned long last = *end == '-' ? strtoul(end + 1, &end, 10) : first;
     unsigned long total = *end == '/' ? strtoul(end + 1, &end, 10) : 0;
-    if (*end || first == 0 || first > last || last > total || total > PARTS_MAX)
+    bool is_in_order = first > 0 && first <= last && last <= total;
+    if (*end || !is_in_order || total > PARTS_MAX)
         options_fail("--part needs a value such as 3/7 or 1-2/7, with at most %u parts, not \"%s\"",
                      PARTS_MAX, text);
     return (struct parts){(uint32_t)first, (uint32_t)last, (uint32_t)total};
@@ -52,10 +59,13 @@ static struct parts parts_option(struct invocation *in)
 
 void choice_make(struct choice *c, const char *pattern)
 {
+    /* If the pattern is the id of an unreadable backup, only that backup's volume is chosen,
+     * although backups of other volumes may have the same id. */
     const struct tag *only = NULL;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++)
         if (pattern && !backup_is_loaded(b) && matches(b, pattern))
             only = &b->lineage;
+
     c->n_chosen = 0;
     for (size_t i = 0; i < c->list.n; i++) {
         struct backup *b = &c->list.backup[i];
@@ -71,6 +81,8 @@ bool choice_find_named_lineage(const struct choice *c, const char *pattern, stru
     char cluster[37], volume_id[21], next = '@';
     if (!pattern || sscanf(pattern, "%36[0-9a-f-]/%20[0-9]%c", cluster, volume_id, &next) < 2)
         return false;
+
+    /* Only a whole cluster id, and a volume id that ends here or at '@', determine the lineage. */
     if (strlen(cluster) != 36 || next != '@')
         return false;
 
@@ -93,11 +105,14 @@ int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct c
     struct choice c = {.verification.parts = parts_option(in)};
     backup_begin_task(in);
     c.verification.problems = invocation_keep(in, json_array());
+
     bool is_open =
         repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why) == 0 &&
         load_backups(in, &c) == 0;
     choice_make(&c, in->argument[1]);
+
     int err = is_open ? act(in, &c) : -1;
+
     free(c.lineages.tag);
     backups_clear(&c.list);
     repo_close(&c.repo);
@@ -115,11 +130,14 @@ int choice_find_damage(struct invocation *in, struct choice *c, const struct tag
         struct lineage l = {&c->repo, lineages->tag[i]};
         if (!tags_have(&c->lineages, &l.tag))
             continue;
-        if (survey_verify(&l, &c->list, &c->verification, &in->why) < 0 ||
-            (in->option[VERB_KEEP] && prune_verify_successor(&l, &c->list, backup_keep_option(in),
-                                                             &c->verification, &in->why) < 0))
+
+        if (damage_scan_verify(&l, &c->list, &c->verification, &in->why) < 0)
+            return -1;
+        if (in->option[VERB_KEEP] && prune_verify_successor(&l, &c->list, backup_keep_option(in),
+                                                            &c->verification, &in->why) < 0)
             return -1;
     }
+
     if (c->verification.unrecorded.text[0])
         fprintf(stderr,
                 "%s: warning: the damage could not be recorded, so make the next backup with "
@@ -131,7 +149,10 @@ int choice_find_damage(struct invocation *in, struct choice *c, const struct tag
 int choice_check_one_cluster(struct invocation *in, const struct choice *c)
 {
     const char *pattern = in->argument[1], *first = NULL;
-    for (size_t i = 0; pattern && !strchr(pattern, '/') && i < c->list.n; i++) {
+    if (!pattern || strchr(pattern, '/'))
+        return 0;
+
+    for (size_t i = 0; i < c->list.n; i++) {
         const struct backup *b = &c->list.backup[i];
         if (!b->is_chosen || !backup_is_loaded(b))
             continue;
@@ -174,7 +195,10 @@ const struct backup *choice_only_backup(struct invocation *in, const struct choi
 {
     const struct backup *found = NULL;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
-        if (b->is_chosen && found && !uuid_equal(&found->id, &b->id)) {
+        if (!b->is_chosen)
+            continue;
+
+        if (found && !uuid_equal(&found->id, &b->id)) {
             why_set(
                 &in->why,
                 "%zu backups match %s; name one by the id %sthat qbd backup list --wide shows%s",
@@ -182,14 +206,18 @@ const struct backup *choice_only_backup(struct invocation *in, const struct choi
                 verb_takes(in->verb, VERB_KEEP) ? ", or add --keep N" : "");
             return NULL;
         }
-        if (b->is_chosen && found && !tag_equal(&found->lineage, &b->lineage)) {
+
+        if (found && !tag_equal(&found->lineage, &b->lineage)) {
             why_set(&in->why, "%s matches backups of several volumes; name one, as in VOLUME@%s",
                     in->argument[1], HEX(b->id).s);
             return NULL;
         }
-        if (b->is_chosen && (!found || !b->damage || !backup_is_loaded(found)))
+
+        /* Among the backups of one snapshot, prefer an intact one, and then a readable one. */
+        if (!found || !b->damage || !backup_is_loaded(found))
             found = b;
     }
+
     if (!found)
         choice_fail_empty(in, c);
     return found;

@@ -48,6 +48,7 @@ int command_backup(int argc, char **argv)
          "It prints the URI of a private unix socket, and runs until it is stopped. Writes go to a "
          "temporary file in $TMPDIR or /var/tmp, and never change the backup."},
     };
+
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
     outcome_flush_stdout();
     if (status != 0)

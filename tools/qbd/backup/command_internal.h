@@ -8,7 +8,7 @@
 #include "tools/qbd/backup/engine/damage_scan.h"
 #include "tools/qbd/manage/verb.h"
 
-/* The verbs whose first argument is the target, and whose second one chooses backups. */
+/* The state of a verb whose first argument is the target, and whose second one chooses backups. */
 struct choice {
     struct repo repo;
     struct backups list;
@@ -39,6 +39,7 @@ void backup_print_salvaged(struct invocation *in, json_t *result, const char *ki
 void choice_make(struct choice *c, const char *pattern);
 /* Returns true if the pattern, which may be NULL, has the whole ids of a cluster and a volume. */
 bool choice_find_named_lineage(const struct choice *c, const char *pattern, struct tag *ret);
+/* Opens the target, chooses the backups that match the pattern, and calls `act` with them. */
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c));
 unsigned backup_keep_option(struct invocation *in);
 /* Sets `damage` in the chosen backups of these lineages. */

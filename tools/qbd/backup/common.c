@@ -17,6 +17,7 @@ int backup_open_cluster(struct invocation *in)
 {
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
+
     if (!in->option[VERB_JSON] && !in->option[VERB_QUIET])
         in->cluster.api.command = in->name;
     cluster_refresh(&in->cluster); /* This host may not know all front ends yet. */
@@ -44,6 +45,7 @@ json_t *backup_describe(const struct backup *b)
                          "cluster", m->cluster, "volume", m->volume, "volume_id", m->volume_id,
                          "snapshot", m->snapshot, "created_at", m->created_at, "size_bytes",
                          (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes));
+
     if (m->lost.n > 0)
         json_object_set_new(o, "lost", ranges_to_json(&m->lost));
     if (b->damage)
@@ -62,12 +64,16 @@ void backup_print_salvaged(struct invocation *in, json_t *result, const char *ki
                            const char *name, const struct ranges *lost)
 {
     json_object_set_new(result, "lost", ranges_to_json(lost));
+
+    /* For a list of volumes, in->results collects the output. Otherwise it is NULL, so appending
+     * fails. */
     if (in->option[VERB_JSON] && json_array_append(in->results, result) < 0)
         output_json(result);
     for (size_t i = 0; !in->option[VERB_JSON] && i < lost->n; i++)
         printf("lost %llu bytes at offset %llu\n", (unsigned long long)lost->range[i].length,
                (unsigned long long)lost->range[i].offset);
     fflush(stdout);
+
     why_set(&in->why, "the %s %s was created, but %s in %zu range%s could not be read", kind, name,
             units_size(ranges_bytes(lost)).s, lost->n, backup_plural(lost->n));
 }

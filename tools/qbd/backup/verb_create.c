@@ -11,12 +11,15 @@ static int print_created(struct invocation *in, const struct backup_result *r)
                                         r->parent.s[0] ? r->parent.s : NULL, "read_bytes",
                                         (json_int_t)r->read_bytes, "written_bytes",
                                         (json_int_t)r->written_bytes, "warnings", r->warnings));
+
     if (r->backup.manifest.lost.n > 0) {
         backup_print_salvaged(in, o, "backup", backup_label(&r->backup).s,
                               &r->backup.manifest.lost);
         return why_append(&in->why,
                           "overwrite that data in the volume, or take it from an older backup");
     }
+
+    /* A backup that builds on itself is a repetition of a finished command. */
     if (strcmp(r->parent.s, backup_label(&r->backup).s) == 0 && r->read_bytes == 0)
         return output_result(in, o, "%s already has the backup %s", in->argument[1], r->parent.s);
     return output_result(in, o, "backed up %s to %s%s%s: read %s, stored %s",
@@ -30,6 +33,7 @@ int verb_create_backup(struct invocation *in)
     if (strchr(in->argument[0], '/'))
         options_fail("the volume comes before the target; expected %s %s", in->name,
                      in->verb->arguments);
+
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     struct backup_request rq[SNAPSHOT_VOLUMES_MAX];
     struct backup_result result[SNAPSHOT_VOLUMES_MAX] = {0};
@@ -41,10 +45,13 @@ int verb_create_backup(struct invocation *in)
                                         .freeze = !in->option[VERB_NO_FREEZE],
                                         .full = in->option[VERB_FULL],
                                         .salvage = in->option[VERB_SALVAGE]};
+
     backup_begin_task(in);
     int err = backup_open_cluster(in) < 0
                   ? -1
                   : backup_create(&in->cluster, rq, result, list.n, &in->why);
+
+    /* Printing a salvaged backup overwrites in->why, so the reason of a failure is saved first. */
     struct why failure = in->why;
     unsigned n_done = 0;
     for (struct backup_result *r = result; r < result + list.n; r++) {
@@ -52,12 +59,15 @@ int verb_create_backup(struct invocation *in)
         size_t i;
         json_array_foreach(r->warnings, i, warning)
             fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
+
         if (r->is_done && print_created(in, r) < 0)
             err = -1;
         n_done += r->is_done;
+
         manifest_clear(&r->backup.manifest);
         json_decref(r->warnings);
     }
+
     if (n_done == list.n)
         return err;
     in->why = failure;

@@ -18,18 +18,22 @@ static void print_backups(json_t *rows)
                                {"DAMAGE", "damage", COLUMN_ALWAYS},
                                {0}, /* For the target, if the rows have one. */
                                {0}};
+
     size_t i;
     json_t *o;
     if (json_object_get(json_array_get(rows, 0), "target"))
         columns[ARRAY_LEN(columns) - 2] = (struct column){"TARGET", "target", COLUMN_ALWAYS};
+
     json_array_foreach(rows, i, o) {
         json_object_set_new(o, "cluster", json_sprintf("%.8s", json_text_or(o, "cluster", "-")));
         if (json_object_get(o, "damage"))
             json_object_set_new(o, "damage", json_string("yes"));
     }
+
     output_table(rows, columns);
 }
 
+/* Finds the damage that earlier commands have flagged, without writing to the target. */
 static int find_recorded_damage(struct invocation *in, struct choice *c)
 {
     struct tags flagged = {0};
@@ -55,15 +59,18 @@ static int list_chosen(struct invocation *in, struct choice *c)
 {
     if (find_recorded_damage(in, c) < 0)
         return -1;
+
     const struct backup *unreadable = choice_find_unreadable(c);
     json_t *rows = invocation_keep(in, choice_describe(c));
     choice_warn_if_empty(in, c);
+
     if (in->results)
         collect_rows(in, rows);
     else if (in->option[VERB_JSON])
         output_json(rows);
     else
         print_backups(rows);
+
     if (unreadable)
         return why_set(&in->why, "the backup %s cannot be read: %s", backup_label(unreadable).s,
                        unreadable->damage);
@@ -144,6 +151,7 @@ static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems
             puts(json_string_value(o));
     if (json_array_size(problems) > PROBLEMS_SHOWN)
         printf("and %zu more; --json lists all\n", json_array_size(problems) - PROBLEMS_SHOWN);
+
     json_array_foreach(rows, i, o)
         printf("%s: %s\n", json_text_or(o, "name", json_text_or(o, "id", "")),
                json_object_get(o, "damage") ? "cannot be restored" : "ok");
@@ -152,20 +160,26 @@ static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems
 static int verify_chosen(struct invocation *in, struct choice *c)
 {
     json_t *problems = c->verification.problems;
-    const struct backup *first = NULL;
+    const struct backup *first_bad = NULL;
     size_t n_bad = 0;
+
     if (in->argument[1] && c->n_chosen == 0)
         return choice_fail_empty(in, c);
+
+    /* Without --part, all packs are read. */
     if (!in->option[VERB_PART])
         c->verification.parts = (struct parts){1, 1, 1};
     if (choice_find_damage(in, c, &c->lineages) < 0)
         return -1;
+
     for (size_t i = 0; i < c->list.n; i++) {
         const struct backup *b = &c->list.backup[i];
         if (!backup_is_shown(b))
             continue;
         if (b->damage && n_bad++ == 0)
-            first = b;
+            first_bad = b;
+
+        /* A manifest is stored twice. One bad copy is reported, but does not prevent a restore. */
         int err = repo_check_backup(&c->repo, b, &in->why);
         if (err && !repo_is_damage(err))
             return -1;
@@ -174,21 +188,23 @@ static int verify_chosen(struct invocation *in, struct choice *c)
         if (err)
             json_array_append_new(problems, json_lossy_string(in->why.text));
     }
+
     uint64_t bytes = c->verification.read_bytes;
     json_t *rows = invocation_keep(in, choice_describe(c));
     size_t n = json_array_size(rows);
     if (in->option[VERB_JSON])
-        output_json(invocation_keep(in, json_pack("{s:b, s:I, s:O, s:O}", "ok", !first,
+        output_json(invocation_keep(in, json_pack("{s:b, s:I, s:O, s:O}", "ok", !first_bad,
                                                   "verified_bytes", (json_int_t)bytes, "backups",
                                                   rows, "problems", problems)));
     else
         print_verdicts(in, rows, problems);
     fflush(stdout); /* In a log of both streams, the conclusion comes last. */
-    if (first)
+
+    if (first_bad)
         return why_set(&in->why,
                        "%zu of %zu backup%s cannot be restored (%s: %s); the next backup stores "
                        "the damaged data again, and qbd backup restore --salvage restores the rest",
-                       n_bad, n, backup_plural(n), backup_label(first).s, first->damage);
+                       n_bad, n, backup_plural(n), backup_label(first_bad).s, first_bad->damage);
     if (!in->option[VERB_JSON])
         printf("verified %s%zu backup%s with %s of data\n",
                in->option[VERB_PART] ? "a part of " : "", n, backup_plural(n), units_size(bytes).s);

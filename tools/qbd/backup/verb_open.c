@@ -15,6 +15,7 @@ static const struct backup *find_newest(struct invocation *in, const struct choi
         return NULL;
     }
 
+    /* The list has the oldest backup first. `unreadable` is newer than `newest`. */
     const struct backup *newest = NULL, *unreadable = NULL;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
         if (b->is_chosen && backup_is_loaded(b)) {

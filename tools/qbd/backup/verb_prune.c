@@ -35,6 +35,8 @@ static int spare_open_backups(struct invocation *in, struct choice *c)
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
         if (!b->is_open || !b->is_chosen)
             continue;
+
+        /* A backup that the user has named cannot be skipped silently. */
         if (!in->option[VERB_KEEP])
             return why_set(&in->why,
                            "%s is open; stop qbd backup open first, or wait %d minutes if that "
@@ -45,6 +47,7 @@ static int spare_open_backups(struct invocation *in, struct choice *c)
     return 0;
 }
 
+/* Asks the user to confirm the loss of the expired backups, and of the data that --force frees. */
 static int confirm_loss(struct invocation *in, const struct choice *c)
 {
     const struct backup *first = NULL, *last = NULL;
@@ -55,9 +58,11 @@ static int confirm_loss(struct invocation *in, const struct choice *c)
         last = &c->list.backup[i];
         first = n++ ? first : last;
     }
+
     if (in->option[VERB_FORCE] &&
         verb_confirm(in, "destroys the data in %s whose manifests are gone", in->argument[0]) < 0)
         return -1;
+
     if (n <= 1)
         return n ? verb_confirm(in, "destroys the backup %s", backup_label(first).s) : 0;
     size_t n_all = c->list.n + c->n_unrelated;
@@ -67,7 +72,8 @@ static int confirm_loss(struct invocation *in, const struct choice *c)
                         backup_label(first).s, backup_label(last).s);
 }
 
-/* The choice relies on the backups that stay, which another prune may have deleted meanwhile. */
+/* Checks that the backups that are to stay still exist. The choice of the expired backups relies on
+ * them, and another prune may have deleted them meanwhile. */
 static int check_kept(struct invocation *in, struct choice *c)
 {
     bool deletes = false;
@@ -75,6 +81,7 @@ static int check_kept(struct invocation *in, struct choice *c)
         deletes = has_expired(in, c, i);
     if (!deletes || !in->option[VERB_KEEP])
         return 0;
+
     struct backups now = {0};
     int err = repo_list_backups(&c->repo, NULL, &now, &in->why);
     for (size_t i = 0; !err && i < c->list.n; i++) {
@@ -87,6 +94,7 @@ static int check_kept(struct invocation *in, struct choice *c)
             err = why_set(&in->why, "the backup %s was to be kept, but it was deleted meanwhile",
                           backup_label(b).s);
     }
+
     backups_clear(&now);
     return err ? why_append(&in->why, "nothing was deleted; repeat the command") : 0;
 }
@@ -100,6 +108,7 @@ static int delete_expired(struct invocation *in, struct choice *c, json_t *delet
         if (task_check(&in->why) < 0 || repo_remove_backup(&c->repo, b, &in->why) < 0)
             return why_append(&in->why, "%zu of the backups were deleted; repeat the command",
                               json_array_size(deleted));
+
         b->is_deleted = true;
         json_array_append_new(deleted, json_string(backup_label(b).s));
     }
@@ -112,8 +121,11 @@ static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
 {
     enum gc_result worst = GC_DONE;
     struct why why;
+
+    /* Without a pattern, the lineages that have objects but no backup are included. */
     if (!in->argument[1] && repo_list_lineages(&c->repo, REPO_OBJECTS, &c->lineages, &in->why) < 0)
         return GC_FAILED;
+
     for (size_t i = 0; i < c->lineages.n; i++) {
         struct lineage l = {&c->repo, c->lineages.tag[i]};
         if (task_check(&in->why) < 0)
@@ -133,6 +145,7 @@ static json_t *describe_kept(const struct choice *c)
     json_t *damaged = json_array();
     const struct backup *good = NULL;
     json_int_t n = (json_int_t)c->n_unrelated;
+
     for (size_t i = 0; i < c->list.n; i++) {
         const struct backup *b = &c->list.backup[i];
         n += !b->is_deleted;
@@ -143,6 +156,7 @@ static json_t *describe_kept(const struct choice *c)
         else
             good = b;
     }
+
     return json_pack("{s:I, s:o, s:o?, s:I}", "kept", n, "damaged", damaged, "newest_good",
                      good ? backup_describe(good) : NULL, "verified_bytes",
                      (json_int_t)c->verification.read_bytes);
@@ -154,22 +168,27 @@ static int collect_and_report(struct invocation *in, struct choice *c, json_t *d
     json_t *o = invocation_keep(in, describe_kept(c));
     enum gc_result result = collect_garbage(in, c, &freed_bytes);
     size_t n = json_array_size(deleted), n_damaged = json_array_size(json_object_get(o, "damaged"));
+
     json_t *error = result == GC_DONE ? json_null() : json_lossy_string(in->why.text);
     json_object_update_new(o, json_pack("{s:O, s:b, s:o, s:I}", "deleted", deleted, "swept",
                                         result == GC_DONE, "sweep_error", error, "freed_bytes",
                                         (json_int_t)freed_bytes));
+
     if (result == GC_FAILED) {
         if (in->option[VERB_JSON])
             output_json(o);
         return why_append(&in->why, "%zu backup%s deleted, but not all unused space was freed", n,
                           n == 1 ? " was" : "s were");
     }
+
+    /* A skipped garbage collection loses no data, so it is only a warning. */
     if (result == GC_SKIPPED)
         fprintf(stderr, "%s: warning: unused space is left for a later prune, because %s\n",
                 in->name, in->why.text);
     if (n_damaged > 0)
         fprintf(stderr, "%s: warning: %zu kept backup%s damaged; see qbd backup verify\n", in->name,
                 n_damaged, n_damaged == 1 ? " is" : "s are");
+
     return output_result(in, o, "deleted %zu backup%s, kept %lld, and freed %s", n,
                          backup_plural(n), (long long)json_number_or(o, "kept", 0),
                          units_size(freed_bytes).s);
@@ -187,14 +206,20 @@ static int prune_chosen(struct invocation *in, struct choice *c)
     /* A script with a mistyped pattern would otherwise let the target fill up unnoticed. */
     if (in->argument[1] && c->lineages.n == 0)
         return choice_fail_empty(in, c);
+
     if (choice_check_one_cluster(in, c) < 0 ||
         (!in->option[VERB_KEEP] && !choice_only_backup(in, c)))
         return -1;
+
+    /* A damaged backup must not replace a good one, so the damage is found first. */
     if (in->option[VERB_KEEP] && backup_keep_option(in) > 0 &&
         choice_find_damage(in, c, &c->lineages) < 0)
         return why_append(&in->why, "nothing was deleted");
-    if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0 || check_kept(in, c) < 0 ||
-        delete_expired(in, c, deleted) < 0)
+
+    if (spare_open_backups(in, c) < 0 || confirm_loss(in, c) < 0)
+        return -1;
+
+    if (check_kept(in, c) < 0 || delete_expired(in, c, deleted) < 0)
         return -1;
     return collect_and_report(in, c, deleted);
 }
@@ -202,7 +227,7 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 int verb_prune_backups(struct invocation *in)
 {
     if (in->option[VERB_KEEP])
-        backup_keep_option(in);
+        backup_keep_option(in); /* It exits if the value is invalid. */
     else if (!in->argument[1])
         options_fail("specify --keep N, or the backup to delete");
     else if (in->option[VERB_PART])

@@ -42,12 +42,14 @@ static int restore_as(struct invocation *in, struct choice *c, const struct back
     json_t *volume;
     if (backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
         return -1;
+
     if (lost.n > 0) {
         backup_print_salvaged(in, invocation_keep(in, volume), "volume", name, &lost);
         ranges_clear(&lost);
         return why_append(&in->why,
                           "the volume has zeroes there, so check its contents before you use it");
     }
+
     return output_result(in, invocation_keep(in, volume),
                          "restored %s as the volume %s: %s, with %s of data", backup_label(b).s,
                          name, units_size(b->manifest.size_bytes).s,
@@ -60,7 +62,8 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     return !b || backup_open_cluster(in) < 0 ? -1 : restore_as(in, c, b, in->argument[2]);
 }
 
-/* G5: all backups, all new names and the space are checked before the first volume is created. */
+/* Restores a list of volumes. A refusal must not leave a part of the list behind, so all backups,
+ * all new names and the space are checked before the first volume is created (rule G5). */
 static int restore_listed(struct invocation *in, struct choice *c)
 {
     struct volume_list list = volume_list_argument(in, in->argument[1], LIST_WITH_SNAPSHOT);
@@ -68,16 +71,20 @@ static int restore_listed(struct invocation *in, struct choice *c)
     const struct backup *b[SNAPSHOT_VOLUMES_MAX];
     if (backup_open_cluster(in) < 0)
         return -1;
+
     for (unsigned i = 0; i < list.n; i++) {
         in->argument[1] = json_string_value(
             invocation_keep(in, json_sprintf("%s@%s", list.name[i], list.snapshot)));
         choice_make(c, in->argument[1]);
         b[i] = find_restorable(in, c);
+
         json_t *taken =
             b[i] ? verb_call(in, "GET", NULL, "/v1/volumes?name=%s&poll=false", names.name[i])
                  : NULL;
         if (!taken)
             return -1;
+
+        /* The snapshots of one instant have the same id. */
         if (!uuid_equal(&b[i]->id, &b[0]->id))
             return why_set(
                 &in->why,

@@ -11,7 +11,8 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup/host.h"
 
-/* The key is saved before the cluster records it, so that the command can be repeated. */
+/* Reads the client's key from `dir`, or creates it. A new key is saved before the cluster records
+ * it, so that the command can be repeated. */
 static char *obtain_key(const char *dir, const char *key_path, bool *is_new, struct why *why)
 {
     *is_new = access(key_path, F_OK) < 0 && errno == ENOENT;
@@ -86,9 +87,11 @@ static int add_client(struct invocation *in)
     const char *name = in->argument[0], *dir = in->argument[1];
     char key_path[PATH_MAX + 16];
     bool is_new = false;
+
     /* This opens the cluster, and finds a missing right before any file is written. */
     if (!verb_call(in, "GET", NULL, "/v1/clients") || host_make_dir(dir, 0700, &in->why) < 0)
         return -1;
+
     snprintf(key_path, sizeof key_path, "%.*s/client-key.pem", PATH_MAX, dir);
     char *trusted = pki_read(in->cluster.tls, "ca-cert", &in->why);
     char *key = trusted ? obtain_key(dir, key_path, &is_new, &in->why) : NULL;
@@ -96,10 +99,14 @@ static int add_client(struct invocation *in)
     json_t *reply = csr ? verb_call(in, "POST", json_pack("{s:s, s:s}", "name", name, "csr", csr),
                                     "/v1/clients")
                         : NULL;
+
+    /* After a refusal, the new key is of no use. After a lost reply, the cluster may have recorded
+     * it. */
     if (!reply && is_new && !verb_outcome_is_unknown(in)) {
         FILE_PIN pin = file_pin(dir);
         unlinkat(pin.fd, "client-key.pem", 0);
     }
+
     int err = reply ? pki_credentials_save(dir, trusted, key,
                                            json_text_or(reply, "certificate", ""), &in->why)
                     : -1;

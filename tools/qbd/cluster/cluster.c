@@ -29,15 +29,18 @@ static int get_settings(struct invocation *in)
     json_t *all = verb_call(in, "GET", NULL, "/v1/settings"), *value;
     if (!all)
         return -1;
+
     if (key && !json_object_get(all, key))
         return why_set(&in->why, "there is no setting \"%s\"; qbd cluster get%s lists the settings",
                        key, in->cluster.option);
     if (key)
         return output_result(in, json_object_get(all, key), "%s", json_text_or(all, key, ""));
+
     if (in->option[VERB_JSON]) {
         output_json(all);
         return 0;
     }
+
     json_object_foreach(all, key, value)
         print_setting(key, json_text_or(all, key, ""));
     return 0;
@@ -57,6 +60,7 @@ static int upgrade(struct invocation *in)
         verb_confirm(in, "raises the format level for good, so that no host can return to an "
                          "earlier version") < 0)
         return -1;
+
     json_t *reply = verb_call(in, "POST", json_object(), "/v1/upgrade");
     int64_t level = json_number_or(reply, "level", 0);
     return output_result(in, reply, "the cluster is %s at format level %" PRId64,
@@ -71,6 +75,7 @@ static int create_token(struct invocation *in)
                   "life_seconds", (json_int_t)(in->number.life_ns / NS_PER_S));
     if (in->number.uses)
         json_put_count(body, "uses", in->number.uses);
+
     json_t *reply = verb_call(in, "POST", body, "/v1/tokens");
     return output_result(in, reply, "%s", json_text_or(reply, "token", ""));
 }
@@ -88,9 +93,12 @@ static int manage_tokens(struct invocation *in)
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
     if (!id && !list)
         return create_token(in);
-    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST] ||
-        in->option[VERB_USES])
+
+    bool describes_new_token = in->option[VERB_ROLE] || in->option[VERB_LIFE] ||
+                               in->option[VERB_HOST] || in->option[VERB_USES];
+    if ((id && list) || describes_new_token)
         options_fail("use only one of --list, --revoke and the options for a new token");
+
     if (list)
         return output_list(in, "/v1/tokens", columns);
     return output_result(in, reduction_call(in, NULL, "DELETE", NULL, "/v1/tokens/%s", id),
@@ -99,6 +107,7 @@ static int manage_tokens(struct invocation *in)
 
 static int rebuild_catalog(struct invocation *in)
 {
+    /* The confirmation holds only for the catalog that exists while the user is asked. */
     bool force = in->option[VERB_FORCE];
     json_t *old = NULL;
     if (force && !in->option[VERB_YES] && !(old = verb_call(in, "GET", NULL, "/v1/catalog")))
@@ -107,6 +116,7 @@ static int rebuild_catalog(struct invocation *in)
     if (force && verb_confirm(in, "discards the settings, the schedules, the tokens and the "
                                   "unfinished deletions of the old catalog") < 0)
         return -1;
+
     json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
     return output_result(in, verb_call_if(in, basis, "POST", body, "/v1/catalog"),
                          "created a new catalog, which adopts the volumes that the disks report; "

@@ -45,6 +45,7 @@ static int show_disk(struct invocation *in)
                                             {"SNAPSHOT_USED", "snapshot_bytes", COLUMN_MEDIUM},
                                             {"HEALTH", "health", COLUMN_ALWAYS},
                                             {0}};
+
     json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s", in->argument[0]);
     json_t *volumes = disk
                           ? verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&disk=%s",
@@ -58,11 +59,13 @@ static int set_property(struct invocation *in)
     const char *disk = in->argument[0], *value = in->argument[2];
     if (strcmp(in->argument[1], "class") != 0)
         options_fail("unknown key \"%s\"; expected class", in->argument[1]);
+
     json_t *reply =
         reduction_call(in, NULL, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
     return output_result(in, reply, "%s has the class %s", disk, value);
 }
 
+/* Asks the manager to move all replicas off a disk. `action` is "drain" or "lost". */
 static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
 {
     json_t *body = json_pack("{s:b}", "dry_run", dry_run);
@@ -89,15 +92,18 @@ static int drain_disk(struct invocation *in)
     const char *disk = in->argument[0];
     if (in->option[VERB_CANCEL])
         return cancel(in, disk, "drain");
+
     json_t *progress = request(in, disk, "drain", in->option[VERB_DRY_RUN]);
     if (!progress)
         return -1;
+
     progress_print_plan(progress);
     output_warnings(in, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
     if (in->option[VERB_NO_WAIT])
         return 0;
+
     if (progress_watch(in, progress, "disks", json_text_or(progress, "id", ""), "drain") < 0)
         return -1;
     printf("%s is drained; to remove it, run qbd disk remove %s%s\n", disk, disk,
@@ -105,8 +111,8 @@ static int drain_disk(struct invocation *in)
     return 0;
 }
 
-/* Returns the disk or NULL. Of two disks with this name, the first request finds the replaced one.
- */
+/* Returns the disk or NULL. If two disks have this name, the first request selects the old disk,
+ * which the other one has replaced. */
 static json_t *find_removable(struct invocation *in, const char *name)
 {
     json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s/lost", name);
@@ -130,6 +136,7 @@ static int remove_disk(struct invocation *in)
     struct reduction_options options = {
         .basis = verb_basis(in, shown, shown ? "state volumes" : "", "/v1/disks/%s", id),
         .loss = shown ? loss.text : NULL};
+
     return output_result(
         in,
         reduction_call(in, &options, "DELETE", NULL, "/v1/disks/%s%s", id,
@@ -170,20 +177,27 @@ static int rebuild(struct invocation *in)
     if (!disk || (in->argument[0] && in->option[VERB_LOST]))
         options_fail("specify one lost disk; qbd disk list shows the names");
     verb_name(in, disk);
+
     if (in->option[VERB_CANCEL])
         return cancel(in, disk, "lost");
-    /* Only the id is used from here on, because a new disk may have the same name. */
+
+    /* A dry run gets the plan and the disk's id. Only the id is used from here on, because a new
+     * disk may have the same name. */
     json_t *progress = request(in, disk, "lost", true);
     const char *id = json_text_or(progress, "id", "");
     if (!progress)
         return -1;
+
     progress_print_plan(progress);
     output_warnings(in, progress);
     if (in->option[VERB_DRY_RUN])
         return end_dry_run();
+
     progress = request(in, id, "lost", false);
     if (!progress || progress_watch(in, progress, "disks", id, "lost") < 0)
         return -1;
+
+    /* The disk's host is read before the removal, because the advice below names it. */
     struct why cause;
     json_auto_t *shown = cluster_call(&in->cluster, "GET", NULL, &cause, "/v1/disks/%s", id);
     json_decref(cluster_call(&in->cluster, "DELETE", NULL, &cause, "/v1/disks/%s", id));
@@ -192,6 +206,7 @@ static int rebuild(struct invocation *in)
                        "the replicas of %s are rebuilt, but its removal is not confirmed: %s; "
                        "this command is safe to repeat: qbd disk remove %s%s",
                        disk, cause.text, id, in->cluster.option);
+
     printf("all replicas of %s are rebuilt, and the lost disk is removed\n", disk);
     if (!in->cluster.local && !node_runs_in_pod())
         printf("to release its drive, run qbd cluster start on %s\n",

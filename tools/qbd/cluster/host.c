@@ -7,7 +7,7 @@
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"
 
-/* The API's role "manager" does not say what the host stores. */
+/* The API's role "manager" does not say what the host stores, so the text for users adds that. */
 static void explain_role(const struct invocation *in, json_t *host)
 {
     const char *kind = json_is_true(json_object_get(host, "witness")) ? "witness" : "storage";
@@ -30,6 +30,7 @@ static int list_hosts(struct invocation *in)
                                             {"ADDRESS", "address", COLUMN_HIGH},
                                             {"VERSION", "version", COLUMN_HIGH},
                                             {0}};
+
     json_t *hosts = verb_call(in, "GET", NULL, "/v1/hosts");
     for (size_t i = 0; i < json_array_size(hosts); i++)
         explain_role(in, json_array_get(hosts, i));
@@ -63,11 +64,14 @@ static int show_host(struct invocation *in)
         {"FILL", "fill_percent", COLUMN_HIGH}, {"CLASS", "class", COLUMN_MEDIUM},
         {"DEVICE", "device", COLUMN_HIGH},     {"DIRECTORY", "directory", COLUMN_MEDIUM},
         {"SERIAL", "serial", COLUMN_LOW},      {0}};
+
     json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
     json_t *disks = host ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
+
     for (size_t i = json_array_size(disks); i-- > 0;)
         if (strcmp(json_text_or(json_array_get(disks, i), "host", ""), in->argument[0]) != 0)
             json_array_remove(disks, i);
+
     explain_role(in, host);
     return output_details(in, host, fields, disks, columns);
 }
@@ -112,10 +116,13 @@ static int set_maintenance(struct invocation *in)
 
     json_t *reply =
         verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
-    /* A leader of version 0.2 has no turns, and would not accept `force`. */
+
+    /* `force` is sent only after a refusal. A leader of version 0.2 has no turns to stop, and would
+     * not accept that member. */
     if (!reply && in->option[VERB_FORCE] && strcmp(in->cluster.api.code, "refused") == 0)
         reply = verb_call(in, "PATCH", json_pack("{s:b, s:b}", "maintenance", on, "force", true),
                           "/v1/hosts/%s", host);
+
     return output_result(in, reply, "%s is %s", host,
                          on ? "under maintenance; its replicas are not replaced while it is away"
                             : "no longer under maintenance");
@@ -159,12 +166,14 @@ static int ok_to_stop(struct invocation *in)
     return why_set(&in->why, "%s", message);
 }
 
+/* Returns true if the cluster lacks a manager, and has a storage host that could run one. */
 static bool could_promote(struct invocation *in)
 {
     size_t i;
     struct why ignored;
     unsigned managers = 0, others = 0;
     json_t *host, *hosts = cluster_call(&in->cluster, "GET", NULL, &ignored, "/v1/hosts");
+
     json_array_foreach(hosts, i, host) {
         managers += strcmp(json_text_or(host, "role", ""), "manager") == 0;
         others += strcmp(json_text_or(host, "role", ""), "storage") == 0;
@@ -177,6 +186,7 @@ static int remove_host(struct invocation *in)
 {
     const char *host = in->argument[0];
     json_t *reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host);
+
     /* A leader that removes its own host may lose the catalog before it can confirm the removal.
      * The next leader then completes it. */
     if (!reply && verb_outcome_is_unknown(in)) {
@@ -184,6 +194,7 @@ static int remove_host(struct invocation *in)
         if (!(reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host)))
             in->why = first;
     }
+
     const char *advice = reply && !in->option[VERB_JSON] && could_promote(in)
                              ? "\nthe cluster has fewer than three managers; run qbd host promote "
                                "on a storage host that has none"

@@ -47,8 +47,10 @@ int command_pki(int argc, char **argv)
                 "--tls-certificates. `issue` writes the credentials of NAME to DIR/NAME. A cluster "
                 "does not accept them, because it has no record of their key. For its clients, use "
                 "qbd client add."};
+
     char **words = options_parse(&line, argc, argv);
     request.days = (int)days;
+
     if (!words[0])
         options_fail("specify a command: init or issue");
     if (strcmp(words[0], "issue") == 0)
@@ -59,11 +61,13 @@ int command_pki(int argc, char **argv)
         options_fail("init: unexpected argument '%s'", words[1]);
     if (!*dir)
         options_fail("specify the certificate authority's directory with --pki DIR");
+
     if (strcmp(words[0], "init") == 0) {
         outcome_if_interrupted("the certificate authority may have been created. It is safe to run "
                                "the same command again, which never replaces an authority");
         return command_end(argv[0], pki_init(dir, request.days, &why), &why);
     }
+
     outcome_if_interrupted("the keys and certificates of %s may not match now. Run the same "
                            "command again before you use them",
                            request.name);

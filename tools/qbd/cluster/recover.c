@@ -52,9 +52,11 @@ static void parse_command_line(struct recovery_request *r, struct cluster_option
         .help = "Recover volumes from their surviving disks after a majority of their disks is "
                 "permanently lost. This is the last resort, because acknowledged writes may be "
                 "lost. It needs no manager."};
+
     cluster_parse_options(line, argc, argv, where);
     if (catalog)
         r->volume = ".catalog";
+
     if (r->zeroes_lost && !r->volume)
         options_fail("--zero-lost needs --volume NAME");
     if (r->given_up && (!r->volume || catalog))
@@ -63,6 +65,7 @@ static void parse_command_line(struct recovery_request *r, struct cluster_option
         options_fail("specify exactly one of --volume NAME, --catalog and --all");
 }
 
+/* Says what to do after a recovery, or after a dry run prints the command that performs it. */
 static void print_next_step(const struct cluster_handle *c, const struct recovery_request *r)
 {
     char id[37];
@@ -71,6 +74,7 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
                "follow its advice to discard the other replicas or to switch back.\n");
         return;
     }
+
     if (r->accepted) {
         printf("The manager adds replicas as soon as other hosts have disks. ");
         if (c->local)
@@ -79,6 +83,7 @@ static void print_next_step(const struct cluster_handle *c, const struct recover
             printf("Start the daemons that you have stopped, and attach the volumes again.\n");
         return;
     }
+
     printf("nothing was changed; to perform the recovery, run `qbd recover%s%s%s %s%s",
            r->from ? " --from " : "", r->from ? r->from : "", r->zeroes_lost ? " --zero-lost" : "",
            r->volume ? "--volume " : "--all", r->volume ? r->volume : "");
@@ -97,14 +102,16 @@ static const struct inventory_node *find_disk_with_error(const struct inventory 
     return NULL;
 }
 
-/* A disk that went back in time restarts under a new identity, which the book may still lack. */
-static int take_survey(struct cluster_handle *c, struct cluster_scan *ret, struct why *why)
+/* Asks all disks for their replicas. A disk that went back in time restarts under a new identity,
+ * which the address book may still lack. Its answer is then EREMCHG, and the scan is repeated. */
+static int scan_disks(struct cluster_handle *c, struct cluster_scan *ret, struct why *why)
 {
     for (uint64_t until_ms = clock_now_ms() + BOOK_WAIT_MS;;) {
         if (cluster_scan_take(ret, c->book, c->tls, COLLECT_HEALTH, why) < 0)
             return -1;
         if (!find_disk_with_error(ret->inventory, -EREMCHG) || clock_now_ms() >= until_ms)
             return 0;
+
         cluster_scan_free(ret);
         clock_sleep_ms(BOOK_POLL_MS);
         if (cluster_load_books(c->host_dir, c->book, why) < 0)
@@ -122,6 +129,7 @@ static int check_running_disks(const struct inventory *inv, struct why *why)
                        "nothing was changed, because %s cannot list its replicas: %s. If the "
                        "other hosts are lost, run qbd cluster start --minority on %s first",
                        disk->node.name, disk->why.text, disk->node.host);
+
     disk = find_disk_with_error(inv, -EREMCHG);
     if (disk)
         return why_set(why,
@@ -137,25 +145,29 @@ int command_recover(int argc, char **argv)
     struct recovery_request request = {0};
     struct cluster_option where;
     struct cluster_handle c;
-    struct cluster_scan survey = {0};
+    struct cluster_scan scan = {0};
     struct why why = {""};
     bool has_recovered = false;
+
     parse_command_line(&request, &where, argc, argv);
     outcome_if_interrupted("nothing was changed by this command");
+
     int err = cluster_open(&c, &where, &why);
     if (!err)
-        err = take_survey(&c, &survey, &why);
+        err = scan_disks(&c, &scan, &why);
     if (!err)
-        err = check_running_disks(survey.inventory, &why);
+        err = check_running_disks(scan.inventory, &why);
     if (!err)
-        err = recovery_run(survey.inventory, &request, &has_recovered, &why);
+        err = recovery_run(scan.inventory, &request, &has_recovered, &why);
+
     if (!err)
         print_next_step(&c, &request);
     if (has_recovered && !request.given_up && !c.local)
         printf("warning: the lost hosts must not boot without this one and the other survivors. "
                "They would serve the old data, and accept writes that the recovered volumes never "
                "get.\n");
-    cluster_scan_free(&survey);
+
+    cluster_scan_free(&scan);
     cluster_close(&c);
     return command_end("qbd recover", err, &why);
 }

@@ -17,6 +17,7 @@ static json_t *read_line(const char *prompt)
         const char *typed = getpass(prompt);
         return typed ? json_string(typed) : NULL;
     }
+
     char *line = NULL;
     size_t size = 0;
     json_t *text =
@@ -32,6 +33,7 @@ static json_t *read_password(struct invocation *in)
         why_set(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
         return NULL;
     }
+
     json_auto_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
     if (!json_equal(password, again)) {
         why_set(&in->why, "the two passwords differ; nothing was changed");
@@ -48,9 +50,11 @@ static int add_user(struct invocation *in)
         options_fail("use only one of --csi and --read-only");
     if (in->option[VERB_CSI])
         role = "csi";
+
     json_t *password = read_password(in);
     if (!password)
         return -1;
+
     json_t *body = json_pack("{s:s, s:s, s:o}", "name", name, "role", role, "password", password);
     json_t *reply = verb_call(in, "POST", body, "/v1/users");
     if (in->option[VERB_CSI])

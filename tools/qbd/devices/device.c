@@ -32,7 +32,7 @@
 #include <unistd.h>
 
 #define START_MS 30000u     /* How long to try for the first connection. */
-#define ROUND_MS 1000u      /* The interval for checking the connection and the volume's size. */
+#define CHECK_MS 1000u      /* The interval for checking the connection and the volume's size. */
 #define PAUSE_MS 100u       /* The same interval while the device has no connection. */
 #define HANDSHAKE_MS 15000u /* A longer wait would keep a worker from noticing a shutdown. */
 #define POLL_MS 10u
@@ -65,9 +65,9 @@ struct worker {
     uint64_t missing_ms;    /* Since when each refusal has said that the volume is gone, or 0. */
     uint64_t lost_ms;       /* Since when the device has had no connection, or 0. */
     uint64_t logged_ms;     /* When the worker last logged that. */
-    struct nbd_work work;   /* The device's counters in the last round. */
+    struct nbd_work work;   /* The device's counters at the last check. */
     uint64_t moved_ms;      /* When a request last completed, or none was in flight. */
-    uint64_t fast_until_ms; /* Until then, the rounds follow each other quickly. */
+    uint64_t fast_until_ms; /* Until then, the checks follow each other quickly. */
     uint64_t give_up_ms;    /* When the host's shutdown stops waiting for the device, or 0. */
     uint64_t resize_after_ms, resize_pause_ms; /* They delay the next try after a failed resize. */
     /* While this flag is set, the thread that grows the mapping owns the two fields below. */
@@ -100,6 +100,7 @@ static void start_closer(struct worker *w)
     int rc = w->socket.can_lend ? attachment_start_closer(w->frontend, w->attachment) : -ENOTSUP;
     if (rc == -ENOENT || stop_asked) /* The connection has just ended. */
         return;
+
     if (rc < 0 && !w->lacks_closer)
         log_warning("on Linux 6.14 or newer, a write to %s can fail if the front end ends, because "
                     "the device service cannot share their connection (%s); run qbd host restart",
@@ -107,15 +108,18 @@ static void start_closer(struct worker *w)
     w->lacks_closer = rc < 0;
 }
 
-/* If a device has lost its record, a later attachment with its name gets the path of its socket. */
+/* Returns true if the socket now belongs to another attachment. If a device has lost its record, a
+ * later attachment with its name gets the path of its socket. */
 static bool is_replaced(const struct worker *w)
 {
     const struct attachment *own = w->attachment;
     struct attachment now;
     struct why ignored;
-    return attachment_of_name(w->cluster, own->volume, &now, &ignored) == 1 &&
-           strcmp(now.socket, own->socket) == 0 &&
-           (!attachment_is_same(&now, own) || now.token != own->token || now.index != own->index);
+    if (attachment_of_name(w->cluster, own->volume, &now, &ignored) != 1 ||
+        strcmp(now.socket, own->socket) != 0)
+        return false;
+
+    return !attachment_is_same(&now, own) || now.token != own->token || now.index != own->index;
 }
 
 /* Returns a new connection, or -1 with the reason in w->refusal. */
@@ -128,6 +132,7 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
         w->missing_ms = 0;
     else if (!w->missing_ms)
         w->missing_ms = clock_now_ms();
+
     if (fd >= 0 && is_replaced(w)) {
         client_nbd_leave(fd);
         w->is_fenced = true;
@@ -135,13 +140,15 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     }
     if (fd >= 0)
         return fd;
+
     /* A host that is no longer admitted is refused before it can show its token. Its waiting writes
      * must not arrive when it is admitted again. A new device has none, and may wait. */
     bool is_fenced_by_list = w->dir >= 0 || w->attachment->staged_at[0];
-    w->is_fenced = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
-                   code == NBD_REFUSAL_REMOVED ||
-                   (w->missing_ms && clock_now_ms() - w->missing_ms >= MISSING_MS) ||
-                   (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
+    bool is_final = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
+                    code == NBD_REFUSAL_REMOVED;
+    bool is_volume_gone = w->missing_ms && clock_now_ms() - w->missing_ms >= MISSING_MS;
+    w->is_fenced =
+        is_final || is_volume_gone || (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
     return -1;
 }
 
@@ -160,6 +167,7 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
             return fd;
         if (w->is_fenced)
             return why_set(why, "%.300s (qbd detach %s)", w->refusal.text, volume);
+
         if (clock_now_ms() < until_ms)
             continue;
         if (!runs_as_unit())
@@ -183,19 +191,22 @@ static bool activates_logical_volumes(const struct attachment *a)
 
 static int connect_device(struct worker *w, struct why *why)
 {
-    struct nbd_export x = {0};
-    int fd = first_connection(w, &x, why), rc;
+    struct nbd_export export = {0};
+    int fd = first_connection(w, &export, why), rc;
     if (fd < 0)
         return -1;
-    w->setup.size_bytes = x.size_bytes;
-    w->setup.block_bytes = x.sector_bytes;
+
+    w->setup.size_bytes = export.size_bytes;
+    w->setup.block_bytes = export.sector_bytes;
     /* Every acknowledged write is durable. With these flags, the kernel would assume a write cache,
      * and each fsync() would wait for requests that do nothing. */
-    w->setup.flags = x.flags & (uint16_t) ~(NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA);
+    w->setup.flags = export.flags & (uint16_t) ~(NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA);
+
     if (link_prepare(w->cluster, w->attachment, why) < 0) {
         client_nbd_leave(fd);
         return -1;
     }
+
     uint64_t until_ms = clock_now_ms() + BUSY_MS;
     while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY &&
            clock_now_ms() < until_ms)
@@ -205,27 +216,30 @@ static int connect_device(struct worker *w, struct why *why)
         return why_set(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
                        rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
     }
+
     close(fd);
     log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", w->attachment->volume,
-             w->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
+             w->device, (unsigned long long)export.size_bytes >> 20, (unsigned)export.sector_bytes);
 
     /* The announcement comes last, so that the rules of udev can replace these settings. */
-    queue_fit_new_device(&w->queue, queue_shape_for(x.limit));
-    for (until_ms = clock_now_ms() + ROUND_MS;
+    queue_fit_new_device(&w->queue, queue_shape_for(export.limit));
+    for (until_ms = clock_now_ms() + CHECK_MS;
          !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
     nbd_device_announce(w->setup.index, activates_logical_volumes(w->attachment));
     return 0;
 }
 
-/* Returns false with the reason in w->refusal. The next round shows whether the driver took it. */
+/* Offers the driver a new connection. Returns false with the reason in w->refusal. The next check
+ * shows whether the driver took it. */
 static bool offer_connection(struct worker *w)
 {
-    struct nbd_export x;
-    int fd =
-        open_connection(w, (unsigned)min_u64(HANDSHAKE_MS, w->setup.socket_timeout_s * 1000), &x);
+    struct nbd_export export;
+    int fd = open_connection(w, (unsigned)min_u64(HANDSHAKE_MS, w->setup.socket_timeout_s * 1000),
+                             &export);
     if (fd < 0)
         return false;
+
     start_closer(w);
     int rc = nbd_driver_offer(&w->driver, &w->setup, fd);
     close(fd);
@@ -240,7 +254,7 @@ static bool offer_connection(struct worker *w)
 static bool makes_progress(const struct worker *w)
 {
     uint64_t before = nbd_device_work(w->setup.index).requests;
-    for (uint64_t until_ms = clock_now_ms() + ROUND_MS; clock_now_ms() < until_ms;
+    for (uint64_t until_ms = clock_now_ms() + CHECK_MS; clock_now_ms() < until_ms;
          clock_sleep_ms(POLL_MS)) {
         struct nbd_work work = nbd_device_work(w->setup.index);
         if (work.under_way == 0 || work.requests != before)
@@ -268,17 +282,20 @@ static void resize_without_relay(struct worker *w)
     close(lock);
 }
 
+/* Gives the device a new size. After a failure, it delays the next attempt, longer each time. */
 static void resize(struct worker *w, uint64_t size_bytes)
 {
-    struct nbd_export x;
+    struct nbd_export export;
     unsigned long long size_mib = size_bytes >> 20;
     w->setup.size_bytes = size_bytes;
+
     /* A request that is lost with the connection waits for its timer. */
     for (uint64_t until_ms = clock_now_ms() + IDLE_MS;
          nbd_device_work(w->setup.index).under_way && clock_now_ms() < until_ms;)
         clock_sleep_ms(1);
+
     int rc = attachment_drop_clients(w->frontend, w->attachment);
-    int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &x) : -1;
+    int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &export) : -1;
     unsigned read_ahead_kib = read_ahead_get(w->setup.index);
     if (fd >= 0)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &stop_asked);
@@ -286,7 +303,7 @@ static void resize(struct worker *w, uint64_t size_bytes)
         resize_without_relay(w);
     read_ahead_restore(w->setup.index, read_ahead_kib);
 
-    w->fast_until_ms = clock_now_ms() + ROUND_MS;
+    w->fast_until_ms = clock_now_ms() + CHECK_MS;
     if (nbd_device_size_bytes(w->setup.index) == size_bytes) {
         log_info("%s now has the size of volume %s, %llu MiB", w->device, w->attachment->volume,
                  size_mib);
@@ -295,7 +312,8 @@ static void resize(struct worker *w, uint64_t size_bytes)
             resize_remove_partitions(&w->setup);
         return;
     }
-    w->resize_pause_ms = min_u64(2 * w->resize_pause_ms + ROUND_MS, RESIZE_PAUSE_MAX_MS);
+
+    w->resize_pause_ms = min_u64(2 * w->resize_pause_ms + CHECK_MS, RESIZE_PAUSE_MAX_MS);
     w->resize_after_ms = clock_now_ms() + w->resize_pause_ms;
     log_warning("the resize of %s to the %llu MiB of volume %s was interrupted, and will be "
                 "repeated; if it keeps failing, see qbd status and dmesg",
@@ -317,14 +335,20 @@ static void *grow_mapping(void *user)
     return NULL;
 }
 
-/* It uses a thread, because the I/O may need a new connection. qbd-csi grows its own mappings. */
-static void follow_with_mapping(struct worker *w)
+/* Grows the encrypted mapping to the size of its device. It uses a thread, because that I/O may
+ * need a new connection from this worker. */
+static void start_growing_mapping(struct worker *w)
 {
     struct mapping m;
-    if (!w->attachment->is_encrypted || w->attachment->staged_at[0] || w->is_growing ||
-        w->mapped_bytes == nbd_device_size_bytes(w->setup.index) ||
-        clock_now_ms() < w->grow_after_ms || !mapping_find(w->setup.index, &m) || m.size_bytes == 0)
+    bool has_own_mapping = w->attachment->is_encrypted && !w->attachment->staged_at[0];
+    if (!has_own_mapping || w->is_growing) /* qbd-csi grows the mappings of staged volumes. */
         return;
+    if (w->mapped_bytes == nbd_device_size_bytes(w->setup.index) ||
+        clock_now_ms() < w->grow_after_ms)
+        return;
+    if (!mapping_find(w->setup.index, &m) || m.size_bytes == 0)
+        return;
+
     w->is_growing = true;
     if (thread_start(grow_mapping, w) < 0)
         w->is_growing = false;
@@ -333,14 +357,15 @@ static void follow_with_mapping(struct worker *w)
 /* NBD has no message that announces a new size or limit, so the worker asks for them. */
 static void follow_volume(struct worker *w)
 {
-    struct nbd_export x;
-    struct why ignored; /* The next round notices a front end that has failed. */
-    if (client_nbd_ask(&w->info, w->address, INFO_MS, &x, &ignored) < 0)
+    struct nbd_export export;
+    struct why ignored; /* The next check notices a front end that has failed. */
+    if (client_nbd_ask(&w->info, w->address, INFO_MS, &export, &ignored) < 0)
         return;
-    queue_fit(&w->queue, queue_shape_for(x.limit));
-    if (x.size_bytes != nbd_device_size_bytes(w->setup.index) && may_resize(w))
-        resize(w, x.size_bytes);
-    follow_with_mapping(w);
+
+    queue_fit(&w->queue, queue_shape_for(export.limit));
+    if (export.size_bytes != nbd_device_size_bytes(w->setup.index) && may_resize(w))
+        resize(w, export.size_bytes);
+    start_growing_mapping(w);
 }
 
 /* ---- the worker ---- */
@@ -350,6 +375,7 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     struct nbd_driver driver;
     if (nbd_driver_open(&driver, why) < 0)
         return -1;
+
     /* The driver cannot disconnect while it waits to send a request. */
     if (f)
         (void)!attachment_drop_clients(f, a);
@@ -357,6 +383,7 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     int rc = nbd_driver_disconnect(&driver, a->index);
     if (rc >= 0 && nbd_device_is_attached(a->index))
         rc = nbd_driver_void(&driver, a->index);
+
     nbd_driver_close(&driver);
     if (rc >= 0 || rc == -EINVAL)
         return 0;
@@ -386,18 +413,23 @@ static void publish_swap(struct worker *w)
         log_error("this host swaps to volume %s, which can freeze it; run swapoff %s",
                   w->attachment->volume, path);
     w->has_swap = has_swap;
+
     device_flag_set(w->dir, w->setup.index, DEVICE_SWAP, has_swap);
 }
 
+/* Sets the flag that tells commands whether the device's requests wait. During a shutdown, it also
+ * sets the time at which the worker gives up on a waiting device. */
 static void publish_state(struct worker *w)
 {
     struct nbd_work work = nbd_device_work(w->setup.index);
     if (work.requests != w->work.requests || (work.under_way == 0 && !w->socket.waits))
         w->moved_ms = clock_now_ms();
     w->work = work;
+
     bool is_waiting = (w->lost_ms && clock_now_ms() >= w->fast_until_ms) ||
                       clock_now_ms() - w->moved_ms > STALL_MS;
     device_flag_set(w->dir, w->setup.index, DEVICE_WAITING, is_waiting);
+
     if (!is_waiting || !(device_flags(w->dir, DEVICES_HOST) & DEVICES_SHUTDOWN)) {
         w->give_up_ms = 0;
     } else if (!w->give_up_ms) {
@@ -407,7 +439,7 @@ static void publish_state(struct worker *w)
     }
 }
 
-static void round_with_connection(struct worker *w)
+static void check_connected(struct worker *w)
 {
     if (w->socket.has_unlent || !w->socket.can_lend)
         start_closer(w);
@@ -416,29 +448,34 @@ static void round_with_connection(struct worker *w)
                  (double)(clock_now_ms() - w->lost_ms) / 1000);
     else /* Just after an offer, the front end may still count a connection that was not taken. */
         follow_volume(w);
+
     w->lost_ms = w->logged_ms = 0;
     publish_swap(w);
     publish_state(w);
+
     if (clock_now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
         clock_sleep_ms(POLL_MS);
         return;
     }
+
     /* The end of the front end closes this connection too, and ends the wait. */
     if (!stop_asked &&
-        poll(&(struct pollfd){.fd = w->info.fd, .events = POLLIN}, 1, ROUND_MS) > 0) {
+        poll(&(struct pollfd){.fd = w->info.fd, .events = POLLIN}, 1, CHECK_MS) > 0) {
         stream_close(&w->info);
         w->info.fd = -1;
     }
 }
 
 /* Returns false if the device's requests must fail. */
-static bool round_without_connection(struct worker *w, bool has_socket)
+static bool check_disconnected(struct worker *w, bool has_socket)
 {
     if (!w->lost_ms)
         w->lost_ms = clock_now_ms();
     publish_state(w);
+
     if (!(has_socket && offer_connection(w)) && !stop_asked) {
-        /* The driver never fails a request that it has sent on the dead socket. */
+        /* The driver never fails a request that it has sent on the dead socket, so the worker
+         * enforces --fail-after. */
         uint64_t waited_ms = clock_now_ms() - max_u64(w->lost_ms, w->moved_ms);
         if (w->is_fenced ||
             (w->work.under_way > 0 && waited_ms >= w->setup.socket_timeout_s * 1000))
@@ -449,6 +486,7 @@ static bool round_without_connection(struct worker *w, bool has_socket)
                         w->refusal.text);
         }
     }
+
     clock_sleep_ms(PAUSE_MS);
     return true;
 }
@@ -458,7 +496,8 @@ static bool has_device(const struct worker *w)
     return attachment_has_device(w->cluster, w->attachment);
 }
 
-/* Returns true if the device's requests must fail, which would otherwise wait forever. */
+/* Keeps the device connected until it is gone or the worker must stop. Returns true if the device's
+ * requests must fail, which would otherwise wait forever. */
 static bool watch(struct worker *w)
 {
     w->moved_ms = clock_now_ms();
@@ -466,20 +505,23 @@ static bool watch(struct worker *w)
         int clients = count_clients(w);
         if (!has_device(w) || (clients <= 0 && nbd_driver_is_disabled(&w->driver, w->setup.index)))
             return false;
+
         if (clients > 0) {
-            round_with_connection(w);
-        } else if (!round_without_connection(w, clients == 0) && !w->is_fenced) {
+            check_connected(w);
+        } else if (!check_disconnected(w, clients == 0) && !w->is_fenced) {
             log_error("%s has had no connection for the time of --fail-after, and now returns I/O "
                       "errors: %s",
                       w->device, w->refusal.text);
             return true;
         }
+
         if (w->give_up_ms && clock_now_ms() >= w->give_up_ms) {
             device_tell_console(w->attachment, "is still unreachable, so the shutdown continues "
                                                "without it; writes that were not synced are lost");
             return true;
         }
     }
+
     if (w->is_fenced)
         log_error("%s has lost its volume, and now returns I/O errors: %s", w->device,
                   w->refusal.text);
@@ -493,6 +535,7 @@ static int check_device(struct worker *w, struct why *why)
     if (!has_device(w))
         return why_set(why, "%s is in use (%s); choose another device, or detach it first",
                        w->device, backend[0] ? backend : "by another program");
+
     if (nbd_driver_is_disabled(&w->driver, w->setup.index))
         return why_set(why,
                        "%s was detached by force and is still open; unmount it or stop the program "
@@ -503,35 +546,39 @@ static int check_device(struct worker *w, struct why *why)
 
 static void configure(struct worker *w)
 {
-    const struct attachment *t = w->attachment;
-    w->setup.index = w->queue.index = t->index;
-    w->setup.socket_timeout_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
-    attachment_backend(w->cluster, t, w->setup.backend);
-    TEXT_SET(w->device, attachment_device(t).s);
-    frontend_address(w->frontend, t->socket, w->address);
+    const struct attachment *a = w->attachment;
+    w->setup.index = w->queue.index = a->index;
+    w->setup.socket_timeout_s = a->fail_after_s ? a->fail_after_s : WAIT_FOR_EVER_S;
+    attachment_backend(w->cluster, a, w->setup.backend);
+    TEXT_SET(w->device, attachment_device(a).s);
+    frontend_address(w->frontend, a->socket, w->address);
     w->info.fd = w->dir = -1;
 }
 
 int device_connect(const struct cluster_handle *c, const struct host_frontend *f,
-                   const struct attachment *t, struct why *why)
+                   const struct attachment *a, struct why *why)
 {
-    struct worker w = {.cluster = c, .attachment = t, .frontend = f};
+    struct worker w = {.cluster = c, .attachment = a, .frontend = f};
     struct sigaction act = {.sa_handler = on_signal}, on_term, on_int;
     configure(&w);
-    if (device_service_start(c, t, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
+
+    if (device_service_start(c, a, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
         return -1;
+
     sigaction(SIGTERM, &act, &on_term);
     sigaction(SIGINT, &act, &on_int);
-    int err = nbd_device_is_attached(t->index) ? 0 : device_service_reserve(c, t->index, why);
+    int err = nbd_device_is_attached(a->index) ? 0 : device_service_reserve(c, a->index, why);
     /* Another command may have connected the device while this one has waited for it. */
-    if (nbd_device_is_attached(t->index))
+    if (nbd_device_is_attached(a->index))
         err = check_device(&w, why);
     else if (!err)
         err = connect_device(&w, why);
+
     device_service_resume();
     sigaction(SIGTERM, &on_term, NULL);
     sigaction(SIGINT, &on_int, NULL);
-    if (err == 0 && link_create(t, why) < 0)
+
+    if (err == 0 && link_create(a, why) < 0)
         log_warning("%s; use %s instead", why->text, w.device);
     nbd_driver_close(&w.driver);
     return err;
@@ -542,55 +589,66 @@ bool device_was_interrupted(void)
     return stop_asked;
 }
 
-int device_await_end(const struct cluster_handle *c, const struct attachment *t, struct why *why)
+int device_await_end(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     struct nbd_driver driver;
     signal(SIGTERM, on_signal);
     signal(SIGINT, on_signal);
     if (nbd_driver_open(&driver, why) < 0)
         return -1;
-    while (!stop_asked && attachment_has_device(c, t) && !nbd_driver_is_disabled(&driver, t->index))
-        poll(NULL, 0, ROUND_MS / 2);
+
+    while (!stop_asked && attachment_has_device(c, a) && !nbd_driver_is_disabled(&driver, a->index))
+        poll(NULL, 0, CHECK_MS / 2);
     nbd_driver_close(&driver);
-    log_info("%s %s", attachment_device(t).s,
+
+    log_info("%s %s", attachment_device(a).s,
              stop_asked ? "stays attached"
                         : "was detached, or has lost its volume; see qbd attach --list");
     return 0;
 }
 
-int device_keep(const struct cluster_handle *c, const struct attachment *t, struct why *why)
+int device_keep(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     static struct host_frontend frontend;
     static struct worker w; /* The thread that grows the mapping may outlive this call. */
     struct sigaction act = {.sa_handler = on_signal};
     sigaction(SIGTERM, &act, NULL);
     sigaction(SIGINT, &act, NULL);
+
     /* The end of another thread's cryptsetup would interrupt a request to the front end. */
     sigset_t child;
     sigemptyset(&child);
     sigaddset(&child, SIGCHLD);
     pthread_sigmask(SIG_BLOCK, &child, NULL);
-    w = (struct worker){.cluster = c, .attachment = t, .frontend = &frontend};
+
+    w = (struct worker){.cluster = c, .attachment = a, .frontend = &frontend};
     if (frontend_find(c, &frontend, why) < 0 || nbd_driver_open(&w.driver, why) < 0)
         return -1;
+
     configure(&w);
     w.dir = device_service_open(c);
-    if (!device_service_claim(w.dir, t->index))
+    if (!device_service_become_worker(w.dir, a->index))
         return 0;
+
     if (log_start_writer() < 0)
         return why_set(why, "cannot start the thread that writes the log");
     daemon_lock_memory();
-    attachment_ensure_copy(c, t); /* A command pauses this worker before it ends the record. */
-    log_info("keeping %s connected to volume %s", w.device, t->volume);
+    attachment_ensure_copy(c, a); /* A command pauses this worker before it ends the record. */
+    log_info("keeping %s connected to volume %s", w.device, a->volume);
+
     /* A fenced device has no connection to drop, and its socket must remember the refusal. */
-    if (watch(&w) && has_device(&w) && device_disable(w.is_fenced ? NULL : &frontend, t, why) < 0)
+    if (watch(&w) && has_device(&w) && device_disable(w.is_fenced ? NULL : &frontend, a, why) < 0)
         return -1;
+
     if (w.info.fd >= 0)
         stream_close(&w.info);
-    device_flag_set(w.dir, t->index, DEVICE_WAITING, false);
+    device_flag_set(w.dir, a->index, DEVICE_WAITING, false);
+
+    /* A disabled device exists for as long as it is open, and is shown as fenced until then. */
     for (; !stop_asked && has_device(&w); clock_sleep_ms(PAUSE_MS))
-        device_flag_set(w.dir, t->index, DEVICE_FENCED, true);
-    if (!nbd_device_is_attached(t->index))
-        link_remove(t->index);
+        device_flag_set(w.dir, a->index, DEVICE_FENCED, true);
+
+    if (!nbd_device_is_attached(a->index))
+        link_remove(a->index);
     return 0;
 }

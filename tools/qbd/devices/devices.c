@@ -74,10 +74,12 @@ static void start_worker(struct device_service *s, const struct attachment *a)
         log_flush();
         _exit(0);
     }
+
     if (pid < 0) {
         log_error("cannot start a process that keeps %s connected: %s", a->volume, strerror(errno));
         return;
     }
+
     s->workers = must_realloc(s->workers, (s->n_workers + 1) * sizeof *s->workers);
     s->workers[s->n_workers++] = (struct child){.pid = pid, .attachment = *a};
 }
@@ -99,12 +101,14 @@ static void reap(struct device_service *s)
             device_flag_set(s->dir, DEVICES_HOST, DEVICES_SHUTDOWN, status == 0);
             s->probe = 0;
         }
+
         for (size_t i = 0; i < s->n_workers; i++)
             if (s->workers[i].pid == pid)
                 s->workers[i] = s->workers[--s->n_workers];
     }
 }
 
+/* Asks systemd in a child whether the host is shutting down. reap() publishes the answer. */
 static void probe_shutdown(struct device_service *s)
 {
     if (s->probe > 0 || clock_now_ms() < s->next_probe_ms)
@@ -121,7 +125,9 @@ static bool has_changed(const struct attachment *a, const struct attachment *b)
            a->fail_after_s != b->fail_after_s || strcmp(a->socket, b->socket) != 0;
 }
 
-/* A worker ends by itself when its device is gone. It stays if only the record is gone. */
+/* Starts a worker for each device that has none, and stops those that are paused or whose record
+ * has changed. A worker ends by itself when its device is gone. It stays if only the record is
+ * gone. */
 static void scan(struct device_service *s)
 {
     struct attachment *all;
@@ -131,10 +137,12 @@ static void scan(struct device_service *s)
         log_error("cannot keep every device connected: %s", why.text);
         s->next_reminder_ms = clock_now_ms() + REMINDER_MS;
     }
+
     for (size_t i = 0; i < n; i++) {
         const struct attachment *a = &all[i];
         if ((s->staged && !a->staged_at[0]) || !attachment_has_device(&s->cluster, a))
             continue;
+
         struct child *w = find_worker(s, a->index);
         s->needed_ms = clock_now_ms();
         if (w && has_changed(&w->attachment, a))
@@ -142,6 +150,7 @@ static void scan(struct device_service *s)
         if (!w && !(device_service_flags(&s->cluster, a->index) & (DEVICE_KEPT | DEVICE_PAUSED)))
             start_worker(s, a);
     }
+
     free(all);
     for (size_t i = 0; i < s->n_workers; i++) {
         unsigned flags = device_flags(s->dir, s->workers[i].attachment.index);
@@ -150,6 +159,7 @@ static void scan(struct device_service *s)
         if (flags & DEVICE_WAITING)
             probe_shutdown(s);
     }
+
     s->next_scan_ms = clock_now_ms() + SCAN_MS;
 }
 
@@ -164,7 +174,8 @@ static void write_setting(const char *path, const char *value)
     close(fd);
 }
 
-/* The service must outlive the caller's session or unit. That of qbd-csi stays in its container. */
+/* Turns this process into a daemon, because the service must outlive the caller's session or unit.
+ */
 static int leave_caller(const struct device_service *s, struct why *why)
 {
     char path[PATH_MAX + 32];
@@ -172,21 +183,26 @@ static int leave_caller(const struct device_service *s, struct why *why)
     unsetenv("NOTIFY_SOCKET");
     unsetenv("JOURNAL_STREAM");
     write_setting("/proc/self/oom_score_adj", "-1000");
+
+    /* The end of a unit kills its control group. The service of qbd-csi stays in its container. */
     if (!s->staged) {
         write_setting("/sys/fs/cgroup/cgroup.procs", "0");
         write_setting("/sys/fs/cgroup/unified/cgroup.procs", "0");
         write_setting("/sys/fs/cgroup/systemd/cgroup.procs", "0");
     }
+
     /* The devices of a local cluster must not delay a shutdown either. */
     if (access("/run/systemd/system", F_OK) == 0)
         (void)!program_run(
             (const char *[]){"systemctl", "start", "--no-block", "qbd-shutdown.service", NULL},
             &ignored);
+
     snprintf(path, sizeof path, "%s/logs", s->cluster.host_dir);
     mkdir(path, 0750);
     snprintf(path, sizeof path, "%s/logs/devices.log", s->cluster.host_dir);
     if (daemon(0, 0) < 0)
         return why_set(why, "cannot continue in the background: %s", strerror(errno));
+
     int log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW | O_CLOEXEC, 0644);
     if (log >= 0) {
         dup2(log, STDERR_FILENO);
@@ -202,10 +218,14 @@ static void start_standby(struct device_service *s)
     s->standby = fork();
     if (s->standby != 0)
         return;
+
     while (getppid() == parent)
         clock_sleep_ms(TICK_MS);
+
     log_warning("the main process of the device service was killed; its standby continues");
     daemon_lock_memory();
+
+    /* The workers and the probe were children of the dead process. */
     s->n_workers = 0;
     s->probe = 0;
     s->needed_ms = clock_now_ms();
@@ -236,6 +256,7 @@ static int open_directory(struct device_service *s, struct why *why)
         return 0;
     if (s->dir >= 0 && s->n_workers == 0) /* The whole host directory may be about to go. */
         return why_set(why, "stopping, because %s/attach was deleted", s->cluster.host_dir);
+
     int dir = device_service_open(&s->cluster);
     if (dir < 0) {
         int lock = attachment_lock(&s->cluster, why); /* It creates the directory. */
@@ -244,10 +265,13 @@ static int open_directory(struct device_service *s, struct why *why)
         dir = device_service_open(&s->cluster);
         close(lock);
     }
+
     if (s->dir >= 0)
         close(s->dir);
     s->dir = dir;
     device_flag_set(dir, DEVICES_HOST, s->staged ? DEVICES_STAGED_SERVED : DEVICES_SERVED, true);
+
+    /* The present workers have their flags in the deleted directory, so they are replaced. */
     for (size_t i = 0; i < s->n_workers; i++)
         stop_worker(&s->workers[i]);
     return 0;
@@ -257,12 +281,14 @@ static int serve(struct device_service *s, struct why *why)
 {
     int err = 0;
     closefrom(3);
+
     if (cluster_open(&s->cluster, &s->option, why) < 0 || open_directory(s, why) < 0)
         return -1;
     if (is_duplicate(s))
         return 0;
     if (s->background && leave_caller(s, why) < 0)
         return -1;
+
     log_open("qbd devices", LOG_INFO);
     signal(SIGTERM, on_signal);
     signal(SIGHUP, SIG_IGN);
@@ -271,19 +297,23 @@ static int serve(struct device_service *s, struct why *why)
     daemon_lock_memory();
     daemon_tell_ready_now();
     unsetenv("NOTIFY_SOCKET");
+
     for (s->needed_ms = clock_now_ms(); !stop_asked && !err; clock_sleep_ms(TICK_MS)) {
         unsigned flags = device_flags(s->dir, DEVICES_HOST);
         reap(s);
         if (flags & DEVICES_CALLED || clock_now_ms() >= s->next_scan_ms)
             scan(s);
+
         if (flags & DEVICES_CALLED || s->n_workers > 0)
             s->needed_ms = clock_now_ms();
         if (!is_needed(s, flags))
             break;
+
         if (s->background && s->standby <= 0)
             start_standby(s);
         err = open_directory(s, why);
     }
+
     if (s->standby > 0)
         kill(s->standby, SIGKILL);
     if (s->n_workers > 0)
@@ -312,6 +342,7 @@ int command_devices(int argc, char **argv)
         .help = "Run the service that keeps the block devices of this host connected, and grows "
                 "them with their volumes. qbd attach and qbd cluster start run it for you. To see "
                 "the devices, use qbd attach --list."};
+
     cluster_parse_options(line, argc, argv, &s.option);
     int err = s.shutdown ? shutdown_devices(&s.option, &why) : serve(&s, &why);
     return command_end("qbd devices", err, &why);

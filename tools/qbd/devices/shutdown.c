@@ -35,8 +35,9 @@ bool shutdown_has_begun(void)
            strstr(output.text, "stopping");
 }
 
-/* systemd unmounts a file system without the option _netdev only after the network has stopped. A
- * freeze makes a file system consistent even if it is busy. */
+/* Freezes, thaws and unmounts the file systems on a disk. systemd would unmount a file system
+ * without the option _netdev only after the network has stopped. A freeze makes a file system
+ * consistent even if it is busy. */
 static void close_file_systems(dev_t disk)
 {
     struct freeze f;
@@ -44,15 +45,18 @@ static void close_file_systems(dev_t disk)
     if (freeze_begin(disk, FREEZE_MS, &f, &ignored) < 0)
         return;
     (void)!freeze_end(&f, &ignored);
+
     unsigned n = f.n;
     struct frozen_fs *fs = must_calloc(n + 1, sizeof *fs);
     for (unsigned i = 0; i < n; i++)
         fs[i] = f.fs[i];
     freeze_free(&f); /* Its descriptors keep the file systems busy. */
+
     bool has_unmounted = false;
     while (n > 0)
         has_unmounted |= umount2(fs[--n].path, UMOUNT_NOFOLLOW) == 0;
     free(fs);
+
     /* A further mount, such as the bind mount of a pod, keeps its file system open. */
     if (has_unmounted)
         close_file_systems(disk);
@@ -72,17 +76,20 @@ static bool flush_stacked_data(int fd, dev_t disk)
     return fsync(fd) == 0;
 }
 
-/* Returns 0, -EIO, or -ETIMEDOUT if the step has not returned. */
+/* Runs the step in a child, and waits while the device completes requests. Returns 0, -EIO, or
+ * -ETIMEDOUT if the step has not returned. */
 static int flush_with_limit(const struct attachment *a, bool (*step)(int fd, dev_t disk))
 {
     uint64_t start_ms = clock_now_ms(), moved_ms = start_ms, requests = 0;
     int status = -1;
+
     pid_t child = child_fork((struct child_setup){0});
     if (child == 0) {
         struct stat st;
         int fd = open(attachment_device(a).s, O_RDONLY | O_CLOEXEC);
         _exit(fd >= 0 && fstat(fd, &st) == 0 && step(fd, st.st_rdev) ? 0 : 1);
     }
+
     while (child > 0 && !child_wait(child, POLL_MS, &status)) {
         uint64_t before = requests;
         requests = nbd_device_work(a->index).requests;
@@ -91,6 +98,7 @@ static int flush_with_limit(const struct attachment *a, bool (*step)(int fd, dev
         if (clock_now_ms() - moved_ms > SILENCE_MS || clock_now_ms() - start_ms > FLUSH_MAX_MS)
             return -ETIMEDOUT;
     }
+
     return status == 0 ? 0 : -EIO;
 }
 
@@ -99,6 +107,7 @@ static bool flush_device(const struct cluster_option *option, struct attachment 
     (void)option;
     int own = flush_with_limit(&a, flush_own_data);
     int stacked = own == -ETIMEDOUT ? own : flush_with_limit(&a, flush_stacked_data);
+
     if (own == 0 && stacked == -ETIMEDOUT)
         device_tell_console(&a, "is flushed, but sync() does not return, so a loop device or a "
                                 "container on it may lose writes that were not synced; look for "
@@ -128,15 +137,19 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
     struct host_frontend f;
     struct attachment record;
     struct why why;
+
     bool is_ours = cluster_open(&c, option, &why) == 0 && frontend_find(&c, &f, &why) == 0 &&
                    attachment_of_device(&c, a.index, &record, &why) == 1 &&
                    attachment_has_device(&c, &record);
+
     if (device_service_pause(&c, a.index, &why) < 0)
         log_warning("%s", why.text);
+
     if (device_disable(is_ours ? &f : NULL, is_ours ? &record : &a, &why) < 0) {
         log_error("%s", why.text);
         return false;
     }
+
     log_info("volume %s (%s) is disconnected", a.volume, attachment_device(&a).s);
     return true;
 }

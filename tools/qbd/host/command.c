@@ -103,8 +103,7 @@ static const struct option_row format_options[] = {
 
 enum dirs { DIRS_NONE, DIRS_OPTIONAL, DIRS_REQUIRED };
 
-/* Fills `args`, or exits. `needs` describes the argument that comes before any DRIVE, or is NULL.
- */
+/* Fills `args`, or exits. `needs` describes the argument that precedes any DRIVE, or is NULL. */
 static void parse(struct command_line line, const char *needs, enum dirs dirs, int argc,
                   char **argv)
 {
@@ -112,23 +111,28 @@ static void parse(struct command_line line, const char *needs, enum dirs dirs, i
     line.shared[2] = directory_options;
     line.arguments_max = (needs ? 1 : 0) + (dirs == DIRS_NONE ? 0 : NEW_DISKS_MAX);
     char **words = options_parse(&line, argc, argv);
+
     /* The user may mean the local cluster, and must not stop this host's real daemons. */
     if (local && *local && !args.host_dir)
         options_fail("QBD_DIR names a local cluster; use qbd local to start, stop or extend it, or "
                      "unset QBD_DIR to change this host");
+
     if (needs && !(args.first = *words++))
         options_fail("specify %s", needs);
     while (*words)
         args.disks.dir[args.disks.n++] = *words++;
+
     if ((dirs == DIRS_REQUIRED || args.host.witness) && !args.disks.n)
         options_fail("specify the drive or directory of at least one disk");
     if (args.user[0] && !args.no_systemd)
         options_fail("--user needs --no-systemd; the units use the users qbd and qbd-manager");
+
     TEXT_SET(args.host.name, args.name);
     TEXT_SET(args.host.rack, args.rack);
     TEXT_SET(args.host.user, args.user);
     TEXT_SET(args.host.ip, args.address);
     args.host.systemd = !args.no_systemd;
+
     if (host_set_dir(&args.host, args.host_dir, &why) < 0)
         exit(command_end(argv[0], -1, &why));
 }
@@ -153,6 +157,7 @@ int command_cluster_init(int argc, char **argv)
         .arguments = "DRIVE...",
         .help = "Create a cluster on this host, with a new disk on each DRIVE." ABOUT_DRIVES};
     parse(line, NULL, DIRS_REQUIRED, argc, argv);
+
     int err = setup_init(&args.host, &args.disks, (int64_t)(life_ns / NS_PER_S), &why);
     return command_end(argv[0], err, &why);
 }
@@ -176,10 +181,12 @@ int command_cluster_join(int argc, char **argv)
                 "TOKEN is -, it is read from standard input." ABOUT_DRIVES};
     parse(line, "a token from qbd cluster token", DIRS_OPTIONAL, argc, argv);
     args.disks.use = DISKS_FORMAT_OR_ADOPT;
+
     if (strcmp(args.first, "-") == 0 && fgets(token, sizeof token, stdin)) {
         token[strcspn(token, "\r\n")] = 0;
         args.first = token;
     }
+
     return command_end(argv[0], setup_join(&args.host, args.first, &args.disks, &why), &why);
 }
 
@@ -229,6 +236,7 @@ int command_disk_grow(int argc, char **argv)
         .arguments = "DISK",
         .help = "Raise the capacity of a disk of this host, and restart its replica."};
     parse(line, "the name of the disk", DIRS_NONE, argc, argv);
+
     int err =
         setup_grow_disk(&args.host, args.first, args.disks.format.capacity_bytes, args.force, &why);
     return command_end(argv[0], err, &why);
@@ -252,6 +260,7 @@ int command_cluster_reconnect(int argc, char **argv)
                 "or DNS name of its host, with a port unless that is 7400. The command needs no "
                 "leader, and the certificates may have expired."};
     parse(line, "the address of a host that runs a manager", DIRS_NONE, argc, argv);
+
     int err = managers_reconnect(&args.host, args.first, args.has_key ? &args.key : NULL, &why);
     return command_end(argv[0], err, &why);
 }
@@ -273,6 +282,7 @@ int command_cluster_recover_manager(int argc, char **argv)
             "of the cluster's disks. Only then do the options for a new host apply."};
     parse(line, NULL, DIRS_OPTIONAL, argc, argv);
     args.disks.use = DISKS_ADOPT;
+
     return command_end(argv[0], managers_recover(&args.host, &args.disks, args.yes, &why), &why);
 }
 
@@ -317,22 +327,27 @@ int command_cluster_start(int argc, char **argv)
         return command_end(argv[0], tend_drives(), &why);
 
     json_auto_t *down = json_object();
-    bool good = load_and_lock() && credentials_repair(&args.host, &why) == 0 &&
-                host_check_level(&args.host, &why) == 0 &&
-                (!args.minority || host_allow_minority(&args.host, &why) == 0);
-    if (good)
+    bool is_ok = load_and_lock() && credentials_repair(&args.host, &why) == 0 &&
+                 host_check_level(&args.host, &why) == 0;
+    if (is_ok && args.minority)
+        is_ok = host_allow_minority(&args.host, &why) == 0;
+
+    /* The start leaves out removed disks, so it needs the latest removals. */
+    if (is_ok)
         service_await_removals(&args.host);
-    good = good && service_start_all(&args.host, down, &why) == 0 &&
-           service_require_drive_faults(&args.host, down, &why) == 0;
-    if (good)
+
+    /* A disk that does not start is only a warning if its drive is at fault. */
+    is_ok = is_ok && service_start_all(&args.host, down, &why) == 0 &&
+            service_require_drive_faults(&args.host, down, &why) == 0;
+    if (is_ok)
         service_warn_of_disks(down);
 
-    if (good && args.minority)
+    if (is_ok && args.minority)
         printf(
             "Within seconds, %s serves without half of the storage hosts. That ends when half of "
             "them answer again. Each volume still needs its own majority.\n",
             args.host.name);
-    return command_end(argv[0], good ? 0 : -1, &why);
+    return command_end(argv[0], is_ok ? 0 : -1, &why);
 }
 
 int command_cluster_stop(int argc, char **argv)
@@ -341,10 +356,12 @@ int command_cluster_stop(int argc, char **argv)
         .help = "Stop the daemons of this host. The other hosts keep running. The volumes that "
                 "this host has attached wait until qbd cluster start."};
     parse(line, NULL, DIRS_NONE, argc, argv);
+
     if (run_is_active(&args.host)) {
         why_set(&why, "qbd cluster run would start the daemons again; stop its container instead");
         return command_end(argv[0], -1, &why);
     }
+
     return command_end(argv[0], load_and_lock() ? service_stop_all(&args.host, &why) : -1, &why);
 }
 
@@ -406,6 +423,7 @@ int command_host_restart(int argc, char **argv)
                 "all hosts at once. A volume with a single replica on this host needs --force. A "
                 "disk that is already down and does not start is skipped with a warning."};
     parse(line, NULL, DIRS_NONE, argc, argv);
+
     int err = load_and_lock() ? restart_host(&args.host, args.force, &why) : -1;
     return command_end(argv[0], err, &why);
 }
@@ -423,15 +441,19 @@ int command_cluster_renew(int argc, char **argv)
     struct command_line line = {.options = options,
                                 .help = "Renew the certificate of this host now."};
     parse(line, NULL, DIRS_NONE, argc, argv);
+
     if (host_load(&args.host, &why) < 0)
         return command_end(argv[0], -1, &why);
+
     if (args.prepare)
         return command_end(argv[0], operator_key_prepare(&args.host, &why), &why);
     if (!args.watch)
         return command_end(argv[0], credentials_renew(&args.host, &why), &why);
+
     log_open(HOST_RENEWER, LOG_INFO);
     if (args.host.user[0] && !args.host.systemd && daemon_become(args.host.user, NULL) < 0)
         return 1;
+
     daemon_tell_ready();
     agent_run(&args.host);
 }

@@ -22,6 +22,7 @@ struct disruption {
     unsigned n_warnings; /* Only the new ones. */
 };
 
+/* Prints a warning, unless the operator has already seen the same text. */
 static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, ...)
 {
     char text[2 * WHY_MAX];
@@ -29,8 +30,10 @@ static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, 
     va_start(ap, format);
     vsnprintf(text, sizeof text, format, ap);
     va_end(ap);
+
     if (json_object_get(d->shown, text))
         return;
+
     json_object_set_new_nocheck(d->shown, text, json_true());
     fprintf(stderr, "warning: %s\n", text);
     d->n_warnings++;
@@ -38,14 +41,15 @@ static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, 
 
 static void check_device(struct disruption *d, const struct attachment *a)
 {
-    if (a->fail_after_s != 0 && a->fail_after_s < RESTART_S &&
-        attachment_has_device(&d->cluster, a))
+    bool fails_soon = a->fail_after_s != 0 && a->fail_after_s < RESTART_S;
+    if (fails_soon && attachment_has_device(&d->cluster, a))
         warn_of(d,
                 "volume %s: %s has --fail-after, and returns I/O errors if the restart takes more "
                 "than %u s",
                 a->volume, attachment_device(a).s, a->fail_after_s);
 }
 
+/* Warns of each device that would fail its requests, and of each socket that has clients. */
 static void check_attachments(struct disruption *d)
 {
     struct host_frontend f;
@@ -53,18 +57,26 @@ static void check_attachments(struct disruption *d)
     struct attachment *all;
     struct why why;
     size_t n;
+
     if (frontend_find(&d->cluster, &f, &why) < 0)
         return;
+
     if (attachment_list(&d->cluster, &all, &n, &why) < 0)
         warn_of(d, "cannot check all attachments: %s", why.text);
+
     for (size_t i = 0; i < n; i++) {
         if (all[i].index != ATTACHMENT_NO_DEVICE) {
             check_device(d, &all[i]);
             continue;
         }
+
+        /* A front end that has not answered once is not asked again. */
         if (socket.has_answered)
             (void)!attachment_sync(&f, &all[i], &socket, &why);
-        if (socket.clients > 0 || (!socket.has_answered && !socket.is_down))
+
+        /* A front end that runs but does not answer may have clients. */
+        bool is_unknown = !socket.has_answered && !socket.is_down;
+        if (socket.clients > 0 || is_unknown)
             warn_of(d,
                     "volume %s: the client of %s gets I/O errors unless it reconnects, as qemu "
                     "does with reconnect-delay",
@@ -133,6 +145,7 @@ static void check_unlisted_clients(struct disruption *d, const struct daemon_sta
     }
 }
 
+/* Asks this host's front end for the NBD clients that use no attachment, and warns of them. */
 static int check_direct_clients(void *user, const struct node_config *c, struct why *why)
 {
     struct disruption *d = user;
@@ -161,14 +174,15 @@ int disruption_confirm(const struct host *h, json_t *shown, struct why *why)
     struct disruption d = {.shown = shown};
     if (cluster_open(&d.cluster, &(struct cluster_option){.host_dir = h->dir}, why) < 0)
         return -1;
+
     d.cluster.api.wait_ms = 0;
     check_attachments(&d);
     int err = host_each_node(h, check_direct_clients, &d, why);
     cluster_close(&d.cluster);
+
     if (err || d.n_warnings == 0 || !isatty(STDIN_FILENO))
         return err;
-    return command_confirm("disconnects these clients, unless you stop or migrate them first",
-                           why) < 0
-               ? -1
-               : 1;
+
+    err = command_confirm("disconnects these clients, unless you stop or migrate them first", why);
+    return err < 0 ? -1 : 1;
 }

@@ -52,6 +52,7 @@ void log_relay_copy(const struct host *h, json_t *positions)
         if (size < 0)
             continue;
 
+        /* A position beyond the end means that the file was emptied or replaced. */
         off_t position = (off_t)json_count(positions, w.name);
         position = copy_lines(fd, position <= size ? position : 0);
 

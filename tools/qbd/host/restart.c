@@ -36,18 +36,24 @@ static bool is_temporary(const char *code)
     return false;
 }
 
-static bool ask(struct restart *r, const char *method, struct why *why)
+/* Asks the leader once to begin this host's turn (POST) or to end it (DELETE). Returns true if the
+ * leader agrees. */
+static bool ask_leader(struct restart *r, const char *method, struct why *why)
 {
     char path[PATH_BYTES];
     const char *disk, *separator = "?down=";
     json_t *cause;
     bool begins = strcmp(method, "POST") == 0, has_force = r->force && begins;
     size_t len = (size_t)snprintf(path, sizeof path, "/v1/hosts/%s/restart", r->host->name);
+
+    /* The end of the turn names the disks that are down, so that the leader does not wait for them.
+     */
     json_object_foreach(r->down, disk, cause) {
         if (!begins && len < sizeof path)
             len += (size_t)snprintf(path + len, sizeof path - len, "%s%s", separator, disk);
         separator = ",";
     }
+
     struct book *book = host_book(r->host);
     r->api.book = book;
     json_auto_t *reply = api_client_call(&r->api, method, path,
@@ -61,12 +67,14 @@ static bool ask(struct restart *r, const char *method, struct why *why)
 static int await_leader(struct restart *r, const char *method, struct why *why)
 {
     struct why reported = {0};
-    for (uint64_t report_ms = clock_now_ms() + QUIET_MS; !ask(r, method, why);
+    for (uint64_t report_ms = clock_now_ms() + QUIET_MS; !ask_leader(r, method, why);
          clock_sleep_ms(POLL_MS)) {
         if (!is_temporary(r->api.code))
             return -1;
+
         if (clock_now_ms() < report_ms || strcmp(reported.text, why->text) == 0)
             continue;
+
         printf("waiting: %s\n", why->text);
         outcome_flush_stdout();
         reported = *why;
@@ -75,15 +83,19 @@ static int await_leader(struct restart *r, const char *method, struct why *why)
     return 0;
 }
 
-/* A leader of version 0.2 would wait for the disks that are down. The next host still waits until
- * this host's other replicas have caught up. */
+/* Waits until the replicas have caught up, which ends the host's turn. */
 static int end_turn(struct restart *r, struct why *why)
 {
     char path[2 * NAME_MAX_BYTES];
     if (await_leader(r, "DELETE", why) == 0)
         return 0;
+
+    /* A leader of version 0.2 refuses the list of disks that are down, and would wait for them
+     * without it. The maintenance is then ended directly. The next host still waits until this
+     * host's other replicas have caught up. */
     if (json_object_size(r->down) == 0 || strcmp(r->api.code, "invalid") != 0)
         return -1;
+
     snprintf(path, sizeof path, "/v1/hosts/%s", r->host->name);
     json_auto_t *reply =
         host_call(r->host, "PATCH", path, json_pack("{s:b}", "maintenance", false), why);
@@ -101,13 +113,16 @@ static bool has_failed(const struct host *h, const char *disk)
     char path[2 * NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/disks/%s", disk);
     json_auto_t *reply = host_call(h, "GET", path, NULL, &(struct why){0});
+
     for (size_t i = 0; i < ARRAY_LEN(states); i++)
         if (json_text_is(reply, "state", states[i]))
             return true;
     return false;
 }
 
-static int blame_build(const struct host *h, struct why *why)
+/* A disk that worked until the restart is assumed to fail because of the new build. This adds the
+ * advice for the case that its drive is at fault after all. Returns -1. */
+static int advise_on_stopped_disk(const struct host *h, struct why *why)
 {
     return why_append(why,
                       "if its drive has died, run qbd host maintenance %s off, and then this "
@@ -115,23 +130,27 @@ static int blame_build(const struct host *h, struct why *why)
                       h->name);
 }
 
-/* The replica of a failed drive may still run, but cannot start again. */
+/* A disk that has worked must start again, or else the command fails. The replica of a failed drive
+ * may still run but cannot start again, so it is only noted as down. */
 static int restart_disk(struct restart *r, const struct node *disk, struct why *why)
 {
     const struct host *h = r->host;
     bool worked = !has_failed(h, disk->name);
     if (worked) /* A full system disk must not prevent the restart. */
         (void)!file_replace(h->dir, STOPPED_FILE, 0644, "%s", disk->name);
+
     if (service_restart_node(h, disk, why) < 0) {
         if (worked)
-            return blame_build(h, why);
+            return advise_on_stopped_disk(h, why);
         json_object_set_new(r->down, disk->name, json_lossy_string(why->text));
     }
+
     unlink(host_path(h, STOPPED_FILE).s);
     return 0;
 }
 
-/* A build whose replica does not start must stop at the first host, also if the command is
+/* Fails if an earlier run has stopped a disk that is still down, and the host still has its turn.
+ * A build whose replica does not start must stop at the first host, also if the command is
  * repeated. Only the operator can end that turn. */
 static int check_stopped_disk(const struct restart *r, struct why *why)
 {
@@ -143,9 +162,10 @@ static int check_stopped_disk(const struct restart *r, struct why *why)
         json_auto_t *host = host_call(h, "GET", path, NULL, why);
         if (!json_is_false(json_object_get(host, "maintenance"))) {
             why_set(why, "%s", json_text(r->down, disk));
-            return blame_build(h, why);
+            return advise_on_stopped_disk(h, why);
         }
     }
+
     unlink(host_path(h, STOPPED_FILE).s);
     return 0;
 }
@@ -158,7 +178,9 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     struct restart *r = user;
     if (json_object_get(r->down, c->node.name))
         return 0;
-    /* Clients may connect during the wait for the turn, and hosts may fail during a question. */
+
+    /* Clients may connect during the wait for the turn, and hosts may fail during a question. Both
+     * checks are therefore repeated until no new question was necessary. */
     for (int asked = 1; asked;) {
         if (!host_is(r->host, "client")) {
             if (await_leader(r, "POST", why) < 0)
@@ -169,8 +191,12 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
         if (asked < 0)
             return -1;
     }
+
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
+
+    /* A device without a closer could fail a write when the front end ends. A very small queue
+     * prevents that (docs/internals/pods.md#devices). */
     if (c->node.role == ROLE_FRONTEND)
         device_service_shrink_queues(r->host->dir, SHRINK_WITHOUT_CLOSER);
     return c->node.role == ROLE_REPLICA ? restart_disk(r, &c->node, why)
@@ -186,27 +212,36 @@ int restart_host(const struct host *h, bool force, struct why *why)
                         .warnings = warnings,
                         .down = down,
                         .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
+
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
     if (disruption_confirm(h, warnings, why) < 0)
         return -1;
+
     outcome_if_interrupted("%s may be under maintenance, with a daemon stopped. Run qbd host "
                            "restart again",
                            h->name);
+
     /* An interrupted run may have left a daemon stopped, which the leader may need. */
     if (service_start_all(h, down, why) < 0 || check_stopped_disk(&r, why) < 0)
         return -1;
-    if (service_each(h, restart_daemon, &r, why) < 0 || service_restart_devices(h, why) < 0 ||
-        (r.has_turn && end_turn(&r, why) < 0))
-        return r.has_turn ? why_append(why,
-                                       "%s stays under maintenance, and other hosts wait, until "
-                                       "qbd host restart succeeds here",
-                                       h->name)
-                          : -1;
+
+    bool has_failed_step =
+        service_each(h, restart_daemon, &r, why) < 0 || service_restart_devices(h, why) < 0;
+    if (has_failed_step && !r.has_turn)
+        return -1;
+
+    /* After a failure the host keeps its turn, so that no further host restarts. */
+    if (has_failed_step || (r.has_turn && end_turn(&r, why) < 0))
+        return why_append(why,
+                          "%s stays under maintenance, and other hosts wait, until "
+                          "qbd host restart succeeds here",
+                          h->name);
+
     service_warn_of_disks(down);
-    printf("%s is restarted%s\n", h->name,
-           !r.has_turn              ? ""
-           : json_object_size(down) ? ", and its other replicas have caught up"
-                                    : ", and its replicas have caught up");
+
+    const char *replicas = json_object_size(down) ? ", and its other replicas have caught up"
+                                                  : ", and its replicas have caught up";
+    printf("%s is restarted%s\n", h->name, r.has_turn ? replicas : "");
     return 0;
 }

@@ -109,7 +109,8 @@ static bool start_child(struct supervisor *s)
     return pid == 0;
 }
 
-/* Process 1 also inherits the orphans of its container. */
+/* Sleeps for one interval, relays the logs, and reaps the processes that have ended. As process 1,
+ * the supervisor also inherits the orphans of its container. */
 static void pause_briefly(struct supervisor *s)
 {
     clock_sleep_ms(POLL_MS);
@@ -139,6 +140,7 @@ static bool has_caught_up(const struct host *h, struct why *why)
     return reply != NULL;
 }
 
+/* Asks once for the host's turn to stop. Returns true if the host may stop, with or without it. */
 static bool take_turn(const struct host *h, struct pod *pod, struct why *why)
 {
     /* No successor would end the turn, so all other hosts would wait in vain. */
@@ -161,6 +163,8 @@ static bool take_turn(const struct host *h, struct pod *pod, struct why *why)
     return force && !json_text(catalog, "leader")[0];
 }
 
+/* Tells the supervisor through the shared memory when the host has caught up, and when it may stop.
+ * With a pod, it also keeps the objects in Kubernetes up to date. */
 static _Noreturn void run_agent(const struct host *h, struct pod *pod)
 {
     struct reminder waiting = {0}, failure = {0};
@@ -220,6 +224,8 @@ static int await_lock(const struct host *h, struct why *why)
     return 0;
 }
 
+/* Repeats pod_admit() until it succeeds or a signal asks for the stop. Each attempt runs in a
+ * child, because it may hang or take the host's lock. Its reason returns through shared memory. */
 static void await_admission(struct supervisor *s)
 {
     struct why *why = map_shared(sizeof *why);
@@ -245,7 +251,7 @@ static void await_admission(struct supervisor *s)
     }
 }
 
-/* Nothing waits for this process, because it touches the drive. */
+/* The check runs in a child that is never awaited, because it may hang with the drive. */
 static void explain_empty_directory(const struct supervisor *s)
 {
     struct pod *pod = s->options->pod;
@@ -295,6 +301,7 @@ static bool is_restart_due(struct supervisor *s, const char *name)
     return true;
 }
 
+/* Starts a daemon that does not run, unless its restart must wait. */
 static int keep_running(void *user, const struct node_config *c, struct why *why)
 {
     struct supervisor *s = user;
@@ -356,6 +363,8 @@ static void check_daemons(struct supervisor *s, struct reminder *failure)
     }
 }
 
+/* Keeps the daemons and the agent running until the host may stop. The host is ready if all daemons
+ * run, and the agent has seen it catch up since the last start of a daemon. */
 static void supervise(struct supervisor *s)
 {
     struct pod *pod = s->options->pod;

@@ -15,6 +15,7 @@ static const char *volume_id(struct invocation *in)
     const char *name = in->argument[0];
     if (!name)
         return "";
+
     json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name));
     if (found && json_array_size(found) == 0)
         why_set(&in->why, "there is no volume %s; without a name, qbd events%s shows all events",
@@ -34,6 +35,7 @@ static int fetch(struct invocation *in, const char *id, long long after, uint64_
                       wanted, before, after, id);
         if (!part)
             return -1;
+
         json_array_extend(all, part);
         if (json_array_size(part) < wanted)
             break;
@@ -52,7 +54,8 @@ static void print_event(const struct invocation *in, json_t *e)
     putchar('\n');
 }
 
-/* It outlasts a time without a leader. */
+/* Prints the newest `limit` events, and then each new one, until the output is closed. It continues
+ * through a time without a leader. */
 static int follow(struct invocation *in, const char *id, uint64_t limit)
 {
     size_t n_kept = json_array_size(in->replies);
@@ -62,10 +65,13 @@ static int follow(struct invocation *in, const char *id, uint64_t limit)
         int err = fetch(in, id, after, after ? UINT64_MAX : limit, all);
         if (err && strcmp(in->cluster.api.code, "no_leader") != 0)
             return -1;
+
         for (size_t i = err ? 0 : json_array_size(all); i-- > 0; outcome_flush_stdout()) {
             print_event(in, json_array_get(all, i));
             after = json_number_or(json_array_get(all, i), "sequence", after);
         }
+
+        /* The invocation keeps every reply, so an endless loop must release them. */
         while (json_array_size(in->replies) > n_kept)
             json_array_remove(in->replies, n_kept);
     }
@@ -83,6 +89,7 @@ static int list_events(struct invocation *in)
     const char *id = volume_id(in);
     if (id && in->option[VERB_FOLLOW])
         return follow(in, id, limit);
+
     json_auto_t *newest_first = json_array(), *rows = json_array();
     int err = id ? fetch(in, id, 0, limit, newest_first) : -1;
     for (size_t i = json_array_size(newest_first); i-- > 0;)

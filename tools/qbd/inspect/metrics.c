@@ -10,13 +10,16 @@ static int print_metrics(struct cluster_handle *c, struct why *why)
     char *text = report_metrics(c, why);
     if (!text)
         return -1;
+
     size_t len = strlen(text);
     bool good = fwrite(text, 1, len, stdout) == len;
     good &= fflush(stdout) == 0;
     int err = good ? 0 : errno;
     free(text);
+
     /* Write errors are handled here, so the check of stdout at exit must not report them again. */
     clearerr(stdout);
+
     /* A reader such as head may close the pipe early, which is not a failure. */
     if (err && err != EPIPE)
         return why_set(why, "cannot write the metrics: %s", strerror(err));
@@ -31,6 +34,7 @@ int command_metrics(int argc, char **argv)
     struct command_line line = {
         .help = "Print a cluster's metrics in the format of Prometheus. The managers serve the "
                 "same page at /metrics, but this command also works without a manager."};
+
     cluster_parse_options(line, argc, argv, &where);
     int err = cluster_open(&cluster, &where, &why) < 0 ? -1 : print_metrics(&cluster, &why);
     cluster_close(&cluster);

@@ -25,10 +25,12 @@ static json_t *with_option(const char *advice, const char *option)
     const char *begin, *end;
     while (used < WHY_MAX && (begin = strstr(advice, "`qbd ")) && (end = strchr(begin + 1, '`')) &&
            end - advice < WHY_MAX) {
+        /* Copy the text up to the command's closing backquote, and insert the option there. */
         used += (size_t)snprintf(text + used, sizeof text - used, "%.*s%s`", (int)(end - advice),
                                  advice, option);
         advice = end + 1;
     }
+
     snprintf(text + used, sizeof text - used, "%s", advice);
     return json_lossy_string(text);
 }
@@ -54,7 +56,7 @@ static bool find_silent_daemon(const struct cluster_handle *c, const json_t *pro
     return false;
 }
 
-/* The manager does not know that `qbd local` runs the daemons. */
+/* The manager does not know that `qbd local` runs the daemons, so this rewrites its advice. */
 static struct why local_advice(const struct cluster_handle *c, const struct node *daemon,
                                const char *advice)
 {
@@ -112,24 +114,29 @@ int command_status(int argc, char **argv)
     struct why why;
     json_t *status = NULL, *problem;
     size_t i;
+
     if (asks_for_check(argc, argv))
         options_exit_status = CHECK_UNKNOWN;
     cluster_parse_options(line, argc, argv, &where);
+
     if (cluster_open(&c, &where, &why) == 0)
         status = report_status(&c, &why);
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         adapt_advice(&c, problem);
     cluster_close(&c);
+
     if (!status) {
         int failure = command_end("qbd status", -1, &why);
         return check ? CHECK_UNKNOWN : failure;
     }
+
     if (json)
         output_json(status);
     else if (check)
         status_print_line(stdout, status);
     else
         status_print(stdout, status, all);
+
     int result = check ? check_result(status) : 0;
     json_decref(status);
     return result;

@@ -21,7 +21,8 @@ static const char *plural(uint64_t n)
     return n == 1 ? "" : "s";
 }
 
-/* A volume whose copies have diverged still serves its clients. */
+/* Says what the health "error" means for the clients. A volume whose copies have diverged still
+ * serves its clients. */
 static const char *describe_errors(json_t *status)
 {
     json_t *problem;
@@ -44,6 +45,7 @@ static void print_volumes(FILE *f, json_t *status)
         fputs(number(json_object_get(status, "disks"), "up") ? "none" : "unknown", f);
         return;
     }
+
     fprintf(f, "%" PRIu64, number(volumes, "total"));
     for (size_t i = 0; i < ARRAY_LEN(health); i++) {
         if (number(volumes, health[i]) > 0) {
@@ -51,9 +53,11 @@ static void print_volumes(FILE *f, json_t *status)
             separator = ", ";
         }
     }
+
     /* A manager of 0.2 counts only the open volumes, which include new ones without a client. */
     fprintf(f, "), %" PRIu64 " in use; ",
             number(volumes, json_object_get(volumes, "with_clients") ? "with_clients" : "in_use"));
+
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
         fputs(number(volumes, "unavailable") ? "requests wait or fail" : describe_errors(status),
               f);
@@ -72,11 +76,13 @@ static void print_count(FILE *f, json_t *status, const char *key, const char *re
 static void print_daemons(FILE *f, json_t *status)
 {
     json_t *disks = json_object_get(status, "disks");
+
     fputs("daemons:   ", f);
     print_count(f, status, "disks", "disks, ");
     print_count(f, status, "frontends", "front ends and ");
     print_count(f, status, "managers", "managers are up; ");
     fprintf(f, "%s leads\n", json_text_or(status, "leader", "no manager"));
+
     if (number(disks, "draining") || number(disks, "maintenance"))
         fprintf(f, "disks:     %" PRIu64 " draining or drained, %" PRIu64 " under maintenance\n",
                 number(disks, "draining"), number(disks, "maintenance"));
@@ -88,6 +94,7 @@ static void print_versions(FILE *f, json_t *status)
     size_t i;
     if (!json_object_get(status, "format_level"))
         return;
+
     fputs("version:   ", f);
     json_array_foreach(json_object_get(status, "versions"), i, version)
         fprintf(f, "%s%s", i ? " and " : "", json_string_value(version));
@@ -122,6 +129,7 @@ static void print_space(FILE *f, json_t *o)
     size_t i;
     if (capacity == 0)
         return;
+
     fputs("space:     ", f);
     json_t *main_layout = find_main_layout(o);
     print_available(f, main_layout);
@@ -131,11 +139,13 @@ static void print_space(FILE *f, json_t *o)
         fputs("           or ", f);
         print_available(f, one);
     }
+
     json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
         fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
                 number(one, "disks"), plural(number(one, "disks")));
         print_available(f, one);
     }
+
     fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", units_size(used).s,
             units_size(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
             units_size(number(o, "provisioned_bytes")).s);
@@ -159,6 +169,7 @@ static void print_mirrors(FILE *f, json_t *mirrors)
     uint64_t lag_s = 0;
     size_t i, n = 0, n_without_lag = 0;
     json_t *mirror;
+
     json_array_foreach(mirrors, i, mirror) {
         if (json_text_is(mirror, "role", "primary") && !*json_text(mirror, "id"))
             continue; /* It has only unreadable ranges, and no mirror. */
@@ -223,6 +234,7 @@ static void print_resync(FILE *f, json_t *o)
     uint64_t rate = number(o, "bytes_per_second");
     if (n == 0)
         return;
+
     fprintf(f, "resync:    %" PRIu64 " replica%s, %s done, at most %s left", n, plural(n),
             units_size(number(o, "done_bytes")).s, units_size(left).s);
     if (rate > 0)
@@ -240,6 +252,8 @@ static json_t *select_problems(json_t *problems, size_t most)
     json_array_foreach(problems, i, p)
         if (json_object_size(first) < most && !json_object_get(first, json_text_or(p, "code", "")))
             json_object_set(first, json_text_or(p, "code", ""), p);
+
+    /* The other problems fill the remaining room, and the original order is kept. */
     size_t room = most - json_object_size(first), n_others = 0;
     json_array_foreach(problems, i, p)
         if (json_object_get(first, json_text_or(p, "code", "")) == p || n_others++ < room)
@@ -252,6 +266,7 @@ static void print_summary(FILE *f, json_t *status)
 {
     json_t *p;
     size_t i;
+
     fprintf(f, "health:    %s\nvolumes:   ", json_text_or(status, "health", "unknown"));
     print_volumes(f, status);
     fputc('\n', f);
@@ -265,6 +280,7 @@ static void print_summary(FILE *f, json_t *status)
     print_attachments(f, json_object_get(status, "attachments"));
     print_locality(f, json_object_get(status, "volumes"));
     print_resync(f, json_object_get(status, "resync"));
+
     if (json_object_get(status, "page"))
         fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));
     json_array_foreach(json_object_get(status, "notes"), i, p)
@@ -276,6 +292,8 @@ void status_print(FILE *f, json_t *status, bool all)
     json_auto_t *problems = output_fold_problems(json_object_get(status, "problems"));
     json_auto_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
     size_t length, n_hidden = json_array_size(problems) - json_array_size(shown);
+
+    /* The summary is built in memory, so that its long lines can be wrapped. */
     char *summary;
     FILE *memory = open_memstream(&summary, &length);
     if (!memory)
@@ -285,6 +303,7 @@ void status_print(FILE *f, json_t *status, bool all)
         must_fail();
     terminal_wrap(f, 0, strlen("health:    "), "%s", summary);
     free(summary);
+
     output_problems(f, shown);
     if (n_hidden > 0)
         fprintf(f, "Run `qbd status --all` to see %zu more problem%s.\n", n_hidden,
@@ -296,6 +315,7 @@ void status_print_line(FILE *f, json_t *status)
     json_t *problems = json_object_get(status, "problems"), *p;
     json_auto_t *shown = select_problems(problems, PROBLEMS_SHOWN);
     size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+
     fprintf(f, "%s; volumes: ", json_text_or(status, "health", "unknown"));
     print_volumes(f, status);
     json_array_foreach(shown, i, p)

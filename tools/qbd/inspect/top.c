@@ -16,7 +16,8 @@ static const char *sort_key(struct invocation *in)
     return strcmp(key, "latency") == 0 ? "write_latency_us" : key;
 }
 
-/* The figure that orders the rows is the last one to be left out. */
+/* Prints a table. On a narrow terminal, the column by which it is sorted is the last to be left
+ * out. */
 static void print_load(json_t *rows, const char *key, const char *noun, struct column last)
 {
     enum column_priority rate = strcmp(key, "throughput") == 0 ? COLUMN_HIGH : COLUMN_MEDIUM;
@@ -30,6 +31,7 @@ static void print_load(json_t *rows, const char *key, const char *noun, struct c
                                      {"WRITE_TIME", "write_latency_us", time},
                                      last,
                                      {0}};
+
     json_t *row;
     size_t i;
     json_array_foreach(rows, i, row)
@@ -53,24 +55,28 @@ static void keep_busiest(json_t *rows, size_t n)
     }
 }
 
-/* The request for the disks has all daemons polled, so the second request needs no poll. */
+/* Prints the busiest volumes and disks, in n_rows together. */
 static int show(struct invocation *in, size_t n_rows, const char *prefix)
 {
     const char *key = sort_key(in);
     json_t *disks = verb_call(in, "GET", NULL, "/v1/disks");
     keep_busiest(disks, n_rows / 2);
+
+    /* The request for the disks has polled all daemons, so this one needs no poll. */
     json_t *volumes = disks
                           ? verb_call(in, "GET", NULL, "/v1/volumes?poll=false&sort=-%s&limit=%zu",
                                       key, n_rows - json_array_size(disks))
                           : NULL;
     if (!volumes)
         return -1;
+
     fputs(prefix, stdout);
     if (in->option[VERB_JSON]) {
         json_auto_t *both = json_pack("{sO sO}", "volumes", volumes, "disks", disks);
         output_json(both);
         return 0;
     }
+
     print_load(volumes, key, "VOLUME", (struct column){"CONNECTED", "connected", COLUMN_LOW});
     putchar('\n');
     print_load(disks, key, "DISK", (struct column){"HOST", "host", COLUMN_LOW});
@@ -81,14 +87,18 @@ static int top(struct invocation *in)
 {
     if (in->option[VERB_ONCE] || in->option[VERB_JSON] || !isatty(STDOUT_FILENO))
         return show(in, INT32_MAX, "");
+
     for (bool is_first = true;; is_first = false) {
         struct winsize size = {0};
         ioctl(STDOUT_FILENO, TIOCGWINSZ, &size);
         int err = show(in, (size.ws_row > 8 ? size.ws_row : 24u) - OTHER_LINES, CLEAR_SCREEN);
+
+        /* Only a failure of the first request ends the command. A later outage may pass. */
         if (err && !is_first)
             printf(CLEAR_SCREEN "%s\n", in->why.text);
         if ((err && is_first) || !outcome_flush_stdout())
             return err;
+
         json_array_clear(in->replies);
         clock_sleep_ms(INTERVAL_MS);
     }

@@ -28,17 +28,18 @@ struct tracing {
     struct trace_args *args;
     struct cluster_handle cluster;
     uint64_t group; /* 0 selects the volumes that the front ends list. */
-    /* The daemons' states at the start and the end of an interval. A round maps the name of a front
+    /* The daemons' states at the start and the end of an interval. Each maps the name of a front
      * end to its volumes. Each replica of a volume has its own trace under the key "trace". */
-    json_t *round[2];
+    json_t *states[2];
     bool tty;
 };
 
 /* ---- collecting statuses ---- */
 
-static json_t *round_take(struct tracing *t)
+/* Asks each front end for its volumes, and then the replicas of those volumes for their traces. */
+static json_t *collect_states(struct tracing *t)
 {
-    json_t *round = json_object(), *silent = json_object();
+    json_t *states = json_object(), *silent = json_object();
     struct node frontend;
     for (uint32_t cursor = 0; book_next(t->cluster.book, ROLE_FRONTEND, &cursor, &frontend);) {
         struct trace_collector c = {
@@ -51,10 +52,11 @@ static json_t *round_take(struct tracing *t)
                 fprintf(stderr, "qbd trace: %s: %s\n", frontend.name, why.text);
             trace_take_answer(&c, status);
         }
-        json_object_set_new(round, frontend.name, c.volumes);
+        json_object_set_new(states, frontend.name, c.volumes);
     }
+
     json_decref(silent);
-    return round;
+    return states;
 }
 
 /* ---- text output ---- */
@@ -81,10 +83,12 @@ static void print_replicas(const struct trace_report *v)
                                             {"", NULL, COLUMN_LOW},
                                             {0}};
     struct text_table t = text_table_new(columns);
+
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++)
         if (!v->replica[i].is_witness && v->replica[i].ack_us > slowest)
             slowest = v->replica[i].ack_us;
+
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct trace_replica *p = &v->replica[i];
         text_table_add(&t, "%s", p->name);
@@ -93,10 +97,13 @@ static void print_replicas(const struct trace_report *v)
             text_table_add(&t, "-");
         else
             text_table_add(&t, "%" PRId64 " %%", p->decided * 100 / v->writes);
+
         text_table_add(&t, "%s", cell(p->ack_us).s);
         for (unsigned k = 0; k < TRACE_STAGES; k++)
             text_table_add(&t, "%s", cell(p->stage_us[k]).s);
         text_table_add(&t, "%s", cell(p->transit_us).s);
+
+        /* The last column has a remark, or a bar that is longest for the slowest copy. */
         if (p->is_witness || p->acks == 0)
             text_table_add(&t, p->is_witness ? "witness" : "no acknowledgements");
         else
@@ -128,11 +135,13 @@ static void print_slowest(const struct trace_report *v)
     json_t *s, *slowest = NULL;
     const char *name;
     json_t *us;
+
     json_array_foreach(v->samples, i, s)
         if (trace_field(s, FRONT_QUORUM) > trace_field(slowest, FRONT_QUORUM))
             slowest = s;
     if (!slowest)
         return;
+
     printf("slowest of the newest %zu samples: slot %" PRId64 ", %" PRId64 " us to a majority;",
            json_array_size(v->samples), trace_field(slowest, SAMPLE_SLOT),
            trace_field(slowest, FRONT_QUORUM));
@@ -163,6 +172,7 @@ static void print_volume(const struct trace_report *v)
         print_why_not(v);
         return;
     }
+
     terminal_wrap(
         stdout, at, 2,
         "%" PRId64
@@ -175,6 +185,7 @@ static void print_volume(const struct trace_report *v)
 
 /* ---- the command ---- */
 
+/* Prints the difference between the two states, and returns the number of volumes in it. */
 static uint32_t report(struct tracing *t)
 {
     struct trace_args *a = t->args;
@@ -182,11 +193,12 @@ static uint32_t report(struct tracing *t)
     uint32_t n = 0;
     if (t->tty && !a->json)
         printf("\033[H\033[J");
+
     const char *frontend;
     json_t *listed;
-    json_object_foreach(t->round[1], frontend, listed) {
+    json_object_foreach(t->states[1], frontend, listed) {
         size_t k;
-        json_t *volume, *before = json_object_get(t->round[0], frontend);
+        json_t *volume, *before = json_object_get(t->states[0], frontend);
         json_array_foreach(listed, k, volume) {
             struct trace_report v;
             trace_compare(&v, frontend, trace_find(before, json_text_or(volume, "name", "?")),
@@ -198,12 +210,14 @@ static uint32_t report(struct tracing *t)
                 print_volume(&v);
         }
     }
+
     if (a->json) {
         json_t *o = json_pack("{s:i, s:O}", "interval_ms", (int)a->interval_ms, "volumes", volumes);
         json_dumpf(o, stdout, JSON_COMPACT);
         putchar('\n');
         json_decref(o);
     }
+
     json_decref(volumes);
     outcome_flush_stdout();
     return n;
@@ -213,23 +227,27 @@ static int trace(struct tracing *t, struct why *why)
 {
     const struct trace_args *a = t->args;
     struct found_group v = {0};
+
     cluster_refresh(&t->cluster);
     if (a->volume && cluster_find_volume(&t->cluster, a->volume, &v, why) < 0)
         return -1;
     t->group = v.group;
-    t->round[0] = round_take(t);
+    t->states[0] = collect_states(t);
     uint32_t shown = 0;
+
     for (uint32_t i = 0; (a->count == 0 || i < a->count) && !ferror(stdout); i++) {
         clock_sleep_ms(a->interval_ms);
-        t->round[1] = round_take(t);
+        t->states[1] = collect_states(t);
         uint32_t n = report(t);
         if (n == 0 && a->count == 0)
             fprintf(stderr, "qbd trace: waiting for a client to connect\n");
         shown += n;
-        json_decref(t->round[0]);
-        t->round[0] = t->round[1];
+
+        json_decref(t->states[0]);
+        t->states[0] = t->states[1];
     }
-    json_decref(t->round[0]);
+
+    json_decref(t->states[0]);
     if (shown > 0)
         return 0;
     return why_set(why,
@@ -267,9 +285,11 @@ int command_trace(int argc, char **argv)
             "sending the acknowledgement (ANSWER) and the transit in both directions (TRANSIT). A "
             "local cluster also shows each direction separately. DECIDED shows how often this "
             "replica's acknowledgement completed the majority."};
+
     a.volume = *cluster_parse_options(line, argc, argv, &a.which);
     if (a.json && a.count == 0)
         a.count = 1;
+
     int err = cluster_open(&t.cluster, &a.which, &why);
     if (!err)
         err = trace(&t, &why);

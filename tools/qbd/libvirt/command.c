@@ -36,7 +36,8 @@ static int open_guest(struct invocation *in, struct guest *g)
 
 /* ---- migrations ---- */
 
-/* libvirt calls no further hook if the migration fails soon afterward, so this attaches nothing. */
+/* Notes on the target that a guest is about to arrive, and marks its definition with the note's id.
+ * libvirt calls no further hook if the migration fails soon afterward, so this attaches nothing. */
 static int announce_migration(struct guest *g, struct why *why)
 {
     struct uuid random;
@@ -47,6 +48,7 @@ static int announce_migration(struct guest *g, struct why *why)
                   g->domain.host, "at_ms", (json_int_t)clock_now_ms());
     if (node_json_save(GUEST_STATE_DIR, g->domain.uuid, announcement, why) < 0)
         return -1;
+
     domain_write(&g->domain, g->cluster->host, id, stdout);
     return 0;
 }
@@ -61,6 +63,7 @@ static bool was_migrated_offline(const struct guest *g)
     FILE *file = fopen(path, "re");
     if (!file)
         return errno != ENOENT;
+
     bool has_id = domain_read(file, &saved, &ignored) < 0 ||
                   strcmp(saved.migration, g->domain.migration) == 0;
     domain_free(&saved);
@@ -68,19 +71,24 @@ static bool was_migrated_offline(const struct guest *g)
     return has_id;
 }
 
-/* An announcement counts once, and only for the definition that has its id. */
+/* libvirt runs this hook for a start and for an incoming migration, and only an announcement tells
+ * them apart. An announcement counts once, and only for the definition that has its id. */
 static int prepare(struct guest *g, struct why *why)
 {
     char path[PATH_MAX];
     json_auto_t *announcement = NULL;
     (void)!node_json_load(GUEST_STATE_DIR, g->domain.uuid, &announcement, why);
     snprintf(path, sizeof path, GUEST_STATE_DIR "/%s", g->domain.uuid);
-    g->is_incoming = g->domain.migration[0] &&
-                     json_text_is(announcement, "id", g->domain.migration) && unlink(path) == 0 &&
-                     json_text_is(announcement, "guest", g->name) &&
-                     clock_now_ms() < json_count(announcement, "at_ms") + ANNOUNCEMENT_MS &&
-                     !was_migrated_offline(g);
+
+    bool is_announced =
+        g->domain.migration[0] && json_text_is(announcement, "id", g->domain.migration);
+    /* Only the process that removes the file may use it. */
+    bool is_consumed = is_announced && unlink(path) == 0;
+    bool is_current = is_consumed && json_text_is(announcement, "guest", g->name) &&
+                      clock_now_ms() < json_count(announcement, "at_ms") + ANNOUNCEMENT_MS;
+    g->is_incoming = is_current && !was_migrated_offline(g);
     TEXT_SET(g->source, json_text(announcement, "source"));
+
     if (g->is_incoming && g->is_saved)
         return why_set(why,
                        "%s has old memory of %s, which would damage its disks at the next start; "
@@ -101,6 +109,7 @@ static int record_host(struct guest *g, struct why *why)
         child_fork((struct child_setup){{CHILD_DEV_NULL, CHILD_DEV_NULL, CHILD_DEV_NULL},
                                         .n_fds = 3}) != 0)
         return 0;
+
     for (int i = 0; i < METADATA_ATTEMPTS && program_run(argv, why) > 0; i++)
         clock_sleep_ms(500);
     _exit(0);
@@ -121,13 +130,18 @@ static int run_operation(struct invocation *in, struct guest *g)
     static const struct {
         const char *name;
         int (*run)(struct guest *g, struct why *why);
-    } operations[] = {{"migrate", announce_migration}, {"prepare", prepare},
-                      {"start", record_host},          {"reconnect", record_host},
-                      {"started", guest_end_claims},   {"release", guest_detach}};
+    } operations[] = {{"migrate", announce_migration},
+                      {"prepare", prepare},
+                      {"start", record_host},
+                      {"reconnect", record_host},
+                      {"started", guest_end_reservations},
+                      {"release", guest_detach}};
+
     char path[PATH_MAX];
     for (size_t i = 0; g->domain.n_volumes > 0 && i < ARRAY_LEN(operations); i++) {
         if (strcmp(in->argument[0], operations[i].name) != 0)
             continue;
+
         if (open_guest(in, g) == 0)
             return operations[i].run(g, &in->why);
         /* A machine that has not joined can have the devices of a local cluster. */
@@ -154,6 +168,7 @@ static int fetch_definition(const char *guest, struct domain *ret, struct why *w
     FILE *file = fdopen(memfd_create("definition", MFD_CLOEXEC), "r");
     if (!file)
         return why_set(why, "cannot create a temporary file: %s", strerror(errno));
+
     pid_t child =
         child_fork((struct child_setup){{CHILD_DEV_NULL, fileno(file), STDERR_FILENO}, .n_fds = 3});
     if (child == 0) {
@@ -162,6 +177,7 @@ static int fetch_definition(const char *guest, struct domain *ret, struct why *w
     }
     if (child > 0)
         child_wait(child, CHILD_NO_TIMEOUT, &status);
+
     rewind(file);
     int err = status == 0 ? domain_read(file, ret, why)
                           : why_set(why,
@@ -186,6 +202,7 @@ static int take_over_guest(struct invocation *in, struct guest *g)
     struct why *why = &in->why;
     if (fetch_definition(in->argument[0], &g->domain, why) < 0 || open_guest(in, g) < 0)
         return -1;
+
     if (!has_exclusive_volume(&g->domain))
         return why_set(why,
                        "%s has no disk in " LINK_DIR
@@ -202,6 +219,7 @@ static int take_over_guest(struct invocation *in, struct guest *g)
                        "this host has saved memory of %s, which may be older than its disks; run "
                        "virsh managedsave-remove %s first",
                        g->name, g->name);
+
     if (guest_fence(g, why) < 0 ||
         program_run((const char *[]){VIRSH, "start", "--domain", g->domain.uuid, NULL}, why) != 0)
         return -1;

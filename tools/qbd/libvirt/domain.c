@@ -38,12 +38,14 @@ static void take_name(char to[NAME_MAX_BYTES], const char *text)
     text_set(to, parse_is_valid_name(text) ? text : "", NAME_MAX_BYTES);
 }
 
-/* The volume's name is between the prefix and the last occurrence of `end`, which may be NULL. */
+/* Adds a volume to the domain if the path has this form. The volume's name is between the prefix
+ * and the last occurrence of `end`, which may be NULL. */
 static void take_volume(struct domain *d, const char *path, const char *prefix, const char *end)
 {
     struct domain_volume v = {.is_indirect = end || strcmp(prefix, LINK_DIR "/") != 0};
     if (strncmp(path, prefix, strlen(prefix)) != 0)
         return;
+
     TEXT_SET(v.name, path + strlen(prefix));
     char *rest = end ? strrchr(v.name, end[0]) : NULL;
     if (end && (!rest || strncmp(rest, end, strlen(end)) != 0))
@@ -52,6 +54,7 @@ static void take_volume(struct domain *d, const char *path, const char *prefix, 
         *rest = '\0';
     if (!attachment_name_is_valid(v.name))
         return;
+
     v.is_shared = v.is_read_only = strchr(v.name, '@');
     d->volume = must_realloc(d->volume, (d->n_volumes + 1) * sizeof *d->volume);
     d->volume[d->n_volumes++] = v;
@@ -80,6 +83,8 @@ static size_t tag_end(const struct reader *r)
     return tag_start(r) + (size_t)XML_GetCurrentByteCount(r->parser);
 }
 
+/* Expat calls this for each start tag. It notes the guest's identity, the position of qbd's element
+ * in the metadata, and the volumes in the sources of each device. */
 static void on_start(void *user, const char *name, const char **attributes)
 {
     struct reader *r = user;
@@ -129,27 +134,31 @@ static void on_end(void *user, const char *name)
     struct domain *d = r->domain;
     if (r->depth == 3 && r->in_metadata && strcmp(name, OWN_ELEMENT) == 0)
         d->element_end = tag_end(r);
+
     if (r->depth == 3 && !r->in_metadata && r->device_is_shared)
         for (size_t i = r->first_of_device; i < d->n_volumes; i++) {
             d->volume[i].is_shared = true;
             d->volume[i].is_read_only |= r->device_is_read_only;
         }
+
+    /* Without metadata, qbd's element goes just before the end tag of the domain. */
     if (--r->depth == 0 && d->element_end == 0)
         d->element_start = d->element_end = tag_start(r);
 }
 
+/* Keeps one entry for each volume. It is shared, read-only or indirect only if all its uses are. */
 static void merge_duplicates(struct domain *d)
 {
     size_t n = 0;
     for (size_t i = 0; i < d->n_volumes; i++) {
-        size_t k = 0;
-        while (k < n && strcmp(d->volume[k].name, d->volume[i].name) != 0)
-            k++;
-        if (k == n)
+        size_t kept = 0;
+        while (kept < n && strcmp(d->volume[kept].name, d->volume[i].name) != 0)
+            kept++;
+        if (kept == n)
             d->volume[n++] = d->volume[i];
-        d->volume[k].is_shared &= d->volume[i].is_shared;
-        d->volume[k].is_read_only &= d->volume[i].is_read_only;
-        d->volume[k].is_indirect &= d->volume[i].is_indirect;
+        d->volume[kept].is_shared &= d->volume[i].is_shared;
+        d->volume[kept].is_read_only &= d->volume[i].is_read_only;
+        d->volume[kept].is_indirect &= d->volume[i].is_indirect;
     }
     d->n_volumes = n;
 }
@@ -161,16 +170,19 @@ int domain_read(FILE *file, struct domain *ret, struct why *why)
     ssize_t len = getdelim(&ret->xml, &(size_t){0}, '\0', file);
     if (len <= 0 || len > INT_MAX)
         return why_set(why, "libvirt has given no definition of the guest");
+
     struct reader r = {.parser = XML_ParserCreateNS(NULL, ' '), .domain = ret};
     assert(r.parser);
     XML_SetUserData(r.parser, &r);
     XML_SetElementHandler(r.parser, on_start, on_end);
     XML_SetCharacterDataHandler(r.parser, on_text);
+
     if (XML_Parse(r.parser, ret->xml, (int)len, XML_TRUE) != XML_STATUS_OK)
         err = why_set(why, "the definition of the guest is not valid XML: %s",
                       XML_ErrorString(XML_GetErrorCode(r.parser)));
     else if (uuid_parse(ret->uuid, &(struct uuid){0}) < 0)
         err = why_set(why, "the definition of the guest has no UUID");
+
     XML_ParserFree(r.parser);
     merge_duplicates(ret);
     return err;

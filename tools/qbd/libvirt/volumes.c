@@ -24,13 +24,13 @@
 #define BRIEF_OPEN_MS 2000u /* udev and monitoring tools close a device within this time. */
 #define OPTIONS_MAX 4
 
-/* One volume of the guest, while this process has locked its claims. */
+/* One volume of the guest, while this process has locked its reservations. */
 struct guest_volume {
     struct guest *guest;
     const char *name;
     bool is_shared, is_read_only;
     /* It maps the UUID of each guest that is starting with the volume to the pid of libvirtd. */
-    json_t *claims;
+    json_t *reservations;
     struct attachment record;
     bool has_record, has_device;
 };
@@ -49,40 +49,44 @@ static int run_qbd(const struct guest_volume *v, const char *command,
     return program_find(NULL, "qbd", qbd, why) == 0 && program_run(argv, why) == 0 ? 0 : -1;
 }
 
-/* ---- claims ---- */
+/* ---- reservations ---- */
 
-/* Returns the claims of the other guests. A claim ends with the libvirtd that has made it. */
-static json_t *read_claims(int fd, const char *own_uuid)
+/* Returns the reservations of the other guests. Each ends with the libvirtd that has made it. */
+static json_t *read_reservations(int fd, const char *own_uuid)
 {
     json_auto_t *stored = json_loadfd(fd, JSON_DISABLE_EOF_CHECK, NULL);
-    json_t *claims = json_object(), *pid;
+    json_t *reservations = json_object(), *pid;
     const char *uuid;
     json_object_foreach(stored, uuid, pid)
         if (strcmp(uuid, own_uuid) != 0 && kill((pid_t)json_integer_value(pid), 0) == 0)
-            json_object_set(claims, uuid, pid);
-    return claims;
+            json_object_set(reservations, uuid, pid);
+    return reservations;
 }
 
-/* Runs the step under the lock of the volume's claims. The guest's own claim ends, unless the step
- * makes it again. */
+/* Runs the step under the lock of the volume's reservations. The guest's own reservation ends,
+ * unless the step makes it again. */
 static int visit(struct guest *g, size_t index, volume_step_fn *step, struct why *why)
 {
     struct guest_volume v = {g, g->domain.volume[index].name,
                              .is_shared = g->domain.volume[index].is_shared,
                              .is_read_only = g->domain.volume[index].is_read_only};
+
     char path[PATH_MAX];
     snprintf(path, sizeof path, GUEST_STATE_DIR "/%s.claims", v.name);
     FILE_FD fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0 || flock(fd, LOCK_EX) < 0)
         return why_set(why, "cannot lock %s: %s", path, strerror(errno));
+
     int found = attachment_of_name(g->cluster, v.name, &v.record, why);
     v.has_record = found > 0;
     v.has_device = v.has_record && attachment_has_device(g->cluster, &v.record);
-    v.claims = read_claims(fd, g->domain.uuid);
+
+    v.reservations = read_reservations(fd, g->domain.uuid);
     int err = found < 0 ? -1 : step(&v, why);
-    if ((lseek(fd, 0, SEEK_SET) < 0 || json_dumpfd(v.claims, fd, 0) < 0) && !err)
+
+    if ((lseek(fd, 0, SEEK_SET) < 0 || json_dumpfd(v.reservations, fd, 0) < 0) && !err)
         err = why_set(why, "cannot write %s: %s", path, strerror(errno));
-    json_decref(v.claims);
+    json_decref(v.reservations);
     return err;
 }
 
@@ -95,12 +99,13 @@ static int visit_all(struct guest *g, volume_step_fn *step, struct why *why)
     return 0;
 }
 
+/* A step that does nothing, so that visit() only ends the guest's reservation. */
 static int keep_volume(struct guest_volume *v, struct why *why)
 {
     return 0;
 }
 
-int guest_end_claims(struct guest *g, struct why *why)
+int guest_end_reservations(struct guest *g, struct why *why)
 {
     return visit_all(g, keep_volume, why);
 }
@@ -110,10 +115,11 @@ static int check_unused(const struct guest_volume *v, struct why *why)
 {
     struct device_path device = attachment_device(&v->record);
     struct disk_user user;
-    if (json_object_size(v->claims) > 0)
+    if (json_object_size(v->reservations) > 0)
         return why_set(
             why, "the guest %s is also starting with volume %s; give each guest its own volume",
-            json_object_iter_key(json_object_iter(v->claims)), v->name);
+            json_object_iter_key(json_object_iter(v->reservations)), v->name);
+
     for (uint64_t until_ms = clock_now_ms() + BRIEF_OPEN_MS;
          v->has_device && disk_user_find(device.s + strlen("/dev/"), &user); clock_sleep_ms(50))
         if (clock_now_ms() > until_ms)
@@ -130,6 +136,7 @@ static int check_unmounted(const struct guest_volume *v, struct why *why)
     char stacked[PATH_MAX];
     if (!v->has_device)
         return 0;
+
     FILE_FD fd = open(device.s, O_RDONLY | O_EXCL | O_CLOEXEC);
     if ((fd < 0 && errno == EBUSY) || disk_stacked_find(device.s, stacked))
         return why_set(why,
@@ -191,13 +198,18 @@ static json_t *fetch_hosts(struct cluster_handle *c, const char *name, struct wh
         json_auto_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
         json_t *volume = json_array_get(list, 0),
                *hosts = json_object_get(volume, "attached_hosts");
+
+        /* Soon after the boot, the other hosts may still be starting, so the request is repeated.
+         */
         clock_gettime(CLOCK_BOOTTIME, &uptime);
         bool may_recover =
             list ? json_text_is(volume, "health", "unavailable") : c->api.status / 100 != 4;
         if (may_recover && uptime.tv_sec < BOOT_S)
             continue;
+
         if (list && !volume)
             why_set(why, "the cluster has no volume %.*s; see qbd volume list", len, name);
+
         /* Unknown hosts must not look like a fence, whose advice is to discard the guest's memory.
          */
         if (volume && json_count(volume, "size_bytes") == 0) {
@@ -244,7 +256,8 @@ static bool is_known_to_be_empty(const struct guest_volume *v)
            !json_text_is(volume, "health", "unavailable");
 }
 
-/* For an attachment that does not exist yet, the guest's definition decides. */
+/* Returns true if the volume is attached as shared. For an attachment that does not exist yet, the
+ * guest's definition decides. */
 static bool is_attached_shared(const struct guest_volume *v)
 {
     return v->has_device || (v->has_record && v->record.index == ATTACHMENT_NO_DEVICE)
@@ -260,18 +273,23 @@ static bool needs_source_check(const struct guest_volume *v)
     return v->guest->is_incoming && (!is_attached_shared(v) || (!v->is_read_only && lists_sharers));
 }
 
-/* An operator who attaches the volume here beside another host vouches for an unknown source. A
- * source without a token may also copy a disk to such a volume. A fence of the source leaves the
- * same tokens, so that volume must be empty. */
+/* Refuses a migration from a host without a token, because that host may have been fenced, and its
+ * copy of the guest is then out of date. */
 static int check_migration(const struct guest_volume *v, const json_t *hosts, struct why *why)
 {
     const struct guest *g = v->guest;
     const char *own = g->cluster->host;
     bool is_here = v->has_record && json_has_text(hosts, own) &&
                    (v->has_device || v->record.index == ATTACHMENT_NO_DEVICE);
-    if (json_has_text(hosts, g->source) ||
-        (is_here && (find_other_host(hosts, own) ? !g->source[0] : is_known_to_be_empty(v))))
+    if (json_has_text(hosts, g->source))
         return 0;
+
+    /* An operator who attaches the volume here beside another host vouches for an unknown source. A
+     * source without a token may also copy a disk to a volume that only this host has. A fence of
+     * the source leaves the same tokens, so that volume must be empty. */
+    if (is_here && (find_other_host(hosts, own) ? !g->source[0] : is_known_to_be_empty(v)))
+        return 0;
+
     if (!g->source[0] && !is_here)
         return why_set(why,
                        "%s was started without the hook of qbd, so its host is not known; run qbd "
@@ -313,15 +331,18 @@ static int attach_volume(struct guest_volume *v, struct why *why)
 {
     struct guest *g = v->guest;
     const char *options[OPTIONS_MAX] = {"--guest"};
+
     if (was_attached_again(v))
         return refuse_memory(v, why);
     if (is_managed_by_hand(v))
         return g->is_incoming ? check_migration_by_hand(v, why) : check_start_by_hand(v, why);
+
     if (check_free(v, why) < 0)
         return -1;
     json_auto_t *hosts = fetch_hosts(g->cluster, v->name, why);
     if (!hosts || (needs_source_check(v) && check_migration(v, hosts, why) < 0))
         return -1;
+
     if (is_attached_shared(v)) {
         options[1] = "--shared";
     } else if (!g->is_incoming && check_start(v, hosts, why) < 0) {
@@ -330,7 +351,8 @@ static int attach_volume(struct guest_volume *v, struct why *why)
         options[1] = "--beside";
         options[2] = g->source;
     }
-    json_object_set_new(v->claims, g->domain.uuid, json_integer(getppid()));
+
+    json_object_set_new(v->reservations, g->domain.uuid, json_integer(getppid()));
     return run_qbd(v, "attach", options, why);
 }
 
@@ -405,24 +427,30 @@ static int take_volume(struct guest_volume *v, struct why *why)
     return v->is_shared ? 0 : run_qbd(v, "attach", options, why);
 }
 
-/* The shared volumes come first, because only the others tell a repeated command which host to
- * fence. */
+/* The shared volumes are fenced first. If the command is interrupted and repeated, only the
+ * exclusive volumes can still tell it which host to fence. */
 int guest_fence(struct guest *g, struct why *why)
 {
     json_auto_t *former = json_array();
     if (visit_all(g, check_free, why) < 0 || find_former_hosts(g, former, why) < 0)
         return -1;
+
     for (size_t i = 0; i < g->domain.n_volumes; i++) {
         const struct domain_volume *v = &g->domain.volume[i];
         struct attachment record;
         /* An indirect volume that this host has not attached may be of another cluster. */
         int is_known = v->is_indirect ? attachment_of_name(g->cluster, v->name, &record, why) : 1;
-        if (is_known < 0 || (is_known && v->is_shared && !v->is_read_only &&
-                             fence_from_shared(g, v->name, former, why) < 0))
+        if (is_known < 0)
+            return -1;
+
+        bool is_shared_writable = v->is_shared && !v->is_read_only;
+        if (is_known && is_shared_writable && fence_from_shared(g, v->name, former, why) < 0)
             return -1;
     }
+
     if (visit_all(g, take_volume, why) < 0)
         return -1;
+
     for (size_t i = 0; i < json_array_size(former); i++)
         printf("fenced %s from the volumes of %s; when that host returns, run virsh destroy %s "
                "there\n",

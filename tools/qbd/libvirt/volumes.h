@@ -7,7 +7,7 @@
 #include "tools/lib/admin/cluster.h"
 #include "tools/qbd/libvirt/domain.h"
 
-/* It has the claims on volumes, and the announced migrations. */
+/* It has the reservations of volumes, and the announced migrations. */
 #define GUEST_STATE_DIR "/run/qbd-libvirt"
 
 struct guest {
@@ -20,11 +20,11 @@ struct guest {
     char source[NAME_MAX_BYTES]; /* The host that it comes from, or "" if that is not known. */
 };
 
-/* Claims and attaches the volumes. It refuses a migration from a host that was fenced from one of
+/* Reserves and attaches the volumes. It refuses a migration from a host that was fenced from one of
  * them. libvirt calls for guest_detach() after a failure too. */
 MUST_USE int guest_attach(struct guest *g, struct why *why);
-/* Ends the claims. Call it when qemu has opened the devices. */
-MUST_USE int guest_end_claims(struct guest *g, struct why *why);
+/* Ends the reservations. Call it when qemu has opened the devices. */
+MUST_USE int guest_end_reservations(struct guest *g, struct why *why);
 /* Detaches the volumes that no other guest needs. It continues after a failure. */
 MUST_USE int guest_detach(struct guest *g, struct why *why);
 /* Fences the hosts that have the guest's exclusive volumes, and attaches those volumes here. */

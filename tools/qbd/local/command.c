@@ -35,12 +35,14 @@ static int local_stop(struct local_dir *d, const struct local_args *a, struct wh
     const struct local_kind *order[] = {&local_manager, &local_frontend, &local_replica};
     outcome_if_interrupted(
         "some daemons may be stopped or stopping. Run the same command again to stop the rest");
+
     int err = 0;
     for (size_t i = 0; i < ARRAY_LEN(order); i++)
         for (uint32_t k = d->n; k-- > 0;)
             if (d->component[k].kind == order[i] &&
                 service_stop_node(&d->host, &d->component[k].node, false, why) < 0)
                 err = -1;
+
     if (!err)
         local_dir_unlink_run(d);
     return err;
@@ -73,6 +75,7 @@ static int kill_named(struct local_dir *d, const struct local_args *a, struct wh
     const struct local_component *only = all ? NULL : local_find(d, a->name, why);
     if (!all && !only)
         return -1;
+
     local_for_each(c, d)
         if ((all || c == only) && local_process(d, c).state != PROCESS_GONE)
             return local_kill(d, only, why);
@@ -86,12 +89,14 @@ static int signal_one(struct local_dir *d, const char *name, int signal, enum pr
     const struct local_component *c = local_find(d, name, why);
     if (!c)
         return -1;
+
     struct process p = local_process(d, c);
     int e = process_signal(&p, signal);
     if (e)
         return e == -ESRCH
                    ? why_set(why, "%s is not running", name)
                    : why_set(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
+
     /* Each thread receives the signal at a different time, so wait for the new state. */
     for (uint64_t until = clock_now_ms() + SIGNAL_TIMEOUT_MS; local_process(d, c).state != want;
          clock_sleep_ms(1))
@@ -117,10 +122,14 @@ static void warn_of_majority(const struct local_dir *d, const char *wiped)
 {
     uint32_t kept = 0, n = 0;
     struct node disk, current;
-    for (uint32_t cursor = 0; book_next(d->cluster.book, ROLE_REPLICA, &cursor, &disk); n++)
-        kept += strcmp(disk.name, wiped) != 0 && local_replica_formatted(d, disk.name) &&
-                book_find_name(d->cluster.book, disk.name, &current) &&
+
+    /* The book may have several identities with one name. Only the current one has the data. */
+    for (uint32_t cursor = 0; book_next(d->cluster.book, ROLE_REPLICA, &cursor, &disk); n++) {
+        bool has_data = strcmp(disk.name, wiped) != 0 && local_replica_formatted(d, disk.name);
+        kept += has_data && book_find_name(d->cluster.book, disk.name, &current) &&
                 uuid_equal(&current.identity, &disk.identity);
+    }
+
     if (d->created && (n - kept > 1 || n < 3))
         fprintf(stderr,
                 "qbd: warning: %u of %u disks keep their data; a volume with fewer than a majority "
@@ -135,10 +144,13 @@ static int local_wipe(struct local_dir *d, const struct local_args *a, struct wh
         return -1;
     if (c->kind != &local_replica)
         return why_set(why, "%s is not a replica, so it has no data to wipe", a->name);
+
     struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
         return why_set(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
+
     warn_of_majority(d, a->name);
+
     /* Rename the directory first, so that a replica never starts on a partly removed directory. An
      * empty ".wiped" directory remains to record that the data was removed on purpose. */
     struct host_path data = host_path(&d->host, "data/%s", a->name),
@@ -150,14 +162,16 @@ static int local_wipe(struct local_dir *d, const struct local_args *a, struct wh
     if (err)
         return why_set(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s,
                        strerror(-err));
+
     err = rename(data.s, wiped.s) < 0 ? errno : 0;
     if (err && err != ENOENT && err != EBUSY)
         return why_set(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(err));
     bool is_mount_point = err == EBUSY; /* it can be emptied, but neither renamed nor removed */
-    const char *doomed = is_mount_point ? data.s : wiped.s;
-    err = command_remove_tree(doomed);
+    const char *to_remove = is_mount_point ? data.s : wiped.s;
+    err = command_remove_tree(to_remove);
     if (err && !(is_mount_point && err == -EBUSY))
-        return why_set(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
+        return why_set(why, "cannot remove %s: %s; %s", to_remove, strerror(-err), unfinished);
+
     return mkdir(wiped.s, 0755) < 0
                ? why_set(why, "cannot create %s: %s; %s", wiped.s, strerror(errno), unfinished)
                : 0;
@@ -297,11 +311,13 @@ static const struct command *parse_command_line(int argc, char **argv)
         .given = &args.given,
         .help = "Run a complete cluster on this machine. It uses the real daemons and keeps its "
                 "files in one directory."};
+
     args.dir = getenv("QBD_DIR");
     char **words = options_parse(&line, argc, argv);
     const struct command *command = find_command(words[0]);
     args.name = words[1];
     args.launch.timeout_ms = timeout_s ? 1000 * timeout_s : 1; /* 0 would mean no limit. */
+
     if (args.name && !command->takes_name)
         options_fail("%s: unexpected argument '%s'", command->name, args.name);
     if (!args.dir || !*args.dir)
@@ -310,10 +326,13 @@ static const struct command *parse_command_line(int argc, char **argv)
         options_fail("%s needs a name", command->name);
     if (command->run == local_add && !local_find_kind(args.name))
         options_fail("cannot add \"%s\"; expected replica, nbdserver or manager", args.name);
+
     unsigned wrong = args.given & ~command->options;
     for (const struct option_row *o = options; o->name; o++)
         if (wrong & o->bit)
             options_fail("%s does not accept --%s", command->name, o->name);
+
+    /* The command uri also accepts an export name, such as vol0@snapshot or vol0+ro. */
     char volume[NAME_MAX_BYTES + 1];
     int length = (int)strcspn(args.volume, command->run == print_uri ? "@+" : "");
     snprintf(volume, sizeof volume, "%.*s", length, args.volume);
@@ -327,17 +346,20 @@ static int run(struct local_dir *d, const struct command *command, struct why *w
     bool exists;
     if (local_dir_locate(d, args.dir, &exists, why) < 0 || local_dir_check_owner(d, why) < 0)
         return -1;
+
     d->host.launch = args.launch;
     if (!command->run)
         return local_start(d, exists, &args, why);
     if (!exists)
         return why_set(why, "%s contains no local cluster; create one with qbd local start",
                        args.dir);
+
     FILE_FD lock = -1;
     if (command->changes)
         outcome_if_interrupted("nothing was changed");
     if (command->changes && (lock = local_dir_lock(d, why)) < 0)
         return -1;
+
     int err = local_dir_load(d, why);
     if (!err)
         err = command->run(d, &args, why);

@@ -59,6 +59,7 @@ struct local_component *local_append(struct local_dir *d, const struct local_kin
         why_set(why, "a local cluster can have at most %u %ss", kind->max, kind->name);
         return NULL;
     }
+
     struct local_component *c = &d->component[d->n++];
     *c = (struct local_component){.kind = kind,
                                   .node = {.role = (uint16_t)kind->role, .host = LOCAL_HOST}};
@@ -75,6 +76,7 @@ static bool from_json(struct local_dir *d, json_t *o)
     struct why unused;
     json_t *item;
     size_t i;
+
     TEXT_SET(d->run, json_text_or(o, "run", ""));
     TEXT_SET(d->volume, json_text_or(o, "volume", ""));
     TEXT_SET(d->listen, json_text_or(o, "listen", ""));
@@ -89,13 +91,16 @@ static bool from_json(struct local_dir *d, json_t *o)
         .disk.shards = (uint64_t)json_number_or(o, "threads", 1),
     };
     d->tls = json_is_true(json_object_get(o, "tls"));
+
     /* A cluster that was not created is discarded, so a missing key must not mean that. */
     d->created = !json_is_false(json_object_get(o, "created"));
+
     json_array_foreach(json_object_get(o, "components"), i, item) {
         const struct local_kind *kind = local_find_kind(json_text_or(item, "kind", ""));
         if (!kind || !local_append(d, kind, &unused))
             return false;
     }
+
     return json_number_or(o, "format", 0) == LOCAL_FORMAT && d->run[0] &&
            local_count(d, &local_frontend) > 0;
 }
@@ -121,13 +126,16 @@ int local_dir_load(struct local_dir *d, struct why *why)
         why_set(why, "%s contains no local cluster; create one with qbd local start", d->host.dir);
     if (err)
         return -1;
+
     d->n = 0;
     bool good = from_json(d, o);
     if (!good)
         return why_set(why, "%s/local.json is damaged or was written by another version of qbd",
                        d->host.dir);
+
     if (cluster_open(&d->cluster, &option, why) < 0 || host_load(&d->host, why) < 0)
         return -1;
+
     local_for_each(c, d)
         if (load_component(d, c, why) < 0)
             return -1;
@@ -140,6 +148,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
     json_t *components = json_array();
     local_for_each(c, d)
         json_array_append_new(components, json_pack("{s:s}", "kind", c->kind->name));
+
     json_auto_t *o = json_pack(
         "{s:i, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:i, s:i, s:b, s:b, s:o}", "format",
         LOCAL_FORMAT, "run", d->run, "listen", d->listen, "volume", d->volume, "group",
@@ -148,6 +157,7 @@ int local_dir_save(const struct local_dir *d, struct why *why)
         (json_int_t)s->disk.capacity_bytes, "threads", (int)s->disk.shards, "lease_ms",
         (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
     json_object_set_new(o, "witness", json_boolean(s->has_witness));
+
     int err = node_json_save(d->host.dir, "local.json", o, why);
     return err ? -1 : 0;
 }
@@ -168,6 +178,8 @@ int local_kill(const struct local_dir *d, const struct local_component *only, st
     struct process p[LOCAL_COMPONENTS_MAX];
     uint32_t n = only ? 1 : d->n;
     int err = 0;
+
+    /* All processes are looked up first, so that the signals follow each other closely. */
     for (uint32_t i = 0; i < n; i++)
         p[i] = local_process(d, &c[i]);
     for (uint32_t i = 0; i < n; i++) {
@@ -176,6 +188,7 @@ int local_kill(const struct local_dir *d, const struct local_component *only, st
             err = why_set(why, "cannot kill %s (pid %d): %s", c[i].node.name, (int)p[i].pid,
                           strerror(-e));
     }
+
     for (uint32_t i = 0; i < n && !err; i++)
         if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
             err = why_set(

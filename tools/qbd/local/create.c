@@ -15,6 +15,8 @@
 #define SMALL_CAPACITY_EXTENTS 16u
 
 /*
+ * Removes an unfinished cluster, after killing its daemons.
+ *
  * Keeps the logs, which explain the failure, and DIR/data itself, because a disk may be mounted
  * there. local.json is removed after the data, so that an interrupted removal is repeated.
  */
@@ -27,6 +29,7 @@ static int discard(struct local_dir *d, struct why *why)
     int err = 0;
     if (local_kill(d, NULL, why) < 0)
         return -1;
+
     local_for_each(c, d)
         for (size_t i = 0; i < ARRAY_LEN(suffix) && !err; i++)
             err = command_remove_tree(host_path(&d->host, "data/%s%s", c->node.name, suffix[i]).s);
@@ -35,6 +38,7 @@ static int discard(struct local_dir *d, struct why *why)
     if (err)
         return why_set(why, "cannot remove the files that an interrupted start left in %s: %s",
                        d->host.dir, strerror(-err));
+
     local_dir_unlink_run(d);
     cluster_close(&d->cluster);
     d->n = 0;
@@ -49,6 +53,7 @@ static void take_over(struct local_args *a, struct local_dir *d)
     for (size_t i = 0; i < LOCAL_NUMBERS; i++)
         if (!(a->given & numbers[i].bit))
             *numbers[i].wanted = numbers[i].present;
+
     if (!(a->given & GIVEN_VOLUME))
         a->volume = d->volume;
     if (!(a->given & GIVEN_LEASE))
@@ -66,8 +71,9 @@ static int append_many(struct local_dir *d, const struct local_kind *kind, uint6
     return 0;
 }
 
-/* Each local cluster has a random loopback address, so clusters do not compete for ports. */
-static int found_host(struct local_dir *d, struct why *why)
+/* Creates the host directory with its address book and its certificate authority. Each local
+ * cluster has a random loopback address, so clusters do not compete for ports. */
+static int create_host(struct local_dir *d, struct why *why)
 {
     struct host *h = &d->host;
     command_random_uuid(&h->cluster);
@@ -76,6 +82,7 @@ static int found_host(struct local_dir *d, struct why *why)
     const uint8_t *random = h->cluster.b;
     snprintf(h->ip, sizeof h->ip, "127.%d.%d.%d", 1 + random[0] % 254, random[1], random[2]);
     h->fixed_address = true;
+
     struct book *book = book_new(&h->cluster);
     struct cluster_settings settings = book_settings(book);
     settings.version++;
@@ -85,6 +92,7 @@ static int found_host(struct local_dir *d, struct why *why)
     book_merge_settings(book, &settings);
     int err = node_book_save(h->dir, book, why);
     book_free(book);
+
     if (err || pki_init(host_path(h, "ca").s, PKI_UNLIMITED_DAYS, why) < 0 ||
         local_ensure_credentials(d, why) < 0)
         return -1;
@@ -100,15 +108,21 @@ static int write_files(struct local_dir *d, const struct local_args *a, struct w
     TEXT_SET(d->volume, a->volume);
     if (a->listen)
         TEXT_SET(d->listen, a->listen);
-    /* A disk uses its capacity in whole extents. */
+
+    /* A disk uses its capacity in whole extents, so a small one gets small extents. */
     if (!(a->given & GIVEN_EXTENT_SIZE) && s->disk.capacity_bytes &&
         s->disk.capacity_bytes < SMALL_CAPACITY_EXTENTS * s->disk.shards * s->disk.extent_bytes)
         s->disk.extent_bytes = LOCAL_FILE_SIZE_MIN;
-    if (local_dir_prepare(d, why) < 0 ||
-        append_many(d, &local_replica, a->n_replicas + s->has_witness, why) < 0 ||
+
+    if (local_dir_prepare(d, why) < 0)
+        return -1;
+
+    if (append_many(d, &local_replica, a->n_replicas + s->has_witness, why) < 0 ||
         append_many(d, &local_frontend, a->n_nbdservers, why) < 0 ||
-        append_many(d, &local_manager, a->n_managers, why) < 0 || found_host(d, why) < 0 ||
-        local_dir_save(d, why) < 0)
+        append_many(d, &local_manager, a->n_managers, why) < 0)
+        return -1;
+
+    if (create_host(d, why) < 0 || local_dir_save(d, why) < 0)
         return -1;
     return local_dir_load(d, why);
 }
@@ -119,8 +133,11 @@ static int start_founders(struct local_dir *d, struct why *why)
     local_for_each(c, d)
         if (c->kind == &local_replica && local_provision(d, c, why) < 0)
             return -1;
+
     if (local_share_book(d, why) < 0)
         return -1;
+
+    /* The components are ordered by kind, so the first of a kind follows one of another kind. */
     local_for_each(c, d)
         if ((c->kind == &local_replica || c[-1].kind != c->kind) && local_launch(d, c, why) < 0)
             return -1;
@@ -144,7 +161,10 @@ static json_t *post(struct local_dir *d, const char *path, json_t *body, struct 
     while (!(reply = api_client_call(&api, "POST", path, json_incref(body), why)) &&
            is_temporary(&api) && clock_now_ms() < until_ms)
         clock_sleep_ms(RETRY_MS);
+
     json_decref(body);
+
+    /* An earlier attempt may have created the catalog, and lost the reply. */
     return !reply && strcmp(api.code, "catalog_exists") == 0 ? json_object() : reply;
 }
 
@@ -156,6 +176,7 @@ static int create_volume(struct local_dir *d, struct why *why)
     if (!reply)
         return why_set(why, "cannot create the catalog: %s", cause.text);
     json_decref(reply);
+
     reply = post(d, "/v1/volumes",
                  json_pack("{s:s, s:I, s:i}", "name", d->volume, "size_bytes",
                            (json_int_t)d->shape.size_bytes, "replicas",
@@ -163,6 +184,7 @@ static int create_volume(struct local_dir *d, struct why *why)
                  &cause);
     if (!reply)
         return why_set(why, "cannot create %s: %s", d->volume, cause.text);
+
     d->group = strtoull(json_text_or(reply, "id", ""), NULL, 10);
     d->created = true;
     json_decref(reply);
@@ -175,6 +197,7 @@ int local_create(struct local_dir *d, const struct local_args *given, struct why
     struct why cleanup;
     if (d->n > 0)
         take_over(&a, d);
+
     if (discard(d, why) < 0)
         return -1;
     if (write_files(d, &a, why) == 0 && start_founders(d, why) == 0 && create_volume(d, why) == 0)

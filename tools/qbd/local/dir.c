@@ -21,6 +21,7 @@ int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_exists, str
     *d = (struct local_dir){.host.local = true};
     if (host_set_dir(&d->host, dir, why) < 0)
         return -1;
+
     struct host_path file = host_path(&d->host, "local.json");
     *ret_exists = access(file.s, F_OK) == 0;
     return *ret_exists || errno == ENOENT
@@ -45,11 +46,14 @@ static void run_link_name(const struct local_dir *d, char *buf, size_t cap)
     const char *base = getenv("XDG_RUNTIME_DIR");
     if (!base || *base != '/' || strlen(base) > 40 || access(base, W_OK) < 0)
         base = "/tmp";
+
     uint32_t a = crc32c(d->host.dir, strlen(d->host.dir));
     uint32_t b = crc32c_extend(a ^ 0x9e3779b9u, d->host.dir, strlen(d->host.dir));
     snprintf(buf, cap, "%s/qbd-%u-%08x%08x", base, (unsigned)getuid(), a, b);
 }
 
+/* Creates the link d->run. The name is in a shared directory, so an existing link is accepted only
+ * if it belongs to this user and has the right destination. */
 static int make_run_link(const struct local_dir *d, const char *to, struct why *why)
 {
     struct stat st;
@@ -58,6 +62,7 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
         return 0;
     if (errno != EEXIST)
         return why_set(why, "cannot create the link %s: %s", d->run, strerror(errno));
+
     ssize_t n = readlink(d->run, now, sizeof now - 1);
     if (n < 0 && realpath(d->run, now) && strcmp(now, to) == 0)
         return 0; /* DIR was moved, and a link has taken its place. */
@@ -66,6 +71,7 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
                        "%s is in the way: qbd needs this name for a link to %s, which is too long "
                        "for a socket path; remove it",
                        d->run, to);
+
     now[n] = '\0';
     if (st.st_uid != geteuid() || strcmp(now, to) != 0)
         return why_set(
@@ -79,6 +85,7 @@ int local_dir_check_owner(const struct local_dir *d, struct why *why)
     struct stat st;
     if (stat(d->host.dir, &st) < 0)
         return errno == ENOENT ? 0 : why_set(why, "%s: %s", d->host.dir, strerror(errno));
+
     if (st.st_uid != 0 && st.st_uid != geteuid())
         return why_set(why,
                        "%s belongs to another user (uid %u); run the command as that user, use "
@@ -96,10 +103,12 @@ int local_dir_prepare(struct local_dir *d, struct why *why)
     struct host_path run = host_path(&d->host, "run");
     mode_t mask = umask(0);
     umask(mask);
-    /* Another user may have created the directory a moment ago. */
+
+    /* The owner is checked again, because another user may have just created the directory. */
     if (host_make_dir(d->host.dir, 0755 & ~mask, why) < 0 || local_dir_check_owner(d, why) < 0 ||
         host_make_dir(run.s, 0755, why) < 0)
         return -1;
+
     if (!*d->run) {
         if (run_path_is_plain(run.s))
             /* run_path_is_plain has checked that the path fits. */
@@ -107,6 +116,7 @@ int local_dir_prepare(struct local_dir *d, struct why *why)
         else
             run_link_name(d, d->run, sizeof d->run);
     }
+
     return strcmp(d->run, run.s) == 0 ? 0 : make_run_link(d, run.s, why);
 }
 
@@ -126,10 +136,12 @@ static bool is_ours(const struct local_dir *d, const char *name)
                                          "ca",         "tls",         "pki", "book.json*",
                                          "host.json*", "local.json.*"};
     static const char *const folders[] = {"run", "logs", "nodes", "data"};
+
     for (size_t i = 0; i < ARRAY_LEN(folders); i++)
         if (strcmp(name, folders[i]) == 0 &&
             is_empty_folder(host_path(&d->host, "%s", folders[i]).s))
             return true;
+
     for (size_t i = 0; i < ARRAY_LEN(locked); i++)
         if (fnmatch(locked[i], name, 0) == 0)
             return access(host_path(&d->host, "lock").s, F_OK) == 0;
@@ -141,9 +153,11 @@ int local_dir_check_vacant(const struct local_dir *d, struct why *why)
     FILE_WALK w = file_walk("%s", d->host.dir);
     if (!w.dir)
         return errno == ENOENT ? 0 : why_set(why, "%s: %s", d->host.dir, strerror(errno));
+
     bool vacant = true;
     while (vacant && file_walk_next(&w))
         vacant = is_ours(d, w.name);
+
     /* A concurrent `qbd local start` may be creating the cluster right now. */
     if (vacant || access(host_path(&d->host, "local.json").s, F_OK) == 0)
         return 0;
@@ -165,6 +179,7 @@ int local_dir_lock(const struct local_dir *d, struct why *why)
     int fd = open(p.s, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0)
         return why_set(why, "cannot open %s: %s", p.s, strerror(errno));
+
     uint64_t until = clock_now_ms() + LOCK_WAIT_MS;
     while (flock(fd, LOCK_EX | LOCK_NB) < 0) {
         bool held = errno == EWOULDBLOCK || errno == EINTR;
@@ -189,6 +204,7 @@ bool local_replica_formatted(const struct local_dir *d, const char *replica)
     if (access(host_path(&d->host, "data/%s.wiped", replica).s, F_OK) == 0 &&
         is_empty_folder(host_path(&d->host, "data/%s", replica).s))
         return false;
+
     /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk.
      * The daemon reports the error. */
     return lstat(host_path(&d->host, "data/%s", replica).s, &st) == 0 || errno != ENOENT;
@@ -200,6 +216,7 @@ int local_check_data(const struct local_dir *d, struct why *why)
     local_for_each(c, d)
         missing += c->kind == &local_replica && !local_replica_formatted(d, c->node.name) &&
                    access(host_path(&d->host, "data/%s.wiped", c->node.name).s, F_OK) < 0;
+
     if (n - missing > n / 2)
         return 0;
     return why_set(why,

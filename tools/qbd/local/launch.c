@@ -32,6 +32,7 @@ int local_ensure_credentials(const struct local_dir *d, struct why *why)
                               .days = PKI_UNLIMITED_DAYS};
     if (parse_host_port(d->listen, &listen) == 0)
         own.host[own.n_hosts++] = listen.host;
+
     /* All daemons share these keys, so removing one of the hosts host-N revokes none. */
     if (ensure_host(d, "storage", LOCAL_HOST, STORAGE_TLS, why) < 0 ||
         ensure_host(d, "client", "client", LOCAL_CLIENT_TLS, why) < 0)
@@ -41,11 +42,15 @@ int local_ensure_credentials(const struct local_dir *d, struct why *why)
 
 int local_share_book(const struct local_dir *d, struct why *why)
 {
-    local_for_each(c, d)
-        if (c->has_state && local_process(d, c).state == PROCESS_GONE &&
-            node_book_save(host_path(&d->host, "nodes/%s", c->node.name).s, d->cluster.book, why) <
-                0)
+    local_for_each(c, d) {
+        bool is_stopped = c->has_state && local_process(d, c).state == PROCESS_GONE;
+        if (!is_stopped)
+            continue;
+
+        struct host_path dir = host_path(&d->host, "nodes/%s", c->node.name);
+        if (node_book_save(dir.s, d->cluster.book, why) < 0)
             return -1;
+    }
     return 0;
 }
 
@@ -56,6 +61,7 @@ static void wanted_client_address(struct local_dir *d, const struct local_compon
     char socket[PATH_MAX];
     const char *address = "";
     snprintf(socket, sizeof socket, "unix:%s/%s.nbd", d->run, c->node.name);
+
     if (c == local_first_frontend(d) && d->listen[0])
         address = d->listen;
     else if (c->kind != &local_replica && d->tls)
@@ -76,18 +82,21 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
     if (c->has_state && nodes_retire(h, &c->node, why) < 0)
         return -1;
     c->has_state = false;
+
     TEXT_SET(config->node.address, c->node.address);
     TEXT_SET(config->tls, host_path(h, STORAGE_TLS).s);
     if (d->shape.has_witness && strcmp(name, "replica-3") == 0)
         TEXT_SET(config->disk_class, DISK_CLASS_WITNESS);
-    struct host_path data = host_path(h, "data/%s", name);
+
     /* Unless a format was interrupted, a disk with data has lost only its state directory. */
+    struct host_path data = host_path(h, "data/%s", name);
     if (replaces && local_replica_formatted(d, name) &&
         access(host_path(h, "new-disk").s, F_OK) < 0) {
         config->node = former;
         TEXT_SET(config->data, data.s);
         return nodes_create_daemon(h, d->cluster.book, config, why);
     }
+
     if (nodes_create_disk(h, d->cluster.book, config, data.s, &d->shape.disk, why) < 0)
         return -1;
     if (replaces)
@@ -95,6 +104,7 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
                 "qbd: %s has a new, empty disk. To restore the copies of the old disk at once, run "
                 "`qbd rebuild %s%s`\n",
                 name, name, d->cluster.option);
+
     struct host_path wiped = host_path(h, "data/%s.wiped", name);
     int err = command_remove_tree(wiped.s);
     return err ? why_set(why, "cannot remove %s: %s", wiped.s, strerror(-err)) : 0;
@@ -111,10 +121,13 @@ static int create_node(struct local_dir *d, struct local_component *c, struct wh
     config.admits_local = c->kind == &local_frontend;
     if (c == local_first_frontend(d))
         snprintf(config.sockets, sizeof config.sockets, "%s/volumes", d->run);
-    if ((c->kind == &local_replica
-             ? create_disk(d, c, &config, why)
-             : nodes_create_daemon(&d->host, d->cluster.book, &config, why)) < 0)
+
+    int err = c->kind == &local_replica
+                  ? create_disk(d, c, &config, why)
+                  : nodes_create_daemon(&d->host, d->cluster.book, &config, why);
+    if (err < 0)
         return -1;
+
     c->node = config.node;
     c->has_state = true;
     return node_book_save(d->host.dir, d->cluster.book, why) < 0 ? -1 : 0;
@@ -124,12 +137,14 @@ static int create_node(struct local_dir *d, struct local_component *c, struct wh
 static bool can_keep(const char *present, const char *wanted)
 {
     struct host_port has, wants;
-    bool fits =
-        !wanted[0] || (parse_host_port(wanted, &wants) == 0 && wants.port == 0 &&
-                       parse_host_port(present, &has) == 0 && strcmp(has.host, wants.host) == 0);
+    bool wants_any_port = wanted[0] && parse_host_port(wanted, &wants) == 0 && wants.port == 0;
+    bool fits = !wanted[0] || (wants_any_port && parse_host_port(present, &has) == 0 &&
+                               strcmp(has.host, wants.host) == 0);
     return fits && !address_is_taken(present);
 }
 
+/* Gives a stopped daemon new addresses if other programs have taken its ports, or if the options
+ * have changed, and publishes them. */
 static int update_addresses(struct local_dir *d, struct local_component *c, struct why *why)
 {
     struct host_path dir = host_path(&d->host, "nodes/%s", c->node.name);
@@ -138,6 +153,7 @@ static int update_addresses(struct local_dir *d, struct local_component *c, stru
     char wanted[ADDRESS_MAX_BYTES];
     if (node_config_load(dir.s, &config, why) < 0)
         return -1;
+
     wanted_client_address(d, c, wanted);
     if (address_is_taken(n->address))
         TEXT_SET(n->address, "");
@@ -146,10 +162,12 @@ static int update_addresses(struct local_dir *d, struct local_component *c, stru
     if (strcmp(n->address, c->node.address) == 0 &&
         strcmp(n->client_address, c->node.client_address) == 0)
         return 0;
+
     if (address_complete(&d->host, d->cluster.book, n, why) < 0 ||
         node_config_save(dir.s, &config, why) < 0)
         return -1;
     c->node = *n;
+
     /* A restored disk has another identity than its state directory. */
     if (book_find_name(d->cluster.book, n->name, &published))
         n->identity = published.identity;
@@ -176,11 +194,13 @@ static int check_not_failed(const struct local_dir *d, const struct local_compon
         if (clock_now_ms() > until_ms || local_process(d, c).state == PROCESS_GONE)
             return why_set(why, "%s was started, but does not answer: %s (log: %s)", c->node.name,
                            cause.text, log.s);
+
     const char *reason = json_text_or(status, "reason", NULL);
     int err = 0;
     if (reason && strcmp(json_text_or(status, "state", ""), "failed") == 0)
         err = why_set(why, "%s has failed and runs only to report an error: %s (log: %s)",
                       c->node.name, reason, log.s);
+
     json_decref(status);
     return err;
 }

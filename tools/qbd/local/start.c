@@ -54,6 +54,7 @@ static int check_same(const struct local_dir *d, struct local_args a, struct why
                        "%s already contains a cluster with the volume %s; omit --volume, and use "
                        "qbd volume create to add a volume",
                        d->host.dir, d->volume);
+
     local_numbers(d, &a, numbers);
     for (const struct local_number *n = numbers; n < numbers + LOCAL_NUMBERS; n++)
         if (a.given & n->bit && *n->wanted != n->present)
@@ -68,6 +69,7 @@ static int change_listen(struct local_dir *d, const struct local_args *a, struct
     if (!a->listen || strcmp(a->listen, d->listen) == 0 ||
         strcmp(a->listen, c->node.client_address) == 0)
         return 0;
+
     if (local_process(d, c).state != PROCESS_GONE)
         return why_set(why, "%s is running and listens on %s; stop it before you change --listen",
                        c->node.name, c->node.client_address);
@@ -80,6 +82,7 @@ static int change_lease(struct local_dir *d, const struct local_args *a, struct 
     struct why cause;
     if (!(a->given & GIVEN_LEASE) || a->shape.lease_ms == book_settings(d->cluster.book).lease_ms)
         return 0;
+
     json_t *body = json_pack("{s:o}", "lease", json_sprintf("%" PRIu64 "ms", a->shape.lease_ms));
     json_auto_t *reply = cluster_call(&d->cluster, "PATCH", body, &cause, "/v1/settings");
     if (!reply)
@@ -97,6 +100,8 @@ static int check_not_removed(const struct local_dir *d, const struct local_compo
     if (c->kind != &local_replica || !local_replica_formatted(d, name) ||
         book_find_name(d->cluster.book, name, &n))
         return 0;
+
+    /* A name that the book has only as a removed entry belongs to a removed disk. */
     for (uint32_t i = 0; book_get(d->cluster.book, i, &n); i++)
         if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
             return why_set(why,
@@ -107,7 +112,8 @@ static int check_not_removed(const struct local_dir *d, const struct local_compo
     return 0;
 }
 
-/* Tells the user about a component that stays paused or stopped. */
+/* Returns true if the component should be started. It tells the user about one that stays paused or
+ * stopped. */
 static bool needs_start(const struct local_dir *d, const struct local_component *c)
 {
     const char *name = c->node.name;
@@ -116,6 +122,7 @@ static bool needs_start(const struct local_dir *d, const struct local_component 
     if (state == PROCESS_PAUSED)
         fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s%s`\n", name, name,
                 d->cluster.option);
+
     if (state == PROCESS_GONE && check_not_removed(d, c, &why) < 0) {
         fprintf(stderr, "qbd: %s\n", why.text);
         return false;
@@ -123,8 +130,8 @@ static bool needs_start(const struct local_dir *d, const struct local_component 
     return state == PROCESS_GONE;
 }
 
-/* Starts the stopped daemons of one kind, and continues if one fails. `why` has the first failure.
- */
+/* Starts the stopped daemons of one kind, and continues if one fails. `why` then has the reason for
+ * the first failure. */
 static int start_kind(struct local_dir *d, const struct local_kind *kind, struct why *why)
 {
     struct why cause;
@@ -152,6 +159,7 @@ static int load_or_create(struct local_dir *d, const struct local_args *a, struc
     bool exists = access(host_path(&d->host, "local.json").s, F_OK) == 0 || errno != ENOENT;
     if (exists && local_dir_load(d, why) < 0)
         return -1;
+
     if (!d->created)
         return local_create(d, a, why);
     if (check_same(d, *a, why) < 0 || local_check_data(d, why) < 0 || local_dir_prepare(d, why) < 0)
@@ -169,6 +177,7 @@ static const struct local_component *find_holder(const struct local_dir *d, cons
     char export[NBD_EXPORT_BYTES];
     snprintf(export, sizeof export, "%s+ro", volume);
     why_set(why, "no front end is running");
+
     local_for_each(c, d)
         if (c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING &&
             client_nbd_probe(c->node.client_address, export, PROBE_TIMEOUT_MS, why) == 0)
@@ -180,6 +189,7 @@ static void format_uri(struct local_dir *d, const struct local_component *fronte
                        const char *export, char uri[LOCAL_URI_MAX])
 {
     struct host_path client = host_path(&d->host, LOCAL_CLIENT_TLS);
+
     local_for_each(c, d)
         if (!frontend && c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING)
             frontend = c;
@@ -195,6 +205,7 @@ int local_uri(struct local_dir *d, const char *export, char uri[LOCAL_URI_MAX], 
     /* The URI of the first volume is known even while the cluster is stopped. */
     if (strcmp(volume, d->volume) != 0 && cluster_find_volume(&d->cluster, volume, &found, why) < 0)
         return -1;
+
     format_uri(d, local_count(d, &local_frontend) > 1 ? find_holder(d, volume, why) : NULL, export,
                uri);
     return 0;
@@ -206,6 +217,7 @@ static json_t *ask_leader(struct local_dir *d, unsigned wait_ms, struct why *why
     bool running = false;
     local_for_each(c, d)
         running |= c->kind == &local_manager && local_process(d, c).state == PROCESS_RUNNING;
+
     why_set(why, "no manager is running");
     d->cluster.api.wait_ms = wait_ms;
     return running ? cluster_call(&d->cluster, "GET", NULL, why, "/v1/volumes?name=%s", d->volume)
@@ -219,6 +231,7 @@ static bool cannot_be_probed(struct local_dir *d)
     struct why ignored;
     if (cluster_find_volume_briefly(&d->cluster, d->volume, &found, &ignored) == 0)
         return *label_clients(&found.membership.label);
+
     json_auto_t *list = ask_leader(d, 0, &ignored);
     bool gone = list && json_array_size(list) == 0;
     if (gone)
@@ -227,6 +240,7 @@ static bool cannot_be_probed(struct local_dir *d)
     return gone;
 }
 
+/* Waits until a front end serves the first volume, and gets its URI. */
 static int wait_ready(struct local_dir *d, char uri[LOCAL_URI_MAX], struct why *why)
 {
     const struct local_component *holder;
@@ -241,10 +255,13 @@ static int wait_ready(struct local_dir *d, char uri[LOCAL_URI_MAX], struct why *
                            d->volume, d->host.launch.timeout_ms / 1000, last.text);
         clock_sleep_ms(PROBE_INTERVAL_MS);
     }
+
+    /* The volume works without a leader, so its absence is only a warning. */
     json_auto_t *list =
         ask_leader(d, (unsigned)min_u64(API_CLIENT_WAIT_MS, d->host.launch.timeout_ms), &last);
     if (!list)
         fprintf(stderr, "qbd: warning: volumes cannot be changed at the moment: %s\n", last.text);
+
     format_uri(d, holder, d->volume, uri);
     return 0;
 }
@@ -269,12 +286,15 @@ int local_start(struct local_dir *d, bool exists, const struct local_args *a, st
         return -1;
     outcome_if_interrupted("daemons that were started keep running. Run the same command again to "
                            "finish, or use qbd local stop");
+
     if (!exists && (local_dir_check_vacant(d, why) < 0 || local_dir_prepare(d, why) < 0))
         return -1;
+
     int lock = local_dir_lock(d, why);
     if (lock < 0)
         return -1;
     int err = load_or_create(d, a, why) < 0 ? -1 : start_stopped(d, &trouble, why);
+
     /* The rest only waits, so other commands may kill and restart components meanwhile. */
     close(lock);
     if (err || change_lease(d, a, why) < 0 || wait_ready(d, uri, why) < 0) {
@@ -283,6 +303,7 @@ int local_start(struct local_dir *d, bool exists, const struct local_args *a, st
                    ? why_set(why, "%s: %s; %s", d->volume, trouble.text, consequence.text)
                    : -1;
     }
+
     print_page(d);
     printf("ready %s\n", uri);
     return trouble.text[0] ? why_set(why, "%s is available, but %s", d->volume, trouble.text) : 0;
@@ -301,11 +322,13 @@ int local_restart(struct local_dir *d, const struct local_args *a, struct why *w
     struct local_component *c = local_find(d, a->name, why);
     if (!c)
         return -1;
+
     struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
         return why_set(why, "%s is already running (pid %d)", a->name, (int)p.pid);
     if (check_not_removed(d, c, why) < 0 || prepare_for(d, c->kind, why) < 0)
         return -1;
+
     outcome_if_interrupted("%s may have been started. It is safe to run the same command again",
                            a->name);
     return local_ensure_credentials(d, why) < 0 ? -1 : local_launch(d, c, why);
@@ -332,6 +355,7 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
     struct why advice;
     if (!c)
         return -1;
+
     const char *name = c->node.name;
     why_set(&advice,
             "another qbd local add would add one more. If it is not running, start it with: qbd "
@@ -339,9 +363,12 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
             name, d->cluster.option);
     outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,
                            advice.text);
+
+    /* A component without a state directory can still be taken back. With one, it stays. */
     if (local_dir_save(d, why) < 0 || local_ensure_credentials(d, why) < 0 ||
         (local_provision(d, c, why) < 0 && !c->has_state))
         return undo_add(d, name, why);
+
     if (local_launch(d, c, why) < 0)
         return why_append(why, "%s was added, so %s", name, advice.text);
     printf("%s\n", name);

@@ -46,6 +46,7 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
     struct process p = local_process(d, c);
     struct why why, detail = {"-"};
     json_t *status = p.state == PROCESS_RUNNING ? local_ask(d, c, &why) : NULL;
+
     if (status && is_replica)
         describe_replica(d, status, &detail);
     else if (status && c->kind == &local_frontend)
@@ -56,6 +57,7 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
         why_set(&detail, "unreachable: %s", why.text);
     else if (is_replica && !local_replica_formatted(d, c->node.name))
         why_set(&detail, "wiped");
+
     int64_t position = position_of(status);
     json_t *o =
         json_pack("{s:s, s:s, s:s, s:s, s:o, s:o, s:o?, s:o*}", "name", c->node.name, "kind",
@@ -81,6 +83,7 @@ int local_status(struct local_dir *d, const struct local_args *a, struct why *wh
         local_for_each(c, d)
             if (c->kind == kinds[i])
                 json_array_append_new(components, describe(d, c));
+
     json_auto_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->host.dir), "volume",
                                d->volume, "components", components);
     if (a->given & GIVEN_JSON)

@@ -17,6 +17,7 @@ struct basis verb_basis(struct invocation *in, json_t *subject, const char *keys
     va_start(ap, path);
     vsnprintf(b.path, sizeof b.path, path, ap);
     va_end(ap);
+
     json_array_append_new(in->replies, b.expected);
     for (size_t len; (len = strcspn(keys, " ")); keys += len + (keys[len] == ' ')) {
         json_t *value = json_object_getn(subject, keys, len);
@@ -39,20 +40,26 @@ static bool add_condition(const char *path, const json_t *expected, char ret[API
     return len < API_PATH_BYTES;
 }
 
-/* This finds each change during a question, but not one between this request and the next. */
+/* Checks the basis with a request of its own, for a leader that cannot check it. This finds each
+ * change during a question, but not one between this request and the next. */
 static int read_again(struct invocation *in, const struct basis *b)
 {
     json_t *reply = verb_call(in, "GET", NULL, "%s", b->path), *present = reply, *item;
     size_t i;
     if (!reply && in->cluster.api.status != 404)
         return -1;
+
     json_array_foreach(reply, i, item)
         if (json_equal(json_object_get(item, "id"), json_object_get(b->expected, "id")))
             present = item;
+
+    /* The number of clones is no member of a volume, so it needs a further request. */
     if (present && json_object_get(b->expected, "clones") && !verb_find_clones(in, present))
         return -1;
+
     if (expectation_check(b->expected, present, &in->why) == 0)
         return 0;
+
     struct why cause = in->why;
     TEXT_SET(in->cluster.api.code, "changed");
     return why_set(&in->why, "cannot change %s: %s; nothing was changed",
@@ -67,8 +74,10 @@ json_t *verb_call_if(struct invocation *in, struct basis basis, const char *meth
     va_start(ap, path);
     vsnprintf(plain, sizeof plain, path, ap);
     va_end(ap);
+
     if (json_object_size(basis.expected) == 0)
         return verb_call(in, method, body, "%s", plain);
+
     json_array_append_new(in->replies, body);
     if (add_condition(plain, basis.expected, conditional)) {
         json_t *reply = verb_call(in, method, json_incref(body), "%s", conditional);
@@ -76,6 +85,8 @@ json_t *verb_call_if(struct invocation *in, struct basis basis, const char *meth
         if (!api_client_lacks_parameter(&in->cluster.api, "expect"))
             return reply;
     }
+
+    /* The leader is too old, or the condition is too long for a path. */
     return read_again(in, &basis) < 0 ? NULL
                                       : verb_call(in, method, json_incref(body), "%s", plain);
 }

@@ -16,11 +16,13 @@ void output_json(json_t *value)
     putchar('\n');
 }
 
-/* A number and its unit are one word in a table, so that awk finds the columns. */
+/* Prints a number in the unit that its key names. In a table, `as_word` joins the number and its
+ * unit, so that awk finds the columns. */
 static void print_number(FILE *f, json_t *o, const char *key, bool as_word)
 {
     const char *space = as_word ? "" : " ";
     long long n = json_number_or(o, key, 0);
+
     if (strstr(key, "_bytes")) {
         struct unit_text size = output_size(o, key);
         const char *unit = strchr(size.s, ' ') + 1;
@@ -35,7 +37,7 @@ static void print_number(FILE *f, json_t *o, const char *key, bool as_word)
     }
 }
 
-/* The caller frees the text. */
+/* Returns the member as a text, which the caller frees. An absent or empty value becomes "-". */
 static char *format_cell(json_t *o, const char *key, bool as_word)
 {
     json_t *value = json_object_get(o, key), *item;
@@ -44,6 +46,7 @@ static char *format_cell(json_t *o, const char *key, bool as_word)
     FILE *f = open_memstream(&text, &length);
     if (!f)
         must_fail();
+
     if (json_is_boolean(value))
         fputs(json_is_true(value) ? "yes" : "no", f);
     else if (json_is_integer(value))
@@ -53,6 +56,7 @@ static char *format_cell(json_t *o, const char *key, bool as_word)
     json_array_foreach(value, i, item)
         if (json_is_string(item))
             fprintf(f, "%s%s", i ? "," : "", json_string_value(item));
+
     if (ftell(f) == 0)
         fputc('-', f);
     if (fclose(f) != 0)
@@ -69,6 +73,7 @@ void output_table(json_t *rows, const struct column *columns)
             text_table_add(&t, "%s", text);
             free(text);
         }
+
     text_table_print(&t);
 }
 
@@ -82,6 +87,7 @@ void output_fields(json_t *o, const struct output_field *fields)
     }
 }
 
+/* Returns the element of `problems` that `problem` names as its cause, or NULL. */
 static json_t *find_cause(json_t *problems, json_t *problem)
 {
     json_t *cause = json_object_get(problem, "cause"), *other;
@@ -98,10 +104,13 @@ json_t *output_fold_problems(json_t *problems)
     json_auto_t *all = json_deep_copy(problems);
     json_t *folded = json_array(), *problem;
     size_t i;
+
     json_array_foreach(all, i, problem) {
         json_t *cause = find_cause(all, problem);
         if (cause && !json_object_get(cause, "effects"))
             json_object_set_new(cause, "effects", json_array());
+
+        /* A cause is as severe as its worst effect. */
         if (cause && json_text_is(problem, "level", "error"))
             json_put_text(cause, "level", "error");
         json_array_append(cause ? json_object_get(cause, "effects") : folded, problem);
@@ -113,6 +122,7 @@ void output_problems(FILE *f, json_t *problems)
 {
     size_t i, k;
     json_t *p, *effect;
+
     json_array_foreach(problems, i, p) {
         const char *level = output_text(p, "level");
         terminal_wrap(f, 0, strlen(level) + 2, "%s%s: %s\n", i ? "" : "\n", level,
@@ -156,10 +166,13 @@ int output_result(const struct invocation *in, json_t *reply, const char *fmt, .
     if (!reply)
         return -1;
     if (in->option[VERB_JSON]) {
+        /* For a list of volumes, in->results collects the output. Otherwise it is NULL, so
+         * appending fails. */
         if (json_array_append(in->results, reply) < 0)
             output_json(reply);
         return 0;
     }
+
     va_start(ap, fmt);
     vprintf(fmt, ap);
     va_end(ap);
@@ -184,6 +197,8 @@ struct unit_text output_duration(uint64_t ns)
     } units[] = {{86400, "day"}, {3600, "hour"}, {60, "minute"}, {1, "second"}};
     uint64_t seconds = ns / NS_PER_S;
     size_t u = 0;
+
+    /* Choose the largest unit that divides the duration. */
     while (seconds % units[u].seconds != 0)
         u++;
 

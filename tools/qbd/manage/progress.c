@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Watches work that goes on in the cluster: see progress.h. */
+/* Watches work that continues in the cluster: see progress.h. */
 #include "tools/qbd/manage/progress.h"
 
 #include <inttypes.h>
@@ -15,7 +15,7 @@
 /* A restart of a daemon blocks the work for a few seconds. */
 #define BLOCKED_MS 10000u
 
-/* A repetition after its end would start another rollback. */
+/* This advice does not say to repeat the command, because that could start another rollback. */
 static const char rewrite_continues[] =
     "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
 
@@ -27,7 +27,7 @@ static bool is_rewrite(json_t *progress)
 struct watch {
     struct meter meter;
     uint64_t began_ms;
-    uint64_t total_bytes; /* The most that was ever left. */
+    uint64_t total_bytes; /* The largest amount of work that was reported. */
 };
 
 /* A manager of 0.3 only counts the volumes, and includes the catalog. */
@@ -51,10 +51,13 @@ void progress_print_plan(json_t *progress)
     json_t *volumes = json_deep_copy(json_object_get(progress, "volumes")), *volume;
     int64_t n = json_number_or(progress, "volumes_left", 0);
     size_t i;
-    /* The planner chooses a disk when the copy begins, by the fill and the load at that time. */
+
+    /* The planner chooses a disk only when the copy begins, according to the fill and the load at
+     * that time. */
     json_array_foreach(volumes, i, volume)
         if (!json_text_or(volume, "to", NULL) && !json_text_or(volume, "blocked", NULL))
             json_put_text(volume, "to", "automatic");
+
     terminal_wrap(stdout, 0, 0, "%s (%s) has %s to copy, for %s\n",
                   json_text_or(progress, "name", ""), json_text_or(progress, "id", ""),
                   output_size(progress, "left_bytes").s, name_contents(progress).text);
@@ -71,9 +74,11 @@ static void show(struct watch *w, json_t *progress)
     uint64_t left = (uint64_t)json_number_or(progress, "left_bytes", 0);
     w->total_bytes = max_u64(w->total_bytes, left);
     w->total_bytes = max_u64(w->total_bytes, (uint64_t)json_number_or(progress, "total_bytes", 0));
+
     struct meter_text text = meter_text(w->total_bytes - left, w->total_bytes, w->began_ms);
     memset(bar, '.', BAR_WIDTH);
     memset(bar, '#', (w->total_bytes - left) * BAR_WIDTH / max_u64(w->total_bytes, 1));
+
     if (isatty(STDERR_FILENO))
         meter_show(&w->meter, "[%s] %s", bar, text.s);
     else if (is_rewrite(progress))
@@ -114,7 +119,8 @@ static int explain_blockage(struct invocation *in, json_t *progress, const char 
         return why_set(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
                        json_text_or(progress, "name", ""), json_text_or(progress, "blocked", ""),
                        rewrite_continues);
-    /* A user's volume is a better example than the catalog. */
+
+    /* A user's volume is a better example than the catalog, whose name begins with a dot. */
     if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
         volume = json_array_get(volumes, 1);
     return why_set(&in->why, "the remaining replicas on %s cannot be replaced now (%s: %s); %s",
@@ -143,22 +149,29 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     unsigned poll_ms = FIRST_POLL_MS;
     int64_t position = rollback_position(progress);
     int err = 0;
+
+    /* The outcome tells the user what remains if this command ends before the work does. */
     bool is_trial = json_object_get(progress, "trial");
     struct why request = describe_request(in, progress, action);
     const char *outcome = is_trial               ? "nothing was changed"
                           : is_rewrite(progress) ? rewrite_continues
                                                  : request.text;
+
     outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);
+
+    /* The first polls are frequent, so that the command ends soon after a short job. */
     while (!err && !is_done(progress, is_trial)) {
         if (!in->option[VERB_QUIET])
             show(&w, progress);
+
         clock_sleep_ms(poll_ms);
         poll_ms = (unsigned)min_u64(poll_ms + FIRST_POLL_MS, POLL_MS);
         json_decref(progress);
         progress =
             cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/%s/%s/%s", kind, id, action);
+
         if (!progress)
             err = why_append(&in->why, "the work is not known to be finished; %s", outcome);
         else if (rollback_position(progress) != position)
@@ -177,6 +190,7 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
         else if (clock_now_ms() - unblocked_ms > BLOCKED_MS)
             err = explain_blockage(in, progress, outcome);
     }
+
     meter_erase(&w.meter);
     json_decref(progress);
     return err;

@@ -24,7 +24,8 @@ static bool names_all_volumes(const struct invocation *in, const json_t *reducti
     return true;
 }
 
-/* Returns what the command line leaves out if that causes the reduction, and otherwise NULL. */
+/* If the reduction follows from something that the command line leaves out, this returns the end of
+ * a sentence that says so. Otherwise it returns NULL. */
 static const char *find_omission(const struct invocation *in, const struct reduction_options *o,
                                  const json_t *reduction)
 {
@@ -67,12 +68,14 @@ static int ask(struct invocation *in, const struct reduction_options *o, const j
     return command_confirm(o->loss ? o->loss : "reduces the protection of your data", &in->why);
 }
 
-/* Without a terminal, the one line of the error must have all reasons for --yes. */
+/* Without a terminal, a loss or an unintended reduction needs --yes. The one line of the error must
+ * have all reasons for that. */
 static int require_yes(struct invocation *in, const struct reduction_options *o,
                        const json_t *reductions)
 {
     char text[QUESTION_BYTES];
     TEXT_SET(text, o->loss ? o->loss : "");
+
     for (size_t i = 0; i < json_array_size(reductions); i++) {
         const json_t *reduction = json_array_get(reductions, i);
         const char *omission = o->loss ? "" : find_omission(in, o, reduction);
@@ -81,6 +84,7 @@ static int require_yes(struct invocation *in, const struct reduction_options *o,
             snprintf(text + used, sizeof text - used, "%s%s%s", used ? "; it " : "",
                      json_text(reduction, "message"), omission);
     }
+
     return *text ? verb_confirm(in, "%s", text) : 0;
 }
 
@@ -133,7 +137,9 @@ json_t *reduction_call(struct invocation *in, const struct reduction_options *op
     const struct attempt a = {o, method, text, body, error};
     json_array_append_new(in->replies, body);
 
-    /* The manager refuses any other word, so the question of the command always comes first. */
+    /* If the request's `accept` does not match its reductions, the manager refuses it, and sends
+     * them with the value that accepts them. It refuses "unconfirmed" in any case, so that the
+     * command's own question always comes first. */
     json_t *reply = send_attempt(in, &a, o->loss ? "unconfirmed" : PROTECTION_NO_REDUCTIONS);
     for (unsigned n = 0; !reply && n < ATTEMPTS_MAX; n++) {
         bool is_older = leader_is_older(in);
@@ -148,6 +154,7 @@ json_t *reduction_call(struct invocation *in, const struct reduction_options *op
         reply = send_attempt(in, &a, is_older ? NULL : json_text(error, "accept"));
     }
 
+    /* Without a question, the user learns of the reductions from a warning. */
     if (!can_ask(in) && (reply || verb_outcome_is_unknown(in)))
         warn(in, reductions);
     return reply;

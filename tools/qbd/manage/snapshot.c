@@ -16,6 +16,7 @@
 /* A manager that hangs must not stop the applications for long. */
 #define FREEZE_LIMIT_MS 10000u
 
+/* Freezes the file systems of the volume, if it has a device on this host. */
 static int freeze_volume(const struct cluster_handle *c, uint64_t id, struct freeze *ret,
                          struct why *why)
 {
@@ -24,6 +25,7 @@ static int freeze_volume(const struct cluster_handle *c, uint64_t id, struct fre
     int found = attachment_of_id(c, id, &a, why);
     if (found <= 0 || !attachment_has_device(c, &a))
         return found < 0 ? -1 : 0;
+
     if (stat(attachment_device(&a).s, &st) < 0)
         return why_set(why, "cannot examine %s: %s", attachment_device(&a).s, strerror(errno));
     return freeze_begin(st.st_rdev, FREEZE_LIMIT_MS, ret, why);
@@ -35,7 +37,8 @@ static int compare_ids(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-/* Adds the outcome to the snapshot, or to `why` if that is NULL. */
+/* Ends a freeze. A failure becomes a warning of the snapshot, or a part of `why` if there is no
+ * snapshot. */
 static void thaw(struct freeze *f, json_t *snapshot, struct why *why)
 {
     struct why failure;
@@ -46,6 +49,7 @@ static void thaw(struct freeze *f, json_t *snapshot, struct why *why)
         json_array_append_new(json_object_get(snapshot, "warnings"),
                               json_lossy_string(failure.text));
     }
+
     json_t *frozen = json_object_get(snapshot, "frozen");
     for (unsigned i = 0; i < f->n; i++)
         if (f->fs[i].is_frozen && !json_has_text(frozen, f->fs[i].path))
@@ -63,14 +67,18 @@ static json_t *post_frozen(struct cluster_handle *c, uint64_t *ids, size_t n, co
     const char *command = c->api.command;
     json_t *reply = NULL;
     size_t n_frozen = 0;
-    /* A backup deletes its snapshot again, and must stay possible on nearly full disks. */
+
+    /* A backup or an export deletes its snapshot again, and must stay possible on nearly full
+     * disks. */
     enum snapshot_kind kind =
         snapshot_kind_of_name(json_text_or(body, "name", ""), json_text_or(body, "id", ""));
     json_put_flag(body, "force", kind == KIND_BACKUP || kind == KIND_EXPORT);
+
     qsort(ids, n, sizeof *ids, compare_ids);
     for (; n_frozen < n && freeze_volume(c, ids[n_frozen], &f[n_frozen], why) == 0; n_frozen++)
         if (f[n_frozen].n > 0)
             c->api.command = NULL; /* stderr may be a file that is frozen. */
+
     if (n_frozen == n) {
         reply = cluster_call(c, "POST", json_incref(body), why, "%s", path);
     } else {
@@ -78,9 +86,11 @@ static json_t *post_frozen(struct cluster_handle *c, uint64_t *ids, size_t n, co
         why_append(why, "--no-freeze takes a snapshot that is like the disk after a power cut");
     }
     c->api.command = command;
+
     json_t *snapshot = json_is_array(reply) ? json_array_get(reply, 0) : reply;
     json_object_set_new(snapshot, "frozen", json_array());
     json_object_set_new(snapshot, "warnings", json_array());
+
     while (n_frozen > 0)
         thaw(&f[--n_frozen], snapshot, why);
     return reply;
@@ -103,20 +113,26 @@ json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, con
     size_t n = freeze ? json_array_size(volume_ids) : 0;
     struct uuid request;
     assert(n <= ARRAY_LEN(ids));
+
     for (size_t i = 0; i < n; i++) {
         const char *id = json_string_value(json_array_get(volume_ids, i));
         ids[i] = id ? strtoull(id, NULL, 10) : 0;
     }
+
     command_random_uuid(&request);
     json_auto_t *body = json_pack("{ss sO ss}", "name", name, "volume_ids", volume_ids,
                                   "request_id", snapshot_id_text(&request).s);
     json_t *reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
+
     if (!reply && strcmp(c->api.code, "method_not_allowed") == 0)
         why_set(why, "snapshots of several volumes need format level 2; upgrade qbd on the storage "
                      "hosts, and run qbd cluster upgrade");
+
     if (reply || strcmp(c->api.code, "outcome_unknown") != 0)
         return reply;
-    /* The repetition replaces the snapshots of a leader that has died between two volumes. */
+
+    /* The repetition replaces the snapshots of a leader that has died between two volumes. If it
+     * finds all snapshots instead, they may have been taken after the first freeze had ended. */
     reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
     json_t *first = json_array_get(reply, 0);
     if (!reply)

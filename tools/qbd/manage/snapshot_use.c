@@ -41,9 +41,11 @@ struct snapshot_use *snapshot_use_begin(const struct cluster_handle *c, const ch
     u->api.pool = NULL;
     snprintf(u->path, sizeof u->path, "/v1/volumes/%s/snapshots/%s/use", volume_id,
              snapshot_id_text(snapshot).s);
+
     u->stop_fd = eventfd(0, EFD_CLOEXEC);
     if (u->stop_fd >= 0 && pthread_create(&u->thread, NULL, report, u) == 0)
         return u;
+
     if (u->stop_fd >= 0)
         close(u->stop_fd);
     free(u);
@@ -54,6 +56,7 @@ void snapshot_use_end(struct snapshot_use *u)
 {
     if (!u)
         return;
+
     eventfd_write(u->stop_fd, 1);
     pthread_join(u->thread, NULL);
     close(u->stop_fd);

@@ -149,6 +149,7 @@ const char *verb_name(struct invocation *in, const char *text)
     options_fail("\"%.80s\" is not a valid name: " NAME_RULE, text);
 }
 
+/* Returns true if an argument for a VOLUME is a list, and the verb accepts lists. */
 static bool has_list(const struct invocation *in)
 {
     for (unsigned i = 0; in->verb->run_list && in->argument[i]; i++)
@@ -158,12 +159,16 @@ static bool has_list(const struct invocation *in)
     return false;
 }
 
+/* Returns the value of an argument or option, and exits if it is not valid. `kind` is its word in
+ * the usage text. Names become parts of the API's paths, and only a file's path may be other than
+ * ASCII. */
 static const char *checked(struct invocation *in, const char *kind, const char *value)
 {
     static const char *const names[] = {"NAME", "OLD", "NEW", "DISK", "HOST", "ID"};
     for (size_t i = 0; i < ARRAY_LEN(names); i++)
         if (strncmp(kind, names[i], strlen(names[i])) == 0)
             verb_name(in, value);
+
     bool is_path =
         strncmp(kind + (*kind == '['), "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
     for (const char *p = value; *p; p++)
@@ -172,6 +177,8 @@ static const char *checked(struct invocation *in, const char *kind, const char *
     return value;
 }
 
+/* Matches the words of the command line with the verb's usage text, in which "..." repeats the only
+ * argument, and brackets mark the optional ones. */
 static void take_arguments(struct invocation *in, char **words)
 {
     const char *all = in->verb->arguments;
@@ -183,6 +190,7 @@ static void take_arguments(struct invocation *in, char **words)
         bool is_list = strcmp(expected, "NEW") == 0 && has_list(in);
         in->argument[n] = checked(in, is_list ? "LIST" : expected, words[n]);
     }
+
     if (*word_at(all, n) && *word_at(all, n) != '[')
         options_fail("an argument is missing; expected %s %s", in->name, all);
 }
@@ -222,19 +230,24 @@ static void parse_command_line(struct invocation *in, int argc, char **argv)
     const struct verb *verb = in->verb;
     struct option_row options[VERB_OPTIONS + PROPERTIES_MAX] = {0};
     char help[2048];
+
     list_options(in, options);
     snprintf(help, sizeof help, "%s.%s%s", verb->summary, verb->details ? "\v" : "",
              verb->details ? verb->details : "");
+
     struct command_line line = {.options = options,
                                 .arguments = verb->arguments,
                                 .arguments_max = *verb->arguments ? OPTIONS_ANY_ARGUMENTS : 0,
                                 .help = help};
+
     numbers = (struct verb_numbers){0};
     char **words = cluster_parse_options(line, argc, argv, &in->where);
     in->number = numbers;
+
     for (const struct option_row *o = options; o->name; o++)
         if (o->value && *o->text)
             checked(in, o->value, *o->text);
+
     take_arguments(in, words);
     take_properties(in);
 }
@@ -245,10 +258,12 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     struct invocation in = {.verb = verb, .name = argv[0], .replies = json_array()};
     in.argument = must_calloc((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     parse_command_line(&in, argc, argv);
+
     in.results = has_list(&in) ? json_array() : NULL;
     int err = (in.results ? verb->run_list : verb->run)(&in);
     if (json_array_size(in.results) > 0)
         output_json(in.results);
+
     json_decref(in.results);
     free(in.argument);
     json_decref(in.replies);
@@ -256,7 +271,7 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     return command_end(in.name, err, &in.why);
 }
 
-/* The options that name the cluster may come before the verb. */
+/* Returns the index of the verb. The options that name the cluster may come before it. */
 static int find_verb(int argc, char **argv)
 {
     int i = 1;
@@ -269,9 +284,11 @@ static int find_verb(int argc, char **argv)
 static void print_verbs(const char *noun, const struct verb *verbs, size_t n)
 {
     printf("Usage: %s VERB [ARGUMENT...] [OPTION...]\n\n", noun);
+
     uint64_t width = 24;
     for (size_t i = 0; i < n; i++)
         width = max_u64(width, strlen(verbs[i].name) + strlen(verbs[i].arguments));
+
     for (size_t i = 0; i < n; i++)
         printf("  %s %-*s %s\n", verbs[i].name, (int)(width - strlen(verbs[i].name)),
                verbs[i].arguments, verbs[i].summary);
@@ -338,7 +355,11 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
     for (size_t i = 0; at < argc && i < n; i++) {
         if (!names_verb(argv[at], verbs[i].name))
             continue;
+
         snprintf(name, sizeof name, "%s %s", argv[0], verbs[i].name);
+
+        /* The verb's parser sees "qbd NOUN VERB" as its program name, followed by all other words
+         * of the command line. */
         memmove(argv + 2, argv + 1, (size_t)(at - 1) * sizeof *argv);
         argv[1] = name;
         int status = verbs[i].command ? verbs[i].command(argc - 1, argv + 1)
@@ -346,17 +367,21 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
         argv[1] = argv[0];
         return status;
     }
+
+    /* No verb has matched, so show the help or explain the mistake. */
     while (verbs[n - 1].is_hidden)
         n--;
     if (at >= argc && strcmp(argv[argc - 1], "--help") == 0) {
         print_verbs(argv[0], verbs, n);
         return 0;
     }
+
     const char *other = at < argc ? other_command(argv[0], argv[at]) : NULL;
     if (other) {
         fprintf(stderr, "%s: unknown verb \"%s\"; use %s\n", argv[0], argv[at], other);
         return options_exit_status;
     }
+
     if (at < argc)
         fprintf(stderr, "%s: unknown verb \"%s\"; expected", argv[0], argv[at]);
     else if (argc > 1)
@@ -384,14 +409,17 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
     va_start(ap, path);
     vsnprintf(text, sizeof text, path, ap);
     va_end(ap);
+
     /* The cluster is opened this late so that wrong usage is reported first. */
     if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &in->why) < 0) {
         json_decref(body);
         return NULL;
     }
+
     in->cluster.api.command = in->name;
     if (changes)
         outcome_if_interrupted("the change may still take effect; check it before you repeat it");
+
     json_t *reply = cluster_call(&in->cluster, method, body, &in->why, "%s", text);
     if (reply)
         json_array_append_new(in->replies, reply);
@@ -421,6 +449,7 @@ int verb_confirm(struct invocation *in, const char *loss, ...)
     va_list ap;
     if (in->option[VERB_YES])
         return 0;
+
     va_start(ap, loss);
     vsnprintf(text, sizeof text, loss, ap);
     va_end(ap);
@@ -433,11 +462,14 @@ int verb_delete_each(struct invocation *in,
 {
     json_t *found, *all = json_array();
     size_t i;
+
     json_array_append_new(in->replies, all);
     for (i = 0; in->argument[i]; i++)
         if (json_array_append(all, find(in, in->argument[i])) < 0)
             return -1;
-    /* An origin is tried again after the others, because its clones may be among them. */
+
+    /* A refusal because of clones is not final, since the clones may be among the later arguments.
+     * The loop ends when all remaining arguments have been refused in a row. */
     size_t n = json_array_size(all), n_left = n, n_refused = 0;
     for (i = 0; n_left > 0; i = (i + 1) % n) {
         found = json_array_get(all, i);

@@ -11,6 +11,7 @@ static void add_name(struct invocation *in, struct volume_list *list, const char
     for (unsigned i = 0; i < list->n; i++)
         if (strcmp(list->name[i], name) == 0)
             options_fail("the list names the volume %s twice", name);
+
     TEXT_SET(list->name[list->n], verb_name(in, name));
     list->n++;
 }
@@ -19,11 +20,14 @@ struct volume_list volume_list_argument(struct invocation *in, const char *text,
                                         enum list_form form)
 {
     struct volume_list list = {0};
+
     for (const char *comma; (comma = strchr(text, ',')); text = comma + 1) {
         char name[2 * NAME_MAX_BYTES];
         snprintf(name, sizeof name, "%.*s", (int)(comma - text), text);
         add_name(in, &list, name);
     }
+
+    /* Only the last name can have the @NAME, which applies to the whole list. */
     if (form == LIST_WITH_SNAPSHOT || (form == LIST_MAY_HAVE_SNAPSHOT && strchr(text, '@'))) {
         struct snapshot_name last = snapshot_argument(text);
         TEXT_SET(list.snapshot, last.snapshot);

@@ -17,6 +17,7 @@
 
 /* ---- sites ---- */
 
+/* Checks that the other site answers and accepts the token, before the token is stored. */
 static int greet_site(const char *token, const char *address, struct why *why)
 {
     struct site_client site;
@@ -24,6 +25,7 @@ static int greet_site(const char *token, const char *address, struct why *why)
     json_auto_t *body = json_pack("{ss}", "step", "hello");
     if (site_open(&site, token, address, why) < 0)
         return -1;
+
     void *reply = site_ask(&site, body, &(size_t){0}, &cause);
     int err = reply ? 0 : why_set(why, "the site was not added: %s", cause.text);
     site_close(&site);
@@ -37,6 +39,7 @@ static json_t *split_addresses(const char *list)
     json_t *all = json_array();
     if (!join_token_set_addresses(&t, list))
         options_fail(JOIN_ADDRESSES_RULE);
+
     for (unsigned i = 0; i < t.n_managers; i++)
         json_array_append_new(all, json_lossy_string(t.manager[i]));
     return all;
@@ -46,12 +49,16 @@ static int add_site(struct invocation *in)
 {
     const char *name = in->argument[0], *token = in->argument[1], *address = in->argument[2];
     char line[JOIN_TOKEN_TEXT_MAX + 2];
+
+    /* A token from standard input does not appear in the process list. */
     if (strcmp(token, "-") == 0 && fgets(line, sizeof line, stdin)) {
         line[strcspn(line, "\r\n")] = '\0';
         token = line;
     }
+
     if (greet_site(token, address, &in->why) < 0)
         return -1;
+
     json_t *body = json_pack("{ss ss so*}", "name", name, "token", token, "addresses",
                              address ? split_addresses(address) : NULL);
     return output_result(in, verb_call(in, "POST", body, "/v1/sites"),
@@ -64,6 +71,7 @@ static int set_site(struct invocation *in)
     const char *name = in->argument[0], *key = in->argument[1], *value = in->argument[2];
     json_t *body = json_object();
     uint64_t rate_bytes;
+
     if (strcmp(key, "rate") == 0) {
         if (parse_size(value, &rate_bytes) < 0 || rate_bytes > INT64_MAX)
             options_fail("the rate needs a size such as 50M, or 0 for no limit");
@@ -73,6 +81,7 @@ static int set_site(struct invocation *in)
     } else {
         options_fail("a site has no setting %s; use rate or address", key);
     }
+
     return output_result(in, verb_call(in, "PATCH", body, "/v1/sites/%s", name),
                          "the %s of site %s is now %s", key, name, value);
 }
@@ -152,6 +161,7 @@ static int refresh_mirror(struct invocation *in, json_t **mirror)
     json_auto_t *old = *mirror;
     json_t *one;
     size_t i;
+
     *mirror = NULL;
     json_array_foreach(all, i, one)
         if (json_text_is(one, "id", output_text(old, "id")))
@@ -159,14 +169,17 @@ static int refresh_mirror(struct invocation *in, json_t **mirror)
     return all ? 0 : -1;
 }
 
+/* Warns of each volume that was in the mirror `before`, and is not in the mirror `after`. */
 static void warn_of_departures(struct invocation *in, json_t *before, json_t *after)
 {
     json_auto_t *names = json_array();
     json_t *name;
     size_t i;
+
     json_array_extend(names, json_object_get(before, "volumes"));
     json_array_foreach(json_object_get(before, "paused_volumes"), i, name)
         json_add_unique(names, json_incref(name));
+
     json_array_foreach(names, i, name)
         if (after && !has_volume(after, json_string_value(name)))
             fprintf(stderr,
@@ -175,7 +188,8 @@ static void warn_of_departures(struct invocation *in, json_t *before, json_t *af
                     in->name, json_string_value(name));
 }
 
-/* A misspelled name must not stall the other volumes of the mirror. */
+/* Takes the volumes whose secondaries cannot be created out of the mirror, or removes the mirror if
+ * no other volume remains. A misspelled name must not stall the other volumes. Returns -1. */
 static int withdraw_missing(struct invocation *in, json_t *mirror)
 {
     json_t *existing = json_array(), *name;
@@ -185,12 +199,14 @@ static int withdraw_missing(struct invocation *in, json_t *mirror)
             json_array_append(existing, name);
     json_array_foreach(json_object_get(mirror, "paused_volumes"), i, name)
         json_array_append(existing, name);
+
     json_auto_t *body =
         json_pack("{so ss}", "volumes", existing, "from", output_text(mirror, "site"));
     json_t *reply =
         json_array_size(existing) > 0
             ? verb_call(in, "POST", json_incref(body), "/v1/mirrors")
             : verb_call(in, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id"));
+
     return why_set(&in->why, "cannot create the secondaries: %s%s", output_text(mirror, "error"),
                    reply ? "" : "; the mirror keeps trying, see qbd mirror list");
 }
@@ -204,16 +220,22 @@ static int add_mirror(struct invocation *in)
         options_fail("give either --to SITE at the primary, or --from SITE at the secondary");
     if (every && parse_duration(every, &every_ns) < 0)
         options_fail("--every needs a time such as 10s or 5m");
+
     json_auto_t *names = list_argument(in);
     json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
     if (!all)
         return -1;
+
     json_t *body = json_pack("{sO ss* ss*}", "volumes", names, "to", to, "from", from);
     json_object_update(body, in->properties);
     if (every)
         json_put_count(body, "every_seconds", every_ns / NS_PER_S);
+
     json_auto_t *mirror = json_incref(reduction_call(in, NULL, "POST", body, "/v1/mirrors"));
     warn_of_departures(in, find_mirror(all, names), mirror);
+
+    /* The first run of the mirror creates the secondaries. Wait for that, so that its failure is
+     * reported here. */
     while (json_array_size(json_object_get(mirror, "missing_volumes")) > 0) {
         if (*output_text(mirror, "error"))
             return withdraw_missing(in, mirror);
@@ -221,6 +243,7 @@ static int add_mirror(struct invocation *in)
         if (refresh_mirror(in, &mirror) == 0 && !mirror)
             why_set(&in->why, "the mirror was removed meanwhile");
     }
+
     if (to)
         return output_result(in, mirror, "site %s may now read %s; run qbd mirror add --from there",
                              to, in->argument[0]);
@@ -262,11 +285,13 @@ static int list_mirrors(struct invocation *in)
     size_t i;
     if (!all || in->option[VERB_JSON])
         return output_rows(in, all, columns);
+
     json_array_foreach(all, i, mirror) {
         put_duration(mirror, "lag", "lag_seconds");
         put_duration(mirror, "every", "every_seconds");
     }
     output_table(all, columns);
+
     json_array_foreach(all, i, mirror) {
         json_t *name;
         size_t k;
@@ -293,10 +318,12 @@ static int remove_mirror(struct invocation *in)
     if (!mirror)
         return all ? why_set(&in->why, "%s has no mirror; see qbd mirror list", in->argument[0])
                    : -1;
+
     json_array_foreach(names, i, name)
         if (!has_volume(mirror, json_string_value(name)))
             return why_set(&in->why, "the mirror of %s has no volume %s; leave it out",
                            output_text(mirror, "name"), json_string_value(name));
+
     return output_result(
         in, reduction_call(in, NULL, "DELETE", NULL, "/v1/mirrors/%s", output_text(mirror, "id")),
         "removed the mirror of %s at this site%s", output_text(mirror, "name"),
@@ -311,6 +338,7 @@ static int await_order(struct invocation *in, json_t **mirror)
     struct meter meter = {stderr, .interval_ms = METER_LINE_MS};
     uint64_t before = json_count(*mirror, "received_bytes"), began_ms = clock_now_ms();
     int err = 0;
+
     outcome_if_interrupted("the order continues; see qbd mirror list");
     while (!err && *output_text(*mirror, "order") && !*output_text(*mirror, "order_error")) {
         if (clock_now_ms() > began_ms + 1000)
@@ -320,6 +348,7 @@ static int await_order(struct invocation *in, json_t **mirror)
         clock_sleep_ms(POLL_MS);
         err = refresh_mirror(in, mirror);
     }
+
     meter_erase(&meter);
     if (err)
         return why_append(&in->why, "the order continues, so see qbd mirror list");
@@ -331,7 +360,7 @@ static int await_order(struct invocation *in, json_t **mirror)
     return 0;
 }
 
-/* `accepted` is the reply to the order. */
+/* Waits for the end of an order, and reports its outcome. `accepted` is the reply to the order. */
 static int finish_order(struct invocation *in, json_t *accepted)
 {
     bool promotes = strcmp(in->verb->name, "promote") == 0, cancels = in->option[VERB_CANCEL];
@@ -340,25 +369,33 @@ static int finish_order(struct invocation *in, json_t *accepted)
                              "canceled the promotion of %s; to use the other site again, run qbd "
                              "mirror promote --cancel there",
                              output_text(accepted, "name"));
+
     json_auto_t *mirror = json_incref(accepted);
     if (await_order(in, &mirror) < 0)
         return -1;
     warn_of_departures(in, accepted, mirror);
-    if (!mirror) { /* Only primaries are in no list. */
+
+    /* The list lacks primaries that have no mirror, so this order has promoted the volumes. */
+    if (!mirror) {
         mirror = json_copy(accepted);
         json_object_update_new(mirror,
                                json_pack("{ss sn sn}", "role", "primary", "order", "error"));
     }
+
     const char *name = output_text(mirror, "name");
+
+    /* The order has ended, but the role must also be the requested one. */
     if (json_text_is(mirror, "role", "primary") != promotes ||
         json_text_is(mirror, "role", "mixed"))
         return why_set(&in->why, "another command has ended the order; see qbd mirror list");
+
     if (cancels)
         return output_result(in, mirror,
                              "called the switch off; this site is the primary of %s again", name);
     if (promotes && json_text_is(accepted, "role", "primary"))
         return output_result(
             in, mirror, "this site was already the primary of %s, so nothing was fetched", name);
+
     return output_result(in, mirror, "%sd %s; %s", in->verb->name, name,
                          !promotes
                              ? "this site follows the other one as soon as that is the primary"
@@ -382,18 +419,23 @@ static int give_order(struct invocation *in)
     return accepted ? finish_order(in, accepted) : -1;
 }
 
-/* `names` is NULL for --all. That leaves out the secondaries without a mirror, because only the
+/* Returns a new array with the mirrors that a promotion concerns.
+ *
+ * `names` is NULL for --all. That leaves out the secondaries without a mirror, because only the
  * operator knows which of them belong together, and which are obsolete. */
 static json_t *choose_mirrors(struct invocation *in, json_t *all, const json_t *names)
 {
     json_t *chosen = json_array(), *mirror;
     size_t i;
     json_array_foreach(all, i, mirror) {
-        bool is_chosen =
-            !names && (!in->option[VERB_CANCEL] || json_text_is(mirror, "role", "demoted") ||
-                       json_text_is(mirror, "order", "promote"));
+        /* With --all, --cancel concerns only the mirrors that are in the middle of a switch. */
+        bool is_switching =
+            json_text_is(mirror, "role", "demoted") || json_text_is(mirror, "order", "promote");
+        bool is_chosen = !names && (!in->option[VERB_CANCEL] || is_switching);
+
         for (size_t k = 0; k < json_array_size(names); k++)
             is_chosen |= has_volume(mirror, json_string_value(json_array_get(names, k)));
+
         if (!is_chosen || json_text_is(mirror, "role", "primary"))
             continue;
         if (names || (*output_text(mirror, "site") && !json_text_is(mirror, "state", "paused")))
@@ -416,12 +458,14 @@ static void print_undo(const json_t *mirror)
             units_size(freed_bytes).s);
 }
 
+/* Shows what a forced promotion loses and needs, and asks the operator to confirm it. */
 static int confirm_force(struct invocation *in, json_t *chosen)
 {
     json_t *mirror;
     size_t i;
     if (!in->option[VERB_FORCE] || json_array_size(chosen) == 0)
         return 0;
+
     json_array_foreach(chosen, i, mirror) {
         put_duration(mirror, "age", "age_seconds");
         if (*output_text(mirror, "age"))
@@ -432,6 +476,7 @@ static int confirm_force(struct invocation *in, json_t *chosen)
         print_undo(mirror);
         print_unreadable(stderr, mirror);
     }
+
     return verb_confirm(
         in, "continues without the later writes of the other site, and does not stop that site");
 }
@@ -449,24 +494,29 @@ static int order_all(struct invocation *in, json_t *chosen)
     json_t *mirror;
     if (n == 0)
         return output_result(in, chosen, "no mirror of this site needs that; see qbd mirror list");
+
     in->results = json_array();
+
+    /* Appending fails if send_order() has returned NULL. */
     json_array_foreach(chosen, i, mirror)
         if (json_array_append(orders, send_order(in, json_object_get(mirror, "volumes"))) < 0)
             report_failure(in, mirror);
+
     json_array_foreach(orders, i, mirror) {
         if (finish_order(in, mirror) == 0)
             n_done++;
         else
             report_failure(in, mirror);
     }
+
     return n_done == n
                ? 0
                : why_set(&in->why, "%zu of the %zu mirrors have failed; see qbd mirror list",
                          n - n_done, n);
 }
 
-/* A secondary may be almost full with its history, which only rounds would have made room in. A
- * failure of this check must not prevent a promotion. */
+/* The history may have almost filled a secondary. Rounds delete history to make room, but a primary
+ * has no rounds. A failure of this check must not prevent a promotion. */
 static void warn_of_full_disk(struct invocation *in)
 {
     json_t *disks = verb_call(in, "GET", NULL, "/v1/disks"), *disk;
@@ -491,9 +541,11 @@ static int promote(struct invocation *in)
         options_fail("give either a volume of the mirror, or --all");
     if (in->option[VERB_FORCE] && in->option[VERB_CANCEL])
         options_fail("specify either --force or --cancel");
+
     json_auto_t *names = in->argument[0] ? list_argument(in) : NULL;
     json_t *all = verb_call(in, "GET", NULL, "/v1/mirrors");
     json_auto_t *chosen = choose_mirrors(in, all, names);
+
     if (json_array_size(chosen) > 0 && !in->option[VERB_CANCEL])
         warn_of_full_disk(in);
     if (!all || confirm_force(in, chosen) < 0)

@@ -44,6 +44,7 @@ struct admission {
 
 /* ---- examining the node ---- */
 
+/* Notes which daemons the host has. Fails if a process outside this pod has a daemon's address. */
 static int note_daemon(void *user, const struct node_config *c, struct why *why)
 {
     struct admission *a = user;
@@ -65,6 +66,7 @@ static int note_daemon(void *user, const struct node_config *c, struct why *why)
                    c->node.address, c->node.name);
 }
 
+/* Checks that the host directory was made by the chart on this node, and reports its cluster. */
 static int examine_host(struct admission *a, struct why *why)
 {
     struct host *h = a->host;
@@ -125,6 +127,7 @@ static int examine(struct admission *a, struct why *why)
         return 0;
     }
 
+    /* The node has a disk but no host directory, so only the disk can name its cluster. */
     if (data_dir_read(h, a->disks->dir[0], &a->disk, why) < 0)
         return why_append(why, "set the chart's value storage.directory to an empty directory");
     uuid_format(&a->disk.cluster, a->report);
@@ -133,6 +136,7 @@ static int examine(struct admission *a, struct why *why)
 
 /* ---- a new disk ---- */
 
+/* Unless the chart sets a capacity, the disk gets the free space that kubelet does not need. */
 static int choose_capacity(struct admission *a, struct why *why)
 {
     const char *dir = a->disks->dir[0];
@@ -152,6 +156,7 @@ static int choose_capacity(struct admission *a, struct why *why)
                        "storage.directory or storage.capacity",
                        units_size(free_bytes).s, units_size(kept_bytes).s);
 
+    /* The capacity is rounded down to whole MiB. */
     a->disks->format.capacity_bytes = (free_bytes - kept_bytes) >> 20 << 20;
     return 0;
 }
@@ -210,7 +215,8 @@ static bool is_name_of_former_host(json_t *secret, const char *name, uint64_t no
     return certified && *certified == '=' && strtoull(certified + 1, NULL, 10) < node_created_s;
 }
 
-/* The name of a former host can never join again. No node has an underscore in its name. */
+/* Names the host after its node. The name of a former host can never join again, so it gets a
+ * suffix such as "_2". That cannot collide, because no node has an underscore in its name. */
 static int choose_name(struct admission *a, json_t *secret, struct why *why)
 {
     uint64_t created_s = 0;
@@ -249,6 +255,8 @@ static int ask_for_administrator(const struct admission *a, struct why *why)
                    a->host->name, p->kube.namespace, p->name, create.text);
 }
 
+/* Joins with the published token. A wiped node needs an administrator's token instead, because the
+ * managers refuse the published one for a name that exists. */
 static int join(struct admission *a, struct why *why)
 {
     struct pod *p = a->pod;
@@ -278,18 +286,20 @@ static int join(struct admission *a, struct why *why)
         TEXT_SET(token, json_text(secret, "token"));
     }
 
-    if (a->disks->n > 0 && !a->has_data && !a->has_replica && choose_capacity(a, why) < 0)
+    bool formats_disk = a->disks->n > 0 && !a->has_data && !a->has_replica;
+    if (formats_disk && choose_capacity(a, why) < 0)
         return -1;
     int err = setup_join(a->host, token, a->disks, why);
     unlink(ADMINISTRATOR_TOKEN);
 
-    if (!err && is_wiped && p->is_storage && !a->has_data)
+    bool has_lost_disk = is_wiped && p->is_storage && !a->has_data;
+    if (!err && has_lost_disk)
         log_warning("this pod is not ready until the node's old disk is replaced; qbd status names "
                     "that disk, and qbd rebuild DISK replaces it");
     return err;
 }
 
-static int found(struct admission *a, struct why *why)
+static int found_cluster(struct admission *a, struct why *why)
 {
     if (!a->has_joined)
         TEXT_SET(a->host->name, pod_short_node_name(a->pod).s);
@@ -323,6 +333,7 @@ static int agree_on_cluster(struct admission *a, struct why *why)
         return check_cluster(a, json_text(map, "cluster"), why);
     }
 
+    /* A client pod sends no report. It only reads the result of the storage pods. */
     map = kube_call(&p->kube, "GET", NULL, why, MAP_PATH, p->kube.namespace, CLUSTER_MAP);
     if (!map && p->kube.status != KUBE_NOT_FOUND)
         return -1;
@@ -365,11 +376,14 @@ int pod_admit(struct pod *p, struct host *h, struct new_disks *disks, struct why
 
     TEXT_SET(h->kubernetes_node, p->node);
     bool is_complete = a.has_frontend && (a.has_replica || host_is(h, "client"));
+
+    /* The founder also waits until the ConfigMap records its cluster, on a later attempt. */
     if (must_found || h->founding) {
-        if (found(&a, why) < 0)
+        if (found_cluster(&a, why) < 0)
             return -1;
         return why_set(why, "the other nodes must accept the new cluster");
     }
+
     if (!is_complete && join(&a, why) < 0)
         return -1;
 

@@ -20,6 +20,7 @@ struct collection {
     size_t n_nodes;
 };
 
+/* Returns the cluster's ConfigMap, which it creates if it is missing, or NULL. */
 static json_t *open_map(struct pod *p, struct why *why)
 {
     char path[PATH_MAX];
@@ -46,6 +47,8 @@ static int count_nodes(struct pod *p, size_t *ret, struct why *why)
     return 0;
 }
 
+/* Gathers the reports of the present storage pods, with `own` as that of this pod. The reports of
+ * earlier pods are dropped. */
 static int collect_reports(struct pod *p, json_t *old_entries, const char *own,
                            struct collection *c, struct why *why)
 {
@@ -69,6 +72,7 @@ static int collect_reports(struct pod *p, json_t *old_entries, const char *own,
     return json_object_get(c->entries, p->uid) ? 0 : why_set(why, "this pod is being deleted");
 }
 
+/* `map` still has the version that was read, so the update fails if another pod was faster. */
 static int store(struct pod *p, json_t *map, json_t *entries, struct why *why)
 {
     if (json_equal(json_object_get(map, "data"), entries))
@@ -101,6 +105,8 @@ enum agreement agreement_seek(struct pod *p, const char *report, json_t **ret_ma
 
     const char *cluster;
     enum founding_step step = founding_decide(reports, c.n_nodes, &cluster, why);
+
+    /* The decision is stored in the same update as the report, so only one pod can found. */
     if (step == FOUNDING_CREATE)
         json_put_text(entries, p->uid, REPORT_FOUNDING);
     if (step == FOUNDING_ADOPT) {

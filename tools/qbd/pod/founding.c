@@ -42,6 +42,7 @@ static struct tally find_largest_cluster(json_t *reports, const char *except)
     return largest;
 }
 
+/* Sets `why` to the first reason that prevents both founding and adopting a cluster. */
 static void explain_wait(json_t *reports, struct tally largest, struct why *why)
 {
     struct tally silent = count(reports, REPORT_NONE), founder = count(reports, REPORT_FOUNDING);

@@ -24,10 +24,13 @@ static int is_drained(struct pod *p, struct why *why)
     if (!node)
         return -1;
 
+    /* On a cordoned node, the cordon alone decides, so the guard returns as soon as it ends. */
     if (json_is_true(kube_member(node, "spec.unschedulable"))) {
         p->guard_seen_ms = 0;
         return 1;
     }
+
+    /* Without a cordon, a guard that has vanished recently may still have been evicted. */
     return p->guard_seen_ms > 0 && clock_now_ms() < p->guard_seen_ms + CORDON_WAIT_MS;
 }
 
@@ -62,6 +65,7 @@ int guard_keep(struct pod *p, struct why *why)
         if (p->has_applied_guard && kube_is_ready(guard))
             return 0;
     } else {
+        /* An evicted guard must stay away, because its absence blocks the drains of other nodes. */
         int drained = is_drained(p, why);
         if (drained != 0)
             return drained < 0 ? -1 : 0;

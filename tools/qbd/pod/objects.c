@@ -22,6 +22,7 @@ struct node_label pod_short_node_name(const struct pod *p)
         return name;
     }
 
+    /* A long name is cut to the start of its first label, and a hash keeps it unique. */
     char hash[PKI_DIGEST_TEXT_BYTES];
     struct pki_digest digest = pki_digest(p->node, strlen(p->node));
     int len = (int)min_u64(strcspn(p->node, "."), SHORT_NAME_LEN - HASH_DIGITS - 1);

@@ -17,7 +17,8 @@ int pod_open(struct pod *p, struct why *why)
     return kube_open(&p->kube, why);
 }
 
-/* The page's command finds the pod here. The other pods see here that the leader has a pod. */
+/* Writes the leader and its pod into the ConfigMap. The command that opens the web page finds the
+ * pod there, and the other pods see there that the leader has a pod. */
 static int record_leader(struct pod *p, json_t *map, const char *manager, struct why *why)
 {
     if (json_text_is(map, "leader-pod", p->name) && json_text_is(map, "leader", manager))
@@ -33,6 +34,7 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
 {
     bool has_failed = guard_keep(p, why) < 0;
 
+    /* If the ConfigMap was lost, this reports the running cluster again. */
     char cluster[37];
     json_auto_t *map = NULL;
     if (agreement_seek(p, uuid_format(&h->cluster, cluster), &map, why) != AGREEMENT_REACHED)
@@ -54,8 +56,10 @@ int pod_maintain(struct pod *p, const struct host *h, struct why *why)
         return has_failed ? -1 : 0;
     }
 
-    /* Only the pod of the leader updates the budget. Without one, no drain may be allowed. */
+    /* Another leader may change the driver's password, so this pod sets it again if it leads. */
     p->password[0] = '\0';
+
+    /* Only the pod of the leader updates the budget. Without one, no drain may be allowed. */
     if (!leader[0] || !json_text_is(map, "leader", leader))
         has_failed |= guard_forbid_evictions(p, why) < 0;
     return has_failed ? -1 : 0;

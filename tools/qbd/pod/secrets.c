@@ -45,6 +45,7 @@ static void add_managers(json_t *login, const struct book *book)
                    pki_digest_text((const void *)n.principal.key, key));
 }
 
+/* Creates the driver's user, or sets its password once for each time that this pod leads. */
 static int set_password(struct pod *p, const struct host *h, const char *password, struct why *why)
 {
     json_auto_t *users = host_call(h, "GET", "/v1/users", NULL, why);
@@ -121,13 +122,15 @@ static void add_hosts(json_t *entries, const struct book *book)
         if (host->role != PRINCIPAL_CLIENT || host->expires_s <= host->life_s)
             continue;
 
+        /* The expiry minus the lifetime is the time when the last certificate was issued. */
         char entry[2 * NAME_MAX_BYTES];
         snprintf(entry, sizeof entry, "%s=%" PRIu64, n.host, host->expires_s - host->life_s);
         append(entries, "clients-certified-s", ",", entry);
     }
 }
 
-/* The list of tokens has only those that have not expired. */
+/* Keeps the published token while it has uses left, and otherwise creates a new one. The managers
+ * list only the tokens that have not expired. */
 static int add_token(json_t *entries, json_t *present, const struct host *h, const char *role,
                      struct why *why)
 {

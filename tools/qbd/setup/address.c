@@ -38,22 +38,26 @@ static int try_bind(const char *ip, unsigned port)
     snprintf(service, sizeof service, "%u", port);
     if (getaddrinfo(ip, service, &hints, &found) != 0)
         return -ENXIO;
+
     int on = 1, fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     bool bound = fd >= 0 && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on) == 0 &&
                  bind(fd, found->ai_addr, found->ai_addrlen) == 0;
     int err = bound ? 0 : -errno;
+
     if (fd >= 0)
         close(fd);
     freeaddrinfo(found);
     return err;
 }
 
-static void follow(const struct host *h, const struct book *book, const char *ip,
-                   char ret[HOST_IP_MAX])
+/* Gets the address that a daemon would publish if it were configured with `ip`. */
+static void find_published_ip(const struct host *h, const struct book *book, const char *ip,
+                              char ret[HOST_IP_MAX])
 {
     struct node configured = {0};
     TEXT_SET(configured.host, h->name);
     parse_join_host_port(configured.address, ip, PORT_API);
+
     struct node found = configured;
     host_address_follow(book, &configured, &found);
     struct host_port parts;
@@ -65,7 +69,7 @@ void address_current_ip(const struct host *h, const struct book *book, char ret[
     if (h->fixed_address)
         text_set(ret, h->ip, HOST_IP_MAX);
     else
-        follow(h, book, h->ip, ret);
+        find_published_ip(h, book, h->ip, ret);
 }
 
 static bool is_loopback(const char *ip)
@@ -85,33 +89,47 @@ static bool resolves_to_loopback(const char *name)
     return is_loopback(ip);
 }
 
+/* Returns true if the other hosts would be given an address that is a loopback address here. */
+static bool is_unreachable_loopback(const struct host *h, const char *peer)
+{
+    if (!is_loopback(h->ip))
+        return h->fixed_address && resolves_to_loopback(h->ip);
+
+    /* A loopback address works only if the peer is on this machine, where its address can be bound.
+     */
+    struct host_port other;
+    return peer && parse_host_port(peer, &other) == 0 && try_bind(other.host, 0) < 0;
+}
+
 int address_choose_ip(struct host *h, const char *peer, struct why *why)
 {
+    /* The daemons' own detection finds the route to the peer, given a book with only that peer. */
     if (!h->ip[0]) {
         struct book *book = book_new(&h->cluster);
         struct node other = {.identity.b = {1}, .role = ROLE_REPLICA};
         TEXT_SET(other.address, peer ? peer : "");
         book_publish(book, &other);
-        follow(h, book, wildcard(other.address[0] == '['), h->ip);
+        find_published_ip(h, book, wildcard(other.address[0] == '['), h->ip);
         book_free(book);
     }
+
     if (strcmp(h->ip, wildcard(strchr(h->ip, ':'))) == 0)
         return why_set(why, "the address at which other hosts reach this host is not known; give "
                             "it with --address");
+
     int err = try_bind(h->ip, 0);
     if (err)
         return why_set(why,
                        "cannot use the address %s: %s; --address must be an address of this host, "
                        "without a port",
                        h->ip, error_text_listen(err));
-    struct host_port other;
-    if (is_loopback(h->ip)
-            ? peer && parse_host_port(peer, &other) == 0 && try_bind(other.host, 0) < 0
-            : h->fixed_address && resolves_to_loopback(h->ip))
+
+    if (is_unreachable_loopback(h, peer))
         return why_set(why,
                        "%s is a loopback address on this host, so the other hosts could not reach "
                        "its daemons; give its IP address in the network with --address",
                        h->ip);
+
     /* A cluster on loopback addresses must not be reachable from the network. */
     h->fixed_address |= is_loopback(h->ip);
     if (is_loopback(h->ip) && !peer && !h->local)
@@ -135,6 +153,7 @@ static bool uses_port(const struct host *h, const struct node *n, const char *ip
                                           collides(ip, port, n->client_address, same_host));
 }
 
+/* Chooses the lowest port from `first` on that no node of the book has, and that can be bound. */
 static int choose_port(const struct host *h, const struct book *book, const struct node *self,
                        unsigned first, char ret[ADDRESS_MAX_BYTES], struct why *why)
 {
@@ -143,19 +162,25 @@ static int choose_port(const struct host *h, const struct book *book, const stru
     int err = -EADDRINUSE;
     address_current_ip(h, book, ip);
     first += h->local ? PORT_LOCAL_OFFSET : 0;
+
     for (unsigned port = first; port < first + PORTS_TRIED && err == -EADDRINUSE; port++) {
         bool is_used = uses_port(h, self, ip, port);
         for (uint32_t i = 0; !is_used && book_get(book, i, &n); i++)
             is_used = !uuid_equal(&n.identity, &self->identity) && uses_port(h, &n, ip, port);
         if (!is_used)
             err = try_bind(h->fixed_address ? ip : wildcard(strchr(ip, ':')), port);
+
         if (!err)
             parse_join_host_port(ret, ip, port);
-        if (!err && port != first && self->role != ROLE_REPLICA && !h->local)
+
+        /* Clients and firewalls expect the standard ports of a manager and a front end. */
+        bool has_standard_port = self->role != ROLE_REPLICA && !h->local;
+        if (!err && port != first && has_standard_port)
             printf("Warning: port %u is in use, so %s listens on port %u. Adapt firewalls and "
                    "clients.\n",
                    first, self->name, port);
     }
+
     return err ? why_set(why, "cannot find a free port on %s from %u on: %s", ip, first,
                          error_text_listen(err))
                : 0;
@@ -183,8 +208,11 @@ int address_complete(const struct host *h, const struct book *book, struct node 
         err = choose_random_port(client.host, n->client_address, why);
     else if (!is_disk && !n->client_address[0])
         err = choose_port(h, book, n, is_manager ? PORT_API : PORT_NBD, n->client_address, why);
+    if (err || n->address[0])
+        return err;
+
     unsigned first = is_manager ? PORT_API + 1 : is_disk ? PORT_DISK : PORT_FRONTEND;
-    return err || n->address[0] ? err : choose_port(h, book, n, first, n->address, why);
+    return choose_port(h, book, n, first, n->address, why);
 }
 
 static void add_port_of(const char *address, struct port_set *ports)
@@ -247,6 +275,7 @@ bool address_is_taken(const char *address)
     struct host_port parts;
     if (parse_host_port(address, &parts) < 0)
         return false;
+
     for (uint64_t until_ms = clock_now_ms() + RELEASE_WAIT_MS;
          try_bind(parts.host, parts.port) == -EADDRINUSE; clock_sleep_ms(5))
         if (clock_now_ms() > until_ms)

@@ -43,11 +43,15 @@ static int application_open_in(struct application *a, const struct host *h, cons
 {
     *a = (struct application){.host = h, .dir = host_path(h, "%s", dir), .book = host_book(h)};
     address_current_ip(h, a->book, a->ip);
+
     a->key_is_new = access(pki_path(a->dir.s, "client-key").s, F_OK) < 0 && errno == ENOENT;
     a->key = a->key_is_new ? pki_new_key(why) : pki_read(a->dir.s, "client-key", why);
-    if (!a->key || (a->key_is_new && (host_make_daemon_dir(h, a->dir.s, 0700, why) < 0 ||
-                                      pki_write(a->dir.s, "client-key", a->key, why) < 0)))
+    if (!a->key)
         return -1;
+    if (a->key_is_new && (host_make_daemon_dir(h, a->dir.s, 0700, why) < 0 ||
+                          pki_write(a->dir.s, "client-key", a->key, why) < 0))
+        return -1;
+
     a->csr = pki_new_csr(a->key, why);
     return a->csr ? 0 : -1;
 }
@@ -70,6 +74,7 @@ static struct pki_request request_of(const struct application *a)
     /* With localhost, a virtual machine can use the front end of any host that it migrates to. */
     struct pki_request r = {
         .kind = pki_find_kind(h->role), .name = h->name, .host = {a->ip, "localhost", h->name}};
+
     /* A name that consists of digits is not a DNS name. */
     if (!host_is(h, "client"))
         r.n_hosts = h->name[strspn(h->name, "0123456789.")] ? 3 : 2;
@@ -97,17 +102,20 @@ static int verify(const char *dir, const char *certificate, struct why *why)
 
 /* ---- the first host signs and records its own key ---- */
 
+/* Adds the key of a certificate to the saved address book, so that the daemons admit it. */
 static int record(const struct application *a, const struct pki_request *r, const char *certificate,
                   struct why *why)
 {
     struct pki_certificate c;
     if (pki_describe(certificate, &c, why) < 0)
         return -1;
+
     struct node n = principal_make(c.name, principal_role_of(c.unit), &c.key);
     n.principal.life_s = (uint64_t)(r->days * PKI_DAY_S + r->seconds);
     n.principal.expires_s = (uint64_t)c.expires_s;
     TEXT_SET(n.principal.rack, a->host->rack);
     TEXT_SET(n.host, a->host->local ? "" : c.name);
+
     book_publish(a->book, &n);
     return node_book_save(a->host->dir, a->book, why) < 0 ? -1 : 0;
 }
@@ -120,6 +128,7 @@ static int sign(const struct application *a, const struct pki_request *r, struct
     err = certificate && record(a, r, certificate, why) == 0
               ? pki_credentials_save(a->dir.s, authority.certificate, a->key, certificate, why)
               : -1;
+
     pki_text_free(certificate);
     pki_authority_free(&authority);
     return err;
@@ -137,6 +146,7 @@ int credentials_ensure(const struct host *h, const char *dir, const struct pki_r
     pki_text_free(text);
     if (is_good)
         return 0;
+
     int err = application_open_in(&a, h, dir, why) < 0 ? -1 : sign(&a, r, why);
     application_close(&a);
     return err;
@@ -146,10 +156,12 @@ int credentials_found(const struct host *h, int64_t life_s, struct why *why)
 {
     struct application a;
     struct host_path ca = host_path(h, "ca");
+
     if (access(host_path(h, "ca/ca-key.pem").s, F_OK) < 0 &&
         (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
          pki_init(ca.s, PKI_UNLIMITED_DAYS, why) < 0))
         return -1;
+
     int err = application_open(&a, h, why);
     struct pki_request r = request_of(&a);
     r.seconds = life_s;
@@ -167,15 +179,20 @@ static int replace_authority(const struct application *a, struct why *why)
     char *both;
     if (access(host_path(a->host, "ca/ca-key.pem").s, F_OK) == 0)
         return 0;
+
     if (host_make_daemon_dir(a->host, ca.s, 0700, why) < 0 ||
         pki_authority_new(PKI_UNLIMITED_DAYS, &fresh, why) < 0)
         return -1;
+
     char *old = pki_read(a->dir.s, "ca-cert", why);
     if (asprintf(&both, "%s%s", fresh.certificate, old ? old : "") < 0)
         abort();
+
+    /* A host that has joined must keep trusting the old CA. A new host has none. */
     int err = !old && host_has_joined(a->host)
                   ? -1
                   : pki_authority_save(ca.s, &(struct pki_authority){fresh.key, both}, why);
+
     free(both);
     pki_text_free(old);
     pki_authority_free(&fresh);
@@ -186,9 +203,12 @@ int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct
 {
     struct application a;
     struct node own = {.principal.life_s = PKI_HOST_DAYS * PKI_DAY_S};
+
+    /* The new certificate gets the life of the recorded one, or else the default. */
     int err = application_open(&a, h, why) < 0 ? -1 : pki_check_csr(a.csr, ret_key, why);
     if (!err && principal_find(a.book, ret_key, &own) && (own.flags & NODE_REMOVED))
         err = why_set(why, "the key of %s was revoked; use another host", h->name);
+
     if (!err)
         err = replace_authority(&a, why);
     application_close(&a);
@@ -201,6 +221,8 @@ int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct
 #define FIRST_CONTACT_MS 6000u
 #define SLOW_CONTACT_MS 30000u /* An overloaded host needs seconds for each TLS handshake. */
 
+/* Returns a book with the managers' addresses and keys from the token. The token has no identities,
+ * so random ones take their place. */
 static struct book *book_of_token(const struct join_token *t)
 {
     struct book *book = book_new(&t->cluster);
@@ -210,6 +232,7 @@ static struct book *book_of_token(const struct join_token *t)
         TEXT_SET(n.client_address, t->manager[i]);
         book_publish(book, &n);
     }
+
     for (unsigned i = 0; i < t->n_keys; i++) {
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &t->key[i]);
         book_merge(book, &n);
@@ -221,20 +244,25 @@ static struct book *book_of_token(const struct join_token *t)
  * so an attacker cannot append a second authority. */
 static json_t *fetch_authority(struct api_client *api, const struct join_token *t, struct why *why)
 {
+    /* The host has no CA yet, so it cannot verify the server, and sends no secret in this request.
+     */
     api->unverified = true;
     json_t *reply = api_client_call(api, "GET", "/v1/authority", NULL, why);
     api->wait_ms = api->has_timed_out ? SLOW_CONTACT_MS : API_CLIENT_WAIT_MS;
     if (!reply && api->has_timed_out)
         reply = api_client_call(api, "GET", "/v1/authority", NULL, why);
     api->unverified = false;
+
     if (!reply) {
         why_append(why, "check that the managers run, and that this host can reach them");
         return NULL;
     }
+
     const char *text = json_text_or(reply, "certificate", "");
     struct pki_digest digest = pki_digest(text, strlen(text));
     if (memcmp(&digest, &t->authority, sizeof digest) == 0)
         return reply;
+
     why_set(why,
             "the server at %s does not have the certificate authority of the token, so the token "
             "was not sent; create a new token on a host of the cluster",
@@ -243,6 +271,8 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
     return NULL;
 }
 
+/* Saves the reply to a join: the role, the CA if the host is to run a manager, the address book,
+ * and the certificate. */
 static int save_admission(struct host *h, const struct application *a, const char *trusted,
                           json_t *reply, struct why *why)
 {
@@ -252,10 +282,13 @@ static int save_admission(struct host *h, const struct application *a, const cha
     TEXT_SET(h->role, json_text_or(reply, "role", ""));
     if (!pki_find_kind(h->role))
         return why_set(why, "the manager has sent an unknown role; install the same build of qbd");
-    if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
-                           pki_authority_save(ca.s, &authority, why) < 0)) ||
-        host_take_book(a->book, json_object_get(reply, "book"), h->dir, why) < 0)
+
+    if (authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
+                          pki_authority_save(ca.s, &authority, why) < 0))
         return -1;
+    if (host_take_book(a->book, json_object_get(reply, "book"), h->dir, why) < 0)
+        return -1;
+
     return pki_credentials_save(a->dir.s, trusted, a->key, json_text_or(reply, "certificate", ""),
                                 why);
 }
@@ -268,18 +301,26 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
     json_auto_t *body = body_of(a);
     json_object_update_new(body, json_pack("{s:s, s:s, s:s}", "secret", secret, "host", h->name,
                                            "role", host_is(h, "client") ? "client" : "storage"));
+
+    /* The leader needs a few seconds to notice that a reinstalled host's old daemons are gone. */
     json_t *reply;
-    /* The leader needs a few seconds to notice that the host's old daemons are gone. */
-    for (uint64_t until = clock_now_ms() + FIRST_CONTACT_MS;
-         !(reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why)) &&
-         t->reinstalls && strcmp(api->code, "name_taken") == 0 && clock_now_ms() < until;)
-        clock_sleep_ms(JOIN_RETRY_MS);
+    for (uint64_t until = clock_now_ms() + FIRST_CONTACT_MS;; clock_sleep_ms(JOIN_RETRY_MS)) {
+        reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why);
+        bool may_retry = !reply && t->reinstalls && strcmp(api->code, "name_taken") == 0;
+        if (!may_retry || clock_now_ms() >= until)
+            break;
+    }
+
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
+
     if (json_object_get(reply, "removal")) {
         printf("The former key of %s is revoked.\n", h->name);
         removal_print(json_object_get(reply, "removal"));
     }
     json_decref(reply);
+
+    /* After a refusal, a new key is useless. After any other failure, the cluster may have recorded
+     * it, and the repeated command needs it. */
     bool refused = api->status / 100 == 4;
     if (refused && a->key_is_new && unlink(host_path(h, "tls/client-key.pem").s) == 0)
         rmdir(a->dir.s);
@@ -293,6 +334,7 @@ int credentials_join(struct host *h, const struct join_token *t, struct why *why
     struct api_client api = {.book = managers, .wait_ms = FIRST_CONTACT_MS};
     json_auto_t *authority = fetch_authority(&api, t, why);
     api.authority = json_text_or(authority, "certificate", NULL);
+
     int err = authority && application_open(&a, h, why) == 0 ? send_token(h, &a, &api, t, why) : -1;
     application_close(&a);
     book_free(managers);
@@ -308,10 +350,13 @@ static char *read_intact(const char *dir, const char *file, const struct node *e
     struct why ignored;
     char *text = pki_read(dir, file, &ignored);
     bool is_key = strstr(file, "-key");
+
+    /* A signing request is the way to get the digest of a private key's public part. */
     char *csr = text && is_key ? pki_new_csr(text, &ignored) : NULL;
     bool parsed = is_key ? csr && pki_check_csr(csr, &c.key, &ignored) == 0
                          : text && pki_describe(text, &c, &ignored) == 0;
     pki_text_free(csr);
+
     if (parsed && memcmp(&c.key, entry->principal.key, sizeof c.key) == 0)
         return text;
     pki_text_free(text);
@@ -334,16 +379,21 @@ static int repair_pair(const struct host *h, const struct node *entry, const cha
     struct host_path dir = host_path(h, "tls");
     char *client = read_intact(dir.s, client_file, entry);
     char *server = read_intact(dir.s, server_file, entry);
+
     int result = client || server;
-    if ((server && !client && restore(dir.s, client_file, server, why) < 0) ||
-        (client && !server && !host_is(h, "client") &&
-         restore(dir.s, server_file, client, why) < 0))
+    if (server && !client && restore(dir.s, client_file, server, why) < 0)
         result = -1;
+
+    bool lacks_server_file = client && !server && !host_is(h, "client");
+    if (lacks_server_file && restore(dir.s, server_file, client, why) < 0)
+        result = -1;
+
     pki_text_free(client);
     pki_text_free(server);
     return result;
 }
 
+/* Replaces lost certificates with one that lasts at least as long as the recorded one. */
 static int sign_again(const struct host *h, const struct node *entry,
                       const struct pki_authority *authority, struct why *why)
 {
@@ -352,10 +402,12 @@ static int sign_again(const struct host *h, const struct node *entry,
     struct pki_request r = request_of(&a);
     r.seconds = (int64_t)entry->principal.life_s;
     r.earliest_expiry_s = (int64_t)entry->principal.expires_s;
+
     char *text = err ? NULL : pki_sign(authority, a.csr, &r, why);
     err = text && restore(a.dir.s, "server-cert", text, why) == 0
               ? restore(a.dir.s, "client-cert", text, why)
               : -1;
+
     pki_text_free(text);
     application_close(&a);
     return err;
@@ -370,16 +422,19 @@ static int repair_certificates(const struct host *h, const struct node *entry, s
     int intact = repair_pair(h, entry, "client-cert", "server-cert", why);
     if (intact < 0)
         return -1;
+
     char *trusted = pki_read(dir.s, "ca-cert", why);
     bool has_ca = trusted && pki_describe(trusted, &(struct pki_certificate){0}, why) == 0;
     pki_text_free(trusted);
     if (intact && has_ca)
         return 0;
+
     if (pki_authority_load(host_path(h, "ca").s, &authority, why) < 0)
         return why_set(why, "%s/%s-cert.pem is missing, unreadable or damaged; run %s", dir.s,
                        has_ca ? "client" : "ca",
                        host_is(h, "manager") ? "qbd cluster renew as root"
                                              : "qbd cluster join with a new token");
+
     int err = has_ca ? 0 : restore(dir.s, "ca-cert", authority.certificate, why);
     if (!err && !intact)
         err = sign_again(h, entry, &authority, why);
@@ -395,8 +450,10 @@ int credentials_repair(const struct host *h, struct why *why)
     for (uint32_t cursor = 0; !found && principal_next(book, &cursor, &entry);)
         found = strcmp(entry.host, h->name) == 0;
     book_free(book);
+
     if (!found)
         return 0;
+
     int intact = repair_pair(h, &entry, "client-key", "server-key", why);
     if (intact == 0)
         return why_set(why,
@@ -423,6 +480,7 @@ struct offer {
     bool has_answer; /* A refusal explains more than the silence of another manager. */
 };
 
+/* Asks one manager for a certificate, and keeps it in `best` if it is valid and expires later. */
 static void ask_manager(const struct application *a, const struct node *manager, struct offer *best,
                         struct why *why)
 {
@@ -433,11 +491,13 @@ static void ask_manager(const struct application *a, const struct node *manager,
     TEXT_SET(api.manager, manager->client_address);
     json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body_of(a), &cause);
     const char *text = json_text_or(reply, "certificate", "");
+
     if (!reply && (api.status || !best->has_answer))
         *why = cause;
     best->has_answer |= api.status != 0;
     if (!reply)
         return;
+
     if (verify(a->dir.s, text, &cause) < 0 || pki_describe(text, &c, &cause) < 0) {
         why_set(why,
                 "the new certificate from %s is not valid on this host (%s); compare the clocks "
@@ -477,8 +537,11 @@ static int renew(const struct application *a, int64_t wanted_s, struct why *why)
     json_auto_t *reply = best.reply;
     if (!reply || best.expires_s < wanted_s)
         return reply ? 0 : -1;
+
     if (install(a, json_text_or(reply, "certificate", ""), why) < 0)
         return -1;
+
+    /* A second request tells the managers that this host uses the new certificate. */
     json_decref(collect_offers(a, why).reply);
     return 1;
 }
@@ -488,6 +551,7 @@ int credentials_renew(const struct host *h, struct why *why)
     struct application a;
     if (credentials_repair(h, why) < 0)
         return -1;
+
     int result = application_open(&a, h, why) < 0 ? -1 : renew(&a, 0, why);
     application_close(&a);
     return result < 0 ? -1 : operator_key_renew(h, why);
@@ -498,6 +562,7 @@ static int refresh_book(const struct application *a, bool *has_changed, struct w
 {
     uint64_t known = book_digest(a->book);
     int err = book_refresh_as_client(a->book, NULL, a->dir.s, why);
+
     if (book_digest(a->book) != known) {
         if (node_book_save(host_path(a->host, "nodes/" HOST_RENEWER).s, a->book, why) < 0)
             return -1;
@@ -506,7 +571,8 @@ static int refresh_book(const struct application *a, bool *has_changed, struct w
     return err ? why_append(why, ADVICE_MANAGER_KEY) : 0;
 }
 
-/* Returns the expiry of a certificate that this host can go on using, or 0. */
+/* Returns the expiry of a certificate that this host can go on using, or 0. It also updates *life_s
+ * from the address book. A storage host's certificate must cover its present address. */
 static int64_t usable_until(const struct application *a, const char *file, int64_t *life_s)
 {
     struct pki_certificate c = {0};
@@ -515,20 +581,22 @@ static int64_t usable_until(const struct application *a, const char *file, int64
     char *text = pki_read(a->dir.s, file, &ignored);
     if (text && pki_describe(text, &c, &ignored) == 0 && principal_find(a->book, &c.key, &entry))
         *life_s = (int64_t)entry.principal.life_s;
+
     bool good = text && verify(a->dir.s, text, &ignored) == 0 &&
                 (host_is(a->host, "client") || pki_covers(text, a->ip));
     pki_text_free(text);
     return good ? c.expires_s : 0;
 }
 
-/* R7: without its key from the operator, the manager may be a removed one. Its book then only says
- * where to look for the other hosts. */
+/* Only root may override the trust in a book (R7). Without its key from the operator, the manager
+ * may be a removed one. Its book then only says where to look for the other hosts. */
 static int take_hints(const struct application *a, json_t *json, struct why *why)
 {
     const struct host *h = a->host;
     struct book *hints = book_new(&h->cluster);
     const char *wrong = book_merge_json(hints, json);
     int err;
+
     if (wrong)
         err = why_set(why, "the manager has sent an invalid address book: %s", wrong);
     else if (!host_is(h, "client"))
@@ -537,6 +605,7 @@ static int take_hints(const struct application *a, json_t *json, struct why *why
         err = why_append(why, ADVICE_MANAGER_KEY);
     else
         err = node_book_save(h->dir, a->book, why);
+
     /* The next command needs the addresses. They may have to wait for further hosts, though. */
     if (!err)
         host_await_book(h, hints, why);
@@ -544,7 +613,8 @@ static int take_hints(const struct application *a, json_t *json, struct why *why
     return err ? -1 : 0;
 }
 
-/* A usable certificate stays, because other hosts and clients may not have a new CA yet. */
+/* Applies the manager's reply to qbd cluster reconnect. `accepts_authority` means that the operator
+ * has given the manager's key, so its CA and its book are trusted. */
 static int take_reconnection(const struct application *a, json_t *reply, bool accepts_authority,
                              struct why *why)
 {
@@ -553,10 +623,13 @@ static int take_reconnection(const struct application *a, json_t *reply, bool ac
     if (accepts_authority ? pki_verify(text, authority, why) : verify(a->dir.s, text, why))
         return why_append(why, "this host does not accept the manager's certificates. Compare the "
                                "clocks. After qbd cluster recover-manager, add --manager-key");
+
     json_t *book = json_object_get(reply, "book");
     if (accepts_authority && (pki_write(a->dir.s, "ca-cert", authority, why) < 0 ||
                               host_take_book(a->book, book, a->host->dir, why) < 0))
         return -1;
+
+    /* A usable certificate stays, because other hosts and clients may not have a new CA yet. */
     if (!usable_until(a, "client-cert", &(int64_t){0}) && install(a, text, why) < 0)
         return -1;
     return accepts_authority ? 0 : take_hints(a, book, why);
@@ -570,10 +643,13 @@ int credentials_reconnect(const struct host *h, const char *manager, const struc
     int err = application_open(&a, h, why);
     struct api_client api = {.book = key ? pinned : a.book, .tls_dir = a.dir.s, .renews = true};
     TEXT_SET(api.manager, manager);
+
+    /* With a key from the operator, the client accepts only the manager that has this key. */
     if (key) {
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, key);
         book_merge(pinned, &n);
     }
+
     if (!err) {
         json_t *body = body_of(&a);
         json_object_set_new(body, "reconnect", json_true());
@@ -583,6 +659,7 @@ int credentials_reconnect(const struct host *h, const char *manager, const struc
             why_append(why, "give the address of a host that runs a manager. If this host does not "
                             "know that manager, add its --manager-key (see docs/guide/rescue.md)");
     }
+
     book_free(pinned);
     application_close(&a);
     return err;
@@ -594,11 +671,15 @@ static int renew_if_due(const struct application *a, bool always_ask, int64_t *l
                         struct why *why)
 {
     int64_t until_s = usable_until(a, "client-cert", life_s);
+
+    /* If the two files differ, a renewal was interrupted or one is unusable, so it is due now. */
     if (!host_is(a->host, "client") && usable_until(a, "server-cert", life_s) != until_s)
         until_s = 0;
+
     int64_t wanted_s = until_s ? until_s + *life_s / 3 : 0;
     bool is_due = time(NULL) + *life_s >= wanted_s;
     int result = is_due || always_ask ? renew(a, wanted_s, why) : 0;
+
     if (result > 0)
         log_info("renewed the certificate of %s", a->host->name);
     return result < 0 ? -1 : 0;

@@ -21,7 +21,8 @@
 #include "tools/qbd/setup/service.h"
 
 #define ZFS_SUPER_MAGIC 0x2fc12fc1
-/* It runs in a mount namespace of its own. With noload, ext4 does not replay its journal. */
+/* This script runs qbd-replica ($0) on a drive ($1), in a mount namespace of its own. It uses an
+ * existing mount, or mounts the drive read-only. With noload, ext4 does not replay its journal. */
 static const char inspect_drive[] =
     "{ dir=$(findmnt -nfo TARGET -S \"$1\") && mount -n --bind \"$dir\" /run || "
     "mount -nt ext4 -o ro,noload \"$1\" /run; } && exec \"$0\" inspect --dir /run";
@@ -33,10 +34,12 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
     struct why output;
     if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0)
         return -1;
+
     const char *for_dir[] = {program, "inspect", "--dir", dir, NULL};
     const char *for_drive[] = {"unshare", "--mount", "sh", "-c", inspect_drive, program, dir, NULL};
     bool ran = program_run(disk_at(dir) ? for_drive : for_dir, &output) == 0;
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
+
     *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
                                    .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
     TEXT_SET(ret->name, json_text_or(json, "name", ""));
@@ -62,7 +65,8 @@ int data_dir_change(const struct host *h, const char *dir, const char *verb,
     return service_run(h, "qbd-replica", argv, why);
 }
 
-/* The former owner may have planted links, so it leaves out symbolic and hard links. */
+/* Gives the entries of a directory to `owner`, and with `descends` also those one level below. The
+ * former owner may have planted links, so it leaves out symbolic and hard links. */
 /* NOLINTNEXTLINE(misc-no-recursion) */
 static int give_entries(int dir_fd, const struct stat *owner, bool descends)
 {
@@ -70,18 +74,25 @@ static int give_entries(int dir_fd, const struct stat *owner, bool descends)
     DIR *dir = list_fd < 0 ? NULL : fdopendir(list_fd);
     if (!dir)
         return -errno;
+
     for (const struct dirent *e; !err && (e = readdir(dir));) {
         struct stat st;
         if (e->d_name[0] == '.' || strcmp(e->d_name, "lost+found") == 0)
             continue;
+
         FILE_FD fd = openat(dir_fd, e->d_name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
-        if (fd < 0 || fstat(fd, &st) < 0 ||
-            ((S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1)) &&
-             fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0))
+        if (fd < 0 || fstat(fd, &st) < 0) {
+            err = -errno;
+            break;
+        }
+
+        bool is_no_link = S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1);
+        if (is_no_link && fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0)
             err = -errno;
         else if (S_ISDIR(st.st_mode) && descends)
             err = give_entries(fd, owner, false);
     }
+
     closedir(dir);
     return err;
 }
@@ -91,16 +102,19 @@ int data_dir_take_over(const struct host *h, const char *dir, struct why *why)
     struct stat owner = {0};
     if (geteuid() != 0)
         return 0;
-    /* Root owns the directory meanwhile, so that it can read the files after an interruption. */
+
+    /* This gives the directory to the daemons' user, so that fstat() yields the IDs for the files.
+     */
     FILE_PIN pin = file_pin(dir);
     if (host_make_daemon_dir(h, dir, 0700, why) < 0)
         return -1;
-    int err = fstat(pin.fd, &owner) < 0 || chown(pin.path, 0, 0) < 0
-                  ? -errno
-                  : give_entries(pin.fd, &owner, true);
-    return err ? why_set(why, "cannot change the owner of the files in %s: %s", dir,
-                         error_text(err))
-               : host_make_daemon_dir(h, dir, 0700, why);
+
+    /* Root owns the directory meanwhile, so that it can read the files after an interruption. */
+    bool is_taken = fstat(pin.fd, &owner) == 0 && chown(pin.path, 0, 0) == 0;
+    int err = is_taken ? give_entries(pin.fd, &owner, true) : -errno;
+    if (err)
+        return why_set(why, "cannot change the owner of the files in %s: %s", dir, error_text(err));
+    return host_make_daemon_dir(h, dir, 0700, why);
 }
 
 /* Resolves a mount point of fstab as mount does. It need not exist. */
@@ -120,9 +134,11 @@ static struct host_path find_mount_point(const char *table, bool resolve, const 
 {
     struct host_path best = {"/"};
     FILE *f = setmntent(table, "re");
+
     for (const struct mntent *m; f && (m = getmntent(f));) {
         if (m->mnt_dir[0] != '/')
             continue;
+
         /* A look at the mount point of a network file system can hang. */
         bool is_local = !strstr(m->mnt_fsname, ":/") && strncmp(m->mnt_fsname, "//", 2) != 0;
         struct host_path point;
@@ -130,11 +146,14 @@ static struct host_path find_mount_point(const char *table, bool resolve, const 
             point = resolve_mount_point(m->mnt_dir);
         else
             snprintf(point.s, sizeof point.s, "%s", m->mnt_dir);
+
         size_t n = strlen(point.s);
-        n -= n > 1 && point.s[n - 1] == '/';
-        if (n > strlen(best.s) && strncmp(point.s, path, n) == 0 && (path[n] == '/' || !path[n]))
+        n -= n > 1 && point.s[n - 1] == '/'; /* A final slash does not count. */
+        bool contains_path = strncmp(point.s, path, n) == 0 && (path[n] == '/' || !path[n]);
+        if (contains_path && n > strlen(best.s))
             snprintf(best.s, sizeof best.s, "%.*s", (int)n, path);
     }
+
     if (f)
         endmntent(f);
     return best;
@@ -144,6 +163,7 @@ int data_dir_check_mounted(const char *dir, struct why *why)
 {
     struct host_path wanted = find_mount_point("/etc/fstab", true, dir);
     struct host_path mounted = find_mount_point("/proc/self/mounts", false, dir);
+
     if (strcmp(mounted.s, "/dev") == 0)
         return why_set(why, "this host has no drive %s; check the name with lsblk", dir);
     if (strlen(wanted.s) > strlen(mounted.s))
@@ -153,6 +173,7 @@ int data_dir_check_mounted(const char *dir, struct why *why)
     return 0;
 }
 
+/* Fails if the directory of another disk is on the same file system as `user`, a struct stat. */
 static int check_apart(void *user, const struct node_config *c, struct why *why)
 {
     const struct stat *own = user;
@@ -170,12 +191,18 @@ void data_dir_warn(const struct host *h, const char *dir)
     struct why why = {"it is on the root file system, which a growing disk can fill"};
     struct stat own, root;
     struct statfs fs;
+
     uint32_t type = statfs(dir, &fs) == 0 ? (uint32_t)fs.f_type : 0;
     if (type == BTRFS_SUPER_MAGIC || type == ZFS_SUPER_MAGIC)
         printf("Warning: %s is on %s. Take no snapshots of it, and never let it become full. See "
                "docs/guide/drives.md#zfs-and-btrfs.\n",
                dir, type == ZFS_SUPER_MAGIC ? "ZFS" : "btrfs");
-    if (stat(dir, &own) == 0 && (host_each_node(h, check_apart, &own, &why) < 0 ||
-                                 (stat("/", &root) == 0 && root.st_dev == own.st_dev)))
+
+    if (stat(dir, &own) < 0)
+        return;
+
+    /* check_apart() replaces the reason about the root file system with its own. */
+    bool is_shared = host_each_node(h, check_apart, &own, &why) < 0;
+    if (is_shared || (stat("/", &root) == 0 && root.st_dev == own.st_dev))
         printf("Warning: %s: %s. Mount a file system of its own for each disk.\n", dir, why.text);
 }

@@ -13,8 +13,7 @@ struct data_dir_label {
     bool has_capacity;    /* An operator has chosen that limit. */
 };
 
-/* Reads the superblock. The disk may be running. `dir` may also be a drive, which is not changed.
- */
+/* Reads the superblock, and changes nothing. The disk may be running. `dir` may be a drive. */
 MUST_USE int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *ret,
                            struct why *why);
 /* Runs `qbd-replica VERB` on a stopped disk. */

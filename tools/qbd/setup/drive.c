@@ -48,11 +48,13 @@ static struct attribute attribute_of(dev_t device, const char *name)
     return a;
 }
 
+/* Returns the drive that a partition belongs to, or the device itself. */
 static dev_t whole_drive(dev_t device)
 {
     char *end;
     if (!attribute_of(device, "partition").s[0])
         return device;
+
     struct attribute parent = attribute_of(device, "../dev");
     unsigned long first = strtoul(parent.s, &end, 10);
     return *end == ':' ? makedev(first, strtoul(end + 1, NULL, 10)) : device;
@@ -63,11 +65,18 @@ bool drive_is_same(const char *a, const char *b)
     dev_t x = disk_at(a), y = disk_at(b);
     if (!x || !y)
         return false;
+    if (x == y)
+        return true;
+
+    /* Two paths to one drive are different devices with the same WWID. */
     struct attribute id = attribute_of(whole_drive(x), "device/wwid");
-    return x == y || (id.s[0] && strcmp(id.s, attribute_of(whole_drive(y), "device/wwid").s) == 0 &&
-                      strcmp(attribute_of(x, "partition").s, attribute_of(y, "partition").s) == 0);
+    bool is_same_drive =
+        id.s[0] && strcmp(id.s, attribute_of(whole_drive(y), "device/wwid").s) == 0;
+    return is_same_drive &&
+           strcmp(attribute_of(x, "partition").s, attribute_of(y, "partition").s) == 0;
 }
 
+/* Refuses a drive that is read-only, or that rests on a network block device. */
 static int check_kind(const struct given_drive *d, struct why *why)
 {
     FILE_WALK w = file_walk("/dev");
@@ -78,6 +87,7 @@ static int check_kind(const struct given_drive *d, struct why *why)
                            "%s is on a network block device, such as a volume of qbd; give a local "
                            "drive",
                            d->path);
+
     if (attribute_of(d->number, "ro").s[0] == '1')
         return why_set(why, "%s is read-only; " SEE_LSBLK, d->path);
     return 0;
@@ -85,7 +95,8 @@ static int check_kind(const struct given_drive *d, struct why *why)
 
 /* ---- users ---- */
 
-/* /proc/swaps has the syntax of the table of mounts. Gets the second column. */
+/* Finds a line whose source rests on the device, and gets its second column, which is the mount
+ * point. /proc/swaps has the same syntax as the table of mounts. */
 static bool find_in_table(const char *table, dev_t device, char ret[PATH_MAX])
 {
     FILE *f = setmntent(table, "re");
@@ -95,12 +106,14 @@ static bool find_in_table(const char *table, dev_t device, char ret[PATH_MAX])
                 disk_rests_on(disk_at(m->mnt_fsname), device);
         snprintf(ret, PATH_MAX, "%s", m->mnt_dir);
     }
+
     if (f)
         endmntent(f);
     return found;
 }
 
-/* An exclusive open does not notice a loop device, or a program such as qemu. */
+/* Fails if the drive has any user. An exclusive open is not enough, because it does not notice a
+ * loop device, or a program such as qemu. */
 static int check_unused(const struct given_drive *d, struct why *why)
 {
     char path[PATH_MAX];
@@ -114,6 +127,7 @@ static int check_unused(const struct given_drive *d, struct why *why)
         return why_set(why, "%s is in use as swap; " SEE_LSBLK, d->path);
     if (disk_stacked_find(d->node, path))
         return why_set(why, "%s is in use by %s; " SEE_LSBLK, d->path, path);
+
     for (uint64_t until = clock_now_ms() + USER_WAIT_MS;
          disk_user_find(drive_mount_device_name(whole_drive(d->number)).s, &user);
          clock_sleep_ms(USER_POLL_MS))
@@ -146,6 +160,7 @@ static void describe_signature(blkid_probe p, struct signature *s)
     else
         why_set(&text, "a partition table of the type %s", value_of(p, "PTTYPE"));
     TEXT_SET(s->text, text.text);
+
     if (strcmp(type, "ext4") != 0 || strcmp(label, LABEL) != 0 ||
         uuid_parse(value_of(p, "UUID"), &s->uuid) < 0)
         s->uuid = (struct uuid){0};
@@ -157,14 +172,18 @@ static int find_signature(const struct given_drive *d, int fd, struct signature 
     blkid_probe p = blkid_new_probe();
     int result = -1;
     *s = (struct signature){0};
-    if (p && blkid_probe_set_device(p, fd, 0, 0) == 0 &&
+
+    bool has_device = p && blkid_probe_set_device(p, fd, 0, 0) == 0;
+    if (has_device &&
         blkid_probe_set_superblocks_flags(p, BLKID_SUBLKS_DEFAULT | BLKID_SUBLKS_BADCSUM) == 0 &&
         blkid_probe_enable_partitions(p, true) == 0 &&
         blkid_probe_set_partitions_flags(p, BLKID_PARTS_FORCE_GPT) == 0)
         result = blkid_do_fullprobe(p);
+
     if (result == 0 && (value_of(p, "TYPE")[0] || value_of(p, "PTTYPE")[0]))
         describe_signature(p, s);
     blkid_free_probe(p);
+
     if (result < 0)
         return why_set(why, "cannot read %s; look for its errors in dmesg", d->path);
     return 0;
@@ -185,6 +204,7 @@ static int check_empty(struct given_drive *d, struct why *why)
 {
     static char head[HEAD_BYTES];
     struct signature s;
+
     /* Another host may write to a shared drive, so the page cache proves nothing. */
     posix_fadvise(d->fd, 0, 0, POSIX_FADV_DONTNEED);
     if (find_signature(d, d->fd, &s, why) < 0)
@@ -193,12 +213,16 @@ static int check_empty(struct given_drive *d, struct why *why)
         return why_set(
             why, "%s has %s; " SEE_LSBLK ", or run wipefs --all %s if you no longer need its data",
             d->path, s.text, d->path);
+
     ssize_t n = pread(d->fd, head, sizeof head, 0);
     if (n < 0 || ioctl(d->fd, BLKGETSIZE64, &d->size_bytes) < 0 ||
         ioctl(d->fd, BLKGETDISKSEQ, &d->sequence) < 0)
         return why_set(why, "cannot read %s: %s; look for its errors in dmesg", d->path,
                        strerror(errno));
+
     d->head = pki_digest(head, (size_t)n);
+
+    /* All bytes are zero if the first one is zero and each equals its successor. */
     d->has_data = n > 0 && (head[0] || memcmp(head, head + 1, (size_t)n - 1) != 0);
     return check_no_partition(d, why);
 }
@@ -228,6 +252,7 @@ static int open_drive(const struct given_drive *d, int flags, struct why *why)
     return fd;
 }
 
+/* Checks that a drive without a file system of qbd may be erased, and keeps it open exclusively. */
 static int examine_empty(struct given_drive *d, struct why *why)
 {
     char mkfs[PATH_MAX];
@@ -235,31 +260,37 @@ static int examine_empty(struct given_drive *d, struct why *why)
     command_random_uuid(&uuid);
     if (check_unused(d, why) < 0 || (d->fd = open_drive(d, O_EXCL, why)) < 0)
         return -1;
+
     d->state = DRIVE_EMPTY;
     if (check_empty(d, why) < 0 || program_search("mkfs.ext4", mkfs, why) < 0)
         return -1;
     return drive_mount_plan(&uuid, &d->mount, why);
 }
 
+/* Examines a drive with a file system that qbd has made, on this host or on another one. */
 static int examine_formatted(const struct host *h, struct given_drive *d, const struct uuid *uuid,
                              struct why *why)
 {
     char intent[64];
     if (drive_mount_plan(uuid, &d->mount, why) < 0)
         return -1;
-    struct drive_mount line;
-    bool has_line = drive_mount_find(d->mount.dir, &line);
-    d->may_be_copy = has_line && drive_mount_excludes(&line, d->number);
+
+    struct drive_mount listed;
+    bool has_line = drive_mount_find(d->mount.dir, &listed);
+    d->may_be_copy = has_line && drive_mount_excludes(&listed, d->number);
+
     /* The original can be used beside its copies. Any other drive must be the only one. */
-    d->mount.has_link = has_line && line.has_link && !d->may_be_copy;
+    d->mount.has_link = has_line && listed.has_link && !d->may_be_copy;
     if (drive_mount_check_unique(&d->mount, why) < 0)
         return why_append(why, DRIVE_REMOVE_COPY);
+
     dev_t mounted = drive_mount_device(&d->mount);
     if (mounted && mounted != d->number)
         return why_set(why,
                        "%s has the same file system as the drive that is mounted at %s; disconnect "
                        "the copy, or run qbd cluster start if the mounted drive is gone",
                        d->path, d->mount.dir);
+
     file_read_text(intent, sizeof intent, "%s/" INTENT_FILE, h->dir);
     d->is_own = strcmp(intent, d->mount.uuid) == 0 || has_line;
     d->state = mounted ? DRIVE_MOUNTED : DRIVE_UNMOUNTED;
@@ -283,15 +314,19 @@ int drive_examine(const struct host *h, const char *path, struct given_drive *d,
     *d = (struct given_drive){.path = path, .number = disk_at(path), .fd = -1};
     if (!d->number)
         return check_not_abbreviated(path, why);
+
     if (geteuid() != 0)
         return why_set(why, "only root can use the drive %s; run the command with sudo", path);
+
     /* A link such as /dev/disk/by-path/... can lead to another drive later. */
     snprintf(d->node, sizeof d->node, "/dev/%s", drive_mount_device_name(d->number).s);
     if (disk_at(d->node) != d->number)
         return why_set(why, "%s is not a drive of this host; " SEE_LSBLK, path);
+
     FILE_FD fd = check_kind(d, why) < 0 ? -1 : open_drive(d, 0, why);
     if (fd < 0 || find_signature(d, fd, &s, why) < 0 || check_mount_programs(why) < 0)
         return -1;
+
     return uuid_is_zero(&s.uuid) ? examine_empty(d, why) : examine_formatted(h, d, &s.uuid, why);
 }
 
@@ -304,29 +339,36 @@ int drive_confirm(const struct given_drive *drives, unsigned n, bool confirmed, 
     for (const struct given_drive *d = drives; d < drives + n; d++) {
         if (d->state != DRIVE_EMPTY)
             continue;
+
         struct attribute model = attribute_of(whole_drive(d->number), "device/model");
         why_set(&text, "%s (%s%s%s) %s", d->path, units_size(d->size_bytes).s,
                 model.s[0] ? ", " : "", model.s,
                 d->has_data ? "holds data of an unknown kind" : "seems to be empty");
         printf("%s.\n", text.text);
+
+        /* `text` now becomes the effect that the question names. */
         if (++n_empty == 1)
             why_set(&text, "erases everything on %s", d->path);
         else
             why_set(&text, "erases everything on these %u drives", n_empty);
     }
+
     outcome_flush_stdout();
     return confirmed || n_empty == 0 ? 0 : command_confirm(text.text, why);
 }
 
-/* `fd` is what the drive's name leads to now. */
+/* Repeats the checks just before mkfs, because the question may have been open for long. `fd` is
+ * the device that the drive's name leads to now. */
 static int check_unchanged(const struct given_drive *d, int fd, struct why *why)
 {
     struct given_drive now = *d;
     now.fd = fd;
     if (check_unused(d, why) < 0 || check_empty(&now, why) < 0)
         return -1;
-    if (disk_at(d->node) != d->number || now.sequence != d->sequence ||
-        now.size_bytes != d->size_bytes || memcmp(&now.head, &d->head, sizeof d->head) != 0)
+
+    bool is_same_medium = disk_at(d->node) == d->number && now.sequence == d->sequence &&
+                          now.size_bytes == d->size_bytes;
+    if (!is_same_medium || memcmp(&now.head, &d->head, sizeof d->head) != 0)
         return why_set(why,
                        "%s has changed since this command began, so it was not erased; find out "
                        "which program or host uses it",
@@ -340,13 +382,17 @@ static int make_file_system(const struct host *h, struct given_drive *d, struct 
     /* A disk has few and large files, and no process of root needs a reserve there. */
     const char *argv[] = {mkfs, "-q",  "-b4096", "-i4194304",   "-m0",   "-eremount-ro",
                           "-L", LABEL, "-U",     d->mount.uuid, d->node, NULL};
+
+    /* With the saved UUID, a repeated command recognizes the file system as its own. */
     int err = file_replace(h->dir, INTENT_FILE, 0644, "%s\n", d->mount.uuid);
     if (err)
         return why_set(why, "cannot write %s/" INTENT_FILE ": %s", h->dir, strerror(-err));
+
     /* While this descriptor is open, the kernel gives the name to no other drive. */
     FILE_FD fd = open_drive(d, 0, why);
     if (fd < 0 || program_search("mkfs.ext4", mkfs, why) < 0 || check_unchanged(d, fd, why) < 0)
         return -1;
+
     printf("Making a file system on %s.\n", d->path);
     outcome_flush_stdout();
     program_close(d->fd); /* mkfs opens the drive exclusively itself. */
@@ -360,15 +406,18 @@ int drive_prepare(const struct host *h, struct given_drive *d, struct why *why)
         return -1;
     if (drive_mount_add(&d->mount, d->node, why) < 0)
         return -1;
+
     if (drive_mount_device(&d->mount) != d->number)
         return why_set(why, "another drive than %s is mounted at %s; " DRIVE_REMOVE_COPY, d->path,
                        d->mount.dir);
+
     if (d->state != DRIVE_MOUNTED)
         printf("Mounted %s at %s, and listed it in /etc/fstab.\n", d->path, d->mount.dir);
     if (!d->mount.has_link)
         printf("Warning: udev knows no stable name of %s, so a boot cannot tell it from a copy. "
                "Never connect a copy of it to this host.\n",
                d->path);
+
     d->state = DRIVE_MOUNTED;
     return 0;
 }

@@ -46,10 +46,10 @@ static bool has_line(const struct record *r, const char *start, const char *rest
     return strstr(r->s, line);
 }
 
-/* udev cannot read a suspended logical volume, or a multipath device after the failure of a path.
- * It then keeps only the properties that its own links need, and may drop ID_FS_TYPE and
- * ID_FS_UUID. The rule makes the same test, because systemd unmounts a drive that loses its link.
- */
+/* Returns true if the device has this ext4 file system. udev cannot read a suspended logical
+ * volume, or a multipath device after the failure of a path. It then keeps only the properties that
+ * its own links need, and may drop ID_FS_TYPE and ID_FS_UUID. The rule makes the same test, because
+ * systemd unmounts a drive that loses its link. */
 static bool has_file_system(const struct record *r, const char *uuid)
 {
     return has_line(r, "E:ID_FS_UUID_ENC=", uuid) &&
@@ -85,11 +85,13 @@ int drive_link_find(const char *uuid, bool needs_link, dev_t ret[2])
         if (!has_file_system(&r, uuid) ||
             (needs_link && !has_line(&r, "S:" DRIVE_LINK_DIR "/", uuid)))
             continue;
-        /* A path of a multipath device is no copy. */
+
+        /* A device with a holder, such as one path of a multipath device, is no copy. */
         FILE_WALK holders = file_walk("/sys/dev/block/%s/holders", w.name + 1);
         if (holders.dir && !file_walk_next(&holders))
             ret[n++] = device;
     }
+
     return access(UDEV_DATABASE, R_OK) == 0 ? n : -1;
 }
 
@@ -122,6 +124,7 @@ static unsigned rank_of(const char *name)
         {"disk/by-id/md-name-", 0}, {"disk/by-id/lvm-pv-", 0},   {"disk/by-id/", 3},
         {"disk/by-path/", 5},
     };
+
     if (name[strspn(name, PLAIN)] || strstr(name, "-part/by-"))
         return 0;
     for (size_t i = 0; i < ARRAY_LEN(kinds); i++)
@@ -130,17 +133,20 @@ static unsigned rank_of(const char *name)
     return 0;
 }
 
-/* Returns a link of the device without "/dev/", or "". */
+/* Returns the best link of the device that no other device has, without "/dev/", or "". */
 static struct stable_name choose_name(dev_t device)
 {
     struct stable_name best = {""};
     struct record r;
     char *rest;
     read_record(device, &r);
+
     for (char *line = strtok_r(r.s, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
         const char *name = strncmp(line, "S:", 2) == 0 ? line + 2 : "";
         unsigned rank = strlen(name) < sizeof best.s ? rank_of(name) : 0;
-        if (rank && (!best.s[0] || rank < rank_of(best.s)) && !is_name_of_another(name, device))
+
+        bool is_better = rank && (!best.s[0] || rank < rank_of(best.s));
+        if (is_better && !is_name_of_another(name, device))
             TEXT_SET(best.s, name);
     }
     return best;
@@ -166,7 +172,7 @@ struct identity {
     } property[1 + ARRAY_LEN(part_keys)];
 };
 
-/* Returns false if the record has no usable value for the key. */
+/* Copies a property from the record to the identity. Returns false if it has no usable value. */
 static bool add_property(struct identity *id, const struct record *r, const char *key)
 {
     struct property *p = &id->property[id->n];
@@ -180,6 +186,7 @@ static bool add_property(struct identity *id, const struct record *r, const char
     size_t len = strcspn(value, "\n");
     if (len >= sizeof p->value)
         return false;
+
     p->key = key;
     snprintf(p->value, sizeof p->value, "%.*s", (int)len, value);
     if (!strpbrk(p->value, PLAIN))
@@ -252,6 +259,7 @@ static struct subject find_subject(dev_t device)
     FILE_WALK w = file_walk("/sys/dev/block/%u:%u/slaves", major(device), minor(device));
     if (!file_walk_next(&w) || !file_read_text(text, sizeof text, "%s/dev", w.path))
         return (struct subject){0};
+
     dev_t below = parse_device(text);
     return (struct subject){.device = below, .name = choose_name(below), .luks = name};
 }
@@ -409,6 +417,7 @@ int drive_link_add(const char *uuid, const char *node, struct why *why)
     if (write_rule(uuid, rule.s, "", why) < 0)
         return -1;
 
+    /* The second event makes udev apply the new rule to the device. */
     if (program_run((const char *[]){"udevadm", "control", "--reload", NULL}, why) != 0 ||
         update_record(node, why) != 0)
         return -1;
@@ -430,6 +439,7 @@ int drive_link_complete(const char *uuid, struct why *why)
     bool names_port = strstr(old.s, "disk/by-path/");
     if (names_port || strstr(old.s, IDENTITIES_COMMENT))
         return 0;
+
     /* Only the link says which device is the original. */
     if (drive_link_find(uuid, true, linked) != 1)
         return 0;

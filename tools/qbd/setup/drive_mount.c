@@ -44,6 +44,7 @@ int drive_mount_plan(const struct uuid *uuid, struct drive_mount *ret, struct wh
     struct host_path parent;
     if (host_resolve(MOUNTS_DIR, &parent, why) < 0)
         return -1;
+
     if (strpbrk(parent.s, " \\") || file_is_foreign(parent.s))
         return why_set(why,
                        "cannot mount a drive in %s, which has special characters or belongs to "
@@ -54,23 +55,29 @@ int drive_mount_plan(const struct uuid *uuid, struct drive_mount *ret, struct wh
                        "cannot change " FSTAB ": %s; mount the drive yourself, and give its "
                        "directory",
                        strerror(errno));
+
     snprintf(ret->dir, sizeof ret->dir, "%.*s/%.8s", HOST_DIR_MAX, parent.s,
              uuid_format(uuid, ret->uuid));
     return 0;
 }
 
+/* Returns true if qbd has written this line of /etc/fstab for `dir`, and fills *ret from it. */
 static bool parse_own_line(const char *line, const char *dir, struct drive_mount *ret)
 {
     char options[512];
     _Static_assert(sizeof ret->uuid == 37 && sizeof ret->dir == 416, "the widths below");
+
+    /* The source is the link or the UUID. %n is set only if the text before it has matched. */
     int start = 0;
     sscanf(line, " " LINK_SOURCE "%n", &start);
     ret->has_link = start > 0;
     sscanf(line, " UUID=%n", &start);
-    return start > 0 &&
-           sscanf(line + start, "%36[0-9a-f-] %415s ext4 %511s", ret->uuid, ret->dir, options) ==
-               3 &&
-           strcmp(ret->dir, dir) == 0 && strstr(options, OWN_OPTION);
+    if (start == 0)
+        return false;
+
+    int n_fields =
+        sscanf(line + start, "%36[0-9a-f-] %415s ext4 %511s", ret->uuid, ret->dir, options);
+    return n_fields == 3 && strcmp(ret->dir, dir) == 0 && strstr(options, OWN_OPTION);
 }
 
 bool drive_mount_find(const char *dir, struct drive_mount *ret)
@@ -80,35 +87,40 @@ bool drive_mount_find(const char *dir, struct drive_mount *ret)
     bool found = false;
     for (size_t size = 0; f && !found && getline(&line, &size, f) > 0;)
         found = parse_own_line(line, dir, ret);
+
     free(line);
     if (f)
         fclose(f);
     return found;
 }
 
-/* Returns 0 or -errno. */
+/* Copies /etc/fstab without the line for this mount. Returns 0 or -errno. */
 static int copy_other_lines(const struct drive_mount *m, FILE *to)
 {
     FILE *from = fopen(FSTAB, "re");
     char *line = NULL;
     if (!from)
         return errno == ENOENT ? 0 : -errno;
+
     for (size_t size = 0; getline(&line, &size, from) > 0;)
         if (!parse_own_line(line, m->dir, &(struct drive_mount){0}))
             fprintf(to, "%s%s", line, strchr(line, '\n') ? "" : "\n");
     int err = feof(from) && !ferror(from) ? 0 : -EIO;
+
     free(line);
     fclose(from);
     return err;
 }
 
-/* Returns 0 or -errno. */
+/* Keeps the file's mode. If /etc/fstab is a symbolic link, it replaces the link's target. Returns 0
+ * or -errno. */
 static int replace_fstab(const char *text)
 {
     char path[PATH_MAX] = FSTAB;
     struct stat st = {.st_mode = 0644};
     if (stat(FSTAB, &st) == 0 && !realpath(FSTAB, path))
         return -errno;
+
     char *slash = strrchr(path, '/');
     *slash = '\0';
     mode_t mask = umask(0);
@@ -117,6 +129,7 @@ static int replace_fstab(const char *text)
     return err;
 }
 
+/* Replaces the line for this mount, or removes it unless `with_line`. */
 static int write_fstab(const struct drive_mount *m, bool with_line, struct why *why)
 {
     char *text;
@@ -124,16 +137,19 @@ static int write_fstab(const struct drive_mount *m, bool with_line, struct why *
     FILE_FD lock = open(FSTAB_LOCK, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (lock < 0 || flock(lock, LOCK_EX) < 0)
         return why_set(why, "cannot lock " FSTAB_LOCK ": %s", strerror(errno));
+
     FILE *f = open_memstream(&text, &size);
     if (!f)
         must_fail();
     int err = copy_other_lines(m, f);
+
     /* Without systemd, noauto leaves the mount to drive_mount_start(), which looks for a copy. */
     if (with_line)
         fprintf(f, "%s%s %s ext4 %s" OPTIONS " 0 2\n", m->has_link ? LINK_SOURCE : "UUID=", m->uuid,
                 m->dir, m->has_link ? "" : "noauto,");
     if (ferror(f) || fclose(f) != 0)
         must_fail();
+
     if (!err)
         err = replace_fstab(text);
     free(text);
@@ -180,24 +196,29 @@ int drive_mount_check_unique(const struct drive_mount *m, struct why *why)
     return drive_link_find(m->uuid, m->has_link, drives) < 2 ? 0 : refuse_pair(m, drives, why);
 }
 
-/* Without udev, this reads each device, as mount does to find a UUID. */
+/* Fails if two devices have the file system. It acts only without udev, and then reads each device,
+ * as mount does to find a UUID. */
 static int check_unique_by_reading(const struct drive_mount *m, struct why *why)
 {
     dev_t drives[2];
     blkid_cache cache;
     blkid_dev found;
     int n = 0;
+
     if (drive_link_find(m->uuid, false, drives) >= 0)
         return 0;
+
     if (blkid_get_cache(&cache, "/dev/null") < 0)
         must_fail();
     blkid_probe_all(cache);
+
     blkid_dev_iterate all = blkid_dev_iterate_begin(cache);
     while (n < 2 && blkid_dev_next(all, &found) == 0)
         if (blkid_dev_has_tag(found, "UUID", m->uuid))
             drives[n++] = disk_at(blkid_dev_devname(found));
     blkid_dev_iterate_end(all);
     blkid_put_cache(cache);
+
     return n < 2 ? 0 : refuse_pair(m, drives, why);
 }
 
@@ -218,6 +239,7 @@ static int explain_absence(const struct drive_mount *m, struct why *why)
     if (drive_link_find(m->uuid, false, drives) > 0)
         return why_set(why, "its drive is missing, and /dev/%s may be an old copy of it",
                        drive_mount_device_name(drives[0]).s);
+
     return why_set(why, "its drive with the UUID %s is %s", m->uuid,
                    n == 0 ? "missing" : "missing or not mounted");
 }
@@ -290,8 +312,8 @@ static int advise(const struct drive_mount *m, enum mount_state state, struct wh
     return why_append(why, "read the kernel log, and see docs/guide/replace-a-disk.md");
 }
 
-/* Repairs what a boot would repair. The mount explains any other failure, such as a missing drive.
- */
+/* Repairs what a boot would repair, and fails only if errors are left. The mount explains any other
+ * failure, such as a missing drive. */
 static int check_file_system(const struct drive_mount *m, struct why *why)
 {
     enum { FSCK_ERRORS_LEFT = 4 };
@@ -308,6 +330,7 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
     struct why output;
     dev_t drives[2];
     enum mount_state state = drive_mount_examine(m, why);
+
     if (state != MOUNT_ABSENT)
         return advise(m, state, why);
 
@@ -329,6 +352,7 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
     if (state != MOUNT_ABSENT)
         return advise(m, state, why);
 
+    /* The drive is still not mounted. The advice depends on the devices that udev knows. */
     int n = drive_link_find(m->uuid, m->has_link, drives);
     if (status != 0 && n != 0)
         return why_append(why, "%s", output.text);
@@ -342,14 +366,17 @@ int drive_mount_add(struct drive_mount *m, const char *node, struct why *why)
     struct drive_mount old = {0};
     struct why cause;
     bool has_line = drive_mount_find(m->dir, &old);
-    int linked = has_line && old.has_link && !drive_mount_excludes(&old, disk_at(node))
-                     ? 1
-                     : drive_link_add(m->uuid, node, why);
+
+    /* A rule that already gives this device the link stays as it is. */
+    bool is_linked = has_line && old.has_link && !drive_mount_excludes(&old, disk_at(node));
+    int linked = is_linked ? 1 : drive_link_add(m->uuid, node, why);
     if (linked < 0)
         return -1;
+
     m->has_link = linked != 0;
     if ((!has_line || old.has_link != m->has_link) && write_fstab(m, true, why) < 0)
         return -1;
+
     if (reload_fstab(&cause) < 0 || drive_mount_start(m, &cause) < 0)
         return why_set(why, "cannot mount the file system of %s: %s", node, cause.text);
     return 0;
@@ -360,6 +387,7 @@ int drive_mount_remove(const struct drive_mount *m, struct why *why)
     if (drive_mount_device(m) && program_run((const char *[]){"umount", m->dir, NULL}, why) != 0)
         return -1;
     rmdir(m->dir);
+
     if (write_fstab(m, false, why) < 0)
         return -1;
     drive_link_remove(m->uuid);

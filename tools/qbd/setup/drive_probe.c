@@ -44,11 +44,14 @@ static bool is_read_only(const char *dir)
     char path[PATH_MAX], *slash;
     struct libmnt_table *table = mnt_new_table_from_file("/proc/self/mountinfo");
     struct libmnt_fs *fs = NULL;
+
+    /* The mount is that of the directory itself, or of its nearest parent that has one. */
     TEXT_SET(path, dir);
     while (table && !fs && (slash = strrchr(path, '/'))) {
         fs = mnt_table_find_target(table, path, MNT_ITER_BACKWARD);
         *slash = '\0';
     }
+
     const char *options = fs ? mnt_fs_get_fs_options(fs) : NULL;
     bool result = options && (mnt_optstr_get_option(options, "ro", NULL, NULL) == 0 ||
                               mnt_optstr_get_option(options, "emergency_ro", NULL, NULL) == 0);
@@ -87,6 +90,7 @@ void drive_probe_run(struct drive_probe *p, const char *dir)
     int error;
     snprintf(superblock, sizeof superblock, "%s/superblock", dir);
     snprintf(meta, sizeof meta, "%s/meta", dir);
+
     if (!p->child) {
         pid_t child = fork();
         if (child < 0)
@@ -96,6 +100,7 @@ void drive_probe_run(struct drive_probe *p, const char *dir)
         p->child = child;
         p->started_ms = clock_now_ms();
     }
+
     while (!reap(p, &error)) {
         uint64_t age_ms = clock_now_ms() - p->started_ms;
         if (age_ms >= HANG_S * UINT64_C(1000)) {
@@ -103,10 +108,13 @@ void drive_probe_run(struct drive_probe *p, const char *dir)
             p->hangs = true;
             why_set(&p->why, "its drive hangs: a read in %s has taken over %u s", dir, HANG_S);
         }
+
+        /* A slow read continues in the child, and a later call takes its result. */
         if (age_ms >= WAIT_MS)
             return;
         clock_sleep_ms(POLL_MS);
     }
+
     take_result(p, dir, error);
 }
 

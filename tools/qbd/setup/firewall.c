@@ -114,6 +114,7 @@ struct why firewall_command(const struct firewall *f, const struct port_set *por
 
 /* ---- asking the firewall ---- */
 
+/* Gets the name of the network interface that has this IP address. */
 static bool find_interface(const char *ip, char ret[NAME_MAX_BYTES])
 {
     struct ifaddrs *all;
@@ -123,10 +124,12 @@ static bool find_interface(const char *ip, char ret[NAME_MAX_BYTES])
     bool found = false;
     for (const struct ifaddrs *i = all; i && !found; i = i->ifa_next) {
         char text[HOST_IP_MAX];
-        found = i->ifa_addr &&
-                getnameinfo(i->ifa_addr, sizeof(struct sockaddr_in6), text, sizeof text, NULL, 0,
-                            NI_NUMERICHOST) == 0 &&
-                strcmp(text, ip) == 0;
+        if (!i->ifa_addr)
+            continue;
+
+        int err = getnameinfo(i->ifa_addr, sizeof(struct sockaddr_in6), text, sizeof text, NULL, 0,
+                              NI_NUMERICHOST);
+        found = err == 0 && strcmp(text, ip) == 0;
         if (found)
             text_set(ret, i->ifa_name, NAME_MAX_BYTES);
     }

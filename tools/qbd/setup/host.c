@@ -45,15 +45,19 @@ int host_resolve(const char *path, struct host_path *ret, struct why *why)
     if (!path[0] || strcmp(parent, path) != 0)
         return why_set(why, "the path '%.100s' is empty, too long or has control characters",
                        parent);
+
     FILE_PIN pin = file_pin(path);
     if (pin.fd < 0 || !realpath(pin.path, ret->s)) {
         if (errno != ENOENT || strcmp(path, ".") == 0)
             return why_set(why, "cannot use %s: %s", path, error_text(-errno));
+
+        /* The last part does not exist, so it is appended to the resolved parent. */
         if (host_resolve(dirname(parent), ret, why) < 0)
             return -1;
         size_t n = ret->s[1] ? strlen(ret->s) : 0;
         snprintf(ret->s + n, sizeof ret->s - n, "/%s", basename(last));
     }
+
     return strlen(ret->s) < HOST_DIR_MAX ? 0
                                          : why_set(why, "the path %.100s... is too long", ret->s);
 }
@@ -63,10 +67,12 @@ int host_make_dir(const char *path, mode_t mode, struct why *why)
     struct host_path copy;
     if (access(path, F_OK) == 0)
         return 0;
+
     TEXT_SET(copy.s, path);
     const char *parent = dirname(copy.s);
     if (errno == ENOENT && host_make_dir(parent, 0755, why) < 0)
         return -1;
+
     /* The umask must not hide the directory from the user of the daemons. */
     mode_t mask = umask(0);
     int err = file_make_dir(path, mode);
@@ -86,18 +92,23 @@ static int find_user(const char *name, struct passwd *ret, struct why *why)
 int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode, struct why *why)
 {
     struct passwd owner = {0}, group = {0};
+
+    /* If the manager has a user of its own, that user reads tls/ through the directory's group. */
     bool is_managers = strcmp(path, host_path(h, "ca").s) == 0 ||
                        strcmp(path, host_path(h, HOST_NEW_MANAGER).s) == 0;
     bool is_shared =
         strcmp(path, host_path(h, "tls").s) == 0 && strcmp(h->user, h->manager_user) != 0;
     const char *user = is_managers ? h->manager_user : h->user;
+
     if (find_user(user, &owner, why) < 0 ||
         find_user(is_shared ? h->manager_user : user, &group, why) < 0 ||
         host_make_dir(path, mode, why) < 0)
         return -1;
+
     /* Only root can give a directory away. If the daemons run as root, it takes a foreign one. */
     if (geteuid() != 0 || !(user[0] || file_is_foreign(path)))
         return 0;
+
     FILE_PIN dir = file_pin(path);
     if (dir.fd < 0 || fchownat(dir.fd, ".", owner.pw_uid, group.pw_gid, 0) < 0 ||
         (is_shared && chmod(dir.path, FILE_SHARED_DIR_MODE) < 0))
@@ -112,6 +123,7 @@ int host_set_dir(struct host *h, const char *dir, struct why *why)
     const char *variable = getenv("QBD_ROOT");
     if (!dir)
         dir = variable && variable[0] ? variable : HOST_DIR_DEFAULT;
+
     if (host_resolve(dir, &p, why) < 0)
         return -1;
     TEXT_SET(h->dir, strcmp(dir, HOST_DIR_DEFAULT) == 0 ? dir : p.s);
@@ -144,7 +156,8 @@ int host_take_lock(const struct host *h, struct why *why)
     if (host_make_dir(h->dir, 0755, why) < 0)
         return -1;
 
-    /* Their owner chooses the daemons' users, and the files that this command writes. */
+    /* The owner of these directories controls the daemons' users, and the files that this command
+     * writes. */
     static const char *const dirs[] = {"", "nodes", "logs", "run"};
     for (size_t i = 0; i < ARRAY_LEN(dirs); i++)
         if (file_is_foreign(host_path(h, "%s", dirs[i]).s))
@@ -152,10 +165,12 @@ int host_take_lock(const struct host *h, struct why *why)
                            "%s/%s belongs to another user; run the command as that user, or chown "
                            "the directory if you trust its contents",
                            h->dir, dirs[i]);
+
     /* The file is private, because any user who can open it can hold the lock. */
     int fd = open(host_path(h, "lock").s, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0)
         return fd;
+
     why_set(why, "cannot lock %s: %s", h->dir,
             errno == EWOULDBLOCK ? "another qbd command is changing it; wait for that command"
                                  : strerror(errno));
@@ -172,6 +187,7 @@ static bool host_from_json(struct host *h, json_t *json)
                     "host", &name, "role", &role, "rack", &rack, "user", &user, "address", &ip,
                     "fixed_address", &fixed, "systemd", &systemd, "founding", &founding) < 0)
         return false;
+
     TEXT_SET(h->name, name);
     TEXT_SET(h->role, role);
     TEXT_SET(h->rack, rack);
@@ -183,6 +199,7 @@ static bool host_from_json(struct host *h, json_t *json)
     h->systemd = systemd;
     h->founding = founding;
     h->witness = json_is_true(json_object_get(json, "witness"));
+
     return parse_is_valid_name(name) && uuid_parse(cluster, &h->cluster) == 0;
 }
 
@@ -194,7 +211,9 @@ int host_load(struct host *h, struct why *why)
         return why_set(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->dir);
+
     bool is_loaded =
+        /* Only the file of a local cluster has the member "directory". */
         !err && h->local == !!json_object_get(json, "directory") && host_from_json(h, json);
     if (!err && !is_loaded)
         why_set(why,
@@ -211,6 +230,7 @@ int host_save(const struct host *h, struct why *why)
         uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack", h->rack, "user",
         h->user, "manager_user", h->manager_user, "address", h->ip, "fixed_address",
         h->fixed_address, "systemd", h->systemd, "witness", h->witness, "founding", h->founding);
+
     if (h->local && json_object_set_new(json, "directory", json_string(h->dir)) < 0)
         return why_set(why, "the path %s is not valid UTF-8; use another --dir", h->dir);
     if (h->kubernetes_node[0])
@@ -236,6 +256,7 @@ static int visit_node(const struct host *h, const char *name, host_node_fn *fn, 
     int err = node_config_load(host_path(h, "nodes/%s", name).s, &c, why);
     if (err) /* Only root and the manager can read the manager's state. */
         return err == -EACCES && h->manager_user[0] && geteuid() != 0 ? 0 : -1;
+
     if (strcmp(c.node.name, name) != 0)
         return why_set(why, "%s/nodes/%s has the node.json of %s; move it back", h->dir, name,
                        c.node.name);
@@ -249,6 +270,7 @@ int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct wh
     if (n < 0)
         return errno == ENOENT ? 0
                                : why_set(why, "cannot read %s/nodes: %s", h->dir, strerror(errno));
+
     for (int i = 0; i < n; i++) {
         if (!err)
             err = visit_node(h, entries[i]->d_name, fn, user, why);
@@ -302,10 +324,13 @@ int host_await_book(const struct host *h, const struct book *wanted, struct why 
     for (uint64_t until = clock_now_ms() + BOOK_WAIT_MS; clock_now_ms() < until;
          clock_sleep_ms(BOOK_POLL_MS)) {
         struct book *book = host_book(h);
+
+        /* The saved books have everything if a merge of `wanted` changes nothing. */
         uint64_t saved = book_digest(book);
         book_take_all(book, wanted, 0);
         bool has_all = book_digest(book) == saved;
         book_free(book);
+
         if (has_all)
             return 0;
     }
@@ -319,6 +344,7 @@ int host_refresh_book(const struct host *h, struct why *why)
     const char *wrong = reply ? book_merge_json(book, reply) : NULL;
     if (wrong)
         why_set(why, "the manager has sent an invalid address book: %s", wrong);
+
     int err = reply && !wrong ? host_await_book(h, book, why) : -1;
     book_free(book);
     return err;
@@ -330,6 +356,7 @@ int host_allow_minority(const struct host *h, struct why *why)
     uint32_t id;
     if (host_is(h, "client"))
         return why_set(why, "%s is a client host; use --minority on the storage hosts", h->name);
+
     command_random_uuid(&random);
     memcpy(&id, random.b, sizeof id);
     return minority_save(h->dir, (int64_t)id + 1, why) < 0 ? -1 : 0;
@@ -340,6 +367,7 @@ int host_check_level(const struct host *h, struct why *why)
 {
     if (host_is(h, "client"))
         return 0;
+
     struct book *book = host_book(h);
     json_auto_t *reply = fetch_book(h, book, &(struct why){0});
     const char *wrong = reply ? book_merge_json(book, reply) : NULL;
@@ -347,6 +375,7 @@ int host_check_level(const struct host *h, struct why *why)
         log_warning("the manager has sent an invalid address book: %s", wrong);
     unsigned level = book_settings(book).level;
     book_free(book);
+
     if (level <= LEVEL_MAX)
         return 0;
     return why_set(why,
@@ -362,6 +391,7 @@ int host_check_membership(const struct host *h, struct why *why)
     struct api_client api = {.book = book, .tls_dir = tls.s};
     json_decref(api_client_call(&api, "GET", "/v1/book", NULL, why));
     book_free(book);
+
     if (strcmp(api.code, "host_removed") != 0)
         return 0;
     return why_set(why,

@@ -61,8 +61,7 @@ MUST_USE int host_make_daemon_dir(const struct host *h, const char *path, mode_t
 MUST_USE int host_set_dir(struct host *h, const char *dir, struct why *why);
 bool host_has_joined(const struct host *h);
 bool host_is(const struct host *h, const char *role);
-/* Creates the host directory, and excludes other commands that change it until this process ends.
- */
+/* Creates the host directory. Other commands cannot change it until this process ends. */
 MUST_USE int host_lock(const struct host *h, struct why *why);
 /* Does the same until the returned descriptor is closed. Returns -1 after a failure. */
 MUST_USE int host_take_lock(const struct host *h, struct why *why);
@@ -93,7 +92,7 @@ MUST_USE int host_take_book(struct book *book, json_t *json, const char *dir, st
 int host_await_book(const struct host *h, const struct book *wanted, struct why *why);
 /* The same for the book of a manager. It asks each manager once. */
 int host_refresh_book(const struct host *h, struct why *why);
-/* R7: lets the daemons serve without half of the hosts, until half of them answer again. */
+/* Lets the daemons serve without half of the hosts, until half of them answer again (R7). */
 MUST_USE int host_allow_minority(const struct host *h, struct why *why);
 
 #endif

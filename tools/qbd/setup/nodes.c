@@ -69,6 +69,7 @@ static bool node_exists(const struct host *h, const struct node *n)
     return access(host_path(h, "nodes/%s", n->name).s, F_OK) == 0;
 }
 
+/* Writes a node's configuration into the staging directory, from which no daemon is started. */
 static int stage(const struct host *h, const struct node_config *c, struct why *why)
 {
     struct host_path dir = staging_dir(h, c->node.role);
@@ -78,6 +79,7 @@ static int stage(const struct host *h, const struct node_config *c, struct why *
     return 0;
 }
 
+/* Publishes a staged node in the book, and moves its directory into nodes/ durably. */
 static int commit(const struct host *h, struct book *book, const struct node *n, struct why *why)
 {
     struct host_path nodes = host_path(h, "nodes"), to = host_path(h, "nodes/%s", n->name);
@@ -86,6 +88,7 @@ static int commit(const struct host *h, struct book *book, const struct node *n,
     if (node_book_save(staging_dir(h, n->role).s, book, why) < 0 ||
         host_make_dir(nodes.s, 0755, why) < 0)
         return -1;
+
     int err = rename(staging_dir(h, n->role).s, to.s) < 0 ? -errno : file_sync_dir(nodes.s);
     if (!err)
         err = file_sync_dir(h->dir);
@@ -107,6 +110,7 @@ static int add_daemon(const struct host *h, struct book *book, enum node_role ro
     struct node_config c = new_config(h, role, role == ROLE_MANAGER ? "manager" : "frontend");
     if (node_exists(h, &c.node))
         return 0;
+
     if (role == ROLE_FRONTEND)
         TEXT_SET(c.sockets, strcmp(h->dir, HOST_DIR_DEFAULT) == 0 ? HOST_DEFAULT_SOCKETS
                                                                   : "../../run/volumes");
@@ -149,6 +153,7 @@ static int match_path(void *user, const struct node_config *c, struct why *why)
     return 0;
 }
 
+/* Finds out what a directory contains, and what this host expects there. It may be missing. */
 static int inspect(const struct host *h, const char *path, struct disk *d, struct why *why)
 {
     struct node_config staged;
@@ -157,9 +162,12 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
     if ((!h->local && host_resolve(path, &d->path, why) < 0) ||
         host_each_node(h, match_path, d, why) < 0)
         return -1;
+
+    /* A staged disk with this path shows that an earlier format was interrupted. */
     if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why) == 0 &&
         strcmp(staged.data, d->path.s) == 0 && staged.node.version != VERSION_ADOPTED)
         d->interrupted = staged.node;
+
     DIR *dir = opendir(d->path.s);
     if (!dir)
         return errno == ENOENT ? 0
@@ -167,10 +175,13 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
                                          "cannot use %s: %s; a disk is a drive, or a directory on "
                                          "a mounted file system",
                                          path, strerror(errno));
+
     for (const struct dirent *e; (errno = 0, e = readdir(dir));) {
         d->formatted |= strcmp(e->d_name, "superblock") == 0;
-        d->empty &= !e->d_name[strspn(e->d_name, ".")] || strcmp(e->d_name, "lost+found") == 0;
+        bool is_dot = !e->d_name[strspn(e->d_name, ".")];
+        d->empty &= is_dot || strcmp(e->d_name, "lost+found") == 0;
     }
+
     int error = errno;
     closedir(dir);
     if (error)
@@ -178,6 +189,7 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
                        "cannot read the directory %s: %s; look for disk errors in dmesg, and "
                        "repair the file system or replace the drive",
                        path, strerror(error));
+
     if (d->formatted && data_dir_read(h, d->path.s, &d->label, why) < 0)
         d->label.name[0] = '\0';
     return 0;
@@ -192,9 +204,12 @@ static bool is_removed(const struct book *book, const struct uuid *identity)
 /* Returns true for a formatted disk that this host does not run at this path. */
 static bool needs_adoption(const struct book *book, const struct disk *d)
 {
-    return d->label.name[0] && !uuid_equal(&d->label.identity, &d->interrupted.identity) &&
-           (strcmp(d->label.name, d->present.name) != 0 || is_removed(book, &d->label.identity) ||
-            host_node_has_left(book, &d->present));
+    if (!d->label.name[0] || uuid_equal(&d->label.identity, &d->interrupted.identity))
+        return false;
+
+    bool is_expected_here = strcmp(d->label.name, d->present.name) == 0;
+    return !is_expected_here || is_removed(book, &d->label.identity) ||
+           host_node_has_left(book, &d->present);
 }
 
 static int check_adoption(const struct host *h, const struct book *book, const struct disk *d,
@@ -207,12 +222,14 @@ static int check_adoption(const struct host *h, const struct book *book, const s
             "%s holds %s, a disk of another cluster; to use its data, join that cluster or run qbd "
             "disk adopt there, or run qbd cluster recover-manager %s if it has no host left",
             path, name, path);
-    if (d->present.name[0] && strcmp(name, d->present.name) != 0 &&
-        !host_node_has_left(book, &d->present))
+
+    bool expects_other_disk = d->present.name[0] && strcmp(name, d->present.name) != 0;
+    if (expects_other_disk && !host_node_has_left(book, &d->present))
         return why_set(why,
                        "%s holds the disk %s, but it should hold %s; correct the mounts, or mount "
                        "it elsewhere and run qbd disk adopt",
                        path, name, d->present.name);
+
     if (use == DISKS_FORMAT)
         return why_set(
             why, "%s holds the disk %s%s; to use it here with its data, run qbd disk adopt %s",
@@ -223,55 +240,77 @@ static int check_adoption(const struct host *h, const struct book *book, const s
     return 0;
 }
 
+/* The sandbox of a unit hides home and temporary directories, and a unit file gives some characters
+ * a special meaning. */
+static bool is_unusable_in_unit(const char *path)
+{
+    return strpbrk(path, "\"\\%") || strncmp(path, "/home/", 6) == 0 ||
+           strncmp(path, "/root/", 6) == 0 || strncmp(path, "/tmp/", 5) == 0 ||
+           strncmp(path, "/var/tmp/", 9) == 0;
+}
+
+/* Fails unless the command may format, adopt or keep the directory that inspect() has described. */
 static int check_disk(const struct host *h, const struct book *book, const struct disk *d,
                       enum disk_use use, bool replace, struct why *why)
 {
     const char *path = d->path.s, *name = d->present.name;
     bool removed = name[0] && host_node_has_left(book, &d->present);
+
     if (strcmp(path, h->dir) == 0)
         return why_set(
             why, "%s is the root directory of this host; give the disk a directory of its own",
             path);
-    if (h->systemd && (strpbrk(path, "\"\\%") || strncmp(path, "/home/", 6) == 0 ||
-                       strncmp(path, "/root/", 6) == 0 || strncmp(path, "/tmp/", 5) == 0 ||
-                       strncmp(path, "/var/tmp/", 9) == 0))
+    if (h->systemd && is_unusable_in_unit(path))
         return why_set(why,
                        "the systemd unit cannot use %s, which is a home or temporary directory or "
                        "has special characters; use a path such as /srv/qbd/disk1",
                        path);
-    if (d->empty && !h->local && !d->drive && data_dir_check_mounted(path, why) < 0)
+
+    /* An empty directory may only be the mount point of a file system that is not mounted. */
+    bool may_lack_mount = d->empty && !h->local && !d->drive;
+    if (may_lack_mount && data_dir_check_mounted(path, why) < 0)
         return -1;
+
     if (needs_adoption(book, d))
         return check_adoption(h, book, d, use, why);
+
     if (use == DISKS_ADOPT && !d->formatted)
         return why_set(
             why, "%s holds no disk; mount the disk there, or run qbd disk add to format a new one",
             path);
-    if (name[0] && d->empty && !removed && !replace)
+
+    bool expects_disk = name[0] && !removed;
+    if (expects_disk && d->empty && !replace)
         return why_set(why,
                        "%s is empty, but it should hold the disk %s; mount that disk, or run qbd "
                        "disk add --replace if it is lost",
                        path, name);
-    if (d->empty || (name[0] && !removed) || d->interrupted.name[0])
+
+    if (d->empty || expects_disk || d->interrupted.name[0])
         return 0;
+
+    /* The directory is refused. An unreadable superblock is the more exact reason. */
     if (d->formatted && data_dir_read(h, path, &(struct data_dir_label){0}, why) < 0)
         return -1;
     return why_set(why, "%s is not empty; give the disk an empty or a new directory", path);
 }
 
-/* Of two running copies, each could fail the stamps of the other. */
+/* Fails if a replica with the disk's name answers. Of two running copies of a disk, each could make
+ * the other fail the check of its stamps (docs/internals/stamps.md). */
 static int check_not_running(const struct host *h, const struct book *book, const struct disk *d,
                              struct why *why)
 {
     static struct host_path tls;
     struct client client;
     struct node n;
+
     tls = host_path(h, "tls");
     stream_use_tls(tls.s);
     for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
         if (strcmp(n.name, d->label.name) != 0 ||
             client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
             continue;
+
         client_close(&client);
         return why_set(why,
                        "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
@@ -289,6 +328,7 @@ static int check_empty_drive(const struct host *h, const struct new_disks *d,
         wal_bytes = (uint64_t)(h->witness ? WAL_MIN_MIB : WAL_DEFAULT_MIB) << 20;
     uint64_t shard_mib = (wal_bytes >> 20) + SHARD_ROOM_MIB;
     uint64_t needed_mib = shard_mib * max_u64(d->format.shards, 1);
+
     if (d->use == DISKS_ADOPT)
         return why_set(why, "%s holds no disk; run qbd disk add to format a new one", drive->path);
     if (drive->size_bytes >> 20 < needed_mib)
@@ -297,7 +337,8 @@ static int check_empty_drive(const struct host *h, const struct new_disks *d,
     return 0;
 }
 
-/* Another host may have mounted a shared drive, and a second mount would destroy it. */
+/* Reads the disk of a drive without mounting it for writing. Another host may have mounted a shared
+ * drive, and a second mount would destroy it. */
 static int inspect_unmounted(const struct host *h, const struct book *book,
                              const struct given_drive *drive, struct disk *d, struct why *why)
 {
@@ -306,7 +347,10 @@ static int inspect_unmounted(const struct host *h, const struct book *book,
         d->formatted = true;
         return uuid_equal(&d->label.cluster, &h->cluster) ? check_not_running(h, book, d, why) : 0;
     }
+
     d->label.name[0] = '\0';
+
+    /* An interrupted command may have made the file system, but no disk yet. */
     if (drive->is_own)
         return 0;
     return why_set(why,
@@ -315,6 +359,7 @@ static int inspect_unmounted(const struct host *h, const struct book *book,
                    drive->path);
 }
 
+/* Inspects and checks the drive or directory with the index `i`, and describes it in *disk. */
 static int check_argument(const struct host *h, const struct book *book, const struct new_disks *d,
                           unsigned i, struct disk *disk, struct why *why)
 {
@@ -322,11 +367,13 @@ static int check_argument(const struct host *h, const struct book *book, const s
     if (inspect(h, drive->state == DRIVE_NONE ? d->dir[i] : drive->mount.dir, disk, why) < 0)
         return -1;
     disk->drive = drive->state == DRIVE_NONE ? NULL : drive->path;
+
     if (drive->may_be_copy && d->use != DISKS_ADOPT)
         return why_set(why, "%s may be an old copy of the drive for %s; " DRIVE_ADOPT_OTHER "%s",
                        drive->path, drive->mount.dir, drive->path);
-    if ((drive->state == DRIVE_EMPTY && check_empty_drive(h, d, drive, why) < 0) ||
-        (drive->state == DRIVE_UNMOUNTED && inspect_unmounted(h, book, drive, disk, why) < 0))
+    if (drive->state == DRIVE_EMPTY && check_empty_drive(h, d, drive, why) < 0)
+        return -1;
+    if (drive->state == DRIVE_UNMOUNTED && inspect_unmounted(h, book, drive, disk, why) < 0)
         return -1;
     return check_disk(h, book, disk, d->use, d->replace, why);
 }
@@ -338,17 +385,19 @@ int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why
             if (drive_is_same(d->dir[k], d->dir[i]))
                 return why_set(why, "%s and %s are the same drive; give it only once", d->dir[k],
                                d->dir[i]);
+
     struct book *book = host_book(h);
     struct disk disk;
     int err = 0;
     d->n_unknown = 0;
     for (unsigned i = 0; i < d->n && !err; i++) {
-        err = drive_examine(h, d->dir[i], &d->drive[i], why) < 0
-                  ? -1
-                  : check_argument(h, book, d, i, &disk, why);
+        err = drive_examine(h, d->dir[i], &d->drive[i], why) < 0 ? -1 : 0;
+        if (!err)
+            err = check_argument(h, book, d, i, &disk, why);
         if (!err && !disk.present.name[0])
             d->n_unknown++;
     }
+
     book_free(book);
     return err;
 }
@@ -369,9 +418,11 @@ static unsigned default_shards(const struct host *h, const char *dir, const stru
 {
     struct stat st;
     struct statvfs fs;
-    if (h->witness || d->capacity_bytes || stat(dir, &st) < 0 || !is_solid_state(st.st_dev) ||
-        statvfs(dir, &fs) < 0)
+    if (h->witness || d->capacity_bytes)
         return 1;
+    if (stat(dir, &st) < 0 || !is_solid_state(st.st_dev) || statvfs(dir, &fs) < 0)
+        return 1;
+
     struct sizing_host host = sizing_examine(host_path(h, "nodes/" HOST_RENEWER).s);
     host.n_disks += 1 + d->n_following;
     return sizing_shards(&host, (uint64_t)fs.f_bavail * fs.f_frsize);
@@ -388,6 +439,7 @@ static uint64_t default_wal_bytes(const struct host *h, const char *dir)
     return max_u64(min_u64(free_mib / 8, WAL_DEFAULT_MIB), WAL_MIN_MIB) << 20;
 }
 
+/* Runs qbd-replica format. A size of 0 is left out, so that the program chooses it. */
 static int format(const struct host *h, const struct node_config *c, const struct disk_format *d,
                   struct why *why)
 {
@@ -395,6 +447,7 @@ static int format(const struct host *h, const struct node_config *c, const struc
     if (program_find(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
+
     struct {
         const char *option;
         uint64_t value;
@@ -403,12 +456,14 @@ static int format(const struct host *h, const struct node_config *c, const struc
                  {"extent-size", d->extent_bytes, ""},
                  {"capacity", d->capacity_bytes, ""},
                  {"shards", d->shards ? d->shards : default_shards(h, c->data, d), ""}};
+
     uuid_format(&c->cluster, cluster);
     uuid_format(&c->node.identity, identity);
     const char *argv[13 + ARRAY_LEN(sizes)] = {program,      "format",     "--dir",     c->data,
                                                "--name",     c->node.name, "--cluster", cluster,
                                                "--identity", identity,     "--user",    h->user};
-    unsigned argc = h->user[0] ? 12 : 10;
+    unsigned argc = h->user[0] ? 12 : 10; /* Without a user, the last two words are dropped. */
+
     for (size_t i = 0; i < ARRAY_LEN(sizes); i++) {
         snprintf(sizes[i].text, sizeof sizes[i].text, "--%s=%" PRIu64, sizes[i].option,
                  sizes[i].value);
@@ -416,18 +471,19 @@ static int format(const struct host *h, const struct node_config *c, const struc
             argv[argc++] = sizes[i].text;
     }
     argv[argc] = NULL;
+
     if (!h->local)
         printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
     outcome_flush_stdout();
     if (service_run(h, "qbd-replica format", argv, why) == 0)
         return 0;
+
     /* An interrupted command may have completed the format. */
     struct data_dir_label found;
     struct why ignored;
-    return data_dir_read(h, c->data, &found, &ignored) == 0 &&
-                   uuid_equal(&found.identity, &c->node.identity)
-               ? 0
-               : -1;
+    bool is_formatted = data_dir_read(h, c->data, &found, &ignored) == 0 &&
+                        uuid_equal(&found.identity, &c->node.identity);
+    return is_formatted ? 0 : -1;
 }
 
 /* A name is not used twice, so that it always means the same disk. */
@@ -449,6 +505,8 @@ int nodes_retire(const struct host *h, const struct node *n, struct why *why)
     struct host_path dir = host_path(h, "nodes/%s", n->name), old = host_path(h, "old-%s", n->name);
     if (service_stop_node(h, n, true, why) < 0)
         return -1;
+
+    /* The directory leaves nodes/ in one step, so an interruption leaves no incomplete node. */
     int err = command_remove_tree(old.s);
     if (!err)
         err = rename(dir.s, old.s) < 0 ? -errno : command_remove_tree(old.s);
@@ -461,14 +519,18 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
     struct disk disk;
     if (inspect(h, dir, &disk, why) < 0 || check_disk(h, book, &disk, DISKS_FORMAT, false, why) < 0)
         return -1;
+
     TEXT_SET(c->data, disk.path.s);
     c->threads = (uint32_t)f->shards;
     if (f->disk_class[0])
         TEXT_SET(c->disk_class, f->disk_class);
+
+    /* An interrupted format continues under the same identity, with which no daemon has run. */
     if (disk.interrupted.name[0]) {
         c->node.identity = disk.interrupted.identity;
         TEXT_SET(c->node.name, disk.interrupted.name);
     }
+
     if (address_complete(h, book, &c->node, why) < 0 || stage(h, c, why) < 0 ||
         format(h, c, f, why) < 0 || service_allow_data(h, c, why) < 0)
         return -1;
@@ -485,17 +547,26 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d, s
     TEXT_SET(c.node.name, d->label.name);
     TEXT_SET(c.data, d->path.s);
     c.node.version = VERSION_ADOPTED;
-    if (check_not_running(h, book, d, why) < 0 ||
-        (d->present.name[0] && nodes_retire(h, &d->present, why) < 0) ||
-        (node_exists(h, &c.node) && nodes_retire(h, &c.node, why) < 0) ||
-        data_dir_take_over(h, c.data, why) < 0 ||
-        (removed && (data_dir_change(h, c.data, "quarantine", 0, why) < 0 ||
-                     data_dir_read(h, c.data, &d->label, why) < 0)))
+    if (check_not_running(h, book, d, why) < 0)
         return -1;
+
+    /* The host may still have a daemon for this path, or one with this name. */
+    if (d->present.name[0] && nodes_retire(h, &d->present, why) < 0)
+        return -1;
+    if (node_exists(h, &c.node) && nodes_retire(h, &c.node, why) < 0)
+        return -1;
+
+    if (data_dir_take_over(h, c.data, why) < 0)
+        return -1;
+    if (removed && (data_dir_change(h, c.data, "quarantine", 0, why) < 0 ||
+                    data_dir_read(h, c.data, &d->label, why) < 0))
+        return -1;
+
     c.node.identity = d->label.identity;
     if (address_complete(h, book, &c.node, why) < 0 || stage(h, &c, why) < 0 ||
         service_allow_data(h, &c, why) < 0 || commit(h, book, &c.node, why) < 0)
         return -1;
+
     *ret = c.node;
     printf("Adopted %s as the disk %s.\n", c.data, c.node.name);
     if (removed)
@@ -512,22 +583,29 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
     /* A host that joins has had no address book for the first check. */
     if (check_argument(h, book, d, i, &disk, why) < 0)
         return -1;
+
+    /* The contents of a drive are checked again once it is mounted. */
     if (d->drive[i].state != DRIVE_NONE) {
         if (drive_prepare(h, &d->drive[i], why) < 0 ||
             check_argument(h, book, d, i, &disk, why) < 0)
             return -1;
         d->dir[i] = d->drive[i].mount.dir;
     }
+
     if (needs_adoption(book, &disk))
         return adopt_disk(h, book, &disk, &d->node[i], why);
+
+    /* The host may already run this disk, as when the command is repeated. */
     d->node[i] = disk.present;
     if (disk.present.name[0] && !disk.empty)
         return 0;
+
     struct node_config c = new_disk_config(h, book);
     d->format.n_following = d->n - i - 1;
     if ((disk.present.name[0] && nodes_retire(h, &disk.present, why) < 0) ||
         nodes_create_disk(h, book, &c, d->dir[i], &d->format, why) < 0)
         return -1;
+
     d->node[i] = c.node;
     if (disk.present.name[0] && !host_node_has_left(book, &disk.present))
         printf("To restore the volumes of the old disk now, run: qbd rebuild %s\n",
@@ -541,6 +619,7 @@ int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why)
     int err = 0;
     for (unsigned i = 0; i < d->n && !err; i++)
         err = add_disk(h, book, d, i, why);
+
     for (unsigned i = 0; i < d->n && !err; i++)
         data_dir_warn(h, d->dir[i]);
     book_free(book);

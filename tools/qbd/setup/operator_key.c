@@ -18,8 +18,8 @@
 #include "base/util/text.h"
 #include "tools/lib/admin/api_client.h"
 
-#define REQUEST \
-    "operator-request" /* It is in the host directory, where only root can replace it. */
+/* This file is in the host directory, where only root can replace it. */
+#define REQUEST "operator-request"
 #define CLIENT_CERT "./client-cert" /* See PKI_KEY_COPY for the dot. */
 #define KEY_BYTES_MAX 8192u
 #define ANSWER_MS 10000u
@@ -53,16 +53,17 @@ static int make_dir(const struct host *h, const char *dir, struct why *why)
     return 0;
 }
 
-/* Returns a signing request for the saved key, or NULL if the key is missing, damaged or revoked.
- */
+/* Returns a signing request for the saved key, or NULL if it is missing, damaged or revoked. */
 static char *request_for(const char *dir, const struct book *book, struct pki_digest *ret,
                          struct why *why)
 {
     struct node n;
     char *key = pki_read(dir, "operator-key", why), *csr = key ? pki_new_csr(key, why) : NULL;
     pki_text_free(key);
-    if (csr && pki_check_csr(csr, ret, why) == 0 &&
-        !(principal_find(book, ret, &n) && (n.flags & NODE_REMOVED)))
+
+    bool is_intact = csr && pki_check_csr(csr, ret, why) == 0;
+    bool is_revoked = is_intact && principal_find(book, ret, &n) && (n.flags & NODE_REMOVED);
+    if (is_intact && !is_revoked)
         return csr;
     pki_text_free(csr);
     return NULL;
@@ -94,8 +95,8 @@ static int save_request(const struct host *h, const char *csr, const struct pki_
     return memcmp(&saved, key, sizeof saved) == 0 ? 0 : pki_write(h->dir, REQUEST, csr, why);
 }
 
-/* The managers record only a host's first operator key. The daemons spread what root writes here.
- */
+/* If the book has other operator keys of this host, revokes them and records `key` instead. The
+ * managers record only a host's first operator key. The daemons spread what root writes here. */
 static int replace_others(const struct host *h, struct book *book, const struct pki_digest *key,
                           struct why *why)
 {
@@ -103,6 +104,7 @@ static int replace_others(const struct host *h, struct book *book, const struct 
     uint64_t before = book_digest(book);
     if (!principal_find_host(book, h->name, &host))
         return 0;
+
     struct node own = principal_make_operator(&host, key);
     for (uint32_t cursor = 0; principal_next_operator(book, &host, &cursor, &n);) {
         if (uuid_equal(&n.identity, &own.identity))
@@ -115,15 +117,18 @@ static int replace_others(const struct host *h, struct book *book, const struct 
         }
         book_merge(book, &own);
     }
+
     return book_digest(book) != before && node_book_save(h->dir, book, why) < 0 ? -1 : 0;
 }
 
+/* Atomically writes PKI_NEXT_KEY_COPY. The file belongs to root and to the daemons' group. */
 static int write_copy(const struct host *h, const char *tls, const char *key, mode_t mode,
                       struct why *why)
 {
     const struct passwd *daemons = getpwnam(h->user);
     if (!daemons)
         return why_set(why, "the user %s does not exist; create it and try again", h->user);
+
     FILE_PIN dir = file_pin(tls);
     char temporary[PATH_MAX];
     snprintf(temporary, sizeof temporary, "%s/" PKI_NEXT_KEY_COPY ".XXXXXX", dir.path);
@@ -131,6 +136,7 @@ static int write_copy(const struct host *h, const char *tls, const char *key, mo
     int fd = is_private ? mkostemp(temporary, O_CLOEXEC) : -1;
     if (fd < 0)
         return why_set(why, "cannot write to %s: %s", tls, error_text(-errno));
+
     bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, mode) == 0 &&
                 dprintf(fd, "%s", key) > 0 && fsync(fd) == 0 &&
                 renameat(AT_FDCWD, temporary, dir.fd, PKI_NEXT_KEY_COPY ".pem") == 0;
@@ -148,6 +154,7 @@ static bool copy_has_key(const char *tls, const char *name, const char *key)
     int fd = open(pki_path(tls, name).s, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return false;
+
     bool is_equal =
         read(fd, text, sizeof text) == (ssize_t)strlen(key) && memcmp(text, key, strlen(key)) == 0;
     explicit_bzero(text, sizeof text);
@@ -155,19 +162,23 @@ static bool copy_has_key(const char *tls, const char *name, const char *key)
     return is_equal;
 }
 
-/* Root may not be present when the level rises. qbd-renew then renames this copy. A new copy keeps
- * the mode of the old one. The first one is private unless the cluster may still have version 0.2.
- */
+/* Keeps a copy of the operator key in tls/. Root may not be present when the format level rises, so
+ * qbd-renew then renames this copy to the client's key. */
 static int provide_copy(const struct host *h, const char *dir, unsigned level, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
     const char *name =
         pki_key_copy_mode(tls.s, PKI_NEXT_KEY_COPY) ? PKI_NEXT_KEY_COPY : PKI_KEY_COPY;
     mode_t mode = pki_key_copy_mode(tls.s, name);
+
     char *key = pki_read(dir, "operator-key", why);
     if (!key)
         return -1;
+
     bool exists = mode && copy_has_key(tls.s, name, key);
+
+    /* A new copy keeps the mode of the old one. The first one is private unless the cluster may
+     * still have version 0.2. */
     if (!mode)
         mode = level < PRINCIPAL_OPERATOR_LEVEL ? PKI_KEY_COPY_MODE_0_2 : PKI_KEY_COPY_MODE;
     int err = exists ? 0 : write_copy(h, tls.s, key, mode, why);
@@ -181,10 +192,12 @@ int operator_key_prepare(const struct host *h, struct why *why)
     struct pki_digest key;
     if (!is_wanted(h) || geteuid() != 0)
         return 0;
+
     struct book *book = host_book(h);
     char *csr = request_for(dir.s, book, &key, why);
     if (!csr && create_key(h, dir.s, why) == 0)
         csr = request_for(dir.s, book, &key, why);
+
     int err = csr && save_request(h, csr, &key, why) == 0 ? replace_others(h, book, &key, why) : -1;
     unsigned level = book_settings(book).level;
     pki_text_free(csr);
@@ -202,6 +215,7 @@ struct enrollment {
     bool is_refused;
 };
 
+/* Returns true if the certificate is valid on this host, and belongs to the operator key. */
 static bool is_usable(const struct enrollment *e, const char *certificate, struct why *why)
 {
     struct pki_certificate c;
@@ -213,7 +227,9 @@ static bool is_usable(const struct enrollment *e, const char *certificate, struc
     return good;
 }
 
-/* Every manager that answers must know the key before it is used. Returns a reply, or NULL. */
+/* Sends the signing request to all managers, because each one that answers must know the key before
+ * it is used. `state` is "new" or "installed". Returns the first reply with a usable certificate,
+ * or NULL, also if any manager refuses the key. */
 static json_t *ask_managers(struct enrollment *e, const char *state, struct why *why)
 {
     json_auto_t *best = NULL;
@@ -223,6 +239,7 @@ static json_t *ask_managers(struct enrollment *e, const char *state, struct why 
         struct api_client api = {
             .book = e->book, .tls_dir = e->tls.s, .renews = true, .answer_ms = ANSWER_MS};
         TEXT_SET(api.manager, n.client_address);
+
         json_auto_t *reply =
             api_client_call(&api, "POST", "/v1/certificate",
                             json_pack("{ss ss}", "csr", e->csr, "operator_key", state), why);
@@ -265,14 +282,18 @@ static int fetch_certificate(struct enrollment *e, struct why *why)
     return pki_write(e->tls.s, PKI_OPERATOR_CERT, json_text_or(reply, "certificate", ""), why);
 }
 
+/* Installs a certificate for the operator key if necessary, and reports that to the managers. */
 static int enroll(struct enrollment *e, bool always, struct why *why)
 {
     struct node entry;
     char *present = pki_read(e->tls.s, PKI_OPERATOR_CERT, why);
     bool is_due = always || !is_usable(e, present, why);
     pki_text_free(present);
+
     if ((is_due && fetch_certificate(e, why) < 0) || replace_client_files(e->tls.s, why) < 0)
         return -1;
+
+    /* The managers need no report if the book already has an expiry for the key. */
     if (principal_find(e->book, &e->key, &entry) && entry.principal.expires_s)
         return 0;
     json_auto_t *reply = ask_managers(e, "installed", why);
@@ -283,12 +304,14 @@ int operator_key_certify(const struct host *h, bool always, struct why *why)
 {
     if (!is_wanted(h))
         return 0;
+
     struct enrollment e = {.tls = host_path(h, "tls"), .book = host_book(h)};
     int err = 0;
     if (book_settings(e.book).level >= PRINCIPAL_OPERATOR_LEVEL) {
         e.csr = read_request(h, &e.key, why);
         err = e.csr ? enroll(&e, always, why) : why_append(why, "run qbd cluster renew as root");
     }
+
     pki_text_free(e.csr);
     book_free(e.book);
     return err;

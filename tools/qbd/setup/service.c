@@ -55,9 +55,11 @@ int service_run(const struct host *h, const char *what, const char *const *argv,
         .log = log.s, .discard_stdout = true, .hides_s3 = true, .argv = argv, .dies_with_us = true};
     off_t log_start = process_log_size(log.s);
     int status = 0;
+
     pid_t pid = host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ? -1 : process_start(&s, why);
     if (pid < 0)
         return -1;
+
     if (!child_wait(pid, CHILD_NO_TIMEOUT, &status) || status != 0)
         return process_explain_exit(what, status, log.s, log_start, why);
     process_print_warnings(log.s, log_start);
@@ -91,7 +93,8 @@ static _Noreturn void try_io_uring(const char *user, struct why *shared)
         user = "nobody";
 
     /* A failure to change the user is left to the daemon, which explains it. */
-    if ((geteuid() != 0 || !getpwnam(user) || daemon_become(user, NULL) == 0) &&
+    bool has_user = geteuid() != 0 || !getpwnam(user) || daemon_become(user, NULL) == 0;
+    if (has_user &&
         uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64u << 20}, &r, &cause) < 0)
         why_set(shared, "%s", cause);
     _exit(0);
@@ -105,14 +108,17 @@ static int check_io_uring_as(const char *user, struct why *why)
         mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED)
         must_fail();
+
     pid_t pid = child_fork((struct child_setup){0});
     if (pid == 0)
         try_io_uring(user, shared);
+
     if (pid < 0)
         why_set(shared, "cannot create a process: %s", strerror(errno));
     else if (child_wait(pid, CHILD_NO_TIMEOUT, &status) && WTERMSIG(status) == SIGSYS)
         why_set(shared, "io_uring is forbidden by a seccomp filter: allow io_uring_setup, "
                         "io_uring_enter and io_uring_register");
+
     int err = shared->text[0] ? why_set(why, "%s", shared->text) : 0;
     munmap(shared, sizeof *shared);
     return err && user[0] ? why_append(why, "the daemons run as the user %s", user) : err;
@@ -161,11 +167,13 @@ static int create_users(const struct host *h, struct why *why)
 int service_prepare(const struct host *h, struct why *why)
 {
     char path[PATH_MAX];
-    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
-        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
-            program_find(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
-                         path, why) < 0)
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++) {
+        bool is_needed = programs[i].role == ROLE_FRONTEND || !host_is(h, "client");
+        const char *bin_dir = programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir;
+        if (is_needed && program_find(bin_dir, programs[i].name, path, why) < 0)
             return -1;
+    }
+
     if ((h->systemd && check_systemd(h, why) < 0) || service_check_io_uring(h, why) < 0)
         return -1;
     return h->systemd ? create_users(h, why) : 0;
@@ -177,9 +185,13 @@ int service_allow_data(const struct host *h, const struct node_config *c, struct
     struct drive_mount m;
     if (!h->systemd)
         return 0;
+
     snprintf(dir, sizeof dir, "/etc/systemd/system/qbd-replica@%s.service.d", c->node.name);
     if (host_make_dir(dir, 0755, why) < 0)
         return -1;
+
+    /* The device's unit wants the replica. Its name is the path of the link, with "-" for each
+     * slash and an escape for each hyphen. */
     if (drive_mount_find(c->data, &m)) {
         char *end = stpcpy(install, "\n[Install]\nWantedBy=dev-disk-by\\x2d");
         end = stpcpy(end, m.has_link ? "qbd-" : "uuid-");
@@ -187,6 +199,7 @@ int service_allow_data(const struct host *h, const struct node_config *c, struct
             end = stpcpy(end, *u == '-' ? "\\x2d" : (char[]){*u, '\0'});
         stpcpy(end, ".device\n");
     }
+
     int err =
         file_replace(dir, "data.conf", 0644,
                      "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n%s",
@@ -202,6 +215,7 @@ static int open_notify_socket(struct why *why)
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     socklen_t len = sizeof address;
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+
     /* With an empty address, the kernel chooses an abstract one. */
     if (fd >= 0 && bind(fd, (struct sockaddr *)&address, sizeof address.sun_family) == 0 &&
         getsockname(fd, (struct sockaddr *)&address, &len) == 0) {
@@ -209,12 +223,14 @@ static int open_notify_socket(struct why *why)
         if (setenv("NOTIFY_SOCKET", address.sun_path, 1) == 0)
             return fd;
     }
+
     why_set(why, "cannot create a socket: %s", strerror(errno));
     if (fd >= 0)
         close(fd);
     return -1;
 }
 
+/* Starts a daemon with its log and its pid file, and waits until it reports that it is ready. */
 static int spawn(const struct host *h, const struct node *n, const char *const *argv,
                  struct why *why)
 {
@@ -226,12 +242,15 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
     if (host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ||
         host_make_dir(host_path(h, "run").s, 0755, why) < 0)
         return -1;
+
     struct pollfd ready = {.fd = open_notify_socket(why), .events = POLLIN};
     if (ready.fd < 0)
         return -1;
+
     off_t log_start = process_log_size(log.s);
     pid_t pid = process_start(&s, why);
     unsetenv("NOTIFY_SOCKET");
+
     int status, err = pid < 0 ? -1 : 0;
     uint64_t until_ms = h->launch.timeout_ms ? clock_now_ms() + h->launch.timeout_ms : UINT64_MAX;
     while (!err && poll(&ready, 1, READY_POLL_MS) <= 0) {
@@ -243,6 +262,7 @@ static int spawn(const struct host *h, const struct node *n, const char *const *
             err = process_quote_error(log.s, log_start, why);
         }
     }
+
     close(ready.fd);
     return err;
 }
@@ -260,19 +280,22 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     struct host_path state = host_path(h, "nodes/%s", n->name);
     if (program_find(h->launch.bin_dir, p->name, path, why) < 0)
         return -1;
+
     if (n->role == ROLE_TOOL)
         return spawn(h, n,
                      (const char *[]){path, "cluster", "renew", "--watch", "--root", h->dir, NULL},
                      why);
+
     const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user",
                                            n->role == ROLE_MANAGER ? h->manager_user : h->user};
-    unsigned argc = h->user[0] ? 5 : 3;
+    unsigned argc = h->user[0] ? 5 : 3; /* Without a user, the last two words are dropped. */
     if (h->launch.no_polling && n->role != ROLE_MANAGER)
         argv[argc++] = "--no-polling";
     if (h->launch.log_level) {
         argv[argc++] = "--log-level";
         argv[argc++] = h->launch.log_level;
     }
+
     const char *variable = getenv(p->options_variable);
     TEXT_SET(options, variable ? variable : "");
     for (char *word = strtok_r(options, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
@@ -280,6 +303,7 @@ static int start_process(const struct host *h, const struct node *n, struct why 
             return why_set(why, "%s has too many words", p->options_variable);
         argv[argc++] = word;
     }
+
     argv[argc] = NULL;
     return spawn(h, n, argv, why);
 }
@@ -295,6 +319,7 @@ int service_find_process(const struct host *h, const struct node *n, struct proc
                       : 0;
 }
 
+/* Tries SIGTERM and then SIGKILL. SIGCONT lets a suspended process handle the signal. */
 static int stop_process(const struct host *h, const struct process *p, const char *name,
                         struct why *why)
 {
@@ -305,11 +330,13 @@ static int stop_process(const struct host *h, const struct process *p, const cha
             err = process_signal(p, SIGCONT);
         if (err && err != -ESRCH)
             return why_set(why, "cannot stop %s: %s", name, strerror(-err));
+
         if (process_wait_gone(p, STOP_WAIT_MS))
             return signals[i] == SIGKILL && h->local
                        ? why_set(why, "%s did not stop within %u s and was killed", name,
                                  STOP_WAIT_MS / 1000)
                        : 0;
+
         if (frontend_is_resizing(socket_dir(h).s))
             return why_set(why,
                            "%s has not stopped, because the kernel is resizing a device whose "
@@ -326,8 +353,10 @@ int service_start_node(const struct host *h, const struct node *n, struct why *w
     struct process p;
     if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
         return -1;
+
     if (h->systemd)
         return systemctl(h, "enable", n, why) < 0 ? -1 : systemctl(h, "start", n, why);
+
     if (service_find_process(h, n, &p, why) < 0)
         return -1;
     return p.state == PROCESS_GONE ? start_process(h, n, why) : 0;
@@ -338,6 +367,7 @@ int service_stop_node(const struct host *h, const struct node *n, bool for_good,
     struct process p;
     if (h->systemd)
         return for_good && systemctl(h, "disable", n, why) < 0 ? -1 : systemctl(h, "stop", n, why);
+
     if (service_find_process(h, n, &p, why) < 0)
         return -1;
     return p.state == PROCESS_GONE ? 0 : stop_process(h, &p, n->name, why);
@@ -358,6 +388,7 @@ int service_restart_devices(const struct host *h, struct why *why)
     return device_service_await_all(h->dir, true, why);
 }
 
+/* One pass over all processes of the host, which starts them, stops them, or calls `fn`. */
 struct pass {
     const struct host *host;
     struct book *book;
@@ -420,6 +451,7 @@ static int stop_and_unmount(const struct host *h, const struct node_config *c, s
     struct why cause;
     if (service_stop_node(h, &c->node, true, why) < 0)
         return -1;
+
     if (!drive_mount_find(c->data, &m))
         return 0;
     if (drive_mount_remove(&m, &cause) < 0)
@@ -430,6 +462,7 @@ static int stop_and_unmount(const struct host *h, const struct node_config *c, s
     return 0;
 }
 
+/* Starts a daemon. A replica that does not start is no failure, and is noted in p->down. */
 static int start_or_note(const struct pass *p, const struct node_config *c, struct why *why)
 {
     struct why cause;
@@ -440,12 +473,15 @@ static int start_or_note(const struct pass *p, const struct node_config *c, stru
     return 0;
 }
 
+/* Handles a daemon if it has the role that the pass is at. It notes a failure in p->failed and
+ * returns 0, so that the other daemons are still started or stopped. */
 static int visit(void *user, const struct node_config *c, struct why *why)
 {
     struct pass *p = user;
     if (c->node.role != p->role)
         return 0;
     bool removed = c->node.address[0] && host_node_has_left(p->book, &c->node);
+
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (removed)
@@ -457,15 +493,18 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     return 0;
 }
 
+/* Visits the daemons role by role, in the order of stopping, or in reverse for a start. */
 static int visit_all(struct pass p, struct why *why)
 {
     const struct node_config renewer = {.node = {.role = ROLE_TOOL, .name = HOST_RENEWER}};
     p.book = host_book(p.host);
+
     for (size_t i = 0; i < ARRAY_LEN(programs); i++) {
         p.role = programs[p.start ? ARRAY_LEN(programs) - 1 - i : i].role;
         if (visit(&p, &renewer, why) < 0 || host_each_node(p.host, visit, &p, why) < 0)
             p.failed = true;
     }
+
     book_free(p.book);
     return p.failed ? -1 : 0;
 }

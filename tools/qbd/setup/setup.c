@@ -29,6 +29,7 @@ void setup_choose_users(struct host *h)
         TEXT_SET(h->user, "qbd");
     if (!h->user[0])
         return;
+
     snprintf(own, sizeof own, "%s-manager", h->user);
     bool has_own = h->systemd || (geteuid() == 0 && getpwnam(own));
     TEXT_SET(h->manager_user, has_own ? own : h->user);
@@ -45,27 +46,34 @@ int setup_complete_host(struct host *h, const char *peer, struct why *why)
         name[strcspn(name, ".")] = 0;
         TEXT_SET(h->name, name);
     }
+
     if (!parse_is_valid_name(h->name) || strlen(h->name) > HOST_NAME_LEN_MAX ||
         strcasecmp(h->name, PKI_MANAGER_NAME) == 0)
         return why_set(
             why, "'%s' cannot be the name of a host; give another --name of at most %d characters",
             h->name, HOST_NAME_LEN_MAX);
+
     setup_choose_users(h);
     return host_is(h, "client") ? 0 : address_choose_ip(h, peer, why);
 }
 
+/* Loads the host that an earlier command has set up, and refuses options that contradict it. */
 static int load_earlier_host(struct host *h, struct why *why)
 {
     struct host wanted = *h;
     if (host_load(h, why) < 0)
         return -1;
+
     if (wanted.witness && !h->witness)
         return why_set(why,
                        "%s has joined without --witness; leave that option out, and run qbd disk "
                        "set DISK class witness for each of its disks",
                        h->name);
+
     if (!wanted.name[0] || strcmp(wanted.name, h->name) == 0)
         return 0;
+
+    /* Another name may mean that the host was removed, which needs different advice. */
     if (host_check_membership(h, why) < 0)
         return -1;
     return why_set(why,
@@ -85,6 +93,7 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
         return why_set(
             why, "%s is a witness host, whose disks have the class witness; leave out --class",
             h->name);
+
     if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0)
         return -1;
 
@@ -96,14 +105,18 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
 
     if (drive_confirm(disks->drive, disks->n, disks->confirmed, why) < 0 || host_lock(h, why) < 0)
         return -1;
+
+    /* The checks above ran without the lock. */
     if (host_has_joined(h) != joined)
         return why_set(why, "another qbd command has changed %s meanwhile; run this command again",
                        h->dir);
+
     outcome_if_interrupted(SETUP_REPEAT);
     return 0;
 }
 
-/* A command that follows may rely on the disk, and the wait reveals a firewall. */
+/* Waits until the leader has reached a new disk on this host. A later command may rely on the disk,
+ * and the wait reveals a firewall. */
 static int wait_for_disk(const struct host *h, const struct node *disk, struct why *why)
 {
     char path[sizeof "/v1/disks/" + NAME_MAX_BYTES];
@@ -112,9 +125,11 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
          clock_sleep_ms(DISK_POLL_MS)) {
         json_auto_t *reply = host_call(h, "GET", path, NULL, why);
         const char *state = json_text_or(reply, "state", "");
-        bool reached = json_number_or(reply, "capacity_bytes", 0) > 0 &&
-                       strcmp(json_text_or(reply, "host", ""), h->name) == 0 &&
-                       strcmp(state, "down") != 0 && strcmp(state, "gone") != 0;
+        bool has_reported = json_number_or(reply, "capacity_bytes", 0) > 0;
+        bool is_here = strcmp(json_text_or(reply, "host", ""), h->name) == 0;
+        bool is_up = strcmp(state, "down") != 0 && strcmp(state, "gone") != 0;
+        bool reached = has_reported && is_here && is_up;
+
         if (reached && strcmp(state, "lost") == 0)
             printf("%s was declared lost. To keep it, run: qbd rebuild %s --cancel\n", disk->name,
                    disk->name);
@@ -141,16 +156,20 @@ int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *wh
     if (host_save(h, why) < 0 || host_check_level(h, why) < 0 || nodes_add_daemons(h, why) < 0 ||
         nodes_add_disks(h, disks, why) < 0)
         return -1;
+
     struct book *book = host_book(h);
     int err = node_book_save(h->dir, book, why);
     book_free(book);
+
     /* A dead drive that the command does not name must not block a promotion or a recovery. */
     json_auto_t *down = json_object();
     if (err || service_start_all(h, down, why) < 0)
         return -1;
+
     for (unsigned i = 0; i < disks->n; i++)
         if (json_object_get(down, disks->node[i].name))
             return why_set(why, "%s", json_text(down, disks->node[i].name));
+
     service_warn_of_disks(down);
     return 0;
 }
@@ -202,25 +221,36 @@ static int write_first_book(const struct host *h, struct why *why)
 int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s, struct why *why)
 {
     bool joined = host_has_joined(h);
+
+    /* For a host that has joined, host.json replaces these choices. */
     h->founding = true;
     TEXT_SET(h->role, "manager");
     command_random_uuid(&h->cluster);
+
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, NULL, why)) < 0)
         return -1;
     if (!h->founding)
         return why_set(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
                        h->dir);
+
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
-    /* The renewal reveals now what would otherwise fail only months later. */
+
     if (credentials_found(h, certificate_life_s, why) < 0 ||
-        (!joined && write_first_book(h, why) < 0) || setup_bring_up(h, disks, why) < 0 ||
-        found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0 ||
-        credentials_renew(h, why) < 0)
+        (!joined && write_first_book(h, why) < 0))
         return why_append(why, SETUP_REPEAT);
+    if (setup_bring_up(h, disks, why) < 0 || found_catalog(h, why) < 0 ||
+        wait_for_disks(h, disks, why) < 0)
+        return why_append(why, SETUP_REPEAT);
+
+    /* The renewal reveals now what would otherwise fail only months later. */
+    if (credentials_renew(h, why) < 0)
+        return why_append(why, SETUP_REPEAT);
+
     h->founding = false;
     if (host_save(h, why) < 0)
         return why_append(why, SETUP_REPEAT);
+
     outcome_if_interrupted(
         "the cluster is ready; qbd cluster token creates a token for the next host");
     printf("Created a cluster with the host %s at %s.\n", h->name, h->ip);
@@ -239,31 +269,39 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (disks->n && !t.storage)
         return why_set(why, "this is a token for a client, which has no disks; create one with qbd "
                             "cluster token --role storage");
+
     bool joined = host_has_joined(h), had_dir = access(h->dir, F_OK) == 0;
     TEXT_SET(h->role, disks->n || t.reinstalls ? "storage" : "client");
     h->cluster = t.cluster;
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
         return -1;
+
     if (!uuid_equal(&h->cluster, &t.cluster))
         return why_set(why,
                        "%s already belongs to another cluster; to leave that cluster, see "
                        "docs/guide/maintenance.md#remove-a-host",
                        h->dir);
+
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
-    if (!(joined && credentials_work(h)) && credentials_join(h, &t, why) < 0) {
+
+    /* A repeated command needs no token if the earlier one has got working credentials. */
+    bool has_credentials = joined && credentials_work(h);
+    if (!has_credentials && credentials_join(h, &t, why) < 0) {
         if (!had_dir && unlink(host_path(h, "lock").s) == 0)
             rmdir(h->dir);
         return -1;
     }
+
     if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0 ||
         operator_key_renew(h, why) < 0)
         return why_append(why, SETUP_REPEAT);
+
+    const char *storage_kind = h->witness ? "witness" : "storage";
     printf("%s has joined the cluster as a %s host%s.\n", h->name,
-           host_is(h, "client") ? "client"
-           : h->witness         ? "witness"
-                                : "storage",
+           host_is(h, "client") ? "client" : storage_kind,
            host_is(h, "manager") ? ", and runs a manager" : "");
+
     if (t.reinstalls && !disks->n)
         printf("To use its disks again, run qbd disk adopt with their drives or directories.\n");
     else if (t.storage && host_is(h, "client"))
@@ -279,15 +317,19 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
     if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0 ||
         host_check_membership(h, why) < 0 || host_check_level(h, why) < 0)
         return -1;
+
     if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */
         host_refresh_book(h, why);
+
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
         err = service_start_node(h, &disks->node[i], why);
     if (err)
         return why_append(why, SETUP_REPEAT);
+
     if (wait_for_disks(h, disks, why) < 0)
         return -1;
+
     for (unsigned i = 0; i < disks->n; i++)
         printf("The disk %s is in the cluster.\n", disks->node[i].name);
     return 0;
@@ -300,6 +342,7 @@ static int check_may_stop(const struct host *h, struct why *why)
     json_auto_t *reply = host_call(h, "GET", path, NULL, why);
     if (json_is_true(json_object_get(reply, "ok")))
         return 0;
+
     const char *message = json_text_or(reply, "message", "");
     if (reply)
         why_set(why, "%.*s", (int)strcspn(message, ";"), message);
@@ -315,20 +358,25 @@ int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, b
     if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0 ||
         host_check_level(h, why) < 0)
         return -1;
+
     if (!parse_is_valid_name(name) ||
         node_config_load(host_path(h, "nodes/%s", name).s, &c, why) < 0 ||
         c.node.role != ROLE_REPLICA)
         return why_set(why,
                        "%s has no disk %.64s; run the command on the host that qbd disk list shows",
                        h->name, name);
+
     /* A daemon whose files were deleted has their only copy, and must not stop. */
     if (data_dir_read(h, c.data, &label, why) < 0 || (!force && check_may_stop(h, why) < 0) ||
         service_stop_node(h, &c.node, false, why) < 0)
         return -1;
+
+    /* The replica starts again even if the disk could not grow. The first failure is reported. */
     int err = data_dir_change(h, c.data, "grow", capacity_bytes, why);
     if (service_start_node(h, &c.node, err ? &cause : why) < 0 || err ||
         data_dir_read(h, c.data, &label, why) < 0)
         return -1;
+
     printf("%s can now use up to %s, as far as its file system has room.\n", name,
            units_size(label.limit_bytes).s);
     return 0;
@@ -341,6 +389,7 @@ static int join_again(struct host *h, struct why *why)
     json_auto_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), why);
     if (!reply)
         return -1;
+
     const char *wrong = join_token_parse(json_text_or(reply, "token", ""), &t);
     return wrong ? why_set(why, "the manager has sent an invalid token: %s", wrong)
                  : credentials_join(h, &t, why);
@@ -352,12 +401,16 @@ int setup_promote(struct host *h, struct why *why)
     struct new_disks none = {0};
     if (host_load(h, why) < 0)
         return -1;
+
     if (host_is(h, "client"))
         return why_set(why, "%s is a client host, and only a storage host can run a manager",
                        h->name);
+
     if (setup_begin(h, true, &none, why) < 0 || host_check_level(h, why) < 0 ||
         (!host_is(h, "manager") && join_again(h, why) < 0))
         return -1;
+
+    /* The join sets the role, which stays "storage" if the cluster needs no further manager. */
     if (!host_is(h, "manager"))
         return why_set(why,
                        "%s stays a storage host, because the cluster already has three managers; "
@@ -365,9 +418,11 @@ int setup_promote(struct host *h, struct why *why)
                        "run qbd host remove first, or else run qbd "
                        "host demote there",
                        h->name);
+
     /* The renewer reads the host's role only when it starts. */
     if (setup_bring_up(h, &none, why) < 0 || service_restart_node(h, &renewer, why) < 0)
         return why_append(why, SETUP_REPEAT);
+
     printf("%s runs a manager.\n", h->name);
     system_check_firewall(h, 0, system_print_warning);
     return 0;

@@ -118,11 +118,16 @@ static int print_file(const void *path, struct why *why)
     FILE *f = fd >= 0 && fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? fdopen(fd, "r") : NULL;
     if (!f)
         return why_set(why, "%s is not a regular file", (const char *)path);
+
+    /* Of a large file, only the end is kept, without its first partial line. */
     if (st.st_size > FILE_MAX_BYTES && fseeko(f, -FILE_MAX_BYTES, SEEK_END) == 0)
         while ((c = getc(f)) != EOF && c != '\n')
             ;
+
+    /* A log may grow while it is read, so the copy has a limit. */
     for (off_t n = 0; n < 2 * FILE_MAX_BYTES && (c = getc_unlocked(f)) != EOF; n++)
         putchar_unlocked(c);
+
     int err =
         ferror(f) ? why_set(why, "cannot read %s: %s", (const char *)path, strerror(errno)) : 0;
     fclose(f);
@@ -147,6 +152,7 @@ static void start_qbd(struct bundle *b, const struct command *c)
     size_t n = 1;
     for (const char *const *word = c->words; *word; word++)
         argv[n++] = *word;
+
     argv[n++] = b->where->local ? "--dir" : "--root";
     argv[n] = b->where->host_dir;
     start_part(b, c->name, subtask_execute, argv);
@@ -156,15 +162,19 @@ static void start_files(struct bundle *b, const char *pattern, const char *folde
 {
     glob_t found = {0};
     char name[sizeof b->part->name], quoted[2 * HOST_DIR_MAX + 64], *end = quoted;
+
+    /* Escape the characters of the host directory that glob() would interpret. */
     for (const char *c = b->host.dir; *c; *end++ = *c++)
         if (strchr("*?[\\", *c))
             *end++ = '\\';
     snprintf(end, sizeof quoted - (size_t)(end - quoted), "/%s", pattern);
+
     /* An unreadable directory becomes a missing part, which names the cause. */
     if (glob(quoted, GLOB_ERR, NULL, &found) == GLOB_ABORTED && errno != ENOENT) {
         snprintf(name, sizeof name, "%s%s", folder, pattern);
         start_part(b, name, print_file, host_path(&b->host, "%s", pattern).s);
     }
+
     for (size_t i = 0; i < found.gl_pathc; i++) {
         snprintf(name, sizeof name, "%s%s", folder, found.gl_pathv[i] + strlen(b->host.dir) + 1);
         start_part(b, name, print_file, found.gl_pathv[i]);
@@ -180,8 +190,8 @@ static void start_daemons(struct bundle *b)
     for (uint32_t i = 0; book_get(b->cluster.book, i, &q.node); i++) {
         bool is_here = b->cluster.local || strcmp(q.node.host, b->cluster.host) == 0;
         snprintf(name, sizeof name, "daemons/%.63s.json", q.node.name);
-        if (is_here && q.node.address[0] && !(q.node.flags & NODE_REMOVED) &&
-            parse_is_valid_name(q.node.name))
+        bool is_daemon = q.node.address[0] && !(q.node.flags & NODE_REMOVED);
+        if (is_here && is_daemon && parse_is_valid_name(q.node.name))
             start_part(b, name, print_daemon, &q);
     }
 }
@@ -189,16 +199,20 @@ static void start_daemons(struct bundle *b)
 static void start_parts(struct bundle *b)
 {
     struct why ignored; /* The qbd commands report the same reasons. */
+
     start_part(b, "versions.txt", print_versions, NULL);
     for (size_t i = 0; i < ARRAY_LEN(qbd_commands); i++)
         start_qbd(b, &qbd_commands[i]);
     for (size_t i = 0; i < ARRAY_LEN(system_commands); i++)
         start_part(b, system_commands[i].name, subtask_execute, system_commands[i].words);
+
     if (cluster_open(&b->cluster, b->where, &ignored) == 0)
         start_daemons(b);
+
     /* A host whose state is lost or damaged may still have a journal. */
     if (!b->where->local && host_load(&b->host, &ignored) < 0)
         b->host.systemd = access("/run/systemd/system", F_OK) == 0;
+
     for (size_t i = 0; i < ARRAY_LEN(systemd_commands) && b->host.systemd; i++)
         start_part(b, systemd_commands[i].name, subtask_execute, systemd_commands[i].words);
     for (size_t i = 0; i < ARRAY_LEN(host_files); i++)
@@ -228,9 +242,11 @@ static json_t *find_secrets(void)
     json_t *secrets = json_array();
     char *line = NULL;
     size_t size = 0;
+
     for (char **variable = environ; *variable; variable++)
         if (strncmp(*variable, "AWS_", 4) == 0)
             note_secret(secrets, *variable);
+
     FILE *f = fopen(BACKUP_ENV, "re");
     while (f && getline(&line, &size, f) > 0)
         note_secret(secrets, line);
@@ -257,6 +273,7 @@ static int write_file(const char *path, const char *data, size_t n, struct why *
     FILE *f = fd < 0 ? NULL : fdopen(fd, "w");
     if (!f)
         return why_set(why, "cannot create %s: %s", path, strerror(errno));
+
     bool written = fwrite(data, 1, n, f) == n;
     if (fclose(f) == 0 && written)
         return 0;
@@ -275,6 +292,7 @@ static int stage_file(const struct bundle *b, const char *name, char *text, size
     if (host_make_dir(path, 0700, why) < 0)
         return -1;
     *slash = '/';
+
     redact(b, text, n);
     return write_file(path, text, n, why);
 }
@@ -286,6 +304,8 @@ static bool is_missing(const struct part *p)
     return p->task.why.text[0] && !has_report;
 }
 
+/* Waits for all parts, and returns the list of their names with the reason for each part that is
+ * missing. */
 static json_t *finish_parts(struct bundle *b, uint64_t until_ms)
 {
     json_t *list = json_array();
@@ -309,6 +329,7 @@ static int stage_parts(const struct bundle *b, json_t *list, struct why *why)
     char *text = json_dumps(index, JSON_INDENT(2));
     int err =
         text ? stage_file(b, "index.json", text, strlen(text), why) : why_set(why, "out of memory");
+
     for (const struct part *p = b->part; p < b->part + b->n && !err; p++)
         if (p->task.output_bytes > 0 || !is_missing(p))
             err = stage_file(b, p->name, p->task.output, p->task.output_bytes, why);
@@ -357,19 +378,23 @@ json_t *bundle_create(const struct cluster_option *where, const char *path, unsi
     if (host_set_dir(&b.host, where->host_dir, why) < 0 || make_stage(&b, path, why) < 0)
         return NULL;
     rmdir(b.stage);
+
     uint64_t until_ms = clock_now_ms() + timeout_ms;
     b.secrets = find_secrets();
     start_parts(&b);
     json_auto_t *list = finish_parts(&b, until_ms);
+
     int err = make_stage(&b, path, why);
     if (!err) {
         outcome_if_interrupted("remove the directory %s", shell_word(b.stage).s);
         err = stage_parts(&b, list, why) < 0 ? -1 : pack(&b, path, &size_bytes, why);
         (void)!command_remove_tree(b.stage);
     }
+
     json_t *result = err ? NULL
                          : json_pack("{s:o, s:I, s:O}", "file", json_lossy_string(path),
                                      "size_bytes", (json_int_t)size_bytes, "parts", list);
+
     for (size_t i = 0; i < b.n; i++)
         free(b.part[i].task.output);
     free(b.part);

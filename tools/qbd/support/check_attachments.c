@@ -48,6 +48,7 @@ static void report(json_t *row)
                             : json_text_or(row, "state", "");
     bool is_for_pods = json_is_true(json_object_get(row, "csi"));
     struct why advice;
+
     for (const struct verdict *v = verdicts; v < verdicts + ARRAY_LEN(verdicts); v++) {
         if (strcmp(v->state, state) == 0)
             finding_add(t, v->level,
@@ -56,6 +57,7 @@ static void report(json_t *row)
                             : v->advice,
                         "the volume %s (%s) %s", t.subject, json_text_or(row, "path", ""), v->text);
     }
+
     if (!swap)
         return;
     why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
@@ -69,7 +71,8 @@ static void report(json_t *row)
 
 /* ---- the disks of guests ---- */
 
-/* The elements look like "r|^/dev/nbd|", and the first one that matches decides. */
+/* Returns 'a' if LVM's filter accepts the path, 'r' if it rejects it, or 0. The elements look like
+ * "r|^/dev/nbd|", and the first one that matches decides. */
 static char filter_action(json_t *filter, const char *path)
 {
     json_t *element;
@@ -80,6 +83,7 @@ static char filter_action(json_t *filter, const char *path)
         regex_t r;
         if (json_string_length(element) < 3)
             continue;
+
         snprintf(pattern, sizeof pattern, "%.*s", (int)strlen(text) - 3, text + 2);
         if (regcomp(&r, pattern, REG_EXTENDED | REG_NOSUB) != 0)
             continue;
@@ -100,6 +104,7 @@ static bool filter_hides(const char *config, const char *setting, json_t *row)
         at ? json_loads(at + strlen(setting), JSON_DISABLE_EOF_CHECK | JSON_DECODE_ANY, NULL)
            : NULL;
     json_auto_t *filter = json_is_string(value) ? json_pack("[O]", value) : json_incref(value);
+
     snprintf(link, sizeof link, LINK_DIR "/%s", json_text_or(row, "volume", ""));
     char first = filter_action(filter, json_text_or(row, "path", "")),
          second = filter_action(filter, link);
@@ -115,23 +120,31 @@ static bool read_lvm_config(char config[LVM_CONFIG_BYTES])
     int err = subtask_finish(&t, UINT64_MAX); /* The whole check has a time limit. */
     snprintf(config, LVM_CONFIG_BYTES, "%s", t.output);
     free(t.output);
+
     return !err && config[0] &&
            !(strstr(config, "use_devicesfile=1") &&
              access("/etc/lvm/devices/system.devices", F_OK) == 0);
 }
 
+static bool has_udev_rules(void)
+{
+    return access("/lib/" UDEV_RULES, F_OK) == 0 || access("/usr/lib/" UDEV_RULES, F_OK) == 0 ||
+           access("/usr/local/lib/" UDEV_RULES, F_OK) == 0 || access("/etc/" UDEV_RULES, F_OK) == 0;
+}
+
+/* udev and LVM of this host must not activate the contents of a disk that a guest uses. */
 static void check_guests(json_t *guests)
 {
     struct topic t = {"guests", ""};
     char config[LVM_CONFIG_BYTES];
     json_t *row;
     size_t i;
-    if (access("/run/udev/control", F_OK) == 0 && access("/lib/" UDEV_RULES, F_OK) < 0 &&
-        access("/usr/lib/" UDEV_RULES, F_OK) < 0 &&
-        access("/usr/local/lib/" UDEV_RULES, F_OK) < 0 && access("/etc/" UDEV_RULES, F_OK) < 0)
+
+    if (access("/run/udev/control", F_OK) == 0 && !has_udev_rules())
         finding_add(t, SEVERITY_WARNING, "Install the qbd package, or copy that file from it.",
                     "udev may activate the contents of guests' disks, because /lib/" UDEV_RULES
                     " is missing");
+
     if (!read_lvm_config(config))
         return;
     json_array_foreach(guests, i, row) {
@@ -158,16 +171,19 @@ void doctor_check_attachments(const struct examination *e, const char *subject)
     size_t i;
     if (frontend_find(e->cluster, &f, &why) < 0)
         return; /* doctor_check_frontend() reports that. */
+
     if (attach_list_collect(e->cluster, &f, e->step_ms, rows, &why) < 0)
         finding_add((struct topic){"attachment", ""}, SEVERITY_WARNING,
                     geteuid() ? "Run the command as root."
                               : "Remove the file, and attach its volume again.",
                     "an attachment was not checked: %s", why.text);
+
     json_array_foreach(rows, i, row) {
         report(row);
         if (json_is_true(json_object_get(row, "guest")))
             json_array_append(guests, row);
     }
+
     if (json_array_size(guests) > 0)
         check_guests(guests);
 }

@@ -47,14 +47,17 @@ static bool contains(const char *dir, const char *path)
     return strncmp(dir, path, n) == 0 && (path[n] == '/' || !path[n]);
 }
 
-/* The table lists a mount after those that it covers. */
+/* Finds the mount that holds the directory: the one with the longest path. The table lists a mount
+ * after those that it covers, so the last of equal ones counts. */
 static void find_mount(struct place *p)
 {
     FILE *mounts = setmntent("/proc/self/mounts", "re");
     TEXT_SET(p->type, "unknown");
+
     for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
         if (!contains(m->mnt_dir, p->dir.s) || strlen(m->mnt_dir) < strlen(p->mount_point))
             continue;
+
         TEXT_SET(p->mount_point, m->mnt_dir);
         TEXT_SET(p->type, m->mnt_type);
         p->skips_flushes = hasmntopt(m, "nobarrier") || hasmntopt(m, "barrier=0");
@@ -68,13 +71,17 @@ static int locate(struct place *p, const char *path, struct why *why)
     char superblock[PATH_MAX + 16];
     if (host_resolve(path, &p->dir, why) < 0)
         return -1;
+
     snprintf(superblock, sizeof superblock, "%s/superblock", p->dir.s);
     p->is_formatted = access(superblock, F_OK) == 0;
+
+    /* A directory that does not exist yet is judged by its nearest existing parent. */
     while (stat(p->dir.s, &p->st) < 0) {
         if (errno != ENOENT)
             return why_set(why, "cannot use %s: %s", p->dir.s, strerror(errno));
         dirname(p->dir.s); /* The path is absolute, so this shortens it in place. */
     }
+
     if (!S_ISDIR(p->st.st_mode))
         return why_set(
             why,
@@ -99,6 +106,7 @@ static void check_space(const struct place *p)
     struct why text;
     why_set(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
             p->mount_point, units_size(left).s, units_size(total).s);
+
     if (total > 0 && !p->is_formatted && left < NEW_DISK_BYTES) {
         level = left < SMALLEST_DISK_BYTES ? SEVERITY_ERROR : SEVERITY_WARNING;
         advice = level == SEVERITY_ERROR
@@ -110,6 +118,7 @@ static void check_space(const struct place *p)
         advice = "Free space on the file system, enlarge it, or add a disk.";
         why_append(&text, "it is almost full");
     }
+
     json_t *finding = finding_new(p->topic, level, advice, text.text);
     json_object_set_new(finding, "device", json_integer((json_int_t)p->st.st_dev));
     finding_print(finding);
@@ -126,12 +135,14 @@ static void check_file_system(const struct place *p, bool is_local)
     else if (strcmp(p->mount_point, "/") == 0 && !is_local)
         finding_add(p->topic, SEVERITY_WARNING, "Mount a file system of its own there.",
                     "%s is on the root file system, which a growing disk can fill", path);
+
     if (p->skips_flushes)
         finding_add(
             p->topic, SEVERITY_ERROR, "Remove the option from /etc/fstab, and mount it again.",
             "%s is mounted with nobarrier, so a power cut can lose acknowledged writes", path);
 }
 
+/* Tries a durable direct write, an allocation and a hole, and reports the first that fails. */
 static void try_operations(const struct place *p, int fd)
 {
     static _Alignas(BLOCK_SIZE) uint8_t block[BLOCK_SIZE];
@@ -140,6 +151,7 @@ static void try_operations(const struct place *p, int fd)
     ssize_t n = pwritev2(fd, &(struct iovec){block, sizeof block}, 1, 0, RWF_DSYNC);
     uint64_t took_ms = clock_now_ms() - began_ms;
     int error = n < 0 ? errno : EIO;
+
     if (n != BLOCK_SIZE)
         finding_add(p->topic, SEVERITY_ERROR,
                     error == ENOSPC ? "Free space on the file system."
@@ -176,6 +188,8 @@ static void check_features(const struct place *p)
     }
 }
 
+/* Reports a disk that cannot use all of its file system. That is a warning unless the operator has
+ * chosen its capacity. */
 static void check_capacity(const struct examination *e, const struct place *p)
 {
     uint64_t total = (uint64_t)p->space.f_blocks * p->space.f_frsize;
@@ -184,6 +198,7 @@ static void check_capacity(const struct examination *e, const struct place *p)
     if (!p->is_formatted || data_dir_read(&e->host, p->dir.s, &label, &advice) < 0 ||
         label.limit_bytes >= total)
         return;
+
     why_set(&advice, "Run qbd disk grow %s.", label.name);
     finding_add(p->topic, label.has_capacity ? SEVERITY_OK : SEVERITY_WARNING,
                 label.has_capacity ? "" : advice.text,
@@ -217,6 +232,9 @@ static bool is_encrypted(const char *device)
     file_read_text(text, sizeof text, "%s/dm/uuid", device);
     if (strncmp(text, "CRYPT-LUKS", 10) == 0 || strncmp(text, "CRYPT-PLAIN", 11) == 0)
         return true;
+
+    /* The folder `slaves` lists the devices below this one. A partition uses that of its whole
+     * device. */
     bool is_partition = file_read_text(text, sizeof text, "%s/partition", device);
     snprintf(text, sizeof text, "%s/%sslaves/*", device, is_partition ? "../" : "");
     bool all = glob(text, 0, NULL, &below) == 0;
@@ -234,6 +252,7 @@ void doctor_check_encryption(const struct examination *e, const char *subject)
     char device[64];
     if (locate(&p, subject, &ignored) < 0)
         return;
+
     snprintf(device, sizeof device, "/sys/dev/block/%u:%u", major(p.st.st_dev), minor(p.st.st_dev));
     if (access(device, F_OK) < 0)
         finding_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.type);
@@ -252,25 +271,30 @@ void doctor_check_disk(const struct examination *e, const char *subject)
         check_contents(e, &p);
         return;
     }
+
     if (drive_mount_find(subject, &m) && drive_mount_examine(&m, &why) != MOUNT_USABLE) {
         finding_add(p.topic, SEVERITY_ERROR,
                     "Connect the drive, and run qbd cluster start. It also replaces a dead mount.",
                     "cannot use %s: %s", subject, why.text);
         return;
     }
+
     if (locate(&p, subject, &why) < 0) {
         finding_add(p.topic, SEVERITY_ERROR, "Check the path, and that its file system is mounted.",
                     "%s", why.text);
         return;
     }
+
     check_space(&p);
     doctor_check_encryption(e, subject);
     check_file_system(&p, e->cluster && e->cluster->local);
+
     if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
         finding_add(p.topic, SEVERITY_WARNING, "Run the command as root.",
                     "this user may not test %s", subject);
         return;
     }
+
     check_contents(e, &p);
     check_capacity(e, &p);
     check_features(&p);

@@ -146,17 +146,20 @@ unsigned doctor_check_limits_of(const char *name, pid_t pid)
         {RLIMIT_DATA, BUFFER_BYTES, "the data segment", "-d", "LimitDATA"},
     };
     unsigned n = 0;
+
     for (size_t i = 0; i < ARRAY_LEN(limits); i++) {
         struct rlimit limit;
         struct why advice;
         struct unit_text value;
         if (prlimit(pid, limits[i].resource, NULL, &limit) < 0)
             continue;
-        /* A daemon raises this limit as far as it may. */
+
+        /* A daemon raises its limit of open files to the hard limit. */
         bool counts_files = limits[i].resource == RLIMIT_NOFILE;
         rlim_t effective = counts_files ? limit.rlim_max : limit.rlim_cur;
         if (effective >= limits[i].wanted)
             continue;
+
         value = units_size(effective);
         if (counts_files)
             snprintf(value.s, sizeof value.s, "%u", (unsigned)effective);
@@ -191,12 +194,14 @@ static void check_socket_buffers(void)
     char text[32];
     if (!file_read_text(text, sizeof text, "/proc/sys/net/core/wmem_max"))
         return;
+
     uint64_t bytes = strtoull(text, NULL, 10);
     struct why advice;
     why_set(&advice,
             "Set net.core.wmem_max=%d in /etc/sysctl.d, run `sysctl --system`, and then "
             "`qbd host restart`.",
             URING_UNIX_BUFFER_BYTES);
+
     if (bytes >= URING_UNIX_BUFFER_BYTES)
         finding_ok(t, "sockets may have buffers of %s", units_size(bytes).s);
     else
@@ -217,6 +222,7 @@ void doctor_check_resources(const struct examination *e, const char *subject)
         finding_add(t, SEVERITY_WARNING, "Add memory, or move disks to other hosts.",
                     "the host has %s of memory, but its daemons can need %s", units_size(bytes).s,
                     units_size(needed_bytes).s);
+
     check_socket_buffers();
     if (e->host.systemd)
         finding_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
@@ -240,6 +246,7 @@ void doctor_check_clock(const struct examination *e, const char *subject)
     struct topic t = {"clock_source", ""}, time = {"time", ""};
     struct timex state = {0};
     char source[64];
+
     if (!file_read_text(source, sizeof source,
                         "/sys/devices/system/clocksource/clocksource0/current_clocksource"))
         finding_add(t, SEVERITY_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
@@ -268,6 +275,7 @@ static void report_expiry(struct expiry x)
     struct topic t = {"certificates", ""};
     struct why advice;
     why_set(&advice, "Check the host's time. If it is right, %s.", x.remedy);
+
     if (x.days < 0)
         finding_add(t, SEVERITY_ERROR, advice.text, "the %s has expired, so new connections fail",
                     x.name);
@@ -291,6 +299,7 @@ void doctor_check_credentials(const struct examination *e, const char *subject)
                     "%s", why.text);
         return;
     }
+
     for (enum tls_part part = 0; part < TLS_PARTS; part++)
         report_expiry(check_expiry(tls, part));
     tls_free(tls);
@@ -305,9 +314,11 @@ static int compare_program(const char *name, uint64_t until_ms, struct why *why)
     struct subtask t;
     if (program_find(NULL, name, path, why) < 0)
         return -1;
+
     subtask_start(&t, subtask_execute, (const char *[]){path, "--version", NULL});
     int err = subtask_finish(&t, until_ms);
     t.output[strcspn(t.output, "\n")] = '\0';
+
     if (err)
         why_set(why, "%s --version fails: %s", path, t.why.text);
     else if (strcmp(t.output, version_text()) != 0)
@@ -323,6 +334,7 @@ void doctor_check_programs(const struct examination *e, const char *subject)
     uint64_t until_ms = clock_now_ms() + 2 * (uint64_t)e->step_ms;
     struct why why;
     bool good = true;
+
     for (size_t i = 0; i < ARRAY_LEN(daemons); i++) {
         if (is_client(e) && strcmp(daemons[i], "qbd-nbdserver") != 0)
             continue;
@@ -332,6 +344,7 @@ void doctor_check_programs(const struct examination *e, const char *subject)
                     "Install all programs of qbd from the same build.", "%s", why.text);
         good = false;
     }
+
     if (good)
         finding_ok((struct topic){"version", ""}, "%s", version_text());
 }

@@ -58,7 +58,8 @@ struct attempt {
 
 /* ---- the protocols ---- */
 
-static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
+/* Uses the daemons' own protocol: a greeting, the status, and for a replica a large probe. */
+static int probe_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
 {
     const struct node *n = &a->port->node;
     struct client c = {.stream = *s, .target = n->identity, .until_ms = until_ms};
@@ -67,25 +68,29 @@ static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
         a->refusal = c.refusal;
         return -1;
     }
+
     json_auto_t *status = client_ask_status(&c, 0, &a->why);
     int err = status ? 0 : -1;
     TEXT_SET(a->version, json_text_or(status, "version", ""));
     a->pid = (pid_t)json_number_or(status, "pid", 0);
+
     if (!err && n->role == ROLE_REPLICA)
         err = client_continue(&c, &probe, MSG_PROBE_ACK, &ack, &a->why);
+
     a->refusal = c.refusal;
     client_close(&c);
     return err;
 }
 
-static int speak_nbd(struct attempt *a, struct stream *s, uint64_t until_ms)
+static int probe_nbd(struct attempt *a, struct stream *s, uint64_t until_ms)
 {
     int err = client_nbd_send_padding(s, until_ms, &a->why);
     stream_close(s);
     return err;
 }
 
-/* The server has read its clock at some time between the request and the reply. */
+/* Derives the offset of the server's clock from the header Date. The server has read its clock at
+ * some time between the request and the reply, so a date in that interval counts as no offset. */
 static void take_date(struct attempt *a, const char *reply, time_t asked, time_t answered)
 {
     const char *header = strstr(reply, "\r\nDate: ");
@@ -96,12 +101,13 @@ static void take_date(struct attempt *a, const char *reply, time_t asked, time_t
 }
 
 /* Every manager serves this large file, even if none leads. */
-static int speak_http(struct attempt *a, struct stream *s, uint64_t until_ms)
+static int probe_http(struct attempt *a, struct stream *s, uint64_t until_ms)
 {
     static const char request[] = "GET /v1/openapi.json HTTP/1.0\r\n\r\n", ok[] = " 200";
     char reply[PROBE_BYTES + 1] = "";
     size_t head = strlen("HTTP/1.1") + strlen(ok);
     time_t asked = time(NULL);
+
     int err = stream_secure(s, until_ms, NULL, &a->why);
     if (!err)
         err = stream_send(s, request, strlen(request), until_ms, &a->why);
@@ -113,6 +119,7 @@ static int speak_http(struct attempt *a, struct stream *s, uint64_t until_ms)
         err = stream_recv(s, reply + head, PROBE_BYTES - head, until_ms, &a->why);
     if (!err)
         take_date(a, reply, asked, time(NULL));
+
     stream_close(s);
     return err;
 }
@@ -129,9 +136,11 @@ static void *make_attempt(void *user)
         a->outcome = NO_CONNECTION;
         return NULL;
     }
+
     (void)getsockopt(s.fd, IPPROTO_TCP, TCP_INFO, &tcp, &(socklen_t){sizeof tcp});
     a->route_mtu = tcp.tcpi_pmtu;
     a->round_trip_us = tcp.tcpi_rtt;
+
     if (a->port->protocol(a, &s, until_ms) == 0)
         a->outcome = ANSWERED;
     else
@@ -141,6 +150,7 @@ static void *make_attempt(void *user)
     return NULL;
 }
 
+/* Runs each attempt in a thread of its own, so that they all share one timeout. */
 static void make_attempts(struct attempt *attempts, size_t n)
 {
     for (struct attempt *a = attempts; a < attempts + n; a++) {
@@ -151,6 +161,7 @@ static void make_attempts(struct attempt *attempts, size_t n)
             why_set(&a->why, "%s", error_text_thread(-error));
         }
     }
+
     for (struct attempt *a = attempts; a < attempts + n; a++)
         if (a->has_thread)
             pthread_join(a->thread, NULL);
@@ -158,6 +169,7 @@ static void make_attempts(struct attempt *attempts, size_t n)
 
 /* ---- the findings ---- */
 
+/* The check of all ports of one host. */
 struct visit {
     const struct examination *examination;
     const char *host;
@@ -178,6 +190,7 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
 {
     const struct cluster_handle *c = v->examination->cluster;
     struct why advice;
+
     if (c->local)
         why_set(&advice, "Run `qbd local restart %s%s`.", n->name, c->option);
     else if (is_this_host(v))
@@ -187,6 +200,7 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
                 "Run `qbd cluster start` on %s. If the daemon runs, open the port in the "
                 "firewalls.",
                 v->host);
+
     if (n->role == ROLE_REPLICA) {
         struct why start = advice;
         why_set(&advice, "%s If the disk is lost or replaced, run `qbd rebuild %s%s`.", start.text,
@@ -216,6 +230,7 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
     const char *address = a->port->address;
     struct topic t = {"path", n->name};
     struct unit_text waited = units_duration(v->examination->step_ms * NS_PER_MS);
+
     if (a->outcome == NO_CONNECTION)
         finding_add(t, SEVERITY_ERROR, advice_to_start(v, n).text, "%s: %s", n->name, a->why.text);
     else if (a->outcome == FAILED)
@@ -259,6 +274,8 @@ static size_t count_outcome(const struct visit *v, enum outcome outcome)
 static void report_failures(const struct visit *v)
 {
     unsigned hole_mtu = UINT_MAX, route_mtu = 0;
+
+    /* A cause that concerns the whole host is reported once, and not for each port. */
     if (v->n > 1 && !is_this_host(v) && count_outcome(v, NO_CONNECTION) == v->n) {
         finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Check that the host and its daemons run, and open its ports in the firewalls "
@@ -266,6 +283,7 @@ static void report_failures(const struct visit *v)
                     "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
         return;
     }
+
     if (v->first->outcome == FAILED && v->first->refusal == REFUSAL_HOST_REMOVED) {
         finding_add((struct topic){"path", v->host}, SEVERITY_ERROR,
                     "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
@@ -273,6 +291,8 @@ static void report_failures(const struct visit *v)
                     v->host);
         return;
     }
+
+    /* Ports that answer only with small packets share one finding, with the smallest limit. */
     for (const struct attempt *a = v->first; a < v->first + v->n; a++) {
         unsigned mtu = working_mtu(v, a);
         if (mtu && mtu != UINT_MAX) {
@@ -292,6 +312,7 @@ static void report_success(const struct visit *v)
     unsigned round_trip_us = UINT_MAX;
     for (size_t i = 0; i < v->n; i++)
         round_trip_us = (unsigned)min_u64(round_trip_us, v->first[i].round_trip_us);
+
     if (v->first->route_mtu && !is_this_host(v))
         snprintf(path, sizeof path, ", also with large packets; MTU %u, round trip %.2f ms",
                  v->first->route_mtu, round_trip_us / 1000.0);
@@ -324,6 +345,7 @@ static bool is_daemon(pid_t pid)
 static void report_daemon(const struct visit *v, const struct attempt *a)
 {
     const char *name = a->port->node.name;
+
     if (a->version[0] && strcmp(a->version, QBD_VERSION) != 0)
         finding_add((struct topic){"version", name}, SEVERITY_WARNING,
                     "Install the same version on all hosts, and restart their daemons "
@@ -355,12 +377,13 @@ static void list_ports(struct visit *v)
         if (n.flags & NODE_REMOVED || strcmp(n.host, v->host) != 0)
             continue;
         if (n.address[0] && !host_is(&v->examination->host, "client"))
-            add_port(v, &n, n.address, speak_wire);
+            add_port(v, &n, n.address, probe_wire);
         if (n.client_address[0])
-            add_port(v, &n, n.client_address, n.role == ROLE_MANAGER ? speak_http : speak_nbd);
+            add_port(v, &n, n.client_address, n.role == ROLE_MANAGER ? probe_http : probe_nbd);
     }
 }
 
+/* Tries each silent port again without a limit, and with each MTU below that of its route. */
 static void retry_silent_ports(struct visit *v)
 {
     v->retries = must_calloc(count_outcome(v, SILENT) * ARRAY_LEN(mtus) + 1, sizeof *v->retries);
@@ -377,17 +400,21 @@ void doctor_check_paths(const struct examination *e, const char *subject)
     list_ports(&v);
     if (v.n == 0)
         return;
+
     v.first = must_calloc(v.n, sizeof *v.first);
     for (size_t i = 0; i < v.n; i++)
         v.first[i].port = &v.port[i];
     make_attempts(v.first, v.n);
     retry_silent_ports(&v);
+
     if (count_outcome(&v, ANSWERED) == v.n)
         report_success(&v);
     else
         report_failures(&v);
+
     for (size_t i = 0; i < v.n; i++)
         report_daemon(&v, &v.first[i]);
+
     free(v.retries);
     free(v.first);
     free(v.port);

@@ -10,7 +10,8 @@
 #include "tools/qbd/support/checks.h"
 #include "tools/qbd/support/subtask.h"
 
-/* Only the status knows whether other hosts reach this one, and what the daemons' users may do. */
+/* Prints the problems of the cluster's status that concern this host. Only the status knows whether
+ * other hosts reach this one, and what the daemons' users may do. */
 static int print_failed_rehearsals(const void *argument, struct why *why)
 {
     static const char *const codes[] = {"path_broken", "state_unwritable", "renewal_fails",
@@ -20,6 +21,7 @@ static int print_failed_rehearsals(const void *argument, struct why *why)
     json_auto_t *status = api_client_call(&api, "GET", "/v1/status", NULL, why);
     json_t *problems = json_object_get(status, "problems"), *p;
     size_t i;
+
     json_array_foreach(problems, i, p)
         for (size_t k = 0; k < ARRAY_LEN(codes); k++)
             if (strcmp(json_text_or(p, "code", ""), codes[k]) == 0 &&
@@ -35,6 +37,7 @@ static void check_root_key(const struct host *h)
     struct why advice;
     if (pki_key_copy_mode(tls.s, PKI_KEY_COPY) != PKI_KEY_COPY_MODE_0_2)
         return;
+
     why_set(&advice,
             "Unless the CSI node plugin of version 0.2 runs on this host, run `chmod 600 "
             "%s/client-key.pem`.",
@@ -48,6 +51,7 @@ void doctor_check_state(const struct examination *e, const char *subject)
     struct topic t = {"state", ""};
     struct subtask task;
     struct why why;
+
     int err = write_check(e->host.dir, &why);
     if (err)
         finding_add(t, SEVERITY_ERROR,
@@ -55,10 +59,12 @@ void doctor_check_state(const struct examination *e, const char *subject)
                     "%s", why.text);
     else
         finding_ok(t, "%s is writable", e->host.dir);
+
     if (e->cluster->local)
         return;
     check_root_key(&e->host);
-    /* doctor_check_paths() reports the managers that do not answer. */
+
+    /* doctor_check_paths() reports the managers that do not answer, so a failure is ignored. */
     subtask_start(&task, print_failed_rehearsals, e);
     if (subtask_finish(&task, clock_now_ms() + 2 * (uint64_t)e->step_ms) == 0)
         dprintf(STDOUT_FILENO, "%s", task.output);

@@ -34,9 +34,11 @@ int command_doctor(int argc, char **argv)
             "change.\vEach DRIVE is a drive or a directory that is to become a disk. The command "
             "changes nothing, needs no manager, and also works before the host has joined a "
             "cluster. It exits with 1 if it finds an error, and with 0 if it finds only warnings."};
+
     rq.dirs = cluster_parse_options(line, argc, argv, &rq.where);
     rq.n_dirs = (unsigned)(argv + argc - rq.dirs);
     rq.timeout_ms = (unsigned)(timeout_ns / NS_PER_MS);
+
     json_auto_t *report = doctor_examine(&rq);
     if (json)
         output_json(report);
@@ -55,6 +57,7 @@ static void print_bundle(json_t *result)
             printf("missing: %s: %s\n", json_text_or(part, "name", ""), reason);
         n_missing += reason != NULL;
     }
+
     printf("Wrote %s (%s) with %zu of %zu parts.\nIt holds names, addresses and logs, but no keys, "
            "tokens, passwords or volume data.\n",
            json_text_or(result, "file", ""), output_size(result, "size_bytes").s,
@@ -80,14 +83,17 @@ int command_support_bundle(int argc, char **argv)
                 "archive without secrets.\vThe default FILE is qbd-support-HOST-TIME.tar.gz in the "
                 "current directory. The command changes nothing in the cluster. If a part is not "
                 "available, it says so and packs the others."};
+
     char host[NAME_MAX_BYTES] = "", now[32], name[192];
     struct tm tm;
     struct why why;
     const char *file = *cluster_parse_options(line, argc, argv, &where);
+
     (void)gethostname(host, sizeof host - 1);
     strftime(now, sizeof now, "%Y%m%dT%H%M%SZ", gmtime_r(&(time_t){time(NULL)}, &tm));
     snprintf(name, sizeof name, "qbd-support-%s-%s.tar.gz",
              parse_is_valid_name(host) ? host : "host", now);
+
     if (!json)
         fprintf(stderr, "Gathering the parts, which takes up to %s.\n",
                 units_duration(timeout_ns).s);
@@ -95,6 +101,7 @@ int command_support_bundle(int argc, char **argv)
         bundle_create(&where, file ? file : name, (unsigned)(timeout_ns / NS_PER_MS), &why);
     if (!result)
         return command_end("qbd support-bundle", -1, &why);
+
     if (json)
         output_json(result);
     else

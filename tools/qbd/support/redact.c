@@ -63,12 +63,14 @@ static void mask_long_hex(char *text, const char *end)
     }
 }
 
-/* The lines of a key may be separated by prefixes of the log, or by \n in a JSON string. */
+/* Masks the text between the two markers of a private key. Its lines may be separated by prefixes
+ * of the log, or by \n in a JSON string. */
 static void mask_keys(char *text, const char *end)
 {
     while ((text = after(text, end, "PRIVATE KEY-----"))) {
         char *stop = after(text, end, "PRIVATE KEY-----");
         for (; text < (stop ? stop : end) && *text != '"'; text++) {
+            /* Escape sequences and line ends stay, so that JSON remains valid. */
             if (*text == '\\' && text + 1 < end)
                 text += text[1] == 'u' ? min_u64(5, (size_t)(end - text - 1)) : 1;
             else if (*text != '\n')

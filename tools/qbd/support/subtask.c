@@ -32,11 +32,13 @@ static _Noreturn void run_child(subtask_fn *fn, const void *argument)
 void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument)
 {
     file_raise_limit();
-    fflush(stdout);
+    fflush(stdout); /* The child would otherwise write the buffered output again. */
+
     *t = (struct subtask){.stdout_fd = memfd_create("stdout", MFD_CLOEXEC)};
     t->stderr_fd = t->stdout_fd < 0 ? -1 : memfd_create("stderr", MFD_CLOEXEC);
     struct child_setup setup = {
         {CHILD_DEV_NULL, t->stdout_fd, t->stderr_fd}, 3, .death_signal = SIGKILL};
+
     t->pid = t->stderr_fd < 0 ? -1 : child_fork(setup);
     if (t->pid == 0)
         run_child(fn, argument);
@@ -81,12 +83,15 @@ int subtask_finish(struct subtask *t, uint64_t until_ms)
 {
     int status = 0;
     size_t n;
+
     uint32_t left_ms = (uint32_t)min_u64(minus_u64(until_ms, clock_now_ms()), CHILD_NO_TIMEOUT);
     t->timed_out = t->pid > 0 && !child_wait(t->pid, left_ms, &status);
     if (t->timed_out)
         kill(t->pid, SIGKILL);
+
     t->output = take_file(t->stdout_fd, &t->output_bytes);
     char *errors = take_file(t->stderr_fd, &n);
+
     if (t->timed_out)
         why_set(&t->why, "it did not finish in time");
     else if (WIFSIGNALED(status))
@@ -95,6 +100,7 @@ int subtask_finish(struct subtask *t, uint64_t until_ms)
         TEXT_SET(t->why.text, last_line(errors, n));
     if (status != 0 && !t->why.text[0])
         why_set(&t->why, "it ended with status %d", WEXITSTATUS(status));
+
     free(errors);
     return t->why.text[0] ? -1 : 0;
 }

@@ -43,6 +43,7 @@ struct claim {
 
 /* ---- names ---- */
 
+/* Returns true if the first `len` bytes are a DNS label, as Kubernetes requires for names. */
 static bool is_label(const char *text, size_t len)
 {
     return len > 0 && strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-") >= len &&
@@ -59,6 +60,7 @@ static const char *object_name(const char *text, const char *kind)
         if (!*(p += len))
             break;
     }
+
     if (!is_valid)
         options_fail("\"%.80s\" is not a valid name of a %s: use lowercase letters and digits, "
                      "with '-' or '.' between them",
@@ -66,6 +68,7 @@ static const char *object_name(const char *text, const char *kind)
     return text;
 }
 
+/* Derives a valid name of a claim from the volume's name, in the namespace "default". */
 static void name_after_volume(struct claim *c, const char *volume)
 {
     size_t n = 0;
@@ -74,6 +77,7 @@ static void name_after_volume(struct claim *c, const char *volume)
             c->name[n++] = (char)tolower((unsigned char)*p);
         else if (n > 0 && isalnum((unsigned char)p[1]))
             c->name[n++] = '-';
+
     TEXT_SET(c->namespace, "default");
     object_name(c->name, "claim");
 }
@@ -83,21 +87,26 @@ static void parse_arguments(const struct invocation *in, struct claim *c)
     const char *text = in->argument[1], *class = in->option[VERB_STORAGE_CLASS];
     c->storage_class = class ? object_name(class, "StorageClass") : "qbd";
     c->secret = in->option[VERB_SECRET] ? object_name(in->option[VERB_SECRET], "Secret") : NULL;
+
     if (!text) {
         name_after_volume(c, in->argument[0]);
         return;
     }
+
     size_t len = strcspn(text, "/");
     if (!text[len] || len > LABEL_CHARS || !is_label(text, len))
         options_fail("\"%.80s\" does not begin with a valid namespace: use NAMESPACE/CLAIM, such "
                      "as default/db",
                      text);
+
     memcpy(c->namespace, text, len);
     TEXT_SET(c->name, object_name(text + len + 1, "claim"));
 }
 
 /* ---- the contents ---- */
 
+/* Finds the file system or the encryption in the first bytes of a volume. libblkid needs a file, so
+ * they are copied to one in memory. */
 static int identify(const uint8_t *data, size_t len, enum contents *ret, struct why *why)
 {
     static const char *const types[] = {
@@ -106,22 +115,27 @@ static int identify(const uint8_t *data, size_t len, enum contents *ret, struct 
     FILE_FD fd = memfd_create("start", MFD_CLOEXEC);
     blkid_probe p = blkid_new_probe();
     int rc = -1;
+
     /* libblkid takes a small file for a floppy disk, and then looks for fewer signatures. */
-    if (fd >= 0 && p && write(fd, data, len) == (ssize_t)len &&
-        ftruncate(fd, (off_t)MAP_BYTES) == 0 && blkid_probe_set_device(p, fd, 0, 0) == 0)
+    bool has_file = fd >= 0 && p && write(fd, data, len) == (ssize_t)len &&
+                    ftruncate(fd, (off_t)MAP_BYTES) == 0;
+    if (has_file && blkid_probe_set_device(p, fd, 0, 0) == 0)
         rc = blkid_do_safeprobe(p);
     if (rc == 0)
         blkid_probe_lookup_value(p, "TYPE", &type, NULL);
+
     enum contents found = bytes_are_zero(data, len) ? CONTENTS_EMPTY : CONTENTS_OTHER;
     for (enum contents i = CONTENTS_EXT4; i <= CONTENTS_LUKS; i++)
         found = strcmp(type, types[i]) == 0 ? i : found;
     blkid_free_probe(p);
+
     if (rc == -1)
         return why_set(why, "cannot examine the contents of the volume: %s", strerror(errno));
     *ret = found;
     return 0;
 }
 
+/* Reads the start of the volume, which needs no token, and sets c->contents. */
 static int read_contents(struct invocation *in, struct claim *c)
 {
     struct export_spec spec = {.cluster = &in->cluster,
@@ -132,8 +146,10 @@ static int read_contents(struct invocation *in, struct claim *c)
     TEXT_SET(spec.title, in->argument[0]);
     TEXT_SET(spec.volume, in->argument[0]);
     TEXT_SET(spec.volume_id, c->id);
+
     for (uint32_t i = 0; i < pack.n_blocks; i++)
         pack.place[i] = i;
+
     uint8_t *data = must_calloc(PROBE_BLOCKS, BLOCK_SIZE);
     task_begin(PROGRESS_NONE, 0);
     int err = export_read(&link, 0, &pack, data, &in->why);
@@ -141,12 +157,14 @@ static int read_contents(struct invocation *in, struct claim *c)
     if (err == EXPORT_UNREADABLE)
         err = why_set(&in->why, "no replica can read the start of the volume %s; see qbd status%s",
                       spec.title, in->cluster.option);
+
     if (!err)
         err = identify(data, (size_t)pack.n_blocks * BLOCK_SIZE, &c->contents, &in->why);
     free(data);
     return err;
 }
 
+/* Chooses the volume mode and the access mode, and checks that they suit the volume's contents. */
 static int choose_modes(struct invocation *in, struct claim *c)
 {
     const char *name = in->argument[0], *mode = in->option[VERB_ACCESS_MODE];
@@ -154,7 +172,8 @@ static int choose_modes(struct invocation *in, struct claim *c)
     bool has_header_room = json_flag(c->volume, "csi_luks");
     c->is_block = in->option[VERB_BLOCK] || c->contents == CONTENTS_OTHER;
     c->access_mode = mode ? mode : is_read_only ? "ReadOnlyMany" : "ReadWriteOncePod";
-    /* A guest may have encrypted its own raw block volume. */
+
+    /* A guest may have encrypted its own raw block volume. The driver then needs no key. */
     bool needs_key = c->contents == CONTENTS_LUKS
                          ? has_header_room || !c->is_block
                          : c->contents == CONTENTS_EMPTY && has_header_room;
@@ -165,11 +184,13 @@ static int choose_modes(struct invocation *in, struct claim *c)
     if (c->secret && c->contents != CONTENTS_LUKS && c->contents != CONTENTS_EMPTY)
         return why_set(&in->why, "the volume %s has data that is not encrypted; leave out --secret",
                        name);
+
     if (is_read_only && strcmp(c->access_mode, "ReadOnlyMany") != 0)
         return why_set(&in->why,
                        "the volume %s is read-only; choose the access mode ReadOnlyMany, or run "
                        "qbd volume set %s read-only off%s",
                        name, name, in->cluster.option);
+
     c->is_share = !c->is_block && strcmp(c->access_mode, "ReadWriteMany") == 0;
     return 0;
 }
@@ -211,11 +232,13 @@ static int check_volume(struct invocation *in, const struct claim *c)
                        name);
     if (draft_has_name(name))
         return why_set(&in->why, "the volume %s is incomplete; repeat its restore first", name);
+
     if (json_flag(c->volume, "csi_deleted"))
         return why_set(&in->why,
                        "the volume %s is that of a deleted claim, and will go to the trash; to "
                        "keep it, run qbd volume rename first",
                        name);
+
     if (user && !in->option[VERB_FORCE])
         return why_set(&in->why,
                        "the volume %s is attached to %s; stop its pod or detach it there, or fence "
@@ -227,11 +250,15 @@ static int check_volume(struct invocation *in, const struct claim *c)
 /* The forced attachment ends all tokens, also the common one of a shared volume's hosts. */
 static bool fence_users(struct invocation *in, const struct claim *c, const char *user)
 {
-    return verb_call(in, "POST", json_pack("{ss sb}", "host", user, "force", true),
-                     "/v1/volumes/%s/attachment", c->id) &&
-           (!lists_nodes(c) ||
-            verb_call(in, "PATCH", json_pack("{s[]}", "clients"), "/v1/volumes/%s", c->id)) &&
-           verb_call(in, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true", c->id);
+    if (!verb_call(in, "POST", json_pack("{ss sb}", "host", user, "force", true),
+                   "/v1/volumes/%s/attachment", c->id))
+        return false;
+
+    if (lists_nodes(c) &&
+        !verb_call(in, "PATCH", json_pack("{s[]}", "clients"), "/v1/volumes/%s", c->id))
+        return false;
+
+    return verb_call(in, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true", c->id);
 }
 
 /* The driver keeps the nodes of a shared volume in its client list, and refuses any other list. */
@@ -240,7 +267,8 @@ static bool has_foreign_list(const struct claim *c)
     const char *first = first_of(c, "clients");
     bool is_shared =
         strcmp(c->access_mode, "ReadOnlyMany") == 0 || strcmp(c->access_mode, "ReadWriteMany") == 0;
-    return is_shared && !c->is_share && first && client_element_kind(first) != ELEMENT_CSI;
+    bool driver_needs_list = is_shared && !c->is_share;
+    return driver_needs_list && first && client_element_kind(first) != ELEMENT_CSI;
 }
 
 /* A client can be connected without an attachment. The driver does not fence it. */
@@ -252,6 +280,7 @@ static int check_clients(struct invocation *in, const struct claim *c)
                        "the volume %s is in use by the client %s, which a %s claim would no longer "
                        "admit; stop that client, or add --force",
                        in->argument[0], client, c->access_mode);
+
     if (client && !has_foreign_list(c))
         fprintf(stderr,
                 "%s: warning: %s is in use by the client %s. If that client can write, stop it, "
@@ -273,7 +302,8 @@ static bool clear_foreign_list(struct invocation *in, const struct claim *c)
     return true;
 }
 
-/* The driver's right comes first, so that a caller who may not give it fences no host. */
+/* Marks the volume as managed by the driver, and then fences its present users. In this order, a
+ * caller who lacks the right to mark the volume fences no host. */
 static int hand_over(struct invocation *in, const struct claim *c)
 {
     const char *user = find_user(c);
@@ -285,17 +315,19 @@ static int hand_over(struct invocation *in, const struct claim *c)
                 in->name, in->argument[0]);
     else if (!verb_call(in, "PATCH", json_pack("{sb}", "csi", true), "/v1/volumes/%s", c->id))
         return -1;
+
     return (!user || fence_users(in, c, user)) && clear_foreign_list(in, c) ? 0 : -1;
 }
 
 /* ---- the objects ---- */
 
-/* The size is the one that the driver reports. */
+/* Prints the size that the driver reports, in the largest unit that divides it. */
 static void print_storage(const struct claim *c, const char *key)
 {
     static const char *const units[] = {"Ki", "Mi", "Gi", "Ti"};
     uint64_t bytes = json_count(c->volume, "size_bytes"), n;
     size_t i = 0;
+
     if (json_flag(c->volume, "csi_luks") && bytes > LUKS_HEADER_BYTES)
         bytes -= LUKS_HEADER_BYTES;
     for (n = bytes >> 10; n % 1024 == 0 && i + 1 < ARRAY_LEN(units); i++)
@@ -318,11 +350,13 @@ static void print_volume(const struct claim *c)
            c->id);
     print_modes(c);
     print_storage(c, "  capacity");
+
     printf("  persistentVolumeReclaimPolicy: Retain\n"
            "  claimRef: {namespace: \"%s\", name: \"%s\"}\n",
            c->namespace, c->name);
     if (!c->is_block && strcmp(c->access_mode, "ReadOnlyMany") != 0)
         printf("  mountOptions: [discard]\n");
+
     printf("  csi:\n    driver: csi.qbd\n    volumeHandle: \"%s%s\"\n",
            c->is_share ? CLAIM_SHARE_PREFIX : "", c->id);
     /* Without a type, the driver mounts the file system that it finds inside the encryption. */
@@ -353,11 +387,14 @@ int claim_volume(struct invocation *in)
     c.id = json_text(c.volume, "id");
     if (!c.volume)
         return -1;
+
     if (check_volume(in, &c) < 0 || read_contents(in, &c) < 0 || choose_modes(in, &c) < 0 ||
         check_clients(in, &c) < 0)
         return why_append(&in->why, "nothing was changed");
+
     if (hand_over(in, &c) < 0)
         return -1;
+
     print_volume(&c);
     print_claim(&c);
     return 0;

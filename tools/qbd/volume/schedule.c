@@ -22,7 +22,8 @@ static json_t *find_volume_ids(struct invocation *in)
     return ids;
 }
 
-/* A manager has another working directory. The path need not exist on this host. */
+/* Makes the path absolute, because a manager has another working directory. The path need not exist
+ * on this host. */
 static json_t *absolute_path(const char *path)
 {
     char dir[PATH_MAX], joined[2 * PATH_MAX];
@@ -30,6 +31,7 @@ static json_t *absolute_path(const char *path)
         return NULL;
     if (!path[0] || path[0] == '/' || strstr(path, "://"))
         return json_lossy_string(path);
+
     if (!getcwd(dir, sizeof dir))
         options_fail("cannot resolve %s: %s; use an absolute path", path, strerror(errno));
     snprintf(joined, sizeof joined, "%s/%s", dir, path);
@@ -53,6 +55,7 @@ static json_t *request_of(struct invocation *in)
     const char *at = in->option[VERB_AT];
     uint64_t every_ns, rate_bytes = in->number.rate_bytes;
     json_int_t n_backups = (json_int_t)in->number.keep_backups;
+
     if (!every || !keep)
         options_fail("--every and --keep are required, as in --every 1h --keep 24");
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S)
@@ -62,6 +65,7 @@ static json_t *request_of(struct invocation *in)
     json_int_t n_keep = (json_int_t)options_number("keep", keep, 1, INT64_MAX);
     if (!in->option[VERB_BACKUP] && (rate_bytes || n_backups || in->option[VERB_KEY_FILE]))
         options_fail("--keep-backups, --key-file and --rate need --backup");
+
     json_t *target = absolute_path(in->option[VERB_BACKUP]);
     json_t *key_file = absolute_path(in->option[VERB_KEY_FILE]);
     return json_pack("{ss sI so* so* sI so* so*}", "every", every, "keep", n_keep, "target", target,
@@ -77,18 +81,22 @@ static json_t *describe_subject(const char *volume, const char *name, json_t *sc
                      schedule);
 }
 
-/* Returns the reductions for a leader that cannot list them. The volumes `ids` get `request` in
- * place of the schedule or template `old`, which may be NULL. The invocation owns the result. */
+/* Computes the reductions of protection for a leader that is too old to list them. The volumes
+ * `ids` get `request` in place of the schedule or template `old`, which may be NULL. The invocation
+ * owns the result. */
 static json_t *compare_here(struct invocation *in, json_t *old, json_t *request, json_t *ids)
 {
     json_auto_t *before = json_object(), *after = json_object();
     const char *name = json_text(old, "name");
     json_t *listed = json_object_get(old, "volume_ids");
+
     for (size_t i = 0; i < max_u64(json_array_size(listed), 1); i++) {
         const char *id = json_string_value(json_array_get(listed, i));
         const char *volume =
             id ? json_string_value(json_array_get(json_object_get(old, "volumes"), i))
                : json_text_or(old, "volume", NULL);
+
+        /* A volume that the new list leaves out loses the schedule. */
         bool continues = !id || json_has_text(ids, id);
         json_object_set_new(before, id ? id : "", describe_subject(volume, name, old));
         json_object_set_new(after, id ? id : "",
@@ -100,7 +108,8 @@ static json_t *compare_here(struct invocation *in, json_t *old, json_t *request,
     return reductions;
 }
 
-/* The reductions of compare_here() rest on these members. */
+/* Returns the members on which compare_here() depends. They must not change while the user is
+ * asked. */
 static const char *basis_keys(const struct invocation *in)
 {
     return in->option[VERB_YES] ? "" : "target keep keep_backups key_file";
@@ -142,6 +151,7 @@ static int set_schedule(struct invocation *in)
     json_array_append_new(in->replies, request);
     if (in->option[VERB_TEMPLATE])
         return set_template(in, name, request);
+
     json_t *ids = find_volume_ids(in);
     const char *id = json_string_value(json_array_get(ids, 0));
     json_t *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
@@ -149,6 +159,7 @@ static int set_schedule(struct invocation *in)
     json_t *old = find_named(all, name);
     if (!all)
         return -1;
+
     if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
         json_object_set(request, "volume_ids", ids);
 
@@ -157,12 +168,14 @@ static int set_schedule(struct invocation *in)
         .for_older_leader = compare_here(in, old, request, ids)};
     json_t *reply = reduction_call(in, &options, "PUT", json_incref(request),
                                    "/v1/volumes/%s/schedule?name=%s", id, name);
+
     if (reply && json_object_get(old, "template"))
         fprintf(stderr, "%s: warning: the schedule no longer follows the template %s\n", in->name,
                 name);
     if (in->option[VERB_BACKUP])
         snprintf(backups, sizeof backups, ", and %d as backups in %s",
                  (int)json_number_or(reply, "keep_backups", 0), json_text_or(reply, "target", ""));
+
     return output_result(
         in, reply,
         "the schedule %s takes a snapshot of %s every %s, and keeps the newest %s%s; the next "
@@ -230,12 +243,15 @@ static int list_schedules(struct invocation *in)
     json_t *s;
     if (in->option[VERB_TEMPLATES])
         return list_templates(in);
+
     json_t *all = verb_call(in, "GET", NULL, "/v1/schedules");
     json_auto_t *rows = json_deep_copy(all);
     json_array_foreach(in->option[VERB_JSON] ? NULL : rows, i, s)
         json_object_set(s, "volume", json_object_get(s, "volumes"));
+
     if (output_rows(in, rows, columns) < 0)
         return -1;
+
     json_array_foreach(all, i, s)
         if (!in->option[VERB_JSON] && json_text_or(s, "error", NULL))
             printf("\n%s, %s: %s\n", json_text_or(s, "volume", ""), json_text_or(s, "name", ""),
@@ -251,12 +267,14 @@ static int delete_schedule(struct invocation *in)
                              "deleted the template %s; the schedules of its volumes continue, and "
                              "no new volume can name it",
                              name);
+
     json_t *ids = find_volume_ids(in);
     const char *id = json_string_value(json_array_get(ids, 0));
     json_t *old =
         id ? verb_call(in, "GET", NULL, "/v1/volumes/%s/schedule?name=%s", id, name) : NULL;
     if (!old)
         return -1;
+
     for (size_t i = 1; i < json_array_size(ids); i++)
         if (!json_has_text(json_object_get(old, "volume_ids"),
                            json_string_value(json_array_get(ids, i))))

@@ -16,6 +16,7 @@ static json_t *take_snapshots(struct invocation *in, json_t *volumes, const char
     struct uuid id;
     if (json_array_size(volumes) > 1)
         return snapshot_take_together(&in->cluster, ids, name, freezes, &in->why);
+
     command_random_uuid(&id);
     json_t *snapshot = snapshot_take(&in->cluster, output_text(json_array_get(volumes, 0), "id"),
                                      name, &id, freezes, &in->why);
@@ -29,12 +30,15 @@ static int create_snapshot(struct invocation *in)
     if (!list.snapshot[0])
         strftime(list.snapshot, sizeof list.snapshot, "manual-%Y%m%d-%H%M%S",
                  gmtime_r(&(time_t){time(NULL)}, &tm));
+
     json_t *volumes = volume_list_find(in, &list, false);
     if (!volumes)
         return -1;
+
     outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
                            list.name[0]);
     json_auto_t *snapshots = take_snapshots(in, volumes, list.snapshot);
+
     if (!snapshots && verb_outcome_is_unknown(in) && list.n > 1)
         return why_append(
             &in->why,
@@ -47,11 +51,13 @@ static int create_snapshot(struct invocation *in)
                           list.name[0], in->cluster.option);
     if (!snapshots)
         return why_append(&in->why, "nothing was changed");
+
     output_warnings(in, json_array_get(snapshots, 0));
     json_t *frozen = json_object_get(json_array_get(snapshots, 0), "frozen"), *path;
     size_t i;
     json_array_foreach(in->option[VERB_JSON] ? NULL : frozen, i, path)
         printf("froze and thawed %s\n", json_string_value(path));
+
     for (i = 0; i < list.n; i++)
         output_result(in, json_array_get(snapshots, i), "created the snapshot %s@%s", list.name[i],
                       list.snapshot);
@@ -64,8 +70,10 @@ static void warn_of_gaps(struct invocation *in, json_t *snapshots)
     json_t *volumes = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
     json_t *listed = json_object(), *o;
     size_t i;
+
     json_array_foreach(snapshots, i, o)
         json_object_set_new(listed, output_text(o, "volume_id"), json_true());
+
     json_array_foreach(volumes, i, o)
         if (strcmp(output_text(o, "health"), "unavailable") == 0 &&
             !json_object_get(listed, output_text(o, "id")))
@@ -87,17 +95,20 @@ static int list_snapshots(struct invocation *in)
     json_t *volume = name ? verb_find_volume(in, name, false) : NULL, *row;
     if (name && !volume)
         return -1;
+
     json_t *rows = verb_call(in, "GET", NULL, "/v1%s%s/snapshots?space=true",
                              name ? "/volumes/" : "", output_text(volume, "id"));
     size_t i;
     if (!rows)
         return -1;
+
     if (!name)
         warn_of_gaps(in, rows);
     if (in->option[VERB_JSON]) {
         output_json(rows);
         return 0;
     }
+
     json_array_foreach(rows, i, row)
         json_object_set_new(
             row, "title",
@@ -112,9 +123,11 @@ static json_t *confirm_deletion(struct invocation *in, const char *title)
     struct snapshot_name name = snapshot_argument(title);
     json_t *snapshot = snapshot_get(in, &name, !in->option[VERB_YES]);
     char frees[64] = "";
+
     if (json_is_integer(json_object_get(snapshot, "frees_bytes")))
         snprintf(frees, sizeof frees, ", with %s that only it holds",
                  output_size(snapshot, "frees_bytes").s);
+
     if (!snapshot || verb_confirm(in, "destroys the snapshot %s of %s%s", title,
                                   output_text(snapshot, "created_at"), frees) < 0)
         return NULL;
@@ -155,11 +168,13 @@ static void flush_range(struct diff *d)
     else
         printf("%s%-16" PRIu64 " %" PRIu64 "\n", d->n_ranges ? "" : "OFFSET           LENGTH\n",
                d->offset, d->length);
+
     d->n_ranges++;
     d->total_bytes += d->length;
     d->length = 0;
 }
 
+/* Joins adjacent extents, also across pages of the reply, and prints each range that has ended. */
 static void add_ranges(struct diff *d, json_t *extents)
 {
     json_t *extent;
@@ -181,9 +196,11 @@ static int diff_snapshots(struct invocation *in)
     struct diff d = {.json = in->option[VERB_JSON]};
     if (strcmp(from.volume, to.volume) != 0)
         options_fail("both snapshots must belong to the same volume");
-    /* The ids keep their meaning if a name is given to another snapshot meanwhile. */
+
+    /* The requests use ids, which keep their meaning if a name is given to another snapshot. */
     json_t *older = snapshot_get(in, &from, false);
     json_t *newer = older ? snapshot_get(in, &to, false) : NULL;
+
     for (int64_t offset = 0; newer && offset >= 0;) {
         json_auto_t *page =
             cluster_call(&in->cluster, "GET", NULL, &in->why,
@@ -197,6 +214,7 @@ static int diff_snapshots(struct invocation *in)
     }
     if (!newer)
         return -1;
+
     flush_range(&d);
     if (d.json)
         puts(d.n_ranges ? "\n]" : "[]");

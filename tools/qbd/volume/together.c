@@ -19,11 +19,14 @@ static json_t *find_snapshots(struct invocation *in, json_t *volumes, const char
 {
     json_t *all = json_array(), *first = NULL;
     json_array_append_new(in->replies, all);
+
     for (size_t i = 0; i < json_array_size(volumes); i++) {
         json_t *s = verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots/%s",
                               text_at(volumes, i, "id"), name);
         if (!s && !(may_lack && in->cluster.api.status == 404))
             return NULL;
+
+        /* The snapshots of one instant have the same id. */
         first = first ? first : s;
         if (s && strcmp(output_text(s, "id"), output_text(first, "id")) != 0) {
             why_set(&in->why,
@@ -79,13 +82,16 @@ int together_delete(struct invocation *in)
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITH_SNAPSHOT);
     if (in->argument[1])
         options_fail("a list of volumes must be the only argument");
+
     json_t *all = find_snapshots(in, volume_list_find(in, &list, false), list.snapshot, true), *s;
     size_t i;
     json_array_foreach(all, i, s)
         if (check_clones(in, s) < 0)
             return -1;
+
     if (!all || verb_confirm(in, "destroys the snapshots %s", in->argument[0]) < 0)
         return -1;
+
     json_array_foreach(all, i, s) {
         if (json_is_null(s))
             continue;
@@ -102,7 +108,8 @@ int together_delete(struct invocation *in)
 
 /* ---- cloning ---- */
 
-/* An interrupted command may have created some of the clones. `snapshots` may be NULL. */
+/* Checks that the names of the clones are free. An interrupted command may have created some of the
+ * clones, so those are accepted, unless all exist. `snapshots` may be NULL. */
 static int check_clone_names(struct invocation *in, const struct volume_list *names,
                              json_t *snapshots)
 {
@@ -112,10 +119,13 @@ static int check_clone_names(struct invocation *in, const struct volume_list *na
         json_t *base = json_object_get(json_array_get(found, 0), "base");
         if (!found)
             return -1;
+
         bool is_clone =
             snapshots &&
             strcmp(output_text(base, "volume_id"), text_at(snapshots, i, "volume_id")) == 0 &&
             strcmp(output_text(base, "snapshot_id"), text_at(snapshots, i, "id")) == 0;
+
+        /* If all clones exist, there is no interrupted command to continue. */
         if (json_array_size(found) > 0 && (!is_clone || ++n_existing == names->n))
             return why_set(&in->why,
                            "the volume %s already exists; choose other names; nothing was changed",
@@ -136,6 +146,7 @@ static int create_clones(struct invocation *in, const struct volume_list *names,
         json_t *clone = verb_call(in, "POST", body, "/v1/volumes");
         if (!clone)
             return volume_list_fail(in, names, i);
+
         bool is_new = in->cluster.api.status == 201;
         if (!is_new)
             fprintf(stderr,
@@ -150,7 +161,8 @@ static int create_clones(struct invocation *in, const struct volume_list *names,
     return 0;
 }
 
-/* The snapshots are hidden at the end, so they are freed with the clones. */
+/* Takes snapshots of one instant, and clones them. The snapshots are hidden at the end, so they are
+ * freed with the clones. */
 static int clone_present_state(struct invocation *in, const struct volume_list *names,
                                json_t *volumes, json_t *properties)
 {
@@ -158,16 +170,19 @@ static int clone_present_state(struct invocation *in, const struct volume_list *
     struct uuid random;
     command_random_uuid(&random);
     snprintf(name, sizeof name, "clone-%.40s-%.8s", names->name[0], snapshot_id_text(&random).s);
+
     json_auto_t *ids = volume_list_ids(volumes);
     json_auto_t *snapshots =
         snapshot_take_together(&in->cluster, ids, name, !in->option[VERB_NO_FREEZE], &in->why);
     if (!snapshots)
         return why_append(&in->why, "no clone was created");
+
     output_warnings(in, json_array_get(snapshots, 0));
     if (create_clones(in, names, snapshots, properties) < 0)
         return why_append(&in->why,
                           "repeat the command with %s@%s, and then delete those snapshots",
                           in->argument[0], name);
+
     for (unsigned i = 0; i < names->n; i++)
         if (!delete_one(in, json_array_get(snapshots, i), true))
             fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name,
@@ -182,20 +197,25 @@ static bool is_of_round(json_t *snapshot)
 }
 
 /* A secondary may be in the middle of a round, so its clone begins at the newest snapshot of the
- * mirror that all volumes have. The first request keeps the next rounds from deleting that. */
+ * mirror that all volumes have. This function sets list->snapshot to its id. */
 static int choose_round(struct invocation *in, json_t *volumes, struct volume_list *list)
 {
     json_auto_t *counts = json_object();
     json_t *snapshot;
     size_t k;
+
+    /* The snapshot is chosen only after this request, so that no round deletes it meanwhile. */
     if (!verb_call(in, "PUT", json_object(), "/v1/volumes/%s/snapshots/mirror/use",
                    text_at(volumes, 0, "id")))
         return -1;
+
     for (unsigned i = 0; i < list->n; i++) {
         json_t *all =
             verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots", text_at(volumes, i, "id"));
         if (!all)
             return -1;
+
+        /* The snapshots are listed oldest first, so the newest common one is set last. */
         json_array_foreach(all, k, snapshot) {
             const char *id = output_text(snapshot, "id");
             json_put_count(counts, id, json_count(counts, id) + is_of_round(snapshot));
@@ -218,10 +238,12 @@ int together_clone(struct invocation *in, json_t *properties)
     if (!list.snapshot[0] && json_flag(json_array_get(volumes, 0), "secondary") &&
         choose_round(in, volumes, &list) < 0)
         return -1;
+
     json_t *snapshots = list.snapshot[0] ? find_snapshots(in, volumes, list.snapshot, false) : NULL;
     if (!volumes || (list.snapshot[0] && !snapshots) ||
         check_clone_names(in, &names, snapshots) < 0)
         return -1;
+
     return snapshots ? create_clones(in, &names, snapshots, properties)
                      : clone_present_state(in, &names, volumes, properties);
 }
@@ -260,6 +282,7 @@ static int try_rollbacks(struct invocation *in, json_t *snapshots)
     json_array_foreach(snapshots, i, snapshot)
         if (!(job[i] = dry_run(in, snapshot, NULL)))
             return -1;
+
     json_array_foreach(snapshots, i, snapshot) {
         const char *id = output_text(snapshot, "volume_id");
         if (json_flag(job[i], "running") && !json_object_get(job[i], "trial"))
@@ -269,7 +292,8 @@ static int try_rollbacks(struct invocation *in, json_t *snapshots)
             return -1;
         json_array_append_new(ids, json_string(id));
     }
-    /* A client may have connected during the trials. */
+
+    /* A client may have connected during the trials, so the dry runs are repeated. */
     json_array_foreach(snapshots, i, snapshot)
         if (!dry_run(in, snapshot, json_array_size(ids) ? ids : NULL))
             return -1;
@@ -281,18 +305,23 @@ int together_roll_back(struct invocation *in)
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_WITH_SNAPSHOT);
     json_t *all = find_snapshots(in, volume_list_find(in, &list, false), list.snapshot, false);
     json_t *rewrite[SNAPSHOT_VOLUMES_MAX];
+
     if (!all ||
         verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",
                      volume_list_text(&list, 0).s, text_at(all, 0, "created_at")) < 0)
         return -1;
-    /* The checks follow the question, because a client may connect while that waits. */
+
+    /* The checks follow the question, because a client may connect while the user decides. */
     if (try_rollbacks(in, all) < 0)
         return -1;
+
+    /* All rollbacks begin before the command waits for the first one. */
     for (unsigned i = 0; i < list.n; i++) {
         rewrite[i] = order_rollback(in, json_array_get(all, i), json_object());
         if (!rewrite[i])
             return i > 0 || verb_outcome_is_unknown(in) ? fail_rollback(in, &list, i) : -1;
     }
+
     for (unsigned i = 0; i < list.n; i++) {
         if (in->option[VERB_NO_WAIT])
             printf("%s is being rolled back; qbd volume show shows the outcome\n", list.name[i]);

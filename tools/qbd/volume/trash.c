@@ -57,6 +57,7 @@ static int check_name_is_clear(struct invocation *in, const char *name)
 
 static json_t *find_deletable(struct invocation *in, const char *name)
 {
+    /* If no live volume has the name, try the trash. If that fails too, report the first error. */
     json_t *volume = verb_find_volume(in, name, true);
     struct why missing = in->why;
     if (!volume && in->cluster.api.status == 200 && !(volume = find_entry(in, name)))
@@ -104,12 +105,14 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
     /* The manager cannot refuse a forced deletion for the sake of the clones. */
     json_t *all = in->option[VERB_FORCE] ? verb_find_clones(in, volume) : NULL;
     size_t n_clones = json_array_size(all);
+
     if (n > 0)
         snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
                  n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
     if (n_clones > 0)
         snprintf(clones, sizeof clones, ", and the base of %zu clone%s %.63s", n_clones,
                  n_clones == 1 ? "," : "s, such as", output_text(json_array_get(all, 0), "name"));
+
     return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s%s",
                         output_text(volume, "name"), output_size(volume, "size_bytes").s, snapshots,
                         clones, delay.text);
@@ -117,17 +120,20 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
 
 static int delete_one(struct invocation *in, const char *name, json_t *volume)
 {
-    /* The name also changes when a volume leaves the trash. */
+    /* The deletion fails if a member that the question has shown has changed. The name also changes
+     * when a volume leaves the trash, so it is checked even with --yes. */
     bool is_in_trash = json_object_get(volume, "trash");
     const char *shown = in->option[VERB_YES]     ? (is_in_trash ? "name" : "")
                         : in->option[VERB_FORCE] ? "name size_bytes snapshots clones"
                                                  : "name size_bytes snapshots";
     struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", output_text(volume, "id"));
+
     json_t *reply = verb_call_if(in, basis, "DELETE", NULL, "/v1/volumes/%s?now=%s%s",
                                  output_text(volume, "id"), in->option[VERB_NOW] ? "true" : "false",
                                  in->option[VERB_FORCE]      ? "&force=true"
                                  : in->option[VERB_DEFERRED] ? "&deferred=true"
                                                              : "");
+
     uint64_t keep_s = (uint64_t)json_number_or(reply, "trash_seconds", 0);
     output_warnings(in, reply);
     if (keep_s > 0)
@@ -163,6 +169,7 @@ int trash_list(struct invocation *in)
         {"EXPIRES", "expires_at", COLUMN_ALWAYS}, {0}};
     json_t *volume, *all = verb_call(in, "GET", NULL, TRASH_PATH);
     size_t i;
+
     json_array_foreach(all, i, volume) {
         json_object_set(volume, "entry", json_object_get(volume, "name"));
         json_object_update(volume, json_object_get(volume, "trash"));
@@ -178,6 +185,7 @@ int trash_undelete(struct invocation *in)
     json_t *entry = find_entry(in, in->argument[0]);
     if (!entry)
         return -1;
+
     json_t *volume = verb_call(in, "POST", json_pack("{ss*}", "name", name),
                                "/v1/volumes/%s/undelete", output_text(entry, "id"));
     if (!volume && !name && strcmp(in->cluster.api.code, "name_taken") == 0)

@@ -73,12 +73,15 @@ static int create_volume(struct invocation *in)
         post_volume(in, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
-    /* A user who expects an empty volume must not be given one that has data. */
+
+    /* The manager accepts a repeated request. But a user who expects an empty volume must not be
+     * given one that has data. */
     if (volume && in->cluster.api.status != 201)
         return why_set(&in->why,
                        "the volume %s already exists, with this size; choose another name, "
                        "or use that volume; nothing was changed",
                        name);
+
     output_warnings(in, volume);
     const char *code = verb_property_text(in, "erasure");
     if (code)
@@ -128,13 +131,16 @@ static void add_texts(json_t *volume)
     json_object_set_new(volume, "attached_text", attachment_texts(volume));
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
+
     int64_t n_connections = json_number_or(volume, "connections", 0);
     /* A front end with very many volumes names only the clients of the busiest ones. */
     if (n_connections > 0 && json_array_size(json_object_get(volume, "connected")) == 0)
         json_put_count(volume, "connected", (uint64_t)n_connections);
+
     if (json_is_object(base))
         json_object_set_new(volume, "base_text", base_text(base));
     json_put_count(volume, "snapshots", (uint64_t)output_count_snapshots(volume));
+
     json_object_set_new(volume, "health_text",
                         json_sprintf("%s%s%s", json_text_or(volume, "health", ""),
                                      rewrite ? "," : "", rewrite ? rewrite : ""));
@@ -147,6 +153,7 @@ static json_t *disks_text(json_t *volume)
 {
     json_t *disks = json_object_get(volume, "disks"), *texts = json_array(), *disk;
     size_t i, n = json_array_size(disks), n_unavailable = 0;
+
     json_array_foreach(disks, i, disk) {
         const char *name = json_is_string(disk) ? json_string_value(disk) : "";
         bool is_unavailable = json_has_text(json_object_get(volume, "unavailable_disks"), name);
@@ -181,6 +188,7 @@ static int list_volumes(struct invocation *in)
         options_fail("--all and --trash take no name");
     if (in->option[VERB_TRASH])
         return trash_list(in);
+
     json_t *volume,
         *all = name ? verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name))
                     : verb_call(in, "GET", NULL, "/v1/volumes%s",
@@ -188,10 +196,12 @@ static int list_volumes(struct invocation *in)
     size_t i;
     if (!all)
         return -1;
+
     if (in->option[VERB_JSON]) {
         output_json(all);
         return 0;
     }
+
     json_array_foreach(all, i, volume) {
         add_texts(volume);
         if (json_text_or(volume, "erasure", NULL))
@@ -237,6 +247,7 @@ static void add_locality_texts(struct invocation *in, json_t *volume)
         {"moving", "on; a replica is moving to the host"},
         {"no_place", "on; no disk of the host can take more of the volume now"}};
     json_t *share = json_object_get(volume, "local_share");
+
     for (size_t i = 0; i < ARRAY_LEN(texts); i++)
         if (strcmp(json_text_or(volume, "locality_state", ""), texts[i][0]) == 0)
             json_put_text(volume, "locality_text", texts[i][1]);
@@ -281,6 +292,7 @@ static void print_members(json_t *volume, bool shows_all)
     json_t *members = json_object_get(volume, "members"), *m;
     size_t i;
     bool has_roles = shows_all;
+
     json_array_foreach(members, i, m) {
         if (json_flag(m, "parity"))
             json_object_set_new(m, "role", json_sprintf("%s (parity)", json_text(m, "role")));
@@ -299,6 +311,7 @@ static void print_members(json_t *volume, bool shows_all)
         columns[n++] = (struct column){"POSITION", "position", COLUMN_LOW};
     columns[n++] = (struct column){"BEHIND_BY", "behind", COLUMN_HIGH};
     columns[n++] = (struct column){"TO_COPY", "resync_left_bytes", COLUMN_HIGH};
+
     output_table(members, columns);
 }
 
@@ -313,6 +326,7 @@ static void print_attachments(json_t *volume)
     size_t i;
     if (json_array_size(all) == 0)
         return;
+
     json_array_foreach(all, i, a)
         json_object_set_new(a, "shared", json_boolean(!json_text_or(volume, "attached_to", NULL)));
     putchar('\n');
@@ -352,21 +366,26 @@ static int show_volume(struct invocation *in)
     json_t *volume = report_volume(&in->cluster, in->argument[0], &in->why);
     if (!volume)
         return -1;
+
     json_array_append_new(in->replies, volume);
     if (in->option[VERB_JSON]) {
         output_json(volume);
         return 0;
     }
+
     add_texts(volume);
     add_locality_texts(in, volume);
     add_backup_text(volume);
     if (!in->option[VERB_WIDE])
         drop_internal_fields(volume);
+
     output_fields(volume, fields);
     print_properties(volume);
+
     putchar('\n');
     print_members(volume, in->option[VERB_WIDE]);
     print_attachments(volume);
+
     json_auto_t *problems = output_fold_problems(json_object_get(volume, "problems"));
     output_problems(stdout, problems);
     return 0;
@@ -382,6 +401,7 @@ static int await_growth(struct invocation *in, json_t *volume, uint64_t bytes)
     int found = attachment_of_id(&in->cluster, strtoull(id_of(volume), NULL, 10), &a, &in->why);
     if (found < 0)
         return why_append(&in->why, "the volume has its new size");
+
     while (found && attachment_has_device(&in->cluster, &a) &&
            nbd_device_size_bytes(a.index) < bytes) {
         if (clock_now_ms() > until_ms)
@@ -393,6 +413,7 @@ static int await_growth(struct invocation *in, json_t *volume, uint64_t bytes)
     return 0;
 }
 
+/* One attempt of qbd volume resize. */
 static int try_resize(struct invocation *in)
 {
     const char *name = in->argument[0];
@@ -400,9 +421,11 @@ static int try_resize(struct invocation *in)
     uint64_t bytes = size_argument(in->argument[1] + relative);
     if (relative && shrink)
         options_fail("--shrink needs an absolute size");
+
     json_t *volume = find_volume(in);
     if (!volume)
         return -1;
+
     uint64_t old = (uint64_t)json_number_or(volume, "size_bytes", 0);
     bytes += relative ? old : 0;
     if (bytes < old && !shrink)
@@ -410,16 +433,20 @@ static int try_resize(struct invocation *in)
                        "%s has %s; add --shrink to discard the data beyond the new end; "
                        "nothing was changed",
                        name, units_size(old).s);
+
     if (bytes < old &&
         verb_confirm(in, "destroys the last %s of %s", units_size(old - bytes).s, name) < 0)
         return -1;
+
+    /* A relative size and a confirmed loss depend on the old size, so that must be unchanged. */
     struct basis basis = verb_basis(in, volume, relative || bytes < old ? "name size_bytes" : "",
                                     "/v1/volumes/%s", id_of(volume));
     json_t *change =
         json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old);
     volume = verb_call_if(in, basis, "PATCH", change, "/v1/volumes/%s", id_of(volume));
     output_warnings(in, volume);
-    /* Repeating a relative size could grow the volume twice. */
+
+    /* Repeating a relative size could grow the volume twice, so the advice has the absolute one. */
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why,
                           "%sthis command is safe to repeat: qbd volume resize %s %" PRIu64 "%s%s",
@@ -427,6 +454,7 @@ static int try_resize(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+
     bytes = max_u64(bytes, json_count(volume, "size_bytes")); /* A code needs whole stripes. */
     if (volume && in->option[VERB_WAIT] && await_growth(in, volume, bytes) < 0)
         return -1;
@@ -502,7 +530,8 @@ static int allow_clients(struct invocation *in)
     return change_clients(in, find_volume(in), "add_clients");
 }
 
-/* A misspelled element must not look like a client that has lost its access. */
+/* Refuses an element that is not in the list. After a misspelling, the user would otherwise believe
+ * that the client has lost its access. */
 static int disallow_client(struct invocation *in)
 {
     json_t *volume = find_volume(in);
@@ -521,17 +550,21 @@ static int move_volume(struct invocation *in)
     const char *name = in->argument[0], *from = in->option[VERB_FROM];
     if (!from == !in->option[VERB_CANCEL])
         options_fail("specify either --from DISK or --cancel");
+
     json_t *volume = find_volume(in);
     if (!volume)
         return -1;
+
     if (!from)
         return output_result(in,
                              verb_call(in, "DELETE", NULL, "/v1/volumes/%s/move", id_of(volume)),
                              "the move of %s is canceled", name);
+
     json_t *progress =
         verb_call(in, "POST", json_pack("{s:s, s:s*}", "from", from, "to", in->option[VERB_TO]),
                   "/v1/volumes/%s/move", id_of(volume));
     output_warnings(in, progress);
+
     if (in->option[VERB_NO_WAIT])
         return output_result(in, progress, "the manager is moving %s off %s", name, from);
     if (!progress || progress_watch(in, progress, "volumes", id_of(volume), "move") < 0)
@@ -553,14 +586,17 @@ static int import_volume(struct invocation *in)
     json_t *volume = NULL;
     struct image image = begin_transfer(in, in->argument[0]);
     image.expected_bytes = in->number.size_bytes;
+
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
     if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
         why_append(&in->why, "no volume was created");
     else
         volume = transfer_import(&in->cluster, &image, in->argument[1], in->properties, &in->why);
+
     image_close(&image);
     json_array_append_new(in->replies, volume);
+
     output_warnings(in, volume);
     return output_result(
         in, volume, "imported the %s image as the volume %s: %s, with sectors of %" PRId64 " bytes",
@@ -588,21 +624,27 @@ static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char 
                                      id_of(origin), "snapshot", snapshot));
 }
 
-/* The snapshot is hidden at once, so it is freed with the clone. */
+/* Clones the present contents through a temporary snapshot. That is hidden at once, so it is freed
+ * with the clone. */
 static json_t *clone_present(struct invocation *in, json_t *origin)
 {
     char name[NAME_MAX_BYTES];
     struct uuid id;
     struct why why;
+
     command_random_uuid(&id);
     snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
     json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
                                      !in->option[VERB_NO_FREEZE], &in->why);
     if (!snapshot)
         return NULL;
+
     json_array_append_new(in->replies, snapshot);
     output_warnings(in, snapshot);
     json_t *clone = clone_snapshot(in, origin, name);
+
+    /* The caller needs the status of the request for the clone, which the request for the deletion
+     * would overwrite. */
     struct api_client outcome = in->cluster.api;
     json_auto_t *hidden =
         cluster_call(&in->cluster, "DELETE", NULL, &why,
@@ -618,21 +660,28 @@ static int clone_volume(struct invocation *in)
 {
     struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
     const char *name = in->argument[1];
+
     json_t *origin = verb_find_volume(in, base.volume, false);
     if (!origin)
         return -1;
+
+    /* A secondary may be in the middle of a round, so it is cloned from the snapshot of its last
+     * complete round. */
     if (!base.snapshot[0] && json_flag(origin, "secondary"))
         return together_clone(in, in->properties);
+
     json_t *clone =
         base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot) : clone_present(in, origin);
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
+
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
     if (clone && in->cluster.api.status != 201)
         return why_set(&in->why,
                        "the volume %s already exists, as a clone of this snapshot; choose another "
                        "name, or use that volume; nothing was changed",
                        name);
+
     output_warnings(in, clone);
     return output_result(in, clone, "created the volume %s as a clone of %s", name,
                          in->argument[0]);
@@ -649,6 +698,7 @@ static int flatten_volume(struct invocation *in)
     json_t *volume = verb_find_volume(in, name, false), *rewrite;
     if (!volume)
         return -1;
+
     if (in->option[VERB_CANCEL]) {
         rewrite = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/flatten", id_of(volume));
         return output_result(in, rewrite,
@@ -657,8 +707,10 @@ static int flatten_volume(struct invocation *in)
                                  : "%s is not being flattened, and keeps its base",
                              name);
     }
+
     rewrite = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
                         "/v1/volumes/%s/flatten", id_of(volume));
+
     if (in->option[VERB_NO_WAIT])
         return output_result(in, rewrite, "%s is being flattened", name);
     if (!rewrite || progress_watch(in, rewrite, "volumes", id_of(volume), "flatten") < 0)
@@ -692,6 +744,7 @@ static int roll_back_volume(struct invocation *in)
 {
     if (in->option[VERB_CANCEL])
         return cancel_rollback(in);
+
     struct snapshot_name name = snapshot_argument(in->argument[0]);
     json_t *snapshot = snapshot_get(in, &name, false);
     const char *id = json_text_or(snapshot, "volume_id", "");
@@ -699,10 +752,12 @@ static int roll_back_volume(struct invocation *in)
         verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",
                      name.volume, json_text_or(snapshot, "created_at", "")) < 0)
         return -1;
+
     json_t *body =
         json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
     json_t *rewrite =
         verb_call_if(in, snapshot_basis(in, snapshot), "POST", body, "/v1/volumes/%s/rollback", id);
+
     if (in->option[VERB_NO_WAIT])
         return output_result(in, rewrite,
                              "%s is being rolled back, and admits no client meanwhile; qbd volume "
@@ -846,9 +901,11 @@ static int delete_orphan(struct invocation *in)
     size_t i;
     if (!all)
         return -1;
+
     json_array_foreach(all, i, o) {
         if (strcmp(id_of(o), id) != 0)
             continue;
+
         if (confirm_orphan(in, o) < 0)
             return -1;
         struct basis basis = verb_basis(
@@ -857,6 +914,7 @@ static int delete_orphan(struct invocation *in)
         return output_result(in, verb_call_if(in, basis, "DELETE", NULL, "/v1/orphans/%s", id),
                              "deleted the orphan %s", id);
     }
+
     return why_set(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
                    in->cluster.option);
 }

@@ -32,9 +32,9 @@ struct region_work {
     uint64_t wanted[MAP_WORDS];     /* The blocks to read. */
 };
 
-/* `old` is NULL or an object of the parent, which no garbage collection removes. Equal content
- * keeps its name.
- */
+/* Returns the name for an object. `old` is NULL or an object of the parent. If the content is
+ * equal, the old name stays without the new salt, because no garbage collection removes an object
+ * that the parent needs. */
 static struct digest choose_name(const struct copy_out *c, const struct blob *content,
                                  const struct digest *old)
 {
@@ -42,7 +42,7 @@ static struct digest choose_name(const struct copy_out *c, const struct blob *co
     return old && seal_same_content(&name, old) ? *old : seal_salted(name, c->salt);
 }
 
-/* Another thread may still be writing an equal object. If that fails, the whole backup fails. */
+/* Names the pack whose blocks are in w->buffer, and writes it unless the target already has it. */
 static int store_pack(struct region_work *w, struct pack *p, struct why *why)
 {
     struct backing_up *b = w->b;
@@ -51,11 +51,15 @@ static int store_pack(struct region_work *w, struct pack *p, struct why *why)
     struct blob stored = seal_wrap(keys, &content);
     p->name = choose_name(b->c, &content, &p->name);
     p->stored_bytes = (uint32_t)stored.len;
+
+    /* Another thread may still be writing an equal object. If that fails, the whole backup fails,
+     * so this thread need not wait for it. */
     pthread_mutex_lock(&b->lock);
     bool writes = !digest_set_get(&b->written, &p->name) &&
                   (b->c->rewrites || !object_looks_sound(&b->listed, &p->name, p->stored_bytes));
     digest_set_put(&b->written, &p->name, 1);
     pthread_mutex_unlock(&b->lock);
+
     int err = writes ? repo_put_object(b->c->lineage, &p->name, &stored, why) : 0;
     b->c->written_bytes += writes ? stored.len : 0;
     free(stored.p);
@@ -72,22 +76,26 @@ static int note_unreadable(struct region_work *w, uint32_t place, struct why *wh
                        "no replica can read the %u bytes at offset %llu of %s; add --salvage to "
                        "back up the rest and list the lost ranges",
                        BLOCK_SIZE, (unsigned long long)offset, w->link->spec->title);
+
     pthread_mutex_lock(&w->b->lock);
     ranges_add(&w->b->manifest->lost, offset, BLOCK_SIZE);
     pthread_mutex_unlock(&w->b->lock);
     return 0;
 }
 
-/* It halves a read that fails, until it has found the block. A lost block reads as zeroes. */
+/* Reads the blocks of the pack into w->buffer. To isolate an unreadable block, it halves a read
+ * that fails, and doubles the size again after a success. A lost block reads as zeroes. */
 static int read_blocks(struct region_work *w, const struct pack *p, struct why *why)
 {
     struct pack part;
     if (task_pace((uint64_t)p->n_blocks * BLOCK_SIZE, why) < 0)
         return -1;
+
     for (uint32_t at = 0, n = p->n_blocks; at < p->n_blocks;) {
         uint8_t *data = w->buffer + (size_t)at * BLOCK_SIZE;
         part.n_blocks = n = (uint32_t)min_u64(n, p->n_blocks - at);
         memcpy(part.place, p->place + at, n * sizeof *p->place);
+
         int result = export_read(w->link, w->index, &part, data, why);
         if (result == 0) {
             at += n;
@@ -100,6 +108,7 @@ static int read_blocks(struct region_work *w, const struct pack *p, struct why *
             return -1;
         }
     }
+
     w->b->c->read_bytes += (uint64_t)p->n_blocks * BLOCK_SIZE;
     return 0;
 }
@@ -111,10 +120,12 @@ static void drop_zero_blocks(struct pack *p, uint8_t *data)
         const uint8_t *block = data + (size_t)i * BLOCK_SIZE;
         if (bytes_are_zero(block, BLOCK_SIZE))
             continue;
+
         if (n != i)
             memcpy(data + (size_t)n * BLOCK_SIZE, block, BLOCK_SIZE);
         p->place[n++] = p->place[i];
     }
+
     p->n_blocks = n;
 }
 
@@ -129,6 +140,7 @@ static int save_pack(struct region_work *w, struct pack *p, struct why *why)
 
 /* ---- building on the parent ---- */
 
+/* Returns true if the snapshot still has every block of the pack, with the same contents. */
 static bool is_unchanged(const struct region_work *w, const struct pack *p,
                          const uint64_t *allocated)
 {
@@ -148,11 +160,14 @@ static int find_sound_packs(struct region_work *w, const uint64_t *allocated,
     struct why ignored;
     for (uint32_t k = 0; k < w->map.n_packs; k++) {
         struct pack *p = &w->map.pack[k];
+
+        /* A pack is read only if the listings raise a doubt about it. */
         int err = object_looks_sound(&w->b->listed, &p->name, p->stored_bytes)
                       ? 0
                       : repo_check_object(c->lineage, &p->name, why);
         if (err && !repo_is_damage(err))
             return -1;
+
         c->n_lost += err != 0;
         if (err && !is_unchanged(w, p, allocated))
             repo_flag_object(c->lineage, &p->name, true, &ignored);
@@ -174,7 +189,8 @@ static void want_lost_blocks(struct region_work *w, const struct ranges *lost)
     }
 }
 
-/* Sets the map to what the parent still provides, and `wanted` to the rest. */
+/* Sets w->map to the packs that the parent backup still provides, and w->wanted to the blocks that
+ * must be read from the snapshot. */
 static int plan_region(struct region_work *w, struct why *why)
 {
     struct copy_out *c = w->b->c;
@@ -182,8 +198,11 @@ static int plan_region(struct region_work *w, struct why *why)
     uint64_t allocated[MAP_WORDS] = {0};
     uint32_t n_inherited = c->parent ? manifest_region_blocks(c->parent, w->index) : 0;
     const struct digest *old = c->parent ? manifest_find(c->parent, w->index) : NULL;
+
     if (export_status(w->link, w->index, w->n_blocks, allocated, w->wanted, why) < 0)
         return -1;
+
+    /* If the parent's map is damaged, nothing is inherited, and the whole region is read again. */
     int err = old ? repo_get_map(c->lineage, old, n_inherited, &w->map, why) : 0;
     if (err && !repo_is_damage(err))
         return -1;
@@ -192,13 +211,18 @@ static int plan_region(struct region_work *w, struct why *why)
         n_inherited = 0;
     }
     w->sound_map = err ? NULL : old;
+
+    /* Besides the changed blocks, read those beyond the parent's end and those that it has lost. */
     for (uint32_t i = n_inherited; i < w->n_blocks; i++)
         bit_set(w->wanted, i);
     if (c->parent)
         want_lost_blocks(w, &c->parent->lost);
+
     bool has_failed = find_sound_packs(w, allocated, &sound, why) < 0;
     region_map_inherit(&w->map, &sound, allocated, w->wanted);
     digest_set_clear(&sound);
+
+    /* Holes need no reading. */
     for (uint32_t i = 0; i < MAP_WORDS; i++)
         w->wanted[i] &= allocated[i];
     return has_failed ? -1 : 0;
@@ -206,7 +230,8 @@ static int plan_region(struct region_work *w, struct why *why)
 
 /* ---- regions ---- */
 
-/* A pack takes whole aligned windows of PACK_BLOCKS. Equal data thus gives equal packs in every
+/* Stores the wanted blocks of the region, and adds their packs to its map.
+ * A pack takes whole aligned windows of PACK_BLOCKS. Equal data thus gives equal packs in every
  * full backup, while scattered changes share one pack. */
 static int save_packs(struct region_work *w, struct why *why)
 {
@@ -220,6 +245,7 @@ static int save_packs(struct region_work *w, struct why *why)
             bits_for_each(i, window, PACK_BLOCKS)
                 p.place[p.n_blocks++] = at + i;
         }
+
         if (p.n_blocks > 0 && save_pack(w, &p, why) < 0)
             return -1;
         if (p.n_blocks > 0)
@@ -229,7 +255,8 @@ static int save_packs(struct region_work *w, struct why *why)
     return 0;
 }
 
-/* A whole region depends on a map, and a map is small. So it is always read back. */
+/* Writes the map unless the target has it. A whole region depends on a map, and a map is small, so
+ * it is always read back. */
 static int store_map(struct region_work *w, const struct digest *name, const struct blob *stored,
                      struct why *why)
 {
@@ -239,11 +266,13 @@ static int store_map(struct region_work *w, const struct digest *name, const str
     if (!c->rewrites && digest_set_get(&w->b->listed.sizes, name) &&
         repo_check_object(c->lineage, name, why) == 0)
         return 0;
+
     c->written_bytes += stored->len;
     int err = repo_put_object(c->lineage, name, stored, why);
     return err || repo_check_object(c->lineage, name, why) < 0 ? -1 : 0;
 }
 
+/* Stores the region's map, and records it in the manifest and its objects in c->needed. */
 static int save_map(struct region_work *w, struct why *why)
 {
     struct copy_out *c = w->b->c;
@@ -252,11 +281,13 @@ static int save_map(struct region_work *w, struct why *why)
     struct blob content = region_map_encode(&w->map), stored = seal_wrap(keys, &content);
     const struct digest *old = c->parent ? manifest_find(c->parent, w->index) : NULL;
     struct region_ref ref = {w->index, choose_name(c, &content, old)};
+
     int err = store_map(w, &ref.map, &stored, why);
     free(content.p);
     free(stored.p);
     if (err)
         return -1;
+
     pthread_mutex_lock(&w->b->lock);
     digest_set_put(&c->needed, &ref.map, (uint32_t)stored.len);
     for (const struct pack *p = w->map.pack; p < w->map.pack + w->map.n_packs; p++)
@@ -268,7 +299,9 @@ static int save_map(struct region_work *w, struct why *why)
     return 0;
 }
 
-/* A block status asks every part of a row, so a large thin volume needs few and long requests. */
+/* Counts the empty regions at the start of the i-th range of EXPORT_SCAN_REGIONS regions. Each
+ * block status request asks every group of a stripe set, so a large thin volume needs few, long
+ * requests. */
 static int scan_regions(void *user, uint64_t i, unsigned thread, struct why *why)
 {
     struct backing_up *b = user;
@@ -281,8 +314,11 @@ static int scan_regions(void *user, uint64_t i, unsigned thread, struct why *why
 static int save_region(void *user, uint64_t index, unsigned thread, struct why *why)
 {
     struct backing_up *b = user;
+
+    /* The scan has found this region empty. */
     if (index % EXPORT_SCAN_REGIONS < b->n_empty[index / EXPORT_SCAN_REGIONS])
         return 0;
+
     if (!b->buffer[thread])
         b->buffer[thread] = must_realloc(NULL, PACK_BYTES);
     struct region_work w = {.b = b,
@@ -290,6 +326,7 @@ static int save_region(void *user, uint64_t index, unsigned thread, struct why *
                             .buffer = b->buffer[thread],
                             .index = index,
                             .n_blocks = manifest_region_blocks(b->manifest, index)};
+
     int err = plan_region(&w, why) < 0 ? -1 : save_packs(&w, why);
     if (!err && w.map.n_packs > 0)
         err = save_map(&w, why);
@@ -301,6 +338,7 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
 {
     struct backing_up b = {.c = c, .lock = PTHREAD_MUTEX_INITIALIZER, .manifest = m};
     int err = repo_list_objects(c->lineage, &b.listed, why) < 0 ? -1 : 0;
+
     task_expect("backed up", m->size_bytes);
     uint64_t n_regions = (m->size_bytes - 1) / MAP_BYTES + 1;
     uint64_t n_scans = n_regions / EXPORT_SCAN_REGIONS; /* The few last regions need none. */
@@ -309,7 +347,10 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
         err = task_run(n_scans, scan_regions, &b, why);
     if (!err)
         err = task_run(n_regions, save_region, &b, why);
+
     free(b.n_empty);
+
+    /* The threads have added the regions in any order. */
     if (m->n_regions > 0)
         qsort(m->region, m->n_regions, sizeof *m->region, region_ref_compare);
     for (unsigned i = 0; i < TASK_THREADS; i++)
@@ -333,8 +374,10 @@ static int confirm_object(void *user, uint64_t i, unsigned thread, struct why *w
     struct confirming *f = user;
     const struct digest_slot *slot = &f->c->needed.slot[i];
     struct why ignored; /* A flag that stays only makes other commands read the object. */
+    /* An object is read only if the listings raise a doubt about it. */
     if (!slot->value || object_looks_sound(&f->listed, &slot->key, slot->value))
         return 0;
+
     int err = repo_check_object(f->c->lineage, &slot->key, why);
     if (repo_is_damage(err)) {
         f->is_incomplete = true;
@@ -342,6 +385,8 @@ static int confirm_object(void *user, uint64_t i, unsigned thread, struct why *w
     }
     if (err)
         return -1;
+
+    /* The object is intact, so its flag is out of date. */
     if (digest_set_get(&f->listed.flagged, &slot->key))
         repo_flag_object(f->c->lineage, &slot->key, false, &ignored);
     return 0;

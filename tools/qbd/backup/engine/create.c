@@ -27,6 +27,7 @@
 #define PARENTS_TRIED 4u
 #define SEQUENCE_STEP 1000u
 
+/* The id of a snapshot that this command takes. See the comment at the top of the file. */
 union own_id {
     struct uuid id;
     struct {
@@ -74,11 +75,13 @@ static int find_volume(struct creation *c, struct why *why)
         cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     if (!list)
         return -1;
+
     TEXT_SET(c->m->volume, name);
     TEXT_SET(c->m->volume_id, json_text_or(json_array_get(list, 0), "id", ""));
     TEXT_SET(c->m->disk_class, json_text_or(json_array_get(list, 0), "class", ""));
     manifest_take_layout(c->m, json_array_get(list, 0));
     uuid_format(book_cluster(c->cluster->book), c->m->cluster);
+
     if (!parse_is_valid_name(c->m->volume_id))
         return why_set(why, "there is no volume %s; qbd volume list%s lists the volumes", name,
                        c->cluster->option);
@@ -93,11 +96,13 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
                                          "/v1/volumes/%s/snapshots/%s", m->volume_id, name_or_id);
     if (!snapshot)
         return -1;
+
     TEXT_SET(m->snapshot, json_text_or(snapshot, "name", ""));
     TEXT_SET(m->created_at, json_text_or(snapshot, "created_at", ""));
     m->size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0);
     m->sector_bytes = (uint64_t)json_number_or(snapshot, "sector_size_bytes", BLOCK_SIZE);
     m->position = (uint64_t)json_number_or(snapshot, "position", 0);
+
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
         parse_is_valid_name(m->snapshot) && m->size_bytes > 0 &&
@@ -124,7 +129,8 @@ static bool is_temporary(union own_id u)
     return uuid_equal(&u.id, &right.id);
 }
 
-/* The manager chooses the id for several volumes, so their snapshots have ours in their name. */
+/* Returns the id that the command had chosen for this snapshot. For a list of volumes, the manager
+ * chooses the snapshot's id, so the command puts its own id at the end of the name. */
 static union own_id own_id_of(const char *name, const struct uuid *id)
 {
     const char *dash = strrchr(name, '-');
@@ -142,6 +148,7 @@ static int lock_snapshot(const struct uuid *id)
     return process_lock("qbd/backup-%s", HEX(*id).s);
 }
 
+/* Chooses the id for the snapshot, and takes the lock that shows that its command still runs. */
 static int choose_id(struct creation *c, struct why *why)
 {
     command_random_uuid(&c->own.id);
@@ -161,17 +168,22 @@ static int take_snapshots(struct creation *all, unsigned n, struct why *why)
     struct uuid id = all->own.id;
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
     snprintf(name, sizeof name, SNAPSHOT_BACKUP_PREFIX "%s-%.*s", date, n > 1 ? 32 : 4, HEX(id).s);
+
     json_auto_t *ids = json_array();
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(ids, json_string(all[i].m->volume_id));
     json_auto_t *reply =
         n > 1 ? snapshot_take_together(all->cluster, ids, name, all->rq->freeze, why)
               : snapshot_take(all->cluster, all->m->volume_id, name, &id, all->rq->freeze, why);
+
     json_t *first = n > 1 ? json_array_get(reply, 0) : reply;
+
+    /* After a lost reply the snapshots may exist, so they are recorded for the cleanup as well. */
     bool may_exist = reply || strcmp(all->cluster->api.code, "outcome_unknown") == 0;
     json_array_extend(all->result->warnings, json_object_get(first, "warnings"));
     for (unsigned i = 0; may_exist && i < n; i++)
         TEXT_SET(all[i].own_snapshot, n > 1 ? json_text_or(first, "id", name) : HEX(id).s);
+
     for (struct creation *c = all; c < all + n; c++) {
         if (!reply || find_snapshot(c, c->own_snapshot, why) < 0)
             return -1;
@@ -207,15 +219,18 @@ static int visit_snapshots(struct creation *c, snapshot_visit *visit, struct why
                                           c->m->volume_id);
     size_t i;
     int err = all ? 0 : -1;
+
     json_array_foreach(all, i, snapshot) {
         struct uuid id;
         if (!err && hex_parse(json_text_or(snapshot, "id", ""), &id, sizeof id))
             err = visit(c, snapshot, &id, why);
     }
+
     json_decref(all);
     return err;
 }
 
+/* Deletes the snapshot if a backup command on this host has taken it, and no longer runs. */
 static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct uuid *id,
                              struct why *why)
 {
@@ -224,6 +239,9 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
     if (snapshot_kind_of_name(name, HEX(*id).s) != KIND_BACKUP ||
         strcmp(json_text_or(snapshot, "state", ""), "live") != 0)
         return 0;
+
+    /* The lock is local to a host, so it cannot show whether a backup on another host still
+     * runs. */
     if (memcmp(u.host, c->own.host, sizeof u.host) != 0) {
         warn(c,
              "a backup on another host has taken a snapshot; if that backup no longer runs, free "
@@ -231,11 +249,17 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
              c->m->volume, name, c->cluster->option);
         return 0;
     }
+
+    /* The lock is free only if the command that took the snapshot has ended. */
     int fd = lock_snapshot(&u.id);
     if (fd < 0)
         return 0;
     close(fd);
-    return drop_snapshot(c, HEX(*id).s, !is_for_this_target(c, u) || find_earlier(c, id), why);
+
+    /* A bookmark is useful only if a backup of the snapshot exists. For another target that is
+     * unknown, so the bookmark stays. */
+    bool leaves_bookmark = !is_for_this_target(c, u) || find_earlier(c, id);
+    return drop_snapshot(c, HEX(*id).s, leaves_bookmark, why);
 }
 
 static int note_if_older(struct creation *c, json_t *snapshot, const struct uuid *id,
@@ -252,14 +276,16 @@ static json_t *get_snapshot_or_bookmark(struct creation *c, const struct uuid *i
                         c->m->volume_id, HEX(*id).s);
 }
 
-/* A volume has few bookmarks, and those for this target must not push out the others. The id comes
- * from the target, so the cluster must confirm that the new bookmark replaces this one. */
+/* Deletes the bookmark of the previous backup `b`. A volume can keep only a few bookmarks, and
+ * those for this target must not push out the others. The id comes from the target, which is not
+ * trusted, so the cluster must confirm that the new bookmark replaces this one. */
 static void drop_replaced_bookmark(struct creation *c, const struct backup *b)
 {
     const struct uuid *id = &b->id;
     struct why why;
     if (!is_for_this_target(c, own_id_of(b->manifest.snapshot, id)))
         return;
+
     json_auto_t *row = get_snapshot_or_bookmark(c, id, &why);
     if (strcmp(json_text_or(row, "state", ""), "bookmark") == 0 &&
         (uint64_t)json_number_or(row, "position", 0) < c->m->position)
@@ -278,7 +304,8 @@ static void release_snapshot(struct creation *c, bool is_backed_up)
 
 /* ---- earlier backups ---- */
 
-/* A backup that only the index names has usually been deleted. */
+/* Fills c->earlier. A backup that only the index names has usually been deleted, so it stays in the
+ * list only if its manifest exists. */
 static int list_earlier(struct creation *c, struct why *why)
 {
     struct backups *list = &c->earlier;
@@ -287,9 +314,11 @@ static int list_earlier(struct creation *c, struct why *why)
     backups_clear(list);
     if (repo_list_backups(&c->repo, &c->lineage.tag, list, why) < 0)
         return -1;
+
     for (size_t i = 0; i < list->n; i++)
         if (!list->backup[i].is_listed && repo_load_backup(&c->repo, &list->backup[i], why) < 0)
             return -1;
+
     for (size_t i = 0; i < list->n; i++) {
         if (list->backup[i].is_missing)
             free(list->backup[i].damage);
@@ -300,12 +329,14 @@ static int list_earlier(struct creation *c, struct why *why)
     return 0;
 }
 
-/* A caller of the API chooses the id of a snapshot, and may repeat that of a deleted one. */
+/* Refuses the snapshot if an earlier backup has its id but other contents. A caller of the API
+ * chooses the id of a snapshot, and may repeat that of a deleted one. */
 static int check_id(struct creation *c, struct why *why)
 {
     struct backup *same = find_earlier(c, &c->m->snapshot_id);
     if (same && repo_load_backup(&c->repo, same, why) < 0)
         return -1;
+
     if (same && backup_is_loaded(same) && same->manifest.position != c->m->position)
         return why_set(why,
                        "the backup %s is of another snapshot with the same id; take a snapshot "
@@ -324,41 +355,50 @@ static int has_snapshot_of(struct creation *c, const struct backup *b, struct wh
     return position == b->manifest.position;
 }
 
-/* Sets c->parent if the next backup can build on `b`. */
+/* Sets c->parent if the new backup can build on `b`. The front end must offer a bitmap of the
+ * changes since its snapshot, unless both are of the same snapshot. Returns 1 if so, 0 if not, or
+ * -1. */
 static int try_parent(struct creation *c, struct backup *b, struct why *why)
 {
     int usable = 1;
     c->spec.bitmap[0] = '\0';
     export_close(&c->link[0]);
+
     if (!uuid_equal(&b->id, &c->m->snapshot_id)) {
         snprintf(c->spec.bitmap, sizeof c->spec.bitmap, "qemu:dirty-bitmap:%.32s", HEX(b->id).s);
         usable = export_offers_bitmap(&c->link[0], why);
     }
     if (usable <= 0)
         return usable;
+
     if (repo_load_backup(&c->repo, b, why) < 0)
         return -1;
     if (!backup_is_loaded(b)) {
         warn(c, "%s", b->damage);
         return 0;
     }
+
     usable = has_snapshot_of(c, b, why);
     if (usable > 0)
         c->parent = b;
     return usable;
 }
 
+/* Tries a backup of the same snapshot first, and then the newest ones. */
 static int choose_parent(struct creation *c, struct why *why)
 {
     struct backup *same = find_earlier(c, &c->m->snapshot_id);
     if (same && try_parent(c, same, why) < 0)
         return -1;
+
     for (size_t k = 1; !c->parent && k <= min_u64(c->earlier.n, PARENTS_TRIED); k++)
         if (&c->earlier.backup[c->earlier.n - k] != same &&
             try_parent(c, &c->earlier.backup[c->earlier.n - k], why) < 0)
             return -1;
+
     if (c->parent)
         return 0;
+
     c->spec.bitmap[0] = '\0';
     export_close(&c->link[0]);
     if (c->earlier.n > 0)
@@ -369,7 +409,9 @@ static int choose_parent(struct creation *c, struct why *why)
     return 0;
 }
 
-/* Clocks jump, and qbd recover lowers positions, so neither can order two backups. But this
+/* Chooses the number that orders the new backup among the earlier ones.
+ *
+ * Clocks jump, and qbd recover lowers positions, so neither can order two backups. But this
  * snapshot still exists, so every backup of a newer snapshot names it as older. The snapshot's time
  * is used where it agrees with that order, because a listing then mixes the volumes by their age.
  */
@@ -377,6 +419,8 @@ static int choose_sequence(struct creation *c, struct why *why)
 {
     uint64_t time_ms = c->created_s > 0 ? (uint64_t)c->created_s * 1000 : 0;
     uint64_t before = 0, after = SEQUENCE_MAX;
+
+    /* A second backup of a snapshot gets the same position as the first one. */
     struct backup *same = find_earlier(c, &c->m->snapshot_id);
     if (same && repo_load_backup(&c->repo, same, why) < 0)
         return -1;
@@ -384,6 +428,9 @@ static int choose_sequence(struct creation *c, struct why *why)
         c->m->sequence = same->sequence;
         return 0;
     }
+
+    /* Walk back from the newest backup to the first one of an older snapshot. The new number must
+     * lie between `before` and `after`. */
     for (size_t i = c->earlier.n; i-- > 0;) {
         struct backup *b = &c->earlier.backup[i];
         if (repo_load_backup(&c->repo, b, why) < 0)
@@ -394,16 +441,20 @@ static int choose_sequence(struct creation *c, struct why *why)
         } else if (backup_is_loaded(b)) {
             before = max_u64(before, b->sequence);
             break;
-        } else if (b->sequence <
-                   SEQUENCE_MAX / 2) { /* A forged name must not use up the numbers. */
+        } else if (b->sequence < SEQUENCE_MAX / 2) {
+            /* Only the file name is known, and a forged name must not use up the numbers. */
             before = max_u64(before, b->sequence);
         }
     }
+
     if (before + SEQUENCE_STEP >= SEQUENCE_MAX)
         return why_set(
             why,
             "the newest backup of %s in %s has an impossible date; delete it with qbd backup prune",
             c->m->volume, c->rq->target);
+
+    /* Use the time, but stay above `before`. If that reaches `after`, take the middle of the
+     * two. */
     c->m->sequence = max_u64(time_ms, before + SEQUENCE_STEP);
     if (c->m->sequence >= after)
         c->m->sequence = before + (after - before) / 2;
@@ -421,8 +472,10 @@ static int copy_data(struct creation *c, struct why *why)
     TEXT_SET(c->spec.volume, m->volume);
     TEXT_SET(c->spec.volume_id, m->volume_id);
     cluster_admit_self(c->cluster, strtoull(m->volume_id, NULL, 10));
+
     for (unsigned i = 0; i < TASK_THREADS; i++)
         c->link[i].spec = &c->spec;
+
     int err = c->rq->full ? 0 : choose_parent(c, why);
     c->copy = (struct copy_out){.lineage = &c->lineage,
                                 .link = c->link,
@@ -430,14 +483,17 @@ static int copy_data(struct creation *c, struct why *why)
                                 .salt = c->lock.salt,
                                 .rewrites = c->rq->full,
                                 .salvages = c->rq->salvage};
+
     if (!err)
         err = copy_out(&c->copy, c->m, why);
     for (unsigned i = 0; i < TASK_THREADS; i++)
         export_close(&c->link[i]);
+
     if (c->parent)
         c->result->parent = manifest_name(c->copy.parent);
     c->result->read_bytes = c->copy.read_bytes;
     c->result->written_bytes = c->copy.written_bytes;
+
     if (c->copy.n_lost > 0)
         warn(c,
              "%llu of the objects of %s are missing or damaged, so their data was read again; run "
@@ -470,28 +526,37 @@ static int publish(struct creation *c, struct backup *b, struct why *why)
     struct why ignored;
     bool is_written = repo_put_backup(&c->repo, b, why) == 0 && lock_confirm(&c->lock, why) == 0;
     int result = is_written ? copy_out_confirm(&c->copy, why) : -1;
+
     if (result == 0 && repo_check_backup(&c->repo, b, why) == 0)
         return 0;
-    if (result == COPY_INCOMPLETE && !backups_find(&c->earlier, b) &&
-        repo_check_backup(&c->repo, b, &ignored) == 0 &&
+
+    bool is_new_and_incomplete = result == COPY_INCOMPLETE && !backups_find(&c->earlier, b);
+    if (is_new_and_incomplete && repo_check_backup(&c->repo, b, &ignored) == 0 &&
         repo_remove_backup(&c->repo, b, &ignored) == 0)
         return why_append(why, "no backup was made");
     return why_append(why, "the backup may be listed, but is not confirmed; repeat the command");
 }
 
+/* Copies the data of one volume, and publishes its manifest. */
 static int store(struct creation *c, struct why *why)
 {
     struct backup *b = &c->result->backup;
-    struct why second;
-    if (copy_data(c, why) < 0 || lock_confirm(&c->lock, why) < 0 ||
-        copy_out_confirm(&c->copy, why) != 0 || list_earlier(c, why) < 0 ||
-        choose_sequence(c, why) < 0)
+    struct why index_failure;
+
+    bool has_objects = copy_data(c, why) >= 0 && lock_confirm(&c->lock, why) >= 0 &&
+                       copy_out_confirm(&c->copy, why) == 0;
+
+    /* Other backups may have been made or deleted during the copy, so they are listed again. */
+    if (!has_objects || list_earlier(c, why) < 0 || choose_sequence(c, why) < 0)
         return why_append(why, "no backup was made; a repetition reuses what was stored");
+
     if (publish(c, b, why) < 0)
         return -1;
+
     task_ignore_signal(true); /* The remaining steps are short. */
-    if (repo_put_index(&c->lineage, &c->earlier, b, &second) < 0)
-        warn(c, "the backup is complete, but the index does not name it: %s", second.text);
+    if (repo_put_index(&c->lineage, &c->earlier, b, &index_failure) < 0)
+        warn(c, "the backup is complete, but the index does not name it: %s", index_failure.text);
+
     remove_replaced(c, b);
     return 0;
 }
@@ -500,6 +565,7 @@ static int open_target(struct creation *c, struct why *why)
 {
     if (repo_open(&c->repo, c->rq->target, c->rq->key_file, true, why) < 0)
         return -1;
+
     c->lineage = (struct lineage){&c->repo, repo_lineage(&c->repo, c->m->cluster, c->m->volume_id)};
     if (lock_take(&c->lock, &c->lineage, LOCK_WRITER, why) < 0 || list_earlier(c, why) < 0)
         return -1;
@@ -512,6 +578,8 @@ static int find_sources(struct creation *all, unsigned n, struct why *why)
     for (struct creation *c = all; c < all + n; c++) {
         if (find_volume(c, why) < 0 || (name && find_snapshot(c, name, why) < 0))
             return -1;
+
+        /* The snapshots of one instant have the same id. */
         if (!uuid_equal(&c->m->snapshot_id, &all->m->snapshot_id))
             return why_set(
                 why, "%s and %s were not taken together; back up each with a command of its own",
@@ -520,18 +588,23 @@ static int find_sources(struct creation *all, unsigned n, struct why *why)
     return 0;
 }
 
+/* Opens the target for each volume, and takes the snapshots unless the request names one. */
 static int prepare_snapshots(struct creation *all, unsigned n, struct why *why)
 {
-    bool takes = !all->rq->snapshot;
-    if (takes && choose_id(all, why) < 0)
+    bool takes_snapshots = !all->rq->snapshot;
+    if (takes_snapshots && choose_id(all, why) < 0)
         return -1;
+
     for (struct creation *c = all; c < all + n; c++) {
         c->own = all->own;
         if (open_target(c, why) < 0 ||
-            (takes ? visit_snapshots(c, drop_if_left_over, why) : check_id(c, why)) < 0)
+            (takes_snapshots ? visit_snapshots(c, drop_if_left_over, why) : check_id(c, why)) < 0)
             return -1;
     }
-    return takes && (task_check(why) < 0 || take_snapshots(all, n, why) < 0) ? -1 : 0;
+
+    if (takes_snapshots && (task_check(why) < 0 || take_snapshots(all, n, why) < 0))
+        return -1;
+    return 0;
 }
 
 /* The backup is complete without this report, so a failure is only a warning. */
@@ -564,13 +637,17 @@ static int back_up(struct creation *all, unsigned n, struct why *why)
         return why_append(why, "nothing was changed");
     if (prepare_snapshots(all, n, why) < 0)
         return why_append(why, "no backup was made");
+
     for (struct creation *c = all; c < all + n; c++) {
+        /* store() has ignored signals for the last steps of the previous volume. */
         if (c > all)
             task_ignore_signal(false);
         if (visit_snapshots(c, note_if_older, why) < 0)
             return why_append(why, "no backup was made");
+
         if (store(c, why) < 0)
             return -1;
+
         c->result->is_done = true;
         report_backup(c);
         digest_set_clear(&c->copy.needed);
@@ -590,7 +667,9 @@ int backup_create(struct cluster_handle *cluster, const struct backup_request *r
                                    .own_lock_fd = -1};
         result[i].warnings = json_array();
     }
+
     int err = back_up(all, n, why);
+
     for (struct creation *c = all; c < all + n; c++) {
         snapshot_use_end(c->use);
         if (c->own_snapshot[0])
@@ -600,6 +679,7 @@ int backup_create(struct cluster_handle *cluster, const struct backup_request *r
         backups_clear(&c->earlier);
         repo_close(&c->repo);
     }
+
     if (all->own_lock_fd >= 0)
         close(all->own_lock_fd);
     free(all);

@@ -23,7 +23,7 @@ struct damage_scan {
     struct digest_set bad;
 };
 
-static void survey_clear(struct damage_scan *s)
+static void damage_scan_clear(struct damage_scan *s)
 {
     object_list_clear(&s->listed);
     digest_set_clear(&s->maps);
@@ -36,6 +36,7 @@ static bool covers(const struct damage_scan *s, const struct backup *b)
     return b->is_chosen && tag_equal(&b->lineage, &s->lineage->tag);
 }
 
+/* The first four bytes of a name are evenly distributed, and select its part. */
 static bool parts_have(const struct parts *p, const struct digest *name)
 {
     uint32_t start = (uint32_t)name->b[0] << 24 | name->b[1] << 16 | name->b[2] << 8 | name->b[3];
@@ -43,21 +44,25 @@ static bool parts_have(const struct parts *p, const struct digest *name)
     return part >= p->first && part <= p->last;
 }
 
-/* Takes the result of reading an object. Returns 0 for damage, because the survey then goes on. */
+/* Takes the result of reading an object, and updates the object's flag in the target. It returns 0
+ * for damage, because the scan then continues. */
 static int note_result(struct damage_scan *s, const struct digest *name, int err,
                        const struct why *why)
 {
-    struct why second;
+    struct why flag_failure;
     if (err && !repo_is_damage(err))
         return -1;
+
+    /* The flag is set for a bad object, and removed from one that has proved to be intact. */
     bool is_bad = err != 0, is_flagged = digest_set_get(&s->listed.flagged, name);
     bool is_recorded = s->v->is_passive || is_bad == is_flagged ||
-                       repo_flag_object(s->lineage, name, is_bad, &second) == 0;
+                       repo_flag_object(s->lineage, name, is_bad, &flag_failure) == 0;
     if (!is_bad)
         return 0;
+
     pthread_mutex_lock(&s->lock);
     if (!is_recorded)
-        s->v->unrecorded = second;
+        s->v->unrecorded = flag_failure;
     json_array_append_new(s->v->problems, json_lossy_string(why->text));
     digest_set_put(&s->bad, name, (uint32_t)json_array_size(s->v->problems));
     pthread_mutex_unlock(&s->lock);
@@ -70,25 +75,30 @@ static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
     struct damage_scan *s = user;
     const struct digest_slot *slot = &s->maps.slot[i];
     struct region_map map = {0};
+
+    /* A slot of the hash table may be empty. */
     pthread_mutex_lock(&s->lock);
     bool skips = !slot->value || digest_set_get(&s->bad, &slot->key);
     pthread_mutex_unlock(&s->lock);
     if (skips)
         return 0;
+
     int err = repo_get_map(s->lineage, &slot->key, slot->value, &map, why);
+
     pthread_mutex_lock(&s->lock);
     for (uint32_t k = 0; k < map.n_packs; k++) {
         const struct pack *p = &map.pack[k];
         uint32_t problem = digest_set_get(&s->bad, &p->name);
-        if (parts_have(&s->v->parts, &p->name) ||
-            (s->v->also && digest_set_get(s->v->also, &p->name)) ||
-            !object_looks_sound(&s->listed, &p->name, p->stored_bytes))
+        bool is_requested = parts_have(&s->v->parts, &p->name) ||
+                            (s->v->also && digest_set_get(s->v->also, &p->name));
+        if (is_requested || !object_looks_sound(&s->listed, &p->name, p->stored_bytes))
             digest_set_put(&s->packs, &p->name, p->n_blocks);
         if (problem)
             digest_set_put(&s->bad, &slot->key, problem);
     }
     pthread_mutex_unlock(&s->lock);
     region_map_clear(&map);
+
     return note_result(s, &slot->key, err, why);
 }
 
@@ -107,7 +117,8 @@ static int read_maps(struct damage_scan *s, struct why *why)
     return task_run(s->maps.n_slots, read_map, s, why);
 }
 
-static void blame_backups(const struct damage_scan *s, struct backups *list)
+/* Marks each backup that has a bad map, or a map that names a bad pack, as damaged. */
+static void mark_damaged_backups(const struct damage_scan *s, struct backups *list)
 {
     for (size_t i = 0; i < list->n; i++) {
         struct backup *b = &list->backup[i];
@@ -131,10 +142,11 @@ static void note_flag(void *user, const struct target_entry *e)
     struct digest name;
     if (hex_parse(e->name, &name, sizeof name) && digest_set_get(&s->maps, &name))
         digest_set_put(&s->listed.flagged, &name,
-                       e->modified_s < s->now_s - SURVEY_GIVE_UP_S ? FLAG_OLD : FLAG_RECENT);
+                       e->modified_s < s->now_s - DAMAGE_SCAN_GIVE_UP_S ? FLAG_OLD : FLAG_RECENT);
 }
 
-/* A map that is only missing or refused may come back, such as from an archive. */
+/* Returns true if a bad map of the manifest may become readable again. A map that is only missing
+ * or refused may come back, such as from an archive. */
 static bool has_map_in_doubt(const struct damage_scan *s, const struct manifest *m)
 {
     for (size_t k = 0; k < m->n_regions; k++) {
@@ -158,26 +170,31 @@ static void give_up_corrupt_maps(const struct damage_scan *s, struct backups *li
     }
 }
 
-int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
-                  struct digest_set *needed, struct why *why)
+int damage_scan_find_needed(const struct lineage *l, struct backups *list, int64_t now_s,
+                            struct digest_set *needed, struct why *why)
 {
     struct target *t = l->repo->target;
     struct verification v = {.parts = {1, 1, 1}, .problems = json_array()};
     struct damage_scan s = {
         .lineage = l, .v = &v, .lock = PTHREAD_MUTEX_INITIALIZER, .packs = *needed};
     s.now_s = now_s;
+
     find_maps(&s, list);
     int err = t->ops->list(t, repo_key(l, REPO_FLAGS, "").s, note_flag, &s, why) < 0
                   ? -1
                   : read_maps(&s, why);
-    blame_backups(&s, list);
+
+    mark_damaged_backups(&s, list);
     give_up_corrupt_maps(&s, list);
+
+    /* The maps themselves are needed too. */
     for (size_t i = 0; i < s.maps.n_slots; i++)
         if (s.maps.slot[i].value)
             digest_set_put(&s.packs, &s.maps.slot[i].key, 1);
     *needed = s.packs;
     s.packs = (struct digest_set){0};
-    survey_clear(&s);
+
+    damage_scan_clear(&s);
     json_decref(v.problems);
     return err;
 }
@@ -191,10 +208,12 @@ static int read_pack(void *user, uint64_t i, unsigned thread, struct why *why)
     struct blob data = {0};
     if (!slot->value)
         return 0;
+
     if (task_pace((uint64_t)slot->value * BLOCK_SIZE, why) < 0)
         return -1;
     int err = repo_get_pack(s->lineage, &slot->key, slot->value, &data, why);
     free(data.p);
+
     task_advance((uint64_t)slot->value * BLOCK_SIZE);
     return note_result(s, &slot->key, err, why);
 }
@@ -206,6 +225,7 @@ static int leave_out_deleted(const struct damage_scan *s, struct backups *list, 
     struct backups now;
     if (repo_load_backups(s->lineage->repo, &s->lineage->tag, &now, why) < 0)
         return -1;
+
     for (size_t i = 0; now.n > 0 && i < list->n; i++) {
         struct backup *b = &list->backup[i];
         if (covers(s, b) && !backups_find(&now, b)) {
@@ -223,26 +243,31 @@ static int verify(struct damage_scan *s, struct backups *list, struct why *why)
     find_maps(s, list);
     if (repo_list_objects(s->lineage, &s->listed, why) < 0 || read_maps(s, why) < 0)
         return -1;
+
     for (size_t i = 0; i < s->packs.n_slots; i++)
         bytes += (uint64_t)s->packs.slot[i].value * BLOCK_SIZE;
     task_expect("verified", bytes);
     if (task_run(s->packs.n_slots, read_pack, s, why) < 0)
         return -1;
+
+    /* A second pass over the maps finds those that name a bad pack. */
     if (s->bad.n > 0 && (read_maps(s, why) < 0 || leave_out_deleted(s, list, why) < 0))
         return -1;
-    blame_backups(s, list);
+
+    mark_damaged_backups(s, list);
     s->v->read_bytes += bytes;
     return 0;
 }
 
-int survey_verify(const struct lineage *l, struct backups *list, struct verification *v,
-                  struct why *why)
+int damage_scan_verify(const struct lineage *l, struct backups *list, struct verification *v,
+                       struct why *why)
 {
     struct damage_scan s = {.lineage = l, .v = v, .lock = PTHREAD_MUTEX_INITIALIZER};
     struct lock lock = {0};
     int err =
         !v->is_passive && lock_take(&lock, l, LOCK_READER, why) < 0 ? -1 : verify(&s, list, why);
+
     lock_release(&lock);
-    survey_clear(&s);
+    damage_scan_clear(&s);
     return err;
 }

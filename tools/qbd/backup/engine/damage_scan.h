@@ -29,14 +29,14 @@ struct verification {
 /* Reads the maps of the chosen backups, the packs of the selected parts, and all packs that do not
  * look sound in the listings. It flags the bad objects, so that later commands read them too. A
  * backup that another command has deleted gets is_deleted instead of is_chosen. */
-MUST_USE int survey_verify(const struct lineage *l, struct backups *list, struct verification *v,
-                           struct why *why);
+MUST_USE int damage_scan_verify(const struct lineage *l, struct backups *list,
+                                struct verification *v, struct why *why);
 
 /* Adds the objects of the chosen backups to the set. It reads only maps, and flags the bad
  * ones. It sets has_bad_object in the backups that may need further objects. A map that is corrupt,
- * and was flagged SURVEY_GIVE_UP_S before now_s, needs none. */
-#define SURVEY_GIVE_UP_S 86400
-MUST_USE int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
-                           struct digest_set *needed, struct why *why);
+ * and was flagged DAMAGE_SCAN_GIVE_UP_S before now_s, needs none. */
+#define DAMAGE_SCAN_GIVE_UP_S 86400
+MUST_USE int damage_scan_find_needed(const struct lineage *l, struct backups *list, int64_t now_s,
+                                     struct digest_set *needed, struct why *why);
 
 #endif

@@ -20,9 +20,8 @@
 
 #define RENEW_MS 30000
 #define WAIT_MS 1000u
-#define UNLISTED_WAITS                                                        \
-    10u /* How often to wait for a listing that shows the command's own lock. \
-         */
+/* How often to wait for a listing that shows the command's own lock. */
+#define UNLISTED_WAITS 10u
 #define GC_WAITS 3600u
 #define HOLDERS_MAX 1000000u
 
@@ -51,6 +50,7 @@ static struct hex_text pid_space(void)
         facts.namespace = st.st_ino;
     else
         command_random_uuid(&facts.random);
+
     struct digest d = digest_sha256(&facts, sizeof facts);
     return hex_text(&d, sizeof(struct tag));
 }
@@ -62,7 +62,8 @@ static struct repo_key salt_key(const struct lock *l, const char *name)
     return repo_key(&(struct lineage){.tag = l->lineage}, "salts/", name);
 }
 
-/* A garbage collection writes its lock before each batch, so each stall gives one file. */
+/* Changes the salt by writing a file that is named after the lock of a stalled garbage collection.
+ * A garbage collection writes its lock before each batch, so each stall gives one file. */
 static int add_salt(const struct lock *l, const char *gc_key, int64_t written_s, struct why *why)
 {
     struct target *t = l->target;
@@ -113,6 +114,7 @@ struct holders {
     struct hex_text space;
 };
 
+/* Parses one entry of the listing of locks/, and adds it if it is a lock of this lineage. */
 static void note_holder(void *user, const struct target_entry *e)
 {
     struct holders *all = user;
@@ -122,8 +124,10 @@ static void note_holder(void *user, const struct target_entry *e)
                h.token, h.space, pid, &extra) != 5 ||
         strcmp(lineage, HEX(all->own->lineage).s) != 0)
         return;
+
     h.pid = (pid_t)strtol(pid, NULL, 10);
     snprintf(h.key, sizeof h.key, "locks/%.80s", e->name);
+
     if (strcmp(h.key, all->own->key) == 0) {
         all->has_own = true;
         all->now_s = e->modified_s;
@@ -133,17 +137,22 @@ static void note_holder(void *user, const struct target_entry *e)
     }
 }
 
-/* A running command would have replaced a date in the future, which a corrected clock leaves. */
+/* Returns true if the command that has written the lock may still run. */
 static bool is_running(const struct holders *all, const struct holder *h)
 {
-    if (h->written_s < all->now_s - LOCK_EXPIRY_S ||
-        (all->has_own && h->written_s > all->now_s + LOCK_EXPIRY_S))
+    /* A corrected clock can leave a date in the future. A running command would have renewed its
+     * lock since then. */
+    bool has_expired = h->written_s < all->now_s - LOCK_EXPIRY_S;
+    bool is_in_future = all->has_own && h->written_s > all->now_s + LOCK_EXPIRY_S;
+    if (has_expired || is_in_future)
         return false;
+
+    /* A pid can be checked only on the same host and in the same namespace. */
     return strcmp(h->space, all->space.s) != 0 || kill(h->pid, 0) == 0 || errno != ESRCH;
 }
 
-/* Returns -EAGAIN if the listing is out of date. The expired lock of a garbage collection must
- * change the salt first. Beyond that, it does not matter whether a lock can be removed. */
+/* Returns -EBUSY if a running command holds a conflicting lock, and -EAGAIN if the listing is out
+ * of date. It also removes expired locks, but a failure to remove one does not matter. */
 static int find_conflict(struct lock *l, struct why *why)
 {
     struct target *t = l->target;
@@ -154,12 +163,17 @@ static int find_conflict(struct lock *l, struct why *why)
         why_set(why, "%s does not list the lock that was just written; check its server", t->name);
         err = -EAGAIN;
     }
+
     l->now_s = all.now_s;
+
+    /* Without its own lock, the command does not know the target's time, and so removes no lock. */
     bool removes = all.has_own;
     for (size_t i = 0; !err && i < all.n; i++) {
         const struct holder *h = &all.holder[i];
         bool is_gc = strcmp(h->mode, "sweep") == 0;
         if (!is_running(&all, h)) {
+            /* A stalled garbage collection may still remove objects, so the salt must change before
+             * its lock is ignored. */
             if (!is_gc || add_salt(l, h->key, h->written_s, why) == 0)
                 removes = removes && t->ops->remove(t, h->key, &ignored) == 0;
             else if (l->mode == LOCK_WRITER)
@@ -172,6 +186,7 @@ static int find_conflict(struct lock *l, struct why *why)
             err = -EBUSY;
         }
     }
+
     free(all.holder);
     return err;
 }
@@ -183,17 +198,24 @@ static int write_lock(const struct lock *l, struct why *why)
     return l->target->ops->put(l->target, l->key, &empty, PUT_REPLACE, why);
 }
 
+/* Writes the lock's file, and waits until no other lock conflicts with it. */
 static int acquire(struct lock *l, struct why *why)
 {
     for (uint64_t n = 0, began_ms = clock_now_ms();; n++) {
         l->confirmed_s = uptime_s();
+
+        /* The file is written before the listing, so that of two commands at least one sees the
+         * other. */
         l->is_written = write_lock(l, why) == 0;
         if (!l->is_written && l->mode == LOCK_WRITER)
             return -EIO;
+
         int err = l->mode == LOCK_READER ? 0 : find_conflict(l, why);
-        if (!(err == -EAGAIN && n < UNLISTED_WAITS) &&
-            !(err == -EBUSY && l->mode == LOCK_WRITER && n < GC_WAITS))
+        bool waits_for_listing = err == -EAGAIN && n < UNLISTED_WAITS;
+        bool waits_for_gc = err == -EBUSY && l->mode == LOCK_WRITER && n < GC_WAITS;
+        if (!waits_for_listing && !waits_for_gc)
             return err;
+
         if (task_retry_after(WAIT_MS, began_ms, why->text, why) < 0)
             return -EINTR;
     }
@@ -205,6 +227,8 @@ int lock_confirm(struct lock *l, struct why *why)
     int err = acquire(l, why);
     if (!err)
         err = read_salt(l, &salt, why);
+
+    /* With a new salt, a late removal could hit the names that this backup has used. */
     if (err || salt == l->salt)
         return err;
     why_set(why, "a prune of %s has stalled during this backup, and may still remove its data",
@@ -238,6 +262,7 @@ static int start_renewer(struct lock *l, struct why *why)
         why_set(why, "cannot start a thread: %s", error_text_thread(err));
     if (err && l->stop_fd >= 0)
         close(l->stop_fd);
+
     l->has_renewer = !err;
     return err;
 }
@@ -249,6 +274,7 @@ static int take(struct lock *l, const struct lineage *lineage, enum lock_mode mo
     *l = (struct lock){.target = lineage->repo->target, .lineage = lineage->tag, .mode = mode};
     snprintf(l->key, sizeof l->key, "locks/%s.%.16s.%.16s.%.16s.%d", modes[mode], HEX(l->lineage).s,
              token.s, pid_space().s, (int)getpid());
+
     int err = acquire(l, why);
     if (!err)
         err = read_salt(l, &l->salt, why);
@@ -309,6 +335,7 @@ void lock_release(struct lock *l)
         pthread_join(l->renewer, NULL);
         close(l->stop_fd);
     }
+
     task_ignore_signal(true);
     if (l->target)
         l->target->ops->remove(l->target, l->key, &ignored);

@@ -50,6 +50,7 @@ struct blob manifest_encode(const struct manifest *m)
         if (json_array_append_new(regions, json_pack("[I, s]", (json_int_t)m->region[i].index,
                                                      HEX(m->region[i].map).s)) < 0)
             must_fail();
+
     json_auto_t *json =
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o, s:o, s:o}", "cluster",
                   m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
@@ -57,13 +58,17 @@ struct blob manifest_encode(const struct manifest *m)
                   "position", (json_int_t)m->position, "sequence", (json_int_t)m->sequence,
                   "size_bytes", (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes,
                   "regions", regions, "older", older, "lost", ranges_to_json(&m->lost));
+
     if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
         must_fail();
+
+    /* The class and the layout are optional members. */
     if (m->disk_class[0] && json_object_set_new(json, "class", json_string(m->disk_class)))
         must_fail();
     if ((m->n_replicas && json_object_set_new(json, "replicas", json_integer(m->n_replicas))) ||
         (m->is_coded && json_object_set_new(json, "erasure", json_string(ERASURE_NAME))))
         must_fail();
+
     char *text = json_dumps(json, JSON_COMPACT);
     if (!text)
         must_fail();
@@ -88,11 +93,15 @@ static bool take_regions(json_t *regions, struct manifest *m)
     json_t *pair;
     m->n_regions = json_array_size(regions);
     m->region = must_calloc(m->n_regions + 1, sizeof *m->region);
+
     json_array_foreach(regions, i, pair) {
         struct region_ref *r = &m->region[i];
         const char *name = json_string_value(json_array_get(pair, 1));
-        if (!take_number(json_array_get(pair, 0), (m->size_bytes - 1) / MAP_BYTES, &r->index) ||
-            (i > 0 && r->index <= r[-1].index) || !name || !hex_parse(name, &r->map, sizeof r->map))
+        if (!take_number(json_array_get(pair, 0), (m->size_bytes - 1) / MAP_BYTES, &r->index))
+            return false;
+        if (i > 0 && r->index <= m->region[i - 1].index)
+            return false;
+        if (!name || !hex_parse(name, &r->map, sizeof r->map))
             return false;
     }
     return json_is_array(regions);
@@ -118,36 +127,57 @@ static bool take_lost(json_t *lost, struct manifest *m)
     json_array_foreach(lost, i, range) {
         uint64_t offset, length;
         if (!take_number(json_object_get(range, "offset"), m->size_bytes, &offset) ||
-            !take_number(json_object_get(range, "length"), m->size_bytes - offset, &length) ||
-            length == 0 || (offset | length) % BLOCK_SIZE != 0)
+            !take_number(json_object_get(range, "length"), m->size_bytes - offset, &length))
+            return false;
+        if (length == 0 || (offset | length) % BLOCK_SIZE != 0)
             return false;
         ranges_add(&m->lost, offset, length);
     }
     return json_is_array(lost);
 }
 
+static bool take_names(json_t *j, struct manifest *m)
+{
+    if (!take_name(j, "cluster", m->cluster) || !take_name(j, "volume_id", m->volume_id))
+        return false;
+    if (!take_name(j, "volume", m->volume) || !take_name(j, "snapshot", m->snapshot))
+        return false;
+    if (!hex_parse(json_text_or(j, "snapshot_id", ""), &m->snapshot_id, sizeof m->snapshot_id))
+        return false;
+
+    return !json_object_get(j, "class") || take_name(j, "class", m->disk_class);
+}
+
+static bool take_numbers(json_t *j, struct manifest *m)
+{
+    if (!take_number(json_object_get(j, "position"), INT64_MAX, &m->position) ||
+        !take_number(json_object_get(j, "sequence"), SEQUENCE_MAX, &m->sequence) ||
+        !take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,
+                     &m->size_bytes))
+        return false;
+
+    if (m->size_bytes == 0 || m->size_bytes % BLOCK_SIZE != 0)
+        return false;
+    if (m->sector_bytes != SMALL_SECTOR_BYTES && m->sector_bytes != BLOCK_SIZE)
+        return false;
+
+    return take_number(json_object_get(j, "data_bytes"), m->size_bytes, &m->data_bytes);
+}
+
 bool manifest_decode(const struct blob *b, struct manifest *ret)
 {
     struct manifest m = {0};
     json_auto_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
+
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
     m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     manifest_take_layout(&m, j);
-    bool ok = take_name(j, "cluster", m.cluster) && take_name(j, "volume_id", m.volume_id) &&
-              take_name(j, "volume", m.volume) && take_name(j, "snapshot", m.snapshot) &&
-              hex_parse(json_text_or(j, "snapshot_id", ""), &m.snapshot_id, sizeof m.snapshot_id) &&
-              TEXT_IS_ASCII(m.created_at) &&
-              (!json_object_get(j, "class") || take_name(j, "class", m.disk_class)) &&
-              take_number(json_object_get(j, "position"), INT64_MAX, &m.position) &&
-              take_number(json_object_get(j, "sequence"), SEQUENCE_MAX, &m.sequence) &&
-              take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,
-                          &m.size_bytes) &&
-              m.size_bytes > 0 && m.size_bytes % BLOCK_SIZE == 0 &&
-              (m.sector_bytes == SMALL_SECTOR_BYTES || m.sector_bytes == BLOCK_SIZE) &&
-              take_number(json_object_get(j, "data_bytes"), m.size_bytes, &m.data_bytes) &&
-              take_regions(json_object_get(j, "regions"), &m) &&
-              take_older(json_object_get(j, "older"), &m) &&
-              take_lost(json_object_get(j, "lost"), &m);
+
+    /* The regions and the lost ranges are checked against the size, so they come last. */
+    bool ok = take_names(j, &m) && TEXT_IS_ASCII(m.created_at) && take_numbers(j, &m);
+    ok = ok && take_regions(json_object_get(j, "regions"), &m) &&
+         take_older(json_object_get(j, "older"), &m) && take_lost(json_object_get(j, "lost"), &m);
+
     if (ok)
         *ret = m;
     else

@@ -22,9 +22,12 @@ static bool is_surely_damaged(const struct backups *list, const struct backup *b
 {
     if (!b->damage || !backup_is_loaded(b))
         return false;
+
     for (const struct backup *o = list->backup; o < list->backup + list->n; o++)
         if (o->is_chosen && !o->damage && tag_equal(&o->lineage, &b->lineage))
             return true;
+
+    /* A backup that was made with --salvage says so in its own manifest. */
     return b->manifest.lost.n > 0;
 }
 
@@ -38,20 +41,26 @@ static bool has_good_backup(const struct backups *list, const struct tag *lineag
     return false;
 }
 
+/* Returns true if `other` is an intact backup of another volume at the instant of `b`. */
+static bool is_good_sibling(const struct backup *other, const struct backup *b)
+{
+    bool is_sibling = uuid_equal(&other->id, &b->id) && !tag_equal(&other->lineage, &b->lineage);
+    return is_sibling && backup_is_loaded(other) && !other->damage;
+}
+
 /* Returns true if each other volume that has a good backup of the instant of `b` also has one of
  * the instant of `newer`. The snapshots of one instant have the same id. */
 static bool replaces_instant(const struct backups *list, const struct backup *newer,
                              const struct backup *b)
 {
     for (const struct backup *o = list->backup; o < list->backup + list->n; o++)
-        if (uuid_equal(&o->id, &b->id) && !tag_equal(&o->lineage, &b->lineage) &&
-            backup_is_loaded(o) && !o->damage && !has_good_backup(list, &o->lineage, &newer->id))
+        if (is_good_sibling(o, b) && !has_good_backup(list, &o->lineage, &newer->id))
             return false;
     return true;
 }
 
-/* Any file name can claim to be the newest backup, so only manifests that were read count. Backups
- * of the same snapshot are neighbors, and count once. */
+/* Returns true if n_kept newer backups of the same volume can replace `b`. With as_list, a newer
+ * backup counts only if it also replaces the other volumes of the instant of `b`. */
 static bool is_displaced(const struct backups *list, const struct backup *b, unsigned n_kept,
                          bool as_list)
 {
@@ -60,11 +69,25 @@ static bool is_displaced(const struct backups *list, const struct backup *b, uns
     unsigned n_newer = 0;
     if (!b->is_chosen)
         return false;
+
     for (const struct backup *o = b + 1; o < list->backup + list->n && n_newer < n_kept; o++) {
-        if (!o->is_chosen || !backup_is_loaded(o) || (o->damage && !damaged_ones_count) ||
-            (o->has_bad_object && !b->has_bad_object) || uuid_equal(&o->id, previous) ||
-            !tag_equal(&o->lineage, &b->lineage) || (as_list && !replaces_instant(list, o, b)))
+        /* A forged file name could look like the newest backup, so only manifests that were read
+         * count. */
+        if (!o->is_chosen || !backup_is_loaded(o))
             continue;
+
+        /* A damaged backup can replace only one that is damaged too. */
+        bool is_worse =
+            (o->damage && !damaged_ones_count) || (o->has_bad_object && !b->has_bad_object);
+        if (is_worse)
+            continue;
+
+        /* Backups of the same snapshot are neighbors in the list, and count once. */
+        if (uuid_equal(&o->id, previous) || !tag_equal(&o->lineage, &b->lineage))
+            continue;
+        if (as_list && !replaces_instant(list, o, b))
+            continue;
+
         previous = &o->id;
         n_newer++;
     }
@@ -87,18 +110,21 @@ struct succession {
     struct digest_set unshared;
 };
 
-/* A salvaged backup is the successor only if no complete one stays. A backup that stays only for
+/* Finds the expired backups, and their successor: the oldest good backup that stays.
+ * A salvaged backup is the successor only if no complete one stays. A backup that stays only for
  * its list is never the successor, because it may be much older than the expired ones. */
 static void find_succession(struct succession *s, const struct backups *list, unsigned n_kept)
 {
     for (const struct backup *b = list->backup; b < list->backup + list->n; b++) {
-        if (!b->is_chosen || !tag_equal(&b->lineage, &s->lineage->tag) || !backup_is_loaded(b) ||
-            b->has_bad_object)
+        if (!b->is_chosen || !tag_equal(&b->lineage, &s->lineage->tag))
             continue;
+        if (!backup_is_loaded(b) || b->has_bad_object)
+            continue;
+
+        bool is_better = !s->successor || (s->successor->damage && !b->damage);
         if (prune_has_expired(list, b, n_kept))
             s->expired[s->n_expired++] = b;
-        else if ((!s->successor || (s->successor->damage && !b->damage)) &&
-                 !is_displaced(list, b, n_kept, false))
+        else if (is_better && !is_displaced(list, b, n_kept, false))
             s->successor = b;
     }
 }
@@ -111,12 +137,14 @@ static int read_packs(const struct lineage *l, const struct manifest *m, uint64_
     struct region_map map = {0};
     if (name && repo_get_map(l, name, manifest_region_blocks(m, region), &map, why) < 0)
         return -1;
+
     for (uint32_t i = 0; i < map.n_packs; i++)
         digest_set_put(packs, &map.pack[i].name, map.pack[i].n_blocks);
     region_map_clear(&map);
     return 0;
 }
 
+/* Adds the packs of the successor's i-th region that some expired backup lacks to s->unshared. */
 static int compare_region(void *user, uint64_t i, unsigned thread, struct why *why)
 {
     struct succession *s = user;
@@ -124,17 +152,23 @@ static int compare_region(void *user, uint64_t i, unsigned thread, struct why *w
     const struct digest *previous = &region->map;
     struct digest_set own = {0};
     int err = 0;
+
+    /* An equal map adds nothing. If an expired backup lacks the region, all packs are unshared, and
+     * the loop ends. */
     for (size_t k = s->n_expired; !err && previous && k-- > 0;) {
         const struct manifest *old = &s->expired[k]->manifest;
         const struct digest *name = manifest_find(old, region->index);
         struct digest_set shared = {0};
+
         if (name && memcmp(name, previous, sizeof *name) == 0)
             continue;
         previous = name;
+
         if (own.n == 0)
             err = read_packs(s->lineage, &s->successor->manifest, region->index, &own, why);
         if (!err)
             err = read_packs(s->lineage, old, region->index, &shared, why);
+
         pthread_mutex_lock(&s->lock);
         for (size_t n = 0; n < own.n_slots; n++)
             if (own.slot[n].value && !digest_set_get(&shared, &own.slot[n].key))
@@ -142,6 +176,7 @@ static int compare_region(void *user, uint64_t i, unsigned thread, struct why *w
         pthread_mutex_unlock(&s->lock);
         digest_set_clear(&shared);
     }
+
     digest_set_clear(&own);
     return err;
 }
@@ -154,14 +189,19 @@ int prune_verify_successor(const struct lineage *l, struct backups *list, unsign
     for (bool is_proven = false; !err && !is_proven;) {
         struct succession s = {.lineage = l, .expired = expired, .lock = PTHREAD_MUTEX_INITIALIZER};
         struct verification more = {.also = &s.unshared, .problems = v->problems};
+
         find_succession(&s, list, n_kept);
         if (s.successor && s.n_expired > 0)
             err = task_run(s.successor->manifest.n_regions, compare_region, &s, why);
         if (!err && s.unshared.n > 0)
-            err = survey_verify(l, list, &more, why);
+            err = damage_scan_verify(l, list, &more, why);
+
         v->read_bytes += more.read_bytes;
         if (more.unrecorded.text[0])
             v->unrecorded = more.unrecorded;
+
+        /* If the successor has turned out to be damaged or deleted, the next attempt finds another
+         * one. */
         is_proven = !s.successor || (s.successor->is_chosen && !s.successor->has_bad_object);
         digest_set_clear(&s.unshared);
     }
@@ -202,6 +242,8 @@ static enum gc_result changed(const struct gc *gc, const struct backup *b, const
     return GC_SKIPPED;
 }
 
+/* Loads the backups that exist under the lock. If one has vanished that this command has not
+ * deleted, the target's listings cannot be trusted, and nothing is collected. */
 static enum gc_result find_kept(struct gc *gc, struct why *why)
 {
     const struct lineage *l = gc->lineage;
@@ -209,6 +251,7 @@ static enum gc_result find_kept(struct gc *gc, struct why *why)
     if (repo_load_backups(l->repo, &l->tag, &gc->kept, why) < 0 ||
         repo_sync_backups(l->repo, why) < 0)
         return GC_FAILED;
+
     for (size_t i = 0; i < gc->seen->n; i++) {
         const struct backup *b = &gc->seen->backup[i];
         if (!tag_equal(&b->lineage, &l->tag))
@@ -217,6 +260,7 @@ static enum gc_result find_kept(struct gc *gc, struct why *why)
             return changed(gc, b, "disappeared", why);
         gc->has_deleted |= b->is_deleted;
     }
+
     for (size_t i = 0; i < gc->kept.n; i++) {
         struct backup *b = &gc->kept.backup[i];
         const struct backup *before = backups_find(gc->seen, b);
@@ -224,13 +268,15 @@ static enum gc_result find_kept(struct gc *gc, struct why *why)
         b->is_chosen = !(b->is_missing && before && before->is_deleted);
         gc->keeps_any |= b->is_chosen;
     }
+
     return GC_DONE;
 }
 
 static int find_needed(struct gc *gc, struct why *why)
 {
-    if (survey_needed(gc->lineage, &gc->kept, gc->lock.now_s, &gc->needed, why) < 0)
+    if (damage_scan_find_needed(gc->lineage, &gc->kept, gc->lock.now_s, &gc->needed, why) < 0)
         return -1;
+
     for (size_t i = 0; i < gc->kept.n; i++) {
         const struct backup *b = &gc->kept.backup[i];
         if (b->is_chosen && (b->has_bad_object || !backup_is_loaded(b)))
@@ -249,6 +295,8 @@ static void note_garbage(void *user, const struct target_entry *e)
     struct garbage g = {.folder = gc->folder, .size_bytes = e->size_bytes};
     struct digest name;
     size_t len = strlen(TARGET_UNFINISHED);
+
+    /* Garbage is an object that no backup needs, or the unfinished file of a crashed command. */
     bool is_garbage = hex_parse(e->name, &name, sizeof name)
                           ? !digest_set_get(&gc->needed, &name)
                           : strncmp(e->name, TARGET_UNFINISHED, len) == 0 &&
@@ -256,6 +304,7 @@ static void note_garbage(void *user, const struct target_entry *e)
     task_advance(0);
     if (!is_garbage || gc->n == GARBAGE_MAX)
         return;
+
     TEXT_SET(g.name.s, e->name);
     if (gc->n % 1024 == 0)
         gc->garbage = must_realloc(gc->garbage, (gc->n + 1024) * sizeof g);
@@ -270,13 +319,15 @@ static int find_garbage(struct gc *gc, const char *folder, struct why *why)
     return t->ops->list(t, repo_key(gc->lineage, folder, "").s, note_garbage, gc, why);
 }
 
-/* A backup holds its lock until it has written its manifest, so the locks are listed first. */
+/* Checks that no other command runs, and that no backup has appeared since find_kept(). A backup
+ * holds its lock until it has written its manifest, so the locks are listed first. */
 static enum gc_result confirm_alone(struct gc *gc, struct why *why)
 {
     struct backups now = {0};
     enum gc_result result = result_of_lock(lock_confirm(&gc->lock, why));
     if (result == GC_DONE && repo_list_backups(gc->lineage->repo, &gc->lineage->tag, &now, why) < 0)
         return GC_FAILED;
+
     for (size_t i = 0; result == GC_DONE && i < now.n; i++)
         if (now.backup[i].is_listed && !backups_find(&gc->kept, &now.backup[i]))
             result = changed(gc, &now.backup[i], "appeared", why);
@@ -292,6 +343,7 @@ static int remove_one(void *user, uint64_t i, unsigned thread, struct why *why)
     if (lock_check_fresh(&gc->lock, why) < 0 ||
         t->ops->remove(t, repo_key(gc->lineage, g->folder, g->name.s).s, why) < 0)
         return -1;
+
     gc->freed_bytes += g->size_bytes;
     task_advance(g->size_bytes);
     return 0;
@@ -301,16 +353,21 @@ static enum gc_result remove_garbage(struct gc *gc, struct why *why)
 {
     task_expect("freed", gc->bytes);
     for (size_t n; gc->n_removed < gc->n; gc->n_removed += n) {
+        /* A backup may begin at any time, so that is checked before each batch. */
         enum gc_result result = confirm_alone(gc, why);
         if (result != GC_DONE)
             return result;
+
         n = min_u64(gc->n - gc->n_removed,
                     gc->lock.is_written ? BATCH_FILES : UNLOCKED_BATCH_FILES);
         if (task_run(n, remove_one, gc, why) < 0) {
+            /* The target may still perform the failed removal, so later backups must use other
+             * names. */
             lock_change_salt(&gc->lock);
             return GC_FAILED;
         }
     }
+
     return gc->keeps_any || repo_remove_index(gc->lineage, why) == 0 ? GC_DONE : GC_FAILED;
 }
 
@@ -321,11 +378,16 @@ static enum gc_result collect(struct gc *gc, bool force, struct why *why)
         result = find_kept(gc, why);
     if (result != GC_DONE)
         return result;
+
     if (find_needed(gc, why) < 0 || find_garbage(gc, REPO_OBJECTS, why) < 0 ||
         find_garbage(gc, REPO_FLAGS, why) < 0)
         return GC_FAILED;
-    if (gc->keeps_any || gc->has_deleted || force || repo_index_says_none(gc->lineage))
+
+    /* If all manifests are gone for no known reason, the objects may be the only copy. */
+    bool is_expected = gc->keeps_any || gc->has_deleted;
+    if (is_expected || force || repo_index_says_none(gc->lineage))
         return remove_garbage(gc, why);
+
     why_set(why,
             "%s has %s of data in %s* and no manifest for it; bring the manifests back, or free "
             "the data with qbd backup prune --force",
@@ -339,6 +401,7 @@ enum gc_result prune_collect_garbage(const struct lineage *l, const struct backu
 {
     struct gc gc = {.lineage = l, .seen = seen};
     enum gc_result result = collect(&gc, force, why);
+
     *freed_bytes += gc.freed_bytes;
     task_expect(NULL, 0);
     lock_release(&gc.lock);

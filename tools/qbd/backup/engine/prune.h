@@ -13,7 +13,7 @@ bool prune_has_expired(const struct backups *list, const struct backup *b, unsig
 
 /* Reads the packs that the oldest good backup that stays does not share with all expired ones. It
  * can then be restored if any of those can. If it is damaged, fewer backups expire, and the next
- * one is checked. Call it after survey_verify(), whose results and errors it shares. */
+ * one is checked. Call it after damage_scan_verify(), whose results and errors it shares. */
 MUST_USE int prune_verify_successor(const struct lineage *l, struct backups *list, unsigned n_kept,
                                     struct verification *v, struct why *why);
 

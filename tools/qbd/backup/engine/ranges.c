@@ -14,6 +14,7 @@ void ranges_add(struct ranges *r, uint64_t offset, uint64_t length)
         r->range[r->n - 1].length += length;
         return;
     }
+
     if (r->n % GROWTH == 0)
         r->range = must_realloc(r->range, (r->n + GROWTH) * sizeof *r->range);
     r->range[r->n++] = (struct byte_range){offset, length};
@@ -29,7 +30,9 @@ void ranges_merge(struct ranges *r)
 {
     if (r->n == 0)
         return;
+
     qsort(r->range, r->n, sizeof *r->range, compare_offsets);
+
     struct byte_range *last = r->range;
     for (const struct byte_range *next = last + 1; next < r->range + r->n; next++) {
         if (next->offset <= last->offset + last->length)
@@ -37,6 +40,7 @@ void ranges_merge(struct ranges *r)
         else
             *++last = *next;
     }
+
     r->n = (size_t)(last - r->range) + 1;
 }
 

@@ -37,6 +37,7 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
     const char *name = r->target->name, *text = json_text_or(config, "key_check", "?");
     int64_t format = json_number_or(config, "format", 0);
     struct digest check = {0};
+
     if (format > 0 && format != FORMAT) {
         why_set(why, "%s has the backup format %lld; use %s version of qbd, or another target",
                 name, (long long)format, format > FORMAT ? "a newer" : "an older");
@@ -46,6 +47,8 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
         why_set(why, "%s/" CONFIG_KEY " is damaged", name);
         return -EBADMSG;
     }
+
+    /* `text` is empty if the target is not encrypted. */
     if (*text && !key_file)
         why_set(why, "%s is encrypted; give its key with --key-file", name);
     else if (!*text && key_file)
@@ -66,6 +69,7 @@ static int read_config(struct repo *r, const char *key_file, struct why *why)
     int err = r->target->ops->get(r->target, CONFIG_KEY, &text, why);
     if (err)
         return err;
+
     json_auto_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
     err = check_config(r, config, key_file, why);
     free(text.p);
@@ -74,22 +78,29 @@ static int read_config(struct repo *r, const char *key_file, struct why *why)
 
 /* A manifest that can be read proves the key and the format, so a bad configuration never prevents
  * a restore. `problem` and `why` are the result of read_config(). */
-static int do_without_config(struct repo *r, int problem, bool may_create, struct why *why)
+static int open_without_config(struct repo *r, int problem, bool may_create, struct why *why)
 {
     struct backups list = {0};
     struct why cause = *why;
     bool is_proven = false;
+
     int err = repo_list_backups(r, NULL, &list, why);
     size_t n = list.n;
+
+    /* Try a few of the newest manifests. */
     for (size_t i = 0; !err && !is_proven && i < min_u64(n, TASK_THREADS); i++) {
         err = repo_load_backup(r, &list.backup[n - 1 - i], why);
         is_proven = backup_is_loaded(&list.backup[n - 1 - i]);
     }
     backups_clear(&list);
+
     if (err || (is_proven && !may_create))
         return err;
+
+    /* Write the configuration if a manifest has proved the key, or if the target is new. */
     if (is_proven || (may_create && n == 0 && repo_is_damage(problem)))
         return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);
+
     *why = cause;
     if (problem == -ENOENT && n == 0)
         why_set(why,
@@ -112,14 +123,17 @@ int repo_open(struct repo *r, const char *target, const char *key_file, bool may
     *r = (struct repo){0};
     if (key_file && seal_keys_load(key_file, &r->keys, why) < 0)
         return -ENOKEY;
+
     r->target = repo_open_target(target, why);
     if (!r->target)
         return -EINVAL;
+
     int err = read_config(r, key_file, why);
     r->had_config = err != -ENOENT;
     if (!repo_is_damage(err) && err != -EKEYREJECTED)
         return err;
-    err = do_without_config(r, err, may_create, why);
+
+    err = open_without_config(r, err, may_create, why);
     /* Another command may have written the file first, with another key. */
     return err || !may_create ? err : read_config(r, key_file, why);
 }
@@ -148,6 +162,7 @@ static int get_once(struct repo *r, const char *key, enum seal_kind kind, const 
         why_set(why, "%s/%s is missing", r->target->name, key);
     if (err)
         return err;
+
     const char *problem = seal_unwrap(&r->keys, kind, name, &stored,
                                       kind == SEAL_OBJECT ? PACK_BYTES : MANIFEST_MAX_BYTES, ret);
     free(stored.p);
@@ -172,8 +187,8 @@ int repo_check_present(struct repo *r, struct why *why)
     return -EIO;
 }
 
-/* A file also counts as damaged if the target refuses it while it serves another one, as after a
- * bad sector. */
+/* Reads, decrypts and checks a file, and tries twice before it reports damage. A file also counts
+ * as damaged if the target refuses it while it serves another one, as after a bad sector. */
 static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
                       const struct digest *name, struct blob *ret, struct why *why)
 {
@@ -265,7 +280,7 @@ static int list_names(const struct lineage *l, const char *folder, struct digest
     return set->n == OBJECTS_MAX ? too_many(l->repo, "objects", why) : err;
 }
 
-/* Retention relies on the flags, so a single listing must not be able to hide one. */
+/* Retention relies on the flags, so they are listed twice. One faulty listing then hides none. */
 int repo_list_objects(const struct lineage *l, struct object_list *list, struct why *why)
 {
     int err = list_names(l, REPO_FLAGS, &list->flagged, why);
@@ -335,6 +350,7 @@ int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_
     int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
     if (err)
         return err;
+
     bool is_valid = region_map_decode(&content, n_blocks, ret);
     free(content.p);
     return is_valid ? 0 : damaged(l->repo, key.s, "it is not a valid map", why);
@@ -348,6 +364,7 @@ int repo_get_pack(const struct lineage *l, const struct digest *name, uint32_t n
     int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
     if (err)
         return err;
+
     if (content.len != (size_t)n_blocks * BLOCK_SIZE) {
         free(content.p);
         return damaged(l->repo, key.s, "its size differs from the size in the map", why);
@@ -376,16 +393,21 @@ struct listing {
     struct backups list;
 };
 
+/* Adds the backup with this file name, LINEAGE.SEQUENCE.ID.NAME. Other names are ignored. */
 static void add_backup(struct listing *l, const char *name, bool is_listed)
 {
     struct backup b = {.is_listed = is_listed};
     char lineage[17], sequence[17], id[33], digest[65], extra;
     if (sscanf(name, "%16[0-9a-f].%16[0-9a-f].%32[0-9a-f].%64[0-9a-f]%c", lineage, sequence, id,
                digest, &extra) != 4 ||
-        strlen(sequence) != 16 || !hex_parse(lineage, &b.lineage, sizeof b.lineage) ||
-        !hex_parse(id, &b.id, sizeof b.id) || !hex_parse(digest, &b.digest, sizeof b.digest) ||
-        (l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
+        strlen(sequence) != 16)
         return;
+    if (!hex_parse(lineage, &b.lineage, sizeof b.lineage) || !hex_parse(id, &b.id, sizeof b.id) ||
+        !hex_parse(digest, &b.digest, sizeof b.digest))
+        return;
+    if ((l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
+        return;
+
     b.sequence = strtoull(sequence, NULL, 16);
     l->list.backup = must_realloc(l->list.backup, (l->list.n + 1) * sizeof b);
     l->list.backup[l->list.n++] = b;
@@ -402,6 +424,7 @@ static int add_indexed(struct repo *r, struct listing *l, struct why *why)
     int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s, &b, why);
     if (err) /* The next backup replaces an index that cannot be read. */
         return repo_is_damage(err) || target_answers(r->target) ? 0 : err;
+
     char *text = must_realloc(b.p, b.len + 1);
     text[b.len] = '\0';
     for (char *rest = text; rest;)
@@ -421,17 +444,21 @@ int repo_list_backups(struct repo *r, const struct tag *only, struct backups *re
 {
     struct listing l = {.only = only};
     int err = only ? add_indexed(r, &l, why) : 0;
+
     for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
         char prefix[TARGET_KEY_BYTES];
         snprintf(prefix, sizeof prefix, "%s/", manifest_folders[i]);
         err = r->target->ops->list(r->target, prefix, note_backup, &l, why);
     }
+
     if (l.list.n == BACKUPS_MAX)
         err = too_many(r, "backups", why);
     if (err) {
         backups_clear(&l.list);
         return err;
     }
+
+    /* Both folders and the index name the same backups, so equal entries are merged. */
     struct backup *all = l.list.backup;
     size_t n = 0;
     if (l.list.n > 0)
@@ -478,16 +505,20 @@ static int get_manifest(struct repo *r, const char *folder, const struct backup 
     int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, &content, why);
     if (err)
         return err;
+
     bool is_valid = manifest_decode(&content, &m);
     free(content.p);
     if (!is_valid)
         return damaged(r, key.s, "it is not a valid manifest", why);
+
+    /* The file's name decides the order and the lineage, so the contents must confirm it. */
     struct tag lineage = repo_lineage(r, m.cluster, m.volume_id);
     if (!tag_equal(&lineage, &b->lineage) || m.sequence != b->sequence ||
         !uuid_equal(&m.snapshot_id, &b->id)) {
         manifest_clear(&m);
         return damaged(r, key.s, "it belongs to another backup", why);
     }
+
     *ret = m;
     return 0;
 }
@@ -497,15 +528,19 @@ int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
     struct why problem;
     if (backup_is_loaded(b) || b->damage)
         return 0;
-    int first = get_manifest(r, manifest_folders[0], b, &b->manifest, &problem);
-    int err = first ? get_manifest(r, manifest_folders[1], b, &b->manifest, why) : 0;
-    if (err && !repo_is_damage(first)) {
+
+    /* The second copy is read only if the first one fails. The backup counts as damaged only if
+     * both copies are missing or damaged, and not after another error. */
+    int first_err = get_manifest(r, manifest_folders[0], b, &b->manifest, &problem);
+    int err = first_err ? get_manifest(r, manifest_folders[1], b, &b->manifest, why) : 0;
+    if (err && !repo_is_damage(first_err)) {
         *why = problem;
-        return first;
+        return first_err;
     }
     if (err && !repo_is_damage(err))
         return err;
-    b->is_missing = first == -ENOENT && err == -ENOENT;
+
+    b->is_missing = first_err == -ENOENT && err == -ENOENT;
     if (b->manifest.lost.n > 0)
         why_set(&problem, "it was made with --salvage, and lacks %s",
                 units_size(ranges_bytes(&b->manifest.lost)).s);
@@ -548,17 +583,20 @@ static int load_listed(struct repo *r, struct backups listed, struct backups *re
     struct loading l = {.repo = r, .list = listed};
     struct backups later = {0};
     size_t n = 0;
+
     if (task_run(l.list.n, load_one, &l, why) < 0 ||
         (l.misses_listed && repo_list_backups(r, NULL, &later, why) < 0)) {
         backups_clear(&l.list);
         return -EIO;
     }
+
     for (size_t i = 0; i < l.list.n; i++) {
         if (l.list.backup[i].is_missing && !backups_find(&later, &l.list.backup[i]))
             free(l.list.backup[i].damage);
         else
             l.list.backup[n++] = l.list.backup[i];
     }
+
     backups_clear(&later);
     *ret = (struct backups){l.list.backup, n};
     return 0;
@@ -583,6 +621,7 @@ int repo_load_related_backups(struct repo *r, const struct tag *lineage, struct 
     if (repo_list_backups(r, NULL, &all, why) < 0)
         return -EIO;
 
+    /* Collect the instants of this lineage, and then keep all backups of those instants. */
     struct digest_set instants = {0};
     for (size_t i = 0; i < all.n; i++) {
         struct digest instant = instant_of(&all.backup[i]);
@@ -616,10 +655,13 @@ int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
 {
     struct target *t = r->target;
     struct blob content = manifest_encode(&b->manifest), stored = seal_wrap(&r->keys, &content);
+
     b->lineage = repo_lineage(r, b->manifest.cluster, b->manifest.volume_id);
     b->sequence = b->manifest.sequence;
     b->id = b->manifest.snapshot_id;
     b->digest = seal_name(&r->keys, SEAL_MANIFEST, &content);
+
+    /* The objects must be durable before a manifest names them. */
     int err = t->ops->sync(t, "objects", why);
     if (content.len > MANIFEST_MAX_BYTES) {
         why_set(why, "the volume has too much data for one manifest");
@@ -627,6 +669,7 @@ int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
     }
     for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
         err = t->ops->put(t, backup_key(manifest_folders[i], b).s, &stored, PUT_REPLACE, why);
+
     free(content.p);
     free(stored.p);
     return err ? err : repo_sync_backups(r, why);
@@ -671,6 +714,7 @@ int repo_put_index(const struct lineage *l, const struct backups *earlier,
         const struct backup *b = i < earlier->n ? &earlier->backup[i] : latest;
         end = stpcpy(stpcpy(end, backup_key("", b).s), "\n");
     }
+
     struct blob content = {(uint8_t *)text, (size_t)(end - text)};
     int err = t->ops->put(t, index_key(l).s, &content, PUT_REPLACE, why);
     free(text);

@@ -35,10 +35,18 @@
 
 /* ---- requests to the manager ---- */
 
-static bool may_pass(const char *code)
+static bool is_temporary_error(const char *code)
 {
     return strcmp(code, "no_leader") == 0 || strcmp(code, "outcome_unknown") == 0 ||
            strcmp(code, "unavailable") == 0;
+}
+
+/* Pauses and returns true if the last request has failed because of an outage that may end. */
+static bool waits_for_retry(const struct restore *r, uint64_t began_ms, struct why *why)
+{
+    return is_temporary_error(r->cluster->api.code) &&
+           clock_now_ms() < began_ms + RETRY_TIMEOUT_MS &&
+           task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0;
 }
 
 json_t *restore_call(struct restore *r, const char *method, const char *suffix, json_t *body,
@@ -50,12 +58,12 @@ json_t *restore_call(struct restore *r, const char *method, const char *suffix, 
     char query[128] = "";
     if (r->run[0])
         snprintf(query, sizeof query, "?restore_run=%s&checkpoint=%s", r->run, r->checkpoint);
+
     do {
         reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s%s",
                              *id ? "/" : "", id, suffix, query);
-    } while (!reply && may_pass(r->cluster->api.code) &&
-             clock_now_ms() < began_ms + RETRY_TIMEOUT_MS &&
-             task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
+    } while (!reply && waits_for_retry(r, began_ms, why));
+
     json_decref(body);
     r->lacks_space = !reply && strcmp(r->cluster->api.code, "no_space") == 0;
     return reply;
@@ -67,11 +75,13 @@ int restore_change_draft(struct restore *r, const char *method, const char *suff
 {
     uint64_t until_ms = clock_now_ms() + IN_USE_TIMEOUT_MS;
     json_t *reply;
+
     export_close(&r->link);
     do {
         reply = restore_call(r, method, suffix, json_incref(body), why);
     } while (!reply && strcmp(r->cluster->api.code, "in_use") == 0 && clock_now_ms() < until_ms &&
              task_sleep(PAUSE_MS, why) == 0);
+
     json_decref(body);
     json_decref(reply);
     return reply ? 0 : -1;
@@ -101,6 +111,7 @@ int restore_check_name(struct restore *r, struct why *why)
     const char *name = r->rq->name;
     if (draft_reserves_name(name))
         return why_set(why, "names that begin with " DRAFT_PREFIX " are reserved; choose another");
+
     json_auto_t *list =
         cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
     size_t n = json_array_size(list);
@@ -123,8 +134,9 @@ enum { LIKE_CLASS = 1, LIKE_LAYOUT = 2 };
 static unsigned inherited_properties(const struct restore_request *rq)
 {
     const struct manifest *m = &rq->backup->manifest;
-    return (!rq->disk_class && m->disk_class[0] ? LIKE_CLASS : 0) |
-           (!rq->n_replicas && !rq->erasure && (m->n_replicas || m->is_coded) ? LIKE_LAYOUT : 0);
+    bool inherits_class = !rq->disk_class && m->disk_class[0];
+    bool inherits_layout = !rq->n_replicas && !rq->erasure && (m->n_replicas || m->is_coded);
+    return (inherits_class ? LIKE_CLASS : 0) | (inherits_layout ? LIKE_LAYOUT : 0);
 }
 
 /* The manager answers with an existing volume if that has the same properties. */
@@ -133,12 +145,14 @@ static json_t *create_draft(struct restore *r, unsigned like, struct why *why)
     const struct restore_request *rq = r->rq;
     const struct manifest *m = &rq->backup->manifest;
     json_int_t n_replicas = like & LIKE_LAYOUT ? (int)m->n_replicas : rq->n_replicas;
+
     json_t *body =
         json_pack("{s:s, s:I, s:I, s:o*, s:s*, s:s*}", "name", r->draft.volume, "size_bytes",
                   (json_int_t)r->draft.size_bytes, "sector_size_bytes", (json_int_t)m->sector_bytes,
                   "replicas", n_replicas ? json_integer(n_replicas) : NULL, "class",
                   like & LIKE_CLASS ? m->disk_class : rq->disk_class, "erasure",
                   (like & LIKE_LAYOUT) && m->is_coded ? ERASURE_NAME : rq->erasure);
+
     if (rq->template)
         json_put_text(body, "schedule", rq->template);
     json_t *volume = restore_call(r, "POST", "", json_incref(with_clients(r, body)), why);
@@ -184,6 +198,8 @@ static json_t *create_draft_like_backup(struct restore *r, struct why *why)
         return NULL;
 
     unsigned all = inherited_properties(r->rq);
+
+    /* The loop tries each subset of these properties, from all down to none. */
     for (unsigned like = all;; like = (like - 1) & all) {
         json_t *volume = create_draft(r, like, why);
         if (volume || like == 0 || !may_work_with_less(r->cluster->api.code))
@@ -199,15 +215,18 @@ static json_t *list_differences(const struct restore_request *rq, json_t *volume
     struct manifest own = {0};
     char layout[32] = "the erasure code " ERASURE_NAME;
     json_t *texts = json_array();
+
     manifest_take_layout(&own, volume);
     if (!m->is_coded)
         snprintf(layout, sizeof layout, "%u replica%s", m->n_replicas,
                  m->n_replicas == 1 ? "" : "s");
+
     if ((all & LIKE_LAYOUT) && own.n_replicas && own.n_replicas != m->n_replicas)
         json_array_append_new(
             texts, json_sprintf("this cluster could not give %s %s, which the original had, so it "
                                 "has %u replica%s; --replicas or --erasure selects another layout",
                                 rq->name, layout, own.n_replicas, own.n_replicas == 1 ? "" : "s"));
+
     if ((all & LIKE_CLASS) && !json_text_is(volume, "class", m->disk_class))
         json_array_append_new(
             texts, json_sprintf("too few hosts had a disk of the class %s, so %s may use every "
@@ -216,6 +235,7 @@ static json_t *list_differences(const struct restore_request *rq, json_t *volume
     return texts;
 }
 
+/* Creates the draft, or finds the one that an earlier command has left. Only a new one is blank. */
 static int open_draft(struct restore *r, bool warns, struct why *why)
 {
     json_auto_t *volume = create_draft_like_backup(r, why);
@@ -223,11 +243,14 @@ static int open_draft(struct restore *r, bool warns, struct why *why)
     for (size_t i = 0; i < json_array_size(differences); i++)
         fprintf(stderr, "qbd backup restore: warning: %s\n",
                 json_string_value(json_array_get(differences, i)));
+
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
             "an earlier restore to %s has left that volume, and qbd volume delete %s%s deletes it",
             r->rq->name, r->draft.volume, r->cluster->option);
+
+    /* The status 201 means that this request has created the volume. */
     r->copy.is_blank = r->cluster->api.status == 201;
     TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
     TEXT_SET(r->checkpoint, r->draft.volume_id);
@@ -241,8 +264,11 @@ int restore_update_token(struct restore *r, struct why *why)
     json_auto_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
         return -1;
+
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
     TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
+
+    /* Under another name, clients could use the volume while it is incomplete. */
     bool is_exposed = !r->may_be_renamed && !draft_has_name(json_text_or(reply, "name", ""));
     if (is_exposed)
         return why_set(why, "%s was renamed during the restore; give it that name again",
@@ -263,25 +289,35 @@ int restore_rename(struct restore *r, const char *name, struct why *why)
 
 enum pass_result { PASS_DONE, PASS_AGAIN, PASS_FAILED };
 
+/* Copies the backup, and gives the draft its final name. If the token has changed meanwhile, writes
+ * may have been lost, so another pass must compare the data. */
 static enum pass_result run_pass(struct restore *r, struct why *why)
 {
-    struct why second;
+    struct why interruption;
     bool is_copied = copy_in(&r->copy, &r->rq->backup->manifest, why) == 0;
     export_close(&r->link);
     r->copy.is_blank = false;
+
     if (!is_copied) {
-        if (task_check(&second) < 0 || !r->link.was_refused)
+        if (task_check(&interruption) < 0 || !r->link.was_refused)
             return PASS_FAILED;
         /* The token may be out of date, or the volume may have been unavailable. */
         return restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     }
+
+    /* With this checkpoint, a later run of a job can tell that the copy was complete, and under
+     * which token. */
     snprintf(r->checkpoint, sizeof r->checkpoint, "%.20s-%.16s", r->draft.volume_id,
              r->copy.lost.n > 0 ? "salvaged" : r->draft.token);
+
+    /* The token must be unchanged both before and after the rename. */
     int differs = restore_update_token(r, why);
     if (differs == 0)
         differs = restore_rename(r, r->rq->name, why) < 0 ? -1 : restore_update_token(r, why);
     if (differs <= 0)
         return differs == 0 ? PASS_DONE : PASS_FAILED;
+
+    /* The volume must become a draft again before the next pass writes to it. */
     if (r->may_be_renamed &&
         (restore_rename(r, r->draft.volume, why) < 0 || restore_update_token(r, why) < 0))
         return PASS_FAILED;
@@ -297,6 +333,7 @@ static int open_journal(const char *path)
     int fd = open(path, O_RDWR | O_CREAT | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
+
     if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_uid == geteuid() && st.st_nlink == 1)
         return fd;
     close(fd);
@@ -332,17 +369,21 @@ static int fill_draft(struct restore *r, struct why *why)
     snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->host_dir,
              r->draft.volume);
     r->copy.journal_fd = open_journal(journal);
+
     for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)
         result = run_pass(r, why);
 
     /* The other volumes need the space of a restore that has run out of it. */
     bool has_run_out = result != PASS_DONE && (r->lacks_space || r->link.lacks_space);
     bool is_deleted = has_run_out && !r->may_be_renamed && delete_draft(r) == 0;
+
     if (r->copy.journal_fd >= 0) {
+        /* The journal stays only if it has entries that a repetition can use. */
         if (result == PASS_DONE || is_deleted || lseek(r->copy.journal_fd, 0, SEEK_END) == 0)
             unlink(journal);
         close(r->copy.journal_fd);
     }
+
     if (result == PASS_DONE)
         return 0;
     if (is_deleted)
@@ -370,10 +411,14 @@ static void read_job(struct restore *r)
                  (int)strcspn(r->checkpoint, "-"), r->checkpoint);
 }
 
-/* The volume may be in use by now, so it must not be written. */
+/* An earlier run of the job has renamed the volume. This succeeds if its checkpoint shows a
+ * complete copy under the present token. The volume may be in use by now, so it must not be
+ * written. */
 static int confirm_finished(struct restore *r, json_t *attachment, struct why *why)
 {
     const char *name = json_text_or(attachment, "name", ""), *end = strchr(r->checkpoint, '-');
+
+    /* Before the end of the copy, the checkpoint has only the volume's id. */
     if (!end)
         return why_set(why,
                        "the volume was renamed to %s before the restore was complete; delete it, "
@@ -389,6 +434,7 @@ static int confirm_finished(struct restore *r, json_t *attachment, struct why *w
                        "all data was written to the volume %s, but it was attached or recovered "
                        "before the job could confirm that; after qbd recover, restore it again",
                        name);
+
     r->volume = restore_call(r, "GET", "", NULL, why);
     return r->volume ? 0 : -1;
 }
@@ -401,6 +447,7 @@ static int take_over(struct restore *r, struct why *why)
     if (!reply)
         return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
                           r->draft.volume, r->cluster->option);
+
     return draft_has_name(json_text_or(reply, "name", "")) ? fill_draft(r, why)
                                                            : confirm_finished(r, reply, why);
 }
@@ -420,6 +467,7 @@ void restore_name_draft(struct restore *r)
     snprintf(owner, sizeof owner, "%s %.63s %.63s%s",
              uuid_format(book_cluster(r->cluster->book), cluster),
              r->run[0] ? "" : r->cluster->host, name, r->rq->backup ? "" : " import");
+
     struct digest hash = digest_sha256(owner, strlen(owner));
     snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.*s-%.32s", DRAFT_HASH_DIGITS,
              HEX(hash).s, name);
@@ -444,6 +492,9 @@ int backup_check_room(struct cluster_handle *c, const struct restore_request *rq
     struct restore *all = must_calloc(n, sizeof *all);
     int *locks = must_calloc(n, sizeof *locks), err = 0;
     unsigned n_begun = 0;
+
+    /* Create a draft for each restore and reserve its space. The new drafts are deleted again
+     * below. */
     for (; n_begun < n && err == 0; n_begun++) {
         struct restore *r = &all[n_begun];
         const struct manifest *m = &rq[n_begun].backup->manifest;
@@ -482,16 +533,22 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
                   .size_bytes = restore_size_bytes(rq, rq->backup->manifest.size_bytes)},
         .link.spec = &r.draft,
         .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
+
     read_job(&r);
     restore_name_draft(&r);
+
     bool is_job = r.run[0], has_volume = r.draft.volume_id[0];
+
+    /* A job needs no lock on this host, because the leader admits only one run to its draft. */
     int fd = is_job ? -1 : restore_lock(&r, why), err;
-    if ((!is_job && fd < 0) || (!has_volume && restore_check_name(&r, why) < 0) ||
-        lock_take(&lock, &lineage, LOCK_READER, why) < 0 || task_check(why) < 0 ||
-        (!has_volume && open_draft(&r, true, why) < 0))
+    bool is_ready = (is_job || fd >= 0) && (has_volume || restore_check_name(&r, why) >= 0);
+    is_ready =
+        is_ready && lock_take(&lock, &lineage, LOCK_READER, why) >= 0 && task_check(why) >= 0;
+    if (!is_ready || (!has_volume && open_draft(&r, true, why) < 0))
         err = why_append(why, "nothing was restored");
     else
         err = is_job ? take_over(&r, why) : fill_draft(&r, why);
+
     lock_release(&lock);
     if (fd >= 0)
         close(fd);
@@ -500,10 +557,12 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         ranges_clear(&r.copy.lost);
         return -1;
     }
-    /* A job of the manager shows only its result. */
+
+    /* A job of the manager shows only its result, so the warnings are a part of that. */
     json_t *warnings = list_differences(rq, r.volume);
     json_array_extend(warnings, json_object_get(r.volume, "warnings"));
     json_object_set_new(r.volume, "warnings", warnings);
+
     *ret_volume = r.volume;
     *ret_lost = r.copy.lost;
     return 0;

@@ -60,6 +60,7 @@ int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why)
                   : why_set(why, "cannot read the key file %s: %s", path, error_text(-errno));
     if (f)
         fclose(f);
+
     /* A key that was copied as text must work with or without its line end. */
     while (len > 0 && (secret[len - 1] == '\n' || secret[len - 1] == '\r'))
         len--;
@@ -68,6 +69,7 @@ int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why)
                       "the key file %s must have %u to %u random bytes; create one with "
                       "openssl rand -hex 32",
                       path, SEAL_SECRET_MIN_BYTES, SECRET_MAX_BYTES);
+
     if (!err)
         seal_keys_derive(secret, len, ret);
     explicit_bzero(secret, sizeof secret);
@@ -112,6 +114,7 @@ static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *pl
 {
     CMS_ContentInfo *cms = CMS_AuthEnvelopedData_create(EVP_aes_256_gcm());
     BIO *in = BIO_new_mem_buf(plain->p, (int)plain->len);
+
     /* The container takes the ownership of these two. */
     uint8_t *key = OPENSSL_memdup(k->wrapping.b, sizeof k->wrapping);
     uint8_t *id = OPENSSL_memdup(KEY_ID, strlen(KEY_ID));
@@ -119,12 +122,14 @@ static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *pl
          CMS_add0_recipient_key(cms, NID_id_aes256_wrap, key, sizeof k->wrapping, id,
                                 strlen(KEY_ID), NULL, NULL, NULL) &&
          CMS_set_detached(cms, 0) && CMS_final(cms, in, NULL, CMS_BINARY));
+
     int len = i2d_CMS_ContentInfo(cms, NULL);
     must(len > 0);
     size_t size = (size_t)len + sizeof(struct digest);
     struct blob out = {must_realloc(NULL, size), size};
     must(i2d_CMS_ContentInfo(cms, &(uint8_t *){out.p}) == len);
     memcpy(out.p + len, tag_of(k, out.p, (size_t)len).b, sizeof(struct digest));
+
     BIO_free(in);
     CMS_ContentInfo_free(cms);
     return out;
@@ -136,21 +141,27 @@ static BIO *decrypt_blob(const struct seal_keys *k, const struct blob *stored)
     if (stored->len <= sizeof(struct digest))
         return NULL;
     size_t len = stored->len - sizeof(struct digest);
+
+    /* The tag is checked before OpenSSL parses the container. */
     if (CRYPTO_memcmp(tag_of(k, stored->p, len).b, stored->p + len, sizeof(struct digest)) != 0)
         return NULL;
+
     struct digest key = k->wrapping;
     const uint8_t *p = stored->p;
     CMS_ContentInfo *cms = d2i_CMS_ContentInfo(NULL, &p, (long)len);
     BIO *out = BIO_new(BIO_s_mem());
     must(out);
+
     bool ok =
         cms && p == stored->p + len &&
         OBJ_obj2nid(CMS_get0_type(cms)) == NID_id_smime_ct_authEnvelopedData &&
         CMS_decrypt_set1_key(cms, key.b, sizeof key, (const uint8_t *)KEY_ID, strlen(KEY_ID)) > 0 &&
         CMS_decrypt(cms, NULL, NULL, NULL, out, CMS_BINARY) > 0;
+
     CMS_ContentInfo_free(cms);
     explicit_bzero(&key, sizeof key);
     ERR_clear_error();
+
     if (ok)
         return out;
     BIO_free(out);
@@ -166,6 +177,7 @@ struct blob seal_wrap(const struct seal_keys *k, const struct blob *content)
     packed.len = ZSTD_compress(packed.p, room, content->p, content->len, ZSTD_LEVEL);
     if (ZSTD_isError(packed.len))
         must_fail();
+
     if (!k->is_keyed)
         return packed;
     struct blob encrypted = encrypt_blob(k, &packed);
@@ -187,19 +199,24 @@ const char *seal_unwrap(const struct seal_keys *k, enum seal_kind kind, const st
 {
     struct blob packed = *stored, content = {0};
     const char *problem = NULL;
+
     BIO *plain = k->is_keyed ? decrypt_blob(k, stored) : NULL;
     if (k->is_keyed && !plain)
         return "it cannot be decrypted";
     if (plain)
         packed.len = (size_t)BIO_get_mem_data(plain, &packed.p);
+
     if (decompress(packed.p, packed.len, max_bytes, &content)) {
         struct digest actual = seal_name(k, kind, &content);
+
+        /* The name of an object has a salt, which the comparison leaves out. */
         bool matches =
             kind == SEAL_OBJECT ? seal_same_content(&actual, name) : digest_equal(&actual, name);
         problem = matches ? NULL : "its content does not match its name";
     } else {
         problem = "it cannot be decompressed";
     }
+
     BIO_free(plain);
     if (problem)
         free(content.p);

@@ -34,6 +34,7 @@ static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
 {
     if (size_bytes == r->draft.size_bytes)
         return 0;
+
     bool shrinks = size_bytes < r->draft.size_bytes;
     r->draft.size_bytes = size_bytes;
     json_auto_t *body = json_pack("{sI sb sb}", "size_bytes", (json_int_t)size_bytes, "shrink",
@@ -41,6 +42,7 @@ static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
     int err = restore_change_draft(r, "PATCH", "", json_incref(body), why);
     if (err == 0 || r->cluster->api.status != 400)
         return err;
+
     json_object_del(body, "restore"); /* A manager of version 0.2 does not know it. */
     return restore_change_draft(r, "PATCH", "", json_incref(body), why);
 }
@@ -58,8 +60,10 @@ static int delete_draft(struct restore *r, struct why *why)
     return err;
 }
 
-/* Only a GPT proves large sectors. An MBR and many file systems fail with them. */
-static uint32_t read_table(struct import *i)
+/* Returns the image's sector size, and sets table_bytes if the image has a GPT. A GPT's header is
+ * in the second sector. Only a GPT proves large sectors: an MBR and many file systems fail with
+ * them. */
+static uint32_t read_partition_table(struct import *i)
 {
     static const uint32_t sizes[] = {SMALL_SECTOR_BYTES, BLOCK_SIZE};
     for (size_t k = 0; k < ARRAY_LEN(sizes); k++) {
@@ -67,6 +71,7 @@ static uint32_t read_table(struct import *i)
         uint64_t last;
         if (memcmp(header, GPT_SIGNATURE, strlen(GPT_SIGNATURE)) != 0)
             continue;
+
         memcpy(&last, header + GPT_LAST_SECTOR_OFFSET, sizeof last);
         i->table_bytes = (last + 1) * sizes[k];
         return sizes[k];
@@ -74,6 +79,7 @@ static uint32_t read_table(struct import *i)
     return SMALL_SECTOR_BYTES;
 }
 
+/* The image's size is UINT64_MAX until the end of a stream has been read. */
 static int check_size(const struct import *i, struct why *why)
 {
     uint64_t bytes = i->image->size_bytes, expected = i->image->expected_bytes;
@@ -95,14 +101,18 @@ static int create_draft(struct import *i, json_t *properties, struct why *why)
     struct restore *r = &i->r;
     if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0)
         return -1;
+
     if (!json_object_get(properties, "sector_size_bytes"))
-        json_put_count(properties, "sector_size_bytes", read_table(i));
+        json_put_count(properties, "sector_size_bytes", read_partition_table(i));
     if (check_size(i, why) < 0)
         return -1;
+
+    /* The draft for a stream of unknown size begins with one region, and grows. */
     uint64_t bytes = i->image->expected_bytes ? i->image->expected_bytes : i->image->size_bytes;
     r->draft.size_bytes = bytes == UINT64_MAX ? MAP_BYTES : restore_size_bytes(r->rq, bytes);
     json_put_text(properties, "name", r->draft.volume);
     json_put_count(properties, "size_bytes", r->draft.size_bytes);
+
     json_auto_t *volume = restore_call(r, "POST", "", json_incref(properties), why);
     TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
     json_object_set(properties, "warnings", json_object_get(volume, "warnings"));
@@ -142,7 +152,7 @@ static int reserve_for_chunk(struct import *i, uint64_t chunk_bytes, struct why 
     return i->r.lacks_space ? reserve(i, needed, why) : -1;
 }
 
-/* The draft of a stream grows when that is necessary. */
+/* Writes the blocks of the chunk that are not zero. The draft of a stream grows if necessary. */
 static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct why *why)
 {
     struct pack pack = {0};
@@ -151,12 +161,16 @@ static int write_chunk(struct import *i, uint64_t offset, uint8_t *data, struct 
         pack.place[k] = is_zero ? PLACE_NONE : (uint32_t)(offset % MAP_BYTES / BLOCK_SIZE) + k;
         pack.n_blocks = is_zero ? pack.n_blocks : k + 1;
     }
+
     if (pack.n_blocks == 0)
         return 0;
     uint64_t end = offset + (uint64_t)pack.n_blocks * BLOCK_SIZE;
     uint64_t data_bytes = (uint64_t)pack_used_blocks(&pack) * BLOCK_SIZE;
 
     pthread_mutex_lock(&i->link_lock);
+
+    /* Each resize closes the link, so the draft grows in large steps. It is cut to size at the
+     * end. */
     int err = end > i->r.draft.size_bytes ? resize_draft(&i->r, 4 * end, why) : 0;
     if (!err)
         err = reserve_for_chunk(i, data_bytes, why);
@@ -180,6 +194,7 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
         task_advance(im->position - before);
         more = im->position < im->size_bytes;
         pthread_mutex_unlock(&i->image_lock);
+
         if (err || write_chunk(i, offset, i->buffer[index], why) < 0)
             return -1;
     }
@@ -201,15 +216,20 @@ static int fill_draft(struct import *i, struct why *why)
 
     task_expect("imported", i->image->size_bytes);
     task_advance(i->image->position);
+
     if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
         task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_size(i, why) < 0 ||
         resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
         return -1;
+
+    /* As in a restore, the token must be unchanged both before and after the rename. */
     export_close(&r->link);
     if (check_token(r, why) < 0)
         return -1;
     if (restore_rename(r, r->rq->name, why) == 0)
         return check_token(r, why);
+
+    /* After any other error, the rename may have taken effect. */
     r->may_be_renamed = strcmp(r->cluster->api.code, "name_taken") != 0;
     return -1;
 }
@@ -250,15 +270,19 @@ json_t *transfer_import(struct cluster_handle *c, struct image *im, const char *
                        .image = im,
                        .image_lock = PTHREAD_MUTEX_INITIALIZER,
                        .link_lock = PTHREAD_MUTEX_INITIALIZER};
+
     restore_name_draft(&i.r);
     int lock = restore_lock(&i.r, why);
     if (lock < 0)
         return NULL;
+
     i.buffer[0] = must_realloc(NULL, 2 * PACK_BYTES);
     i.buffer[1] = i.buffer[0] + PACK_BYTES;
-    if (restore_check_name(&i.r, why) == 0 && delete_draft(&i.r, why) == 0 &&
-        (create_draft(&i, properties, why) < 0 || fill_draft(&i, why) < 0))
+
+    bool is_name_free = restore_check_name(&i.r, why) == 0 && delete_draft(&i.r, why) == 0;
+    if (is_name_free && (create_draft(&i, properties, why) < 0 || fill_draft(&i, why) < 0))
         clean_up(&i.r, why);
+
     json_object_set(i.r.volume, "warnings", json_object_get(properties, "warnings"));
     free(i.buffer[0]);
     close(lock);

@@ -30,6 +30,8 @@ static int copy_pack(struct exporting *x, uint64_t region, struct pack *p, struc
         return why_set(
             why, "no replica can read a block of %s; qbd backup create --salvage copies the rest",
             x->spec.title);
+
+    /* Blocks of zeroes stay holes in the image. The others are written in contiguous runs. */
     for (uint32_t i = 0; result == 0 && i < p->n_blocks; i++)
         if (bytes_are_zero(x->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
             p->place[i] = PLACE_NONE;
@@ -40,17 +42,20 @@ static int copy_pack(struct exporting *x, uint64_t region, struct pack *p, struc
     return result;
 }
 
+/* Copies the blocks of a region that have data, up to PACK_BLOCKS with each read. */
 static int copy_region(struct exporting *x, uint64_t region, struct why *why)
 {
     uint32_t n_blocks =
         (uint32_t)min_u64(x->spec.size_bytes / BLOCK_SIZE - region * MAP_BLOCKS, MAP_BLOCKS);
     uint64_t allocated[MAP_WORDS] = {0};
     int err = export_status(&x->link, region, n_blocks, allocated, NULL, why);
+
     for (uint32_t at = 0, first = 0; !err && at < n_blocks; first = at) {
         struct pack pack = {0};
         for (; at < n_blocks && pack.n_blocks < PACK_BLOCKS; at++)
             if (bit_get(allocated, at))
                 pack.place[pack.n_blocks++] = at;
+
         err = copy_pack(x, region, &pack, why);
         task_advance((uint64_t)(at - first) * BLOCK_SIZE);
     }
@@ -68,6 +73,7 @@ static int copy_all(void *user, uint64_t index, unsigned thread, struct why *why
         task_advance(n_empty * MAP_BYTES);
         region += max_u64(n_empty, 1);
     }
+
     return image_finish(x->image, why);
 }
 
@@ -81,15 +87,19 @@ static int export_snapshot(struct invocation *in, json_t *snapshot, struct image
     TEXT_SET(x.spec.title, in->argument[0]);
     TEXT_SET(x.spec.volume, json_text_or(snapshot, "volume", ""));
     TEXT_SET(x.spec.volume_id, json_text_or(snapshot, "volume_id", ""));
+
     cluster_admit_self(&in->cluster, strtoull(x.spec.volume_id, NULL, 10));
     if (!hex_parse(json_text_or(snapshot, "id", ""), &x.spec.snapshot_id,
                    sizeof x.spec.snapshot_id))
         return why_set(&in->why, "the manager's reply is not valid");
+
     if (image_create(im, x.spec.size_bytes, &in->why) < 0)
         return -1;
+
     x.data = must_realloc(NULL, PACK_BYTES);
     task_expect("exported", x.spec.size_bytes);
     int err = task_run(1, copy_all, &x, &in->why);
+
     export_close(&x.link);
     free(x.data);
     return err;
@@ -103,8 +113,7 @@ static bool drop_snapshot(struct cluster_handle *c, const char *volume_id, const
     return c->api.status == 200 || c->api.status == 404;
 }
 
-/* The snapshot's name depends only on this host, so an export deletes what a killed one has left.
- */
+/* Exports the present contents of a volume through a temporary snapshot. */
 static int export_present(struct invocation *in, const char *volume_id, struct image *im)
 {
     struct cluster_handle *c = &in->cluster;
@@ -112,6 +121,7 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     char name[NAME_MAX_BYTES];
     struct uuid id;
     struct why why;
+
     snprintf(name, sizeof name, SNAPSHOT_EXPORT_PREFIX "%.8s", HEX(host).s);
     FILE_FD lock = process_lock("qbd/%s@%s", volume_id, name);
     if (lock < 0)
@@ -119,14 +129,20 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
             &in->why,
             "another export of %s is running on this host; wait for it, or export a snapshot",
             in->argument[0]);
+
+    /* The name depends only on this host, so this deletes the snapshot of a killed export. */
     drop_snapshot(c, volume_id, name, &why);
+
     command_random_uuid(&id);
     json_auto_t *snapshot =
         snapshot_take(c, volume_id, name, &id, !in->option[VERB_NO_FREEZE], &in->why);
     output_warnings(in, snapshot);
+
     struct snapshot_use *use = snapshot_use_begin(c, volume_id, &id);
     int err = snapshot ? export_snapshot(in, snapshot, im) : -1;
     snapshot_use_end(use);
+
+    /* After a lost reply, the snapshot may exist too. */
     if ((snapshot || verb_outcome_is_unknown(in)) && !drop_snapshot(c, volume_id, name, &why))
         fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
                 name, why.text);
@@ -139,6 +155,7 @@ int transfer_export(struct invocation *in, const struct snapshot_name *name, str
                                       : verb_find_volume(in, name->volume, false);
     if (!found)
         return -1;
+
     return name->snapshot[0] ? export_snapshot(in, found, im)
                              : export_present(in, json_text_or(found, "id", ""), im);
 }

@@ -39,7 +39,7 @@ int run_resize(struct run *r, struct run_volume *v, uint64_t size_blocks, struct
     return run_change(r, v, "resize", "", why);
 }
 
-/* Returns 1 if the rollback has changed nothing for lack of space. */
+/* Returns 0 when the rollback is done, 1 if it has changed nothing for lack of space, or -1. */
 static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
 {
     for (;; r->io->sleep(r->io, ROLLBACK_POLL_MS)) {
@@ -47,11 +47,14 @@ static int await_rollback(struct run *r, struct run_volume *v, struct why *why)
         const json_t *now = json_object_get(json_object_get(listing, "volumes"), v->name);
         if (!listing)
             return -1;
+
         v->size_blocks = json_count(now, "size_blocks");
         if (json_text_is(now, "rollback", "done"))
             return 0;
         if (json_text_is(now, "rollback", "running"))
             continue;
+
+        /* The rollback has failed. Only a lack of space is worth another attempt. */
         if (!json_count(now, "need_bytes"))
             return why_set(why,
                            "volume %s cannot be rolled back to its last round; see `qbd volume "
@@ -70,15 +73,18 @@ int run_restore_newest(struct run *r, struct run_volume *v, struct why *why)
     const char *newest = run_newest_of(r, v);
     if (strcmp(v->contents, newest) == 0)
         return 0;
+
     int result = 1;
     for (unsigned i = 0; result > 0 && i < ROLLBACK_ATTEMPTS; i++) {
         if (i > 0)
             r->io->sleep(r->io, ROLLBACK_PAUSE_MS);
+
         if (run_change(r, v, "fence", "", why) < 0 ||
             run_change(r, v, "roll-back", newest, why) < 0)
             return -1;
         result = await_rollback(r, v, why);
     }
+
     if (result != 0)
         return -1;
     v->contents = newest;
@@ -108,6 +114,7 @@ int run_delete_partial_snapshots(struct run *r, struct why *why)
 
 int run_tidy(struct run *r, struct why *why)
 {
+    /* The other site lets this run delete snapshots only while it is the primary. */
     bool may_delete_there = run_count_role(r, THERE, MIRROR_PRIMARY) == r->n;
     for_each_volume(v, r)
         if (run_delete_rows(r, v, HERE, run_rows_of(v, HERE), *r->newest ? 0 : 1, why) < 0 ||
@@ -125,6 +132,9 @@ static int has_diverged(struct run *r, struct why *why)
         const char *newest = run_newest_of(r, v);
         if (result != 0 || !run_is_established(v) || strcmp(v->base, newest) == 0)
             continue;
+
+        /* The other site has only the base, so each later change of the size or of a block
+         * counts. */
         result = run_size_of(v, HERE, v->base) != run_size_of(v, HERE, newest)
                      ? 1
                      : transfer_has_changes(r, v, v->base, newest, why);
@@ -132,24 +142,33 @@ static int has_diverged(struct run *r, struct why *why)
     return result;
 }
 
+/* If the other site may lack the local contents, each volume returns to its newest snapshot, and
+ * keeps that state as a snapshot diverged-*. The next round would otherwise overwrite it. */
 int run_keep_diverged(struct run *r, struct why *why)
 {
     int result = has_diverged(r, why);
     if (result <= 0)
         return result;
+
     for_each_volume(v, r) {
         const json_t *kept = json_object_get(v->at[HERE], "diverged");
         struct snapshot_id_text id = run_derive_id(run_newest_of(r, v), MIRROR_OWNER_DIVERGED);
-        /* Such a volume gets no rollback, for which a recovery may have left too few blocks. */
+
+        /* A volume that is at its newest snapshot gets no rollback, for which a recovery may have
+         * left too few blocks. */
         bool is_at_newest = !run_has_role(v, HERE, MIRROR_RECEIVING) &&
                             strcmp(run_last_id(v, HERE), run_newest_of(r, v)) == 0;
+
+        /* Without a common snapshot, a volume that equals its base has nothing to lose. */
         bool is_unaffected = !*r->newest && strcmp(v->base, run_last_id(v, HERE)) == 0 &&
                              !run_was_recovered(r, THERE);
         if (!run_is_established(v) || is_unaffected || run_find_row(kept, id.s))
             continue;
+
         if (json_array_size(kept) >= DIVERGED_MAX)
             return why_set(why, "volume %s has %u snapshots diverged-*; examine and delete them",
                            v->name, DIVERGED_MAX);
+
         if ((!is_at_newest && run_restore_newest(r, v, why) < 0) ||
             run_change(r, v, "take-diverged", id.s, why) < 0)
             return -1;

@@ -68,11 +68,14 @@ bool run_is_established(const struct run_volume *v)
     return *run_last_id(v, HERE) && !run_has_role(v, HERE, MIRROR_PRIMARY);
 }
 
+/* Returns the id of the newest snapshot that all established local volumes have, or "". */
 static const char *find_newest_common(struct run *r)
 {
     const json_t *rows = NULL;
     for_each_volume(v, r)
         rows = run_is_established(v) ? run_rows_of(v, HERE) : rows;
+
+    /* A common snapshot is in the list of every established volume, so any one list will do. */
     for (size_t i = json_array_size(rows); i-- > 0;) {
         bool is_common = true;
         for_each_volume(v, r)
@@ -105,6 +108,7 @@ bool run_was_recovered(struct run *r, enum side side)
 void run_select_volumes(struct run *r, bool (*takes_part)(const struct run_volume *v))
 {
     unsigned n = 0;
+
     json_array_clear(r->names);
     for_each_volume(v, r) {
         if (takes_part && !takes_part(v))
@@ -113,6 +117,9 @@ void run_select_volumes(struct run *r, bool (*takes_part)(const struct run_volum
         r->volume[n++] = *v;
     }
     r->n = n;
+
+    /* The blocks equal the last snapshot, unless a round is unfinished or a recovery may have lost
+     * writes. */
     for_each_volume(v, r)
         v->contents = run_has_role(v, HERE, MIRROR_RECEIVING) || run_was_recovered(r, HERE)
                           ? ""
@@ -126,13 +133,16 @@ int run_list_here(struct run *r, struct why *why)
     const char *name;
     if (!listing)
         return -1;
+
     r->listing[HERE] = listing;
     r->record = json_object_get(listing, "mirror");
     json_object_update_missing(r->memory, json_object_get(r->record, "memory"));
+
     r->n = 0;
     json_object_foreach(json_object_get(r->record, "volumes"), name, id) {
         if (json_has_text(json_object_get(listing, "deleted"), name))
             continue;
+
         assert(r->n < MIRROR_VOLUMES_MAX);
         struct run_volume *v = &r->volume[r->n++];
         *v = (struct run_volume){.name = name, .contents = "", .base = ""};
@@ -141,11 +151,13 @@ int run_list_here(struct run *r, struct why *why)
         v->recorded = json_object_get(v->at[HERE], "lost");
         TEXT_SET(v->token, json_text(v->at[HERE], "token"));
     }
+
     run_select_volumes(r, NULL);
     return r->n > 0 ? 0 : why_set(why, "the mirror was removed, or its volumes were deleted");
 }
 
-/* The base is not newer than r->newest, so the other site keeps only one snapshot. */
+/* Returns the newest snapshot that both sites have, or "". The base is never newer than r->newest,
+ * so the other site needs to keep only one snapshot. */
 static const char *find_base(const struct run *r, const struct run_volume *v)
 {
     const json_t *rows = run_rows_of(v, HERE);
@@ -169,6 +181,7 @@ int run_ask_for_listing(struct run *r, struct why *why)
     return r->listing[THERE] ? 0 : -1;
 }
 
+/* Checks that the other site offers each volume in a usable form, and sets the volumes' bases. */
 static int check_listing(struct run *r, struct why *why)
 {
     const char *site = json_text(r->record, "site");
@@ -182,11 +195,13 @@ static int check_listing(struct run *r, struct why *why)
                            "site %s does not offer these volumes; run `qbd mirror add` there, with "
                            "the same list and --to %.63s",
                            site, json_text(r->listing[THERE], "name"));
+
         if (!json_is_array(run_rows_of(v, THERE)) ||
             json_array_size(run_rows_of(v, THERE)) > TABLE_ROWS_MAX)
             return why_set(why,
                            "site %s does not offer volume %s; run `qbd mirror add` there first",
                            site, v->name);
+
         if (v->at[HERE] &&
             json_count(v->at[HERE], "sector_bytes") != json_count(v->at[THERE], "sector_bytes"))
             return why_set(why,
@@ -194,6 +209,7 @@ static int check_listing(struct run *r, struct why *why)
                            "delete or rename one of the two volumes, or correct the size with "
                            "`qbd volume set`",
                            v->name, site);
+
         v->base = find_base(r, v);
     }
     return 0;
@@ -221,17 +237,23 @@ int run_list_offered(struct run *r, struct why *why)
     json_auto_t *remaining = json_array();
     if (run_ask_for_listing(r, why) < 0)
         return -1;
+
+    /* Volumes are paused only while this site follows the other one. */
     if (run_count_role(r, HERE, MIRROR_PRIMARY) > 0 || run_is_followed(r))
         return check_listing(r, why);
+
     for_each_volume(v, r)
         if (v->at[THERE])
             json_array_append_new(remaining, json_string(v->name));
+
+    /* The manager records the pause of the volumes that the other site no longer lists. */
     if (json_array_size(remaining) < json_object_size(json_object_get(r->record, "volumes")) &&
         !run_post(r, HERE, "pause",
                   json_pack("{sO sO*}", "remaining", remaining, "deleted",
                             json_object_get(r->listing[THERE], "deleted")),
                   why))
         return -1;
+
     if (json_array_size(remaining) > 0)
         run_select_volumes(r, is_offered);
     return check_listing(r, why);
@@ -244,13 +266,18 @@ int run_list_both(struct run *r, struct why *why)
 
 int run_check_one_instant(struct run *r, struct why *why)
 {
-    for_each_volume(v, r)
-        if (run_is_established(v) &&
-            (!*r->newest || (run_has_role(v, HERE, MIRROR_DEMOTED) &&
-                             strcmp(run_last_id(v, HERE), r->newest) != 0)))
+    for_each_volume(v, r) {
+        if (!run_is_established(v))
+            continue;
+
+        /* The last snapshot of a demoted volume has its last writes, so no older one will do. */
+        bool has_later_writes =
+            run_has_role(v, HERE, MIRROR_DEMOTED) && strcmp(run_last_id(v, HERE), r->newest) != 0;
+        if (!*r->newest || has_later_writes)
             return why_set(why,
                            "volume %s has no snapshot of the same instant as the others; shorten "
                            "the list with `qbd mirror add`, or remove the mirror",
                            v->name);
+    }
     return 0;
 }

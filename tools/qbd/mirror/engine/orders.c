@@ -12,16 +12,22 @@ int run_demote(struct run *r, struct why *why)
     const char *id = json_text(r->record, "order_id");
     if (run_count_role(r, HERE, MIRROR_DEMOTED) == r->n && run_check_one_instant(r, why) == 0)
         return 0;
-    /* Only the holders know the connected clients. A refusal must come before the first change. */
+
+    /* Only the holders know the connected clients, and may refuse because of them. A dry run finds
+     * such a refusal before the first change. */
     for_each_volume(v, r)
         if (!run_post(r, HERE, "demote",
                       json_pack("{ss ss ss sb}", "volume", v->name, "token", v->token, "snapshot",
                                 id, "dry_run", true),
                       why))
             return -1;
+
+    /* All volumes take a snapshot with the order's id. An earlier run may have demoted some of
+     * them. */
     for_each_volume(v, r)
         if (strcmp(run_last_id(v, HERE), id) != 0 && run_change(r, v, "demote", id, why) < 0)
             return -1;
+
     json_put_count(r->memory, "here", run_count_recoveries(r, HERE));
     return 0;
 }
@@ -32,6 +38,7 @@ static int check_still_demoted(struct run *r, struct why *why)
 {
     if (!run_post(r, THERE, "hand-over", json_object(), why) || run_list_there(r, why) < 0)
         return why_append(why, "if that site is lost, use --force");
+
     for_each_volume(v, r)
         if (!run_has_role(v, THERE, MIRROR_DEMOTED) ||
             strcmp(run_last_id(v, THERE), r->newest) != 0)
@@ -47,6 +54,7 @@ static int prepare_switch(struct run *r, struct why *why)
 {
     if (run_list_offered(r, why) < 0)
         return why_append(why, "if that site is lost, use --force");
+
     if (run_count_role(r, THERE, MIRROR_DEMOTED) < r->n)
         return why_set(why,
                        "site %s is not demoted; run `qbd mirror demote` there, or use --force to "
@@ -57,13 +65,16 @@ static int prepare_switch(struct run *r, struct why *why)
                        "the mirror has more volumes at site %s; undelete them here, or run `qbd "
                        "mirror add` here with the list that `qbd mirror list` shows there",
                        json_text(r->record, "site"));
+
     if (run_create_secondaries(r, why) < 0 || run_catch_up(r, why) < 0 || run_list_here(r, why) < 0)
         return -1;
     run_select_volumes(r, is_current);
     return check_still_demoted(r, why);
 }
 
-/* Y7: while this order exists, the other site gets no hand-over. If it has had one, it must confirm
+/* Checks that this demoted site may become the primary again, because the other one cannot be.
+ *
+ * Y7: while this order exists, the other site gets no hand-over. If it has had one, it must confirm
  * that its promotion has ended without an effect. */
 static int check_call_off(struct run *r, struct why *why)
 {
@@ -71,10 +82,13 @@ static int check_call_off(struct run *r, struct why *why)
     bool has_answered = run_ask_for_listing(r, why) == 0;
     unsigned n_secondaries =
         run_count_role(r, THERE, MIRROR_RECEIVING) + run_count_role(r, THERE, MIRROR_COMPLETE);
+
     if (run_count_role(r, THERE, MIRROR_PRIMARY) > 0)
         return why_set(
             why, "site %s is the primary now; to switch back, demote it, and promote this site",
             site);
+
+    /* Either there was no hand-over, or the other site is a secondary without an order. */
     if (json_flag(r->record, "may_call_off") ||
         (n_secondaries == r->n && !json_flag(r->listing[THERE], "has_order")))
         return 0;
@@ -93,7 +107,9 @@ static int delete_newer_snapshots(struct run *r, struct run_volume *v, struct wh
     size_t newer = json_array_size(rows);
     while (newer > 0 && strcmp(run_id_at(rows, newer - 1), r->newest) != 0)
         newer--;
-    /* A later run would take a complete volume for equal to its newest remaining snapshot. */
+
+    /* The volume first becomes receiving. A later run would otherwise assume that it equals its
+     * newest remaining snapshot. */
     if (newer < json_array_size(rows) && run_change(r, v, "begin", "", why) < 0)
         return -1;
     return run_delete_rows(r, v, HERE, rows, newer, why);
@@ -101,38 +117,47 @@ static int delete_newer_snapshots(struct run *r, struct run_volume *v, struct wh
 
 int run_promote(struct run *r, struct why *why)
 {
+    /* A primary among the volumes means that an earlier run has already passed these checks. */
     bool has_begun = run_count_role(r, HERE, MIRROR_PRIMARY) > 0;
     if (!has_begun && !json_flag(r->record, "force") &&
         (json_flag(r->record, "calls_off") ? check_call_off : prepare_switch)(r, why) < 0)
         return -1;
-    /* A mirror leaves its new volumes out. Without one, the operator has named each volume. */
+
+    /* A mirror leaves out its new volumes, provided that the others have a common snapshot. Without
+     * a mirror, the operator has named each volume, so all must be usable. */
     run_select_volumes(r, is_current);
+    bool needs_all = !*json_text(r->record, "site") || (!*r->newest && !has_begun);
     for_each_volume(v, r)
-        if (!run_is_established(v) && !run_has_role(v, HERE, MIRROR_PRIMARY) &&
-            (!*json_text(r->record, "site") || (!*r->newest && !has_begun)))
+        if (needs_all && !run_is_established(v) && !run_has_role(v, HERE, MIRROR_PRIMARY))
             return why_set(why,
                            "volume %s has not ended its first round, so it has no usable data; "
                            "run `qbd mirror remove`, and promote only the other volumes",
                            v->name);
+
     if (r->n == 0)
         return why_set(why, "all volumes of the mirror are paused; see `qbd mirror list`");
     if (run_check_one_instant(r, why) < 0)
         return -1;
+
     /* The new tokens prove that the listing is still true, and end the commands of earlier runs. */
     for_each_volume(v, r)
         if (run_is_established(v) && run_change(r, v, "fence", "", why) < 0)
             return -1;
+
     if (run_delete_partial_snapshots(r, why) < 0)
         return -1;
     for_each_volume(v, r)
         if (run_is_established(v) && delete_newer_snapshots(r, v, why) < 0)
             return -1;
+
+    /* Y10: all volumes return to their common snapshot before the first one changes its role. */
     for_each_volume(v, r)
         if (run_is_established(v) && run_restore_newest(r, v, why) < 0)
             return -1;
     for_each_volume(v, r)
         if (run_is_established(v) && run_change(r, v, "promote", "", why) < 0)
             return -1;
+
     run_clear_undo(r);
     return 0;
 }

@@ -47,12 +47,14 @@ static int write_batch(struct mirror_io *io, const struct mirror_target *t,
                        const struct mirror_batch *b, const uint8_t *data, struct why *why)
 {
     struct process *p = process_of(io);
+
     pthread_mutex_lock(&p->lock);
     TEXT_SET(p->spec.title, t->name);
     TEXT_SET(p->spec.volume, t->name);
     TEXT_SET(p->spec.volume_id, t->id);
     TEXT_SET(p->spec.token, t->token);
     p->spec.size_bytes = t->size_bytes;
+
     int err = export_write_batch(&p->link, b, data, why);
     pthread_mutex_unlock(&p->lock);
     return err;
@@ -69,10 +71,13 @@ static int work(struct mirror_io *io, mirror_worker_fn *worker, void *user, stru
     struct process *p = process_of(io);
     p->worker = worker;
     p->user = user;
-    for (unsigned i = 1; i < TASK_THREADS; i++) { /* They skip the managers that do not answer. */
+
+    /* All threads begin with the managers that the first thread has found to answer. */
+    for (unsigned i = 1; i < TASK_THREADS; i++) {
         p->site[i].turn = p->site[0].turn;
         TEXT_SET(p->api[i].manager, p->api[0].manager);
     }
+
     task_begin(PROGRESS_NONE, 0);
     int err = task_run(BATCHES_PER_TURN, run_worker, p, why);
     export_close(&p->link);
@@ -93,21 +98,28 @@ int mirror_process_run(struct invocation *in)
     struct why site;
     struct node n;
     const char *variable = getenv("QBD_SITE");
+
     if (!variable)
         return why_set(&in->why, "only the leading manager runs this command");
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
+
     why_set(&site, "%s", variable);
     char *addresses = site.text, *token = strsep(&addresses, " ");
+
+    /* The leader has started this process, so the manager on this host is asked first. */
     for (uint32_t cursor = 0; book_next(in->cluster.book, ROLE_MANAGER, &cursor, &n);)
-        if (strcmp(n.host, in->cluster.host) == 0) /* The leader has started this process. */
+        if (strcmp(n.host, in->cluster.host) == 0)
             TEXT_SET(in->cluster.api.manager, n.client_address);
+
     for (unsigned i = 0; i < TASK_THREADS; i++) {
         p.api[i] = in->cluster.api;
         p.api[i].pool = curl_multi_init();
         (void)!site_open(&p.site[i], token, addresses, &in->why); /* An order may need no site. */
     }
+
     int err = mirror_run(&p.io, in->argument[0], &in->why);
+
     for (unsigned i = 0; i < TASK_THREADS; i++) {
         curl_multi_cleanup(p.api[i].pool);
         site_close(&p.site[i]);

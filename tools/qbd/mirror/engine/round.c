@@ -9,6 +9,7 @@ int run_create_secondaries(struct run *r, struct why *why)
     for_each_volume(v, r) {
         if (v->at[HERE])
             continue;
+
         json_t *body = json_pack("{ss sO* sO*}", "name", v->name, "replicas",
                                  json_object_get(r->record, "replicas"), "class",
                                  json_object_get(r->record, "class"));
@@ -19,6 +20,7 @@ int run_create_secondaries(struct run *r, struct why *why)
             return -1;
         has_created = true;
     }
+
     return has_created ? run_list_both(r, why) : 0;
 }
 
@@ -37,6 +39,7 @@ static int record_lost(struct run *r, struct run_volume *v, json_t *ranges, stru
     if (json_array_size(ranges) + json_array_size(v->recorded) == 0 ||
         json_equal(ranges, v->recorded))
         return 0;
+
     v->recorded = ranges;
     json_t *body = json_pack("{ss sO}", "volume", v->name, "ranges", ranges);
     return run_post(r, HERE, "lost", body, why) ? 0 : -1;
@@ -53,7 +56,8 @@ static int add_lost(struct run *r, struct run_volume *v, struct ranges *found, s
     return record_lost(r, v, list_ranges(r, found), why);
 }
 
-/* A repair ignores the base, so it cannot tell whether a lost block has changed. If it meets one, a
+/* Transfers the changed blocks, and records the lost ones. A repair ignores the base, so it cannot
+ * tell whether a block that the other site has lost has changed. If it meets such a block, a second
  * pass with the base follows. */
 static int fetch_changes(struct run *r, struct run_volume *v, struct transfer *t, struct why *why)
 {
@@ -64,6 +68,7 @@ static int fetch_changes(struct run *r, struct run_volume *v, struct transfer *t
         t->base = v->base;
         err = transfer_range(r, v, t, why);
     }
+
     if (!err)
         err = add_lost(r, v, &t->lost, why);
     ranges_clear(&t->lost);
@@ -86,13 +91,18 @@ static int receive(struct run *r, struct run_volume *v, const char *source, stru
                          .end_block = run_size_of(v, THERE, source),
                          .retried = v->recorded,
                          .trims = trims};
+
+    /* The volume grows now, but shrinks only after all data has arrived. */
     if (run_resize(r, v, max_u64(t.end_block, v->size_blocks), why) < 0)
         return -1;
+
+    /* Y3: local blocks that may differ from the base are fetched too. A snapshot finds them. */
     if (!*t.base || strcmp(v->contents, t.base) != 0) {
         t.local = partial.s;
         if (run_change(r, v, "take-partial", partial.s, why) < 0)
             return -1;
     }
+
     return fetch_changes(r, v, &t, why);
 }
 
@@ -115,7 +125,9 @@ static int finish_volume(struct run *r, struct run_volume *v, const char *source
     return run_change(r, v, "commit", source, why);
 }
 
-/* Y10: a promotion undoes a write in place, but needs new space to undo a trim. No volume is
+/* Runs the round for the established volumes, or for the new ones.
+ *
+ * Y10: a promotion undoes a write in place, but needs new space to undo a trim. No volume is
  * therefore trimmed or shrunk while the loss of the other site can still interrupt the round. */
 static int receive_all(struct run *r, bool established, const char *source, struct why *why)
 {
@@ -153,8 +165,8 @@ static int change_all(struct run *r, const char *name, struct why *why)
     return 0;
 }
 
-/* Y17: the count needs a snapshot of the local blocks. Volumes that have not begun the round still
- * have their newest one. */
+/* Has the leader admit the space that the round needs (Y17). The count needs a snapshot of the
+ * local blocks. Volumes that have not begun the round still have their newest one. */
 static int admit_round(struct run *r, const char *source, bool has_begun, struct why *why)
 {
     struct snapshot_id_text partial = run_derive_id(source, MIRROR_OWNER_PARTIAL);
@@ -162,6 +174,7 @@ static int admit_round(struct run *r, const char *source, bool has_begun, struct
         bool has_snapshot = !has_begun || (*v->base && strcmp(v->contents, v->base) == 0);
         v->space.end_block = run_size_of(v, THERE, source);
         TEXT_SET(v->space.local, has_snapshot ? v->contents : partial.s);
+
         if (v->space.end_block == 0)
             return why_set(why, "the snapshot of volume %s was deleted at the other site", v->name);
         if (has_snapshot)
@@ -173,7 +186,8 @@ static int admit_round(struct run *r, const char *source, bool has_begun, struct
     return space_admit_round(r, source, why);
 }
 
-/* If a full list becomes shorter, a repair finds the ranges that it has left out. */
+/* Records only the ranges that this round has found lost. A full list may have left out some
+ * ranges. If it becomes shorter, the next round is a repair, which finds them. */
 static int end_round(struct run *r, struct why *why)
 {
     bool repairs = false;
@@ -183,6 +197,7 @@ static int end_round(struct run *r, struct why *why)
         if (record_lost(r, v, v->lost, why) < 0)
             return -1;
     }
+
     json_put_flag(r->memory, "repairs", repairs);
     return 0;
 }
@@ -192,27 +207,38 @@ int run_round(struct run *r, struct why *why)
     const char *source = run_last_id(r->volume, THERE);
     bool is_primary = run_has_role(r->volume, THERE, MIRROR_PRIMARY);
     uint64_t recoveries = run_count_recoveries(r, THERE);
+
     if (run_delete_partial_snapshots(r, why) < 0 ||
         !run_post(r, HERE, "progress", json_pack("{sb}", "peer_is_primary", is_primary), why) ||
         run_keep_diverged(r, why) < 0)
         return -1;
-    /* Complete volumes stay so if either site refuses the round, so their backups continue. */
+
+    /* Complete volumes become receiving only after both sites have accepted the round, so that
+     * their backups continue after a refusal. */
     bool begins_late = run_is_complete(r);
     if (change_all(r, begins_late ? "fence" : "begin", why) < 0 || run_tidy(r, why) < 0)
         return -1;
+
+    /* A primary takes a new snapshot. A demoted site no longer changes, so its last one is used. */
     if (is_primary) {
         const json_t *taken = run_post(r, THERE, "snapshot", json_object(), why);
         if (!taken || run_list_there(r, why) < 0)
             return -1;
+
+        /* The decision about diverged contents above did not know of such a recovery. */
         if (run_count_recoveries(r, THERE) != recoveries)
             return why_set(why, "a volume of the other site was recovered during the round");
         source = run_id_at(taken, 0);
     }
+
     if (admit_round(r, source, !begins_late, why) < 0 ||
         (begins_late && change_all(r, "begin", why) < 0))
         return -1;
+
+    /* The established volumes come first, so that they always have a common snapshot. */
     if (receive_all(r, true, source, why) < 0 || receive_all(r, false, source, why) < 0)
         return -1;
+
     json_put_count(r->memory, "here", run_count_recoveries(r, HERE));
     json_put_count(r->memory, "there", recoveries);
     return end_round(r, why);
@@ -226,8 +252,11 @@ int run_report_round(struct run *r, const uint64_t synced_ms[2], struct why *why
     json_put_count(body, "synced_ms", synced_ms[HERE]);
     json_t *local = json_copy(body);
     json_object_set_new(local, "current", json_copy(r->names));
+
     if (!run_post(r, HERE, "report", local, why))
         return -1;
+
+    /* The report to the other site only updates its lag, so a failure does not fail the round. */
     json_put_count(body, "synced_ms", synced_ms[THERE]);
     run_post(r, THERE, "report", json_copy(body), &ignored);
     return 0;

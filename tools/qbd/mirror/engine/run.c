@@ -10,16 +10,21 @@
  *   written, trimmed     the bytes that unfinished rounds have changed, which a promotion undoes */
 #include "tools/qbd/mirror/engine/run_internal.h"
 
+/* Sends the result of the run to the leader. Returns `err`, or -1 if that report fails. */
 static int report_end(struct run *r, int err, struct why *why)
 {
-    struct why second;
+    struct why report_failure;
     json_t *body = json_pack("{so sI}", "error", json_lossy_string(err ? why->text : ""), "bytes",
                              (json_int_t)r->bytes);
-    if (err && r->listing[THERE] && run_count_role(r, HERE, MIRROR_PRIMARY) == 0 &&
-        !*json_text(r->record, "order")) {
+
+    /* The other site also learns of a failed round, if it has answered during this run. */
+    bool has_failed_round =
+        err && run_count_role(r, HERE, MIRROR_PRIMARY) == 0 && !*json_text(r->record, "order");
+    if (has_failed_round && r->listing[THERE]) {
         json_put_count(body, "every_s", json_count(r->listing[HERE], "every_s"));
-        run_post(r, THERE, "report", json_copy(body), &second);
+        run_post(r, THERE, "report", json_copy(body), &report_failure);
     }
+
     if (r->record)
         json_object_set(body, "memory", r->memory);
     if (r->volume->at[THERE]) {
@@ -27,7 +32,8 @@ static int report_end(struct run *r, int err, struct why *why)
         json_object_set_new(body, "managers",
                             json_sprintf("%.1024s", json_text(r->listing[THERE], "managers")));
     }
-    return run_post(r, HERE, "end", body, err ? &second : why) ? err : -1;
+
+    return run_post(r, HERE, "end", body, err ? &report_failure : why) ? err : -1;
 }
 
 int mirror_run(struct mirror_io *io, const char *id, struct why *why)
@@ -37,12 +43,15 @@ int mirror_run(struct mirror_io *io, const char *id, struct why *why)
                     .replies = json_array(),
                     .names = json_array(),
                     .memory = json_object()};
+
     int err = run_list_here(&r, why);
     if (!err)
         err = json_text_is(r.record, "order", "demote")    ? run_demote(&r, why)
               : json_text_is(r.record, "order", "promote") ? run_promote(&r, why)
                                                            : run_follow(&r, why);
+
     err = report_end(&r, err, why);
+
     json_decref(r.replies);
     json_decref(r.names);
     json_decref(r.memory);

@@ -119,6 +119,8 @@ MUST_USE int space_admit_blocks(struct run *r, struct run_volume *v, uint64_t by
 
 /* The run owns the reply. */
 json_t *run_post(struct run *r, enum side side, const char *name, json_t *body, struct why *why);
+/* Sends the step `name`, which changes the label of a local volume. Each such step needs the
+ * volume's fencing token and replaces it, so that an earlier run can change nothing. */
 int run_change(struct run *r, struct run_volume *v, const char *name, const char *snapshot,
                struct why *why);
 bool run_has_role(const struct run_volume *v, enum side side, enum mirror_role role);
@@ -137,20 +139,25 @@ const char *run_newest_of(const struct run *r, const struct run_volume *v);
 uint64_t run_count_recoveries(struct run *r, enum side side);
 /* After qbd recover, a part may lack blocks that the label and the table promise. */
 bool run_was_recovered(struct run *r, enum side side);
-/* Keeps the volumes for which `takes_part` holds, and derives what depends on all of them. */
+/* Keeps the volumes for which `takes_part` holds, or all if it is NULL, and recomputes r->newest
+ * and each volume's `contents`. */
 void run_select_volumes(struct run *r, bool (*takes_part)(const struct run_volume *v));
 int run_list_here(struct run *r, struct why *why);
 int run_ask_for_listing(struct run *r, struct why *why);
 int run_list_there(struct run *r, struct why *why);
+/* Returns true if the other site has a secondary of one of the volumes. */
 bool run_is_followed(struct run *r);
-/* Y13: like run_list_there(), but the run goes on without the volumes that its source no longer
- * offers. The manager learns of them before a round leaves them behind. */
+/* Y13: like run_list_there(), but the run continues without the volumes that its source no longer
+ * offers. The manager pauses them before a round leaves them behind. */
 int run_list_offered(struct run *r, struct why *why);
 int run_list_both(struct run *r, struct why *why);
+/* Fails unless the local volumes that have data share a snapshot. For a demoted volume, that must
+ * be its last one. */
 int run_check_one_instant(struct run *r, struct why *why);
 
 /* ---- contents.c ---- */
 
+/* Adds to the bytes that a promotion would have to undo. `member` is "written" or "trimmed". */
 void run_count_undo(struct run *r, const char *member, uint64_t bytes);
 void run_clear_undo(struct run *r);
 /* Returns an id that belongs to another one, so that all volumes and all runs choose the same. */
@@ -158,6 +165,7 @@ struct snapshot_id_text run_derive_id(const char *id, enum mirror_owner owner);
 int run_resize(struct run *r, struct run_volume *v, uint64_t size_blocks, struct why *why);
 /* Undoes an unfinished round. */
 int run_restore_newest(struct run *r, struct run_volume *v, struct why *why);
+/* Deletes the snapshots from the index `first` on, except for r->newest and the volume's base. */
 int run_delete_rows(struct run *r, const struct run_volume *v, enum side side, const json_t *rows,
                     size_t first, struct why *why);
 /* A partial snapshot serves only the run that has taken it, and keeps blocks that are obsolete. */
@@ -171,6 +179,7 @@ int run_keep_diverged(struct run *r, struct why *why);
 /* ---- round.c ---- */
 
 int run_create_secondaries(struct run *r, struct why *why);
+/* Returns true if no round is under way, and all volumes equal their newest common snapshot. */
 bool run_is_complete(struct run *r);
 /* Y4: all volumes become receiving before one changes. New volumes end last, so that the others
  * always have a common snapshot. */
@@ -180,10 +189,12 @@ int run_report_round(struct run *r, const uint64_t synced_ms[2], struct why *why
 
 /* ---- upkeep.c ---- */
 
-/* The other site cannot delete these snapshots. An operator's choices for the schedule stay,
- * and so does its deletion. The manager takes out the volumes that leave the list. */
+/* Creates or extends the schedule `history`, whose snapshots the other site cannot delete. An
+ * operator's choices for the schedule stay, and so does its deletion. The manager takes out the
+ * volumes that leave the list. */
 int run_keep_history(struct run *r, struct why *why);
-/* Returns the time whose slice of the volumes waits for its comparison. */
+/* Returns the seconds by which the comparison is behind. Each second stands for a slice of each
+ * volume. */
 uint64_t run_unverified_s(struct run *r);
 bool run_can_verify(struct run *r);
 /* Y11: each round also compares a slice, so that all data is checked within 30 days. */

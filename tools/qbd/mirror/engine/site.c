@@ -56,7 +56,8 @@ static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, c
     return task_check(&ignored) < 0;
 }
 
-/* The keys decide, and not the CA, because a removed manager of that site still has the CA. */
+/* Creates the connection handle. It trusts only the managers' keys in the token, and not the CA,
+ * because a removed manager of that site still has the CA. */
 static bool set_up(struct site_client *c)
 {
     char secret[JOIN_SECRET_TEXT_BYTES];
@@ -65,9 +66,11 @@ static bool set_up(struct site_client *c)
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &c->token.key[i]);
         book_merge(keys, &n);
     }
+
     CURL *curl = c->curl = curl_easy_init();
     bool is_pinned = manager_curl_pin(curl, keys, NULL);
     book_free(keys);
+
     join_token_secret(&c->token, secret);
     curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     curl_easy_setopt(curl, CURLOPT_URL, "https://" PKI_MANAGER_NAME "/v1/site-steps");
@@ -79,6 +82,7 @@ static bool set_up(struct site_client *c)
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
     curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, on_progress);
     curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
+
     if (!is_pinned)
         site_close(c);
     return is_pinned;
@@ -90,6 +94,7 @@ static long ask_manager(struct site_client *c, const char *body, struct reply *r
     const char *address = c->token.manager[c->turn];
     struct manager_route route;
     long status = 0;
+
     r->len = 0;
     manager_curl_route(c->curl, address, &route);
     curl_easy_setopt(c->curl, CURLOPT_POSTFIELDS, body);
@@ -103,6 +108,7 @@ static long ask_manager(struct site_client *c, const char *body, struct reply *r
                     : curl_easy_strerror(result));
         return 0;
     }
+
     curl_easy_getinfo(c->curl, CURLINFO_RESPONSE_CODE, &status);
     json_auto_t *json =
         status / 100 == 2 ? NULL : printable_json(json_loadb(r->data, r->len, 0, NULL));
@@ -116,12 +122,16 @@ void *site_ask(struct site_client *c, const json_t *body, size_t *ret_bytes, str
     why_set(why, "this cluster has no usable token for it; run qbd site add");
     if (!c->curl && !set_up(c))
         return NULL;
+
     struct reply r = {.data = must_realloc(NULL, REPLY_MAX_BYTES)};
     char *text = json_dumps(body, JSON_COMPACT);
     long status = 0;
     assert(text);
+
+    /* Ask each manager at most once, beginning with the one that has answered last. */
     for (unsigned i = 0; i < c->token.n_managers && !(status = ask_manager(c, text, &r, why)); i++)
         c->turn = (c->turn + 1) % c->token.n_managers;
+
     free(text);
     *ret_bytes = r.len;
     if (status / 100 == 2)

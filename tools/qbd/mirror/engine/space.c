@@ -21,8 +21,7 @@ enum {
     CHANGED_HERE,  /* Between the base and the local contents. */
     DATA_THERE,
     DATA_HERE,
-    CHANGED_SINCE_KEPT, /* Between the newest snapshot that does not expire and the local contents.
-                         */
+    CHANGED_SINCE_KEPT, /* Between the newest lasting snapshot and the local contents. */
 };
 
 struct round_count {
@@ -34,6 +33,7 @@ struct round_count {
     uint64_t n_chunks, next_chunk;
 };
 
+/* Counts the chunks that the range touches. The ranges ascend, so no chunk counts twice. */
 static void count_chunks(struct round_count *c, uint64_t block, uint64_t end)
 {
     uint64_t first = max_u64(block / CHUNK_BLOCKS, c->next_chunk);
@@ -41,7 +41,8 @@ static void count_chunks(struct round_count *c, uint64_t block, uint64_t end)
     c->n_chunks += c->next_chunk - first;
 }
 
-/* Without the lists of data, each changed block counts as new data. */
+/* Counts a range of blocks, for which `lists` has a bit for each list that contains it. Without the
+ * lists of data, each changed block counts as new data. */
 static void count_round_blocks(void *user, unsigned lists, uint64_t block, uint64_t end)
 {
     struct round_count *c = user;
@@ -54,8 +55,11 @@ static void count_round_blocks(void *user, unsigned lists, uint64_t block, uint6
 
     c->new_blocks += is_new ? n : 0;
     c->replaced_blocks += has_data_there && may_be_equal ? n : 0;
-    c->trimmed_blocks += is_fetched && has_data_here && !has_data_there ? n : 0;
-    if (is_fetched && (is_new || !has_data_there) && (has_data_there || has_data_here))
+    bool is_trimmed = is_fetched && has_data_here && !has_data_there;
+    c->trimmed_blocks += is_trimmed ? n : 0;
+
+    /* Both a write and a trim change the map. */
+    if (is_new || is_trimmed)
         count_chunks(c, block, end);
 
     bool has_data_finally = is_fetched ? has_data_there : has_data_here;
@@ -103,6 +107,7 @@ static bool precedes_contents(const struct run_volume *v, const char *id)
 {
     json_t *row;
     size_t i;
+
     json_array_foreach(snapshots_of(v), i, row) {
         if (json_text_is(row, "id", v->space.local))
             return false;
@@ -119,6 +124,7 @@ static int add_lasting_snapshots(struct run *r, const struct run_volume *v, uint
     const char *previous = "";
     json_t *row;
     size_t i;
+
     json_array_foreach(snapshots_of(v), i, row) {
         if (json_flag(row, "expires"))
             continue;
@@ -126,6 +132,7 @@ static int add_lasting_snapshots(struct run *r, const struct run_volume *v, uint
             return -1;
         previous = json_text(row, "id");
     }
+
     *ret_newest = previous;
     return 0;
 }
@@ -152,6 +159,7 @@ static int count_volume(struct run *r, struct run_volume *v, const char *source,
                              count_round_blocks, &c, why) < 0)
         return -1;
 
+    /* A round that only trims, and frees more than its maps take, states no need. */
     uint64_t map_bytes = c.n_chunks * CHUNK_MAP_BYTES;
     bool only_frees = c.new_blocks == 0 && c.trimmed_blocks * BLOCK_SIZE >= map_bytes;
     s->is_exact = is_exact;
@@ -200,6 +208,7 @@ static const char *next_history(struct run *r, const json_t *chosen)
     for_each_volume(v, r) {
         json_t *row;
         size_t i;
+
         json_array_foreach(snapshots_of(v), i, row) {
             if (!*json_text(row, "history") || json_has_text(chosen, json_text(row, "history")))
                 continue;
@@ -211,7 +220,8 @@ static const char *next_history(struct run *r, const json_t *chosen)
     return oldest ? json_text(oldest, "history") : NULL;
 }
 
-/* Adds what the volume gets back if the snapshot `name` is deleted after those in `chosen`. */
+/* Adds the space that the volume regains if the snapshot `name` is deleted after those in
+ * `chosen`. */
 static int add_freed_data(struct run *r, struct run_volume *v, const json_t *chosen,
                           const char *name, struct why *why)
 {
@@ -229,6 +239,7 @@ static int add_freed_data(struct run *r, struct run_volume *v, const json_t *cho
                        ? add_unshared_data(r, v, previous, id, next, &v->space.given_up_bytes, why)
                        : 0;
         }
+
         if (!json_has_text(chosen, json_text(row, "history")))
             previous = id;
     }
@@ -244,6 +255,7 @@ static int delete_history(struct run *r, const json_t *chosen, struct why *why)
         json_array_foreach(snapshots_of(v), i, row) {
             if (!json_has_text(chosen, json_text(row, "history")))
                 continue;
+
             snprintf(path, sizeof path, "/v1/volumes/%.20s/snapshots/%.40s",
                      json_text(v->at[HERE], "id"), json_text(row, "id"));
             json_auto_t *reply = r->io->call(r->io, 0, "DELETE", path, NULL, why);
@@ -288,6 +300,7 @@ static json_t *count_and_state(struct run *r, const char *source, bool is_exact,
 static int list_snapshots(struct run *r, struct why *why)
 {
     json_t *listing = run_send(r, HERE, 0, "list", json_pack("{sb}", "all_snapshots", true), why);
+
     if (!listing)
         return -1;
     json_array_append_new(r->replies, listing);
@@ -299,8 +312,8 @@ static int list_snapshots(struct run *r, struct why *why)
     return 0;
 }
 
-/* The history has gone for this round. A later run would bring a larger one, which may not fit, so
- * this run waits while the disks free the space. */
+/* Waits while the disks free the space of the deleted history. The run does not leave that to a
+ * later one, because that would bring a larger round, which may not fit. */
 static int await_freed_space(struct run *r, struct why *why)
 {
     for_each_volume(v, r)
@@ -319,16 +332,19 @@ static int await_freed_space(struct run *r, struct why *why)
 
 int space_admit_round(struct run *r, const char *source, struct why *why)
 {
+    /* The first count reads only the changes, and gives an upper bound. Usually that fits. */
     json_auto_t *estimate = count_and_state(r, source, false, why);
     if (!estimate || !json_object_get(estimate, "shortage"))
         return estimate ? 0 : -1;
 
+    /* The exact count reads the maps of the whole volumes. */
     if (list_snapshots(r, why) < 0)
         return -1;
     json_auto_t *answer = count_and_state(r, source, true, why);
     if (!answer || !json_object_get(answer, "shortage"))
         return answer ? 0 : -1;
 
+    /* As a last resort, the oldest snapshots of the history make room. */
     int n_deleted = json_flag(answer, "may_give_up_history") ? give_up_history(r, why) : 0;
     if (n_deleted != 0)
         return n_deleted < 0 ? -1 : await_freed_space(r, why);

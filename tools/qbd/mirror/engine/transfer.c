@@ -15,7 +15,7 @@
 #define TRIMS_MAX (1u << 21) /* The ranges of a volume that wait for their trim take 32 MiB. */
 #define NO_BLOCK UINT64_MAX
 
-static int blame_site(const struct run *r, const char *cause, struct why *why)
+static int fail_for_site(const struct run *r, const char *cause, struct why *why)
 {
     return why_set(why, "site %s: %s", json_text(r->record, "site"), cause);
 }
@@ -28,7 +28,7 @@ static void *ask_site(struct run *r, unsigned thread, const char *step, json_t *
     json_object_set_new(body, "volumes", json_deep_copy(r->names));
     void *reply = r->io->ask(r->io, thread, body, ret_bytes, &cause);
     if (!reply)
-        blame_site(r, cause.text, why);
+        fail_for_site(r, cause.text, why);
     return reply;
 }
 
@@ -51,7 +51,7 @@ json_t *run_send(struct run *r, enum side side, unsigned thread, const char *ste
 
     struct why cause;
     if (site_steps_accept_answer(step, reply, &cause) < 0) {
-        blame_site(r, cause.text, why);
+        fail_for_site(r, cause.text, why);
         return NULL;
     }
     return json_incref(reply);
@@ -68,6 +68,7 @@ struct cursor {
     uint64_t block, end; /* The rest of the present extent. `block` is NO_BLOCK after the last. */
 };
 
+/* Fetches the next page of the list. The other site is not trusted, so the pages must advance. */
 static int fetch_page(struct run *r, const struct run_volume *v, struct cursor *c, unsigned thread,
                       struct why *why)
 {
@@ -80,10 +81,11 @@ static int fetch_page(struct run *r, const struct run_volume *v, struct cursor *
                        why);
     if (!c->page)
         return -1;
+
     bool is_last = json_is_null(json_object_get(c->page, "next_offset"));
     c->next_page = is_last ? NO_BLOCK : json_count(c->page, "next_offset") / BLOCK_SIZE;
     if (c->next_page <= first)
-        return blame_site(r, "its list of changes is not valid", why);
+        return fail_for_site(r, "its list of changes is not valid", why);
     return 0;
 }
 
@@ -93,8 +95,11 @@ static int advance(struct run *r, const struct run_volume *v, struct cursor *c, 
 {
     while (c->block == c->end) {
         json_t *extent = json_array_get(json_object_get(c->page, "extents"), c->index++);
+
+        /* The extents must be in ascending order. */
         if (extent && json_count(extent, "offset") / BLOCK_SIZE < c->end)
-            return blame_site(r, "its list of changes is not valid", why);
+            return fail_for_site(r, "its list of changes is not valid", why);
+
         if (extent) {
             c->block = json_count(extent, "offset") / BLOCK_SIZE;
             c->end = c->block + json_count(extent, "length") / BLOCK_SIZE;
@@ -173,26 +178,30 @@ struct work {
     bool has_failed, is_done;
 };
 
-/* Y3: a round takes the blocks that have changed at either site. Returns 1 if the batch has a local
- * change, and 0 if not. */
+/* Fills the batch with the next blocks that have changed at either site (Y3), or that an earlier
+ * round has lost. Returns 1 if the batch has a local change, 0 if not, or -1. */
 static int fill_batch(struct work *w, struct mirror_batch *b, bool *has_changed, unsigned thread,
                       struct why *why)
 {
     struct cursor *here = &w->cursor[HERE], *there = &w->cursor[THERE], *retried = &w->retried;
     uint64_t end = w->transfer->end_block;
     uint64_t rate_bytes = w->run->rate_bytes;
-    uint64_t most = min_u64(rate_bytes ? rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16 : UINT64_MAX,
-                            BATCH_BLOCKS_MAX);
+    uint64_t max_blocks = min_u64(
+        rate_bytes ? rate_bytes / BATCHES_PER_S / BLOCK_SIZE + 16 : UINT64_MAX, BATCH_BLOCKS_MAX);
     bool has_local_change = false;
-    for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < most;) {
+
+    for (*b = (struct mirror_batch){0}; !w->has_failed && b->n < max_blocks;) {
         if (advance(w->run, w->volume, here, end, thread, why) < 0 ||
             advance(w->run, w->volume, there, end, thread, why) < 0 ||
             advance(w->run, w->volume, retried, end, thread, why) < 0)
             return -1;
+
         uint64_t block = min_u64(min_u64(here->block, there->block), retried->block);
         w->is_done = block >= end;
         if (w->is_done || !w->run->has_turn)
             break;
+
+        /* Take the lowest block of the three lists, and advance each list that has it. */
         has_changed[b->n] = here->block == block || there->block == block;
         b->block[b->n++] = block;
         has_local_change |= here->block == block;
@@ -208,6 +217,8 @@ static void note_lost(struct work *w, uint64_t block)
     struct ranges *lost = &w->transfer->lost;
     pthread_mutex_lock(&w->lock);
     ranges_add(lost, block * BLOCK_SIZE, BLOCK_SIZE);
+
+    /* Only the first ranges are recorded, so the list need not grow without a limit. */
     if (lost->n == LOST_RANGES_UNMERGED_MAX) {
         ranges_merge(lost);
         lost->n = min_u64(lost->n, MIRROR_LOST_RANGES_MAX);
@@ -215,7 +226,8 @@ static void note_lost(struct work *w, uint64_t block)
     pthread_mutex_unlock(&w->lock);
 }
 
-/* Y16: a block keeps the state BATCH_LOST only if it must get the mark. */
+/* Handles the blocks that the other site cannot read. A block that keeps the state BATCH_LOST is
+ * overwritten with a mark that makes its reads fail (Y16). */
 static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_changed,
                         const char *own_hashes)
 {
@@ -224,18 +236,22 @@ static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_
     for (size_t i = 0; i < b->n; i++) {
         if (b->state[i] != BATCH_LOST)
             continue;
+
         bool is_lost_here = has_hashes && own_hashes[i * BATCH_HASH_DIGITS] == BATCH_LOST_DIGIT;
         bool is_spared = t->spares_readable && !is_lost_here;
         if (is_spared)
             t->n_spared++;
         else
             note_lost(w, b->block[i]);
+
+        /* The local block stays if it may be unchanged. */
         if (t->spares_readable || !has_changed[i])
             b->state[i] = BATCH_EQUAL;
     }
 }
 
-/* Without local hashes, the other site's blocks replace all local ones. */
+/* Fetches the blocks of the batch into `data`. With `compares`, the request has the hashes of the
+ * local blocks, and the reply leaves out the equal ones. Otherwise all blocks are replaced. */
 static int fetch_batch(struct work *w, struct mirror_batch *b, const bool *has_changed,
                        bool compares, uint8_t *data, unsigned thread, struct why *why)
 {
@@ -245,24 +261,31 @@ static int fetch_batch(struct work *w, struct mirror_batch *b, const bool *has_c
     json_auto_t *own =
         compares ? run_send(w->run, HERE, thread, "hashes", json_copy(body), why) : NULL;
     size_t len;
+
     if (!own && t->only_compares)
         return -1;
+
     json_put_text(body, "snapshot", t->source);
     json_object_set(body, "hashes", json_object_get(own, "hashes"));
     void *reply = ask_site(w->run, thread, "blocks", body, &len, why);
     if (!reply)
         return -1;
+
     w->run->bytes += len + strlen(json_text(own, "hashes"));
     bool is_valid = mirror_batch_decode(b, reply, len, data);
     free(reply);
+
+    /* The other site can call a block equal only if it has received the hashes. */
     if (!is_valid || (!*json_text(own, "hashes") && memchr(b->state, BATCH_EQUAL, b->n)))
-        return blame_site(w->run, "its blocks are not valid", why);
+        return fail_for_site(w->run, "its blocks are not valid", why);
+
     review_lost(w, b, has_changed, json_text(own, "hashes"));
     mirror_batch_mark_lost(b, data, &w->cluster);
     return 0;
 }
 
-/* The other site decides how much data arrives, so it must not be able to fill this one. */
+/* Has the leader admit the space for the data of the batch. The other site decides how much data
+ * arrives, so it could otherwise fill this site. */
 static int admit_batch(struct work *w, const struct mirror_batch *b, unsigned thread,
                        uint64_t *ret_bytes, struct why *why)
 {
@@ -317,6 +340,8 @@ static bool postpone_trim(struct ranges *trims, uint64_t offset, uint64_t length
     return true;
 }
 
+/* Writes the data of the batch. Its zeroes wait in t->trims for the end of the round, unless that
+ * list is full. */
 static int write_batch(struct work *w, struct mirror_batch *b, const uint8_t *data, struct why *why)
 {
     struct transfer *t = w->transfer;
@@ -345,23 +370,29 @@ static int transfer_batch(struct work *w, uint8_t *data, unsigned thread, struct
     struct transfer *t = w->transfer;
     struct mirror_batch b;
     bool has_changed[BATCH_BLOCKS_MAX];
+
     pthread_mutex_lock(&w->lock);
     int has_local_change = fill_batch(w, &b, has_changed, thread, why);
     w->has_failed |= has_local_change < 0;
     pthread_mutex_unlock(&w->lock);
     if (has_local_change < 0 || b.n == 0)
         return has_local_change;
-    if (fetch_batch(w, &b, has_changed, has_local_change || t->only_compares, data, thread, why) <
-        0)
+
+    bool compares = has_local_change || t->only_compares;
+    if (fetch_batch(w, &b, has_changed, compares, data, thread, why) < 0)
         return -1;
+
     uint64_t data_bytes = 0;
     if (!t->only_compares && admit_batch(w, &b, thread, &data_bytes, why) < 0)
         return -1;
+
     for (uint32_t i = 0; i < b.n; i++)
         t->n_different += b.state[i] != BATCH_EQUAL;
     if (!t->only_compares && write_batch(w, &b, data, why) < 0)
         return -1;
     w->volume->space.pending_bytes -= data_bytes;
+
+    /* The leader's answer keeps the site's rate limit, and may end the turn. */
     json_t *body =
         json_pack("{sI sb}", "bytes", (json_int_t)r->bytes, "only_compares", t->only_compares);
     return ask_leader(r, thread, "progress", body, why) < 0 ? -1 : 1;
@@ -392,13 +423,17 @@ int transfer_range(struct run *r, struct run_volume *v, struct transfer *t, stru
     struct work w = {r, v, t, .lock = PTHREAD_MUTEX_INITIALIZER};
     if (uuid_parse(json_text(r->listing[HERE], "cluster"), &w.cluster) < 0)
         return why_set(why, "the leader has not sent the id of its cluster");
+
     w.retried = (struct cursor){.snapshot = "",
                                 .page = json_pack("{so*}", "extents", json_deep_copy(t->retried))};
     w.cursor[HERE] = (struct cursor){HERE, t->local, t->base, .next_page = t->first_block};
     w.cursor[THERE] = (struct cursor){THERE, t->source, t->base, .next_page = t->first_block};
+
+    /* The workers stop when the range is done, or when the run has no turn. */
     int err = r->io->work(r->io, transfer_batches, &w, why);
     while (!err && !w.is_done)
         err = await_turn(r, why) < 0 ? -1 : r->io->work(r->io, transfer_batches, &w, why);
+
     json_decref(w.cursor[HERE].page);
     json_decref(w.cursor[THERE].page);
     json_decref(w.retried.page);
@@ -413,6 +448,7 @@ struct trimming {
     const struct ranges *_Atomic ranges; /* NULL after a worker has taken them. */
 };
 
+/* Adds the blocks of the range to the batch, and writes it when it is full or at the very end. */
 static int trim_range(const struct trimming *t, const struct byte_range *range,
                       struct mirror_batch *b, bool is_last, struct why *why)
 {
