@@ -14,8 +14,8 @@ struct proposal {
     /* A record of the catalog gets `changes` as in catalog_update(), or is deleted without them. */
     const char *kind, *key;
     json_t *changes;
-    const char
-        *former_key; /* The record had this key so far, or it is NULL. "" begins a new one. */
+    /* The record had this key so far, or it is NULL. "" begins a new record. */
+    const char *former_key;
 
     const struct managed_volume *volume; /* It gets `label`. Nothing else may change then. */
     const struct label *label;
