@@ -17,7 +17,8 @@
  * Invariants:
  *  - Only one checkpoint runs at a time.
  *  - The group pages describe the state at C.
- *  - tail <= redo <= C, and redo is at or before every entry above its group's applied slot. */
+ *  - tail <= redo <= C, and redo is at or before every entry above its group's applied slot.
+ *    Only an entry whose copy has rotted may lie earlier, and the tail then stays before it. */
 #ifndef QBD_REPLICA_STORE_WRITE_CHECKPOINT_H
 #define QBD_REPLICA_STORE_WRITE_CHECKPOINT_H
 
