@@ -30,34 +30,42 @@ static int read_credential(const struct managers *m, const char *name, struct cr
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s/%s", m->credentials, name);
+
     FILE *f = fopen(path, "re");
     size_t len = f ? fread(ret->text, 1, sizeof ret->text, f) : 0;
-    int error = !f || ferror(f) ? errno : len == sizeof ret->text ? EFBIG : 0;
+    bool has_failed = !f || ferror(f);
+    int error = has_failed ? errno : len == sizeof ret->text ? EFBIG : 0;
     if (f)
         fclose(f);
     if (error)
         return why_set(why, "cannot read %s: %s; see `man qbd-csi`", path, strerror(error));
+
     while (len > 0 && (ret->text[len - 1] == '\n' || ret->text[len - 1] == '\r'))
         len--;
     ret->text[len] = '\0';
     return len > 0 ? 0 : why_set(why, "the file %s is empty; see `man qbd-csi`", path);
 }
 
-/* The driver has no address book, and a removed manager still has a certificate of the CA. */
+/* Reads the optional list of the keys that managers may have. The certificate alone is not enough,
+ * because a removed manager still has a certificate of the CA, and the driver has no address book.
+ */
 static int read_manager_keys(const struct managers *m, struct book *keys, struct why *why)
 {
     char path[PATH_MAX], *rest;
     struct credential all;
     struct pki_digest key;
+
     snprintf(path, sizeof path, "%s/manager-keys", m->credentials);
     if (access(path, F_OK) < 0 && errno == ENOENT)
         return 0;
     if (read_credential(m, "manager-keys", &all, why) < 0)
         return -1;
+
     for (char *line = strtok_r(all.text, "\r\n", &rest); line;
          line = strtok_r(NULL, "\r\n", &rest)) {
         if (!pki_digest_parse(line, &key))
             return why_set(why, "each line of %s must be a SHA-256 hash; see `man qbd-csi`", path);
+
         struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, &key);
         book_merge(keys, &n);
     }
@@ -108,6 +116,7 @@ int managers_start(struct managers *m, struct why *why)
         if (read_credential(m, files[i], &unused, why) < 0)
             return -1;
 
+    /* The addresses are only checked here. Each request reads them again. */
     struct book *book = book_new(&(struct uuid){0});
     int err = read_addresses(m, book, why);
     book_free(book);
@@ -116,6 +125,7 @@ int managers_start(struct managers *m, struct why *why)
 
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
         return why_set(why, "libcurl cannot be initialized");
+
     json_object_seed(0);
     sem_init(&m->free_requests, 0, MANAGERS_REQUESTS_MAX);
     pthread_mutex_init(&m->login_lock, NULL);
@@ -144,6 +154,7 @@ static void take_session(struct managers *m, struct api_client *api)
     pthread_mutex_unlock(&m->lock);
 }
 
+/* Tells the other calls which manager to ask, and gives them the cookie if the session is new. */
 static void publish_session(struct managers *m, const struct api_client *api, bool is_new)
 {
     pthread_mutex_lock(&m->lock);
@@ -153,7 +164,7 @@ static void publish_session(struct managers *m, const struct api_client *api, bo
     pthread_mutex_unlock(&m->lock);
 }
 
-/* It does not wait for a leader, because other calls wait for the lock. */
+/* Logs in. It does not wait for a leader, because other calls wait for the login lock. */
 static bool send_login(struct managers *m, struct api_client *api, struct why *why)
 {
     struct credential user, password;
@@ -161,6 +172,7 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
     if (read_credential(m, "user", &user, why) < 0 ||
         read_credential(m, "password", &password, why) < 0)
         return false;
+
     api->wait_ms = 0;
     json_t *body = json_pack("{so so}", "name", json_lossy_string(user.text), "password",
                              json_lossy_string(password.text));
@@ -170,6 +182,7 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
         why_set(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
         return false;
     }
+
     log_info("logged in as %s at the manager at %s", answer_text(reply, "name"), api->manager);
     publish_session(m, api, true);
     return true;
@@ -182,11 +195,13 @@ static bool renew_session(struct managers *m, struct api_client *api, struct why
     struct api_client shared;
     pthread_mutex_lock(&m->login_lock);
     take_session(m, &shared);
+
     bool renewed = strcmp(shared.cookie, api->cookie) != 0;
     if (renewed)
         take_session(m, api);
     else
         renewed = send_login(m, api, why);
+
     pthread_mutex_unlock(&m->login_lock);
     return renewed;
 }
@@ -197,14 +212,19 @@ static json_t *send_with_session(struct managers *m, struct api_client *api, con
 {
     uint64_t until_ms = clock_now_ms() + LEADER_WAIT_MS;
     take_session(m, api);
+
     for (unsigned attempt = 0;; attempt++) {
         api->wait_ms = (unsigned)(until_ms - min_u64(clock_now_ms(), until_ms));
         json_t *reply = api_client_call(api, method, path, json_incref(body), why);
         publish_session(m, api, false);
+
         if (strcmp(api->code, "login_required") != 0 || (attempt > 0 && clock_now_ms() >= until_ms))
             return reply;
+
         if (renew_session(m, api, why))
             continue;
+
+        /* If the manager has refused the login itself (4xx), a retry would not help. */
         if (api->status / 100 == 4 || clock_now_ms() >= until_ms)
             return NULL;
         clock_sleep_ms(RETRY_MS);
@@ -218,6 +238,7 @@ static CURLM *take_handle(struct managers *m)
 {
     while (sem_wait(&m->free_requests) < 0)
         continue;
+
     pthread_mutex_lock(&m->lock);
     CURLM *pool = m->n_idle > 0 ? m->idle[--m->n_idle] : NULL;
     pthread_mutex_unlock(&m->lock);
@@ -258,20 +279,22 @@ static enum grpc_code code_for(const char *api_code)
         {"no_space", GRPC_RESOURCE_EXHAUSTED},
         {"host_removed", GRPC_PERMISSION_DENIED},
     };
+
     for (size_t i = 0; i < ARRAY_LEN(codes); i++)
         if (strcmp(codes[i].name, api_code) == 0)
             return codes[i].code;
     return GRPC_INTERNAL;
 }
 
-static struct answer ask(struct grpc_call *call, CURLM *pool, const char *method, const char *path,
-                         json_t *body)
+static struct answer send_request(struct grpc_call *call, CURLM *pool, const char *method,
+                                  const char *path, json_t *body)
 {
     struct managers *m = grpc_state(call);
     struct api_client api = {.pool = pool};
     struct credential authority;
     struct answer answer = {0};
     struct why why;
+
     /* A request of an abandoned call could undo the work of the orchestrator's next call. */
     if (grpc_is_cancelled(call)) {
         grpc_fail(call, GRPC_ABORTED, "the call was canceled before it was finished; repeat it");
@@ -307,8 +330,9 @@ struct answer managers_ask(struct grpc_call *call, const char *method, json_t *b
     int len = vsnprintf(path, sizeof path, path_format, args);
     va_end(args);
     assert(len < (int)sizeof path); /* Only ids and valid names are part of a path. */
+
     CURLM *pool = take_handle(m);
-    struct answer answer = ask(call, pool, method, path, body);
+    struct answer answer = send_request(call, pool, method, path, body);
     return_handle(m, pool);
     json_decref(body);
     return answer;

@@ -15,7 +15,7 @@ struct attachment_name {
 /* Returns the name that Kubernetes derives from a volume_id and the name of a node. */
 struct attachment_name attachment_name(const char *id, const char *node);
 
-/* Returns an array with those of this driver, which the caller owns, or NULL. */
+/* Returns an array with the VolumeAttachments of this driver, which the caller owns, or NULL. */
 json_t *attachments_list(struct kube *k, struct why *why);
 
 #endif

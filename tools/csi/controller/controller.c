@@ -41,6 +41,7 @@ static void parse(const struct option_row *socket_options, int argc, char **argv
          .text = &share_templates},
         {0},
     };
+
     struct command_line line = {.options = socket_options,
                                 .shared[0] = options,
                                 .help = "Serve the Controller service of CSI, which manages "
@@ -71,6 +72,7 @@ static int get_capabilities(struct grpc_call *call,
         CAPABILITY(SINGLE_NODE_MULTI_WRITER),
         CAPABILITY(MODIFY_VOLUME),
     };
+
     for (size_t i = 0; i < ARRAY_LEN(types); i++) {
         Csi__V1__ControllerServiceCapability *capability = GRPC_ADD(call, response, capabilities);
         GRPC_SET(call, capability, rpc)->type = types[i];

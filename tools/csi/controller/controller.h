@@ -118,7 +118,7 @@ int64_t controller_choose_size(struct grpc_call *call, struct size_range range, 
 /* ---- volume.c ---- */
 
 /* A volume as the manager describes it. */
-struct volume_view {
+struct volume_info {
     json_t *json;
     const char *id, *name;
     const char *attached_to; /* A host, or "". */
@@ -133,26 +133,26 @@ struct volume_view {
  * volume has for a LUKS header. No size in a call includes it. */
 int64_t controller_header_bytes(json_t *object);
 int64_t controller_capacity_bytes(json_t *object);
-struct volume_view controller_describe_volume(json_t *volume);
+struct volume_info controller_describe_volume(json_t *volume);
 /* Returns true if a majority of the replicas answers, apart from any on `host`. It may be "". */
 bool controller_has_majority_without(json_t *volume, const char *host);
 /* Gets any volume that the manager has. It fails with GRPC_NOT_FOUND only if there is none. */
-MUST_USE int controller_find(struct grpc_call *call, const char *id, struct volume_view *ret);
-/* Fails with GRPC_UNAVAILABLE unless the view is current. */
-MUST_USE int controller_require_current(struct grpc_call *call, const struct volume_view *v);
+MUST_USE int controller_find(struct grpc_call *call, const char *id, struct volume_info *ret);
+/* Fails with GRPC_UNAVAILABLE unless the description is current. */
+MUST_USE int controller_require_current(struct grpc_call *call, const struct volume_info *v);
 /* Fails with GRPC_NOT_FOUND if the volume is deleted. */
-MUST_USE int controller_require_live(struct grpc_call *call, const struct volume_view *v);
-/* Gets a current view of a volume that is not deleted. */
-MUST_USE int controller_load(struct grpc_call *call, const char *id, struct volume_view *ret);
+MUST_USE int controller_require_live(struct grpc_call *call, const struct volume_info *v);
+/* Gets a current description of a volume that is not deleted. */
+MUST_USE int controller_load(struct grpc_call *call, const char *id, struct volume_info *ret);
 /* Finishes the deletion of a volume that was kept for its snapshots, if none of them is left. */
 MUST_USE int controller_finish_deletion(struct grpc_call *call, const char *id);
 
 /* ---- publish.c ---- */
 
 /* Returns an array with the names of the nodes to which a volume is published. */
-json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v);
-/* Unpublishes a volume from the nodes that were removed from the cluster, and updates the view. */
-MUST_USE int controller_release_removed_nodes(struct grpc_call *call, struct volume_view *v);
+json_t *controller_published_nodes(struct grpc_call *call, const struct volume_info *v);
+/* Unpublishes a volume from the nodes that were removed from the cluster, and updates `v`. */
+MUST_USE int controller_release_removed_nodes(struct grpc_call *call, struct volume_info *v);
 /* Fences the node that got this token for an exclusive volume. It changes nothing if the token has
  * already ended. When it has succeeded, no write with that token can take effect. */
 MUST_USE int controller_end_token(struct grpc_call *call, const char *id, const char *token);
@@ -160,7 +160,7 @@ MUST_USE int controller_end_token(struct grpc_call *call, const char *id, const 
 /* ---- snapshot.c ---- */
 
 /* Takes a snapshot with a name that the volume does not have yet. */
-struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_view *v,
+struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_info *v,
                                        const char *name);
 /* Returns a snapshot that can be restored. It fails with GRPC_NOT_FOUND only if there is none. */
 json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id);

@@ -43,6 +43,7 @@ static int parse_capabilities(struct creation *c, const Csi__V1__CreateVolumeReq
 {
     if (request->n_volume_capabilities == 0)
         return grpc_fail(c->call, GRPC_INVALID_ARGUMENT, "volume_capabilities is missing");
+
     c->uses_nfs = share_is_needed(request->volume_capabilities, request->n_volume_capabilities);
     for (size_t i = 0; i < request->n_volume_capabilities; i++) {
         const Csi__V1__VolumeCapability *capability = request->volume_capabilities[i];
@@ -51,6 +52,7 @@ static int parse_capabilities(struct creation *c, const Csi__V1__CreateVolumeReq
             capability = csi_share_capability(c->call, capability);
         if (csi_require_access(c->call, capability, &access) < 0)
             return -1;
+
         c->is_shared |= access.shared && access.block;
         c->is_usable_empty |= access.block || !access.shared;
         int64_t least_bytes = access.block                         ? BLOCK_SIZE
@@ -67,10 +69,12 @@ static int parse_source(struct creation *c, const Csi__V1__VolumeContentSource *
     c->source_snapshot = c->source_volume = "";
     if (!source)
         return 0;
+
     if (source->type_case == CSI__V1__VOLUME_CONTENT_SOURCE__TYPE_SNAPSHOT)
         c->source_snapshot = source->snapshot->snapshot_id;
     else if (source->type_case == CSI__V1__VOLUME_CONTENT_SOURCE__TYPE_VOLUME)
         c->source_volume = source->volume->volume_id;
+
     if (*c->source_snapshot || *c->source_volume)
         return 0;
     return grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
@@ -98,15 +102,18 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0 ||
         parse_source(c, request->volume_content_source) < 0)
         return -1;
+
     c->settings = settings;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     c->erasure = json_object_get(settings, "erasure");
     if (c->erasure) /* The manager rounds the size up to whole stripes. */
         c->range.limit_bytes -= c->range.limit_bytes % CONTROLLER_STRIPE_BYTES;
+
     c->sector_size = json_object_get(settings, "sector_size_bytes");
     c->schedule = json_text_or(settings, "schedule", NULL);
     c->disk_class = json_text_or(settings, "class", "");
     c->is_encrypted = json_is_true(json_object_get(settings, "encrypted"));
+
     if (c->is_encrypted && c->is_shared && !request->volume_content_source)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "an empty encrypted volume cannot be shared, because two nodes might "
@@ -115,6 +122,7 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "an empty volume cannot be ReadOnlyMany, because no node may format it; "
                          "give the claim a dataSource");
+
     c->csi_name = request->name;
     c->name = names_volume(call, request->name,
                            GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
@@ -124,22 +132,24 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
 }
 
 /* Returns 1 with the volume of an earlier call, 0 if there is none, or -1. */
-static int find_existing(const struct creation *c, struct volume_view *ret)
+static int find_existing(const struct creation *c, struct volume_info *ret)
 {
     const char *hash = names_hash(c->call, c->csi_name);
     json_t *volume,
         *volumes =
             managers_ask(c->call, "GET", NULL, "/v1/volumes?detailed=true&search=%s", hash).json;
+
     size_t i;
     json_array_foreach(volumes, i, volume) {
-        struct volume_view v = controller_describe_volume(volume);
+        struct volume_info v = controller_describe_volume(volume);
         if (!names_is_volume(v.name, hash))
             continue;
         if (controller_require_current(c->call, &v) < 0)
             return -1;
-        if (!names_have_same_request(v.name, c->name) ||
-            (c->sector_size &&
-             !json_equal(c->sector_size, json_object_get(volume, "sector_size_bytes"))))
+
+        bool is_same_request = names_have_same_request(v.name, c->name);
+        json_t *sector_size = json_object_get(volume, "sector_size_bytes");
+        if (!is_same_request || (c->sector_size && !json_equal(c->sector_size, sector_size)))
             return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
                              "volume %s was created for this name with another source or other "
                              "parameters; choose another name",
@@ -148,9 +158,11 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
             return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
                              "volume %s was created for this name, and has %s; choose another name",
                              v.name, units_size((uint64_t)v.size_bytes).s);
+
         *ret = v;
         return 1;
     }
+
     return volumes ? 0 : -1;
 }
 
@@ -192,9 +204,13 @@ static json_t *create(const struct creation *c, json_t *snapshot)
                   answer_text(snapshot, "volume"));
         return NULL;
     }
+
+    /* An empty volume without a required size gets the default size, as far as the limit allows. */
     if (!snapshot && range.required_bytes == 0)
         range.required_bytes = (int64_t)min_u64(SIZE_DEFAULT_BYTES, (uint64_t)range.limit_bytes /
                                                                         BLOCK_SIZE * BLOCK_SIZE);
+
+    /* The sizes of a request do not include the LUKS header, but the manager's sizes do. */
     int64_t header_bytes = c->is_encrypted ? LUKS_HEADER_BYTES : 0;
     int64_t source_bytes = json_number_or(snapshot, "size_bytes", 0);
     source_bytes = source_bytes > header_bytes ? source_bytes - header_bytes : 0;
@@ -203,6 +219,7 @@ static json_t *create(const struct creation *c, json_t *snapshot)
         snapshot ? "the contents of the source" : "the smallest volume of this type");
     if (size_bytes < 0)
         return NULL;
+
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", answer_text(snapshot, "volume_id"),
                                         "snapshot", answer_text(snapshot, "id"))
                             : NULL;
@@ -210,6 +227,7 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
+
     if (a.json)
         log_info("volume %s (id %s) was created with %s%s%s", c->name, answer_text(a.json, "id"),
                  units_size((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",
@@ -226,20 +244,23 @@ static int drop_temporary(const struct creation *c, const char *origin)
     return a.json || answer_is(&a, "not_found") ? 0 : -1;
 }
 
+/* Clones a volume through a temporary snapshot. After a success, finish() deletes that snapshot. */
 static json_t *clone_volume(const struct creation *c)
 {
     struct grpc_call *call = c->call;
     const char *name = names_temporary(call, c->csi_name);
-    struct volume_view source;
+    struct volume_info source;
     if (controller_load(call, c->source_volume, &source) < 0 ||
         controller_choose_size(call, c->range, source.size_bytes, "the contents of the source") < 0)
         return NULL;
+
     struct answer a = controller_take_snapshot(call, &source, name);
     /* The snapshot of an interrupted call may be arbitrarily old. */
     if (answer_is(&a, "name_taken") && drop_temporary(c, source.id) == 0)
         a = controller_take_snapshot(call, &source, name);
     if (!a.json)
         return NULL;
+
     json_t *volume = create(c, a.json);
     /* After UNAVAILABLE, the orchestrator repeats the call, and that removes the snapshot. */
     if (!volume && grpc_code(call) != GRPC_UNAVAILABLE) {
@@ -258,6 +279,7 @@ static json_t *create_from_source(const struct creation *c)
         return clone_volume(c);
     if (!*c->source_snapshot)
         return create(c, NULL);
+
     json_t *snapshot = controller_find_snapshot(c->call, c->source_snapshot);
     return snapshot ? create(c, snapshot) : NULL;
 }
@@ -280,7 +302,7 @@ static json_t *wanted_value(const struct creation *c, const struct property *p,
     return p->type == PROPERTY_SWITCH ? json_false() : controller_keep(c->call, json_integer(0));
 }
 
-static int apply_settings(const struct creation *c, const struct volume_view *v)
+static int apply_settings(const struct creation *c, const struct volume_info *v)
 {
     json_t *changes = controller_keep(c->call, json_object());
     for_each_property(p) {
@@ -292,18 +314,20 @@ static int apply_settings(const struct creation *c, const struct volume_view *v)
 
     if (json_object_size(changes) == 0)
         return 0;
-    return managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id).json ? 0
-                                                                                              : -1;
+
+    struct answer a = managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id);
+    return a.json ? 0 : -1;
 }
 
-/* What a clone depends on. */
+/* A summary of the bases that a clone depends on. */
 struct ancestry {
     unsigned depth;
     bool is_weaker;  /* A base has fewer replicas than the clone. */
     bool is_crowded; /* The origin has used up half of its snapshots or clones. */
 };
 
-static int survey_bases(const struct creation *c, const struct volume_view *v, struct ancestry *ret)
+static int examine_bases(const struct creation *c, const struct volume_info *v,
+                         struct ancestry *ret)
 {
     struct ancestry a = {0};
     json_t *snapshot,
@@ -311,29 +335,34 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
     size_t i, n_clones = 0;
     if (!snapshots)
         return -1;
+
     json_array_foreach(snapshots, i, snapshot)
         n_clones += json_array_size(json_object_get(snapshot, "clones"));
     /* Only a clone of a volume has a snapshot of its own, which its flattening would free. */
     a.is_crowded = n_clones > PINS_MAX / 2 ||
                    (*c->source_volume && json_array_size(snapshots) > SNAPSHOTS_MAX / 2);
-    for (struct volume_view base = *v; base.origin && a.depth < CLONE_DEPTH_MAX;) {
+
+    for (struct volume_info base = *v; base.origin && a.depth < CLONE_DEPTH_MAX;) {
         if (controller_find(c->call, base.origin, &base) < 0)
             return -1;
         a.depth++;
         a.is_weaker |= controller_redundancy(base.json) <
                        (c->erasure ? controller_redundancy(v->json) : c->replicas);
     }
+
     *ret = a;
     return 0;
 }
 
 /* The volume's schedule may have taken a snapshot already. As long as the volume is unused, that
  * snapshot has only the data of the base. */
-static int drop_scheduled_snapshots(const struct creation *c, const struct volume_view *v)
+static int drop_scheduled_snapshots(const struct creation *c, const struct volume_info *v)
 {
-    if (json_count(v->json, "used_bytes") || json_count(v->json, "snapshot_bytes") ||
-        json_array_size(controller_published_nodes(c->call, v)))
+    bool is_used = json_count(v->json, "used_bytes") || json_count(v->json, "snapshot_bytes") ||
+                   json_array_size(controller_published_nodes(c->call, v));
+    if (is_used)
         return 0;
+
     json_t *all = managers_ask(c->call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id).json, *s;
     size_t i;
     json_array_foreach(all, i, s)
@@ -345,11 +374,12 @@ static int drop_scheduled_snapshots(const struct creation *c, const struct volum
     return all ? 0 : -1;
 }
 
-static struct answer start_flatten(const struct creation *c, const struct volume_view *v)
+static struct answer start_flatten(const struct creation *c, const struct volume_info *v)
 {
     struct answer a = managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
     if (!c->schedule || !answer_is(&a, "refused"))
         return a;
+
     if (drop_scheduled_snapshots(c, v) < 0)
         return (struct answer){0};
     return managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
@@ -357,16 +387,18 @@ static struct answer start_flatten(const struct creation *c, const struct volume
 
 /* A volume with snapshots cannot be flattened, so this has to begin before the volume is used.
  * Returns 0 or -1. It sets *ret_defect if the volume keeps a base that makes it unfit for use. */
-static int flatten_if_needed(const struct creation *c, const struct volume_view *v,
+static int flatten_if_needed(const struct creation *c, const struct volume_info *v,
                              const char **ret_defect)
 {
     struct ancestry bases;
     if (!v->origin || *answer_text(v->json, "job"))
         return 0;
-    if (survey_bases(c, v, &bases) < 0)
+
+    if (examine_bases(c, v, &bases) < 0)
         return -1;
     if (bases.depth <= FLATTEN_ABOVE_DEPTH && !bases.is_weaker && !bases.is_crowded)
         return 0;
+
     struct answer a = start_flatten(c, v);
     if (a.json) {
         log_info("volume %s is being flattened, because %s", v->name,
@@ -375,8 +407,12 @@ static int flatten_if_needed(const struct creation *c, const struct volume_view 
                                     : "its chain of bases is long");
         return 0;
     }
+
     if (!answer_is(&a, "no_space") && !answer_is(&a, "refused"))
         return -1;
+
+    /* The clone cannot be flattened now. It may keep its base, unless that makes it unfit for use.
+     */
     if (bases.is_weaker)
         *ret_defect = "has more replicas than its source";
     else if (bases.depth == CLONE_DEPTH_MAX)
@@ -386,7 +422,10 @@ static int flatten_if_needed(const struct creation *c, const struct volume_view 
     return 0;
 }
 
-static int refuse_unflattened(const struct creation *c, const struct volume_view *v, bool is_new,
+/* Fails the call for a clone that is unfit for use, and deletes the clone if this call has created
+ * it. While the clone exists, the code is UNAVAILABLE, so that the orchestrator repeats the call.
+ */
+static int refuse_unflattened(const struct creation *c, const struct volume_info *v, bool is_new,
                               const char *defect)
 {
     const char *cause = grpc_text(c->call, "%s", grpc_message(c->call));
@@ -397,7 +436,8 @@ static int refuse_unflattened(const struct creation *c, const struct volume_view
                      cause);
 }
 
-static int finish(const struct creation *c, const struct volume_view *v, bool is_new)
+/* Does the steps that follow the creation. Each of them can be repeated. */
+static int finish(const struct creation *c, const struct volume_info *v, bool is_new)
 {
     const char *defect = NULL;
     if ((*c->source_volume && v->origin && drop_temporary(c, v->origin) < 0) ||
@@ -405,6 +445,7 @@ static int finish(const struct creation *c, const struct volume_view *v, bool is
         /* Any other code would let the orchestrator forget a volume that exists. */
         return grpc_fail(c->call, GRPC_UNAVAILABLE, "volume %s is not ready yet: %s", v->name,
                          grpc_message(c->call));
+
     return defect ? refuse_unflattened(c, v, is_new, defect) : 0;
 }
 
@@ -412,9 +453,10 @@ int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolume
                              Csi__V1__CreateVolumeResponse *response)
 {
     struct creation c = {.call = call};
-    struct volume_view v;
+    struct volume_info v;
     if (parse_request(&c, request) < 0 || csi_lock(call, "the volume name %s", request->name) < 0)
         return -1;
+
     int found = find_existing(&c, &v);
     if (found < 0)
         return -1;
@@ -427,8 +469,10 @@ int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolume
         if (controller_require_current(call, &v) < 0)
             return -1;
     }
+
     if (finish(&c, &v, !found) < 0)
         return -1;
+
     Csi__V1__Volume *volume = GRPC_SET(call, response, volume);
     volume->volume_id = grpc_text(call, "%s%s", c.uses_nfs ? CLAIM_SHARE_PREFIX : "", v.id);
     volume->capacity_bytes = v.size_bytes;

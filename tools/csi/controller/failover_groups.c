@@ -28,6 +28,8 @@ static bool has_left(json_t *pod)
     return strcmp(phase, "Succeeded") == 0 || strcmp(phase, "Failed") == 0;
 }
 
+/* Returns true if the pod's controller would replace it on another node. The pods of a DaemonSet
+ * and static pods, whose owner is the Node, belong to their node. */
 static bool is_recreated_elsewhere(json_t *pod)
 {
     json_t *owners = kube_member(pod, "metadata.ownerReferences"), *owner;
@@ -42,13 +44,15 @@ static bool is_recreated_elsewhere(json_t *pod)
 /* Kubernetes uses the first toleration that matches. */
 static bool tolerates_dead_node_forever(json_t *pod)
 {
-    json_t *tolerations = kube_member(pod, "spec.tolerations"), *t;
+    json_t *tolerations = kube_member(pod, "spec.tolerations"), *toleration;
     size_t i;
-    json_array_foreach(tolerations, i, t) {
-        bool has_key = json_text_is(t, "key", "") || json_text_is(t, "key", UNREACHABLE_TAINT);
-        bool has_effect = json_text_is(t, "effect", "") || json_text_is(t, "effect", "NoExecute");
-        if (has_key && has_effect && json_text_is(t, "value", ""))
-            return !json_object_get(t, "tolerationSeconds");
+    json_array_foreach(tolerations, i, toleration) {
+        bool has_key = json_text_is(toleration, "key", "") ||
+                       json_text_is(toleration, "key", UNREACHABLE_TAINT);
+        bool has_effect = json_text_is(toleration, "effect", "") ||
+                          json_text_is(toleration, "effect", "NoExecute");
+        if (has_key && has_effect && json_text_is(toleration, "value", ""))
+            return !json_object_get(toleration, "tolerationSeconds");
     }
     return false;
 }
@@ -93,6 +97,7 @@ static void merge_groups(struct groups *g, size_t from, size_t to)
             v->group = to;
 }
 
+/* Adds a volume to the pod's group. If another pod uses it too, the two groups become one. */
 static void add_volume(struct groups *g, struct group_pod *pod, const char *id)
 {
     const char *name = grpc_text(g->call, "%s", attachment_name(id, g->node).s);
@@ -144,6 +149,7 @@ static int read_claim(struct groups *g, struct group_pod *pod, const char *name)
     return 0;
 }
 
+/* Adds the pod and its volumes, and notes an obstacle if the pod must not be deleted. */
 static int read_pod(struct groups *g, json_t *json)
 {
     struct group_pod *pod = &g->pods[g->n_pods++];

@@ -73,6 +73,7 @@ static void record_leases(json_t *leases, uint64_t now_ms)
         const char *renewed = kube_text(lease, "spec.renewTime");
         json_t *known = json_object_get(watch.nodes, name);
 
+        /* An unchanged Lease keeps the time at which it was first seen. */
         if (known && json_text_is(known, "renewTime", renewed))
             json_object_set(nodes, name, known);
         else
@@ -114,6 +115,8 @@ static void report_outage(size_t n_missing, uint64_t now_ms)
                  (struct event){"Warning", "FailoverPaused", message.text, key.text});
 }
 
+/* If most nodes are silent, the cause is probably a common one, such as the network. No pod is then
+ * moved until the nodes have had time to return. */
 static void check_for_outage(uint64_t at_ms)
 {
     json_auto_t *missing = silent_nodes(watch.nodes, at_ms, MISSING_BEATS);
@@ -145,6 +148,7 @@ static void publish(json_t *suspects, uint64_t replied_ms)
     pthread_mutex_unlock(&watch.lock);
 }
 
+/* Reads all Leases once, and publishes the suspects that follow from them. */
 static int observe(struct why *why)
 {
     uint64_t asked_ms = clock_now_ms();

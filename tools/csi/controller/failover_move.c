@@ -86,14 +86,14 @@ static bool has_begun(const struct groups *g, size_t group)
 /* The replicas on the node may still answer, if only its kubelet has failed. */
 static int require_majority_elsewhere(struct groups *g, const struct group_volume *v)
 {
-    struct volume_view view;
-    if (controller_load(g->call, v->id, &view) < 0)
+    struct volume_info volume;
+    if (controller_load(g->call, v->id, &volume) < 0)
         return -1;
-    if (v->attachment && !controller_has_majority_without(view.json, view.attached_to))
+    if (v->attachment && !controller_has_majority_without(volume.json, volume.attached_to))
         return grpc_fail(g->call, GRPC_UNAVAILABLE,
                          "volume %s has no majority of its replicas on other hosts; see `qbd "
                          "volume show %s`",
-                         view.name, view.name);
+                         volume.name, volume.name);
     return 0;
 }
 
@@ -191,7 +191,8 @@ static int delete_group(struct groups *g, size_t group)
         if (delete_pod(g, p) < 0)
             return -1;
 
-    /* One that has changed may have a new token. It keeps its label for the next attempt. */
+    /* A changed VolumeAttachment may have a new token, so it keeps its label for the next attempt.
+     */
     for_each_volume(v, g, group)
         if (v->attachment &&
             delete_object(g, ATTACHMENTS_PATH, v->attachment, "resourceVersion") < 0)
@@ -201,6 +202,8 @@ static int delete_group(struct groups *g, size_t group)
 
 /* ---- a node ---- */
 
+/* Does the steps of a move that this pass allows. A move that has begun is always continued,
+ * because its pods may already have lost their volumes. */
 static int move_group(struct groups *g, size_t group, struct pass *pass)
 {
     bool is_new = !has_begun(g, group);

@@ -32,6 +32,7 @@ static json_t *select_snapshots(struct grpc_call *call, const char *key, const c
     json_t *all = managers_ask(call, "GET", NULL, "/v1/snapshots").json, *snapshot;
     json_t *found = all ? controller_keep(call, json_array()) : NULL;
     size_t i;
+
     json_array_foreach(all, i, snapshot)
         if (controller_snapshot_is_visible(snapshot) &&
             strcmp(answer_text(snapshot, key), value) == 0)
@@ -48,6 +49,7 @@ static json_t *check_request(struct grpc_call *call,
     json_t *ids = controller_keep(call, json_array());
     size_t n = request->n_source_volume_ids;
     int err = CSI_REQUIRE(call, request, name);
+
     for (size_t i = 0; i < min_u64(n, SNAPSHOT_VOLUMES_MAX); i++) {
         const char *id = csi_plain_id(request->source_volume_ids[i]);
         if (!json_has_text(ids, id))
@@ -57,6 +59,7 @@ static json_t *check_request(struct grpc_call *call,
         err = grpc_fail(call, GRPC_INVALID_ARGUMENT,
                         "source_volume_ids must name 1 to %u different volumes",
                         SNAPSHOT_VOLUMES_MAX);
+
     for (size_t i = 0; i < request->n_parameters; i++)
         if (!controller_is_metadata(request->parameters[i]->key))
             err = grpc_fail(call, GRPC_INVALID_ARGUMENT,
@@ -92,21 +95,27 @@ int controller_create_group_snapshot(struct grpc_call *call,
     json_t *ids = check_request(call, request), *snapshot;
     if (!ids || csi_lock(call, "the group snapshot name %s", request->name) < 0)
         return -1;
+
     json_t *existing = select_snapshots(call, "name", name);
     size_t i;
     if (!existing)
         return -1;
+
+    /* A repeated call may find snapshots with this name, but only of the requested volumes. */
     json_array_foreach(existing, i, snapshot)
         if (!json_has_text(ids, answer_text(snapshot, "volume_id")))
             return refuse_name(call, name);
+
+    /* If all snapshots exist already, their volumes may have been deleted since. */
     bool is_repeated = json_array_size(existing) == json_array_size(ids);
     for (i = 0; i < request->n_source_volume_ids; i++) {
         const char *id = request->source_volume_ids[i];
-        struct volume_view v;
+        struct volume_info v;
         if (csi_lock(call, "volume %s", id) < 0 ||
             (!is_repeated && controller_load(call, id, &v) < 0))
             return -1;
     }
+
     /* With the same request_id, the manager returns finished snapshots, and replaces others. */
     json_t *body =
         json_pack("{ss sO ss+}", "name", name, "volume_ids", ids, "request_id", hash, hash);
@@ -116,6 +125,7 @@ int controller_create_group_snapshot(struct grpc_call *call,
                          "group snapshots need format level 2; upgrade the qbd cluster");
     if (!a.json)
         return answer_is(&a, "name_taken") ? refuse_name(call, name) : -1;
+
     Csi__V1__VolumeGroupSnapshot *group = GRPC_SET(call, response, group_snapshot);
     json_array_foreach(a.json, i, snapshot)
         add_snapshot(call, group, snapshot);
@@ -135,15 +145,20 @@ static json_t *find_members(struct grpc_call *call, const char *group, char *con
     struct uuid id;
     bool agrees = true;
     size_t i;
+
     if (csi_require(call, "group_snapshot_id", group) < 0)
         return NULL;
     if (!snapshot_id_parse(group, &id))
         return ids;
+
+    /* A snapshot_id has the form VOLUME-ID@SNAPSHOT-ID, and the second part is the group's id. */
     for (i = 0; i < n; i++) {
         const char *at = strchr(listed[i], '@');
         agrees &= at && strcmp(at + 1, group) == 0;
         json_array_append_new(ids, json_string(listed[i]));
     }
+
+    /* The caller's list must include every snapshot that the manager has for the group. */
     json_t *found = select_snapshots(call, "id", group);
     json_array_foreach(found, i, snapshot) {
         const char *snapshot_id = controller_snapshot_id(call, snapshot);
@@ -151,6 +166,7 @@ static json_t *find_members(struct grpc_call *call, const char *group, char *con
             json_array_append_new(ids, json_string(snapshot_id));
         agrees &= json_has_text(ids, snapshot_id);
     }
+
     if (!agrees)
         grpc_fail(call, GRPC_INVALID_ARGUMENT,
                   "snapshot_ids must name exactly the snapshots of the group snapshot %s", group);
@@ -168,6 +184,7 @@ int controller_get_group_snapshot(struct grpc_call *call,
     if (json_array_size(ids) == 0)
         return grpc_fail(call, GRPC_NOT_FOUND, "there is no group snapshot with the id '%.80s'",
                          request->group_snapshot_id);
+
     Csi__V1__VolumeGroupSnapshot *group = GRPC_SET(call, response, group_snapshot);
     for (size_t i = 0; i < json_array_size(ids); i++) {
         json_t *snapshot =

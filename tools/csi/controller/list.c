@@ -30,6 +30,7 @@ static int page_begin(struct grpc_call *call, int32_t max_entries, const char *t
     bool has_prefix = strncmp(token, TOKEN_PREFIX, strlen(TOKEN_PREFIX)) == 0;
     *ret = (struct page){.after = has_prefix ? token + strlen(TOKEN_PREFIX) : "",
                          .max_rows = max_entries > 0 ? (size_t)max_entries : SIZE_MAX};
+
     uint64_t volume;
     struct uuid snapshot;
     if (max_entries < 0)
@@ -62,20 +63,21 @@ static char *page_end(struct grpc_call *call, struct page *p)
     qsort(p->rows, p->n_rows, sizeof *p->rows, compare_rows);
     if (p->n_rows <= p->max_rows)
         return grpc_text(call, "%s", "");
+
     p->n_rows = p->max_rows;
     return grpc_text(call, TOKEN_PREFIX "%s", p->rows[p->n_rows - 1].id);
 }
 
 /* ---- volumes ---- */
 
-static void describe_volume(struct grpc_call *call, const struct volume_view *v,
+static void describe_volume(struct grpc_call *call, const struct volume_info *v,
                             Csi__V1__Volume *ret)
 {
     ret->volume_id = grpc_text(call, "%s", v->id);
     ret->capacity_bytes = v->size_bytes;
 }
 
-static void describe_condition(struct grpc_call *call, const struct volume_view *v,
+static void describe_condition(struct grpc_call *call, const struct volume_info *v,
                                Csi__V1__VolumeCondition *ret)
 {
     const char *health = answer_text(v->json, "health");
@@ -93,16 +95,18 @@ int controller_get_volume(struct grpc_call *call,
                           const Csi__V1__ControllerGetVolumeRequest *request,
                           Csi__V1__ControllerGetVolumeResponse *response)
 {
-    struct volume_view v;
+    struct volume_info v;
     if (CSI_REQUIRE(call, request, volume_id) < 0 ||
         controller_find(call, request->volume_id, &v) < 0 || controller_require_live(call, &v) < 0)
         return -1;
+
     Csi__V1__ControllerGetVolumeResponse__VolumeStatus *status = GRPC_SET(call, response, status);
     json_t *nodes = controller_published_nodes(call, &v), *node;
     size_t i;
     describe_volume(call, &v, GRPC_SET(call, response, volume));
     response->volume->volume_id = request->volume_id; /* That of a share has a prefix. */
     describe_condition(call, &v, GRPC_SET(call, status, volume_condition));
+
     json_array_foreach(nodes, i, node)
         GRPC_ADD_TEXT(call, status, published_node_ids, json_string_value(node));
     return 0;
@@ -113,9 +117,10 @@ static void add_volume(struct grpc_call *call, json_t *volume,
 {
     Csi__V1__ListVolumesResponse__Entry *entry = GRPC_ADD(call, response, entries);
     Csi__V1__ListVolumesResponse__VolumeStatus *status = GRPC_SET(call, entry, status);
-    struct volume_view v = controller_describe_volume(volume);
+    struct volume_info v = controller_describe_volume(volume);
     json_t *nodes = controller_published_nodes(call, &v), *node;
     size_t i;
+
     describe_volume(call, &v, GRPC_SET(call, entry, volume));
     describe_condition(call, &v, GRPC_SET(call, status, volume_condition));
     json_array_foreach(nodes, i, node)
@@ -137,11 +142,13 @@ int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRe
     if (page_begin(call, request->max_entries, request->starting_token, &page) < 0 ||
         !(volumes = get_volumes(call)))
         return -1;
+
     page_reserve(call, &page, json_array_size(volumes));
     json_array_foreach(volumes, i, volume)
         if (!controller_describe_volume(volume).is_deleted)
             page_offer(&page,
                        (struct row){grpc_text(call, "%s", answer_text(volume, "id")), volume});
+
     response->next_token = page_end(call, &page);
     for (i = 0; i < page.n_rows; i++)
         add_volume(call, page.rows[i].json, response);
@@ -150,7 +157,7 @@ int controller_list_volumes(struct grpc_call *call, const Csi__V1__ListVolumesRe
 
 /* ---- snapshots ---- */
 
-static json_t *get_snapshots_of(struct grpc_call *call, const struct volume_view *v)
+static json_t *get_snapshots_of(struct grpc_call *call, const struct volume_info *v)
 {
     if (controller_require_current(call, v) < 0)
         return NULL;
@@ -166,13 +173,17 @@ static json_t *get_all_snapshots(struct grpc_call *call)
     size_t i;
     if (!all)
         return NULL;
+
     json_array_foreach(all, i, item)
         json_object_set_new(listed, answer_text(item, "volume_id"), json_true());
+
     json_array_foreach(volumes, i, item) {
-        struct volume_view v = controller_describe_volume(item);
-        if (v.is_current &&
-            (json_object_get(listed, v.id) || json_number_or(item, "snapshots", 0) == 0))
+        struct volume_info v = controller_describe_volume(item);
+        bool is_covered =
+            json_object_get(listed, v.id) || json_number_or(item, "snapshots", 0) == 0;
+        if (v.is_current && is_covered)
             continue;
+
         json_t *own = get_snapshots_of(call, &v);
         if (own)
             json_array_extend(all, own);
@@ -186,7 +197,7 @@ static json_t *select_snapshots(struct grpc_call *call,
                                 const Csi__V1__ListSnapshotsRequest *request)
 {
     const char *source = csi_plain_id(request->source_volume_id);
-    struct volume_view v;
+    struct volume_info v;
     if (*request->snapshot_id) {
         json_t *snapshot = controller_find_snapshot(call, request->snapshot_id);
         if (!snapshot)
@@ -194,6 +205,7 @@ static json_t *select_snapshots(struct grpc_call *call,
         bool matches = !*source || strcmp(source, answer_text(snapshot, "volume_id")) == 0;
         return controller_keep(call, matches ? json_pack("[O]", snapshot) : json_array());
     }
+
     if (!*source)
         return get_all_snapshots(call);
     return controller_find(call, source, &v) < 0 ? NULL : get_snapshots_of(call, &v);
@@ -205,14 +217,17 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
     struct page page;
     if (page_begin(call, request->max_entries, request->starting_token, &page) < 0)
         return -1;
+
     json_t *snapshots = select_snapshots(call, request), *snapshot;
     size_t i;
     if (!snapshots)
         return grpc_code(call) == GRPC_NOT_FOUND ? 0 : -1;
+
     page_reserve(call, &page, json_array_size(snapshots));
     json_array_foreach(snapshots, i, snapshot)
         if (controller_snapshot_is_visible(snapshot))
             page_offer(&page, (struct row){controller_snapshot_id(call, snapshot), snapshot});
+
     response->next_token = page_end(call, &page);
     for (i = 0; i < page.n_rows; i++) {
         Csi__V1__ListSnapshotsResponse__Entry *entry = GRPC_ADD(call, response, entries);
@@ -239,10 +254,11 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *d
         const char *host = answer_text(disk, "host");
         int64_t room = (int64_t)space_share(json_count(disk, "capacity_bytes"), SPACE_FOR_VOLUME) -
                        json_number_or(disk, "used_bytes", 0);
-        if (room > 0 && strcmp(answer_text(disk, "state"), "up") == 0 &&
-            (!disk_class || takes_data(disk, disk_class)))
+        bool takes_volumes = room > 0 && strcmp(answer_text(disk, "state"), "up") == 0;
+        if (takes_volumes && (!disk_class || takes_data(disk, disk_class)))
             json_object_set_new(hosts, host, json_integer(json_number_or(hosts, host, 0) + room));
     }
+
     return hosts;
 }
 
@@ -252,6 +268,7 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
     json_t *settings = controller_keep(call, json_object());
     if (CONTROLLER_PARSE_SETTINGS(call, request, parameters, settings) < 0)
         return -1;
+
     /* Kubernetes sends a capability without an access mode, so an incomplete one is accepted. */
     for (size_t i = 0; i < request->n_volume_capabilities; i++) {
         struct why why;
@@ -259,13 +276,17 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
             csi_access_parse(request->volume_capabilities[i], NULL, &why) == -ENOTSUP)
             return 0;
     }
+
     json_t *disks = managers_ask(call, "GET", NULL, "/v1/disks").json;
     if (!disks)
         return -1;
     json_t *hosts = room_by_host(call, disks, answer_text(settings, "class"));
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
+
+    /* A volume with two replicas also needs a third host for its witness. */
     if (replicas == 2 && json_object_size(room_by_host(call, disks, NULL)) < 3)
         return 0;
+
     response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
     if (json_object_get(settings, "erasure"))
         response->available_capacity *= STRIPE_BLOCKS;

@@ -52,6 +52,7 @@ const char *names_hash(struct grpc_call *call, const char *csi_name)
     unsigned char digest[SHA256_DIGEST_LENGTH];
     char *hash = grpc_alloc(call, HASH_DIGITS + 1);
     SHA256((const unsigned char *)csi_name, strlen(csi_name), digest);
+
     for (size_t i = 0; i < HASH_DIGITS / 2; i++)
         snprintf(hash + 2 * i, 3, "%02x", digest[i]);
     return hash;
@@ -69,6 +70,7 @@ const char *names_volume(struct grpc_call *call, const char *csi_name, const cha
         const char *start = fit(call, namespace, left);
         title = grpc_text(call, "%s-%s", start, cut_middle(call, claim, room - strlen(start) - 1));
     }
+
     return grpc_text(call, "%s%s-%s%.*s", prefix, fit(call, title, room),
                      names_hash(call, csi_name), REQUEST_DIGITS, names_hash(call, request));
 }

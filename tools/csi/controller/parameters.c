@@ -117,6 +117,8 @@ int64_t controller_choose_size(struct grpc_call *call, struct size_range range, 
     if (range.required_bytes > SIZE_MAX_BYTES)
         return grpc_fail(call, GRPC_OUT_OF_RANGE, "a volume can have at most %s",
                          units_size(SIZE_MAX_BYTES).s);
+
+    /* Whole MiB are preferred. Whole blocks are the fallback if the limit is too close for that. */
     int64_t size_bytes = least_bytes;
     if (range.required_bytes > least_bytes) {
         reason = "a whole number of 4 KiB blocks";
@@ -124,6 +126,7 @@ int64_t controller_choose_size(struct grpc_call *call, struct size_range range, 
         if (size_bytes > range.limit_bytes)
             size_bytes = round_up_to(range.required_bytes, BLOCK_SIZE);
     }
+
     if (size_bytes > range.limit_bytes)
         return grpc_fail(call, GRPC_OUT_OF_RANGE,
                          "the size is limited to %" PRId64 " bytes, but %" PRId64

@@ -24,7 +24,7 @@ static const char *first_of(json_t *nodes)
     return json_string_value(json_array_get(nodes, 0));
 }
 
-static enum list_kind kind_of_list(const struct volume_view *v)
+static enum list_kind kind_of_list(const struct volume_info *v)
 {
     const char *first = first_of(json_object_get(v->json, "clients"));
     if (!first)
@@ -34,12 +34,13 @@ static enum list_kind kind_of_list(const struct volume_view *v)
     return client_element_marks_volume(first, v->id) ? LIST_OF_NODES : LIST_INHERITED;
 }
 
-static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
+static json_t *shared_nodes(struct grpc_call *call, const struct volume_info *v)
 {
     json_t *nodes = controller_keep(call, json_array()), *element;
     size_t i;
     if (kind_of_list(v) != LIST_OF_NODES)
         return nodes;
+
     json_array_foreach(json_object_get(v->json, "clients"), i, element)
         if (json_is_string(element) &&
             client_element_kind(json_string_value(element)) != ELEMENT_CSI)
@@ -47,7 +48,7 @@ static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
     return nodes;
 }
 
-static bool has_readers(const struct volume_view *v)
+static bool has_readers(const struct volume_info *v)
 {
     return kind_of_list(v) == LIST_OF_NODES &&
            json_has_text(json_object_get(v->json, "clients"), READERS_MARK);
@@ -68,7 +69,7 @@ static bool has_node(json_t *nodes, const char *node)
     return index_of(nodes, node) < json_array_size(nodes);
 }
 
-json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v)
+json_t *controller_published_nodes(struct grpc_call *call, const struct volume_info *v)
 {
     json_t *nodes = shared_nodes(call, v);
     if (*v->attached_to && !has_node(nodes, v->attached_to))
@@ -76,7 +77,8 @@ json_t *controller_published_nodes(struct grpc_call *call, const struct volume_v
     return nodes;
 }
 
-static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes,
+/* Replaces the volume's client list with the driver's marks and these nodes. */
+static int store_nodes(struct grpc_call *call, const struct volume_info *v, json_t *nodes,
                        bool are_readers)
 {
     json_t *list = json_array();
@@ -85,6 +87,7 @@ static int store_nodes(struct grpc_call *call, const struct volume_view *v, json
     if (are_readers)
         json_array_append_new(list, json_string(READERS_MARK));
     json_array_extend(list, nodes);
+
     json_t *body = json_pack("{so}", "clients", list);
     struct answer a = managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id);
     /* The names are valid, but only the manager knows how much room the tokens leave for them. */
@@ -95,7 +98,7 @@ static int store_nodes(struct grpc_call *call, const struct volume_view *v, json
     return a.json ? 0 : -1;
 }
 
-static struct answer attach(struct grpc_call *call, const struct volume_view *v, json_t *body)
+static struct answer attach(struct grpc_call *call, const struct volume_info *v, json_t *body)
 {
     return managers_ask(call, "POST", body, "/v1/volumes/%s/attachment", v->id);
 }
@@ -109,13 +112,14 @@ static int require_host(struct grpc_call *call, const char *node)
         if (!answer_is(&a, "not_found"))
             return a.json ? 0 : -1;
     }
+
     return grpc_fail(call, GRPC_NOT_FOUND,
                      "the node '%.80s' is not a host of the qbd cluster; run `qbd cluster join` "
                      "on it, and see `qbd host list`",
                      node);
 }
 
-static int refuse_other_mode(struct grpc_call *call, const struct volume_view *v, const char *node,
+static int refuse_other_mode(struct grpc_call *call, const struct volume_info *v, const char *node,
                              const char *mode)
 {
     return grpc_fail(call, GRPC_ALREADY_EXISTS,
@@ -124,7 +128,7 @@ static int refuse_other_mode(struct grpc_call *call, const struct volume_view *v
                      v->name, node, mode);
 }
 
-static int refuse_other_node(struct grpc_call *call, const struct volume_view *v, const char *node)
+static int refuse_other_node(struct grpc_call *call, const struct volume_info *v, const char *node)
 {
     return grpc_fail(call, GRPC_FAILED_PRECONDITION,
                      "volume %s is published to %s; it can be used here after it was unpublished "
@@ -132,20 +136,22 @@ static int refuse_other_node(struct grpc_call *call, const struct volume_view *v
                      v->name, node);
 }
 
-static int check_conflicts(struct grpc_call *call, const struct volume_view *v, const char *node,
+static int check_conflicts(struct grpc_call *call, const struct volume_info *v, const char *node,
                            const struct csi_access *access)
 {
     json_t *nodes = shared_nodes(call, v);
     bool shared = access->shared, mounts_shared = shared && !access->block;
-    bool differs = !shared || mounts_shared != has_readers(v);
+    /* Nodes can share the volume only if all of them mount it, or all use it as a raw device. */
+    bool mode_differs = !shared || mounts_shared != has_readers(v);
+
     if (*v->attached_to && strcmp(v->attached_to, node) != 0)
         return refuse_other_node(call, v, v->attached_to);
     if (shared && *v->attached_to)
         return refuse_other_mode(call, v, node, "one node");
-    if (differs && has_node(nodes, node))
+    if (mode_differs && has_node(nodes, node))
         return refuse_other_mode(call, v, node,
                                  has_readers(v) ? "a read-only file system" : "several nodes");
-    if (differs && first_of(nodes))
+    if (mode_differs && first_of(nodes))
         return refuse_other_node(call, v, first_of(nodes));
     if (shared && kind_of_list(v) == LIST_FOREIGN)
         return grpc_fail(call, GRPC_FAILED_PRECONDITION,
@@ -155,7 +161,9 @@ static int check_conflicts(struct grpc_call *call, const struct volume_view *v, 
     return 0;
 }
 
-static int clear_conflicts(struct grpc_call *call, struct volume_view *v, const char *node,
+/* Like check_conflicts(), but a node that has left the cluster is unpublished if it is in the way.
+ */
+static int clear_conflicts(struct grpc_call *call, struct volume_info *v, const char *node,
                            const struct csi_access *access)
 {
     if (check_conflicts(call, v, node, access) == 0)
@@ -164,11 +172,14 @@ static int clear_conflicts(struct grpc_call *call, struct volume_view *v, const 
                                                          : check_conflicts(call, v, node, access);
 }
 
-static int add_node(struct grpc_call *call, struct volume_view *v, const char *node,
+/* Adds a node to the client list of a shared volume. It reads the list again first, because an
+ * abandoned call may have changed it. */
+static int add_node(struct grpc_call *call, struct volume_info *v, const char *node,
                     const struct csi_access *access)
 {
     if (controller_load(call, v->id, v) < 0 || check_conflicts(call, v, node, access) < 0)
         return -1;
+
     json_t *nodes = shared_nodes(call, v);
     if (has_node(nodes, node))
         return 0;
@@ -182,19 +193,22 @@ int controller_publish(struct grpc_call *call,
 {
     const char *node = request->node_id;
     struct csi_access access;
-    struct volume_view v;
+    struct volume_info v;
     if (csi_is_share(request->volume_id))
         return share_publish(call, request, response);
+
     if (CSI_REQUIRE(call, request, volume_id) < 0 || CSI_REQUIRE(call, request, node_id) < 0 ||
         csi_require_access(call, request->volume_capability, &access) < 0 ||
         csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0 || require_host(call, node) < 0 ||
         clear_conflicts(call, &v, node, &access) < 0)
         return -1;
+
     bool was_published = has_node(controller_published_nodes(call, &v), node);
     struct answer a = attach(call, &v, json_pack("{ss sb}", "host", node, "shared", access.shared));
     if (!a.json || (access.shared && add_node(call, &v, node, &access) < 0))
         return -1;
+
     if (!was_published)
         log_info("volume %s was published to %s", v.name, node);
     GRPC_PUT(call, response, publish_context, "token", answer_text(a.json, "token"));
@@ -207,7 +221,7 @@ int controller_publish(struct grpc_call *call,
 
 /* Ends the attachment of this node, and of no other host. When it has succeeded, no write of the
  * node can take effect (M16). */
-static int detach(struct grpc_call *call, const struct volume_view *v, const char *node)
+static int detach(struct grpc_call *call, const struct volume_info *v, const char *node)
 {
     struct answer a =
         managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/attachment?host=%s", v->id, node);
@@ -220,6 +234,8 @@ static int detach(struct grpc_call *call, const struct volume_view *v, const cha
         if (a.json)
             log_warning("%s was still connected to volume %s, and was fenced", node, v->name);
     }
+
+    /* The code "attached" means that another host has the volume, so this node has no token. */
     return a.json || answer_is(&a, "attached") || answer_is(&a, "not_found") ? 0 : -1;
 }
 
@@ -236,7 +252,7 @@ int controller_end_token(struct grpc_call *call, const char *id, const char *tok
         return 0;
 
     /* A catalog that was rebuilt may lack a volume that still exists. */
-    struct volume_view v;
+    struct volume_info v;
     bool is_absent = answer_is(&a, "not_found") && controller_find(call, id, &v) < 0 &&
                      grpc_code(call) == GRPC_NOT_FOUND;
     return is_absent ? 0 : -1;
@@ -244,7 +260,7 @@ int controller_end_token(struct grpc_call *call, const char *id, const char *tok
 
 /* Only a change of the attachment draws a new token. The driver may not attach a volume exclusively
  * to a node that has left the cluster. */
-static bool renew_token(struct grpc_call *call, const struct volume_view *v, const char *node)
+static bool renew_token(struct grpc_call *call, const struct volume_info *v, const char *node)
 {
     struct answer a = attach(call, v, json_pack("{ss sb}", "host", node, "force", true));
     if (!a.json && grpc_code(call) == GRPC_PERMISSION_DENIED)
@@ -253,7 +269,7 @@ static bool renew_token(struct grpc_call *call, const struct volume_view *v, con
 }
 
 /* An empty list admits every storage host, so the last nodes must lose their token first. */
-static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v, const char *node)
+static int remove_all_nodes(struct grpc_call *call, const struct volume_info *v, const char *node)
 {
     bool is_shared = !*v->attached_to;
     if ((is_shared && !renew_token(call, v, node)) ||
@@ -263,21 +279,25 @@ static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v,
 }
 
 /* An empty `node` means all nodes. */
-static int remove_node(struct grpc_call *call, struct volume_view *v, const char *node)
+static int remove_node(struct grpc_call *call, struct volume_info *v, const char *node)
 {
     if (controller_load(call, v->id, v) < 0)
         return -1;
+
     json_t *nodes = shared_nodes(call, v);
     if (*node ? !has_node(nodes, node) : !first_of(nodes))
         return 0;
+
+    /* The last node must be fenced before the list becomes empty. */
     if (!*node || json_array_size(nodes) == 1)
         return remove_all_nodes(call, v, first_of(nodes));
+
     json_array_remove(nodes, index_of(nodes, node));
     return store_nodes(call, v, nodes, has_readers(v));
 }
 
 /* A removed host joins again with another name, so Kubernetes never unpublishes the old one. */
-int controller_release_removed_nodes(struct grpc_call *call, struct volume_view *v)
+int controller_release_removed_nodes(struct grpc_call *call, struct volume_info *v)
 {
     json_t *nodes = controller_published_nodes(call, v), *element;
     size_t i;
@@ -285,6 +305,7 @@ int controller_release_removed_nodes(struct grpc_call *call, struct volume_view 
         const char *node = json_string_value(element);
         if (v->is_deleted || !parse_is_valid_name(node))
             continue;
+
         struct answer a = managers_ask(call, "GET", NULL, "/v1/hosts/%s", node);
         if (a.json)
             continue;
@@ -301,19 +322,25 @@ int controller_unpublish(struct grpc_call *call,
                          Csi__V1__ControllerUnpublishVolumeResponse *response)
 {
     const char *node = request->node_id;
-    struct volume_view v;
+    struct volume_info v;
     if (csi_is_share(request->volume_id))
         return share_unpublish(call, request->volume_id);
+
     if (CSI_REQUIRE(call, request, volume_id) < 0 ||
         csi_lock(call, "volume %s", request->volume_id) < 0)
         return -1;
+
+    /* A volume that does not exist is published nowhere. */
     if (controller_load(call, request->volume_id, &v) < 0)
         return grpc_code(call) == GRPC_NOT_FOUND ? 0 : -1;
+
+    /* An empty node_id means all nodes. */
     json_t *before = controller_published_nodes(call, &v);
     const char *host = *node ? node : v.attached_to;
     if ((parse_is_valid_name(host) && detach(call, &v, host) < 0) ||
         remove_node(call, &v, node) < 0)
         return -1;
+
     if (*node ? has_node(before, node) : first_of(before) != NULL)
         log_info("volume %s was unpublished from %s", v.name, *node ? node : "all nodes");
     return 0;

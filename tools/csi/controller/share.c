@@ -102,7 +102,7 @@ int share_publish(struct grpc_call *call, const Csi__V1__ControllerPublishVolume
 {
     const char *id = request->volume_id;
     struct csi_access access;
-    struct volume_view v;
+    struct volume_info v;
     const Csi__V1__VolumeCapability *own = csi_share_capability(call, request->volume_capability);
     if (CSI_REQUIRE(call, request, node_id) < 0 || csi_require_access(call, own, &access) < 0)
         return -1;
@@ -175,6 +175,7 @@ static void maintain_all(void)
         return;
     }
 
+    /* Add the shares that are published, because all objects of their servers may be gone. */
     json_t *item;
     size_t i;
     json_array_foreach(attachments, i, item) {
@@ -189,7 +190,8 @@ static void maintain_all(void)
         if (maintain_server(id, users, &why) < 0)
             log_warning("cannot update the NFS server of volume %s: %s", id, why.text);
 
-        /* Each further request would keep the calls waiting until its time limit. */
+        /* The API server does not answer. Each further request would keep the calls waiting for the
+         * lock until its time limit. */
         if (shares.servers.kube.status == 0)
             return;
     }

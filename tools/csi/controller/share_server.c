@@ -104,6 +104,7 @@ static void add_peer(json_t *peers, const char *text)
     char address[INET6_ADDRSTRLEN];
     struct in6_addr binary;
     snprintf(address, sizeof address, "%.*s", (int)strcspn(text, "/"), text);
+
     int family = strchr(address, ':') ? AF_INET6 : AF_INET;
     if (inet_pton(family, address, &binary) != 1)
         return;
@@ -125,11 +126,12 @@ static void add_tunnels(json_t *peers, json_t *node)
         "projectcalico.org/IPv4WireguardInterfaceAddr",
         "projectcalico.org/IPv6WireguardInterfaceAddr",
     };
+
     json_t *annotations = kube_member(node, "metadata.annotations");
     for (size_t i = 0; i < ARRAY_LEN(calico_keys); i++)
         add_peer(peers, json_text_or(annotations, calico_keys[i], ""));
 
-    /* flannel uses the first address of the node's range. Elsewhere, a pod may have that one. */
+    /* flannel uses the first address of the node's range. In other networks, a pod may have it. */
     if (json_object_get(annotations, "flannel.alpha.coreos.com/backend-type"))
         add_peer(peers, kube_text(node, "spec.podCIDR"));
 }
@@ -190,24 +192,24 @@ static int clear_broken_storage(struct share_servers *s, const char *id, struct 
  * size. When the size rises, the server's kubelet lets the node plugin grow the file system. */
 static int apply_storage(struct share_servers *s, const char *id, json_t *user, struct why *why)
 {
-    json_auto_t *outer = kube_call(&s->kube, "GET", NULL, why, VOLUMES "/%s",
-                                   kube_text(user, "spec.source.persistentVolumeName"));
-    if (!outer || clear_broken_storage(s, id, why) < 0)
+    json_auto_t *user_volume = kube_call(&s->kube, "GET", NULL, why, VOLUMES "/%s",
+                                         kube_text(user, "spec.source.persistentVolumeName"));
+    if (!user_volume || clear_broken_storage(s, id, why) < 0)
         return -1;
 
-    json_t *source = kube_member(outer, "spec.csi");
+    json_t *source = kube_member(user_volume, "spec.csi");
     if (!json_text_is(source, "volumeHandle", id))
         return why_set(why, "the PersistentVolume %s of its VolumeAttachment has another volume",
-                       kube_text(outer, "metadata.name"));
+                       kube_text(user_volume, "metadata.name"));
     json_put_text(source, "volumeHandle", csi_plain_id(id));
 
     /* NFS clients rely on a new or renamed file being durable, but nfs-ganesha syncs no directory.
      * It does not sync its records of the clients either. */
     json_t *options = json_pack("[s]", "dirsync");
-    json_array_extend(options, kube_member(outer, "spec.mountOptions"));
+    json_array_extend(options, kube_member(user_volume, "spec.mountOptions"));
 
     json_t *variables = json_pack("{sO so ss}", "SOURCE", source, "MOUNT_OPTIONS", options, "SIZE",
-                                  kube_text(outer, "spec.capacity.storage"));
+                                  kube_text(user_volume, "spec.capacity.storage"));
     if (outcome(apply_part(s, PART_VOLUME, id, variables, why)) < 0)
         return -1;
     return outcome(apply_part(s, PART_CLAIM, id, json_object(), why));
@@ -244,7 +246,7 @@ int share_server_apply(struct share_servers *s, const char *id, json_t *users,
     return 0;
 }
 
-/* The number of restarts does not tell, because no container can be created on a failed XFS. */
+/* The number of restarts is no evidence, because no container can be created on a failed XFS. */
 static bool keeps_failing(json_t *container)
 {
     return kube_member(container, "lastState.terminated") &&

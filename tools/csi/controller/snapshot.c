@@ -32,6 +32,7 @@ void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi_
 {
     struct tm tm = {0};
     bool has_time = strptime(answer_text(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
+
     ret->snapshot_id = controller_snapshot_id(call, snapshot);
     ret->source_volume_id = grpc_text(call, "%s", answer_text(snapshot, "volume_id"));
     ret->size_bytes = controller_capacity_bytes(snapshot);
@@ -49,17 +50,19 @@ static json_t *refuse_unknown(struct grpc_call *call, const char *snapshot_id)
 
 json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id)
 {
-    struct volume_view v;
+    struct volume_info v;
     uint64_t volume;
     struct uuid id;
     if (!csi_snapshot_id_parse(snapshot_id, &volume, &id))
         return refuse_unknown(call, snapshot_id);
+
     if (controller_find(call, grpc_text(call, "%" PRIu64, volume), &v) < 0)
         return NULL;
     if (v.is_hidden)
         return refuse_unknown(call, snapshot_id);
     if (controller_require_current(call, &v) < 0)
         return NULL;
+
     json_t *snapshot = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots/%s", v.id,
                                     snapshot_id_text(&id).s)
                            .json;
@@ -70,13 +73,16 @@ json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id
 
 /* ---- taking ---- */
 
-struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_view *v,
+struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_info *v,
                                        const char *name)
 {
     struct answer a = managers_ask(call, "POST", json_pack("{ss}", "name", name),
                                    "/v1/volumes/%s/snapshots", v->id);
     if (!answer_is(&a, "refused"))
         return a;
+
+    /* A volume with a job can get its snapshot later, so the orchestrator should repeat the call.
+     */
     if (*answer_text(v->json, "job"))
         grpc_fail(call, GRPC_UNAVAILABLE,
                   "volume %s gets no snapshot until its %s has finished; see `qbd volume show %s`",
@@ -108,16 +114,20 @@ static int require_unused_name(struct grpc_call *call, const char *hash)
     return all ? 0 : -1;
 }
 
+/* Returns the snapshot that an earlier call has taken for this name, or takes it now. Only a new
+ * snapshot needs a volume that is not deleted. */
 static json_t *find_or_take(struct grpc_call *call, const Csi__V1__CreateSnapshotRequest *request,
-                            const struct volume_view *v)
+                            const struct volume_info *v)
 {
     const char *hash = names_hash(call, request->name);
     json_t *own = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id).json;
     json_t *snapshot = find_by_hash(own, hash);
     if (!own || snapshot)
         return snapshot;
+
     if (controller_require_live(call, v) < 0 || require_unused_name(call, hash) < 0)
         return NULL;
+
     const char *title = GRPC_GET(request, parameters, "csi.storage.k8s.io/volumesnapshot/name");
     const char *name = names_snapshot(call, request->name, title);
     snapshot = controller_take_snapshot(call, v, name).json;
@@ -130,7 +140,7 @@ int controller_create_snapshot(struct grpc_call *call,
                                const Csi__V1__CreateSnapshotRequest *request,
                                Csi__V1__CreateSnapshotResponse *response)
 {
-    struct volume_view v;
+    struct volume_info v;
     if (CSI_REQUIRE(call, request, name) < 0 || CSI_REQUIRE(call, request, source_volume_id) < 0)
         return -1;
     for (size_t i = 0; i < request->n_parameters; i++)
@@ -138,14 +148,17 @@ int controller_create_snapshot(struct grpc_call *call,
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "the parameter '%.80s' is unknown; a snapshot has no parameters",
                              request->parameters[i]->key);
+
     if (csi_lock(call, "the snapshot name %s", request->name) < 0 ||
         csi_lock(call, "volume %s", request->source_volume_id) < 0 ||
         controller_find(call, request->source_volume_id, &v) < 0 ||
         controller_require_current(call, &v) < 0)
         return -1;
+
     json_t *snapshot = find_or_take(call, request, &v);
     if (!snapshot)
         return -1;
+
     controller_describe_snapshot(call, snapshot, GRPC_SET(call, response, snapshot));
     response->snapshot->source_volume_id = request->source_volume_id; /* It may be a share's. */
     return 0;
@@ -161,6 +174,7 @@ int controller_remove_snapshot(struct grpc_call *call, const char *snapshot_id)
         return 0;
     if (csi_lock(call, "snapshot %s", snapshot_id) < 0)
         return -1;
+
     const char *volume_id = grpc_text(call, "%" PRIu64, volume);
     json_t *snapshot = controller_find_snapshot(call, snapshot_id);
     if (snapshot && managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true",
@@ -170,6 +184,7 @@ int controller_remove_snapshot(struct grpc_call *call, const char *snapshot_id)
                  answer_text(snapshot, "name"));
     else if (grpc_code(call) != GRPC_NOT_FOUND)
         return -1;
+
     /* An earlier call may have ended between the snapshot and its volume. */
     return controller_finish_deletion(call, volume_id);
 }

@@ -25,7 +25,7 @@ enum device_result {
     DEVICE_DONE,
     DEVICE_FAILED,
     DEVICE_DENIED, /* The volume is not attached to this host. */
-    DEVICE_BUSY    /* The device is mounted or claimed, and nothing was changed. */
+    DEVICE_BUSY    /* The device is mounted or open exclusively, and nothing was changed. */
 };
 
 /* Returns false if the device is gone or was disabled, as after a reboot or after fencing. */

@@ -42,6 +42,7 @@ static int grow_xfs(int fd, uint64_t size_bytes)
     struct xfs_fsop_geom_v1 now;
     if (ioctl(fd, XFS_IOC_FSGEOMETRY_V1, &now) < 0)
         return -1;
+
     struct xfs_growfs_data wanted = {size_bytes / now.blocksize, now.imaxpct};
     return wanted.newblocks > now.datablocks ? ioctl(fd, XFS_IOC_FSGROWFSDATA, &wanted) : 0;
 }
@@ -52,6 +53,7 @@ static int grow_ext4(int fd, uint64_t size_bytes)
     struct statvfs st;
     if (fstatvfs(fd, &st) < 0)
         return -1;
+
     uint64_t n_blocks = size_bytes / st.f_bsize;
     return ioctl(fd, EXT4_IOC_RESIZE_FS, &n_blocks);
 }

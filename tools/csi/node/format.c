@@ -70,11 +70,13 @@ static int read_at(const struct disk *d, uint8_t *data, size_t len, uint64_t off
     int err = read_from(d, d->fd, data, len, offset, why);
     if (err || !r->ciphertext)
         return err;
+
     int fd = open(r->ciphertext, O_RDONLY | O_DIRECT | O_CLOEXEC);
     if (fd < 0) {
         why_set(why, "cannot open %s: %s", r->ciphertext, strerror(errno));
         return -EIO;
     }
+
     uint8_t *stored = aligned_alloc(BLOCK_SIZE, len);
     if (!stored)
         must_fail();
@@ -82,6 +84,7 @@ static int read_at(const struct disk *d, uint8_t *data, size_t len, uint64_t off
     for (size_t at = 0; !err && at < len; at += BLOCK_SIZE)
         if (bytes_are_zero(stored + at, BLOCK_SIZE))
             memset(data + at, 0, BLOCK_SIZE);
+
     free(stored);
     close(fd);
     return err;
@@ -112,16 +115,20 @@ static int probe(struct disk *d, struct why *why)
     const char *found = NULL;
     int rc = -1;
     blkid_probe p = blkid_new_probe();
+
     /* The random bytes of an empty encrypted device can look like an Atari partition table. */
     if (p && blkid_probe_set_device(p, d->fd, 0, 0) == 0 &&
         blkid_probe_enable_partitions(p, !d->request->ciphertext) == 0)
         rc = blkid_do_safeprobe(p);
+
+    /* libblkid returns 0 for one signature, 1 for none, and -2 for several. */
     if (rc == -2)
         found = "several signatures";
     else if (rc == 0 && blkid_probe_lookup_value(p, "TYPE", &found, NULL) < 0)
         found = "a partition table";
     TEXT_SET(d->signature, found ? found : "");
     blkid_free_probe(p);
+
     if (found || rc == 1)
         return 0;
     why_set(why,
@@ -131,25 +138,32 @@ static int probe(struct disk *d, struct why *why)
     return -EIO;
 }
 
+/* Reads the size, the signature and the marker, and decides whether mkfs was interrupted. */
 static int examine(struct disk *d, struct why *why)
 {
-    uint8_t first[BLOCK_SIZE], late[BLOCK_SIZE];
+    uint8_t first[BLOCK_SIZE], marker_block[BLOCK_SIZE];
     off_t size = lseek(d->fd, 0, SEEK_END);
     if (size < (off_t)(2 * MARKER_DISTANCE_BYTES) || size % BLOCK_SIZE != 0) {
         why_set(why, "%s has %lld bytes, which does not suit a file system", d->request->device,
                 (long long)size);
         return -EMEDIUMTYPE;
     }
+
     d->size_bytes = (uint64_t)size;
     d->marker_offset = d->size_bytes - MARKER_DISTANCE_BYTES;
     if (read_at(d, first, sizeof first, 0, why) < 0 ||
-        read_at(d, late, sizeof late, d->marker_offset, why) < 0 || probe(d, why) < 0)
+        read_at(d, marker_block, sizeof marker_block, d->marker_offset, why) < 0 ||
+        probe(d, why) < 0)
         return -EIO;
-    bool is_unfinished_xfs = memcmp(first, "XFSB", 4) == 0 && first[XFS_IN_PROGRESS_OFFSET] &&
-                             (!d->signature[0] || strcmp(d->signature, "xfs") == 0);
-    d->has_marker = memcmp(late, d->marker, sizeof late) == 0;
-    d->is_half_made = d->has_marker && (is_unfinished_xfs ||
-                                        (!d->signature[0] && bytes_are_zero(first, sizeof first)));
+
+    /* An interrupted mkfs leaves the marker, and a superblock that is missing or unfinished. */
+    bool has_signature = d->signature[0] != '\0';
+    bool has_unfinished_superblock = memcmp(first, "XFSB", 4) == 0 && first[XFS_IN_PROGRESS_OFFSET];
+    bool is_unfinished_xfs =
+        has_unfinished_superblock && (!has_signature || strcmp(d->signature, "xfs") == 0);
+    bool has_blank_start = !has_signature && bytes_are_zero(first, sizeof first);
+    d->has_marker = memcmp(marker_block, d->marker, sizeof marker_block) == 0;
+    d->is_half_made = d->has_marker && (is_unfinished_xfs || has_blank_start);
     return 0;
 }
 
@@ -160,6 +174,7 @@ static int open_disk(struct disk *d, struct why *why)
     d->fd = open(r->device, (r->read_only ? O_RDONLY : O_RDWR) | O_EXCL | O_CLOEXEC);
     if (d->fd >= 0)
         return examine(d, why);
+
     if (errno == EBUSY) {
         why_set(why, "%s is in use by another mount or program; see lsblk on the node", r->device);
         return -EBUSY;
@@ -170,6 +185,8 @@ static int open_disk(struct disk *d, struct why *why)
 
 /* ---- proving that it is empty ---- */
 
+/* Requires that these blocks are zero. In a half-made file system, it erases them instead, but
+ * keeps the marker, so that another interruption can be recognized too. */
 static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, uint8_t *data,
                      struct why *why)
 {
@@ -177,6 +194,7 @@ static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, u
     for (uint32_t i = 0; !err && i < n_blocks; i++, offset += BLOCK_SIZE, data += BLOCK_SIZE) {
         if (bytes_are_zero(data, BLOCK_SIZE) || (d->is_half_made && offset == d->marker_offset))
             continue;
+
         if (!d->is_half_made) {
             why_set(why,
                     "%s holds data in the block at byte %" PRIu64 ", but no known file "
@@ -189,6 +207,9 @@ static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, u
     return err;
 }
 
+/* Calls clear_run() for the blocks of a region that may have data. Regions count from the start of
+ * the volume, which includes a LUKS header, but the offsets of the device begin after that header.
+ */
 static int clear_region(const struct disk *d, uint64_t region, uint8_t *data, struct why *why)
 {
     uint64_t bits[MAP_BLOCKS / 64] = {0}, start = region * MAP_BYTES;
@@ -197,10 +218,13 @@ static int clear_region(const struct disk *d, uint64_t region, uint8_t *data, st
         (uint32_t)min_u64(MAP_BLOCKS, (header_bytes + d->size_bytes - start) / BLOCK_SIZE);
     uint32_t first = start < header_bytes ? (uint32_t)((header_bytes - start) / BLOCK_SIZE) : 0;
     int err = d->request->find_data(d->request->user, region, n_blocks, bits, why) < 0 ? -EIO : 0;
+
     /* The start is read in any case, because nearly all data begins there. */
     for (uint32_t i = first; start <= header_bytes && i < min_u64(first + RUN_BLOCKS, n_blocks);
          i++)
         bit_set(bits, i);
+
+    /* Read each run of consecutive blocks with one request. */
     for (uint32_t i = first, n; !err && (i = bits_next(bits, i, MAP_BLOCKS)) < n_blocks; i += n) {
         for (n = 1; n < RUN_BLOCKS && i + n < n_blocks && bit_get(bits, i + n);)
             n++;
@@ -215,6 +239,7 @@ static int clear(const struct disk *d, struct why *why)
     uint8_t *data = must_calloc(RUN_BLOCKS, BLOCK_SIZE);
     int err = 0;
     uint64_t start = d->request->header_bytes, end = start + d->size_bytes;
+
     for (uint64_t region = start / MAP_BYTES; !err && region * MAP_BYTES < end; region++)
         err = clear_region(d, region, data, why);
     free(data);
@@ -234,6 +259,7 @@ static int run_mkfs(const struct format_request *r, struct why *why)
     const char *xfs[] = {"mkfs.xfs", r->ciphertext ? "-qf" : "-q", "-K", r->device, NULL};
     const char *ext4[] = {"mkfs.ext4", extended,       "-q",      "-b4096",
                           "-m0",       "-eremount-ro", r->device, NULL};
+
     if (strcmp(r->type, "xfs") == 0)
         return program_run(xfs, why) == 0 ? 0 : -EIO;
 
@@ -253,6 +279,7 @@ static int create(struct disk *d, struct why *why)
                 d->request->device);
         return -EMEDIUMTYPE;
     }
+
     int err = clear(d, why);
     /* mkfs.ext4 clears this block in parts, and must not store random bytes meanwhile. */
     if (!err && d->request->ciphertext)
@@ -261,12 +288,15 @@ static int create(struct disk *d, struct why *why)
         err = set_marker(d, true, why);
     if (err)
         return err;
+
+    /* mkfs needs exclusive access to the device. */
     program_close(d->fd);
     d->fd = -1;
     err = run_mkfs(d->request, why);
     return err ? err : open_disk(d, why);
 }
 
+/* Requires a complete file system of the requested type, and removes the marker from it. */
 static int accept_file_system(const struct disk *d, const char **ret_type, struct why *why)
 {
     const struct format_request *r = d->request;
@@ -275,6 +305,7 @@ static int accept_file_system(const struct disk *d, const char **ret_type, struc
         why_set(why, "mkfs has left no complete file system on %s", r->device);
         return -EIO;
     }
+
     if (strcmp(d->signature, "crypto_LUKS") == 0) {
         why_set(why,
                 "%s is encrypted, so it is neither mounted nor formatted; use a StorageClass with "
@@ -289,6 +320,7 @@ static int accept_file_system(const struct disk *d, const char **ret_type, struc
                 r->device, d->signature, r->type[0] ? r->type : "ext4 or xfs");
         return -EMEDIUMTYPE;
     }
+
     int err = d->has_marker && !r->read_only ? set_marker(d, false, why) : 0;
     if (!err)
         *ret_type = type;
@@ -299,12 +331,14 @@ int format_if_empty(const struct format_request *r, const char **ret_type, struc
 {
     struct disk d = {.request = r};
     snprintf((char *)d.marker, sizeof d.marker, "qbd-csi is formatting %s\n", r->identity);
+
     int err = open_disk(&d, why);
     bool is_new = !err && (d.is_half_made || !d.signature[0]);
     if (is_new)
         err = create(&d, why);
     if (!err)
         err = accept_file_system(&d, ret_type, why);
+
     if (d.fd >= 0)
         program_close(d.fd);
     return err ? err : is_new;

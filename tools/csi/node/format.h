@@ -26,7 +26,7 @@ struct format_request {
  * Returns 1 if it has created the file system, 0 if that existed, or one of these errors:
  *
  *   -EMEDIUMTYPE  The device holds something else, or is empty and must not be written.
- *   -EBUSY        The device is mounted or claimed.
+ *   -EBUSY        The device is mounted, or another program has it open exclusively.
  *   -EIO          Any other failure. It is safe to repeat the call. */
 MUST_USE int format_if_empty(const struct format_request *r, const char **ret_type,
                              struct why *why);

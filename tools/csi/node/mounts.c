@@ -35,10 +35,11 @@ static struct mount_entry entry_of(struct libmnt_fs *fs)
                             .fs_read_only = has_ro(mnt_fs_get_fs_options(fs))};
     struct why ignored;
     e.is_raw = mnt_fs_match_fstype(fs, "devtmpfs,tmpfs");
+
     /* The root of a bound node is "/nbdN". A container runtime may bind nodes into /dev. */
     const char *device = e.is_raw ? mnt_fs_get_root(fs) + 1 : mnt_fs_get_source(fs);
-    if (device && strncmp(e.path, "/dev/nbd", 8) != 0 && strncmp(e.path, "/dev/dm-", 8) != 0 &&
-        nbd_device_parse(device, &e.index, &ignored) < 0)
+    bool is_in_dev = strncmp(e.path, "/dev/nbd", 8) == 0 || strncmp(e.path, "/dev/dm-", 8) == 0;
+    if (device && !is_in_dev && nbd_device_parse(device, &e.index, &ignored) < 0)
         e.index = mapping_index(device);
     return e;
 }
@@ -48,13 +49,16 @@ int mounts_read(struct mounts *ret, struct why *why)
     struct mounts m = {.table = mnt_new_table_from_file("/proc/self/mountinfo")};
     if (!m.table)
         return why_set(why, "cannot read /proc/self/mountinfo: %s", strerror(errno));
+
     struct libmnt_iter *iterator = mnt_new_iter(MNT_ITER_FORWARD);
     if (!iterator)
         must_fail();
+
     m.all = must_calloc((size_t)mnt_table_get_nents(m.table), sizeof *m.all);
     for (struct libmnt_fs *fs; mnt_table_next_fs(m.table, iterator, &fs) == 0;)
         m.all[m.n++] = entry_of(fs);
     mnt_free_iter(iterator);
+
     *ret = m;
     return 0;
 }
@@ -84,10 +88,14 @@ static bool stat_parent(const char *path, struct stat *ret)
 /* If kubelet's directory is itself a bind mount, every mount in it appears under two paths. */
 static bool is_same_place(const char *a, const char *b)
 {
-    struct stat x, y;
-    return strcmp(a, b) == 0 ||
-           (strcmp(strrchr(a, '/'), strrchr(b, '/')) == 0 && stat_parent(a, &x) &&
-            stat_parent(b, &y) && x.st_dev == y.st_dev && x.st_ino == y.st_ino);
+    if (strcmp(a, b) == 0)
+        return true;
+
+    bool has_same_name = strcmp(strrchr(a, '/'), strrchr(b, '/')) == 0;
+    struct stat parent_a, parent_b;
+    if (!has_same_name || !stat_parent(a, &parent_a) || !stat_parent(b, &parent_b))
+        return false;
+    return parent_a.st_dev == parent_b.st_dev && parent_a.st_ino == parent_b.st_ino;
 }
 
 const struct mount_entry *mounts_of(const struct mounts *m, uint32_t index, const char *except)
@@ -107,9 +115,11 @@ bool mounts_resolve(const char *path, char ret[PATH_MAX])
         len--;
     if (path[0] != '/' || len == 0 || len >= sizeof parent)
         return false;
+
     snprintf(parent, sizeof parent, "%.*s", (int)len, path);
     char *name = strrchr(parent, '/');
     *name++ = '\0';
+
     const char *dir = realpath(parent, real) ? real : parent;
     return strcmp(name, ".") != 0 && strcmp(name, "..") != 0 &&
            snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name) < PATH_MAX;
@@ -124,12 +134,14 @@ int mounts_parse_options(char *const *options, size_t n, struct mount_options *r
     struct mount_options o = {0};
     char *all = NULL, *generic = NULL, *data = NULL;
     int err = 0;
+
     for (size_t i = 0; i < n && !err; i++)
         err = mnt_optstr_append_option(&all, options[i], NULL);
     if (!err && all)
         err = mnt_split_optstr(all, NULL, &generic, &data, 0, 0);
     if (!err && generic)
         err = mnt_optstr_get_flags(generic, &o.flags, mnt_get_builtin_optmap(MNT_LINUX_MAP));
+
     if (err || (o.flags & refused) ||
         snprintf(o.data, sizeof o.data, "%s", data ? data : "") >= (int)sizeof o.data)
         err = why_set(why, "mount_flags are malformed or too long, or ask for a bind, a move, a "
@@ -137,6 +149,7 @@ int mounts_parse_options(char *const *options, size_t n, struct mount_options *r
     o.read_only = o.flags & MS_RDONLY;
     if (!err)
         *ret = o;
+
     free(all);
     free(generic);
     free(data);
@@ -150,6 +163,7 @@ int mounts_mount(const char *device, const char *path, const char *type, const c
     snprintf(data, sizeof data, "%s%s", needed, o->data);
     if (mount(device, path, type, o->flags | (o->read_only ? MS_RDONLY : 0), data) == 0)
         return 0;
+
     return why_set(why, "cannot mount %s from %s: %s; %s", type, device, strerror(errno),
                    errno == ENODEV ? "load the file system's kernel module on the node"
                    : errno == EROFS && o->read_only
@@ -181,6 +195,7 @@ int mounts_unmount(const char *path, uint32_t index, struct why *why)
         mounts_free(&m);
         if (!is_mounted)
             return 0;
+
         if (umount2(path, UMOUNT_NOFOLLOW) == 0)
             continue;
         if (errno != EBUSY || tries >= UNMOUNT_TRIES)

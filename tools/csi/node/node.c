@@ -46,6 +46,7 @@ static struct node_volume *find_volume(struct grpc_call *call, const char *volum
     struct node_service *s = grpc_state(call);
     struct node_volume *v = grpc_alloc(call, sizeof *v);
     struct why why;
+
     v->call = call;
     v->devices = &s->devices;
     v->id = csi_volume_id_parse(volume_id);
@@ -53,11 +54,13 @@ static struct node_volume *find_volume(struct grpc_call *call, const char *volum
         grpc_fail(call, GRPC_NOT_FOUND, "there is no volume with the id \"%.100s\"", volume_id);
         return NULL;
     }
+
     int found = attachment_of_id(&s->devices.cluster, v->id, &v->attachment, &why);
     if (found < 0 || mounts_read(&v->mounts, &why) < 0) {
         node_fail(v, GRPC_INTERNAL, "%s", why.text);
         return NULL;
     }
+
     grpc_defer(call, free_volume, v);
     v->is_attached = found;
     v->is_staged = found && v->attachment.staged_at[0];
@@ -102,6 +105,7 @@ int node_require_access(struct grpc_call *call, const Csi__V1__VolumeCapability 
         mounts_parse_options(capability->mount->mount_flags, capability->mount->n_mount_flags,
                              options, &why) < 0)
         err = -EINVAL;
+
     if (err)
         return grpc_fail(call, err == -ENOTSUP ? GRPC_FAILED_PRECONDITION : GRPC_INVALID_ARGUMENT,
                          "%s", why.text);
@@ -118,9 +122,13 @@ static int require_at(const struct node_volume *v, const char *volume_path,
     if (v->is_staged && mounts_resolve(volume_path, path)) {
         const struct mount_entry *m = mounts_at(&v->mounts, path);
         *ret = a->is_raw ? NULL : m;
-        if ((m && m->index == a->index) || (a->is_raw && strcmp(path, a->staged_at) == 0))
+
+        bool is_mounted = m && m->index == a->index;
+        bool is_staged_raw = a->is_raw && strcmp(path, a->staged_at) == 0;
+        if (is_mounted || is_staged_raw)
             return 0;
     }
+
     return node_fail(v, GRPC_NOT_FOUND, "it is neither staged nor published at %.300s",
                      volume_path);
 }
@@ -152,6 +160,7 @@ static const char *device_problem(const struct node_volume *v)
 {
     if (!device_is_usable(v->devices, &v->attachment))
         return lost_text;
+
     unsigned flags = device_service_flags(&v->devices->cluster, v->attachment.index);
     if (flags & DEVICE_WAITING)
         return "no front end serves the volume, so its I/O waits; run qbd status, and qbd doctor "
@@ -167,16 +176,19 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
 {
     const struct mount_entry *m = NULL;
     struct statvfs st;
+
     /* The key is not the volume's, so that kubelet's polling never aborts a change. */
     if (CSI_REQUIRE(call, request, volume_id) < 0 || CSI_REQUIRE(call, request, volume_path) < 0 ||
         csi_lock(call, "the measurement of volume %.100s at %.300s", request->volume_id,
                  request->volume_path) < 0)
         return -1;
+
     if (csi_is_share(request->volume_id))
         return node_share_stats(call, request, response);
     const struct node_volume *v = find_volume(call, request->volume_id);
     if (!v || require_at(v, request->volume_path, &m) < 0)
         return -1;
+
     const char *problem = device_problem(v);
     /* XFS may wait for its device in statvfs(). kubelet ignores a response without any usage. */
     if (m && !problem && statvfs(m->path, &st) == 0) {
@@ -185,11 +197,14 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
         add_usage(call, response, CSI__V1__VOLUME_USAGE__UNIT__BYTES,
                   device_top(&v->attachment).size_bytes, 0, 0);
     }
-    if (m && !problem &&
-        ((m->fs_read_only && !m->read_only) ||
-         filesystem_has_errors(device_top(&v->attachment).device.s, m->path)))
+
+    /* A file system that has become read-only under a writable mount has met an error. */
+    bool can_examine = m && !problem;
+    if (can_examine && ((m->fs_read_only && !m->read_only) ||
+                        filesystem_has_errors(device_top(&v->attachment).device.s, m->path)))
         problem = "the file system has met an error and may refuse writes; see dmesg on the node. "
                   "Stop all pods that use it, so that it is mounted again";
+
     Csi__V1__VolumeCondition *condition = GRPC_SET(call, response, volume_condition);
     condition->abnormal = problem != NULL;
     condition->message = grpc_text(call, "%s", problem ? problem : "the device is connected");
@@ -198,20 +213,25 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
 
 /* ---- expansion ---- */
 
+/* Waits until the device has grown. After a timeout, it asks a manager in order to tell a volume
+ * that was never expanded from a device that is only late. */
 static int await_size(const struct node_volume *v, uint64_t required_bytes)
 {
     uint64_t volume_bytes, until_ms = clock_now_ms() + GROWTH_MS;
+
     /* The LUKS header may or may not count as a part of the required size. */
     if (v->attachment.is_encrypted) {
         if (device_ask_size(v->devices, v->id, &volume_bytes) != 1)
             return node_fail(v, GRPC_UNAVAILABLE, "no manager reports its size; run qbd status");
         required_bytes = max_u64(required_bytes, volume_bytes);
     }
+
     while (clock_now_ms() < until_ms && !grpc_is_cancelled(v->call) &&
            nbd_device_size_bytes(v->attachment.index) < required_bytes)
         clock_sleep_ms(GROWTH_POLL_MS);
     if (nbd_device_size_bytes(v->attachment.index) >= required_bytes)
         return 0;
+
     if (device_ask_size(v->devices, v->id, &volume_bytes) == 1 && volume_bytes < required_bytes)
         return node_fail(v, GRPC_OUT_OF_RANGE,
                          "it has %" PRIu64 " bytes and not %" PRIu64
@@ -230,6 +250,7 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
     const struct mount_entry *m = NULL;
     struct csi_access access = {0};
     struct why why;
+
     /* kubelet calls this on every node of a share, but only its server's node can grow it. */
     if (csi_is_share(request->volume_id))
         return 0;
@@ -237,9 +258,11 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
         (request->volume_capability &&
          csi_require_access(call, request->volume_capability, &access) < 0))
         return -1;
-    if (range && (range->required_bytes < 0 ||
-                  (range->limit_bytes != 0 && range->limit_bytes < range->required_bytes)))
+    bool has_low_limit =
+        range && range->limit_bytes != 0 && range->limit_bytes < range->required_bytes;
+    if (has_low_limit || (range && range->required_bytes < 0))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "capacity_range is negative or empty");
+
     const struct node_volume *v = node_lock_volume(call, request->volume_id);
     /* For a raw volume, kubelet may name the target of a pod that has ended. */
     bool by_staging = v && v->is_staged && v->attachment.is_raw && request->staging_target_path[0];
@@ -248,6 +271,7 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
         return -1;
     if (request->volume_capability && access.block != v->attachment.is_raw)
         return node_fail(v, GRPC_INVALID_ARGUMENT, "it is staged with another access type");
+
     /* A pod's mount may be read-only while the file system is not. */
     const struct mount_entry *staged = mounts_at(&v->mounts, v->attachment.staged_at);
     if (m && staged && staged->index == m->index)
@@ -256,14 +280,17 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "a file system that is mounted read-only cannot grow; it grows when it is "
                          "next mounted writable");
+
     if (node_require_usable(v) < 0 ||
         await_size(v, range ? (uint64_t)range->required_bytes : 0) < 0)
         return -1;
+
     if (v->attachment.is_encrypted && mapping_grow(v->attachment.index, NULL, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
     uint64_t size_bytes = device_top(&v->attachment).size_bytes;
     if (m && filesystem_grow(m->path, m->type, size_bytes, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
+
     log_info("volume %" PRIu64 " has %" PRIu64 " MiB on this node", v->id, size_bytes >> 20);
     response->capacity_bytes = (int64_t)size_bytes;
     return 0;
@@ -282,6 +309,7 @@ static int get_capabilities(struct grpc_call *call,
         CSI__V1__NODE_SERVICE_CAPABILITY__RPC__TYPE__VOLUME_CONDITION,
         CSI__V1__NODE_SERVICE_CAPABILITY__RPC__TYPE__SINGLE_NODE_MULTI_WRITER,
     };
+
     for (size_t i = 0; i < ARRAY_LEN(types); i++) {
         Csi__V1__NodeServiceCapability *capability = GRPC_ADD(call, response, capabilities);
         GRPC_SET(call, capability, rpc)->type = types[i];
@@ -319,6 +347,7 @@ static void parse(const struct option_row *socket_options, int argc, char **argv
          .u32 = &service.max_volumes, .min = 1, .max = DEVICES_MAX},
         {0},
     };
+
     struct command_line line = {.options = socket_options,
                                 .shared[1] = options,
                                 .help = "Serve the Node service, which attaches and mounts volumes "
@@ -332,8 +361,10 @@ static int start(void *state, struct why *why)
     return devices_start(&s->devices, &s->cluster, why);
 }
 
-/* Unless the host has a device service, the closers end with this container. An upgrade of the
- * chart stops the front end at the same time. */
+/* A closer is the process that ends a device's connection between two requests, so that no write
+ * fails (docs/internals/attach.md). Unless the host has a device service, the closers end with this
+ * container, and an upgrade of the chart stops the front end at the same time. The queues are then
+ * made so small that the sockets never fill. */
 static void stop(void *state)
 {
     struct cluster_handle *c = &((struct node_service *)state)->devices.cluster;

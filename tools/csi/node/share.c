@@ -72,7 +72,8 @@ static bool has_ended(pid_t child)
     return waitpid(child, NULL, WNOHANG) != 0;
 }
 
-/* Returns 0, the errno of the system call, or ETIMEDOUT. */
+/* Runs the system call in a child process, which it kills at `until_ms` or if the call is canceled.
+ * Returns 0, the errno of the system call, or ETIMEDOUT. */
 static int run_job(struct grpc_call *call, int (*step)(struct job *), struct job *job,
                    uint64_t until_ms)
 {
@@ -167,8 +168,11 @@ static int mount_share(struct grpc_call *call, const char *id, struct job *job)
 
     uint64_t until_ms = clock_now_ms() + MOUNT_MS;
     int error = run_job(call, job_mount, job, until_ms);
-    while (error && error != ENODEV && clock_now_ms() + MOUNT_PAUSE_MS < until_ms &&
-           !grpc_is_cancelled(call)) {
+    while (error && error != ENODEV) { /* Waiting does not help if the kernel lacks NFS. */
+        bool has_time = clock_now_ms() + MOUNT_PAUSE_MS < until_ms;
+        if (!has_time || grpc_is_cancelled(call))
+            break;
+
         clock_sleep_ms(MOUNT_PAUSE_MS);
         error = run_job(call, job_mount, job, until_ms);
     }
@@ -197,6 +201,7 @@ int node_share_publish(struct grpc_call *call, const Csi__V1__NodePublishVolumeR
         csi_lock(call, "the target %.900s", job->path) < 0 || examine(call, job->path, &target) < 0)
         return -1;
 
+    /* The target may have a mount already, from an earlier call. */
     if (target == TARGET_FREE)
         return mount_share(call, request->volume_id, job);
     if (target != (job->flags & MS_RDONLY ? TARGET_READ_ONLY : TARGET_WRITABLE))

@@ -34,10 +34,12 @@ static void drop_copies(const char *path)
         log_warning("cannot create %s again: %s", path, strerror(errno));
 }
 
+/* Unmounts the staging path and detaches the device. It fails while a pod has the volume. */
 static int take_down(struct node_volume *v)
 {
     const struct attachment *a = &v->attachment;
     struct why why;
+
     /* After a reboot, another program may have taken the device's number. */
     bool is_taken =
         nbd_device_is_attached(a->index) && !attachment_has_device(&v->devices->cluster, a);
@@ -46,6 +48,7 @@ static int take_down(struct node_volume *v)
     if (user)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is still published at %s; stop the pod that uses it", user->path);
+
     if (mounts_unmount(a->staged_at, a->index, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
     enum device_result result = device_detach(v->devices, a, &why);
@@ -56,6 +59,7 @@ static int take_down(struct node_volume *v)
     if (result != DEVICE_DONE)
         return node_fail(v, result == DEVICE_BUSY ? GRPC_FAILED_PRECONDITION : GRPC_INTERNAL, "%s",
                          why.text);
+
     log_info("volume %" PRIu64 " was unstaged, and %s was detached", v->id, attachment_device(a).s);
     v->is_attached = v->is_staged = false;
     return read_mounts_again(v);
@@ -78,9 +82,12 @@ int node_unstage(struct grpc_call *call, const Csi__V1__NodeUnstageVolumeRequest
         return -1;
     if (csi_is_share(request->volume_id))
         return 0;
+
     struct node_volume *v = node_lock_volume(call, request->volume_id);
     if (!v)
         return -1;
+
+    /* qbd detach --force may have left a mount or a mapping without the attachment's file. */
     if (!v->is_staged)
         return node_unmount(v, path) < 0 ? -1 : close_leftover(v);
     return strcmp(v->attachment.staged_at, path) == 0 ? take_down(v) : 0;
@@ -104,6 +111,7 @@ static int attach(struct node_volume *v, const struct attachment *wanted)
     struct stat st;
     struct why why;
     uint64_t size_bytes;
+
     if (mounts_at(&v->mounts, wanted->staged_at))
         return node_fail(v, GRPC_FAILED_PRECONDITION, "something else is mounted at %s",
                          wanted->staged_at);
@@ -115,6 +123,7 @@ static int attach(struct node_volume *v, const struct attachment *wanted)
     /* Without a manager, the front ends decide. */
     if (device_ask_size(v->devices, v->id, &size_bytes) == 0)
         return node_fail(v, GRPC_NOT_FOUND, "it does not exist; see qbd volume list");
+
     v->attachment = *wanted;
     v->attachment.id = v->id;
     enum device_result result = device_attach(v->devices, &v->attachment, &why);
@@ -125,11 +134,13 @@ static int attach(struct node_volume *v, const struct attachment *wanted)
                          why.text);
     if (result != DEVICE_DONE)
         return node_fail(v, GRPC_UNAVAILABLE, "%s", why.text);
+
     v->is_attached = v->is_staged = true;
     log_info("volume %" PRIu64 " is attached as %s", v->id, attachment_device(&v->attachment).s);
     return 0;
 }
 
+/* Makes sure that the volume has a usable device that is attached as `wanted` describes. */
 static int require_device(struct node_volume *v, const struct attachment *wanted)
 {
     const struct attachment *a = &v->attachment;
@@ -137,10 +148,14 @@ static int require_device(struct node_volume *v, const struct attachment *wanted
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it was attached by hand on this node; run qbd detach %s there",
                          a->volume);
+
+    /* A fenced device never gets a new token, because its cache may be outdated. It is replaced. */
     if (v->is_staged && !device_is_usable(v->devices, a) && take_down(v) < 0)
         return -1;
     if (!v->is_staged)
         return close_leftover(v) < 0 ? -1 : attach(v, wanted);
+
+    /* The volume is staged already. A repeated call succeeds only if it asks for the same. */
     if (strcmp(a->staged_at, wanted->staged_at) != 0)
         return node_fail(v, GRPC_FAILED_PRECONDITION, "it is already staged at %s", a->staged_at);
     if (a->is_raw != wanted->is_raw || a->shared != wanted->shared ||
@@ -189,6 +204,7 @@ static int require_key(struct grpc_call *call, const Csi__V1__NodeStageVolumeReq
     return 0;
 }
 
+/* Opens the encrypted mapping unless it is open. If that fails, it detaches the device. */
 static int require_mapping(const struct node_volume *v, const char *key, bool read_only)
 {
     const struct attachment *a = &v->attachment;
@@ -200,9 +216,11 @@ static int require_mapping(const struct node_volume *v, const char *key, bool re
         !read_only,
         "an empty volume gets one when a single node first uses it for writing"};
     struct why why, second;
+
     enum luks_result result = device_top(a).size_bytes ? LUKS_OPEN : luks_open(&r, &why);
     if (result == LUKS_OPEN)
         return 0;
+
     /* kubelet does not unstage a volume whose staging has failed. */
     if (device_detach(v->devices, a, &second) != DEVICE_DONE)
         why_append(&why, "%s", second.text);
@@ -234,6 +252,7 @@ static const char *prepare(const struct node_volume *v, const char *type, bool r
                                      &link,
                                      .ciphertext = a->is_encrypted ? below.s : NULL};
     struct why why;
+
     attachment_backend(spec.cluster, a, identity);
     int rc = a->is_encrypted && mapping_grow(a->index, &request.header_bytes, &why) < 0
                  ? -EIO
@@ -243,8 +262,10 @@ static const char *prepare(const struct node_volume *v, const char *type, bool r
         node_fail(v, rc == -EIO ? GRPC_INTERNAL : GRPC_FAILED_PRECONDITION, "%s", why.text);
         return NULL;
     }
+
     if (rc == 1)
         log_info("volume %" PRIu64 " was empty, and now has a new %s file system", v->id, type);
+
     if (rc == 0 && !read_only && filesystem_check(device.s, type, &why) < 0) {
         node_fail(v, GRPC_INTERNAL,
                   "its file system did not pass the check; take a snapshot, and "
@@ -260,14 +281,17 @@ static const char *mount_new(struct node_volume *v, const char *type, const stru
 {
     const struct attachment *a = &v->attachment;
     struct why why;
+
     /* If a pod still has the file system mounted, it can be neither examined nor checked. */
     const struct mount_entry *other = mounts_of(&v->mounts, a->index, NULL);
     type = other ? other->type : prepare(v, type, o->read_only);
+
     if (type && mounts_mount(device_top(a).device.s, a->staged_at, type, filesystem_options(type),
                              o, &why) == 0) {
         log_info("volume %" PRIu64 " is staged at %s", v->id, a->staged_at);
         return type;
     }
+
     if (type)
         node_fail(v, GRPC_INTERNAL, "%s", why.text);
     /* kubelet does not unstage a volume whose staging has failed. */
@@ -281,21 +305,26 @@ static int require_mount(struct node_volume *v, const char *type, const struct m
     const struct attachment *a = &v->attachment;
     const struct mount_entry *m = mounts_at(&v->mounts, a->staged_at);
     struct why why;
+
     if (m && m->index != a->index)
         return node_fail(v, GRPC_FAILED_PRECONDITION, "something else is mounted at %s", m->path);
-    if (m && ((type[0] && strcmp(type, m->type) != 0) || m->read_only != o->read_only))
+    bool has_other_type = m && type[0] && strcmp(type, m->type) != 0;
+    if (has_other_type || (m && m->read_only != o->read_only))
         return node_fail(v, GRPC_ALREADY_EXISTS, "it is staged as %s %s",
                          m->read_only ? "read-only" : "writable", m->type);
+
     type = m ? m->type : mount_new(v, type, o);
     if (!type)
         return -1;
+
     /* The volume may be a larger copy of a snapshot. Its data is usable even if growing fails. */
     if (!o->read_only && filesystem_grow(a->staged_at, type, device_top(a).size_bytes, &why) < 0)
         log_warning("volume %" PRIu64 ": %s", v->id, why.text);
     return 0;
 }
 
-/* It locks the volume if `v` is NULL. */
+/* Stages a volume, and continues from any state that an earlier call has left. It locks the volume
+ * if `v` is NULL. */
 static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
                  struct node_volume *v)
 {
@@ -303,22 +332,26 @@ static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *
     struct csi_access access;
     struct mount_options options;
     const char *key = NULL;
+
     if (CSI_REQUIRE(call, request, volume_id) < 0 ||
         NODE_REQUIRE_PATH(call, request, staging_target_path, wanted.staged_at) < 0 ||
         node_require_access(call, request->volume_capability, &access, &options) < 0 ||
         require_token(call, GRPC_GET(request, publish_context, "token"), &wanted.token) < 0 ||
         require_key(call, request, &key) < 0)
         return -1;
+
     const char *shared = GRPC_GET(request, publish_context, "shared");
     wanted.shared = shared && strcmp(shared, "true") == 0;
     wanted.is_raw = access.block;
     wanted.is_encrypted = key != NULL;
+
     if (!v && !(v = node_lock_volume(call, request->volume_id)))
         return -1;
     if (wanted.shared && !access.block && !access.shared)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is published for several nodes, so its file system can be mounted "
                          "only with the access mode ReadOnlyMany");
+
     if (require_device(v, &wanted) < 0 || protect_shared_file_system(v) < 0 ||
         (key && require_mapping(v, key, options.read_only) < 0))
         return -1;
@@ -344,20 +377,24 @@ int node_restage(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest 
         .secrets = (void *)request->secrets,
         .staging_target_path = request->staging_target_path,
         .volume_capability = request->volume_capability};
+
     const struct attachment *a = &v->attachment;
     if (v->is_staged) {
         const struct mount_entry *m = mounts_at(&v->mounts, a->staged_at);
-        bool is_broken =
-            !device_is_usable(v->devices, a) ||
-            (m && m->index == a->index && !m->read_only &&
-             (m->fs_read_only || filesystem_has_errors(device_top(a).device.s, m->path)));
+        bool is_mounted_writable = m && m->index == a->index && !m->read_only;
+        bool is_broken = !device_is_usable(v->devices, a);
+        if (!is_broken && is_mounted_writable)
+            is_broken = m->fs_read_only || filesystem_has_errors(device_top(a).device.s, m->path);
+
         /* A mapping that has grown while it was read-only cannot become writable again. */
         is_broken |= device_top(a).read_only && !mounts_of(&v->mounts, a->index, NULL);
+
         if (is_broken && take_down(v) < 0)
             return -1;
         if (!is_broken && (m || a->is_raw) && device_top(a).size_bytes)
             return 0;
     }
+
     if (!GRPC_GET(request, publish_context, "token"))
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is not staged; NodeStageVolume must come first");
