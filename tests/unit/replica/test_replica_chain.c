@@ -170,7 +170,7 @@ TEST(background_work_does_not_pay_for_passed_blocks)
     struct caller *caller;
     struct rr_probe *voter = connect_slow_voter(rr, &caller);
 
-    struct log_pos at = {.e = rr_ballot(ROUND)};
+    struct log_pos at = {.e = rr_ballot(COUNTER)};
     while (at.slot++ < LARGE_ENTRIES && caller->replies.all_bytes == 0) {
         rr_say(voter, (struct msg){.type = MSG_PULL, .cookie = at.slot, .u.fetch.at = at});
         rr_accept(holder, ROUND, rr_entry(rr, at.slot, ROUND, 0, LARGE_BLOCKS, FILL), at.slot - 1);
