@@ -94,7 +94,7 @@ class Postgres(Client):
         self.guest.sh(self.psql("-c 'CREATE TABLE t (n bigint PRIMARY KEY)'"))
         insert = 'echo "INSERT INTO t VALUES (${EPOCHREALTIME/./}) RETURNING n;"'
         session = f"while {insert}; do sleep 0.5; done | ({self.psql(f'>>{self.log}')})"
-        self.start_writer(f"while sleep 2; do {session}; done")
+        self.start_writer(f"while :; do {session}; sleep 30; done")
 
     def verify(self):
         self.stop_writer()
