@@ -66,14 +66,17 @@ class Rig:
         self.clients = [CLIENTS[group](self.second) for group in groups]
         t.on_failure.append(lambda: [guest.sh(LOGS) for guest in self.guests])
 
-    def wait_for_services(self, guest, online=("host-1", "host-2")):
+    def wait_for_services(self, *guests, online=("host-1", "host-2")):
+        """Each service must run on one of these guests."""
+        names = {guest.name for guest in guests}
+
         def have_settled():
             status = self.second.status()
             hosts = {status.host_of(client.group) for client in self.clients}
-            are_running = status.online == set(online) and hosts == {guest.name}
+            are_running = status.online == set(online) and hosts <= names
             return are_running and self.second.sh(f"{IS_IDLE} || true", quiet=True)
 
-        wait_until(f"the services run on {guest.name}", have_settled, 300, pause=15)
+        wait_until(f"the services run on {' or '.join(sorted(names))}", have_settled, 300, pause=15)
 
     def wait_for_clients(self):
         for client in self.clients:
@@ -151,17 +154,21 @@ def host_is_cut_off(rig):
 
 
 def host_returns(rig):
+    """A service that host-1 could not stop restarts on either host."""
     ip(f"link set {rig.first.tap} up")
-    rig.wait_for_services(rig.second)
-    rig.first.until("! grep -s . /sys/block/nbd*/pid")
+    rig.wait_for_services(*rig.guests)
+    attachments = rig.first.sh("qbd attach --list")
+    require("fenced" not in attachments, f"host-1 keeps a fenced device: {attachments}")
     rig.wait_for_clients()
 
 
 def services_move_back(rig):
     """An administrator's shell is in a mount point, and ignores SIGTERM."""
     rig.second.sh("""cd /srv/db && systemd-run --same-dir sh -c 'trap "" TERM; sleep 1d' || true""")
+    status = rig.second.status()
     for client in rig.clients:
-        rig.second.sh(replace(steps("Move a service")[0], " db", f" {client.group}"))
+        if status.host_of(client.group) != rig.first.name:
+            rig.second.sh(replace(steps("Move a service")[0], " db", f" {client.group}"))
     rig.wait_for_services(rig.first)
     rig.wait_for_clients()
 
