@@ -173,7 +173,8 @@ TEST(background_work_does_not_pay_for_passed_blocks)
     struct log_pos at = {.e = rr_ballot(COUNTER)};
     while (at.slot++ < LARGE_ENTRIES && caller->replies.all_bytes == 0) {
         rr_say(voter, (struct msg){.type = MSG_PULL, .cookie = at.slot, .u.fetch.at = at});
-        rr_accept(holder, COUNTER, rr_entry(rr, at.slot, COUNTER, 0, LARGE_BLOCKS, FILL), at.slot - 1);
+        rr_accept(holder, COUNTER, rr_entry(rr, at.slot, COUNTER, 0, LARGE_BLOCKS, FILL),
+                  at.slot - 1);
         rr_accepted(holder, at.slot);
         rr_beat(holder, COUNTER, at.slot);
         rr_applied(rr, at.slot);
