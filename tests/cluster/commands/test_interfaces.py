@@ -477,6 +477,8 @@ def scenario(t):
     use_hosts(call, b)
     error = call.api.expect(404, "GET", "/v1/hosts/unknown")
     call.description.check(error, call.description.schemas["Error"], "Error")
+    error = call.api.expect(400, "GET", "/v1/hosts?color=red", code="invalid")
+    call.description.check(error, call.description.schemas["Error"], "Error")
     unseen = [name for name in call.description.unseen() if not name.startswith(NOT_PROVOKED)]
     require(not unseen, f"openapi.json describes these, but they never occurred: {unseen}")
 

@@ -198,9 +198,9 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
         return DEVICE_DONE;
 
     bool is_denied = was_denied(d, a);
-    /* The kernel refuses a free device while a process has it open. qbd attach has no exit status
-     * for that, so the next call takes another device unless the cause is known to be elsewhere. */
-    if (!is_denied)
+
+    /* The kernel refuses a free device while a process has it open. The next call takes another. */
+    if (strstr(why->text, strerror(EBUSY)))
         d->first_index = a->index + 1;
 
     if (disconnect(d, a, &second) < 0)
