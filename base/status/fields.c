@@ -190,13 +190,26 @@ static json_t *encode_or_null(const struct field *f, const void *s)
     return whole ? whole : encode(f, s);
 }
 
+/* json_equal() ignores the order of an object's keys, but that of a mirror's volumes matters. */
+static bool is_same_value(json_t *a, json_t *b)
+{
+    if (!json_equal(a, b))
+        return false;
+
+    void *in_a = json_object_iter(a), *in_b = json_object_iter(b);
+    for (; in_a; in_a = json_object_iter_next(a, in_a), in_b = json_object_iter_next(b, in_b))
+        if (strcmp(json_object_iter_key(in_a), json_object_iter_key(in_b)) != 0)
+            return false;
+    return true;
+}
+
 json_t *fields_diff(const struct field *table, const void *before, const void *after)
 {
     json_t *changes = json_object();
     for (const struct field *f = table; f->type; f++) {
         /* An unknown value of an enum has no name, so it is NULL here. */
         json_auto_t *old = encode_or_null(f, before), *new = encode_or_null(f, after);
-        if (new && !json_equal(old, new))
+        if (new && !is_same_value(old, new))
             json_object_set(changes, f->key, new);
     }
     return changes;
