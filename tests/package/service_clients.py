@@ -2,7 +2,8 @@
 """The real clients of the recipes for Pacemaker. Each of them writes numbered records in a guest.
 
 A writer appends a number to GROUP.acknowledged after its commit or flush has returned. Only the
-client of PostgreSQL may get an error. Any other writer ends at its first error.
+client of PostgreSQL may get an error. Any other writer ends at its first error. The writers pause
+for seconds, because Pacemaker fails to reload systemd in a guest that they keep busy.
 """
 import shlex
 
@@ -23,7 +24,7 @@ if action == "write":
             assert os.pwrite(fd, record(n), n * 4096) == 4096
             os.fsync(fd)
             print(n, file=acknowledged)
-            time.sleep(0.5)
+            time.sleep(5)
 fd, block = os.open(path, os.O_RDONLY | os.O_DIRECT), mmap.mmap(-1, 4096)
 for n in map(int, open(log)):
     assert os.preadv(fd, [block], n * 4096) == 4096 and block[:] == record(n), f"{n} is lost"
@@ -53,7 +54,7 @@ class Client:
 
     def wait_for_writes(self):
         self.guest.sh(
-            f"""target=$(($(wc -l <{self.log}) + 5))
+            f"""target=$(($(wc -l <{self.log}) + 3))
             until [ $(wc -l <{self.log}) -ge $target ]; do
                 systemctl is-active --quiet {self.group}-writer
                 [ $SECONDS -lt 400 ]
@@ -93,7 +94,7 @@ class Postgres(Client):
     def start(self):
         self.guest.sh(self.psql("-c 'CREATE TABLE t (n bigint PRIMARY KEY)'"))
         insert = 'echo "INSERT INTO t VALUES (${EPOCHREALTIME/./}) RETURNING n;"'
-        session = f"while {insert}; do sleep 0.5; done | ({self.psql(f'>>{self.log}')})"
+        session = f"while {insert}; do sleep 5; done | ({self.psql(f'>>{self.log}')})"
         self.start_writer(f"while :; do {session}; sleep 30; done")
 
     def verify(self):

@@ -116,7 +116,10 @@ def pacemaker_starts(rig):
 
     on_both(rig.guests, set_up)
     wait_until("both hosts are online", lambda: len(rig.second.status().online) == 2, 100, 5)
-    rig.first.sh(replace(settings, "timeout=5m", "timeout=20m"))
+
+    # Each step takes about ten times as long in the emulator.
+    settings = replace(settings, "failure-timeout=60s", "failure-timeout=5m")
+    rig.first.sh(replace(settings, "op_defaults timeout=5m", "op_defaults timeout=20m"))
 
 
 def agent_passes_ocf_tester(rig):
