@@ -44,7 +44,7 @@ def registration(c, a, b, stranger):
     equal((shown["class"], shown["replicas"], shown["sector_size_bytes"]), ("nvme", 1, 512))
     a.call("add", "both", {"qbd-erasure": "2+1", "qbd-replicas": "3"}, fails="give either")
     a.call("add", "coded", {"qbd-erasure": "2+1"})
-    a.alloc(91, storage="coded", fails="needs format level 2")
+    a.alloc(91, storage="coded", fails="erasure coding needs")
 
 
 def prefixes(c, a, b, stranger):

@@ -12,7 +12,7 @@ from qbdtest import require, say, wait_until
 
 FAILED, NOT_CONFIGURED, NOT_RUNNING = 1, 6, 7
 CALL = "OCF_ROOT=/usr/lib/ocf OCF_RESKEY_CRM_meta_interval=10000 OCF_RESKEY_volume=db"
-RECORD = "crm_attribute --name qbd-db"
+RECORD = "crm_attribute --type crm_config --set-name qbd --name qbd-db"
 FOREIGN = "Pacemaker has not made the attachment of db to"
 
 
