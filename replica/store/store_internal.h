@@ -72,6 +72,8 @@ struct store {
         uint64_t head, tail, cap;
         uint64_t charged_bytes, large_bytes;
     } awaited;
+    /* The reservations that commits have returned since all groups last logged their commits. */
+    uint64_t returned_blocks;
     struct opening opening;
     struct iteration_hook hook;
     struct timer again_timer; /* Causes another iteration. */

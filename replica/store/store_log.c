@@ -293,6 +293,25 @@ static void append_commit(struct store *s, struct group *g)
     wal_append_commit(s->wal, env_next_token(&s->env), g->id, group_commit(g));
 }
 
+/* Applying an entry can return reservations, for example if it trims blocks that are not written
+ * back yet. A crash undoes that unless the commit is in the WAL. The commits must therefore precede
+ * an entry that may need the returned space, or write-back could lack room after the crash (N6). */
+static void log_commits_before(struct store *s, const struct group *g, const struct entry *e)
+{
+    uint64_t spare = budget_spare(&s->budget, RESERVE_TRIM);
+    if (s->returned_blocks == 0 || s->returned_blocks + budget_charge(g, e) <= spare)
+        return;
+
+    groups_for_each_active(other, &s->groups) {
+        /* The commit of a group whose resync is beginning could apply entries that were never
+         * chosen. */
+        bool may_log = !other->dropped && other->resync.starting == RESYNC_START_NONE;
+        if (may_log && other->applied > other->logged_commit)
+            append_commit(s, other);
+    }
+    s->returned_blocks = 0;
+}
+
 /* The slot gets the entry in the form in which this member stores it. */
 static struct slot_info *set_value(struct store *s, struct group *g, struct entry *e)
 {
@@ -350,6 +369,7 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
      * checkpoints. */
     if (g->applied >= g->logged_commit + COMMIT_EVERY_SLOTS)
         append_commit(s, g);
+    log_commits_before(s, g, e);
 
     slot_index_extend(&g->log, e->slot);
     slot_index_add_ballot(&g->log, e->slot, &e->e);
@@ -380,6 +400,7 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
     assert(e->slot > g->applied && ballot_equal(&named.e, &e->e) &&
            slot_at(&g->log, e->slot)->state == SLOT_LOST);
 
+    log_commits_before(s, g, e);
     g->n_lost--;
     struct slot_info *info = set_value(s, g, e);
     e = info->entry;
@@ -489,7 +510,9 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
 
     uint64_t membership = g->committed.slot;
     uint32_t recoveries = g->committed.label.recoveries;
+    uint64_t reserved = budget_reserved(&s->budget);
     store_apply(s, g, slot);
+    s->returned_blocks += minus_u64(reserved, budget_reserved(&s->budget));
 
     /* Log the commit of a membership at once. The voter that is being replaced may be gone, and
      * only a commit replaces it (docs/internals/resync.md#6-membership). */

@@ -194,6 +194,40 @@ TEST(reservations_follow_the_log)
     t_end(t);
 }
 
+static void write_mib(uint64_t first_mib, uint64_t n)
+{
+    for (uint64_t mib = first_mib; mib < first_mib + n; mib++)
+        t_apply(t, 0, ENTRY_WRITE, mib * MIB_BLOCKS, MIB_BLOCKS);
+}
+
+/* A trim returns the reservations of earlier writes, and later writes use that space. After a power
+ * cut, the commit may arrive in two steps. A checkpoint between them writes the trimmed blocks. */
+TEST(write_back_has_room_when_commits_are_repeated_in_steps)
+{
+    t_init(t, 6);
+    t->wal_bytes = 512 * MIB; /* No checkpoint starts by itself. */
+    t->options.overlay_bytes = 64 * MIB;
+    t->write_twice = true;
+    t_set_extents(t, 1, 16 * MIB);
+    t_set_up(t, SIZE_BLOCKS);
+
+    uint64_t checkpoints = t_stats(t).checkpoints_done;
+    write_mib(0, 8);
+    t_apply(t, 0, ENTRY_TRIM, 0, 8 * MIB_BLOCKS);
+    write_mib(8, 9);
+    assert_int_equal(t_stats(t).checkpoints_done, checkpoints);
+
+    t_crash(t, SIM_POWER);
+    assert_int_equal(t_start(t), 0);
+    store_commit(t->store, t->group[0].id, t->group[0].last - 10);
+    t_checkpoint(t);
+    store_commit(t->store, t->group[0].id, t->group[0].last);
+    t_checkpoint(t);
+
+    t_restart(t, SIM_POWER);
+    t_end(t);
+}
+
 /* Returns how many of n entries the store takes. The entries are `step` blocks apart. */
 static uint32_t count_taken(struct entry first, uint64_t step, uint32_t n)
 {
