@@ -11,10 +11,12 @@ add_executable(qbd-sim main.c
   checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/groups.c checks/history.c
   checks/image.c checks/members.c checks/memory.c checks/messages.c checks/model.c checks/reads.c
   checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c checks/wide.c
-  checks/deletions.c checks/fragments.c checks/witness.c
+  checks/deletions.c checks/fragments.c checks/steps.c checks/witness.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/chain.c faults/recovery.c faults/storm.c faults/wide.c faults/witness.c
+  invariants/invariants.c invariants/log.c invariants/map.c invariants/service.c
+  invariants/session.c invariants/store.c invariants/volume.c
   load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   load/chain.c load/coded.c load/local.c load/rebuild.c load/slow_link.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c

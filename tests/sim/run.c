@@ -253,6 +253,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     workload_free(&r);
     side_groups_free(&r);
     sim_set_tap(r.world, NULL);
+    sim_after_steps(r.world, NULL, NULL);
     cluster_free(r.cluster);
     sim_world_free(r.world);
     faults_free(&r);

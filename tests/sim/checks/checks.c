@@ -260,6 +260,7 @@ struct checks *checks_new(struct cluster *c)
     struct sim_tap tap = {
         .sent = on_sent, .written = on_written, .discarded = on_discarded, .user = ck};
     sim_set_tap(c->world, &tap);
+    sim_after_steps(c->world, ck_after_step, ck);
     sample(ck);
     return ck;
 }
@@ -386,4 +387,5 @@ void checks_end(struct checks *ck)
 {
     ck->over = true;
     sim_set_tap(ck->cluster->world, NULL);
+    sim_after_steps(ck->cluster->world, NULL, NULL);
 }

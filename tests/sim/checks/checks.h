@@ -35,6 +35,7 @@
  * - A group with a witness may lose any one disk.
  * - No disk gives up the last readable copy of a block that a volume or a snapshot needs.
  * - Memory stays within its stated bounds.
+ * - The structs of the store and of the front end keep their invariants (tests/sim/invariants/).
  *
  * The checkers do not change a run, except that they add the moments at which memory is sampled.
  * The first violation goes to cluster_fail().

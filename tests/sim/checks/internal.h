@@ -12,6 +12,7 @@
 #include "tests/sim/checks/checks.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/checks/model.h"
+#include "tests/sim/invariants/invariants.h"
 #include "tests/sim/peek.h"
 
 #define CK_STREAMS 1024u
@@ -276,6 +277,7 @@ struct checks {
     uint32_t n_by_crc, cap_by_crc;
     struct ck_asked asked[CK_ASKED];
     _Alignas(8) uint8_t desc[128u << 10];
+    struct invariants invariants;
 };
 
 #define LLU(x) ((unsigned long long)(x))
@@ -490,6 +492,10 @@ void ck_extent_written(struct ck_disk *disk, const struct sim_disk *d, uint64_t 
                        const uint8_t *data, uint64_t len, unsigned flags);
 void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_t off,
                          uint64_t len);
+
+/* ---- steps.c ---- */
+/* For sim_after_steps(). `user` is the struct checks. */
+void ck_after_step(void *user, struct sim_reactor *r);
 
 /* ---- memory.c ---- */
 void ck_sample_memory(struct checks *ck);

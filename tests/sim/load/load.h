@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "nbdserver/service/threads.h"
 #include "tests/sim/daemon.h"
+#include "tests/sim/invariants/invariants.h"
 #include "tests/sim/run.h"
 #include "tests/sim/workload/nbd_client.h"
 #include "tests/sim/world/simio.h"
@@ -118,6 +119,7 @@ struct load {
         uint32_t last_flow;
         unsigned n_connections;
     } watch;
+    struct invariants invariants;
 };
 
 #define for_each_volume(v, l) \

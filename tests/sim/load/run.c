@@ -5,6 +5,7 @@
 
 #include "base/log/log.h"
 #include "base/util/must.h"
+#include "replica/shard/shard.h"
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
@@ -145,6 +146,36 @@ static void check_leases(struct load *l)
     }
 }
 
+/* ---- invariants ---- */
+
+/* Checks the daemon that has made a step. */
+static void check_invariants(void *user, struct sim_reactor *stepped)
+{
+    struct load *l = user;
+    const struct reactor *r = sim_reactor_io(stepped);
+
+    for (unsigned i = 0; i < l->n_disks && r->index < l->n_shards; i++) {
+        const struct load_disk *d = &l->disk[i];
+        const struct replica *shard = d->process ? d->shards.replica[r->index] : NULL;
+        if (!shard || shard->reactor != r || !shard->store)
+            continue;
+
+        const char *broken = invariants_of_store(&l->invariants, shard->store);
+        if (broken)
+            load_fail(l, "%s: %s", d->node.name, broken);
+    }
+
+    for (unsigned i = 0; i < l->n_frontends && r->index < l->n_threads; i++) {
+        const struct service *s = l->frontend[i].service[r->index];
+        if (!s || s->reactor != r)
+            continue;
+
+        const char *broken = invariants_of_service(&l->invariants, s);
+        if (broken)
+            load_fail(l, "%s: %s", l->frontend[i].node.name, broken);
+    }
+}
+
 /* ---- time ---- */
 
 static void set_flag(void *flag)
@@ -203,6 +234,7 @@ void run_load_seed(const struct run_options *o, struct run_result *ret)
     l->volume = must_calloc(LOAD_VOLUMES_MAX, sizeof *l->volume);
     l->payload = memset(must_calloc(1, MIB), 0x5a, MIB);
     log_set_sink(print_log, l);
+    sim_after_steps(l->world, check_invariants, l);
     set_defaults(l);
     scene->play(l);
     load_verify(l);

@@ -61,6 +61,8 @@ struct sim_world {
     struct sim_net *net;
     struct sim_trace trace;
     struct sim_tap tap;
+    void (*after_step)(void *user, struct sim_reactor *r);
+    void *after_step_user;
 };
 
 struct sim_reactor {

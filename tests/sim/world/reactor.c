@@ -176,6 +176,8 @@ static void iteration(struct sim_event *e)
     }
     sim_cpu_end_iteration(r);
     sim_reactor_arm(r);
+    if (r->world->after_step)
+        r->world->after_step(r->world->after_step_user, r);
 }
 
 void sim_wake(struct sim_reactor *r)

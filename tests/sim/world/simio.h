@@ -134,6 +134,10 @@ struct sim_tap {
     void *user;
 };
 void sim_set_tap(struct sim_world *w, const struct sim_tap *tap); /* copied */
+/* Calls fn after each iteration that the reactor's process has survived. It must not change the
+ * history. NULL removes it. */
+void sim_after_steps(struct sim_world *w, void (*fn)(void *user, struct sim_reactor *r),
+                     void *user);
 /* Reports each event as a readable line, and each send. See the calls of sim_note() for `kind`. A
  * trace must not change the history. NULL removes it. */
 struct sim_trace {

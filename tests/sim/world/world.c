@@ -301,6 +301,12 @@ void sim_set_tap(struct sim_world *w, const struct sim_tap *tap)
     w->tap = tap ? *tap : (struct sim_tap){0};
 }
 
+void sim_after_steps(struct sim_world *w, void (*fn)(void *user, struct sim_reactor *r), void *user)
+{
+    w->after_step = fn;
+    w->after_step_user = user;
+}
+
 static void **the_buried;
 static size_t n_buried;
 
