@@ -167,6 +167,8 @@ void load_play_local_hang(struct load *l)
         {.bytes = MIB, .depth = 1},        {.bytes = MIB, .depth = 16}};
     struct load_pattern p = patterns[l->variant % ARRAY_LEN(patterns)];
     sim_config(l->world)->drive = sim_drive_draw(l->world, SIM_NVME);
+    /* A slower drive would limit large reads, and those would rightly spread to the other disks. */
+    sim_config(l->world)->drive.bytes_per_s = UINT64_C(3000) * MIB;
     start_machines(l);
     start_readers(add_filled(l, 0, 1, 16), 1, p.bytes, p.depth);
     expect_local(l, true, "at first");
