@@ -226,13 +226,12 @@ static json_t *add_paused_volumes(struct api_request *rq, const struct schedule 
 }
 
 static int check_scheduled(const struct managed_volume *v, const struct schedule_key *key,
-                           const json_t *changes, struct why *why)
+                           uint64_t keep, struct why *why)
 {
     struct group_key id = group_key(v->id);
     if (permission_check(v, 0, ACTION_SCHEDULE, why) < 0)
         return -1;
-    return schedule_check_room(v->manager->term.catalog, key->text, id.text,
-                               json_count(changes, "keep"), why);
+    return schedule_check_room(v->manager->term.catalog, key->text, id.text, keep, why);
 }
 
 /* Returns the changes of the record, or NULL after it has ended the request. */
@@ -298,8 +297,9 @@ void route_set_schedule(struct api_request *rq)
     if (!changes)
         return;
 
+    struct schedule changed = schedule_decode(changes);
     for (unsigned i = 0; i < n; i++) {
-        if (check_scheduled(all[i], &key, changes, &why) < 0) {
+        if (check_scheduled(all[i], &key, changed.keep, &why) < 0) {
             api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s",
                      managed_name(all[i]), why.text);
             return;
@@ -308,9 +308,11 @@ void route_set_schedule(struct api_request *rq)
 
     /* A mirror may be waiting for the space that a lower `keep` frees. The last snapshot is
      * therefore made pending, because a run whose snapshot exists only applies the retention. */
-    bool keeps_fewer = exists && !*old.pending && json_count(changes, "keep") < old.keep;
-    if (keeps_fewer && managed_label(v)->mirror_role != MIRROR_PRIMARY)
-        json_object_set_new(changes, "pending", json_text_or_null(old.snapshot));
+    bool keeps_fewer = exists && !*old.pending && changed.keep < old.keep;
+    if (keeps_fewer && managed_label(v)->mirror_role != MIRROR_PRIMARY) {
+        changed.pending = old.snapshot;
+        schedule_amend(changes, &changed);
+    }
 
     /* The record of a list may have the key of another volume. It then moves to this volume's key.
      */

@@ -169,6 +169,7 @@ json_t *schedule_volume_ids(const struct schedule *s)
     return ids;
 }
 
+/* A search for one volume calls this function for all records, so it decodes only two members. */
 bool schedule_record_covers(const json_t *record, const char *volume_id)
 {
     struct schedule s = {.volume = schedule_key_volume(json_text(record, "key")),
@@ -364,9 +365,14 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
         s.pending_s = now_s;
     }
 
-    json_t *changes = fields_diff(schedule_fields, &before, &s);
-    json_put_count(changes, "keep", s.keep);
-    return changes;
+    before.keep = 0; /* The callers need `keep` even if it stays the same. */
+    return fields_diff(schedule_fields, &before, &s);
+}
+
+void schedule_amend(json_t *changes, const struct schedule *amended)
+{
+    struct schedule before = schedule_decode(changes);
+    json_object_update_new(changes, fields_diff(schedule_fields, &before, amended));
 }
 
 /* The room that the other schedules of a volume leave for one schedule. */

@@ -119,9 +119,13 @@ void schedule_save(struct catalog *c, const char *key, const struct schedule *ch
 
 /* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (openapi.json), or NULL if
  * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. The
- * caller has checked `volume_ids`. The changes always have `keep`. */
+ * caller has checked `volume_ids`. schedule_decode() can read the changes, which always have
+ * `keep`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
+/* Adds to such changes. `amended` is schedule_decode(changes), with some fields set. Its texts are
+ * no longer valid afterward. */
+void schedule_amend(json_t *changes, const struct schedule *amended);
 /* Returns how many snapshots the volume's schedule with this name may keep beside its other ones.
  */
 uint64_t schedule_room(const struct catalog *c, const char *volume_id, const char *name);

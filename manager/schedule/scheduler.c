@@ -214,10 +214,9 @@ static bool follow_template(struct scheduler *s, struct schedule *c, uint64_t no
 
 /* A destroyed volume leaves the list. The key needs a volume that takes part in the runs, or else
  * one that may return. Returns true if the record has changed, or has to change. */
-static bool follow_volumes(struct scheduler *s, const json_t *record)
+static bool follow_volumes(struct scheduler *s, struct schedule c)
 {
-    struct schedule c;
-    if (!json_object_get(record, "list") || !schedule_read(record, &c))
+    if (!*c.list)
         return false;
 
     json_auto_t *remaining = json_array();
@@ -263,13 +262,19 @@ static void scan_schedules(struct scheduler *s, uint64_t back_s, struct shortlis
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
         struct group_key id = schedule_key_volume(key);
-        if (follow_volumes(s, record) || paused_name(s, id.text))
+        bool is_valid = schedule_read(record, &c);
+        if ((is_valid && follow_volumes(s, c)) || paused_name(s, id.text))
             continue;
 
-        if (!s->host.volume_name(s->host.user, id.text))
+        if (!s->host.volume_name(s->host.user, id.text)) {
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
-        else if (read_for_run(s, record, &c) && follow_clock(s, &c, now_s, back_s) &&
-                 follow_template(s, &c, now_s, &n_updates))
+            continue;
+        }
+        if (!is_valid)
+            continue;
+
+        pause_deleted_volumes(s, &c);
+        if (follow_clock(s, &c, now_s, back_s) && follow_template(s, &c, now_s, &n_updates))
             consider(s, &c, now_s, snapshots, backups);
     }
 }

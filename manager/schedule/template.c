@@ -50,7 +50,7 @@ json_t *template_configure(const struct catalog *c, const char *name, json_t *re
     }
 
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, why);
-    if (!settings || check_room(c, &record, json_count(settings, "keep"), why) < 0)
+    if (!settings || check_room(c, &record, schedule_decode(settings).keep, why) < 0)
         return NULL;
 
     char tag[17];
@@ -66,10 +66,13 @@ static json_t *apply(const struct template_record *template, const struct schedu
                      uint64_t now_s, uint64_t random, struct why *why)
 {
     json_t *changes = schedule_configure(old, template->request, now_s, random, why);
-    if (changes) {
-        json_put_text(changes, "template_tag", template->tag);
-        json_put_count(changes, "template_version", template->version);
-    }
+    if (!changes)
+        return NULL;
+
+    struct schedule amended = schedule_decode(changes);
+    amended.template_tag = template->tag;
+    amended.template_version = template->version;
+    schedule_amend(changes, &amended);
     return changes;
 }
 
@@ -113,10 +116,13 @@ json_t *template_follow(const struct catalog *c, const struct schedule *s, uint6
     return fields_diff(schedule_fields, s, &changed);
 }
 
+static json_t *count_or_null(uint64_t n)
+{
+    return n ? json_integer((json_int_t)n) : json_null();
+}
+
 json_t *template_describe(const struct catalog *c, const char *name)
 {
-    static const char *const optional[] = {"at", "target", "key_file", "rate_bytes",
-                                           "keep_backups"};
     struct template_record template = template_record_get(c, name);
     json_t *request = template.request, *record;
     json_int_t n_volumes = 0;
@@ -126,16 +132,19 @@ json_t *template_describe(const struct catalog *c, const char *name)
         return NULL;
 
     json_object_foreach(catalog_all(c, SCHEDULE_KIND), key, record) {
-        struct schedule s = schedule_decode(record);
-        n_volumes += follows(&s, &template);
+        struct schedule other = schedule_decode(record);
+        n_volumes += follows(&other, &template);
     }
 
     json_auto_t *settings = schedule_configure(NULL, request, 0, 0, &why);
+    struct schedule s = schedule_decode(settings);
+
     json_t *o = json_pack("{ss ss sI sI}", "name", name, "every", json_text(request, "every"),
                           "keep", (json_int_t)json_count(request, "keep"), "volumes", n_volumes);
-    for (size_t i = 0; i < ARRAY_LEN(optional); i++) {
-        json_t *value = json_object_get(settings, optional[i]);
-        json_object_set(o, optional[i], value ? value : json_null());
-    }
+    json_object_set_new(o, "at", json_text_or_null(s.at));
+    json_object_set_new(o, "target", json_text_or_null(s.target));
+    json_object_set_new(o, "key_file", json_text_or_null(s.key_file));
+    json_object_set_new(o, "rate_bytes", count_or_null(s.rate_bytes));
+    json_object_set_new(o, "keep_backups", count_or_null(s.keep_backups));
     return o;
 }
