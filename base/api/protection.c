@@ -285,7 +285,36 @@ static void name_volumes(json_t *reduction)
     json_put_text(reduction, "message", text);
 }
 
-json_t *protection_compare(const json_t *before, const json_t *after)
+static uint32_t hash_text(const char *text)
+{
+    return crc32c(text, strlen(text));
+}
+
+/* The digest does not depend on the order of the volumes, which differs between leaders. It is
+ * therefore a sum, and is taken before name_volumes() extends the messages. */
+static json_t *digest_of(json_t *found)
+{
+    uint64_t sum = 0;
+    json_t *reduction;
+    const char *key;
+
+    json_object_foreach(found, key, reduction) {
+        const json_t *volumes = json_object_get(reduction, "volumes");
+        uint64_t factor = 1;
+        for (size_t i = 0; i < json_array_size(volumes); i++)
+            factor += hash_text(json_string_value(json_array_get(volumes, i)));
+
+        char text[WHY_MAX + 1];
+        snprintf(text, sizeof text, "%s%s", json_text(reduction, "message"),
+                 json_array_size(volumes) ? " " : "");
+        sum += factor * hash_text(text);
+    }
+
+    return json_object_size(found) ? json_sprintf("%016" PRIx64, sum)
+                                   : json_string(PROTECTION_NO_REDUCTIONS);
+}
+
+json_t *protection_compare(const json_t *before, const json_t *after, json_t **ret_digest)
 {
     json_auto_t *found = json_object();
     json_t *subject, *reduction, *all = json_array();
@@ -299,35 +328,12 @@ json_t *protection_compare(const json_t *before, const json_t *after)
         compare_cluster(&c);
     }
 
+    if (ret_digest)
+        *ret_digest = digest_of(found);
+
     json_object_foreach(found, key, reduction) {
         name_volumes(reduction);
         json_array_append(all, reduction);
     }
     return all;
-}
-
-static uint32_t hash_text(const char *text)
-{
-    return crc32c(text, strlen(text));
-}
-
-/* The sum does not depend on the order of the volumes, which differs between leaders. The message
- * is cut before their names for the same reason. */
-json_t *protection_digest(const json_t *reductions)
-{
-    uint64_t sum = 0;
-    for (size_t i = 0; i < json_array_size(reductions); i++) {
-        const json_t *reduction = json_array_get(reductions, i);
-        const json_t *volumes = json_object_get(reduction, "volumes");
-        const char *message = json_text(reduction, "message");
-        size_t length =
-            json_array_size(volumes) ? (size_t)(strrchr(message, '(') - message) : strlen(message);
-
-        uint64_t factor = 1;
-        for (size_t k = 0; k < json_array_size(volumes); k++)
-            factor += hash_text(json_string_value(json_array_get(volumes, k)));
-        sum += factor * crc32c(message, length);
-    }
-    return json_array_size(reductions) ? json_sprintf("%016" PRIx64, sum)
-                                       : json_string(PROTECTION_NO_REDUCTIONS);
 }

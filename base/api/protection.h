@@ -31,9 +31,9 @@ enum protection_majority {
 #define PROTECTION_NO_REDUCTIONS "none"
 
 /* Returns an array of Reduction (openapi.json), which the caller owns. Equal reductions of several
- * volumes form one element. A subject that `after` lacks has lost its schedules and its mirror. */
-json_t *protection_compare(const json_t *before, const json_t *after);
-/* Returns a string that identifies these reductions, which the caller owns. */
-json_t *protection_digest(const json_t *reductions);
+ * volumes form one element. A subject that `after` lacks has lost its schedules and its mirror.
+ * Unless ret_digest is NULL, it gets a string that identifies these reductions, which the caller
+ * also owns. */
+json_t *protection_compare(const json_t *before, const json_t *after, json_t **ret_digest);
 
 #endif

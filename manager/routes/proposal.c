@@ -408,8 +408,8 @@ bool proposal_check(struct api_request *rq, struct proposal proposal)
 
     json_auto_t *before = describe(rq->manager, &(struct proposal){0}, &proposal);
     json_auto_t *after = describe(rq->manager, &proposal, &proposal);
-    json_auto_t *reductions = protection_compare(before, after);
-    json_auto_t *digest = protection_digest(reductions);
+    json_auto_t *digest = NULL;
+    json_auto_t *reductions = protection_compare(before, after, &digest);
     if (json_equal(digest, json_object_get(rq->query, "accept")))
         return true;
 

@@ -103,7 +103,7 @@ static json_t *compare_here(struct invocation *in, json_t *old, json_t *request,
                             describe_subject(volume, name, continues ? request : NULL));
     }
 
-    json_t *reductions = protection_compare(before, after);
+    json_t *reductions = protection_compare(before, after, NULL);
     json_array_append_new(in->replies, reductions);
     return reductions;
 }
