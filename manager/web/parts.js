@@ -205,12 +205,12 @@ function affectedVolumes({ volumes = [], volume_count: n }) {
         n > volumes.length && muted(`and ${format.count(n - volumes.length)} more`));
 }
 
-/* The manager's message begins with the subject, and ends with the affected volumes. */
-function problemText({ subject, message, volume_count: n }) {
-    const text = n > 0 ? message.replace(/ \(volumes? [^()]*?( in \d+ of \d+ parts)?\)$/,
-        (all, parts) => (parts ? ` (${parts.trim()})` : "")) : message;
-    return subject && text.startsWith(`${subject}:`)
-        ? [h("strong", subject), prose(text.slice(subject.length))] : prose(text);
+/* The page lists the affected volumes itself, so it prefers the summary, which does not name them.
+ * A leader before version 0.4 sends only the message. */
+function problemText({ subject, summary, message }) {
+    if (summary === undefined)
+        return prose(message);
+    return subject ? [h("strong", subject), prose(`: ${summary}`)] : prose(summary);
 }
 
 /* Returns the problems that have no other as their cause. Each has the others as its `effects`,

@@ -135,6 +135,7 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
                       health_level_name(level), "code", code, "subject", json_lossy_string(subject),
                       "message", json_lossy_string(message), "advice", json_lossy_string(advice),
                       "volume_count", 0, "volumes", "last_id", 0, "parts");
+        json_put_text(problem, "summary", message + used);
         json_object_set_new_nocheck(p->by_key, key.s, problem);
     } else if (level == HEALTH_ERROR) {
         json_string_set(json_object_get(problem, "level"), health_level_name(level));
@@ -164,7 +165,7 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
 }
 
 /* Ends the message with the affected volumes, as in " (volumes a, b, c, d, e and 7 more)" or
- * " (volume a in 3 of 32 parts)". */
+ * " (volume a in 3 of 32 parts)". The summary gets only the number of parts. */
 static void name_volumes(json_t *problem)
 {
     char text[MESSAGE_BYTES + (PROBLEM_VOLUMES_NAMED + 2) * 2 * NAME_MAX_BYTES];
@@ -180,10 +181,15 @@ static void name_volumes(json_t *problem)
         json_t *parts = json_object_get(json_object_get(problem, "parts"), json_string_value(name));
         used += (size_t)snprintf(text + used, sizeof text - used, "%s %.63s", i ? "," : "",
                                  json_string_value(name));
-        if (count == 1 && json_number_or(parts, "count", 0) < json_number_or(parts, "total", 0))
-            used += (size_t)snprintf(text + used, sizeof text - used, " in %d of %d parts",
-                                     (int)json_number_or(parts, "count", 0),
-                                     (int)json_number_or(parts, "total", 0));
+
+        int n_affected = (int)json_number_or(parts, "count", 0);
+        int n_parts = (int)json_number_or(parts, "total", 0);
+        if (count == 1 && n_affected < n_parts) {
+            struct advice share = advice_format("in %d of %d parts", n_affected, n_parts);
+            used += (size_t)snprintf(text + used, sizeof text - used, " %s", share.s);
+            json_object_set_new(problem, "summary",
+                                json_sprintf("%s (%s)", json_text(problem, "summary"), share.s));
+        }
     }
 
     if (count > PROBLEM_VOLUMES_NAMED)

@@ -175,6 +175,8 @@ TEST(the_weakest_part_decides)
     drop_member("d1", db + 3);
     assert_has(json_text(expect_problem("replica_lost", "d1", ""), "message"),
                "(volume db in 2 of 4 parts)");
+    assert_has(json_text(expect_problem("replica_lost", "d1", ""), "summary"),
+               " (in 2 of 4 parts)");
     assert_has(json_text(show(), "redundancy"), "2 of 4 parts have 2 of 3 replicas");
     assert_string_equal(json_text(part(1), "health"), "degraded");
     assert_string_equal(json_text(part(2), "health"), "healthy");
