@@ -106,9 +106,12 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
 {
     struct bench_export e;
     struct nbd_handle *nbd = open_export(o, o->uri, &e, why);
+    if (!nbd)
+        return -1;
+
     uint8_t *head = malloc(HEAD_BYTES);
+    int err = head ? 0 : why_set(why, "cannot read %s: %s", o->uri, strerror(ENOMEM));
     unsigned n_with_data = 0, n_sampled = 0;
-    int err = nbd && head ? 0 : -1;
     uint64_t len = e.size < HEAD_BYTES ? e.size : HEAD_BYTES;
     const char *found = NULL;
 
@@ -138,8 +141,7 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
     }
 
     free(head);
-    if (nbd)
-        close_export(nbd);
+    close_export(nbd);
     return err;
 }
 
