@@ -267,35 +267,35 @@ static void refill(struct acceptor *a, struct acceptor_effects *fx, struct entry
 
 /* How the log compares with an entry at that entry's slot, which is at most one above the last
  * slot. */
-enum slot_state {
-    SLOT_SAME,  /* The log has this entry. */
-    SLOT_LOST,  /* The log has this entry, but its value is damaged. */
-    SLOT_OTHER, /* The log has an entry of another ballot. */
-    SLOT_NEW,   /* The log ends before the slot. */
+enum slot_content {
+    CONTENT_SAME,  /* The log has this entry. */
+    CONTENT_LOST,  /* The log has this entry, but its value is damaged. */
+    CONTENT_OTHER, /* The log has an entry of another ballot. */
+    CONTENT_NONE,  /* The log ends before the slot. */
 };
 
-static enum slot_state slot_state_of(const struct acceptor *a, const struct entry *e)
+static enum slot_content content_at(const struct acceptor *a, const struct entry *e)
 {
     struct ballot own;
     if (!paxos_log_at(&a->log, e->slot, &own))
-        return SLOT_NEW;
+        return CONTENT_NONE;
     if (!ballot_equal(&own, &e->e))
-        return SLOT_OTHER;
+        return CONTENT_OTHER;
 
-    return acceptor_is_lost(a, e->slot) ? SLOT_LOST : SLOT_SAME;
+    return acceptor_is_lost(a, e->slot) ? CONTENT_LOST : CONTENT_SAME;
 }
 
 bool acceptor_holds(const struct acceptor *a, const struct entry *e)
 {
-    return slot_state_of(a, e) == SLOT_SAME;
+    return content_at(a, e) == CONTENT_SAME;
 }
 
 /* Puts `e` into the log after slot e->slot - 1. Returns false, and changes nothing, if the entry
  * is not allowed there or a table is full. */
 static bool put_entry(struct acceptor *a, struct acceptor_effects *fx, struct entry *e)
 {
-    enum slot_state state = slot_state_of(a, e);
-    if (state == SLOT_SAME)
+    enum slot_content content = content_at(a, e);
+    if (content == CONTENT_SAME)
         return true;
 
     /* A copy that took an empty entry would skip a write (T5). */
@@ -308,20 +308,21 @@ static bool put_entry(struct acceptor *a, struct acceptor_effects *fx, struct en
         return false;
 
     /* Another entry at the slot needs a CUT record first. */
-    if (!pending_fits(a, e->slot, state == SLOT_OTHER)) {
+    if (!pending_fits(a, e->slot, content == CONTENT_OTHER)) {
         MARK("acceptor: table of pending records full");
         return false;
     }
 
-    if (state == SLOT_LOST) {
+    if (content == CONTENT_LOST) {
         refill(a, fx, e);
         return true;
     }
 
     /* A4: if the slot has another ballot e, refuse when it is committed. Otherwise truncate the
      * log from that slot. */
-    MARK_IF(state == SLOT_OTHER && e->slot <= a->commit, "acceptor: entry against a committed one");
-    if (state == SLOT_OTHER && e->slot <= a->commit)
+    MARK_IF(content == CONTENT_OTHER && e->slot <= a->commit,
+            "acceptor: entry against a committed one");
+    if (content == CONTENT_OTHER && e->slot <= a->commit)
         return false;
 
     struct ballot before;
@@ -334,7 +335,7 @@ static bool put_entry(struct acceptor *a, struct acceptor_effects *fx, struct en
     if (!has_run_room(a, &e->e))
         return false;
 
-    if (state == SLOT_OTHER)
+    if (content == CONTENT_OTHER)
         cut(a, fx, e->slot);
     append(a, fx, e);
     return true;
