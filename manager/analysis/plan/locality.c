@@ -149,9 +149,13 @@ static bool wants_move(struct planner *p, const struct plan_group *g)
         return false;
 
     /* A volume with one copy and several groups stays, because each further disk adds to its
-     * risk. Half of a source's moves are kept for repairs. */
-    return !choose_packs(p, g) &&
-           p->load[planner_source(p, g)].moves_from < PLAN_MOVES_FROM_DISK / 2;
+     * risk. */
+    if (choose_packs(p, g))
+        return false;
+
+    /* The source keeps half of its limit for the other kinds of move, such as repairs.
+     * rebalance_may_move() has checked that there is a source. */
+    return p->load[planner_source(p, g)].moves_from < PLAN_MOVES_FROM_DISK / 2;
 }
 
 void locality_add_moves(struct planner *p)
