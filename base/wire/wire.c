@@ -28,6 +28,7 @@
 size_t wire_frame_bound(const struct msg *m)
 {
     switch (m->type) {
+    /* These bodies vary in length, and only the protocol's limit bounds them here. */
     case MSG_PROMISE:
     case MSG_MISMATCH:
     case MSG_STATUS_REPLY:
@@ -37,6 +38,8 @@ size_t wire_frame_bound(const struct msg *m)
     case MSG_PROBE:
     case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;
+
+    /* These bodies have a fixed part and an array. */
     case MSG_BOOK_REPLY:
         return sizeof(struct wire_header) + sizeof(struct book_reply) +
                m->u.book_reply->n * sizeof(struct node);
@@ -54,6 +57,8 @@ size_t wire_frame_bound(const struct msg *m)
     case MSG_DIGESTS_REPLY:
         return sizeof(struct wire_header) + sizeof(struct wire_digests_reply) +
                REGION_CHUNKS * sizeof(struct chunk_digest);
+
+    /* All other bodies are small. The assertions below check the largest ones. */
     default:
         return sizeof(struct wire_header) + BODY_SCRATCH;
     }

@@ -333,6 +333,7 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
     switch (c->state) {
     case NBD_CLIENT_FLAGS:
         return on_client_flags(c, data, len);
+
     case NBD_STARTTLS:
         /* The peer's identity is set when the TLS handshake has finished. */
         if (!c->conn->identity)
@@ -340,10 +341,13 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
         nbd_tls_is_up(c);
         c->state = NBD_OPTION;
         return on_option(c, data, len);
+
     case NBD_OPTION:
         return on_option(c, data, len);
+
     case NBD_OPTION_SKIP:
         return on_skip(c, len);
+
     case NBD_ATTACHING:
         /*
          * "The client MUST NOT send any option until it has received a final reply". If it does
@@ -352,6 +356,7 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
         if (len > 0)
             nbd_pause(c, NBD_PAUSE_ATTACHING);
         return 0;
+
     default:
         assert(!"a handshake state");
         return 0;

@@ -324,7 +324,9 @@ static void report_record(struct wal_recovery *r, const struct wal_record *rec)
 {
     const struct wal_replay *to = &r->replay;
     const struct wal_slot *s = (const void *)wal_record_body(rec);
+
     switch (rec->type) {
+    /* These records have the acceptor's state. */
     case WAL_PROMISE:
         to->on_promise(to->user, (const void *)wal_record_body(rec));
         break;
@@ -334,18 +336,23 @@ static void report_record(struct wal_recovery *r, const struct wal_record *rec)
     case WAL_COMMIT:
         to->on_commit(to->user, s->group, s->slot);
         break;
+
+    /* These records have the condition of a member. */
     case WAL_NEEDS_RESYNC:
         to->on_needs_resync(to->user, (const void *)wal_record_body(rec));
         break;
     case WAL_QUARANTINE:
         to->on_quarantine(to->user, (const void *)wal_record_body(rec));
         break;
+
+    /* These records remove a group from this disk, or add one. */
     case WAL_DROP:
         to->on_drop(to->user, s->group);
         break;
     case WAL_GROUP:
         to->on_group(to->user, (const void *)wal_record_body(rec));
         break;
+
     default:
         assert(!"wal_check_batch lets no other type through");
     }

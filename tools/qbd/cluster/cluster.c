@@ -127,6 +127,7 @@ static int rebuild_catalog(struct invocation *in)
 int command_cluster(int argc, char **argv)
 {
     static const struct verb verbs[] = {
+        /* These verbs add hosts. */
         {"init", "DRIVE...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DRIVE...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token for a new host, or for a program", manage_tokens,
@@ -137,9 +138,13 @@ int command_cluster(int argc, char **argv)
                     "then revokes its old key. A viewer's token lets a program read the status and "
                     "the metrics. An operator's token also lets it change all but the credentials. "
                     "These two expire only with --life."},
+
+        /* These verbs control the daemons of this host. */
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"run", "", "Run the daemons of this host in a container", .command = command_cluster_run},
+
+        /* These verbs concern the settings and the format level. */
         {"get", "[KEY]", "Show the settings", get_settings, .options = {VERB_JSON}},
         {"set", "KEY VALUE", "Change a setting", set_setting, .options = {VERB_JSON, VERB_YES},
          .details = "Keys:\n"
@@ -156,6 +161,8 @@ int command_cluster(int argc, char **argv)
          .options = {VERB_JSON, VERB_YES},
          .details = "All daemons must support the new level. It cannot be lowered again, so the "
                     "command asks on a terminal."},
+
+        /* These verbs keep or restore the access to the cluster and its catalog. */
         {"renew", "", "Renew the certificate of this host", .command = command_cluster_renew},
         {"reconnect", "ADDRESS", "Find the cluster at a new address",
          .command = command_cluster_reconnect},
@@ -166,5 +173,6 @@ int command_cluster(int argc, char **argv)
          .details = "Start all disks first. The command refuses while a disk may still have the "
                     "old catalog, unless you give --force."},
     };
+
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -89,9 +89,15 @@ static void on_start(void *user, const char *name, const char **attributes)
 {
     struct reader *r = user;
     struct domain *d = r->domain;
+
+    /* The root element has an id only while the guest runs. */
     if (++r->depth == 1) {
         d->is_running = *attribute(attributes, "id");
-    } else if (r->depth == 2) {
+        return;
+    }
+
+    /* Its children include the guest's identity and the metadata. */
+    if (r->depth == 2) {
         r->text = strcmp(name, "uuid") == 0 ? d->uuid : strcmp(name, "name") == 0 ? d->name : NULL;
         r->in_metadata = strcmp(name, "metadata") == 0;
         if (r->in_metadata) { /* An empty <metadata/> is replaced as a whole. */
@@ -99,16 +105,28 @@ static void on_start(void *user, const char *name, const char **attributes)
             d->has_metadata = d->xml[d->element_end - 2] != '/';
             d->element_start = d->has_metadata ? d->element_end : tag_start(r);
         }
-    } else if (r->in_metadata) {
+        return;
+    }
+
+    /* The rest of the metadata belongs to other programs. */
+    if (r->in_metadata) {
         if (r->depth == 3 && strcmp(name, OWN_ELEMENT) == 0) {
             d->element_start = tag_start(r);
             take_name(d->host, attribute(attributes, "host"));
             take_name(d->migration, attribute(attributes, "migration"));
         }
-    } else if (r->depth == 3) {
+        return;
+    }
+
+    /* Any other element at this depth may be a device. */
+    if (r->depth == 3) {
         r->first_of_device = d->n_volumes;
         r->device_is_shared = r->device_is_read_only = false;
-    } else if (strcmp(name, "source") == 0) {
+        return;
+    }
+
+    /* The elements inside a device name its volumes, and say how the guest uses them. */
+    if (strcmp(name, "source") == 0) {
         take_path(r, attribute(attributes, "dev"));
         take_path(r, attribute(attributes, "file"));
     } else if (strcmp(name, "host") == 0) {
