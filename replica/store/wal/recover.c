@@ -121,7 +121,7 @@ struct wal_recovery {
     struct why why;
 };
 
-static void walk(struct wal_recovery *r);
+static void recover_walk(struct wal_recovery *r);
 static void scan(struct wal_recovery *r);
 
 void wal_recovery_free(struct wal_recovery *r)
@@ -132,7 +132,7 @@ void wal_recovery_free(struct wal_recovery *r)
     free(r);
 }
 
-static bool salvages(const struct wal_recovery *r)
+static bool recover_salvages(const struct wal_recovery *r)
 {
     return r->replay.on_unknown_batches;
 }
@@ -144,10 +144,10 @@ static void finish(struct wal_recovery *r, int err)
     struct wal_replay replay = r->replay;
     struct why why = r->why;
     w->recovery = NULL;
-    w->state = err || salvages(r) ? WAL_DEAD : WAL_RUNNING;
+    w->state = err || recover_salvages(r) ? WAL_DEAD : WAL_RUNNING;
 
     /* A salvage never fails. It reports that the rest of the log is unknown. */
-    if (err && salvages(r)) {
+    if (err && recover_salvages(r)) {
         replay.on_unknown_batches(replay.user);
         err = 0;
     }
@@ -156,8 +156,8 @@ static void finish(struct wal_recovery *r, int err)
     replay.on_done(replay.user, err, err ? why.text : NULL);
 }
 
-static void refuse(struct wal_recovery *r, int err, const char *fmt, ...) PRINTF_LIKE(3, 4);
-static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
+static void recover_refuse(struct wal_recovery *r, int err, const char *fmt, ...) PRINTF_LIKE(3, 4);
+static void recover_refuse(struct wal_recovery *r, int err, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
@@ -169,14 +169,15 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
 /* Refuses to start, because a batch proves that a later checkpoint existed than the checkpoint
  * header that was found. The space that the later checkpoint freed has been reused, so starting
  * from the older checkpoint header would drop entries or read reused slabs. */
-static void refuse_stale_checkpoint(struct wal_recovery *r, uint64_t lsn)
+static void recover_refuse_stale_checkpoint(struct wal_recovery *r, uint64_t lsn)
 {
     MARK("recovery: refused, stale checkpoint header");
-    refuse(r, -EBADMSG,
-           "the batch at LSN %" PRIu64
-           " belongs to a checkpoint that meta does not have: the newest checkpoint root is "
-           "damaged, or meta is an older copy",
-           lsn);
+    recover_refuse(
+        r, -EBADMSG,
+        "the batch at LSN %" PRIu64
+        " belongs to a checkpoint that meta does not have: the newest checkpoint root is "
+        "damaged, or meta is an older copy",
+        lsn);
 }
 
 /* ---- the window ---- */
@@ -186,8 +187,8 @@ static void window_read(struct tolerant_read *s)
 {
     struct wal_recovery *r = container_of(s, struct wal_recovery, tolerant_read);
     if (s->err) {
-        refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s",
-               r->window_lsn % r->w->wal_bytes, strerror(-s->err));
+        recover_refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s",
+                       r->window_lsn % r->w->wal_bytes, strerror(-s->err));
         return;
     }
     r->window_bytes = (uint32_t)s->len;
@@ -196,9 +197,9 @@ static void window_read(struct tolerant_read *s)
 
 /* Loads the window from lsn on and then calls resume(r). Near the limit, the window extends into
  * the tail's pages, so that a batch that wrongly reaches them is read in full (see
- * reaches_beyond()). Only batches that begin before the limit are examined. */
-static void window_load(struct wal_recovery *r, uint64_t lsn,
-                        void (*resume)(struct wal_recovery *r))
+ * recover_reaches_beyond()). Only batches that begin before the limit are examined. */
+static void recover_load_window(struct wal_recovery *r, uint64_t lsn,
+                                void (*resume)(struct wal_recovery *r))
 {
     struct wal *w = r->w;
     uint64_t most = w->wal_bytes < WAL_BATCH_MAX_BYTES ? w->wal_bytes : WAL_BATCH_MAX_BYTES;
@@ -215,7 +216,7 @@ static void window_load(struct wal_recovery *r, uint64_t lsn,
 
 /* Returns the window's bytes at lsn, with their count in *ret_len, or NULL if lsn is outside the
  * window. */
-static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size_t *ret_len)
+static const uint8_t *recover_window_at(const struct wal_recovery *r, uint64_t lsn, size_t *ret_len)
 {
     if (lsn < r->window_lsn || lsn >= r->window_lsn + r->window_bytes) {
         *ret_len = 0;
@@ -227,10 +228,10 @@ static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size
 
 /* Runs wal_check_batch() on the window at lsn. WAL_CHECK_MORE means that the window must be loaded
  * from lsn. */
-static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
-                                   const struct wal_batch **ret, size_t *ret_len)
+static enum wal_check recover_check_window(const struct wal_recovery *r, uint64_t lsn,
+                                           const struct wal_batch **ret, size_t *ret_len)
 {
-    const uint8_t *p = window_at(r, lsn, ret_len);
+    const uint8_t *p = recover_window_at(r, lsn, ret_len);
     if (!p)
         return WAL_CHECK_MORE;
     enum wal_check c = wal_check_batch(r->w->salt, r->w->wal_bytes, lsn, p, *ret_len);
@@ -245,7 +246,8 @@ static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
 
 /* Returns true if the checkpoint header confirms the batch as durable. The incarnation matters,
  * because a later incarnation may have reused the sequence number. */
-static bool checkpoint_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
+static bool recover_checkpoint_confirms(const struct wal_recovery *r, uint64_t seq,
+                                        uint64_t incarnation)
 {
     return seq <= r->confirmed.seq && incarnation <= r->confirmed.incarnation;
 }
@@ -302,7 +304,8 @@ static bool report_entry(struct wal_recovery *r, const struct wal_record *rec,
      * free any of them. */
     int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
     if (err) {
-        refuse(r, -EBADMSG, "the WAL entry at LSN %" PRIu64 " is malformed", place.desc_lsn);
+        recover_refuse(r, -EBADMSG, "the WAL entry at LSN %" PRIu64 " is malformed",
+                       place.desc_lsn);
         return false;
     }
 
@@ -373,7 +376,7 @@ static const uint8_t *payload_at(const struct wal_batch *b, const struct wal_cur
     return (const uint8_t *)b + (size_t)c->payload_page * BLOCK_SIZE;
 }
 
-static bool batch_payload_is_good(const struct wal_batch *b)
+static bool recover_payloads_are_good(const struct wal_batch *b)
 {
     struct wal_cursor c;
     const struct wal_record *rec;
@@ -392,7 +395,7 @@ static bool needs_slab_check(const struct wal_record *rec)
     return rec->type == WAL_WRITE_REF && !(rec->flags & WAL_REFILL);
 }
 
-static bool batch_needs_slab_check(const struct wal_batch *b)
+static bool recover_needs_slab_check(const struct wal_batch *b)
 {
     struct wal_cursor c;
     const struct wal_record *rec;
@@ -412,7 +415,7 @@ static void refs_end(struct wal_recovery *r, bool good)
     r->refs.good = good;
     buf_unref(r->refs.buf);
     r->refs.buf = NULL;
-    walk(r);
+    recover_walk(r);
 }
 
 /* Compares a run of slabs with the checksums in their record. One mismatch makes the batch torn. */
@@ -468,9 +471,10 @@ static void refs_next(struct wal_recovery *r)
     uint64_t off, at;
     uint32_t i = r->refs.slab, k = 1;
     if (!r->replay.slab_place || !r->replay.slab_place(r->replay.user, slab[i], &dev, &off)) {
-        refuse(r, -EBADMSG,
-               "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which does not exist",
-               r->refs.batch->lsn, slab[i]);
+        recover_refuse(r, -EBADMSG,
+                       "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32
+                       ", which does not exist",
+                       r->refs.batch->lsn, slab[i]);
         return;
     }
 
@@ -485,7 +489,7 @@ static void refs_next(struct wal_recovery *r)
                         refs_read);
 }
 
-static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
+static void recover_check_slabs(struct wal_recovery *r, const struct wal_batch *b)
 {
     r->refs.batch = b;
     r->refs.done = r->refs.is_retry = false;
@@ -553,13 +557,13 @@ static bool report_echoes(struct wal_recovery *r, const struct wal_batch *b, boo
 
 /* Reports the unreadable batch before b. If the log ends here, the START batch takes over b's
  * front. It then has the same bytes at the same LSN, so the places of echoed entries stay valid. */
-static bool report_gap(struct wal_recovery *r, const struct wal_batch *b)
+static bool recover_report_gap(struct wal_recovery *r, const struct wal_batch *b)
 {
     struct wal *w = r->w;
     r->gap = false;
     /* The unreadable batch has the incarnation of its predecessor. Otherwise it would be a START,
      * which has no records. */
-    r->covered = checkpoint_confirms(r, r->next.seq - 1, r->incarnation);
+    r->covered = recover_checkpoint_confirms(r, r->next.seq - 1, r->incarnation);
     r->reported_lsn = r->next.prev_lsn;
 
     if (b->flags & WAL_AFTER_PAD) { /* The rotten batch was a PAD, so nothing is lost. */
@@ -588,7 +592,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     struct wal *w = r->w;
     struct wal_cursor c;
     const struct wal_record *rec;
-    r->covered = checkpoint_confirms(r, b->seq, b->incarnation);
+    r->covered = recover_checkpoint_confirms(r, b->seq, b->incarnation);
     r->reported_lsn = b->lsn;
 
     wal_front_clear(w->open_front);
@@ -598,7 +602,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
         if (rec->flags & WAL_ECHO)
             continue;
         if (!wal_front_note(w->open_front, rec)) {
-            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " is malformed", b->lsn);
+            recover_refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " is malformed", b->lsn);
             return false;
         }
 
@@ -632,20 +636,20 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
 }
 
 /* Replays b, which is at r->next, is chained and has its payload in the window. */
-static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
+static bool recover_replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
 
     /* The batch has the redo position of the checkpoint header that was current when it was
      * written. */
-    if (b->redo_lsn > r->checkpoint_redo_lsn && !salvages(r)) {
-        refuse_stale_checkpoint(r, b->lsn);
+    if (b->redo_lsn > r->checkpoint_redo_lsn && !recover_salvages(r)) {
+        recover_refuse_stale_checkpoint(r, b->lsn);
         return false;
     }
 
-    if (r->gap && !report_gap(r, b))
+    if (r->gap && !recover_report_gap(r, b))
         return false;
-    if (!replay_records(r, b, rotten && !salvages(r)))
+    if (!replay_records(r, b, rotten && !recover_salvages(r)))
         return false;
 
     w->stats.rotten_batches += rotten;
@@ -695,7 +699,7 @@ static void walk_end(struct wal_recovery *r)
         if (!r->found_header[i].is_cut_off && r->found_header[i].lsn > r->next.lsn)
             w->stats.torn_batches++;
 
-    if (salvages(r)) {
+    if (recover_salvages(r)) {
         finish(r, 0);
         return;
     }
@@ -714,8 +718,8 @@ static void walk_end(struct wal_recovery *r)
                    BLOCK_SIZE);
     if (w->head.lsn + (pages + 1) * (uint64_t)BLOCK_SIZE > r->limit_lsn) {
         MARK("recovery: refused, WAL full to its last page");
-        refuse(r, -ENOSPC, "the WAL is completely full: no batch fits at LSN %" PRIu64,
-               w->head.lsn);
+        recover_refuse(r, -ENOSPC, "the WAL is completely full: no batch fits at LSN %" PRIu64,
+                       w->head.lsn);
         return;
     }
 
@@ -729,8 +733,8 @@ static void on_flushed(struct io_op *op)
 {
     struct wal_recovery *r = container_of(op, struct wal_recovery, op);
     if (op->result < 0) {
-        refuse(r, (int)op->result, "cannot flush the WAL and the extents: %s",
-               strerror((int)-op->result));
+        recover_refuse(r, (int)op->result, "cannot flush the WAL and the extents: %s",
+                       strerror((int)-op->result));
         return;
     }
     struct dev *slabs = r->has_refs ? r->replay.slab_dev(r->replay.user, r->flush_next++) : NULL;
@@ -745,8 +749,8 @@ void wal_started(struct wal *w)
 {
     struct wal_recovery *r = w->recovery;
     if (w->state == WAL_DEAD)
-        refuse(r, -EIO, "writing the WAL's START batch at byte %" PRIu64 " failed",
-               w->start_lsn % w->wal_bytes);
+        recover_refuse(r, -EIO, "writing the WAL's START batch at byte %" PRIu64 " failed",
+                       w->start_lsn % w->wal_bytes);
     else
         finish(r, 0);
 }
@@ -778,7 +782,7 @@ static bool skip_rotten(struct wal_recovery *r)
 
     /* A salvage continues at any later batch. The batches in between matter only from the redo
      * position on. */
-    if (!next && salvages(r)) {
+    if (!next && recover_salvages(r)) {
         next = find_follower(r);
         if (next && next->prev_lsn > r->checkpoint_redo_lsn)
             r->replay.on_unknown_batches(r->replay.user);
@@ -787,11 +791,12 @@ static bool skip_rotten(struct wal_recovery *r)
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
         /* It is better for this replica not to serve than to forget its promises. */
-        refuse(r, -EBADMSG,
-               "WAL batch %" PRIu64 " at byte %" PRIu64
-               " was durable but is damaged, and the adjacent batches do not show which entries it "
-               "held",
-               r->next.seq, r->next.lsn % r->w->wal_bytes);
+        recover_refuse(
+            r, -EBADMSG,
+            "WAL batch %" PRIu64 " at byte %" PRIu64
+            " was durable but is damaged, and the adjacent batches do not show which entries it "
+            "held",
+            r->next.seq, r->next.lsn % r->w->wal_bytes);
         return false;
     }
 
@@ -806,7 +811,7 @@ static bool skip_rotten(struct wal_recovery *r)
     return true;
 }
 
-static void scan_begin(struct wal_recovery *r)
+static void recover_scan(struct wal_recovery *r)
 {
     r->scan_lsn = r->next.lsn;
     scan(r);
@@ -814,7 +819,7 @@ static void scan_begin(struct wal_recovery *r)
 
 /* The writer never overwrites the tail of the current checkpoint header, so a batch that does
  * reveals a later checkpoint header. */
-static bool reaches_beyond(const struct wal_recovery *r, const struct wal_batch *b)
+static bool recover_reaches_beyond(const struct wal_recovery *r, const struct wal_batch *b)
 {
     return b->lsn + wal_batch_bytes(b) > r->limit_lsn;
 }
@@ -831,7 +836,7 @@ static bool was_header(const struct wal_recovery *r, const struct wal_batch *b)
 static bool last_confirmed_is_unreadable(const struct wal_recovery *r)
 {
     size_t len;
-    const uint8_t *page = window_at(r, r->next.lsn, &len);
+    const uint8_t *page = recover_window_at(r, r->next.lsn, &len);
     return r->next.seq == r->confirmed.seq && tolerant_read_is_filler(page) &&
            (len == BLOCK_SIZE || !tolerant_read_is_filler(page + BLOCK_SIZE));
 }
@@ -842,30 +847,32 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
 {
     if (confirmed && !r->saw_confirmed && !last_confirmed_is_unreadable(r)) {
         MARK("recovery: refused, batches of the checkpoint are missing");
-        refuse(r, -EBADMSG,
-               "batches %" PRIu64 " to %" PRIu64
-               " were durable at the last checkpoint but are missing: the file was zeroed, or "
-               "replaced by an older copy or by another replica's file",
-               r->next.seq, r->confirmed.seq);
+        recover_refuse(
+            r, -EBADMSG,
+            "batches %" PRIu64 " to %" PRIu64
+            " were durable at the last checkpoint but are missing: the file was zeroed, or "
+            "replaced by an older copy or by another replica's file",
+            r->next.seq, r->confirmed.seq);
         return true;
     }
 
     /* No other batch is written before the first START is durable. */
     if (r->next.lsn == 0 && r->saw_header) {
         MARK("recovery: refused, batches without a first one");
-        refuse(r, -EBADMSG,
-               "the file holds batches, but the first one is not valid: the file is damaged, or "
-               "belongs to another replica or shard");
+        recover_refuse(
+            r, -EBADMSG,
+            "the file holds batches, but the first one is not valid: the file is damaged, or "
+            "belongs to another replica or shard");
         return true;
     }
 
     /* A crash cannot erase so many pages (see BLANK_RUN_BATCHES). */
     if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {
         MARK("recovery: refused, the log ends in a run of zeroes");
-        refuse(r, -EBADMSG,
-               "the log ends in a run of zeroes at byte %" PRIu64
-               ", where batches had been written: a part of the file was zeroed",
-               r->blank_lsn % r->w->wal_bytes);
+        recover_refuse(r, -EBADMSG,
+                       "the log ends in a run of zeroes at byte %" PRIu64
+                       ", where batches had been written: a part of the file was zeroed",
+                       r->blank_lsn % r->w->wal_bytes);
         return true;
     }
     return false;
@@ -878,19 +885,19 @@ static void cut_torn_tail(struct wal_recovery *r, const struct wal_batch *b, boo
     MARK("recovery: torn tail cut");
     MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
     MARK_IF(has_descriptors, "recovery: torn batch with whole descriptors");
-    r->w->stats.torn_batches += has_descriptors || (salvages(r) && was_header(r, b));
+    r->w->stats.torn_batches += has_descriptors || (recover_salvages(r) && was_header(r, b));
 
     /* An unreadable predecessor needs this batch's front. If that is lost too, skip_rotten()
      * refuses to start. */
     if (r->gap && !has_descriptors)
         skip_rotten(r);
-    else if (!r->gap || report_gap(r, b))
+    else if (!r->gap || recover_report_gap(r, b))
         walk_end(r);
 }
 
 /* Replays batch after batch until the log ends. It returns whenever it needs a read, the scan or a
  * check of slabs, and is called again for the same batch when that has ended. */
-static void walk(struct wal_recovery *r)
+static void recover_walk(struct wal_recovery *r)
 {
     for (;;) {
         if (r->next.lsn >= r->limit_lsn) {
@@ -900,34 +907,34 @@ static void walk(struct wal_recovery *r)
 
         const struct wal_batch *b;
         size_t len;
-        enum wal_check c = window_check(r, r->next.lsn, &b, &len);
+        enum wal_check c = recover_check_window(r, r->next.lsn, &b, &len);
         bool has_descriptors = c == WAL_CHECK_OK && is_chained(r, b);
         bool lacks_payload = has_descriptors && !(b->flags & WAL_PAD) && wal_batch_bytes(b) > len;
         if (c == WAL_CHECK_MORE || lacks_payload) {
-            window_load(r, r->next.lsn, walk);
+            recover_load_window(r, r->next.lsn, recover_walk);
             return;
         }
-        if (has_descriptors && reaches_beyond(r, b)) {
-            refuse_stale_checkpoint(r, b->lsn);
+        if (has_descriptors && recover_reaches_beyond(r, b)) {
+            recover_refuse_stale_checkpoint(r, b->lsn);
             return;
         }
 
         /* A batch is confirmed if a later header or the checkpoint header says that it was durable.
          */
-        bool good = has_descriptors && (b->flags & WAL_PAD || batch_payload_is_good(b));
+        bool good = has_descriptors && (b->flags & WAL_PAD || recover_payloads_are_good(b));
         uint64_t incarnation = has_descriptors ? b->incarnation : r->linked ? r->incarnation : 0;
-        bool confirmed =
-            r->next.seq <= r->proven_seq || checkpoint_confirms(r, r->next.seq, incarnation);
+        bool confirmed = r->next.seq <= r->proven_seq ||
+                         recover_checkpoint_confirms(r, r->next.seq, incarnation);
         bool may_have_torn_slabs = good && !(b->flags & WAL_PAD) && !confirmed;
-        bool checks_slabs = may_have_torn_slabs && batch_needs_slab_check(b);
+        bool checks_slabs = may_have_torn_slabs && recover_needs_slab_check(b);
 
         /* Only the scan can find a later header that confirms a doubtful batch. */
         if ((!good || checks_slabs) && !r->scanned) {
-            scan_begin(r);
+            recover_scan(r);
             return;
         }
         if (checks_slabs && !r->refs.done) {
-            refs_begin(r, b);
+            recover_check_slabs(r, b);
             return;
         }
         good = good && (!checks_slabs || r->refs.good);
@@ -938,7 +945,7 @@ static void walk(struct wal_recovery *r)
         bool is_unreadable_end =
             !has_descriptors && r->next.seq > r->proven_seq && !find_follower(r);
         if (!good && (!confirmed || is_unreadable_end)) {
-            if (refuse_lost_end(r, checkpoint_confirms(r, r->next.seq, incarnation)))
+            if (refuse_lost_end(r, recover_checkpoint_confirms(r, r->next.seq, incarnation)))
                 return;
             MARK_IF(confirmed, "recovery: the log ends before what the checkpoint header confirms");
             cut_torn_tail(r, b, has_descriptors);
@@ -946,7 +953,7 @@ static void walk(struct wal_recovery *r)
         }
 
         /* The batch is intact, or it was durable and has rotted. */
-        if (has_descriptors ? !replay_batch(r, b, !good) : !skip_rotten(r))
+        if (has_descriptors ? !recover_replay_batch(r, b, !good) : !skip_rotten(r))
             return;
     }
 }
@@ -1011,7 +1018,7 @@ static void scan_end(struct wal_recovery *r)
     }
 
     r->scanned = true;
-    walk(r);
+    recover_walk(r);
 }
 
 /* Collects the evidence for refuse_lost_end() from the page at scan_lsn. */
@@ -1052,22 +1059,22 @@ static void scan(struct wal_recovery *r)
     while (r->scan_lsn < r->limit_lsn) {
         const struct wal_batch *b;
         size_t len;
-        enum wal_check c = window_check(r, r->scan_lsn, &b, &len);
+        enum wal_check c = recover_check_window(r, r->scan_lsn, &b, &len);
         if (c == WAL_CHECK_MORE) {
-            window_load(r, r->scan_lsn, scan);
+            recover_load_window(r, r->scan_lsn, scan);
             return;
         }
 
-        if (c == WAL_CHECK_OK && reaches_beyond(r, b)) {
-            refuse_stale_checkpoint(r, b->lsn);
+        if (c == WAL_CHECK_OK && recover_reaches_beyond(r, b)) {
+            recover_refuse_stale_checkpoint(r, b->lsn);
             return;
         }
 
         if (c == WAL_CHECK_OK && r->scan_lsn > r->next.lsn)
             note_header(r, b);
-        const uint8_t *page = window_at(r, r->scan_lsn, &len);
+        const uint8_t *page = recover_window_at(r, r->scan_lsn, &len);
         if (c == WAL_CHECK_BAD && is_laps_ahead(r, page, len)) {
-            refuse_stale_checkpoint(r, ((const struct wal_batch *)(const void *)page)->lsn);
+            recover_refuse_stale_checkpoint(r, ((const struct wal_batch *)(const void *)page)->lsn);
             return;
         }
 
@@ -1106,6 +1113,6 @@ void wal_recover(struct wal *w, const struct root *checkpoint, const struct wal_
     r->next = w->tail;
 
     /* If the newest checkpoint header is damaged, later batches may have overwritten this tail. */
-    r->limit_lsn = (salvages(r) ? w->redo_lsn : w->tail.lsn) + w->wal_bytes;
-    window_load(r, r->next.lsn, walk);
+    r->limit_lsn = (recover_salvages(r) ? w->redo_lsn : w->tail.lsn) + w->wal_bytes;
+    recover_load_window(r, r->next.lsn, recover_walk);
 }

@@ -17,11 +17,11 @@
 #define POLL_MS 20u
 #define CLOCK_MAX_S 4000000000u /* A wrong clock must leave room for further recoveries. */
 
-static const char outcome_unknown[] =
+static const char recovery_outcome_unknown[] =
     "the recovery may still take effect, so do not start the disks that were given up. It is safe "
     "to run the same command again";
 
-static const char advice_to_export[] =
+static const char recovery_advice_to_export[] =
     "stop the disks and copy the volume out with `qbd-replica export`";
 
 struct recovery {
@@ -41,8 +41,8 @@ struct recovery {
 };
 
 /* Returns the member's entry in the status of its disk, or NULL. The caller owns the reference. */
-static json_t *ask_member(const struct recovery *r, const struct inventory_member *m,
-                          struct why *why)
+static json_t *recovery_ask_member(const struct recovery *r, const struct inventory_member *m,
+                                   struct why *why)
 {
     const struct node *disk = &m->disk->node;
     struct why cause = {"its status does not list the volume"};
@@ -72,21 +72,21 @@ static bool can_vote(const struct recovery *r, const struct uuid *identity)
     return inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE);
 }
 
-static bool has_all_data(const struct inventory_member *m)
+static bool recovery_has_all_data(const struct inventory_member *m)
 {
     return m->row.flags &
            (member_is_witness(&m->row.identity) ? MEMBER_CAN_BECOME_COPY : MEMBER_COMPLETE);
 }
 
 /* Also true for a copy that still needs a resync, which is the last resort of a recovery. */
-static bool has_some_data(const struct inventory_member *m)
+static bool recovery_has_some_data(const struct inventory_member *m)
 {
-    return has_all_data(m) || (m->row.commit > 0 && !member_is_witness(&m->row.identity));
+    return recovery_has_all_data(m) || (m->row.commit > 0 && !member_is_witness(&m->row.identity));
 }
 
-static bool can_survive(const struct inventory_member *m)
+static bool recovery_can_survive(const struct inventory_member *m)
 {
-    return has_all_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
+    return recovery_has_all_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST) &&
            membership_lists(&m->group->membership, &m->row.identity);
 }
 
@@ -99,7 +99,7 @@ static bool has_working_witness(const struct recovery *r)
     return false;
 }
 
-static bool is_coded(const struct recovery *r)
+static bool recovery_is_coded(const struct recovery *r)
 {
     return r->group && label_is_coded(&r->group->membership.label);
 }
@@ -110,27 +110,27 @@ static const struct inventory_member *find_fetching_voter(const struct recovery 
 {
     const struct inventory_member *fetching = NULL;
     bool has_source = false;
-    for (const struct inventory_member *m = is_coded(r) ? r->group->members : NULL; m;
+    for (const struct inventory_member *m = recovery_is_coded(r) ? r->group->members : NULL; m;
          m = m->next) {
         if (!inventory_member_works(m) ||
             !membership_has_voter(&r->group->membership, &m->row.identity))
             continue;
 
-        has_source |= has_all_data(m);
-        fetching = has_all_data(m) ? fetching : m;
+        has_source |= recovery_has_all_data(m);
+        fetching = recovery_has_all_data(m) ? fetching : m;
     }
     return has_source ? fetching : NULL;
 }
 
 static bool lacks_room(const struct recovery *r, const struct inventory_member *m)
 {
-    json_auto_t *status = ask_member(r, m, &(struct why){""});
+    json_auto_t *status = recovery_ask_member(r, m, &(struct why){""});
     return (m->shard->summary.flags & SHARD_FULL) ||
            json_is_true(json_object_get(json_object_get(status, "resync"), "waits_for_space"));
 }
 
 /* Refuses a recovery that would not help, or that would lose writes which a resync can save. */
-static int check_no_resync(const struct recovery *r, struct why *why)
+static int recovery_check_no_resync(const struct recovery *r, struct why *why)
 {
     /* A recovered coded group needs its resync as much as before. */
     const struct inventory_member *fetching = find_fetching_voter(r);
@@ -139,18 +139,18 @@ static int check_no_resync(const struct recovery *r, struct why *why)
                        "%s is too full for the writes of %s that it has missed, and a recovery "
                        "cannot change that. Enlarge it with `qbd disk grow %s`, or %s",
                        fetching->disk->node.name, r->name.s, fetching->disk->node.name,
-                       advice_to_export);
+                       recovery_advice_to_export);
 
     /* An incomplete copy and the witness have all data together, although neither is a survivor. */
     for (const struct inventory_member *m = r->group ? r->group->members : NULL; m; m = m->next)
-        if (inventory_member_works(m) && !has_all_data(m) && has_working_witness(r) &&
+        if (inventory_member_works(m) && !recovery_has_all_data(m) && has_working_witness(r) &&
             membership_stores_data(&r->group->membership, &m->row.identity))
             return why_set(why,
                            "%s is fetching the newer writes of %s from the witness; wait for that, "
                            "because it loses nothing. If qbd status says that it cannot finish, "
                            "%s. To give up those writes instead, stop the disk of the witness and "
                            "run this command again",
-                           m->disk->node.name, r->name.s, advice_to_export);
+                           m->disk->node.name, r->name.s, recovery_advice_to_export);
     return 0;
 }
 
@@ -163,7 +163,7 @@ static bool change_is_stuck(const struct recovery *r)
         return false;
 
     struct why ignored;
-    json_t *member = ask_member(r, r->survivor, &ignored), *voter;
+    json_t *member = recovery_ask_member(r, r->survivor, &ignored), *voter;
     json_t *voters = json_object_get(member, "uncommitted_voters");
     size_t i, n = json_array_size(voters), working = 0;
     json_array_foreach(voters, i, voter) {
@@ -177,7 +177,7 @@ static bool change_is_stuck(const struct recovery *r)
 }
 
 /* A recovery of a coded group can only end a resync's wait for the third voter. If the member lacks
- * room, check_no_resync() gives the reason later, so that --all reports it too. */
+ * room, recovery_check_no_resync() gives the reason later, so that --all reports it too. */
 static int check_no_coded_resync(const struct recovery *r, struct why *why)
 {
     const struct inventory_member *m = find_fetching_voter(r);
@@ -189,11 +189,11 @@ static int check_no_coded_resync(const struct recovery *r, struct why *why)
                    "%s is fetching the newer writes of %s; wait for that, because the volume then "
                    "has a majority. If qbd status says that it cannot finish, %s",
                    m->disk->node.name, r->name.s,
-                   has_third ? "add --from with the other disk" : advice_to_export);
+                   has_third ? "add --from with the other disk" : recovery_advice_to_export);
 }
 
 /* Returns 0 if the current group needs a recovery, or -1 with the reason why it does not. */
-static int check_need(const struct recovery *r, struct why *why)
+static int recovery_check_need(const struct recovery *r, struct why *why)
 {
     const struct membership *m = &r->group->membership;
     const char *from = r->survivor->disk->node.name;
@@ -203,7 +203,7 @@ static int check_need(const struct recovery *r, struct why *why)
 
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
-    if (is_coded(r) && !membership_has_quorum(m, working))
+    if (recovery_is_coded(r) && !membership_has_quorum(m, working))
         return check_no_coded_resync(r, why);
     if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
@@ -234,7 +234,7 @@ static int check_need(const struct recovery *r, struct why *why)
 /* Compares two logs as a proposer does ("Order of logs" in docs/internals/protocol.md#state). The
  * ballot counts before the length, because a long log may consist of entries that were never
  * chosen. */
-static bool has_better_log(json_t *a, json_t *b)
+static bool recovery_has_better_log(json_t *a, json_t *b)
 {
     json_t *x = json_object_get(a, "whole"), *y = json_object_get(b, "whole");
     int64_t order = json_number_or(a, "recoveries", 0) - json_number_or(b, "recoveries", 0);
@@ -258,16 +258,17 @@ static int check_rival(const struct recovery *r, json_t *own, const struct inven
         return 0;
     }
 
-    json_t *status = ask_member(r, other, why);
+    json_t *status = recovery_ask_member(r, other, why);
     if (!status)
         return -1;
-    bool better = has_better_log(status, own);
+    bool better = recovery_has_better_log(status, own);
     json_decref(status);
 
     if (!better)
         return 0;
 
-    if (has_all_data(other) && membership_lists(&r->group->membership, &other->row.identity))
+    if (recovery_has_all_data(other) &&
+        membership_lists(&r->group->membership, &other->row.identity))
         return why_set(why,
                        "%s has also survived and has a more recent log of %s (it ends at slot "
                        "%llu; the log of %s ends at slot %llu and is shorter or from an older "
@@ -291,7 +292,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
     const struct label *label = &r->group->membership.label;
     json_t *chunks = json_object_get(stale, "chunks");
     for (const struct inventory_member *m = r->group->members; m; m = m->next)
-        if (can_survive(m))
+        if (recovery_can_survive(m))
             return why_set(why, "%s does not have all data of %s; recover from %s instead", disk,
                            r->name.s, m->disk->node.name);
 
@@ -332,22 +333,22 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
                    r->name.s, lead.label.name);
 }
 
-static int check_survivor(const struct recovery *r, struct why *why)
+static int recovery_check_survivor(const struct recovery *r, struct why *why)
 {
-    if (check_no_resync(r, why) < 0)
+    if (recovery_check_no_resync(r, why) < 0)
         return -1;
-    if (member_is_witness(&r->survivor->row.identity) && !has_all_data(r->survivor))
+    if (member_is_witness(&r->survivor->row.identity) && !recovery_has_all_data(r->survivor))
         return why_set(why,
                        "%s has only the witness of %s, which is no copy of the data; start a disk "
                        "with a copy and recover from that, or restore a backup",
                        r->survivor->disk->node.name, r->name.s);
-    if (!has_some_data(r->survivor))
+    if (!recovery_has_some_data(r->survivor))
         return why_set(why, "%s has no data of %s yet; recover from another disk",
                        r->survivor->disk->node.name, r->name.s);
 
-    json_t *own = ask_member(r, r->survivor, why);
+    json_t *own = recovery_ask_member(r, r->survivor, why);
     int err = own ? 0 : -1;
-    if (own && !has_all_data(r->survivor))
+    if (own && !recovery_has_all_data(r->survivor))
         err = check_incomplete(r, json_object_get(own, "stale"), why);
 
     for (const struct inventory_member *m = r->group->members; m && !err; m = m->next)
@@ -400,7 +401,7 @@ static int give_up(const struct recovery *r, const struct uuid *member, struct w
     return 0;
 }
 
-static int describe(const struct recovery *r, struct why *why)
+static int recovery_describe(const struct recovery *r, struct why *why)
 {
     const struct member_row *row = &r->survivor->row;
     const struct membership *m = &r->group->membership;
@@ -430,11 +431,12 @@ static int describe(const struct recovery *r, struct why *why)
 
 /* ---- the recovery ---- */
 
-static int wait_until_durable(const struct recovery *r, uint32_t recoveries, struct why *why)
+static int recovery_wait_until_durable(const struct recovery *r, uint32_t recoveries,
+                                       struct why *why)
 {
     for (uint64_t until = clock_now_ms() + ANSWER_TIMEOUT_MS; clock_now_ms() < until;
          clock_sleep_ms(POLL_MS)) {
-        json_t *m = ask_member(r, r->survivor, why);
+        json_t *m = recovery_ask_member(r, r->survivor, why);
         if (!m)
             return -1;
 
@@ -454,20 +456,20 @@ static int wait_until_durable(const struct recovery *r, uint32_t recoveries, str
 /* Returns the new count of recoveries, which is at least the time in seconds. A disk that does not
  * answer may have been recovered too. With equal counts, the manager would compare the slots of two
  * different logs, and could drop this survivor. The clock orders them. */
-static uint32_t next_recoveries(const struct recovery *r)
+static uint32_t recovery_next_count(const struct recovery *r)
 {
     uint64_t now_s = min_u64((uint64_t)time(NULL), CLOCK_MAX_S);
     const struct inventory_group *g = r->group ? inventory_find_group(r->inv, r->group->id) : NULL;
     return (uint32_t)max_u64(g ? g->membership.label.recoveries + 1 : 1, now_s);
 }
 
-static int perform(const struct recovery *r, struct why *why)
+static int recovery_perform(const struct recovery *r, struct why *why)
 {
     const struct node *disk = &r->survivor->disk->node;
     struct msg done, m = {.type = MSG_RECOVER,
                           .group = r->group->id,
                           .target = disk->identity,
-                          .u.recover.recoveries = next_recoveries(r)};
+                          .u.recover.recoveries = recovery_next_count(r)};
     struct client c;
     struct why cause;
     int err;
@@ -478,7 +480,7 @@ static int perform(const struct recovery *r, struct why *why)
         return why_set(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name.s,
                        cause.text);
 
-    outcome_if_interrupted("%s", outcome_unknown);
+    outcome_if_interrupted("%s", recovery_outcome_unknown);
 
     /* The disk refuses while it has granted a lease, so the request is repeated until old leases
      * have expired. */
@@ -492,9 +494,9 @@ static int perform(const struct recovery *r, struct why *why)
                        r->name.s, done.u.done.text,
                        r->survivor->row.leased ? "; the holder is " : "",
                        r->survivor->row.leased ? r->survivor->row.holder : "");
-    if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
+    if (err || recovery_wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
         return why_set(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name,
-                       r->name.s, cause.text, outcome_unknown);
+                       r->name.s, cause.text, recovery_outcome_unknown);
 
     *r->has_recovered = true;
     printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name.s,
@@ -551,7 +553,7 @@ static uint64_t exact_through(json_t *status)
 
 static bool has_fragments(const struct inventory_member *m)
 {
-    return has_some_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST);
+    return recovery_has_some_data(m) && !(m->shard->summary.flags & SHARD_STORAGE_LOST);
 }
 
 /* Sets *ret to the partner with the newest fragments that the survivor accepts, or to NULL. */
@@ -564,7 +566,7 @@ static int find_partner(const struct recovery *r, const struct inventory_member 
         if (m == survivor || !has_fragments(m))
             continue;
 
-        json_auto_t *status = ask_member(r, m, why);
+        json_auto_t *status = recovery_ask_member(r, m, why);
         if (!status)
             return -1;
 
@@ -586,17 +588,17 @@ static int find_partner(const struct recovery *r, const struct inventory_member 
 
 /* Takes the best log that has a partner, or that of --from. Without a pair, r->partner stays NULL.
  */
-static int choose_pair(struct recovery *r, struct why *why)
+static int recovery_choose_pair(struct recovery *r, struct why *why)
 {
     json_auto_t *best = NULL;
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
         const struct inventory_member *partner = NULL;
-        json_auto_t *status = ask_member(r, m, why);
+        json_auto_t *status = recovery_ask_member(r, m, why);
         if (!status || (has_fragments(m) && find_partner(r, m, &partner, why) < 0))
             return -1;
 
-        bool is_better = inventory_member_works(m) ? !has_better_log(best, status)
-                                                   : has_better_log(status, best);
+        bool is_better = inventory_member_works(m) ? !recovery_has_better_log(best, status)
+                                                   : recovery_has_better_log(status, best);
         if (!partner)
             continue;
 
@@ -617,8 +619,9 @@ static int choose_pair(struct recovery *r, struct why *why)
 static int describe_pair(const struct recovery *r, struct why *why)
 {
     const char *partner = r->partner->disk->node.name;
-    json_auto_t *own = ask_member(r, r->survivor, why), *other = ask_member(r, r->partner, why);
-    if (!own || !other || describe(r, why) < 0)
+    json_auto_t *own = recovery_ask_member(r, r->survivor, why),
+                *other = recovery_ask_member(r, r->partner, why);
+    if (!own || !other || recovery_describe(r, why) < 0)
         return -1;
 
     printf("%s: %s supplies the second fragment of each stripe\n", r->name.s, partner);
@@ -632,7 +635,7 @@ static int describe_pair(const struct recovery *r, struct why *why)
         exact_through(other) < r->survivor->row.last)
         printf("%s: warning: %s is full, and the volume does not serve until that disk has stored "
                "the writes that it has missed. If they do not fit, run `qbd disk grow %s`, or %s\n",
-               r->name.s, partner, partner, advice_to_export);
+               r->name.s, partner, partner, recovery_advice_to_export);
 
     if (exact_through(other) < json_count(own, "stable_slot"))
         printf("%s: warning: %s is outdated, so the stripes that were last written in the slots "
@@ -648,7 +651,7 @@ static int describe_pair(const struct recovery *r, struct why *why)
 static int await_partner(const struct recovery *r, struct recovery_partner *ret, struct why *why)
 {
     for (;; clock_sleep_ms(POLL_MS)) {
-        json_auto_t *status = ask_member(r, r->partner, why);
+        json_auto_t *status = recovery_ask_member(r, r->partner, why);
         const char *refusal = json_text_or(json_object_get(status, "partner"), "refusal", NULL);
         if (!status)
             return -1;
@@ -684,24 +687,24 @@ static int ask_membership(const struct recovery *r, struct membership *ret, stru
 static int perform_pair(const struct recovery *r, struct why *why)
 {
     const char *first = r->survivor->disk->node.name, *second = r->partner->disk->node.name;
-    struct pair_recovery commit = {.step = PAIR_COMMIT, .recoveries = next_recoveries(r)},
+    struct pair_recovery commit = {.step = PAIR_COMMIT, .recoveries = recovery_next_count(r)},
                          join = {.step = PAIR_JOIN};
     struct why cause;
 
     if (await_partner(r, &commit.partner, why) < 0)
         return -1;
 
-    outcome_if_interrupted("%s", outcome_unknown);
+    outcome_if_interrupted("%s", recovery_outcome_unknown);
     int result = send_pair_step(r, r->survivor, &commit, &cause);
     if (result > 0)
         return why_set(why, "%s cannot recover %s: %s; nothing was changed", first, r->name.s,
                        cause.text);
 
     if (result < 0 || ask_membership(r, &join.membership, &cause) < 0 ||
-        wait_until_durable(r, join.membership.label.recoveries, &cause) < 0 ||
+        recovery_wait_until_durable(r, join.membership.label.recoveries, &cause) < 0 ||
         send_pair_step(r, r->partner, &join, &cause) != 0)
         return why_set(why, "%s and %s have not both confirmed the recovery of %s: %s; %s", first,
-                       second, r->name.s, cause.text, outcome_unknown);
+                       second, r->name.s, cause.text, recovery_outcome_unknown);
 
     *r->has_recovered = true;
     printf("%s: recovered; it serves when %s has caught up with %s, and is lost if either disk "
@@ -710,15 +713,15 @@ static int perform_pair(const struct recovery *r, struct why *why)
     return 0;
 }
 
-static int recover_pair(const struct recovery *r, struct why *why)
+static int recovery_run_pair(const struct recovery *r, struct why *why)
 {
-    if (check_no_resync(r, why) < 0)
+    if (recovery_check_no_resync(r, why) < 0)
         return -1;
     if (!r->partner)
         return why_set(why,
                        "%s is coded, and no two disks that answer have matching fragments of it; "
                        "start its other disks, or restore a backup. If a disk refuses to start, %s",
-                       r->name.s, advice_to_export);
+                       r->name.s, recovery_advice_to_export);
 
     if (describe_pair(r, why) < 0)
         return -1;
@@ -730,12 +733,12 @@ static int recover_pair(const struct recovery *r, struct why *why)
 
 static int recover_group(const struct recovery *r, struct why *why)
 {
-    if (is_coded(r))
-        return recover_pair(r, why);
-    if (check_survivor(r, why) < 0 || describe(r, why) < 0)
+    if (recovery_is_coded(r))
+        return recovery_run_pair(r, why);
+    if (recovery_check_survivor(r, why) < 0 || recovery_describe(r, why) < 0)
         return -1;
     outcome_flush_stdout();
-    return r->request->accepted ? perform(r, why) : 0;
+    return r->request->accepted ? recovery_perform(r, why) : 0;
 }
 
 /* Returns the given-up member with the latest membership, or that of --from, or NULL. */
@@ -795,8 +798,8 @@ static void enter_group(struct recovery *r, uint64_t id, struct part_name name)
             continue; /* The disk also has a copy. */
 
         /* The disk of --from wins. Otherwise the usable member with the highest commit does. */
-        bool is_better = s && s->disk != r->disk && can_survive(m) &&
-                         (!can_survive(s) || m->row.commit > s->row.commit);
+        bool is_better = s && s->disk != r->disk && recovery_can_survive(m) &&
+                         (!recovery_can_survive(s) || m->row.commit > s->row.commit);
         if (!s || m->disk == r->disk || is_better)
             r->survivor = m;
     }
@@ -818,20 +821,23 @@ static bool lacks_less(const struct inventory_member *a, const struct inventory_
  * member that is no longer listed has old data, which is still better than none. */
 static void choose_best_survivor(struct recovery *r)
 {
-    struct why ignored; /* check_survivor() reports a disk that cannot be asked. */
+    struct why ignored; /* recovery_check_survivor() reports a disk that cannot be asked. */
     for (const struct inventory_member *m = r->group->members; m; m = m->next) {
         const struct inventory_member *s = r->survivor;
-        if (has_some_data(m) && !has_all_data(s)) {
-            bool is_less_incomplete = !has_some_data(s) || (s->disk != r->disk && lacks_less(m, s));
+        if (recovery_has_some_data(m) && !recovery_has_all_data(s)) {
+            bool is_less_incomplete =
+                !recovery_has_some_data(s) || (s->disk != r->disk && lacks_less(m, s));
             if (is_less_incomplete)
                 r->survivor = m;
         }
 
-        if (m == r->survivor || !has_all_data(m))
+        if (m == r->survivor || !recovery_has_all_data(m))
             continue;
-        json_t *own = ask_member(r, r->survivor, &ignored), *other = ask_member(r, m, &ignored);
-        if (!has_all_data(r->survivor) ||
-            (can_survive(m) && (!can_survive(r->survivor) || has_better_log(other, own))))
+        json_t *own = recovery_ask_member(r, r->survivor, &ignored),
+               *other = recovery_ask_member(r, m, &ignored);
+        if (!recovery_has_all_data(r->survivor) ||
+            (recovery_can_survive(m) &&
+             (!recovery_can_survive(r->survivor) || recovery_has_better_log(other, own))))
             r->survivor = m;
         json_decref(own);
         json_decref(other);
@@ -843,16 +849,16 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
                         struct why *why)
 {
     const char *name = lead->label.name;
-    if (check_no_resync(r, why) < 0)
+    if (recovery_check_no_resync(r, why) < 0)
         return -1;
 
     if (!r->request->zeroes_lost)
         return why_set(why,
                        "%s of part %u of %s; start its disks, or give up its data with --volume %s "
                        "--zero-lost. If a disk refuses to start, first %s",
-                       is_coded(r) ? "no two disks that answer have matching fragments"
-                                   : "no disk that answers has data",
-                       index, name, name, advice_to_export);
+                       recovery_is_coded(r) ? "no two disks that answer have matching fragments"
+                                            : "no disk that answers has data",
+                       index, name, name, recovery_advice_to_export);
 
     printf("%s: part %u has no survivor, so it will read as %s, and its part of each snapshot is "
            "lost\n",
@@ -866,8 +872,8 @@ static int replace_lost(const struct recovery *r, const struct membership *lead,
     if (!r->request->accepted)
         return 0;
 
-    outcome_if_interrupted("%s", outcome_unknown);
-    int err = parts_found_anew(r->inv, lead, index, next_recoveries(r), why);
+    outcome_if_interrupted("%s", recovery_outcome_unknown);
+    int err = parts_found_anew(r->inv, lead, index, recovery_next_count(r), why);
     *r->has_recovered |= !err;
     return err;
 }
@@ -882,21 +888,22 @@ static int recover_parts(struct recovery *r, const struct membership *lead, stru
     for (uint32_t i = layout.n_groups; i-- > 0;) {
         enter_group(r, layout_group(&layout, i), layout_part_name(lead->label.name, i));
         source[i] = r->request->given_up ? NULL : r->survivor;
-        if (r->group ? check_need(r, &(struct why){""}) < 0 : r->request->given_up)
+        if (r->group ? recovery_check_need(r, &(struct why){""}) < 0 : r->request->given_up)
             continue;
 
         n++;
         parts_print_range(lead, i);
-        if (r->group && !is_coded(r))
+        if (r->group && !recovery_is_coded(r))
             choose_best_survivor(r);
-        if (is_coded(r) && choose_pair(r, why) < 0)
+        if (recovery_is_coded(r) && recovery_choose_pair(r, why) < 0)
             return -1;
 
-        bool survives =
-            is_coded(r) ? r->partner != NULL : r->survivor && has_some_data(r->survivor);
+        bool survives = recovery_is_coded(r) ? r->partner != NULL
+                                             : r->survivor && recovery_has_some_data(r->survivor);
         /* A coded part has a snapshot for certain only if its older member has it. */
-        const struct inventory_member *oldest = is_coded(r) ? r->partner : r->survivor;
-        source[i] = oldest && has_all_data(oldest) && !r->request->given_up ? oldest : NULL;
+        const struct inventory_member *oldest = recovery_is_coded(r) ? r->partner : r->survivor;
+        source[i] =
+            oldest && recovery_has_all_data(oldest) && !r->request->given_up ? oldest : NULL;
 
         if ((survives ? recover_group(r, why) : replace_lost(r, lead, i, why)) < 0) {
             printf("%s: failed: %s\n", r->name.s, why->text);
@@ -948,12 +955,12 @@ static int recover_volume(struct recovery *r, uint64_t id, struct why *why)
         return recover_parts(r, &lead, why);
 
     enter_group(r, id, layout_part_name(lead.label.name, 0));
-    if (!r->survivor || check_need(r, why) < 0)
+    if (!r->survivor || recovery_check_need(r, why) < 0)
         return -1;
 
-    if (!r->disk && !is_coded(r))
+    if (!r->disk && !recovery_is_coded(r))
         choose_best_survivor(r);
-    if (is_coded(r) && choose_pair(r, why) < 0)
+    if (recovery_is_coded(r) && recovery_choose_pair(r, why) < 0)
         return -1;
     return recover_group(r, why);
 }
@@ -1016,8 +1023,9 @@ static int recover_all(struct recovery *r, struct why *why)
             continue;
 
         bool is_former_member =
-            !is_coded(r) && !membership_lists(&r->group->membership, &r->survivor->row.identity);
-        if (is_former_member || check_need(r, &(struct why){""}) < 0)
+            !recovery_is_coded(r) &&
+            !membership_lists(&r->group->membership, &r->survivor->row.identity);
+        if (is_former_member || recovery_check_need(r, &(struct why){""}) < 0)
             continue;
 
         hash_put(&done, volume, r);
