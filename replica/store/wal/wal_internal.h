@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Declarations that only the WAL's own files may include:
  *  - wal.c appends records, and closes and writes batches.
- *  - recover.c scans the ring at startup.
+ *  - recover.c and recover_*.c find the log in the ring at startup, and replay it.
  *  - read.c reads entries again.
  *  - batch.c builds and validates batches. */
 #ifndef QBD_REPLICA_STORE_WAL_WAL_INTERNAL_H
