@@ -71,10 +71,12 @@ export async function request(method, url, body, signal) {
     const reply = { status: response.status, headers: response.headers, body: parse(text) };
     if (response.ok && (reply.body || method !== "GET"))
         return reply;
+
     if (reply.status === 401 && url !== "/v1/session")
         onSessionEnd();
-    const error = reply.body?.error;
+
     /* A reverse proxy answers like this when it has lost the manager. */
+    const error = reply.body?.error;
     if (!error && [502, 503, 504].includes(reply.status))
         throw noAnswer(method, url);
     throw new ApiError(reply.status, error?.code ?? "unknown",
@@ -110,6 +112,7 @@ async function readAgain(subject, shown) {
             throw error;
         return pick(null, ...Object.keys(shown));
     });
+
     for (const [key, value] of Object.entries(shown))
         if (key in present && JSON.stringify(present[key]) !== JSON.stringify(value))
             throw new ApiError(412, "changed", `The value of '${key}' has changed meanwhile.`);
@@ -119,15 +122,18 @@ async function readAgain(subject, shown) {
  * has the members that the dialog has shown. The page compares them itself if the leader runs
  * version 0.2, or if they do not fit into a URL. `sender` takes the place of request(). */
 export async function requestIf(subject, shown, method, url, body, sender = request) {
+    /* The parameter has only printable ASCII, because JSON can escape all other characters. */
     const ascii = JSON.stringify(shown).replace(/[^ -~]/g,
         (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
     const condition = (url.includes("?") ? "&" : "?") + path`expect=${ascii}`;
+
     try {
         return await sender(method, url + condition, body);
     } catch (error) {
         if (error.status !== 414 && error.unknownParameter !== "expect")
             throw error;
     }
+
     await readAgain(subject, JSON.parse(ascii));
     return sender(method, url, body);
 }

@@ -67,13 +67,16 @@ function navigate() {
         return;
     const [address, parameters] = location.hash.replace(/^#\/?/, "").split("?");
     const [name, id] = address.split("/");
+
     closeDialogs();
     stopSources({ except: state.status });
+
     const chosen = SCREENS.find((s) => s.name === name);
     const open = (id ? chosen?.item : chosen?.open) ?? openNotFound;
     section = chosen?.parent ?? chosen;
     screen = open({ ...Object.fromEntries(new URLSearchParams(parameters)), id });
     screenNumber++;
+
     draw();
     scrollTo(0, 0);
     root.querySelector("h1")?.focus({ preventScroll: true });
@@ -122,6 +125,7 @@ function topBar() {
     const sideLink = (s) => h("a.side",
         { href: `#/${s.name}`, "aria-label": s.label, "aria-current": s === section && "page" },
         icon(s.symbol), h("span", s.label));
+
     return h("header.top", h("div.width",
         h("a.brand", { href: "#/" },
             h("img", { src: "/assets/icon.svg", alt: "", width: 24, height: 24 }), "qbd"),
@@ -134,12 +138,14 @@ function topBar() {
         h("button.small", { type: "button", onclick: logOut }, "Log out")));
 }
 
-/* The links lead to the storage network, so they serve only a browser that already uses it. */
-function waysOut() {
+/* The addresses are in the storage network, so only a browser that already uses it gets the links.
+ */
+function otherManagerLinks() {
     const managers = state.session.managers ?? [];
     const isOwn = ({ url }) => url === `${location.origin}/`;
     if (!managers.some(isOwn))
         return [];
+
     const others = managers.filter((manager) => /^https?:/.test(manager.url) && !isOwn(manager));
     return others.map(({ name, url }) =>
         h("a.button.small", { href: url + location.hash }, `Try ${name}`));
@@ -156,7 +162,7 @@ function staleBanner() {
                 : "The state is unknown. "),
             prose(format.sentence(error?.message ?? "The manager does not answer.")),
             " The page keeps trying."),
-        h("div.actions", waysOut())));
+        h("div.actions", otherManagerLinks())));
 }
 
 function draw() {

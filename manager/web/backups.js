@@ -51,6 +51,7 @@ export function watchBackups(id) {
             (schedule.target && new Source((signal) => get(url, signal)));
         return { schedule, version, listing };
     }
+
     return new Source(async (signal) => {
         const next = (await get(path`/v1/schedules?volume_id=${id}`, signal)).map(watch);
         for (const { listing } of watched)
@@ -177,21 +178,27 @@ function targetCard({ place, listing }) {
             : h("p.quiet", "The target has no backup."))));
 }
 
-/* The target is read again only when it changes, or when a backup has ended. */
+/* Polls the jobs, and keeps `opened` up to date, which is { place, listing, version } for the open
+ * target. The target is read again only when it changes, or when a backup has ended. */
 function watchJobs(opened, schedules) {
     return new Source(async (signal) => {
         const jobs = (await get("/v1/backup-jobs", signal))
             .filter((job) => job.request.action !== "list" && !(job.scheduled && job.ended_at))
             .sort((a, b) => b.created_at.localeCompare(a.created_at));
+
+        /* Until the user opens a target, the page shows that of a schedule with a backup. */
         const usual = schedules.value?.find((schedule) => schedule.target && schedule.last_backup);
         const place = lastPlace().target ? lastPlace()
             : { target: usual?.target, key_file: usual?.key_file || undefined };
-        const own = jobs.filter(({ request: { action: verb, target }, scheduled }) =>
+
+        const manualBackups = jobs.filter(({ request: { action: verb, target }, scheduled }) =>
             verb === "create" && target === place.target && !scheduled);
-        const version = JSON.stringify([place, own.filter((job) => job.ended_at).length]);
+        const nEnded = manualBackups.filter((job) => job.ended_at).length;
+        const version = JSON.stringify([place, nEnded]);
         if (place.target && version !== opened.version) {
-            /* The first backup creates the target. */
-            const failed = (error) => (own.some((j) => !j.ended_at) ? [] : Promise.reject(error));
+            /* The first backup creates the target, so a listing may fail while a backup runs. */
+            const isBackingUp = nEnded < manualBackups.length;
+            const failed = (error) => (isBackingUp ? [] : Promise.reject(error));
             opened.listing?.stop();
             opened.listing = new Source((stop) => listBackups(place, stop).catch(failed));
             Object.assign(opened, { place, version });

@@ -15,11 +15,13 @@ function usage({ capacity, disks }) {
     const snapshots = Math.min(used, capacity.snapshot_bytes);
     const trash = Math.min(used - snapshots, capacity.trash_bytes);
     const data = used - snapshots - trash;
+
     const leftFor = ({ replicas, erasure }) => " left for data with " +
         (erasure ? `the erasure code ${erasure}` : format.plural(replicas, "replica"));
     /* The layout of the most volumes gives the main figure. Replicas win a tie with the code. */
     const [first = capacity, ...others] = [...capacity.layouts ?? []].reverse()
         .sort((a, b) => (b.volumes ?? 0) - (a.volumes ?? 0));
+
     const entry = (tone, label, bytes) =>
         h("li", swatch(tone), muted(label), format.size(bytes));
     return h("div.usage",
@@ -44,6 +46,7 @@ function forecast({ samples, growth_bytes_per_day: growth, full_at: fullAt }) {
         return h("p.forecast.muted", icon("info"), "A forecast needs a longer history.");
     if (growth <= 0)
         return h("p.forecast", icon("ok"), "The used space is not growing.");
+
     const leftMs = Date.parse(fullAt) - Date.parse(samples.at(-1)?.time);
     const isSoon = leftMs < FULL_SOON_MS;
     return h("p.forecast", { class: isSoon && "soon" }, icon(isSoon ? "warning" : "info"),
@@ -66,6 +69,7 @@ function configure(capacity) {
     const expected = projection(capacity, used[0], used.at(-1));
     const to = Math.max(used.at(-1).x, expected.at(-1)?.x ?? 0);
     total.push({ x: to, y: total.at(-1).y });
+
     const highest = Math.max(...total.map((point) => point.y));
     const axis = valueAxis(format.size, { stepSize: binaryStep(highest) });
     const series = [

@@ -64,12 +64,14 @@ class Dialog {
     async open() {
         this.draw();
         this.element.showModal();
+
         try {
             this.prepared = await this.options.prepare?.();
             this.isReady = true;
         } catch (error) {
             this.error = error;
         }
+
         this.draw();
         const input = this.element.querySelector("input");
         input?.focus();
@@ -82,6 +84,7 @@ class Dialog {
             return;
         const values = Object.fromEntries(new FormData(event.target));
         Object.assign(this, { isBusy: true, error: null }).draw();
+
         try {
             const message = await this.options.submit(values, this.prepared);
             if (message)
@@ -95,6 +98,7 @@ class Dialog {
             if (!this.element.open)
                 toast("error", `${this.options.title}: ${error.message}`);
         }
+
         Object.assign(this, { isBusy: false }).draw();
         refreshSources();
     }
@@ -106,6 +110,7 @@ class Dialog {
             disabled: !this.isReady,
             "aria-disabled": this.isBusy && "true",
         };
+
         render(this.element, h("form", { onsubmit: (event) => this.submit(event) },
             h("h2", title),
             this.isReady ? [body(this.prepared)] : !this.error && loading(),

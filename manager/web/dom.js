@@ -80,6 +80,7 @@ function update(node, child) {
             node.textContent = child;
         return;
     }
+
     const state = rendered.get(node);
     for (const name of Object.keys({ ...state.attributes, ...child.attributes }))
         if (state.attributes[name] !== child.attributes[name])
@@ -91,6 +92,8 @@ function update(node, child) {
 /* Makes the children of the parent match the descriptions. */
 export function render(parent, ...children) {
     const wanted = collect(children, "", new Map());
+
+    /* Remove the nodes that are no longer described. */
     const kept = new Map();
     for (const node of [...parent.childNodes]) {
         const key = rendered.get(node)?.key;
@@ -99,6 +102,8 @@ export function render(parent, ...children) {
         else
             node.remove();
     }
+
+    /* Update or create the others, and move only those that are in the wrong place. */
     const focused = document.activeElement;
     let next = parent.firstChild;
     for (const [key, child] of wanted) {
@@ -109,6 +114,7 @@ export function render(parent, ...children) {
         else
             parent.insertBefore(node, next);
     }
+
     /* A row that has moved in its list has lost the focus. */
     if (document.activeElement !== focused && focused?.isConnected)
         focused.focus({ preventScroll: true });

@@ -83,7 +83,7 @@ export function openEvents({ volume, before, search = "", severity = "" }) {
     let filter = { volume, before, search, severity };
     const events = new Source((signal) => loadEvents(filter, signal), 2000);
 
-    /* The address follows the filter, so the back button and a bookmark return to this view. */
+    /* The address follows the filter, so the back button and a bookmark return to this list. */
     function change(changes) {
         filter = { ...filter, before: null, ...changes };
         history.replaceState(null, "", `#/events${query(filter)}`);

@@ -93,7 +93,8 @@ export function sentence(text) {
 export function parseSize(text) {
     const match = /^(\d+(?:\.\d+)?) *([KMGT])(?:i?B)?$/i.exec(text.trim());
     const bytes = match && match[1] * 1024 ** ("KMGT".indexOf(match[2].toUpperCase()) + 1);
-    if (!bytes || /[KMGT]b/.test(text) || bytes > Number.MAX_SAFE_INTEGER)
+    const meansBits = /[KMGT]b/.test(text);
+    if (!bytes || meansBits || bytes > Number.MAX_SAFE_INTEGER)
         throw new Error(`"${text}" is not a valid size. Use a number and K, M, G or T, as in 20G.`);
     return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
 }

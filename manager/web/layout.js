@@ -19,6 +19,7 @@ function describe(part) {
 
 /* Each part has its own column, so the replicas of a part are above each other. */
 function cells(parts, stateOf, isWitness) {
+    /* The fill is a percentage, rounded up to a multiple of 10. */
     const fill = (part) => Math.ceil(10 * part.used_bytes * part.width / part.length_bytes) * 10;
     return h("div.cells", parts.map((part) => h(part.isSpare ? "i.spare" : "i", {
         key: part.index, class: toneOf(stateOf(part)), title: describe(part),
@@ -30,11 +31,16 @@ function cells(parts, stateOf, isWitness) {
 function axis(parts, sizeBytes) {
     const step = parts.length / LABELS_MAX;
     const end = parts.filter((part) => !part.isSpare).length;
+
     const marks = [];
-    for (const part of parts)
-        if (part.offset_bytes !== parts[part.index - 1]?.offset_bytes &&
-            part.index >= (marks.at(-1)?.index ?? -step) + step && part.index <= end - step)
+    for (const part of parts) {
+        const beginsRow = part.offset_bytes !== parts[part.index - 1]?.offset_bytes;
+        const hasRoomBefore = part.index >= (marks.at(-1)?.index ?? -step) + step;
+        const hasRoomAfter = part.index <= end - step;
+        if (beginsRow && hasRoomBefore && hasRoomAfter)
             marks.push(part);
+    }
+
     const label = (column, bytes, kind) =>
         h("span", { class: kind, style: { "--column": column } }, bytes ? format.size(bytes) : "0");
     return h("div.axis",

@@ -18,6 +18,7 @@ export function openLogin(reason, onLogin) {
         const form = event.target;
         [isBusy, error, reason] = [true, null, null];
         redraw();
+
         try {
             const values = Object.fromEntries(new FormData(form));
             onLogin((await request("POST", "/v1/session", values)).body);
@@ -25,6 +26,7 @@ export function openLogin(reason, onLogin) {
             error = failure;
             form.elements.password.select();
         }
+
         isBusy = false;
         redraw();
     }

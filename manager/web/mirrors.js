@@ -123,7 +123,7 @@ function ageText(mirror) {
         : `The data of ${name} is ${format.duration(1000 * s)} old.`, undoText(mirror));
 }
 
-/* An order that is refused does not hold the others back. */
+/* All orders are sent, even if the manager refuses one of them. */
 async function sendOrders(mirrors, order, options) {
     const results = await Promise.allSettled(mirrors.map(({ volumes }) =>
         requestReducing("POST", path`/v1/mirrors/${order}`, { volumes, ...options })));

@@ -25,6 +25,7 @@ function headline({ health, volumes, problems: unfolded }) {
     return `${format.plural(all.length, "problem")} ${all.length > 1 ? "need" : "needs"} attention`;
 }
 
+/* Says how many further failures the cluster can tolerate. */
 function margin({ health, volumes }) {
     if (health === "error")
         return "Clients are affected. Begin with the first problem below.";

@@ -171,6 +171,7 @@ export function sorted(columns, items) {
 
 function columnHead({ title, kind, sort }, { key, change }) {
     const direction = key === sort ? "ascending" : key === `-${sort}` && "descending";
+    /* A click reverses the order. The first click on numbers puts the largest one first. */
     const descends = direction ? direction === "ascending" : kind?.includes("number");
     const button = {
         type: "button", "aria-label": `Sort by ${title}`, "aria-pressed": String(!!direction),

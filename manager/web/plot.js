@@ -94,10 +94,13 @@ export function binaryStep(highest) {
 /* The time scale of Chart.js needs a date library, so this is a linear scale with round ticks. */
 function timeAxis(min, max) {
     const step = TIME_STEPS_MS.find((ms) => (max - min) / ms <= 6) ?? 365 * DAY_MS;
+
+    /* The ticks are multiples of the step in the browser's time zone. */
     const zoneMs = new Date(max).getTimezoneOffset() * MINUTE_MS;
     const ticks = [];
     for (let at = Math.ceil((min - zoneMs) / step) * step + zoneMs; at <= max; at += step)
         ticks.push({ value: at });
+
     const text = step >= DAY_MS ? format.day : format.minute;
     return {
         type: "linear", min, max,

@@ -34,6 +34,7 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
         finished.has(volume) ? h("span.flag.ok", "Done")
             : muted(remark?.(volume, prepared) ?? format.size(volume.size_bytes)),
         errors.has(volume) && h("p.failure", prose(format.sentence(errors.get(volume)))));
+
     ask({
         ...options,
         body: (prepared) => [h("ul.chosen", volumes.map((v) => line(v, prepared))),
@@ -41,6 +42,7 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
         async submit(entered, prepared) {
             values = finished.size > 0 ? values : entered;
             await check?.(values);
+
             errors.clear();
             for (const volume of volumes.filter((v) => !finished.has(v))) {
                 try {
@@ -48,13 +50,16 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
                     finished.add(volume);
                 } catch (error) {
                     errors.set(volume, error.message);
+
                     /* Without a manager or a session, each further request would fail too.
                      * A user who has declined a reduction is not asked again. */
-                    if ([0, 401].includes(error.status) ||
-                        ["no_leader", "not_accepted"].includes(error.code))
+                    const lacksManager = error.status === 0 || error.code === "no_leader";
+                    const lacksSession = error.status === 401;
+                    if (lacksManager || lacksSession || error.code === "not_accepted")
                         break;
                 }
             }
+
             const left = volumes.filter((v) => !finished.has(v)).map(({ name }) => name);
             if (left.length > 0)
                 throw new Error(`Success is confirmed for ${finished.size} of ` +
@@ -64,6 +69,7 @@ function askForEach(volumes, { body, remark, check, apply, done, ...options }) {
     });
 }
 
+/* Only a list of this length can have common snapshots, backups and schedules. */
 const isList = (volumes) => volumes.length > 1 && volumes.length <= LIST_MAX;
 const listText = (volumes) => volumes.map(({ name }) => name).join(",");
 
@@ -71,7 +77,9 @@ function takeSnapshots(volumes) {
     const ids = new Map(volumes.map((volume) => [volume, randomId()]));
     const list = { volume_ids: volumes.map(({ id }) => id), request_id: randomId() };
     const now = new Date();
-    let joint = null;
+
+    /* One request takes the snapshots of one instant, and leaves nothing for apply() to do. */
+    let jointReply = null;
     askForEach(volumes, {
         title: `Take snapshots of ${count(volumes)}`,
         confirm: "Take snapshots",
@@ -83,9 +91,9 @@ function takeSnapshots(volumes) {
                 [["on", "At one instant, for one application"], ["", "One after another"]]),
         ],
         async check({ name, together }) {
-            joint = together && await request("POST", "/v1/snapshots", { name, ...list });
+            jointReply = together && await request("POST", "/v1/snapshots", { name, ...list });
         },
-        apply: (volume, { name }) => joint ||
+        apply: (volume, { name }) => jointReply ||
             request("POST", path`/v1/volumes/${volume.id}/snapshots`,
                 { name, id: ids.get(volume) }),
         done: `Took ${format.plural(volumes.length, "snapshot")}.`,

@@ -58,10 +58,12 @@ export class Source {
         this.#call = new AbortController();
         const { signal } = this.#call;
         this.#askedAt = Date.now();
+
         const outcome = await this.load(signal).then(
             (value) => ({ value, error: null, answeredAt: Date.now() }), (error) => ({ error }));
         if (signal.aborted)
             return;
+
         Object.assign(this, outcome);
         this.#askedAt = null;
         if (this.pauseMs)

@@ -93,21 +93,29 @@ function picture(trace) {
 /* Adds up the traces of several parts and times for each disk. The newest ones come first. */
 function combine(traces) {
     const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) || 0), 0);
+
     /* A witness gets its entries late on purpose, so it counts only while a copy is silent. */
     const isSilentCopy = (r) => !r.witness && !(r.ack_us > 0);
     const all = traces.flatMap(({ at, writes, replicas }) =>
         replicas.filter((r) => !r.witness || replicas.some(isSilentCopy))
             .map((r) => ({ ...r, at, writes })));
+
+    /* Only the disks of the newest poll are shown. */
     const names = new Set(all.filter((r) => r.at === traces[0].at).map((r) => r.name));
     const replicas = [...names].sort().map((name) => {
         const own = all.filter((r) => r.name === name && r.ack_us > 0);
         const writes = sum(own, (r) => r.writes);
+
+        /* A disk that has stopped answering gets no times, so that picture() calls it silent. */
+        const stillAnswers = own[0]?.at === traces[0].at;
+        const keys = stillAnswers ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
         const mean = (key) => [key, sum(own, (r) => r[key] * r.writes) / writes];
-        const keys = own[0]?.at === traces[0].at ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
+
         const decided = sum(own, (r) => r.decided);
         const witness = own.every((r) => r.witness);
         return { name, witness, writes, decided, ...Object.fromEntries(keys.map(mean)) };
     });
+
     return { at: traces[0].at, writes: sum(traces, (trace) => trace.writes), replicas };
 }
 
@@ -120,10 +128,17 @@ export function watchTrace(id) {
         for (const part of parts)
             if (part.writes > 0 && part.replicas.some((r) => !r.witness && r.ack_us > 0))
                 traces.unshift({ ...part, at: now });
-        let n = 0;
-        traces = traces.filter(({ at, writes }) =>
-            (n < SAMPLES_MIN || at === traces[0].at) && now - at < KEEP_MS && (n += writes));
-        return { trace: n >= SAMPLES_MIN ? combine(traces) : null };
+
+        /* All parts of the newest poll are kept. Older ones are kept while samples are lacking. */
+        let nSamples = 0;
+        traces = traces.filter(({ at, writes }) => {
+            const isNeeded = at === traces[0].at || nSamples < SAMPLES_MIN;
+            const isKept = isNeeded && now - at < KEEP_MS;
+            if (isKept)
+                nSamples += writes;
+            return isKept;
+        });
+        return { trace: nSamples >= SAMPLES_MIN ? combine(traces) : null };
     }, 1000);
 }
 

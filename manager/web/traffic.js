@@ -20,10 +20,11 @@ const CHARTS = [
 
 /* Breaks the line where samples are missing, instead of inventing values there. */
 function pointsOf(history, key) {
+    const gapMs = 3 * 1000 * history.interval_seconds;
     const points = [];
     for (const sample of history.samples) {
         const x = Date.parse(sample.time);
-        if (x - points.at(-1)?.x > 3000 * history.interval_seconds)
+        if (x - points.at(-1)?.x > gapMs)
             points.push({ x: x - 1, y: null });
         points.push({ x, y: sample[key] });
     }
@@ -37,6 +38,7 @@ function configure(chart, history) {
         { label: "Read", tone: "read", points: pointsOf(history, chart.read) },
         { label: "Write", tone: "write", points: pointsOf(history, chart.write) },
     ];
+
     const highest = Math.max(...series.flatMap((s) => s.points.map((point) => point.y)));
     const axis = valueAxis(chart.text, chart.isBinary && { stepSize: binaryStep(highest) });
     axis.suggestedMax = chart.least;

@@ -38,7 +38,7 @@ async function destroyEntry({ id, name }) {
     }
 }
 
-/* It destroys only the entries that the dialog has shown. One that fails holds no other back. */
+/* It destroys only the entries that the dialog has shown. It continues after a failed entry. */
 function emptyTrash() {
     ask({
         title: "Empty the trash",

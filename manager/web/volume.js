@@ -77,6 +77,7 @@ function figures(volume) {
 
 /* ---- the path from the clients to the replicas ---- */
 
+/* Describes one box of the diagram. */
 function station(symbol, name, remark, isIdle) {
     return h("div.station", { class: isIdle && "idle" },
         icon(symbol), h("strong", name), h("span.muted", remark));
@@ -110,10 +111,12 @@ function disksByState(members, role) {
         const alike = members.filter((member) => member.state === name);
         const hosts = [...new Set(alike.map((member) => member.host ?? "unknown host"))];
         const sum = (key) => alike.reduce((total, member) => total + (member[key] ?? 0), 0);
+
         const remark = memberRemark({ state: name, role, behind: sum("behind"),
             used_bytes: sum("used_bytes"), snapshot_bytes: sum("snapshot_bytes"),
             resync_done_bytes: sum("resync_done_bytes"),
             resync_left_bytes: sum("resync_left_bytes") });
+
         return alike.length === 1 ? replica(alike[0])
             : h("li", { key: `${role} ${name}`, class: toneOf(name) }, h("div.replica",
                 h("div", h("strong", `${alike.length} disks`),
@@ -150,6 +153,7 @@ function replicasCard(volume) {
     const byDisk = (a, b) => String(a.disk).localeCompare(b.disk);
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
+
     return card("Replicas", null,
         h("p.lead", `${format.capitalize(volume.redundancy)}.${locality(volume)}`),
         h("div.path",
@@ -180,6 +184,7 @@ function connectCard({ name, hidden, clients = [] }, hosts, settings) {
     const networks = settings.value?.["require-tls"] === "off" ? admitted("plain:") : [];
     const keys = admitted("psk:");
     const allow = clients.includes("all") ? "" : ` && qbd volume allow ${name} CLIENT`;
+
     return !hidden && card("How to connect", null, commandList(
         [`As the device /dev/qbd/${name}, on a host of the cluster:`, `qbd attach ${name}`],
         ["As a socket for qemu, on a host of the cluster:", `qbd attach ${name} --socket`],

@@ -339,6 +339,7 @@ export function deleteVolume({ id, name, trash }) {
         confirm: trash ? "Destroy volume" : "Delete volume",
         isDestructive: true,
         prepare: () => prepareDeletion({ id, trash }),
+        /* `keep` is the setting keep-trash. If its number is 0, the cluster has no trash. */
         body: ({ volume, keep, clones }) => [
             trash || !parseInt(keep, 10) ? lossText({ ...volume, name })
                 : h("p", "The trash keeps the volume and its snapshots for ",

@@ -70,10 +70,12 @@ class VolumeList {
         return { filter, volumes: body, total: Number(headers.get("X-Total-Count")) };
     }
 
-    /* The address follows the filter, so the back button and a bookmark return to this view. */
+    /* The address follows the filter, so the back button and a bookmark return to this list. */
     change(changes) {
+        /* The user may have left the screen meanwhile. */
         if (!location.hash.match(/^#\/?volumes(\?|$)/))
             return;
+
         this.filter = { ...this.filter, offset: 0, ...changes };
         history.replaceState(null, "", `#/volumes${query(this.filter)}`);
         this.page.refresh();
