@@ -70,17 +70,22 @@ sub ssh_command {
 
 sub spawn {
     my ($node, $stdin, $stdout, $stderr, @arguments) = @_;
+
     # No shell gives these characters a meaning, so the words are also safe for ssh.
     my @words = map { /\A([\w.@\/=+-]+)\z/a ? $1 : die "qbd cannot take '$_'\n" } @arguments;
     my @command = ($node ? ssh_command($node) : (), $QBD, @words);
+
     my $pid = fork() // die "cannot start qbd: $!\n";
     return $pid if $pid;
 
+    # Only the child runs the rest.
     delete @ENV{qw(BASH_ENV CDPATH ENV IFS QBD_DIR TERM)};
     $ENV{PATH} = '/usr/sbin:/usr/bin:/sbin:/bin';
+
     POSIX::dup2($stdin ? fileno($stdin) : POSIX::open('/dev/null'), 0);
     POSIX::dup2(fileno($stdout), 1);
     POSIX::dup2(fileno($stderr), 2);
+
     eval { no warnings 'exec'; exec { $command[0] } @command };
     syswrite($stderr, "cannot run $command[0]: $!\n");
     POSIX::_exit(127);
@@ -122,6 +127,7 @@ sub try_qbd {
     my @arguments = @_;
     my $limit_s = $how{limit_s} // $LIMIT_S{command};
     local ($?, $@);
+
     pipe(my $out, my $child_out) or die "cannot start qbd: $!\n";
     pipe(my $err, my $child_err) or die "cannot start qbd: $!\n";
     my $pid = spawn(@how{qw(node stdin)}, $how{stdout} // $child_out, $child_err, @arguments);
@@ -135,9 +141,11 @@ sub try_qbd {
         return (undef, "qbd @arguments has not finished within $limit_s s, so its outcome is"
             . " unknown; see qbd status\n");
     }
+
     waitpid($pid, 0);
     return (undef, $errors || "qbd @arguments was killed, so its outcome is unknown\n", $? >> 8)
         if $?;
+
     $errors =~ s/^.*: Proxmox VE finds a disk .*\n//mg; # That warning is for commands by hand.
     warn $errors if $errors;
     return ((any { $_ eq '--json' } @arguments) ? decode_json($output) : $output, undef);
@@ -252,9 +260,12 @@ sub read_file {
 # files, because Proxmox's cached list of guests can be older than a recovery by HA.
 sub guests_of {
     my ($disk) = @_;
+
+    # A line such as "scsi0: STORAGE:IMAGE,size=1G" uses the disk, but one with "unused0:" does not.
     my $volid = qr{\Q$disk->{storage}\E:(?:[^/,\s]+/)?\Q$disk->{image}\E};
     my $name = qr{$volid|/dev/qbd/\Q$disk->{volume}\E};
     my $entry = qr{^(?!unused)[\w.-]+:(?:.*[\h=,])?$name(?:[,\s]|$)}m;
+
     my (@users, @owners);
     for my $path (glob("$CONFIG_DIR/nodes/*/{qemu-server,lxc}/*.conf")) {
         my ($node, $id) = $path =~ m{([^/]+)/[^/]+/([0-9]+)\.conf\z} or next;
@@ -263,6 +274,7 @@ sub guests_of {
             die "cannot read $path: $!\n" if -l $path || -e $path;
             return guests_of($disk); # The guest has just moved.
         }
+
         $text =~ s/^\[.*//ms; # Snapshots and pending changes follow.
         my $guest = { id => $id, node => $node, uses => scalar($text =~ $entry) };
         $guest->{may_migrate} = $text =~ /^lock:\s*migrate/m;
@@ -302,8 +314,9 @@ sub is_migrating {
 # Returns the reason why this node must not fence the hosts, or undef.
 sub fence_objection {
     my ($disk, @hosts) = @_;
-    my $stranger = first { !-d "$CONFIG_DIR/nodes/$_" } @hosts;
-    return "$stranger is no node of this Proxmox cluster" if defined($stranger);
+    my $foreign_host = first { !-d "$CONFIG_DIR/nodes/$_" } @hosts;
+    return "$foreign_host is no node of this Proxmox cluster" if defined($foreign_host);
+
     my @guests = guests_of($disk) or return 'no guest has this disk';
     for my $guest (@guests) {
         return "guest $guest->{id} is on $guest->{node}"
@@ -329,6 +342,7 @@ sub ask_to_release {
     my %how = (node => $host, limit_s => $LIMIT_S{release});
     my (undef, $error, $status) = try_qbd(\%how, 'detach', $disk->{volume}, "--host=$host");
     return undef if !$error;
+
     $error = join(' ', split(' ', $error));
     $status //= EXIT_NO_ANSWER;
     die "$disk->{volume} is in use on $host, although no guest has it. That node says: $error\n"
@@ -346,7 +360,9 @@ sub hosts_to_fence {
         @hosts = grep { !-d "$CONFIG_DIR/nodes/$_" || ($cause{$_} = ask_to_release($disk, $_)) }
             @hosts;
     }
-    my $objection = @hosts && fence_objection($disk, @hosts) or return @hosts;
+
+    my $objection = @hosts && fence_objection($disk, @hosts);
+    return @hosts if !$objection;
     refuse_fence($disk, join(', and ', $objection, grep { $_ } @cause{@hosts}), @hosts);
 }
 
@@ -379,6 +395,8 @@ sub attachments { return qbd(qw(attach --list --json))->@* }
 sub attach_options {
     my ($disk, $volume) = @_;
     my @others = other_hosts($volume);
+
+    # Proxmox sets this variable on the target of a live migration.
     if (my $source = $ENV{PVE_MIGRATED_FROM}) {
         if (any { $_ eq $source } @others) {
             check_third_host($disk, $_) for grep { $_ ne $source } @others;
@@ -388,10 +406,12 @@ sub attach_options {
         my $is_new = !@others && !any { $_->{uses} } guests_of($disk);
         return $is_new ? () : "--beside=$source";
     }
+
     return if !@others;
     # The other host may be the second side of a migration. If no qemu runs here, the device is
     # left from a failed migration, and its source must be fenced like any other host.
     return if -b "/dev/qbd/$disk->{volume}" && any { qemu_runs_here($_->{id}) } guests_of($disk);
+
     my @fenced = hosts_to_fence($disk, @others);
     return @fenced ? '--force' : ();
 }
@@ -423,6 +443,7 @@ sub activate_volume {
             return 1 if !$error;
             $failures++ if $volume->{health} ne 'unavailable';
         }
+
         die $error if $failures == ATTEMPTS || now_s() > $until;
         warn "trying again to attach $export: $error";
         sleep(2);
@@ -480,14 +501,25 @@ sub detach_everywhere {
     my ($disk, $volume, %how) = @_;
     my @others = other_hosts($volume);
     my @fenced = hosts_to_fence($disk, @others);
+
+    # This node may have attached the volume and its snapshots.
     my @here = grep { /\A\Q$disk->{volume}\E(?:@|\z)/ } map { $_->{volume} } attachments();
-    $how{discard} && $_ eq $disk->{volume} ? discard_device($disk) : detach($_) for @here;
+    for my $export (@here) {
+        if ($how{discard} && $export eq $disk->{volume}) {
+            discard_device($disk);
+        } else {
+            detach($export);
+        }
+    }
+
     for my $host (@fenced) { # The steps before this one may have taken long.
         qbd('detach', $disk->{volume}, "--host=$_", '--force') for hosts_to_fence($disk, $host);
     }
+
     # An interrupted qbd attach can leave a token that the list of attachments lacks.
-    qbd('detach', $disk->{volume})
-        if $volume->{attached_hosts}->@* > @others && !any { $_ eq $disk->{volume} } @here;
+    my $has_token = $volume->{attached_hosts}->@* > @others;
+    my $was_listed = any { $_ eq $disk->{volume} } @here;
+    qbd('detach', $disk->{volume}) if $has_token && !$was_listed;
 }
 
 # qbd-proxmox.service calls this at boot, because a node that has crashed never deactivates.
@@ -575,6 +607,7 @@ sub on_add_hook {
     my ($class, $storeid, $scfg) = @_;
     die "give either qbd-replicas or qbd-erasure\n"
         if $scfg->{'qbd-replicas'} && $scfg->{'qbd-erasure'};
+
     $scfg->{'qbd-prefix'} //= default_prefix($storeid);
     my ($prefix, $all) = (prefix_of($scfg), PVE::Storage::config()->{ids});
     my $twin = first { $_ ne $storeid && ($all->{$_}->{'qbd-prefix'} // '') eq $prefix } keys %$all;
@@ -598,9 +631,12 @@ sub status {
     my ($class, $storeid, $scfg) = @_;
     my $status = qbd({ limit_s => $LIMIT_S{status} }, qw(status --json));
     die "no manager of qbd leads; see qbd status\n" if !$status->{leader};
+
     my ($space, $wanted) = ($status->{capacity}, $scfg->{'qbd-class'} // 'any');
     $space = first { $_->{name} eq $wanted } $space->{classes}->@* if $wanted ne 'any';
     die "qbd has no disk of the class $wanted; see qbd disk list\n" if !$space;
+
+    # qbd reports the available space for its usual number of copies, which may not be this one.
     my ($copies) = ($scfg->{'qbd-replicas'} || $space->{replicas} || 1) =~ /([0-9]+)/;
     $copies = 1.5 if $scfg->{'qbd-erasure'};
     my $available = int($space->{available_bytes} * $space->{replicas} / $copies);
@@ -634,7 +670,11 @@ sub list_images {
         my $base = template_of($scfg, $volume);
         my $owner = disk_of($storeid, $scfg, $image)->{owner};
         my $volid = "$storeid:" . with_base($base, $image);
-        next if $vollist ? !(any { $_ eq $volid } @$vollist) : $vmid && $vmid != $owner;
+
+        # Proxmox asks for a list of disks, for the disks of one guest, or for all.
+        my $is_wanted = $vollist ? (any { $_ eq $volid } @$vollist) : !$vmid || $vmid == $owner;
+        next if !$is_wanted;
+
         push @images, {
             volid => $volid,
             vmid => $owner,
@@ -685,10 +725,12 @@ sub new_disk {
 sub alloc_image {
     my ($class, $storeid, $scfg, $vmid, $format, $name, $size_kib) = @_;
     die "qbd stores no disks in the format $format; choose raw\n" if $format ne 'raw';
+
     # The name of a memory state includes that of its snapshot. Proxmox uses the returned name.
     my $room = NAME_MAX - length(prefix_of($scfg) . '.');
     $name = substr($name, 0, $room - 9) . '-' . substr(sha256_hex($name), 0, 8)
         if $name && $name =~ /\Avm-[0-9]+-state-/ && length($name) > $room;
+
     my $disk = new_disk($storeid, $scfg, $vmid, $name);
     my @options = ('--sector-size=512', creation_options($scfg, $disk));
     qbd(qw(volume create), $disk->{volume}, whole_blocks($size_kib * 1024), @options);
@@ -727,6 +769,8 @@ sub rename_to {
     for (1 .. ATTEMPTS) {
         (undef, $error) = try_qbd(qw(volume rename), $volume->{name}, $name);
         return if !$error;
+
+        # The id shows whether the volume with the new name is this one.
         my ($found) = try_qbd(qw(volume list --json), $name);
         next if !$found || !@$found;
         return if $found->[0]->{id} eq $volume->{id};
@@ -877,14 +921,18 @@ sub volume_import {
     my ($since, $with_snapshots, $may_rename) = @rest;
     check_stream($format, $since, $with_snapshots);
     my $wanted = disk_of($storeid, $scfg, $volname);
+
+    # A template arrives as an ordinary disk, so neither form of its name may exist.
     my $name = $wanted->{image} =~ s/\Abase-/vm-/r;
     my $is_taken = any { $_->{volid} =~ s{.*[:/](?:vm|base)-}{vm-}r eq $name }
         $class->list_images($storeid, $scfg, $wanted->{owner})->@*;
     die "$storeid:$wanted->{image} already exists\n" if $is_taken && !$may_rename;
+
     my $disk = new_disk($storeid, $scfg, $wanted->{owner}, $is_taken ? undef : $name);
     my @options = (qw(--quiet --format=raw --sector-size=512), creation_options($scfg, $disk));
     push @options, '--size=' . read_size($stream);
     qbd({ stdin => $stream, limit_s => 0 }, qw(volume import -), $disk->{volume}, @options);
+
     return "$storeid:$disk->{image}" if !$wanted->{is_template};
     return "$storeid:" . $class->create_base($storeid, $scfg, $disk->{image});
 }
