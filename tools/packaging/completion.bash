@@ -14,6 +14,8 @@ _qbd_offer() {
     while IFS= read -r line; do
         [[ $line != "$cur"* ]] || COMPREPLY+=("$line")
     done
+
+    # A word that ends with "=" or "@" continues, so no space follows it.
     [[ ${#COMPREPLY[@]} != 1 || ${COMPREPLY[0]} != *[=@] ]] || compopt -o nospace 2>/dev/null
 }
 
@@ -35,10 +37,13 @@ _qbd_volumes() {
 # Prints the values of a placeholder of the help text, such as DISK or on|off.
 _qbd_values() {
     local command="${arguments[0]} ${arguments[1]-}" choice
+
+    # A new name has no completions, and the trash has its own list.
     case "$command:$1" in
     *" create:NAME" | *" add:NAME" | "backup restore:"* | "pki "*:NAME | *" import:NAME") return ;;
     "volume undelete:NAME" | "trash delete:ENTRY") _qbd_names trash list && return ;;
     esac
+
     for choice in ${1//|/ }; do
         case $choice in
         VOLUME) [[ $cur == *@* ]] || _qbd_volumes "" ;;
@@ -59,6 +64,7 @@ _qbd_values() {
     done
 }
 
+# Completes the word for a placeholder of a usage line, such as [DIR] or NAME...
 _qbd_argument() {
     local placeholder=${1%...}
     [[ $1 != \[*\] ]] || placeholder=${1:1:-1}
@@ -87,6 +93,11 @@ _qbd_option_value() {
     esac
 }
 
+# Succeeds if the present help text lists commands or verbs, so that the next word is one of them.
+_qbd_expects_command() {
+    [[ $help == *" COMMAND --help"* || $help == *" VERB --help"* ]]
+}
+
 # Sorts the words before the cursor into `arguments` and the options that name the `cluster`, and
 # finds the `help` text that applies.
 _qbd_read_line() {
@@ -95,6 +106,7 @@ _qbd_read_line() {
     for ((i = 1; i < cword; i++)); do
         word=${words[i]}
         if [[ $word == -?* ]]; then
+            # An option has its value after "=", or in the next word.
             value=${word#*=}
             [[ $word == *=* || ! $(_qbd_option_value "$word") ]] || value=${words[++i]}
             case ${word%%=*} in
@@ -102,8 +114,7 @@ _qbd_read_line() {
             esac
         elif [[ $word != help || $i != 1 ]]; then
             arguments+=("$word")
-            [[ $help != *" COMMAND --help"* && $help != *" VERB --help"* ]] ||
-                help=$(_qbd_help "${arguments[@]}")
+            ! _qbd_expects_command || help=$(_qbd_help "${arguments[@]}")
         fi
     done
 }
@@ -115,6 +126,7 @@ _qbd_next_argument() {
         for ((i = 0; i < ${#arguments[@]}; i++)); do
             [[ ${usage[i]-} =~ ^[a-z-]+$ && ${usage[i]} != "${arguments[i]}" ]] && continue 2
         done
+
         if ((i < ${#usage[@]})); then
             _qbd_argument "${usage[i]}"
         elif [[ ${usage[-1]} == *...* ]]; then
@@ -128,13 +140,14 @@ _qbd() {
     local cur prev words cword split program=${1/#\~/$HOME} help placeholder arguments=() cluster=()
     _init_completion -s -n :@ || return
     _qbd_read_line
+
     placeholder=$(_qbd_option_value "$prev")
     if [[ $placeholder ]]; then
         _qbd_argument "$placeholder"
     elif [[ $cur == -* ]]; then
         _qbd_offer < <(echo --help && sed -n '/ --\(help\|usage\) /d
             s/^ \{1,6\}\(-., \)\{0,1\}\(--[a-z-]*=\{0,1\}\).*/\2/p' <<<"$help")
-    elif [[ $help == *" COMMAND --help"* || $help == *" VERB --help"* ]]; then
+    elif _qbd_expects_command; then
         _qbd_offer < <(_qbd_items <<<"$help")
     else
         _qbd_next_argument

@@ -58,6 +58,7 @@ def read_help(directory, words):
             page.text += line + "\n"
         elif not option[1].endswith(("--help", "--usage")):
             page.options.append(option.groups())
+
     if page.usages[0].startswith(("COMMAND", "VERB")):
         for item in filter(None, map(LIST_ITEM.match, page.text.splitlines())):
             page.children[item[1]] = read_help(directory, [*words, item[1]])
@@ -79,6 +80,7 @@ def syntax(text):
 
 
 def sentences(text):
+    """Makes the commands and options in a text bold, and escapes what scdoc takes for markup."""
     text = escape(text.strip())
     text = re.sub(r"`([^`]*)`", r"*\1*", text)
     text = re.sub(r"(?<![\w*-])--[a-z][a-z-]*", r"*\g<0>*", text)
@@ -110,11 +112,14 @@ def verb_sections(page):
     """An option that most verbs take is listed only once."""
     verbs = page.children.values()
     shared, parts = {}, []
+
+    # An option is shared if more than two thirds of the verbs take it.
     for option in dict.fromkeys(option for verb in verbs for option in verb.options):
         without = [f"`{verb.words[-1]}`" for verb in verbs if option not in verb.options]
         if 3 * len(without) < len(verbs):
             note = f". Not for {', '.join(without)}" if without else ""
             shared[option] = (option[0], option[1] + note)
+
     for verb in verbs:
         title = " ".join([*verb.words, *verb.usages[0].replace("[OPTION...]", "").split()])
         own = [option for option in verb.options if option not in shared]
@@ -156,6 +161,7 @@ def source(page, summary, text_directory, version):
     written = {"EXIT STATUS": EXIT_STATUS, "SEE ALSO": "*qbd*(8)"}
     written |= written_sections(os.path.join(text_directory, name + ".scd"))
     others = [title for title in written if title not in FIRST_SECTIONS + LAST_SECTIONS]
+
     out = [f'{name.upper()}(8) "{version}" "qbd manual"']
     for title in FIRST_SECTIONS + others + LAST_SECTIONS:
         if texts := [text for text in (generated.get(title), written.get(title)) if text]:
@@ -185,6 +191,7 @@ def main(program_directory, text_directory, output_directory):
             number = re.search(r"at (\d+):", scdoc.stderr)
             line = text.split("\n")[int(number[1]) - 1] if number else ""
             sys.exit(f"scdoc refuses the page {name}: {scdoc.stderr}{line}")
+
         with open(os.path.join(output_directory, name + ".8"), "w") as f:
             # Without this register, groff hyphenates names and options.
             f.write(scdoc.stdout.replace("\n.SH", "\n.nr HY 0\n.nh\n.SH", 1))
