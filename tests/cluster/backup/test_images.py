@@ -26,6 +26,8 @@ def bad_images(a):
     shell(a, "qemu-img create -f qcow2 -b disk.raw -F raw overlay.qcow2")
     shell(a, "qemu-img create -f qcow2 -o data_file=secret split.qcow2 1M")
     shell(a, "qemu-img create -f vmdk -o subformat=monolithicFlat flat.vmdk 1M")
+    shell(a, "qemu-img create -f vpc base.vpc 1M")
+    shell(a, "qemu-img create -f qcow2 -b base.vpc -F vpc on-vpc.qcow2")
     shell(a, "cp disk.qcow2 misnamed.raw")
     for source, text in (
         ("misnamed.raw", "has the format qcow2"),
@@ -37,6 +39,7 @@ def bad_images(a):
         ("- </dev/null", "empty"),
         ("disk.gz", "gzip"),
         ("overlay.qcow2", "backing file"),
+        ("on-vpc.qcow2 --follow-backing", "which qemu-img cannot check"),
         ("split.qcow2", "data file"),
         ("flat.vmdk", "--follow-backing"),
         ("flat.vmdk", "refers to another file"),  # The sandbox keeps qemu-img from opening it.

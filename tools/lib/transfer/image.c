@@ -27,7 +27,8 @@
 
 #define POLL_MS 100
 #define STATUS_BYTES (UINT64_C(1) << 30)
-#define CHECK_FOUND_LEAKS 3 /* With this status of qemu-img check, the data is intact. */
+#define CHECK_FOUND_LEAKS 3  /* With this status of qemu-img check, the data is intact. */
+#define CHECK_UNSUPPORTED 63 /* The format has no check. */
 
 static const char *const formats[] = {"raw", "qcow2", "vmdk"};
 
@@ -246,6 +247,13 @@ static int check_layer(const struct image *im, json_t *info, struct why *why)
                               NULL, &cause);
     if (status == 0 || status == CHECK_FOUND_LEAKS)
         return 0;
+    if (status < 0)
+        return why_set(why, "cannot check %s: %.300s", name, cause.text);
+    if (status == CHECK_UNSUPPORTED)
+        return why_set(
+            why,
+            "%s has the format %s, which qemu-img cannot check; convert it with qemu-img convert",
+            name, format);
     return why_set(why,
                    "%s is damaged or incomplete (%.200s); get it again, or try qemu-img check -r "
                    "all on a copy",
