@@ -68,8 +68,12 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
 {
     char temporary[32];
     FILE_FD dir = open_directory(c, true);
-    if (dir < 0)
+    if (dir < 0) {
+        /* An older copy could override the record, so it must not stay. The removal also works in a
+         * directory that cannot be shared with the front end. */
+        record_copy_remove(c, file);
         return false;
+    }
 
     snprintf(temporary, sizeof temporary, "new-%d", (int)gettid());
     FILE_FD fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);

@@ -12,7 +12,7 @@
 /* Returns an object that maps file names to the readable copies. The caller owns it. A copy gets
  * the member "has_socket_file" if that file exists. */
 json_t *record_copy_load_all(const struct cluster_handle *c);
-/* Returns false if the copy cannot be written. No older copy is left then. */
+/* Returns false if the copy cannot be written. It then removes the older copy, if it can. */
 bool record_copy_save(const struct cluster_handle *c, const char *file, const json_t *record);
 void record_copy_remove(const struct cluster_handle *c, const char *file);
 
