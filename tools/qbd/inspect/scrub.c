@@ -131,7 +131,7 @@ static void poll_target(const struct cluster_handle *cluster, struct target *t)
 static void print_progress(const struct target *t, uint32_t n, uint64_t started_ms)
 {
     uint64_t done = 0, total = 0, bad = 0;
-    uint32_t n_ended = 0;
+    uint32_t n_done = 0, n_failed = 0;
 
     for (uint32_t i = 0; i < n; i++) {
         json_t *o = t[i].is_done ? t[i].last : t[i].now;
@@ -140,16 +140,21 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
         total += all;
         done += t[i].is_done || read > all ? all : read;
         bad += (uint64_t)(json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0));
-        n_ended += t[i].is_done || t[i].failed;
+        n_done += t[i].is_done && !t[i].failed;
+        n_failed += t[i].failed;
     }
+
+    char failed[32] = "";
+    if (n_failed > 0)
+        snprintf(failed, sizeof failed, ", %" PRIu32 " failed", n_failed);
 
     uint64_t ms = clock_now_ms() - started_ms;
     unsigned percent = total ? (unsigned)(done * 100 / total) : 0;
     meter_show(&(struct meter){.stream = stdout},
-               "%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64
+               "%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done%s  %" PRIu64
                " bad blocks found",
                percent, units_size(done).s, units_size(total).s,
-               units_size(ms ? done * 1000 / ms : 0).s, n_ended, n, bad);
+               units_size(ms ? done * 1000 / ms : 0).s, n_done, n, failed, bad);
 }
 
 /* ---- the summary ---- */
