@@ -9,19 +9,32 @@
     "On a terminal, the command asks for the password twice. Otherwise it reads one line from " \
     "standard input. A password has at least 8 characters."
 
-/* Returns one line as a JSON string. Returns NULL at the end of the input, or if it is no UTF-8. */
+/* Returns the length of a line without the CR, LF and NUL characters at its end. */
+static size_t trimmed_length(const char *line, size_t len)
+{
+    while (len > 0 && (line[len - 1] == '\r' || line[len - 1] == '\n' || line[len - 1] == '\0'))
+        len--;
+    return len;
+}
+
+/* Returns one line as a JSON string. Returns NULL at the end of the input, and for a line that is
+ * empty, is no UTF-8, or has a CR or a NUL inside. */
 static json_t *read_line(const char *prompt)
 {
     if (isatty(STDIN_FILENO)) {
         /* It restores the terminal, and reads from it even if the output is redirected. */
         const char *typed = getpass(prompt);
-        return typed ? json_string(typed) : NULL;
+        return typed && *typed ? json_string(typed) : NULL;
     }
 
     char *line = NULL;
     size_t size = 0;
-    json_t *text =
-        getline(&line, &size, stdin) > 0 ? json_stringn(line, strcspn(line, "\r\n")) : NULL;
+    ssize_t n = getline(&line, &size, stdin);
+    size_t len = n > 0 ? trimmed_length(line, (size_t)n) : 0;
+
+    /* strcspn() also stops at a NUL. */
+    bool is_one_line = len > 0 && strcspn(line, "\r\n") == len;
+    json_t *text = is_one_line ? json_stringn(line, len) : NULL;
     free(line);
     return text;
 }
@@ -30,7 +43,8 @@ static json_t *read_password(struct invocation *in)
 {
     json_t *password = read_line("Password: ");
     if (!password) {
-        why_set(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
+        why_set(&in->why,
+                "expected a password as one line of UTF-8 on standard input; nothing was changed");
         return NULL;
     }
 
