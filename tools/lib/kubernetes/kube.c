@@ -28,7 +28,8 @@ int kube_open(struct kube *k, struct why *why)
 {
     const char *host = getenv("KUBERNETES_SERVICE_HOST"), *port = getenv("KUBERNETES_SERVICE_PORT");
     if (!host || !port)
-        return why_set(why, "KUBERNETES_SERVICE_HOST is not set, so this is no pod of Kubernetes");
+        return why_set(why, "KUBERNETES_SERVICE_%s is not set, so this is no pod of Kubernetes",
+                       host ? "PORT" : "HOST");
 
     const char *dir = getenv("QBD_SERVICE_ACCOUNT");
     *k = (struct kube){.account_dir = dir ? dir : ACCOUNT_DIR};
