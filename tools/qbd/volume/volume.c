@@ -890,8 +890,11 @@ static int confirm_orphan(struct invocation *in, json_t *orphan)
     if (base)
         return verb_confirm(in, "gives up a clone of %s, which is destroyed if its disks return",
                             base);
-    return verb_confirm(in, "destroys %s of data, which may be the last copy of a volume %s",
-                        output_size(orphan, "used_bytes").s, json_text_or(orphan, "name", ""));
+
+    const char *name = json_text_or(orphan, "name", "");
+    return verb_confirm(in, "destroys %s of data, which may be the last copy of %s%s",
+                        output_size(orphan, "used_bytes").s, *name ? "the volume " : "a volume",
+                        name);
 }
 
 static int delete_orphan(struct invocation *in)
@@ -909,7 +912,8 @@ static int delete_orphan(struct invocation *in)
         if (confirm_orphan(in, o) < 0)
             return -1;
         struct basis basis = verb_basis(
-            in, o, in->option[VERB_YES] ? "" : "id name used_bytes pins former_replica_of",
+            in, o,
+            in->option[VERB_YES] ? "" : "id name used_bytes pins former_replica_of has_writes",
             "/v1/orphans");
         return output_result(in, verb_call_if(in, basis, "DELETE", NULL, "/v1/orphans/%s", id),
                              "deleted the orphan %s", id);
