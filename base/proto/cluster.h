@@ -274,7 +274,8 @@ enum command_verb {
      * Its slot and label.recoveries must be those of the committed membership. */
     COMMAND_CHANGE = 2,
     /* The remaining verbs need format level 2, and are otherwise like a COMMAND_CHANGE that takes a
-     * snapshot (docs/internals/snapshots.md#several-volumes). This one only makes all checks. */
+     * snapshot (docs/internals/snapshots.md#several-volumes). This one only makes all checks. It
+     * also serves the dry run of another change. */
     COMMAND_CHECK = 3,
     /* It also pauses the writes. The reply has the pause's ticket in place of job_total_bytes. */
     COMMAND_PAUSE = 4,

@@ -101,7 +101,8 @@ static void change_begin(struct volume *v)
     if (error)
         return;
 
-    /* These two verbs only prepare a snapshot of several volumes, and propose nothing. */
+    /* These two verbs propose nothing. They serve a dry run, or prepare a snapshot of several
+     * volumes. */
     if (v->change.verb == COMMAND_CHECK || v->change.verb == COMMAND_PAUSE) {
         pause_answer(v);
         return;

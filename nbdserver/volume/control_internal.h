@@ -20,7 +20,7 @@ bool shrink_delays(const struct volume *v, const struct group_command *command);
 void shrink_complete(const struct volume *v, struct membership *to);
 
 /* ---- pause.c ---- */
-/* Ends a COMMAND_CHECK or a COMMAND_PAUSE that has passed the checks of a snapshot. */
+/* Ends a COMMAND_CHECK or a COMMAND_PAUSE that has passed the checks of its change. */
 void pause_answer(struct volume *v);
 /* Returns false unless the present pause has this ticket. Otherwise the pause now lasts only while
  * a COMMAND_RESUME waits for its slot. */

@@ -33,6 +33,10 @@ static void on_pause_expired(struct timer *t)
 void pause_answer(struct volume *v)
 {
     uint64_t now = io_now(v->reactor);
+
+    /* The check of a snapshot fails if the pause after it would, so that the manager pauses no
+     * other volume in vain. Other checks, such as the dry run of a rollback, ignore the pause and
+     * must not get its ticket. */
     bool needs_pause = v->change.verb == COMMAND_PAUSE ||
                        v->lead->change.command.table_change.verb == TABLE_SNAPSHOT;
 

@@ -91,6 +91,7 @@ int local_dir_check_owner(const struct local_dir *d, struct why *why)
                        "%s belongs to another user (uid %u); run the command as that user, use "
                        "another --dir, or chown the directory if you trust its contents",
                        d->host.dir, (unsigned)st.st_uid);
+    /* The user's primary group may write, because umask 002 gives it that right. */
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
         return why_set(why,
                        "other users can write to %s; run chmod go-w on it, or use another --dir",

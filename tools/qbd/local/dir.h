@@ -82,7 +82,8 @@ MUST_USE int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_ex
                               struct why *why);
 /*
  * Fails if other users can write to the directory. They could plant links and pids that make the
- * caller overwrite any file or kill any process. A missing directory passes.
+ * caller overwrite any file or kill any process. A missing directory passes. The caller's primary
+ * group is trusted, even if it has other members.
  */
 MUST_USE int local_dir_check_owner(const struct local_dir *d, struct why *why);
 /* Creates DIR and DIR/run, and ensures that d->run leads to DIR/run. */
