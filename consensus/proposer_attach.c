@@ -205,7 +205,7 @@ void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
 void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
-    if (p->replica[i].has_promised)
+    if (p->replica[i].has_promised) /* Its promise for this ballot stays valid. */
         return;
 
     p->replica[i].refused = true;

@@ -380,7 +380,8 @@ static void advance_chosen(struct step *x)
     }
 
     /* The state is set without its effect, because the driver must get UNPLACED, CHOSEN and STATE
-     * in this order. */
+     * in this order. Otherwise the driver would acknowledge a write whose slot has another
+     * entry. */
     bool starting = p->state == PROPOSER_STARTING;
     MARK_IF(starting && p->own_first < p->own_end,
             "proposer: serves again with own writes to settle");

@@ -27,7 +27,7 @@ static void arrived(struct reactor_msg *m)
     c->carried_len = 0;
 
     c->moved(&c->conn);
-    assert(c->conn.handler); /* io.h: fn sets it, even to close at once */
+    assert(c->conn.handler); /* io.h: `moved` sets it, even to close at once. */
     if (c->state != CONN_OPEN)
         return;
 

@@ -39,6 +39,7 @@ static const char *class_of(const struct node_record *record, const struct inven
     return disk->drive.disk_class[0] ? disk->drive.disk_class : record->drive.disk_class;
 }
 
+/* Collects what only the leader knows about a disk, for the health checks and the planner. */
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
 {
     struct node_record record = node_record(m, &disk->node.identity);
@@ -50,6 +51,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
         .lost = record.is_lost,
         .gone = disk_is_gone(m, disk),
         .overdue = disk_is_overdue(m, disk),
+        /* M18: it has gone back in time, and may be a copy of another disk. */
         .unchecked = disk_unchecked_former(m, disk) != NULL,
         .n_incidents = incidents_count(disk_incidents(&record), record_now_s(m->reactor)),
         .usual_incidents = m->term.usual_incidents,
@@ -59,6 +61,7 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
         .device = record.drive.device,
         .serial = record.drive.serial,
         .disk_class = class_of(&record, disk),
+        /* A removed disk must not count for its rack. */
         .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
 }
 

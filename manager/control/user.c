@@ -137,6 +137,8 @@ void user_note_step(struct managed_volume *v, const struct plan_input *in,
         v->user.lasted_ns = 0;
     } else if (v->user.is_present && (step->retire & plan_local_voters(in, g)) &&
                !(step->promote && plan_is_local(in, g, &g->learner[0]))) {
+        /* A move to another disk of the same host keeps the local copy. Only the first learner
+         * matters, because a step with several learners retires no copy. */
         announce(v, "local_copy_leaves", "leaves", cause_of_leaving(step->reason));
     }
 }

@@ -111,6 +111,7 @@ static void begin(struct operation *op)
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
         &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
+    /* This becomes the error if the operation times out. */
     why_set(&op->why, "its replicas have not answered in time");
 
     read_next(c);

@@ -149,7 +149,7 @@ bool rights_may_elevate(const struct api_request *rq, const struct api_route *ro
 }
 
 /* Gives a client host that manages volumes the role of an operator for this request. It ends the
- * request if it returns false. */
+ * request if it returns false. The volume's client list does not restrict such a host. */
 static bool elevate(struct api_request *rq, const struct managed_volume *v)
 {
     if (v && !managed_has_label(v))

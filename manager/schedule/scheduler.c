@@ -37,6 +37,8 @@ struct schedule_ref schedule_ref(const struct schedule *s)
     return ref;
 }
 
+/* Returns the volume's name if its schedules pause, or NULL. They pause while it is in the trash or
+ * unfinished, after its claim was deleted, and while its mirror pauses them. */
 static const char *paused_name(const struct scheduler *s, const char *volume_id)
 {
     return s->host.paused_name ? s->host.paused_name(s->host.user, volume_id) : NULL;
@@ -425,7 +427,9 @@ json_t *scheduler_describe_one(const struct scheduler *s, const struct schedule 
     return o;
 }
 
-/* If `n_ok` is not NULL, the schedules in the state ok are only counted. */
+/* If `n_ok` is not NULL, the schedules in the state ok are only counted. An empty `volume_id`
+ * selects all schedules. A paused volume shows none, although a schedule of several volumes still
+ * lists it. */
 static json_t *describe(const struct scheduler *s, const struct catalog *c, const char *volume_id,
                         uint32_t *n_ok)
 {

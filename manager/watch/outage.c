@@ -78,6 +78,7 @@ static json_t *name_silent_disks(const struct inventory *inv)
 
 static void extend_account(struct outage_watch *w, uint64_t n_volumes, uint64_t now_s)
 {
+    /* Outages with no leader between them share one account. */
     if (!w->account || w->is_over) {
         json_decref(w->account);
         w->account = json_pack("{sI ss}", "since_s", (json_int_t)w->since_s, "witness",
@@ -94,7 +95,7 @@ static void extend_account(struct outage_watch *w, uint64_t n_volumes, uint64_t 
     json_object_set_new(w->account, "disks", name_silent_disks(w->manager->inventory));
 }
 
-/* Like a condition, an outage counts only if it is seen twice. */
+/* An outage counts only if two checks in a row see it. */
 static void check_cluster(void *user)
 {
     struct outage_watch *w = user;

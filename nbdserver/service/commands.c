@@ -70,7 +70,8 @@ static bool find_volume(struct command_call *call, struct service *s)
     if (!open && served_was_yielded(s, id))
         return refuse(call, EAGAIN, "another front end is about to open the volume for a client");
 
-    /* The membership of a change is not committed, so it must not serve as a hint. */
+    /* The membership of a change is not committed, so it must not serve as a hint. For an open
+     * volume, served_open() only notes the use. */
     int rc = served_open(s, id, open ? volume_membership(open) : hint, &call->volume);
     return rc == 0 || refuse(call, -rc, "the volume cannot be opened; see the front end's log");
 }

@@ -306,10 +306,12 @@ static int compare_ranks(const void *a, const void *b)
     return (x->rank < y->rank) - (x->rank > y->rank);
 }
 
-/* Describes the volume of the group, and then as many as fit, beginning with the busiest. */
+/* Describes as many volumes with clients or traffic as fit: that of `group` first, and then the
+ * busiest. */
 static json_t *list_usage(const struct service *s, uint64_t group)
 {
     struct ranked_volume *all = must_calloc(s->by_group.n + 1, sizeof *all);
+    /* The threads share USAGE_BYTES, because their parts are merged into one message. */
     size_t n = 0, room = USAGE_BYTES / max_u64(s->pool ? s->pool->n : 1, 2);
     json_t *by_group = json_object();
 

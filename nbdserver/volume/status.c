@@ -137,6 +137,7 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
 
     json_put_flag(j, "needs_resync", pr->needs_resync);
     json_put_flag(j, "voter", voter);
+    /* The proposer's flag `learner` may still be set just after a promotion. */
     json_put_flag(j, "learner", pr->learner && !voter);
     json_put_flag(j, "retired", pr->retired);
 

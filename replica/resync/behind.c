@@ -644,6 +644,7 @@ static void after_end_of_log(struct replica_group *g)
     g->contacts.asks_all = false;
     end_catchup(g);
 
+    /* The logs have closed the gap, so the resync that was about to begin is not needed. */
     if (b->state.phase == RESYNC_WAITING)
         enter_phase(g, RESYNC_UNMARKING);
 }

@@ -113,10 +113,11 @@ static void ask(struct inquiry *q)
     uint64_t now = io_now(r->reactor);
 
     catchup_stop(c);
+    /* The book has the ceiling for resyncs. */
     replica_follow_book(r);
 
-    /* A new learner may copy its whole volume from the logs, so it obeys the ceiling for
-     * resyncs. */
+    /* A new learner may copy its whole volume from the logs, so it obeys the ceiling for resyncs.
+     * The pause is at most a second, so that a new ceiling applies soon. */
     if (behind_is_new_learner(g) && !pace_allows(&r->pace, now)) {
         timer_set(r->reactor, &c->throttle_timer,
                   min_u64(pace_next(&r->pace, now), now + NS_PER_S));

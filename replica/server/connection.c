@@ -96,8 +96,9 @@ static bool lists_disk(const struct membership *m, const struct uuid *disk)
 }
 
 /* Returns true if the caller may be a member that a recovery has given up (M26). Such a member
- * still takes the survivor for a voter. With the survivor's log, it would overwrite the writes that
- * only it has. From its history, it would record a contradiction. */
+ * still takes the survivor for a voter. If it fetched the survivor's log, it would overwrite the
+ * writes that only it has. If it fetched the survivor's history, it would record a
+ * contradiction. */
 static bool may_be_given_up(const struct caller *from, const struct acceptor *a)
 {
     if (a->committed.label.recoveries == 0)

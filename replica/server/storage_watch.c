@@ -13,7 +13,8 @@
 #define MESSAGE_BYTES 640
 #define ADVICE_BYTES 1400
 
-/* Returns the action for a fault. It ends where the steps that replace the disk must follow. */
+/* Returns the advice for a fault. Each text ends with the replacement of the disk, because advise()
+ * appends those steps. */
 static const char *first_advice(enum dir_fault fault)
 {
     switch (fault) {

@@ -183,7 +183,9 @@ static void on_floor(void *user, struct group *g)
         s->cb.on_trimmed(s->cb.user, g->id, g->log.base.slot);
 }
 
-/* The callbacks may change the list of resyncing groups, so the walk uses a copy. */
+/* A checkpoint is durable. That advances the start or the end of each resync, and makes room for
+ * more of its blocks. The callbacks may change the list or drop a group, so the walk uses a copy. A
+ * dropped group stays allocated, and needs no resync. */
 static void on_checkpoint(void *user)
 {
     struct store *s = user;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See record_copy.h. */
+/* The copies of the attachments' records, which stand in for a record that is lost or cannot be
+ * written. See record_copy.h. */
 #include "tools/device/record_copy.h"
 
 #include <dirent.h>
@@ -81,6 +82,7 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
                     json_dumpfd(record, fd, JSON_COMPACT) == 0 &&
                     renameat(dir, temporary, dir, file) == 0;
 
+    /* An older copy must not stay here either. */
     if (!is_saved) {
         unlinkat(dir, temporary, 0);
         unlinkat(dir, file, 0);

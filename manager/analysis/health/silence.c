@@ -252,7 +252,8 @@ static struct advice advice_for_disk(const struct health_input *in,
                             host)
             : health_advice_to_check(&disk->node);
 
-    /* A rebuild cannot finish before the obstacle is removed, so it is the last step. */
+    /* If healing is blocked, the sentence before names the remedy, and the rebuild must follow it.
+     */
     struct plan_outlook o = outlook_of(in, disk);
     return advice_format("%s%s If the disk is lost, %s run `qbd rebuild %s`.",
                          health_advice_for_daemons(in, host, check.s).s,
@@ -429,7 +430,8 @@ const struct inventory_node *health_vacated_disk(const struct health_input *in,
 bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
                               enum fit fit, const struct problems *p)
 {
-    /* With a full witness, the planner does not wait until the disk is gone. */
+    /* If the witness has no space left, the planner does not wait until the disk is gone (T7). That
+     * may be so in any group with a witness. */
     bool heals_early = membership_count_witnesses(&g->membership) > 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct inventory_node *n =

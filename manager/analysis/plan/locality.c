@@ -90,6 +90,8 @@ static bool adds_copyset(const struct planner *p, struct search s, uint32_t to)
 
 struct candidate {
     uint32_t from, to; /* `from` is PLAN_NONE if the copy replaces the witness. */
+    /* From worst to best. Replacing the witness needs a second move, and a new copyset adds a way
+     * to lose data. */
     enum { NO_MOVE, REPLACES_WITNESS, ADDS_COPYSET, PLAIN, SPREADS_STRIPE_SET } merit;
     double fill_difference; /* It breaks the ties. */
 };

@@ -15,7 +15,8 @@
 
 #define CATALOG_VOTERS_MAX 5u
 
-/* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. */
+/* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. DEAD includes a
+ * silent voter that blocks writes (T7), and DRAINING a disk that is failing or unsuitable. */
 enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
 
 /* Returns true if healing should replace the member. A maintenance, or a guard against mass

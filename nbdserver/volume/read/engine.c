@@ -477,6 +477,7 @@ void read_engine_pump(struct read_engine *e)
 
     uint64_t now = io_now(e->reactor);
     const struct group_read *first = container_of(e->waiting.next, struct group_read, link);
+    /* If the first read must still wait, the others must too. */
     if (!e->transport->targets(first, now, &(struct read_targets){0}))
         return;
 

@@ -14,7 +14,7 @@ struct request_reads {
     struct snapshot_export *export;
     struct snapshot_read *read; /* One for each piece of a READ. Other requests have one. */
     uint32_t n;
-    struct block_cursor rest; /* CACHE: the blocks that are left. */
+    struct block_cursor rest; /* The blocks for which no read has begun. */
 };
 static_assert(sizeof(struct request_reads) <= sizeof(((struct export_request *)0)->scratch),
               "request_reads fits the request's scratch");

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The superblock has four copies, and the newest valid copy is used.
  *
- * Invariant: at every moment of superblock_write(), even if a sector is torn, there is an intact
- * copy of the newest superblock of which any earlier write completed a copy. The copies are written
- * one after the other, and the newest intact copy is overwritten last. A copy may have been damaged
- * since it was written, so each write begins by reading all copies. */
+ * Invariant: once a copy of a superblock is complete, an intact copy of it or of a newer one always
+ * exists, even if a sector is torn. The copies are written one after the other, and the newest
+ * intact copy is overwritten last. A copy may have been damaged since it was written, so each write
+ * begins by reading all copies. */
 #include "replica/store/disk/superblock.h"
 
 #include <errno.h>

@@ -83,6 +83,8 @@ static int read_file(int fd, struct blob *ret)
     if (!S_ISREG(st.st_mode) || (uint64_t)st.st_size > TARGET_FILE_MAX_BYTES)
         return -EBADMSG;
 
+    /* With the extra byte, an empty file also gets a buffer. must_realloc() returns NULL for 0
+     * bytes. */
     struct blob b = {must_realloc(NULL, (size_t)st.st_size + 1), 0};
     ssize_t n;
     while ((n = read(fd, b.p + b.len, min_u64((size_t)st.st_size - b.len, PIECE_BYTES))) > 0) {

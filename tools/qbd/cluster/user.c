@@ -22,7 +22,7 @@ static size_t trimmed_length(const char *line, size_t len)
 static json_t *read_line(const char *prompt)
 {
     if (isatty(STDIN_FILENO)) {
-        /* It restores the terminal, and reads from it even if the output is redirected. */
+        /* getpass() restores the terminal, and reads from it even if the output is redirected. */
         const char *typed = getpass(prompt);
         return typed && *typed ? json_string(typed) : NULL;
     }

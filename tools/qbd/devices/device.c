@@ -6,8 +6,8 @@
  * replaces that connection after the host's front end has restarted, and follows the volume's size.
  *
  * Invariants:
- * - The worker opens a connection only after the front end has reported that the device has none.
- * It keeps no connection that the driver did not take.
+ * - The worker replaces a connection only after the front end has reported that the device has
+ *   none. It keeps no connection that the driver did not take.
  * - The worker may exit at any time. A new worker continues with the device in its current state.
  * - All connections of a device present the same token. If it is stale, the device is disabled.
  */

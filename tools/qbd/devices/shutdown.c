@@ -24,7 +24,8 @@
 #define FLUSH_MAX_MS 600000u /* The limit for a flush that makes progress. */
 /* Any user can take the lock of a freeze, so the wait for it must end well before SILENCE_MS. */
 #define FREEZE_MS 10000u
-/* The service gives up on a waiting device earlier, which lets sync() continue for the others. */
+/* It is longer than the service's wait for an unreachable device, so a sync() that waits for that
+ * device continues in time. */
 #define SILENCE_MS (2 * DEVICE_SHUTDOWN_WAIT_MS)
 
 bool shutdown_has_begun(void)
@@ -96,7 +97,7 @@ static int flush_with_limit(const struct attachment *a, bool (*step)(int fd, dev
         if (requests != before)
             moved_ms = clock_now_ms();
         if (clock_now_ms() - moved_ms > SILENCE_MS || clock_now_ms() - start_ms > FLUSH_MAX_MS)
-            return -ETIMEDOUT;
+            return -ETIMEDOUT; /* The child stays, because no signal ends it. */
     }
 
     return status == 0 ? 0 : -EIO;

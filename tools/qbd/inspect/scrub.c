@@ -137,6 +137,7 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
         json_t *o = t[i].is_done ? t[i].last : t[i].now;
         uint64_t all = (uint64_t)json_number_or(o, "total_bytes", 0),
                  read = (uint64_t)json_number_or(o, "done_bytes", 0);
+        /* The total is an estimate, because the volumes change during the pass. */
         total += all;
         done += t[i].is_done || read > all ? all : read;
         bad += (uint64_t)(json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0));

@@ -30,8 +30,8 @@ struct command {
 
 static int local_stop(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    /* Managers and front ends need the replicas to release their volumes. The first of a kind stops
-     * last, because it is usually the leader or the holder. */
+    /* The replicas stop last, because managers and front ends cannot release their volumes without
+     * them. The first of a kind stops last, because it is usually the leader or the holder. */
     const struct local_kind *order[] = {&local_manager, &local_frontend, &local_replica};
     outcome_if_interrupted(
         "some daemons may be stopped or stopping. Run the same command again to stop the rest");

@@ -19,6 +19,7 @@
 static const char rewrite_continues[] =
     "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
 
+/* Only the progress of a rewrite has the member `running`. */
 static bool is_rewrite(json_t *progress)
 {
     return json_object_get(progress, "running");
@@ -79,6 +80,7 @@ static void show(struct watch *w, json_t *progress)
     memset(bar, '.', BAR_WIDTH);
     memset(bar, '#', (w->total_bytes - left) * BAR_WIDTH / max_u64(w->total_bytes, 1));
 
+    /* A rewrite copies only some of the blocks that it passes. */
     if (isatty(STDERR_FILENO))
         meter_show(&w->meter, "[%s] %s", bar, text.s);
     else if (is_rewrite(progress))

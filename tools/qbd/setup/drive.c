@@ -128,6 +128,8 @@ static int check_unused(const struct given_drive *d, struct why *why)
     if (disk_stacked_find(d->node, path))
         return why_set(why, "%s is in use by %s; " SEE_LSBLK, d->path, path);
 
+    /* A process that has the whole drive open can also write to this partition. This process does
+     * not count. */
     for (uint64_t until = clock_now_ms() + USER_WAIT_MS;
          disk_user_find(drive_mount_device_name(whole_drive(d->number)).s, &user);
          clock_sleep_ms(USER_POLL_MS))

@@ -346,7 +346,8 @@ static void append_identities(struct drive_rule *rule, const char *uuid, const s
 {
     const char *const *const kinds[] = {wwn_keys, serial_keys};
 
-    /* The UUID of a logical device never changes. Its numbers would be those of another drive. */
+    /* A logical device needs no alternative, because its UUID never changes. Its WWN and serial
+     * number would be those of a drive below it. */
     if (rank_of(s->name.s) == 1)
         return;
 

@@ -392,6 +392,7 @@ int host_check_membership(const struct host *h, struct why *why)
     json_decref(api_client_call(&api, "GET", "/v1/book", NULL, why));
     book_free(book);
 
+    /* Any other failure passes, because a host must be able to start while no manager runs. */
     if (strcmp(api.code, "host_removed") != 0)
         return 0;
     return why_set(why,

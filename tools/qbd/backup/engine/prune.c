@@ -144,7 +144,9 @@ static int read_packs(const struct lineage *l, const struct manifest *m, uint64_
     return 0;
 }
 
-/* Adds the packs of the successor's i-th region that some expired backup lacks to s->unshared. */
+/* Adds the packs of the successor's i-th region that some expired backup lacks to s->unshared. Only
+ * these packs need a check, because a damaged pack that all share has ruined the expired backups
+ * too. */
 static int compare_region(void *user, uint64_t i, unsigned thread, struct why *why)
 {
     struct succession *s = user;

@@ -237,6 +237,9 @@ static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_
         if (b->state[i] != BATCH_LOST)
             continue;
 
+        /* A repair or a verification ignores the base, so it cannot tell whether the block has
+         * changed. It keeps a readable local block, and counts it. A repair then decides in a
+         * second pass with the base (fetch_changes()). */
         bool is_lost_here = has_hashes && own_hashes[i * BATCH_HASH_DIGITS] == BATCH_LOST_DIGIT;
         bool is_spared = t->spares_readable && !is_lost_here;
         if (is_spared)
@@ -244,7 +247,8 @@ static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_
         else
             note_lost(w, b->block[i]);
 
-        /* The local block stays if it may be unchanged. */
+        /* A block that is only retried has not changed, and already has its data or its mark.
+         * Without the base, any block may be unchanged. */
         if (t->spares_readable || !has_changed[i])
             b->state[i] = BATCH_EQUAL;
     }
