@@ -216,7 +216,7 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
     for (uint32_t k = 0; k < p->params.n_replicas; k++)
         possible |= (uint32_t)!p->replica[k].refused << k;
     if (!proposer_is_quorum(p, possible)) {
-        MARK("proposer: refused by a quorum");
+        MARK("proposer: the replicas that have not refused are no quorum");
         proposer_abandon(x, x->now_ns + lease_wait(x) + proposer_backoff(x));
     }
 }

@@ -27,13 +27,16 @@ static void on_book(struct caller *c, const struct msg *request)
     const struct uuid *sender = &request->u.book->sender.identity;
     const struct inventory_node *known = inventory_find_node(m->inventory, sender);
 
-    if (exchange_answer(m->book, &c->peer, request))
-        late_note_informed(m, &c->identity);
+    /* R6: the leader records which daemons know of all removed keys. */
+    bool has_saved_removals = exchange_answer(m->book, &c->peer, request);
+    if (has_saved_removals)
+        late_note_saved_removals(m, &c->identity);
 
     /* The address of a cloned host changes back quickly, and the inventory must see each change. */
     collector_read_book(m->collector);
 
-    if (!uuid_is_zero(sender) && !(known && known->up && from->announced))
+    bool needs_poll = !from->announced || !known || !known->up;
+    if (!uuid_is_zero(sender) && needs_poll)
         collector_poll(m->collector, sender);
     from->announced = true;
 }

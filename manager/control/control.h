@@ -685,7 +685,7 @@ static inline void moves_wake(struct manager *m)
 /* ---- late.c ---- */
 
 /* Notes that the daemon has saved all removals of the book. It does nothing unless `m` leads. */
-void late_note_informed(struct manager *m, const struct uuid *daemon);
+void late_note_saved_removals(struct manager *m, const struct uuid *daemon);
 
 /* The remaining functions are only for the leader. */
 

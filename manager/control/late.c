@@ -15,7 +15,7 @@ static bool lacks_removals(const struct manager *m, const struct uuid *daemon)
     return record.exists && record.removals != book_removals(m->book);
 }
 
-void late_note_informed(struct manager *m, const struct uuid *daemon)
+void late_note_saved_removals(struct manager *m, const struct uuid *daemon)
 {
     if (!manager_leads(m) || !lacks_removals(m, daemon))
         return;
@@ -35,7 +35,7 @@ static json_t *find_late(struct manager *m, bool answering, bool silent)
     json_t *hosts = json_object();
 
     if (book_saved_removals(m->book) == book_removals(m->book))
-        late_note_informed(m, &m->self.identity);
+        late_note_saved_removals(m, &m->self.identity);
 
     for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
         for (uint32_t i = 0; i < roles[r]->n; i++) {

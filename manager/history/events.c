@@ -126,7 +126,7 @@ static json_t *describe(const json_t *event, bool is_public)
         user ? "user" : (host ? "host" : NULL), "volume_id", text_at(event, AT_VOLUME));
 }
 
-static bool has_text(const json_t *event, const struct event_filter *filter)
+static bool matches_search(const json_t *event, const struct event_filter *filter)
 {
     static const size_t searched[] = {AT_MESSAGE, AT_CODE, AT_HOST, AT_USER};
     if (!filter->search || !*filter->search)
@@ -159,7 +159,7 @@ static bool matches(const json_t *event, const struct event_filter *filter)
             return false;
 
     if (rank_of(text_at(event, AT_SEVERITY)) < rank_of(filter->severity) ||
-        !has_text(event, filter))
+        !matches_search(event, filter))
         return false;
 
     return sequence_of(event) > filter->after &&

@@ -93,10 +93,11 @@ static void begin(struct operation *op)
     struct manager *m = op->manager;
     const struct managed_volume *v = managed_find(m, op->query.volume);
 
-    const struct snapshot_row *newer = snapshots_find(op, v, c->snapshot, false);
+    const struct snapshot_row *newer = snapshots_find(op, v, c->snapshot, /* or_bookmark */ false);
     if (!newer)
         return;
-    const struct snapshot_row *older = c->since ? snapshots_find(op, v, c->since, true) : NULL;
+    const struct snapshot_row *older =
+        c->since ? snapshots_find(op, v, c->since, /* or_bookmark */ true) : NULL;
     if (c->since && !older)
         return;
 

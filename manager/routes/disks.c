@@ -200,8 +200,8 @@ static void give_up_moves(struct manager *m, const struct uuid *disk)
     }
 }
 
-bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
-                        operation_step_fn *again)
+bool disks_prepare_removal(struct operation *op, const struct inventory_node *disk,
+                           operation_step_fn *again)
 {
     struct api_request *rq = op->rq;
     const char *name = disk->node.name;
@@ -211,22 +211,28 @@ bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
     if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
         return true;
 
-    if (last)
+    if (last) {
         api_fail(rq, 409, "disk_in_use",
                  "disk %s may have the last copy of volume %s, which has no majority; start its "
                  "disks, use `qbd recover`, or give it up with `qbd %s`",
                  name, managed_name(last->volume),
                  last->volume->orphan ? "orphan delete" : "volume delete --force");
-    else if (n && (works || has_voters(rq->manager, &disk->node.identity)))
+        return false;
+    }
+    if (n == 0)
+        return check_former_members(rq, disk);
+
+    if (works || has_voters(rq->manager, &disk->node.identity)) {
         api_fail(rq, 409, "disk_in_use", "disk %s still has replicas of %s; run `qbd %s %s` first",
                  name, progress_name_contents(rq->manager, disk).text,
                  works ? "disk drain" : "rebuild", name);
-    else if (n) {
-        /* The disk has failed, and has only learners. */
-        give_up_moves(rq->manager, &disk->node.identity);
-        operation_retry(op, again, "the moves to disk %s are still being given up", name);
+        return false;
     }
-    return !n && !last && check_former_members(rq, disk);
+
+    /* The disk has failed, and has only learners. */
+    give_up_moves(rq->manager, &disk->node.identity);
+    operation_retry(op, again, "the moves to disk %s are still being given up", name);
+    return false;
 }
 
 static void remove_disk(struct operation *op)
@@ -235,7 +241,7 @@ static void remove_disk(struct operation *op)
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
     if (!disk || !check_expected(rq, disk))
         return;
-    if (!disks_check_unused(op, disk, remove_disk))
+    if (!disks_prepare_removal(op, disk, remove_disk))
         return;
     if (!proposal_check(rq, (struct proposal){.removed_disk = disk}))
         return;

@@ -185,7 +185,7 @@ static void remove_host(struct operation *op)
 
     for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
         const struct inventory_node *disk = m->inventory->disks.at[i];
-        if (strcmp(disk->node.host, host) == 0 && !disks_check_unused(op, disk, remove_host))
+        if (strcmp(disk->node.host, host) == 0 && !disks_prepare_removal(op, disk, remove_host))
             return;
     }
 

@@ -114,8 +114,8 @@ MUST_USE int attachment_set_clients(struct change *c, struct label *label, const
                                     bool only_adds);
 /* Returns true if the disk may be removed. Otherwise it ends the request, or gives up the moves to
  * a disk that has failed, and continues with `again` later. */
-bool disks_check_unused(struct operation *op, const struct inventory_node *disk,
-                        operation_step_fn *again);
+bool disks_prepare_removal(struct operation *op, const struct inventory_node *disk,
+                           operation_step_fn *again);
 
 /* ---- changes.c, mirror_reads.c: these functions end the request ---- */
 

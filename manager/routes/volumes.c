@@ -544,7 +544,7 @@ static bool read_alteration(struct alteration *a)
             &a->size_bytes, "shrink", &a->shrink, "add_clients", &a->add_clients, "remove_clients",
             &a->remove_clients, "restore", &a->restore))
         return false;
-    if (a->name && !volumes_check_name(rq, a->name, true))
+    if (a->name && !volumes_check_name(rq, a->name, /* may_be_draft */ true))
         return false;
     if (asks_for(a, "size_bytes") && !volumes_check_size(rq, a->size_bytes))
         return false;

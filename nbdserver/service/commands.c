@@ -54,15 +54,15 @@ static bool refuse(struct command_call *call, int error, const char *text)
 }
 
 /* Sets call->volume, or returns false with a refusal in call->reply. */
-static bool find_volume(struct command_call *call, struct service *s)
+static bool find_or_open_volume(struct command_call *call, struct service *s)
 {
-    const struct membership *hint = &call->command.membership;
-    uint64_t id = label_volume(&hint->label, call->who.group);
+    const struct membership *sent = &call->command.membership;
+    uint64_t id = label_volume(&sent->label, call->who.group);
     struct volume *open = service_find_group(s, id);
 
     if (s->stopping)
         return refuse(call, ENOTCONN, "this front end is stopping");
-    if (hint->label.flags & LABEL_CATALOG)
+    if (sent->label.flags & LABEL_CATALOG)
         return refuse(call, EINVAL, "a front end does not open the catalog");
     /* Only COMMAND_OPEN for the lead group opens a volume. */
     if (!open && (call->command.verb != COMMAND_OPEN || id != call->who.group))
@@ -72,7 +72,7 @@ static bool find_volume(struct command_call *call, struct service *s)
 
     /* The membership of a change is not committed, so it must not serve as a hint. For an open
      * volume, served_open() only notes the use. */
-    int rc = served_open(s, id, open ? volume_membership(open) : hint, &call->volume);
+    int rc = served_open(s, id, open ? volume_membership(open) : sent, &call->volume);
     return rc == 0 || refuse(call, -rc, "the volume cannot be opened; see the front end's log");
 }
 
@@ -80,7 +80,7 @@ static bool find_volume(struct command_call *call, struct service *s)
 static void execute(struct reactor_call *c)
 {
     struct command_call *call = container_of(c, struct command_call, call);
-    if (!find_volume(call, c->callee)) {
+    if (!find_or_open_volume(call, c->callee)) {
         reactor_return(c);
         return;
     }

@@ -37,11 +37,11 @@ void pause_answer(struct volume *v)
     /* The check of a snapshot fails if the pause after it would, so that the manager pauses no
      * other volume in vain. Other checks, such as the dry run of a rollback, ignore the pause and
      * must not get its ticket. */
-    bool needs_pause = v->change.verb == COMMAND_PAUSE ||
-                       v->lead->change.command.table_change.verb == TABLE_SNAPSHOT;
+    bool is_for_snapshot = v->change.verb == COMMAND_PAUSE ||
+                           v->lead->change.command.table_change.verb == TABLE_SNAPSHOT;
 
     /* G3: there is only one pause at a time, and none soon after a pause has expired. */
-    if (needs_pause && (v->pause.ticket || now < v->pause.refuses_until_ns)) {
+    if (is_for_snapshot && (v->pause.ticket || now < v->pause.refuses_until_ns)) {
         commands_end_change(v->lead, EAGAIN,
                             "its writes were just paused for another snapshot of several volumes; "
                             "try again in 10 seconds");
@@ -54,7 +54,7 @@ void pause_answer(struct volume *v)
         timer_set(v->reactor, &v->pause.timer, now + COMMAND_PAUSE_NS);
     }
 
-    commands_end_check(v->lead, needs_pause ? v->pause.ticket : 0);
+    commands_end_check(v->lead, is_for_snapshot ? v->pause.ticket : 0);
 }
 
 bool pause_redeem(struct volume *v, uint64_t ticket)

@@ -556,15 +556,15 @@ uint64_t scrub_choose_id(struct replica *r)
     return r->scrub->asked.id ? r->scrub->asked.id : next_id(r->scrub);
 }
 
-void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
+void scrub_command(struct replica *r, uint64_t id, uint64_t volume, bool full_rate)
 {
     struct scrub *sc = r->scrub;
 
     if (sc->asked.id == 0) {
-        sc->asked.group = group;
+        sc->asked.group = volume;
         sc->asked.full_rate = full_rate;
     } else { /* Another request is already waiting. One pass serves both. */
-        sc->asked.group = sc->asked.group == group ? group : 0;
+        sc->asked.group = sc->asked.group == volume ? volume : 0;
         sc->asked.full_rate |= full_rate;
     }
 

@@ -18,7 +18,7 @@ void scrub_stop(struct replica *r);
 void scrub_forget_group(struct replica_group *g);
 /* Returns true if the last pass has left damaged or undecided blocks in the group. */
 bool scrub_has_findings(const struct replica_group *g);
-/* Requests the pass number `id` over the metadata and one group, or all groups if `group` is 0. */
-void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
+/* Requests the pass number `id` over the metadata and one volume, or all if `volume` is 0. */
+void scrub_command(struct replica *r, uint64_t id, uint64_t volume, bool full_rate);
 
 #endif

@@ -15,7 +15,7 @@
 
 /* Returns the advice for a fault. Each text ends with the replacement of the disk, because advise()
  * appends those steps. */
-static const char *first_advice(enum dir_fault fault)
+static const char *advice_for_fault(enum dir_fault fault)
 {
     switch (fault) {
     case DIR_DELETED:
@@ -46,7 +46,7 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
     snprintf(advice, ADVICE_BYTES,
              "%s%s: add an empty disk with `qbd disk add DRIVE`, and run `qbd rebuild "
              "%s` (docs/guide/replace-a-disk.md).",
-             rescue, first_advice(r->storage->finding.fault), r->superblock.name);
+             rescue, advice_for_fault(r->storage->finding.fault), r->superblock.name);
 }
 
 static void describe(const struct replica *r, char message[MESSAGE_BYTES])

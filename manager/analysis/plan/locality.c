@@ -97,8 +97,8 @@ struct candidate {
 };
 
 /* Rates the move of this voter to the disk `to`. A higher merit is better. */
-static struct candidate rate(struct planner *p, const struct plan_group *g, unsigned voter,
-                             uint32_t to)
+static struct candidate rate_move(struct planner *p, const struct plan_group *g, unsigned voter,
+                                  uint32_t to)
 {
     struct candidate c = {PLAN_NONE, to, NO_MOVE, -plan_fill_percent(planner_shard(p, g, to))};
     struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
@@ -131,7 +131,7 @@ static void move_group(struct planner *p, const struct plan_group *g,
             continue;
 
         for (unsigned voter = 0; voter < g->n_voters; voter++) {
-            struct candidate c = rate(p, g, voter, to);
+            struct candidate c = rate_move(p, g, voter, to);
             if (c.merit == best.merit ? c.fill_difference > best.fill_difference
                                       : c.merit > best.merit)
                 best = c;

@@ -385,8 +385,8 @@ static void read_more_fragments(struct read_engine *e, struct group_read *r, uin
 
 /* Verifies the blocks of a successful READ. The read then ends, or continues with its next fragment
  * or block. */
-static void data_ok(struct read_engine *e, struct group_read *r, uint32_t replica,
-                    const struct msg *m, struct buf *payload)
+static void take_data(struct read_engine *e, struct group_read *r, uint32_t replica,
+                      const struct msg *m, struct buf *payload)
 {
     int bad = answer_verify(m, payload);
     if (bad >= 0) {
@@ -419,7 +419,7 @@ static void answer_ok(struct read_engine *e, struct group_read *r, uint32_t repl
                       const struct msg *m, struct buf *payload)
 {
     if (r->query.ask == MSG_READ) {
-        data_ok(e, r, replica, m, payload);
+        take_data(e, r, replica, m, payload);
         return;
     }
 

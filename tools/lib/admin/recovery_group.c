@@ -17,7 +17,7 @@ const char recovery_outcome_unknown[] =
 /* Prints that a member is given up, unless the recovery keeps it. It fails for a disk that the
  * address book lacks, because that disk cannot be asked. It may be healthy, and the book may be
  * old. */
-static int give_up(const struct recovery *r, const struct uuid *member, struct why *why)
+static int announce_given_up(const struct recovery *r, const struct uuid *member, struct why *why)
 {
     const struct inventory_node *disk = inventory_find_node(r->inv, member);
     char id[37];
@@ -79,7 +79,8 @@ int recovery_describe(const struct recovery *r, struct why *why)
                r->name.s);
 
     for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
-        if (give_up(r, i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters], why) < 0)
+        if (announce_given_up(r, i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters],
+                              why) < 0)
             return -1;
     return 0;
 }

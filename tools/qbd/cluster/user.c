@@ -19,7 +19,7 @@ static size_t trimmed_length(const char *line, size_t len)
 
 /* Returns one line as a JSON string. Returns NULL at the end of the input, and for a line that is
  * empty, is no UTF-8, or has a CR or a NUL inside. */
-static json_t *read_line(const char *prompt)
+static json_t *read_secret_line(const char *prompt)
 {
     if (isatty(STDIN_FILENO)) {
         /* getpass() restores the terminal, and reads from it even if the output is redirected. */
@@ -41,14 +41,15 @@ static json_t *read_line(const char *prompt)
 
 static json_t *read_password(struct invocation *in)
 {
-    json_t *password = read_line("Password: ");
+    json_t *password = read_secret_line("Password: ");
     if (!password) {
         why_set(&in->why,
                 "expected a password as one line of UTF-8 on standard input; nothing was changed");
         return NULL;
     }
 
-    json_auto_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
+    json_auto_t *again =
+        isatty(STDIN_FILENO) ? read_secret_line("Repeat it: ") : json_incref(password);
     if (!json_equal(password, again)) {
         why_set(&in->why, "the two passwords differ; nothing was changed");
         json_decref(password);

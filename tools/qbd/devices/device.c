@@ -87,7 +87,7 @@ static void on_signal(int signo)
 /* ---- the connection ---- */
 
 /* Returns the number of the socket's clients, or -1 with the reason in w->refusal. */
-static int count_clients(struct worker *w)
+static int sync_and_count_clients(struct worker *w)
 {
     struct socket_state *state = &w->socket;
     if (attachment_sync(w->frontend, w->attachment, state, &w->refusal) == 0 && !state->is_open)
@@ -162,7 +162,8 @@ static int first_connection(struct worker *w, struct nbd_export *ret, struct why
 {
     const char *volume = w->attachment->volume;
     for (uint64_t until_ms = clock_now_ms() + START_MS; !stop_asked; clock_sleep_ms(PAUSE_MS)) {
-        int fd = count_clients(w) < 0 ? -1 : open_connection(w, FRONTEND_HANDSHAKE_MS, ret);
+        int fd =
+            sync_and_count_clients(w) < 0 ? -1 : open_connection(w, FRONTEND_HANDSHAKE_MS, ret);
         if (fd >= 0)
             return fd;
         if (w->is_fenced)
@@ -277,7 +278,7 @@ static void resize_without_relay(struct worker *w)
     int lock = frontend_begin_resize(w->frontend);
     if (lock < 0)
         return;
-    if (count_clients(w) > 0)
+    if (sync_and_count_clients(w) > 0)
         (void)!nbd_driver_resize(&w->driver, &w->setup);
     close(lock);
 }
@@ -502,7 +503,7 @@ static bool watch(struct worker *w)
 {
     w->moved_ms = clock_now_ms();
     while (!stop_asked && !w->is_fenced) {
-        int clients = count_clients(w);
+        int clients = sync_and_count_clients(w);
         if (!has_device(w) || (clients <= 0 && nbd_driver_is_disabled(&w->driver, w->setup.index)))
             return false;
 

@@ -157,7 +157,7 @@ static bool take_turn(const struct host *h, struct pod *pod, struct why *why)
 
     /* A removed host has no turn. Without a leader, only the pause of the volumes is at stake. */
     struct why ignored;
-    if (host_check_membership(h, &ignored) < 0)
+    if (host_check_not_removed(h, &ignored) < 0)
         return true;
     json_auto_t *catalog = force ? host_call(h, "GET", "/v1/catalog", NULL, &ignored) : NULL;
     return force && !json_text(catalog, "leader")[0];

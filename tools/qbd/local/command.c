@@ -40,7 +40,7 @@ static int local_stop(struct local_dir *d, const struct local_args *a, struct wh
     for (size_t i = 0; i < ARRAY_LEN(order); i++)
         for (uint32_t k = d->n; k-- > 0;)
             if (d->component[k].kind == order[i] &&
-                service_stop_node(&d->host, &d->component[k].node, false, why) < 0)
+                service_stop_node(&d->host, &d->component[k].node, /* for_good */ false, why) < 0)
                 err = -1;
 
     if (!err)

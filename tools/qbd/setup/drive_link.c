@@ -112,6 +112,8 @@ static bool is_name_of_another(const char *name, dev_t own)
     return false;
 }
 
+#define RANK_LOGICAL_DEVICE 1u
+
 /* The best name has the rank 1. A name that depends on the contents, such as by-partuuid, has 0. */
 static unsigned rank_of(const char *name)
 {
@@ -119,9 +121,15 @@ static unsigned rank_of(const char *name)
         const char *prefix;
         unsigned rank;
     } kinds[] = {
-        {"disk/by-id/dm-uuid-", 1}, {"disk/by-id/md-uuid-", 1},  {"zvol/", 1},
-        {"disk/by-id/wwn-", 2},     {"disk/by-id/nvme-eui.", 2}, {"disk/by-id/dm-name-", 4},
-        {"disk/by-id/md-name-", 0}, {"disk/by-id/lvm-pv-", 0},   {"disk/by-id/", 3},
+        {"disk/by-id/dm-uuid-", RANK_LOGICAL_DEVICE},
+        {"disk/by-id/md-uuid-", RANK_LOGICAL_DEVICE},
+        {"zvol/", RANK_LOGICAL_DEVICE},
+        {"disk/by-id/wwn-", 2},
+        {"disk/by-id/nvme-eui.", 2},
+        {"disk/by-id/dm-name-", 4},
+        {"disk/by-id/md-name-", 0},
+        {"disk/by-id/lvm-pv-", 0},
+        {"disk/by-id/", 3},
         {"disk/by-path/", 5},
     };
 
@@ -348,7 +356,7 @@ static void append_identities(struct drive_rule *rule, const char *uuid, const s
 
     /* A logical device needs no alternative, because its UUID never changes. Its WWN and serial
      * number would be those of a drive below it. */
-    if (rank_of(s->name.s) == 1)
+    if (rank_of(s->name.s) == RANK_LOGICAL_DEVICE)
         return;
 
     for (size_t i = 0; i < ARRAY_LEN(kinds); i++) {

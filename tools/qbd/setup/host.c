@@ -384,7 +384,7 @@ int host_check_level(const struct host *h, struct why *why)
                    level, LEVEL_MIN, LEVEL_MAX, h->name);
 }
 
-int host_check_membership(const struct host *h, struct why *why)
+int host_check_not_removed(const struct host *h, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
     struct book *book = host_book(h);

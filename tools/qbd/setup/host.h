@@ -77,7 +77,7 @@ struct book *host_book(const struct host *h);
 json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,
                   struct why *why);
 /* Fails if a manager answers that this host was removed. It does not wait for a leader. */
-MUST_USE int host_check_membership(const struct host *h, struct why *why);
+MUST_USE int host_check_not_removed(const struct host *h, struct why *why);
 /* Fails if the cluster would refuse the daemons of this build, because its format level is higher.
  * It asks each manager once, and relies on the host's own files if none answers. */
 MUST_USE int host_check_level(const struct host *h, struct why *why);

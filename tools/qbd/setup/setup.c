@@ -74,7 +74,7 @@ static int load_earlier_host(struct host *h, struct why *why)
         return 0;
 
     /* Another name may mean that the host was removed, which needs different advice. */
-    if (host_check_membership(h, why) < 0)
+    if (host_check_not_removed(h, why) < 0)
         return -1;
     return why_set(why,
                    "%s already belongs to the host %s; leave out --name, or use another --root",
@@ -315,7 +315,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
 int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
 {
     if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0 ||
-        host_check_membership(h, why) < 0 || host_check_level(h, why) < 0)
+        host_check_not_removed(h, why) < 0 || host_check_level(h, why) < 0)
         return -1;
 
     if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */

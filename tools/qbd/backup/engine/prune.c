@@ -160,7 +160,7 @@ static int compare_region(void *user, uint64_t i, unsigned thread, struct why *w
     for (size_t k = s->n_expired; !err && previous && k-- > 0;) {
         const struct manifest *old = &s->expired[k]->manifest;
         const struct digest *name = manifest_find(old, region->index);
-        struct digest_set shared = {0};
+        struct digest_set old_packs = {0};
 
         if (name && memcmp(name, previous, sizeof *name) == 0)
             continue;
@@ -169,14 +169,14 @@ static int compare_region(void *user, uint64_t i, unsigned thread, struct why *w
         if (own.n == 0)
             err = read_packs(s->lineage, &s->successor->manifest, region->index, &own, why);
         if (!err)
-            err = read_packs(s->lineage, old, region->index, &shared, why);
+            err = read_packs(s->lineage, old, region->index, &old_packs, why);
 
         pthread_mutex_lock(&s->lock);
         for (size_t n = 0; n < own.n_slots; n++)
-            if (own.slot[n].value && !digest_set_get(&shared, &own.slot[n].key))
+            if (own.slot[n].value && !digest_set_get(&old_packs, &own.slot[n].key))
                 digest_set_put(&s->unshared, &own.slot[n].key, own.slot[n].value);
         pthread_mutex_unlock(&s->lock);
-        digest_set_clear(&shared);
+        digest_set_clear(&old_packs);
     }
 
     digest_set_clear(&own);

@@ -61,10 +61,10 @@ static int add_lost(struct run *r, struct run_volume *v, struct ranges *found, s
  * pass with the base follows. */
 static int fetch_changes(struct run *r, struct run_volume *v, struct transfer *t, struct why *why)
 {
-    t->spares_readable = !*t->base && *v->base;
+    t->ignores_base = !*t->base && *v->base;
     int err = transfer_range(r, v, t, why);
-    if (!err && t->n_spared > 0) {
-        t->spares_readable = false;
+    if (!err && t->n_undecided > 0) {
+        t->ignores_base = false;
         t->base = v->base;
         err = transfer_range(r, v, t, why);
     }

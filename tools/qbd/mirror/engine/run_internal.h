@@ -74,12 +74,12 @@ struct transfer {
     bool only_compares;
     const json_t *retried; /* Ranges that are fetched even without a change, or NULL. */
     /* A block may be unchanged, so a readable local one stays if the other site has lost it. */
-    bool spares_readable;
+    bool ignores_base;
     /* Unless it only compares, it adds the blocks that must become zeroes to these ranges, and
      * leaves them to transfer_trim(). It trims them at once only if the list gets too long. */
     struct ranges *trims;
     /* The results. The caller clears `lost`. */
-    _Atomic uint64_t n_different, n_spared, n_written, n_trimmed; /* In blocks. */
+    _Atomic uint64_t n_different, n_undecided, n_written, n_trimmed; /* In blocks. */
     struct ranges lost; /* The blocks that neither site can read afterward, or the first ones. */
 };
 MUST_USE int transfer_range(struct run *r, struct run_volume *v, struct transfer *t,

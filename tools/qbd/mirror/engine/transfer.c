@@ -241,15 +241,15 @@ static void review_lost(struct work *w, struct mirror_batch *b, const bool *has_
          * changed. It keeps a readable local block, and counts it. A repair then decides in a
          * second pass with the base (fetch_changes()). */
         bool is_lost_here = has_hashes && own_hashes[i * BATCH_HASH_DIGITS] == BATCH_LOST_DIGIT;
-        bool is_spared = t->spares_readable && !is_lost_here;
-        if (is_spared)
-            t->n_spared++;
+        bool is_undecided = t->ignores_base && !is_lost_here;
+        if (is_undecided)
+            t->n_undecided++;
         else
             note_lost(w, b->block[i]);
 
         /* A block that is only retried has not changed, and already has its data or its mark.
          * Without the base, any block may be unchanged. */
-        if (t->spares_readable || !has_changed[i])
+        if (t->ignores_base || !has_changed[i])
             b->state[i] = BATCH_EQUAL;
     }
 }

@@ -129,7 +129,7 @@ int run_verify_slice(struct run *r, struct why *why)
                              size * from_s / VERIFY_ALL_S,
                              size * to_s / VERIFY_ALL_S,
                              .only_compares = true,
-                             .spares_readable = true};
+                             .ignores_base = true};
 
         int err = transfer_range(r, v, &t, why);
         if (!v->recorded) /* Newly lost blocks need a repair, which records them. */
