@@ -104,20 +104,21 @@ static bool is_record(const char *file)
     return fnmatch("*.json", file, FNM_PATHNAME) == 0;
 }
 
-/* A command that cannot write a record leaves its change in the record's copy, which it marks as
- * "unsaved". Such a copy takes precedence. */
+/* A command that cannot write a record leaves its change in the record's fallback, which it marks
+ * as "unsaved". Such a fallback takes precedence. */
 static int load_record(const struct attachments *a, const char *file, json_t **ret, struct why *why)
 {
-    char copies[PATH_MAX + sizeof NODE_RECORD_COPIES];
-    json_t *copy = NULL;
-    snprintf(copies, sizeof copies, "%s/" NODE_RECORD_COPIES, a->socket_dir);
+    char fallbacks[PATH_MAX + sizeof NODE_RECORD_FALLBACKS];
+    json_t *fallback = NULL;
+    snprintf(fallbacks, sizeof fallbacks, "%s/" NODE_RECORD_FALLBACKS, a->socket_dir);
 
-    if (node_json_load(copies, file, &copy, why) == 0 && json_object_get(copy, "unsaved")) {
-        *ret = copy;
+    if (node_json_load(fallbacks, file, &fallback, why) == 0 &&
+        json_object_get(fallback, "unsaved")) {
+        *ret = fallback;
         return 0;
     }
 
-    json_decref(copy);
+    json_decref(fallback);
     return node_json_load(a->record_dir, file, ret, why);
 }
 

@@ -36,7 +36,7 @@ struct node_config {
 #define NODE_HINTS_FILE "hints.json"
 
 /* These files are in node_config.sockets (docs/internals/attach.md#sockets). */
-#define NODE_RECORD_COPIES ".records"
+#define NODE_RECORD_FALLBACKS ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_RESIZE_LOCK ".resize"
 /* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer

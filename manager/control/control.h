@@ -231,7 +231,7 @@ struct term {
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;
-    enum plan_guard guard;
+    enum plan_pause heal_pause;
     struct plan_purge purge;
     bool rebalancing, localizing; /* As in the last plan_output. */
     uint64_t users_ns;            /* When user_tick() last ran, or 0. */

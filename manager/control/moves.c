@@ -440,7 +440,7 @@ void moves_on_timer(struct timer *timer)
 
     bool *has_room_soon = delay_moves(m, &s);
     plan(&s.input, &out);
-    m->term.guard = out.guard;
+    m->term.heal_pause = out.heal_pause;
     m->term.purge = out.purge;
     m->term.rebalancing = out.rebalancing;
     m->term.localizing = out.localizing;

@@ -95,7 +95,7 @@ static void take_outlooks(struct manager *m, struct overview *overview)
 
     overview->in.outlooks = overview->outlooks = must_calloc(disks->n, sizeof *overview->outlooks);
     moves_collect_state(m, &s);
-    overview->in.guard = plan_foresee(&s.input, overview->outlooks);
+    overview->in.heal_pause = plan_foresee(&s.input, overview->outlooks);
     moves_free_state(&s);
 }
 
@@ -162,7 +162,7 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.missing = overview->missing =
         must_calloc(m->term.volumes.n, sizeof *overview->missing);
     overview->in.heal_after_ns = settings_heal_after_ns(m);
-    overview->in.guard = m->term.guard;
+    overview->in.heal_pause = m->term.heal_pause;
     overview->in.restarting = nodes_restarting_host(m->term.catalog);
     overview->in.leftovers = m->leftovers;
     overview->in.host_reports = m->host_reports;

@@ -340,7 +340,7 @@ static void detach(struct nbd_conn *c)
 {
     timer_cancel(c->server->reactor, &c->timer);
     stop_waiting(c);
-    nbd_orphan_requests(c);
+    nbd_disown_requests(c);
     c->state = NBD_CLOSED;
     count_unsent(c);
     nbd_party_leave(c);
@@ -415,7 +415,7 @@ void nbd_finish(struct nbd_conn *c)
 void nbd_abandon(struct nbd_conn *c, const char *why)
 {
     nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", why);
-    nbd_orphan_requests(c);
+    nbd_disown_requests(c);
     nbd_finish(c);
 }
 
@@ -696,7 +696,7 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
 
     list_init(&s->connections);
     list_init(&s->memory_waiters);
-    list_init(&s->orphans);
+    list_init(&s->disowned);
     list_init(&s->parties);
     list_init(&s->free_requests);
     reactor_add_hook(r, &s->hook);

@@ -107,7 +107,7 @@ struct nbd_server {
     struct list memory_waiters; /* The connections that wait for memory, oldest first. */
     /* Once per iteration, gives memory to waiting connections and advances a shutdown. */
     struct iteration_hook hook;
-    struct list orphans;       /* The unfinished writes whose connection has ended. */
+    struct list disowned;      /* The unfinished writes whose connection has ended. */
     struct timer stall_timer;  /* Runs while a connection waits for memory, and once more. */
     struct timer hangup_timer; /* Runs while a connection is paused. */
     /* The source of the zeroes in replies. Its reference count never drops to 0. */
@@ -138,7 +138,7 @@ void nbd_server_visit_clients(const struct nbd_server *s,
 /* Closes all connections with this binding. */
 void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
 /* Abandons the writes to x that continue after their client has sent DISC and hung up. */
-void nbd_server_abandon_orphans(struct nbd_server *s, struct export *x);
+void nbd_server_abandon_disowned(struct nbd_server *s, struct export *x);
 /*
  * Closes all connections that use export x in the transmission phase, for example after another
  * front end has taken the volume (P7). If x is NULL, it closes those of all exports.

@@ -113,7 +113,7 @@ struct nbd_party {
 
 struct nbd_request {
     struct export_request x;
-    struct list link; /* In the connection's `requests`, in `orphans`, or in the pool. */
+    struct list link; /* In the connection's `requests`, in `disowned`, or in the pool. */
     struct nbd_server *server;
     struct nbd_conn *conn;   /* NULL if the connection is gone. No reply is sent then. */
     struct export *volume;   /* The export whose payload_bytes also counts the charge. */
@@ -278,8 +278,8 @@ size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 /* Starts to check the paused connections, whose end is not read. */
 void nbd_watch_paused(struct nbd_server *s);
 /* Takes the submitted requests from a connection that ends. The export keeps them until done(). */
-void nbd_orphan_requests(struct nbd_conn *c);
-void nbd_orphan_done(struct nbd_request *r);
+void nbd_disown_requests(struct nbd_conn *c);
+void nbd_disowned_done(struct nbd_request *r);
 
 /* ---- nbdserver/nbd/handshake.c ---- */
 void nbd_greet(struct nbd_conn *c);

@@ -54,7 +54,7 @@ void nbd_watch_paused(struct nbd_server *s)
 
 static void wake_new_writers(struct nbd_server *s, struct export *volume)
 {
-    if (!volume->has_new_writer || volume->n_orphans > 0)
+    if (!volume->has_new_writer || volume->n_disowned > 0)
         return;
 
     volume->has_new_writer = false;
@@ -68,7 +68,7 @@ static void wake_new_writers(struct nbd_server *s, struct export *volume)
  * that for a remote client with +single. Its next connection may be admitted already, and the first
  * write there could not retire older requests that have no connection (C7).
  */
-void nbd_orphan_requests(struct nbd_conn *c)
+void nbd_disown_requests(struct nbd_conn *c)
 {
     bool keeps_writes = c->said_disc && (c->client.is_local || !c->client.asked.single);
 
@@ -87,8 +87,8 @@ void nbd_orphan_requests(struct nbd_conn *c)
         if (r->is_held) {
             nbd_request_put(r);
         } else if (writes) {
-            list_push_back(&c->server->orphans, &r->link);
-            r->volume->n_orphans++;
+            list_push_back(&c->server->disowned, &r->link);
+            r->volume->n_disowned++;
         }
     }
 
@@ -97,20 +97,20 @@ void nbd_orphan_requests(struct nbd_conn *c)
         wake_new_writers(c->server, nbd_volume_of(c->export));
 }
 
-void nbd_orphan_done(struct nbd_request *r)
+void nbd_disowned_done(struct nbd_request *r)
 {
     if (!export_op_writes(r->x.op))
         return;
 
-    assert(r->volume->n_orphans > 0);
+    assert(r->volume->n_disowned > 0);
     list_remove(&r->link);
-    r->volume->n_orphans--;
+    r->volume->n_disowned--;
     wake_new_writers(r->server, r->volume);
 }
 
-void nbd_server_abandon_orphans(struct nbd_server *s, struct export *x)
+void nbd_server_abandon_disowned(struct nbd_server *s, struct export *x)
 {
-    list_for_each(n, &s->orphans) {
+    list_for_each(n, &s->disowned) {
         struct nbd_request *r = container_of(n, struct nbd_request, link);
         r->x.abandoned |= r->volume == nbd_volume_of(x);
     }
@@ -141,10 +141,10 @@ bool nbd_earlier_writers_have_ended(struct export_client *client, struct export 
     }
 
     if (is_overdue)
-        nbd_server_abandon_orphans(s, volume);
+        nbd_server_abandon_disowned(s, volume);
 
     /* Even an abandoned write may have a slot already, so the new writer waits for its end. */
-    have_ended &= volume->n_orphans == 0;
+    have_ended &= volume->n_disowned == 0;
     volume->has_new_writer |= !have_ended;
     return have_ended;
 }

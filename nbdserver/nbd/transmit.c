@@ -209,7 +209,7 @@ static void on_done(struct export_request *x)
         else
             nbd_reply_done(c, r);
     } else {
-        nbd_orphan_done(r);
+        nbd_disowned_done(r);
     }
 
     /* Queued replies have their own references, which nbd_after_send() has counted. */

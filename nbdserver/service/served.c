@@ -107,7 +107,7 @@ static void follow_label(struct served_volume *sv)
 
     /* C10: a removed client must not write later, even if it has sent DISC and hung up. */
     if (label_may_exclude(&sv->label, label))
-        nbd_server_abandon_orphans(&sv->service->nbd, session);
+        nbd_server_abandon_disowned(&sv->service->nbd, session);
     sv->label = *label;
 }
 

@@ -378,7 +378,7 @@ bool model_step(struct model *m)
     m->n_unplaced = out.n_unplaced;
     if (out.n_unplaced > 0)
         m->obstacle = out.unplaced[0].obstacle;
-    m->guard = out.guard;
+    m->heal_pause = out.heal_pause;
     m->now_s += m->interval_s;
     bool active = run_resyncs(m) || out.n_steps > 0;
     plan_output_free(&out);

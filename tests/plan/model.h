@@ -22,7 +22,7 @@ struct model {
     /* The newest output. */
     uint32_t n_unplaced;
     struct plan_obstacle obstacle;
-    enum plan_guard guard;
+    enum plan_pause heal_pause;
     /* Totals. */
     uint64_t moved_bytes[PLAN_LOCALITY + 1];
     uint32_t n_steps_to_two_voters;

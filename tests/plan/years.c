@@ -141,7 +141,7 @@ static void rack_outage(struct model *m, uint32_t rack)
         if (m->disks[d].rack == rack && m->disks[d].state == PLAN_DISK_UP)
             model_set_state(m, d, PLAN_DISK_GONE);
     bool moves = model_step(m);
-    assert(!moves && m->guard == PLAN_GUARD_RACK_AWAY);
+    assert(!moves && m->heal_pause == PLAN_PAUSE_RACK_AWAY);
     for (uint32_t d = 0; d < m->in.n_disks; d++)
         if (m->disks[d].state == PLAN_DISK_GONE)
             model_set_state(m, d, PLAN_DISK_UP);

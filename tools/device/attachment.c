@@ -19,7 +19,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
-#include "tools/device/record_copy.h"
+#include "tools/device/record_fallback.h"
 
 /* After a device is detached, the holder may need this long to see its connections end. */
 #define CLOSING_MS 10000u
@@ -114,8 +114,8 @@ static json_t *export_name(const struct attachment *a)
                         snapshot_id_text(&a->snapshot).s, device, limit);
 }
 
-/* Writes a record and its copy. Only a new token must be durable. After a reboot, the old record
- * serves for any other change. */
+/* Writes a record and its fallback. Only a new token must be durable. After a reboot, the old
+ * record serves for any other change. */
 static int store(const struct cluster_handle *c, const char *file, json_t *json, struct why *why)
 {
     json_auto_t *old = NULL;
@@ -123,14 +123,14 @@ static int store(const struct cluster_handle *c, const char *file, json_t *json,
 
     int err = json_equal(old, json) ? 0 : node_json_save(directory(c).s, file, json, why);
 
-    /* If the token stays, a copy that is marked "unsaved" can stand in for the record. */
+    /* If the token stays, a fallback that is marked "unsaved" can stand in for the record. */
     bool keeps_token = json_equal(json_object_get(old, "token"), json_object_get(json, "token"));
     if (err && !keeps_token)
         return -1;
     if (err)
         json_object_set_new(json, "unsaved", json_true());
 
-    return record_copy_save(c, file, json) || !err ? 0 : -1;
+    return record_fallback_save(c, file, json) || !err ? 0 : -1;
 }
 
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
@@ -159,15 +159,15 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
     return store(c, file_name(a).s, json, why);
 }
 
-void attachment_ensure_copy(const struct cluster_handle *c, const struct attachment *a)
+void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a)
 {
     struct why ignored;
-    json_auto_t *copies = record_copy_load_all(c);
+    json_auto_t *fallbacks = record_fallback_load_all(c);
     json_auto_t *record = NULL;
-    if (!json_object_get(json_object_get(copies, file_name(a).s), "unsaved") &&
+    if (!json_object_get(json_object_get(fallbacks, file_name(a).s), "unsaved") &&
         node_json_load(directory(c).s, file_name(a).s, &record, &ignored) == 0 &&
         attachment_from_json(record, &(struct attachment){0}))
-        (void)!record_copy_save(c, file_name(a).s, record);
+        (void)!record_fallback_save(c, file_name(a).s, record);
 }
 
 /* Returns 1, 0 if another process has just removed the file, or -1. */
@@ -195,7 +195,7 @@ static int remove_record(const struct cluster_handle *c, const struct attachment
     int err = unlink(file.s) < 0 ? -errno : file_sync_dir(directory(c).s);
     if (err && err != -ENOENT)
         return why_set(why, "%s cannot be removed: %s", file.s, strerror(-err));
-    record_copy_remove(c, file_name(a).s);
+    record_fallback_remove(c, file_name(a).s);
     return 0;
 }
 
@@ -211,30 +211,30 @@ static void append(struct records *r, const struct attachment *a)
     r->all[r->n++] = *a;
 }
 
-/* Lets a copy override a record that could not be written, or restore a record that is missing. */
-static void apply_copy(const struct cluster_handle *c, struct records *r, json_t *copy)
+/* Lets a fallback override a record that could not be written, or restore a missing record. */
+static void apply_fallback(const struct cluster_handle *c, struct records *r, json_t *fallback)
 {
     struct attachment a;
     struct why ignored;
     bool is_recorded = false;
 
-    if (!attachment_from_json(copy, &a))
+    if (!attachment_from_json(fallback, &a))
         return;
 
     for (size_t i = 0; i < r->n; i++) {
         bool is_same = attachment_is_same(&r->all[i], &a);
         is_recorded |= is_same || strcmp(r->all[i].volume, a.volume) == 0;
-        if (is_same && json_object_get(copy, "unsaved"))
+        if (is_same && json_object_get(fallback, "unsaved"))
             r->all[i] = a;
     }
 
     if (is_recorded || !a.socket[0])
         return;
 
-    /* qbd 0.2 removes no copies, so only the device or the socket proves that the attachment still
-     * exists. */
+    /* qbd 0.2 removes no fallbacks, so only the device or the socket proves that the attachment
+     * still exists. */
     bool still_exists = a.index == ATTACHMENT_NO_DEVICE
-                            ? json_is_true(json_object_get(copy, "has_socket_file"))
+                            ? json_is_true(json_object_get(fallback, "has_socket_file"))
                             : attachment_has_device(c, &a);
     if (!still_exists)
         return;
@@ -265,10 +265,10 @@ static int read_records(const struct cluster_handle *c, struct records *r, struc
             append(r, &a);
     }
 
-    json_t *copies = record_copy_load_all(c), *copy;
-    json_object_foreach(copies, file, copy)
-        apply_copy(c, r, copy);
-    json_decref(copies);
+    json_t *fallbacks = record_fallback_load_all(c), *fallback;
+    json_object_foreach(fallbacks, file, fallback)
+        apply_fallback(c, r, fallback);
+    json_decref(fallbacks);
     return 0;
 }
 

@@ -47,7 +47,7 @@ MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
 /* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
 MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
 /* Lists this host's attachments. Returns -1 if a file is unreadable, but still lists the others.
- * It restores the lost or damaged file from its copy. The caller always frees *ret. */
+ * It restores the lost or damaged file from its fallback. The caller always frees *ret. */
 MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
                              struct why *why);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
@@ -117,8 +117,8 @@ MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct atta
 /* Gets a->token from a manager. `beside` is the only other host that keeps its token, or NULL. */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
                                 const char *beside, struct why *why);
-/* Copies a record that has no current copy, as those of qbd 0.2 do. It ignores failures. */
-void attachment_ensure_copy(const struct cluster_handle *c, const struct attachment *a);
+/* Saves the fallback of a record that has no current one, as with qbd 0.2. It ignores failures. */
+void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);
 /* Closes the socket, ends the token if it is still valid, and removes the file. */

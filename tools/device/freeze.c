@@ -80,14 +80,14 @@ static int find_mounts(struct freeze *f, dev_t disk, struct why *why)
     return err;
 }
 
-/* ---- the guard ---- */
+/* ---- the watchdog ---- */
 
 static void send_result(int socket, int error)
 {
     send(socket, &error, sizeof error, MSG_NOSIGNAL);
 }
 
-/* Returns the guard's next errno or 0, or ECHILD if it was killed. */
+/* Returns the watchdog's next errno or 0, or ECHILD if it was killed. */
 static int receive_result(const struct frozen_fs *fs)
 {
     int error;
@@ -109,12 +109,12 @@ static int confirm_frozen(int fd)
  *
  * It uses only system calls, because its parent may have threads. It keeps the lock until it has
  * thawed. */
-static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
+static _Noreturn void watchdog(int fd, int socket, int lock, unsigned limit_ms)
 {
     setsid();
 
     /* Descriptor 0 becomes the file system, 1 the socket, and 2 the lock. All others are closed,
-     * including the parent's ends of the sockets, so that the guard sees the parent die. */
+     * including the parent's ends of the sockets, so that the watchdog sees the parent die. */
     dup2(fd, 0);
     dup2(socket, 1);
     closefrom(dup2(lock, 2) < 0 ? 2 : 3);
@@ -124,7 +124,7 @@ static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
         error = errno;
     send_result(1, error);
 
-    /* Another program has frozen the file system, so the guard must not thaw it. */
+    /* Another program has frozen the file system, so the watchdog must not thaw it. */
     if (error == EBUSY) {
         TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, -1));
         send_result(1, confirm_frozen(0));
@@ -139,20 +139,21 @@ static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
     _exit(0);
 }
 
-static int start_guard(struct frozen_fs *fs, int lock, unsigned limit_ms, struct why *why)
+static int start_watchdog(struct frozen_fs *fs, int lock, unsigned limit_ms, struct why *why)
 {
     int ends[2];
     sigset_t all, previous;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
         return why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno));
 
-    /* The guard inherits the blocked signals, so that no signal ends it before the thaw. */
+    /* The watchdog inherits the blocked signals, so that no signal ends it before the thaw. */
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &previous);
-    fs->guard = fork();
-    if (fs->guard == 0)
-        guard(fs->fd, ends[1], lock, limit_ms);
-    int err = fs->guard < 0 ? why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
+    fs->watchdog = fork();
+    if (fs->watchdog == 0)
+        watchdog(fs->fd, ends[1], lock, limit_ms);
+    int err =
+        fs->watchdog < 0 ? why_set(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
 
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
     close(ends[1]);
@@ -175,14 +176,14 @@ static int await_thawed(struct frozen_fs *fs, struct why *why)
 {
     int error = fs->must_thaw || fs->is_frozen ? receive_result(fs) : 0;
 
-    /* If the guard was killed, this process does the rest of its work. */
+    /* If the watchdog was killed, this process does the rest of its work. */
     if (error == ECHILD && !fs->must_thaw)
         error = confirm_frozen(fs->fd);
     else if (error == ECHILD)
         error = ioctl(fs->fd, FITHAW, 0) < 0 ? errno : 0;
 
-    if (fs->guard > 0)
-        TEMP_FAILURE_RETRY(waitpid(fs->guard, NULL, 0));
+    if (fs->watchdog > 0)
+        TEMP_FAILURE_RETRY(waitpid(fs->watchdog, NULL, 0));
     fs->is_frozen &= error == 0;
 
     if (error == ETIMEDOUT || error == EINVAL)
@@ -197,7 +198,7 @@ int freeze_end(struct freeze *f, struct why *why)
 {
     int err = 0;
 
-    /* All guards are asked first, so that they thaw at the same time. */
+    /* All watchdogs are asked first, so that they thaw at the same time. */
     for (unsigned i = 0; i < f->n; i++)
         if (f->fs[i].socket >= 0)
             shutdown(f->fs[i].socket, SHUT_WR);
@@ -233,13 +234,13 @@ int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *
     struct why second;
     int lock = await_turn(disk, limit_ms), err = find_mounts(&f, disk, why);
 
-    /* The guards inherit the lock. */
+    /* The watchdogs inherit the lock. */
     for (unsigned i = 0; !err && i < f.n; i++)
-        err = start_guard(&f.fs[i], lock, limit_ms, why);
+        err = start_watchdog(&f.fs[i], lock, limit_ms, why);
     if (lock >= 0)
         close(lock);
 
-    for (unsigned i = 0; i < f.n && f.fs[i].guard > 0; i++)
+    for (unsigned i = 0; i < f.n && f.fs[i].watchdog > 0; i++)
         err |= await_frozen(&f.fs[i], why);
 
     if (!err) {

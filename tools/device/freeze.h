@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Freezes the file systems on a disk for a moment (docs/guide/snapshots.md#freezing).
  *
- * Each file system is frozen and thawed by a process of its own, which ignores signals and has its
- * own session. That process thaws when the caller asks, when the caller dies, or at a time limit.
+ * Each file system is frozen and thawed by a process of its own, the watchdog. It ignores signals
+ * and has its own session. It thaws when the caller asks, when the caller dies, or at a time limit.
  */
 #ifndef QBD_TOOLS_DEVICE_FREEZE_H
 #define QBD_TOOLS_DEVICE_FREEZE_H
@@ -19,7 +19,7 @@ struct frozen_fs {
     /* Private: */
     dev_t device;
     int fd, socket;
-    pid_t guard;
+    pid_t watchdog;
     bool must_thaw;
 };
 

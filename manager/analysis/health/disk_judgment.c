@@ -87,7 +87,7 @@ static enum disk_state find_state(const struct inventory *inv, const struct inve
     return is_slow(&inv->disks, disk) ? DISK_SLOW : DISK_UP;
 }
 
-/* The planner treats a disk that cannot serve like a silent one, so the same guards apply. */
+/* The planner treats a disk that cannot serve like a silent one, so the same pauses apply. */
 static enum plan_disk_state plan_state(enum disk_state state, struct health_disk marks)
 {
     if (state <= DISK_FAILED)
@@ -115,7 +115,7 @@ struct judgment judgment_of_disk(const struct inventory *inv, const struct inven
     if (j.is_impaired)
         j.condition = marks.overdue ? PLAN_DISK_FAILING : PLAN_DISK_SUSPECT;
 
-    /* The planner's state stays as it is. An equal name is too little evidence to skip the guards
+    /* The planner's state stays as it is. An equal name is too little evidence to skip the pauses
      * against mass failure, so the planner waits for heal-after. */
     j.has_successor = j.state != DISK_REMOVED && has_successor(&inv->disks, disk);
     if (j.has_successor)

@@ -53,7 +53,7 @@ struct health_input {
     const char *restarting;          /* The host that has the turn to restart its daemons. */
     uint64_t heal_after_ns, leading_since_ns;
     const struct plan_outlook *outlooks; /* One for each disk. NULL if no disk needs healing. */
-    enum plan_guard guard;
+    enum plan_pause heal_pause;
     const struct health_unplaced *unplaced;
     uint32_t n_unplaced;
     const struct health_missing *missing;

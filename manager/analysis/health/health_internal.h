@@ -113,7 +113,7 @@ const char *health_silence_cause(const struct health_input *in, const struct inv
 struct advice health_advice_for_lost_disk(const struct health_input *in,
                                           const struct inventory_node *disk);
 /* Returns true if the problem of a host that is down already says why healing is paused. */
-bool health_host_explains_guard(const struct health_input *in);
+bool health_host_explains_pause(const struct health_input *in);
 /* Returns true if the problem of a disk or a host already says why the group does not heal. */
 bool health_explains_obstacle(const struct health_input *in, const struct inventory_group *g,
                               enum fit fit, const struct problems *p);
@@ -121,7 +121,7 @@ struct obstacle_text {
     const char *cause, *remedy;
 };
 struct obstacle_text health_obstacle_text(enum fit fit);
-const char *health_guard_text(enum plan_guard guard);
+const char *health_pause_text(enum plan_pause heal_pause);
 
 /* ---- layout.c ---- */
 

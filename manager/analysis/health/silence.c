@@ -35,10 +35,10 @@ struct obstacle_text health_obstacle_text(enum fit fit)
     return texts[fit < FIT_SAME_HOST || fit > FIT_NO_ROOM ? FIT_SAME_HOST : fit];
 }
 
-const char *health_guard_text(enum plan_guard guard)
+const char *health_pause_text(enum plan_pause heal_pause)
 {
-    return guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
-                                         : "many disks are unreachable at once";
+    return heal_pause == PLAN_PAUSE_RACK_AWAY ? "a whole rack is unreachable"
+                                              : "many disks are unreachable at once";
 }
 
 /* Says why the replicas of a disk on `host` cannot be replaced, and what would help. */
@@ -73,9 +73,9 @@ static struct advice describe_healing(const struct health_input *in, struct plan
                                       const char *host, uint64_t wait_ns)
 {
     struct advice start = {""};
-    if (o.n_placeable > 0 && in->guard != PLAN_GUARD_NONE)
+    if (o.n_placeable > 0 && in->heal_pause != PLAN_PAUSE_NONE)
         start = advice_format(" Automatic healing is paused, because %s.",
-                              health_guard_text(in->guard));
+                              health_pause_text(in->heal_pause));
     else if (o.n_placeable > 0 && wait_ns > 0)
         start = advice_format(" Healing begins in %s.", units_duration(wait_ns).s);
     else if (o.n_placeable > 0)
@@ -360,7 +360,7 @@ void health_narrow_blame(const struct health_input *in, const struct membership 
     problems_narrow_blame(p, code, "", found);
 }
 
-bool health_host_explains_guard(const struct health_input *in)
+bool health_host_explains_pause(const struct health_input *in)
 {
     const char *host = NULL;
     for (uint32_t i = 0; i < in->inventory->disks.n; i++) {

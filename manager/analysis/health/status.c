@@ -338,11 +338,11 @@ static void check_management(const struct health_input *in, struct problems *p)
 /* These problems follow from those of the disks, so check_daemons() must come first. */
 static void check_healing(const struct health_input *in, struct problems *p)
 {
-    if (in->guard != PLAN_GUARD_NONE && !health_host_explains_guard(in))
+    if (in->heal_pause != PLAN_PAUSE_NONE && !health_host_explains_pause(in))
         problems_add(p, HEALTH_WARNING, "healing_paused", "",
                      "Check the power and the network. Run `qbd rebuild DISK` for each "
                      "disk that is really lost.",
-                     "automatic healing is paused, because %s", health_guard_text(in->guard));
+                     "automatic healing is paused, because %s", health_pause_text(in->heal_pause));
 
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);

@@ -19,7 +19,7 @@
  * silent voter that blocks writes (T7), and DRAINING a disk that is failing or unsuitable. */
 enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
 
-/* Returns true if healing should replace the member. A maintenance, or a guard against mass
+/* Returns true if healing should replace the member. A maintenance, or a pause after a mass
  * failure, delays that for a disk that is only silent. */
 static bool is_dead(const struct planner *p, const struct plan_member *m)
 {
@@ -28,7 +28,7 @@ static bool is_dead(const struct planner *p, const struct plan_member *m)
 
     const struct plan_disk *d = &p->in->disks[m->disk];
     return d->state == PLAN_DISK_LOST ||
-           (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+           (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.heal_pause == PLAN_PAUSE_NONE);
 }
 
 /* Returns true if the member should leave a disk that still answers. */
@@ -36,7 +36,7 @@ static bool is_losing_disk(const struct planner *p, const struct plan_member *m)
 {
     const struct plan_disk *d = &p->in->disks[m->disk];
     bool is_unusable = m->state == PLAN_MEMBER_CUT_OFF || d->condition == PLAN_DISK_FAILING;
-    return d->draining || (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+    return d->draining || (is_unusable && !d->maintenance && p->out.heal_pause == PLAN_PAUSE_NONE);
 }
 
 static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
@@ -46,8 +46,8 @@ static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
 }
 
 /* T7: with a full witness, the volume takes no writes until it has its second copy again. The copy
- * is then replaced without waiting for heal-after, a guard or the end of a maintenance. In a coded
- * group, each voter is a witness. */
+ * is then replaced without waiting for heal-after, or for the end of a pause or a maintenance. In a
+ * coded group, each voter is a witness. */
 static bool blocks_writes(const struct planner *p, const struct plan_group *g,
                           const struct plan_member *m)
 {
@@ -777,7 +777,7 @@ void plan(const struct plan_input *in, struct plan_output *ret)
     room_release(&p);
 
     /* Optional moves could take the room that a degraded group needs. */
-    bool waits = healing || p.out.guard;
+    bool waits = healing || p.out.heal_pause;
     room_relieve(&p, in->rebalance && !waits ? SPACE_FOR_BALANCE : SPACE_FOR_HEALING);
     if (in->rebalance)
         p.out.rebalancing = waits ? in->rebalancing : rebalance(&p, moving);
@@ -855,12 +855,12 @@ static void foresee_voter(struct planner *p, const struct plan_group *g, unsigne
     }
 }
 
-enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *ret)
+enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *ret)
 {
     struct planner p;
     planner_init(&p, in);
     p.only_checks = true;
-    enum plan_guard guard = p.out.guard;
+    enum plan_pause heal_pause = p.out.heal_pause;
 
     for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++) {
         for (unsigned i = 0; i < g->n_voters; i++) {
@@ -872,7 +872,7 @@ enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *r
 
     plan_output_free(&p.out);
     planner_free(&p);
-    return guard;
+    return heal_pause;
 }
 
 bool plan_needs_level(const struct plan_input *in, uint64_t volume)

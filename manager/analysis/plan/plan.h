@@ -19,7 +19,7 @@
 enum plan_disk_state {
     PLAN_DISK_UP,   /* Its report is fresh. */
     PLAN_DISK_AWAY, /* It does not answer, and may return. */
-    PLAN_DISK_GONE, /* It has been silent for heal-after. The guards against mass failure apply. */
+    PLAN_DISK_GONE, /* It has been silent for heal-after. A mass failure pauses its healing. */
     PLAN_DISK_LOST, /* An operator or the disk itself has said that its data is lost. */
 };
 
@@ -27,7 +27,7 @@ enum plan_disk_state {
 enum plan_disk_condition {
     PLAN_DISK_SOUND,
     PLAN_DISK_SUSPECT, /* It gets no new member. */
-    PLAN_DISK_FAILING, /* It is also emptied. The guards against mass failure apply. */
+    PLAN_DISK_FAILING, /* It is also emptied. A mass failure pauses that. */
 };
 
 struct plan_disk {
@@ -180,8 +180,8 @@ struct plan_unplaced {
     struct plan_obstacle obstacle;
 };
 
-/* The guard that keeps disks in the state GONE from being healed. */
-enum plan_guard { PLAN_GUARD_NONE, PLAN_GUARD_RACK_AWAY, PLAN_GUARD_MANY_DISKS };
+/* The pause that keeps disks in the state GONE from being healed. */
+enum plan_pause { PLAN_PAUSE_NONE, PLAN_PAUSE_RACK_AWAY, PLAN_PAUSE_MANY_DISKS };
 
 /* A shard on which healing can begin when the trash has given up enough space. */
 struct plan_purge {
@@ -196,7 +196,7 @@ struct plan_output {
     struct plan_unplaced *unplaced; /* The groups that need a member and have no place for it. */
     uint32_t n_unplaced;
     struct plan_purge purge; /* For the most urgent group that waits for one. */
-    enum plan_guard guard;
+    enum plan_pause heal_pause;
     bool rebalancing;
     bool localizing; /* No other work has kept the moves for locality waiting. */
 };
@@ -298,8 +298,8 @@ struct plan_outlook {
     struct plan_obstacle obstacle; /* That of one unplaced voter. */
 };
 /* Fills in the outlook of each disk that is not up and sound. `ret` has a zeroed element for every
- * disk. Returns the guard that applies. */
-enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
+ * disk. Returns the pause of healing that applies. */
+enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
 
 /* Returns 0 for NULL and for "". */
 uint32_t plan_class_id(const char *name);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Derives the planner's working state from its input: the load of each disk, and the guards against
- * mass failure. */
+/* Derives the planner's working state from its input: the load of each disk, and the pause of
+ * healing after a mass failure. */
 #include "manager/analysis/plan/planner.h"
 
 #include <stdlib.h>
@@ -241,7 +241,7 @@ static bool many_disks_are_away(const struct planner *p)
     return several_hosts && n_away * 100 > in->n_disks * MASS_FAILURE_PERCENT;
 }
 
-/* Counts the usable racks, and sets the guard against healing if a whole rack is silent. */
+/* Counts the usable racks, and pauses healing if a whole rack is silent. */
 static void count_racks(struct planner *p)
 {
     const struct plan_input *in = p->in;
@@ -263,7 +263,7 @@ static void count_racks(struct planner *p)
         p->n_racks += racks[i].stays;
         p->n_data_racks += racks[i].takes_data;
         if (racks[i].has_away && !racks[i].has_up)
-            p->out.guard = PLAN_GUARD_RACK_AWAY;
+            p->out.heal_pause = PLAN_PAUSE_RACK_AWAY;
     }
 
     free(racks);
@@ -279,7 +279,7 @@ void planner_init(struct planner *p, const struct plan_input *in)
         count_group(p, &in->groups[i]);
 
     if (many_disks_are_away(p))
-        p->out.guard = PLAN_GUARD_MANY_DISKS;
+        p->out.heal_pause = PLAN_PAUSE_MANY_DISKS;
     count_racks(p);
 
     p->shuffled = must_calloc(in->n_disks, sizeof *p->shuffled);

@@ -156,7 +156,7 @@ void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_r
 /* ---- place.c ---- */
 
 /* The disks that a new group accepts for a minority of its voters. Each value includes the earlier
- * ones. A dead disk without voters comes late, because a voter makes it count for the guards. */
+ * ones. A dead disk without voters comes late, because a voter makes it count as a failure. */
 enum tolerance {
     TOLERATE_NOTHING,
     TOLERATE_MAINTENANCE,

@@ -174,7 +174,7 @@ struct export
     struct limiter *limiter;
     /* The NBD server maintains the fields from here to failed_error. */
     uint32_t n_connections; /* The connections that use this export. */
-    uint32_t n_orphans;     /* The unfinished writes whose connection has ended. */
+    uint32_t n_disowned;    /* The unfinished writes whose connection has ended. */
     bool has_new_writer;    /* A client may be waiting for nbd_earlier_writers_have_ended(). */
     uint32_t n_requests;    /* The requests that point to this export. */
     uint32_t n_busy;        /* The number of connections that are busy with this export. */

@@ -89,12 +89,12 @@ TEST(thaws_when_the_process_group_is_killed)
     await_thaw("/mnt/stacked");
 }
 
-TEST(thaws_when_a_guard_is_killed)
+TEST(thaws_when_a_watchdog_is_killed)
 {
     struct freeze f;
     struct why why;
     assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &f, &why), 0);
-    kill(f.fs[0].guard, SIGKILL);
+    kill(f.fs[0].watchdog, SIGKILL);
     assert_int_equal(freeze_end(&f, &why), 0);
     assert_false(is_frozen("/mnt/part") || is_frozen("/mnt/stacked"));
     freeze_free(&f);

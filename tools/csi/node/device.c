@@ -322,7 +322,7 @@ static void *supervise(void *user)
             if (!supervise_device(d, &all[i], may_log))
                 next_complaint_ms = clock_now_ms() + REMINDER_MS;
         free(all);
-        program_reap_orphans();
+        program_reap_inherited();
     }
     return NULL;
 }

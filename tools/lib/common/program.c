@@ -212,7 +212,7 @@ static bool is_awaited(pid_t pid)
     return false;
 }
 
-void program_reap_orphans(void)
+void program_reap_inherited(void)
 {
     siginfo_t info = {0};
 

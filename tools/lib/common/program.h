@@ -32,8 +32,8 @@ MUST_USE bool program_read(const char *const argv[], char *output, size_t cap);
  * a device that was opened with O_EXCL is free afterwards. */
 void program_close(int fd);
 
-/* Process 1 of a container inherits all orphans. This reaps those that have ended.
+/* Process 1 of a container inherits each process whose parent has ended. This reaps the dead ones.
  */
-void program_reap_orphans(void);
+void program_reap_inherited(void);
 
 #endif

@@ -17,7 +17,7 @@
 #define TICK_MS 100u
 #define CLEANUP_MS 5000u /* The limit for each call after an interrupted call. */
 
-struct guard {
+struct timed_target {
     struct target target, *inner;
     _Atomic unsigned timeout_ms, references;
     _Atomic unsigned n_hung; /* The calls that have timed out, and have not ended yet. */
@@ -25,7 +25,7 @@ struct guard {
 
 struct call {
     enum { CALL_GET, CALL_PUT, CALL_REMOVE, CALL_LIST, CALL_SYNC } kind;
-    struct guard *guard;
+    struct timed_target *timed;
     char key[TARGET_KEY_BYTES];
     struct blob data;
     enum put_mode mode;
@@ -48,21 +48,21 @@ void target_note_progress(void)
     task_advance(0);
 }
 
-static void guard_release(struct target *t)
+static void timed_release(struct target *t)
 {
-    struct guard *g = container_of(t, struct guard, target);
-    if (--g->references > 0)
+    struct timed_target *timed = container_of(t, struct timed_target, target);
+    if (--timed->references > 0)
         return;
-    g->inner->ops->close(g->inner);
-    free(g);
+    timed->inner->ops->close(timed->inner);
+    free(timed);
 }
 
 static struct call *call_new(struct target *t, const char *key, struct call arguments)
 {
     struct call *c = must_realloc(NULL, sizeof *c);
     *c = arguments;
-    c->guard = container_of(t, struct guard, target);
-    c->guard->references++;
+    c->timed = container_of(t, struct timed_target, target);
+    c->timed->references++;
     c->references = 1;
     TEXT_SET(c->key, key);
     pthread_mutex_init(&c->lock, NULL);
@@ -75,8 +75,8 @@ static void call_release(struct call *c)
         return;
 
     if (c->has_timed_out)
-        c->guard->n_hung--;
-    guard_release(&c->guard->target);
+        c->timed->n_hung--;
+    timed_release(&c->timed->target);
     free(c->data.p);
     free(c);
 }
@@ -94,7 +94,7 @@ static void pass_entry(void *user, const struct target_entry *e)
 static void *run_call(void *user)
 {
     struct call *c = user;
-    struct target *t = c->guard->inner;
+    struct target *t = c->timed->inner;
     running_call = c;
 
     sigset_t all;
@@ -132,10 +132,10 @@ static bool ends_within_a_tick(pthread_t thread)
     return pthread_timedjoin_np(thread, NULL, &t) == 0;
 }
 
-static int timed_out(const struct guard *g, struct why *why)
+static int timed_out(const struct timed_target *timed, struct why *why)
 {
     why_set(why, "%s has not answered for %u s; check its file system and its server",
-            g->target.name, g->timeout_ms / 1000);
+            timed->target.name, timed->timeout_ms / 1000);
     return -ETIMEDOUT;
 }
 
@@ -155,12 +155,12 @@ static int wait_for_call(struct call *c, struct why *why)
     while (!err && !ends_within_a_tick(thread)) {
         c->idle_ms += TICK_MS;
         unsigned idle_ms = c->idle_ms;
-        if (idle_ms >= c->guard->timeout_ms || c->guard->n_hung > 0) {
+        if (idle_ms >= c->timed->timeout_ms || c->timed->n_hung > 0) {
             c->has_timed_out = true;
-            c->guard->n_hung++;
-            err = timed_out(c->guard, why);
+            c->timed->n_hung++;
+            err = timed_out(c->timed, why);
         } else if (idle_ms >= CLEANUP_MS && task_check(why) < 0) {
-            c->guard->timeout_ms = CLEANUP_MS;
+            c->timed->timeout_ms = CLEANUP_MS;
             err = -EINTR;
         }
     }
@@ -182,7 +182,7 @@ static int wait_for_call(struct call *c, struct why *why)
 /* Releases the call. `ret` is NULL unless the call reads a file. */
 static int perform(struct call *c, struct blob *ret, struct why *why)
 {
-    int err = c->guard->n_hung > 0 ? timed_out(c->guard, why) : wait_for_call(c, why);
+    int err = c->timed->n_hung > 0 ? timed_out(c->timed, why) : wait_for_call(c, why);
     if (!err && ret) {
         *ret = c->data;
         c->data.p = NULL;
@@ -191,12 +191,12 @@ static int perform(struct call *c, struct blob *ret, struct why *why)
     return err;
 }
 
-static int guard_get(struct target *t, const char *key, struct blob *ret, struct why *why)
+static int timed_get(struct target *t, const char *key, struct blob *ret, struct why *why)
 {
     return perform(call_new(t, key, (struct call){.kind = CALL_GET}), ret, why);
 }
 
-static int guard_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
+static int timed_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
                      struct why *why)
 {
     struct blob copy = {must_realloc(NULL, data->len + 1), data->len};
@@ -206,30 +206,30 @@ static int guard_put(struct target *t, const char *key, const struct blob *data,
                    NULL, why);
 }
 
-static int guard_remove(struct target *t, const char *key, struct why *why)
+static int timed_remove(struct target *t, const char *key, struct why *why)
 {
     return perform(call_new(t, key, (struct call){.kind = CALL_REMOVE}), NULL, why);
 }
 
-static int guard_list(struct target *t, const char *prefix, target_visit *visit, void *user,
+static int timed_list(struct target *t, const char *prefix, target_visit *visit, void *user,
                       struct why *why)
 {
     struct call arguments = {.kind = CALL_LIST, .visit = visit, .user = user};
     return perform(call_new(t, prefix, arguments), NULL, why);
 }
 
-static int guard_sync(struct target *t, const char *folder, struct why *why)
+static int timed_sync(struct target *t, const char *folder, struct why *why)
 {
     return perform(call_new(t, folder, (struct call){.kind = CALL_SYNC}), NULL, why);
 }
 
 struct target *target_with_timeout(struct target *inner, unsigned timeout_ms)
 {
-    static const struct target_ops ops = {guard_get,  guard_put,  guard_remove,
-                                          guard_list, guard_sync, guard_release};
-    struct guard *g = must_realloc(NULL, sizeof *g);
-    *g =
-        (struct guard){.target = *inner, .inner = inner, .timeout_ms = timeout_ms, .references = 1};
-    g->target.ops = &ops;
-    return &g->target;
+    static const struct target_ops ops = {timed_get,  timed_put,  timed_remove,
+                                          timed_list, timed_sync, timed_release};
+    struct timed_target *timed = must_realloc(NULL, sizeof *timed);
+    *timed = (struct timed_target){
+        .target = *inner, .inner = inner, .timeout_ms = timeout_ms, .references = 1};
+    timed->target.ops = &ops;
+    return &timed->target;
 }

@@ -559,7 +559,7 @@ static int obtain_attachment(struct attach_command *c, struct why *why)
 
     if (c->had_device) {
         if (a->socket[0] && !changes_socket(args, a)) {
-            (void)!attachment_save(&c->cluster, a, why); /* The record may lack its copy. */
+            (void)!attachment_save(&c->cluster, a, why); /* The record may lack its fallback. */
             return 0;
         }
         /* The front end will replace the socket, which it must not do during a resize. */

@@ -634,7 +634,7 @@ int device_keep(const struct cluster_handle *c, const struct attachment *a, stru
     if (log_start_writer() < 0)
         return why_set(why, "cannot start the thread that writes the log");
     daemon_lock_memory();
-    attachment_ensure_copy(c, a); /* A command pauses this worker before it ends the record. */
+    attachment_ensure_fallback(c, a); /* A command pauses this worker before it ends the record. */
     log_info("keeping %s connected to volume %s", w.device, a->volume);
 
     /* A fenced device has no connection to drop, and its socket must remember the refusal. */

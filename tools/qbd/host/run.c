@@ -110,7 +110,7 @@ static bool start_child(struct supervisor *s)
 }
 
 /* Sleeps for one interval, relays the logs, and reaps the processes that have ended. As process 1,
- * the supervisor also inherits the orphans of its container. */
+ * the supervisor also inherits the parentless processes of its container. */
 static void pause_briefly(struct supervisor *s)
 {
     clock_sleep_ms(POLL_MS);

@@ -106,7 +106,7 @@ bool local_replica_formatted(const struct local_dir *d, const char *replica);
 /*
  * Fails if the data of so many replicas is missing, without having been wiped, that the rest is no
  * majority. Such data is more likely unmounted than lost, and formatting the replicas again would
- * orphan it.
+ * abandon it.
  */
 MUST_USE int local_check_data(const struct local_dir *d, struct why *why);
 

@@ -641,7 +641,7 @@ TEST(the_manager_adds_its_knowledge)
     rig_start(3);
     rig_fail(0);
     rig.marks[0].gone = true;
-    rig.in.guard = PLAN_GUARD_RACK_AWAY;
+    rig.in.heal_pause = PLAN_PAUSE_RACK_AWAY;
     rig.in.unplaced = &(struct health_unplaced){.id = RIG_GROUP};
     rig.in.missing = &(struct health_missing){9, "away"};
     rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;

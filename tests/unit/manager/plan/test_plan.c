@@ -111,7 +111,7 @@ TEST(a_mass_failure_heals_only_disks_marked_as_lost)
     model_set_state(&m, 0, PLAN_DISK_GONE);
     model_set_state(&m, 1, PLAN_DISK_GONE);
     assert_false(model_step(&m));
-    assert_int_equal(m.guard, PLAN_GUARD_MANY_DISKS);
+    assert_int_equal(m.heal_pause, PLAN_PAUSE_MANY_DISKS);
     model_set_state(&m, 0, PLAN_DISK_LOST);
     model_settle(&m);
     assert_true(model_is_whole(&m, false));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The copies of the attachments' records, which stand in for a record that is lost or cannot be
- * written. See record_copy.h. */
-#include "tools/device/record_copy.h"
+/* The fallbacks of the attachments' records, which stand in for a record that is lost or cannot be
+ * written. See record_fallback.h. */
+#include "tools/device/record_fallback.h"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -14,7 +14,7 @@
 #include "base/util/file.h"
 #include "base/util/json.h"
 
-/* Returns a descriptor of the directory of the copies, or -1. */
+/* Returns a descriptor of the directory of the fallbacks, or -1. */
 static int open_directory(const struct cluster_handle *c, bool creates)
 {
     struct host_frontend f;
@@ -27,8 +27,9 @@ static int open_directory(const struct cluster_handle *c, bool creates)
 
     FILE_PIN parent = file_pin(f.sockets);
     if (creates)
-        mkdirat(parent.fd, NODE_RECORD_COPIES, 0700);
-    int fd = openat(parent.fd, NODE_RECORD_COPIES, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+        mkdirat(parent.fd, NODE_RECORD_FALLBACKS, 0700);
+    int fd =
+        openat(parent.fd, NODE_RECORD_FALLBACKS, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0)
         return fd;
 
@@ -40,39 +41,39 @@ static int open_directory(const struct cluster_handle *c, bool creates)
     return -1;
 }
 
-json_t *record_copy_load_all(const struct cluster_handle *c)
+json_t *record_fallback_load_all(const struct cluster_handle *c)
 {
-    json_t *copies = json_object();
+    json_t *fallbacks = json_object();
     int fd = open_directory(c, false);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     for (const struct dirent *e; dir && (e = readdir(dir));) {
         char text[2 * PATH_MAX];
         if (fnmatch("*.json", e->d_name, 0) == 0 &&
             file_read_text(text, sizeof text, "/proc/self/fd/%d/%s", fd, e->d_name))
-            json_object_set_new(copies, e->d_name, json_loads(text, 0, NULL));
+            json_object_set_new(fallbacks, e->d_name, json_loads(text, 0, NULL));
 
         /* The sockets are in the parent directory. */
-        json_t *copy = json_object_get(copies, e->d_name);
-        snprintf(text, sizeof text, "../%s", json_text_or(copy, "socket", ""));
-        if (copy && faccessat(fd, text, F_OK, 0) == 0)
-            json_object_set_new(copy, "has_socket_file", json_true());
+        json_t *fallback = json_object_get(fallbacks, e->d_name);
+        snprintf(text, sizeof text, "../%s", json_text_or(fallback, "socket", ""));
+        if (fallback && faccessat(fd, text, F_OK, 0) == 0)
+            json_object_set_new(fallback, "has_socket_file", json_true());
     }
 
     if (dir)
         closedir(dir);
     else if (fd >= 0)
         close(fd);
-    return copies;
+    return fallbacks;
 }
 
-bool record_copy_save(const struct cluster_handle *c, const char *file, const json_t *record)
+bool record_fallback_save(const struct cluster_handle *c, const char *file, const json_t *record)
 {
     char temporary[32];
     FILE_FD dir = open_directory(c, true);
     if (dir < 0) {
-        /* An older copy could override the record, so it must not stay. The removal also works in a
-         * directory that cannot be shared with the front end. */
-        record_copy_remove(c, file);
+        /* An older fallback could override the record, so it must not stay. The removal also works
+         * in a directory that cannot be shared with the front end. */
+        record_fallback_remove(c, file);
         return false;
     }
 
@@ -82,7 +83,7 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
                     json_dumpfd(record, fd, JSON_COMPACT) == 0 &&
                     renameat(dir, temporary, dir, file) == 0;
 
-    /* An older copy must not stay here either. */
+    /* An older fallback must not stay here either. */
     if (!is_saved) {
         unlinkat(dir, temporary, 0);
         unlinkat(dir, file, 0);
@@ -90,7 +91,7 @@ bool record_copy_save(const struct cluster_handle *c, const char *file, const js
     return is_saved;
 }
 
-void record_copy_remove(const struct cluster_handle *c, const char *file)
+void record_fallback_remove(const struct cluster_handle *c, const char *file)
 {
     FILE_FD dir = open_directory(c, false);
     if (dir < 0)
