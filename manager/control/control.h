@@ -231,7 +231,7 @@ struct term {
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;
-    enum plan_guard guard;
+    enum plan_pause heal_pause;
     struct plan_purge purge;
     bool rebalancing, localizing; /* As in the last plan_output. */
     uint64_t users_ns;            /* When user_tick() last ran, or 0. */
@@ -685,7 +685,7 @@ static inline void moves_wake(struct manager *m)
 /* ---- late.c ---- */
 
 /* Notes that the daemon has saved all removals of the book. It does nothing unless `m` leads. */
-void late_note_informed(struct manager *m, const struct uuid *daemon);
+void late_note_saved_removals(struct manager *m, const struct uuid *daemon);
 
 /* The remaining functions are only for the leader. */
 

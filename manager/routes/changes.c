@@ -93,10 +93,11 @@ static void begin(struct operation *op)
     struct manager *m = op->manager;
     const struct managed_volume *v = managed_find(m, op->query.volume);
 
-    const struct snapshot_row *newer = snapshots_find(op, v, c->snapshot, false);
+    const struct snapshot_row *newer = snapshots_find(op, v, c->snapshot, /* or_bookmark */ false);
     if (!newer)
         return;
-    const struct snapshot_row *older = c->since ? snapshots_find(op, v, c->since, true) : NULL;
+    const struct snapshot_row *older =
+        c->since ? snapshots_find(op, v, c->since, /* or_bookmark */ true) : NULL;
     if (c->since && !older)
         return;
 
@@ -111,6 +112,7 @@ static void begin(struct operation *op)
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
         &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
+    /* This becomes the error if the operation times out. */
     why_set(&op->why, "its replicas have not answered in time");
 
     read_next(c);

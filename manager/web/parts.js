@@ -171,6 +171,7 @@ export function sorted(columns, items) {
 
 function columnHead({ title, kind, sort }, { key, change }) {
     const direction = key === sort ? "ascending" : key === `-${sort}` && "descending";
+    /* A click reverses the order. The first click on numbers puts the largest one first. */
     const descends = direction ? direction === "ascending" : kind?.includes("number");
     const button = {
         type: "button", "aria-label": `Sort by ${title}`, "aria-pressed": String(!!direction),
@@ -205,12 +206,12 @@ function affectedVolumes({ volumes = [], volume_count: n }) {
         n > volumes.length && muted(`and ${format.count(n - volumes.length)} more`));
 }
 
-/* The manager's message begins with the subject, and ends with the affected volumes. */
-function problemText({ subject, message, volume_count: n }) {
-    const text = n > 0 ? message.replace(/ \(volumes? [^()]*?( in \d+ of \d+ parts)?\)$/,
-        (all, parts) => (parts ? ` (${parts.trim()})` : "")) : message;
-    return subject && text.startsWith(`${subject}:`)
-        ? [h("strong", subject), prose(text.slice(subject.length))] : prose(text);
+/* The page lists the affected volumes itself, so it prefers the summary, which does not name them.
+ * A leader before version 0.4 sends only the message. */
+function problemText({ subject, summary, message }) {
+    if (summary === undefined)
+        return prose(message);
+    return subject ? [h("strong", subject), prose(`: ${summary}`)] : prose(summary);
 }
 
 /* Returns the problems that have no other as their cause. Each has the others as its `effects`,

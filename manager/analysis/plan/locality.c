@@ -90,13 +90,15 @@ static bool adds_copyset(const struct planner *p, struct search s, uint32_t to)
 
 struct candidate {
     uint32_t from, to; /* `from` is PLAN_NONE if the copy replaces the witness. */
+    /* From worst to best. Replacing the witness needs a second move, and a new copyset adds a way
+     * to lose data. */
     enum { NO_MOVE, REPLACES_WITNESS, ADDS_COPYSET, PLAIN, SPREADS_STRIPE_SET } merit;
     double fill_difference; /* It breaks the ties. */
 };
 
 /* Rates the move of this voter to the disk `to`. A higher merit is better. */
-static struct candidate rate(struct planner *p, const struct plan_group *g, unsigned voter,
-                             uint32_t to)
+static struct candidate rate_move(struct planner *p, const struct plan_group *g, unsigned voter,
+                                  uint32_t to)
 {
     struct candidate c = {PLAN_NONE, to, NO_MOVE, -plan_fill_percent(planner_shard(p, g, to))};
     struct search s = place_successor(g, voter, SPACE_FOR_BALANCE);
@@ -129,7 +131,7 @@ static void move_group(struct planner *p, const struct plan_group *g,
             continue;
 
         for (unsigned voter = 0; voter < g->n_voters; voter++) {
-            struct candidate c = rate(p, g, voter, to);
+            struct candidate c = rate_move(p, g, voter, to);
             if (c.merit == best.merit ? c.fill_difference > best.fill_difference
                                       : c.merit > best.merit)
                 best = c;
@@ -149,9 +151,13 @@ static bool wants_move(struct planner *p, const struct plan_group *g)
         return false;
 
     /* A volume with one copy and several groups stays, because each further disk adds to its
-     * risk. Half of a source's moves are kept for repairs. */
-    return !choose_packs(p, g) &&
-           p->load[planner_source(p, g)].moves_from < PLAN_MOVES_FROM_DISK / 2;
+     * risk. */
+    if (choose_packs(p, g))
+        return false;
+
+    /* The source keeps half of its limit for the other kinds of move, such as repairs.
+     * rebalance_may_move() has checked that there is a source. */
+    return p->load[planner_source(p, g)].moves_from < PLAN_MOVES_FROM_DISK / 2;
 }
 
 void locality_add_moves(struct planner *p)

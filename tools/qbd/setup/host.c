@@ -384,7 +384,7 @@ int host_check_level(const struct host *h, struct why *why)
                    level, LEVEL_MIN, LEVEL_MAX, h->name);
 }
 
-int host_check_membership(const struct host *h, struct why *why)
+int host_check_not_removed(const struct host *h, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
     struct book *book = host_book(h);
@@ -392,6 +392,7 @@ int host_check_membership(const struct host *h, struct why *why)
     json_decref(api_client_call(&api, "GET", "/v1/book", NULL, why));
     book_free(book);
 
+    /* Any other failure passes, because a host must be able to start while no manager runs. */
     if (strcmp(api.code, "host_removed") != 0)
         return 0;
     return why_set(why,
