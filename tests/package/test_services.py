@@ -27,6 +27,7 @@ STORAGE = ["192.0.2.31", "192.0.2.32", "192.0.2.33"]
 TOKEN_MS = 20000  # A busy emulated host can be silent for longer than the guide allows.
 KEY = os.urandom(128).hex()
 AGENT = "/usr/lib/ocf/resource.d/qbd/volume"
+OCF_ERR_GENERIC = 1
 LOGS = """crm_mon -1rf || true; qbd attach --list || true; dmesg | tail -n 30
     journalctl -b -n 150 --no-pager | cut -c 8-250"""
 
@@ -64,6 +65,7 @@ class Rig:
         self.second = Guest(t, package, "host-2", "192.0.2.12", [], system=system)
         self.test, self.guests = t, [self.first, self.second]
         self.clients = [CLIENTS[group](self.second) for group in groups]
+        self.has_database = "db" in groups
         t.on_failure.append(lambda: [guest.sh(LOGS) for guest in self.guests])
 
     def wait_for_services(self, *guests, online=("host-1", "host-2")):
@@ -124,6 +126,18 @@ def pacemaker_starts(rig):
 
 def agent_passes_ocf_tester(rig):
     rig.first.sh(f"qbd volume create trial 64M; ocf-tester -n trial -o volume=trial {AGENT}")
+
+
+def failed_database_start_ends_at_once(rig):
+    """Such a start would otherwise last for an hour, and delay the start on another host."""
+    if rig.has_database:
+        pgctl = re.search(r"pgctl=(\S+)", steps("PostgreSQL")[1])[1]
+        rig.second.sh(
+            f"""install -d -o postgres -m 700 /tmp/damaged; touch /tmp/damaged/postgresql.conf
+            export OCF_ROOT=/usr/lib/ocf OCF_RESKEY_pgctl={pgctl} OCF_RESKEY_pgdata=/tmp/damaged
+            $OCF_ROOT/resource.d/heartbeat/pgsql start""",
+            status=OCF_ERR_GENERIC,
+        )
 
 
 def services_start(rig):
@@ -194,7 +208,7 @@ def clients_find_their_data(rig):
 
 
 def database_is_removed(rig):
-    if any(client.group == "db" for client in rig.clients):
+    if rig.has_database:
         rig.second.sh(steps("Remove a service")[0])
         rig.second.sh("cibadmin -Q -o configuration >cib; ! grep -E '\"(qbd-)?db[-\"]' cib")
         rig.second.sh("qbd volume delete db --yes")
@@ -204,6 +218,7 @@ STEPS = [
     hosts_join,
     pacemaker_starts,
     agent_passes_ocf_tester,
+    failed_database_start_ends_at_once,
     services_start,
     only_named_clients_are_admitted,
     host_is_cut_off,
