@@ -77,10 +77,10 @@ static void inspect_nbd_server(struct inspection *in, const struct nbd_server *s
         inspect_nbd_conn(in, c, &sum);
     }
 
-    /* A held write is dropped with its connection, so the export has all orphans. */
-    inspect_each(in, l, &s->orphans) {
+    /* A held write is dropped with its connection, so the export has all disowned requests. */
+    inspect_each(in, l, &s->disowned) {
         const struct nbd_request *r = container_of(l, struct nbd_request, link);
-        REQUIRE(in, !r->conn && !r->is_held && r->volume->n_orphans > 0);
+        REQUIRE(in, !r->conn && !r->is_held && r->volume->n_disowned > 0);
         count_request(&sum, r);
     }
 
