@@ -377,8 +377,11 @@ bool commands_propose_change(struct group_session *g)
     if (needs_beats)
         ask_voters(g);
 
-    if (c->blocking_since_ns == 0)
+    /* On a slow link, the writes in flight need seconds. Each of them restarts the time limit. */
+    if (c->blocking_since_ns == 0 || g->proposer->chosen > c->chosen) {
         c->blocking_since_ns = now;
+        c->chosen = g->proposer->chosen;
+    }
     MARK_IF(rc == -EAGAIN, "volume: writes wait for a change of the voters");
 
     /* The short limit protects clients. It does not apply while they could not write anyway. */

@@ -28,8 +28,9 @@ struct member_change {
     bool may_block_writes; /* Writes may wait for it until CHANGE_TIMEOUT_NS. */
     bool starts_rollback;  /* The label gets the end of the log as its rollback_from. */
     struct log_pos at;     /* In CHANGE_PROPOSED: the position of its entry. */
-    /* blocking_since_ns is the time since which writes wait for the change, or 0. */
-    uint64_t since_ns, blocking_since_ns;
+    uint64_t since_ns;
+    /* Since when writes wait for the change while no slot after `chosen` is chosen, or 0. */
+    uint64_t blocking_since_ns, chosen;
     const char *why; /* In CHANGE_WAITING: the reason for waiting. */
 };
 

@@ -243,6 +243,26 @@ TEST(a_failed_change_blocks_writes_only_briefly)
     assert_true(sim_now(t->rig->world) - began > 500 * NS_PER_MS); /* it did wait */
 }
 
+/* The writes in flight need three seconds. They complete all the time, so no client is stalled. */
+TEST(a_change_waits_for_the_writes_on_a_slow_link)
+{
+    struct test *t = *state;
+    start(t);
+    take_learner(t);
+    complete(t);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        sim_link(t->rig->world, "frontend-1", t->rig->replica[i].name)->ns_per_kib = NS_PER_MS;
+
+    struct request *w[48];
+    for (unsigned i = 0; i < ARRAY_LEN(w); i++)
+        w[i] = submit(&t->rig->frontend[0], EXPORT_WRITE, i * (64 << 10), 64 << 10, NULL, 70, 0);
+    struct membership m = replacement(t);
+    assert_int_equal(ask(t, &m), 0);
+
+    for (unsigned i = 0; i < ARRAY_LEN(w); i++)
+        assert_int_equal(await(t->rig, w[i]), 0);
+}
+
 /* A learner whose change is abandoned is released, and may join again. */
 TEST(learners_come_and_go)
 {
