@@ -175,7 +175,7 @@ static void check_stalls(const struct health_input *in, const struct verdict *v,
         problems_add(p, HEALTH_WARNING, "replica_stalled", c->name,
                      "Check the disk, and test the network from the front end with large packets "
                      "(ping -M do -s SIZE).",
-                     "%s has seen no progress for %" PRId64 " s: %s", report->name,
+                     "%s has been waiting for it for %" PRId64 " s: %s", report->name,
                      stall->for_ms / 1000, stall->reason);
     }
 }

@@ -173,9 +173,11 @@ bool report_names_bottleneck(const struct group_session *g, char *text, size_t c
     if (next == SESSION_LINKS_MAX || !membership_has_quorum(&g->membership, n_working))
         return false;
 
+    /* A link that has just had its turn does not wait, although the network is the limit. */
+    bool is_network = replica_link_waits_for_network(&g->link[next]) ||
+                      (g->env->pool->network_is_limit && !p->replica[next].waits_for_window);
     snprintf(text, cap, "writes proceed, but the %s %s is saturated",
-             replica_link_waits_for_network(&g->link[next]) ? "network to" : "disk",
-             g->link[next].name);
+             is_network ? "network to" : "disk", g->link[next].name);
     return true;
 }
 
