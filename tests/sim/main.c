@@ -89,7 +89,8 @@ static const struct argp_option options[] = {
      "Simulate many volumes on limited networks, disks and CPUs. The scenes are saturated, shares, "
      "read-shares, neighbor, connections, no-majority, no-space, lagging, damaged, reopen, "
      "restored, pause, storm, peer-storm, slow-link, local, local-hang, coded-slow, coded-hang, "
-     "rebuild, coded-rebuild, move, scrub, chain and chain-faults (default: by the seed, from the "
+     "rebuild, coded-rebuild, move, scrub, chain, chain-shared and chain-faults (default: by the "
+     "seed, from the "
      "first ten)",
      3},
     {"threads", KEY_THREADS, NULL, 0,

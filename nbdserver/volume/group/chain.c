@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See chain.h. The rules K1 to K9 are in docs/internals/chained-writes.md. */
+/* See chain.h. The rules K1 to K10 are in docs/internals/chained-writes.md. */
 #include "nbdserver/volume/group/session.h"
 
 #include "base/util/mark.h"
@@ -9,6 +9,9 @@
 #define LARGEST_KIB (EXPORT_PIECE_BLOCKS * BLOCK_SIZE / 1024)
 /* The last voter may be this far behind the passing voter before it gets help (K8). */
 #define LAG_MAX_BYTES (UINT64_C(4) << 20)
+/* A voter that is further behind stops the chains of the other groups for some time (K10). */
+#define STARVED_BYTES (UINT64_C(8) << 20)
+#define STARVED_PAUSE_NS NS_PER_S
 /* The speed of the direct way is measured again after this much. */
 #define TRIAL_INTERVAL_BYTES (UINT64_C(1) << 30)
 /* The pause after a break doubles, unless the chain has carried this much. */
@@ -22,12 +25,51 @@ static uint64_t bytes_between(const struct proposer *p, uint64_t after, uint64_t
     return minus_u64(proposer_bytes_from(p, after + 1), proposer_bytes_from(p, through + 1));
 }
 
+/* ---- the chains of other groups (K10) ---- */
+
+/* Returns true if a voter is far behind, and its next entry waits for the holder's link. */
+static bool has_starved_voter(const struct group_session *g)
+{
+    const struct proposer *p = g->proposer;
+    uint64_t limit_bytes = min_u64(STARVED_BYTES, p->params.retain_bytes / 4);
+
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (replica_link_waits_for_network(&g->link[i]) &&
+            membership_has_voter(&p->committed, &g->link[i].member) &&
+            bytes_between(p, p->replica[i].received, p->chosen) > limit_bytes)
+            return true;
+    return false;
+}
+
+static void note_starved_voter(const struct group_session *g)
+{
+    struct starved_groups *s = &g->env->pool->starved;
+    if (s->newest != g->id)
+        s->others_until_ns = s->newest_until_ns;
+
+    s->newest = g->id;
+    s->newest_until_ns = io_iteration_now(g->reactor) + STARVED_PAUSE_NS;
+}
+
+/* A chain loads the holder's connections unequally. Another group then commits at the speed of the
+ * less loaded connection, and its voter on the other one falls behind. */
+static bool starves_other_group(const struct group_session *g)
+{
+    const struct starved_groups *s = &g->env->pool->starved;
+    uint64_t until_ns = s->newest == g->id ? s->others_until_ns : s->newest_until_ns;
+    return io_iteration_now(g->reactor) < until_ns;
+}
+
+/* ---- the conditions ---- */
+
 /* K1: returns true if the holder's link is the limit, and all voters are working copies. */
 static bool is_wanted(const struct group_session *g)
 {
     const struct proposer *p = g->proposer;
     const struct membership *m = &p->committed;
     if (!g->env->pool->network_is_limit || p->state != PROPOSER_SERVING || p->has_uncommitted)
+        return false;
+    if (starves_other_group(g))
         return false;
 
     bool has_equal_copies = !label_is_coded(&m->label) && membership_count_witnesses(m) == 0;
@@ -92,6 +134,11 @@ void chain_on_proposed(struct group_session *g, const struct entry *e)
     const struct proposer *p = g->proposer;
     if (entry_payload_bytes(e) < LARGE_BYTES)
         return;
+
+    if (has_starved_voter(g)) {
+        MARK("chain: a starved voter stops the other chains");
+        note_starved_voter(g);
+    }
 
     bool is_outdated = c->state == CHAIN_ON && c->bytes >= TRIAL_INTERVAL_BYTES;
     if (c->state != CHAIN_OFF && (is_outdated || !still_applies(g)))
@@ -178,13 +225,19 @@ static uint64_t transfer_ns(const struct group_session *g, uint64_t slot)
     return min_u64(kib * c->direct_ns_per_kib, CHAIN_TRANSFER_MAX_NS);
 }
 
+bool chain_carries(const struct group_session *g, uint32_t link, const struct entry *e)
+{
+    const struct session_chain *c = &g->chain;
+    bool is_eligible =
+        c->state == CHAIN_ON && link == c->last && entry_payload_bytes(e) >= LARGE_BYTES;
+    return is_eligible && still_applies(g) && !goes_directly(g, e->slot);
+}
+
 bool chain_send(struct group_session *g, uint32_t link, const struct msg *accept)
 {
     struct session_chain *c = &g->chain;
     struct entry *e = accept->u.accept.entry;
-    bool is_eligible =
-        c->state == CHAIN_ON && link == c->last && entry_payload_bytes(e) >= LARGE_BYTES;
-    if (!is_eligible || !still_applies(g) || goes_directly(g, e->slot))
+    if (!chain_carries(g, link, e))
         return false;
 
     MARK("chain: an entry is chained");

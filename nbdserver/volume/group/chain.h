@@ -40,6 +40,8 @@ void chain_on_proposed(struct group_session *g, const struct entry *e);
 void chain_on_accepted(struct group_session *g, uint32_t link);
 /* Call it for each OPEN. The chain ends if the link leads to a voter. */
 void chain_on_open(struct group_session *g, uint32_t link);
+/* Returns true if the link would get this entry as a CHAINED now. */
+bool chain_carries(const struct group_session *g, uint32_t link, const struct entry *e);
 /* Sends a CHAINED in place of this ACCEPT and returns true, or does nothing and returns false. */
 bool chain_send(struct group_session *g, uint32_t link, const struct msg *accept);
 

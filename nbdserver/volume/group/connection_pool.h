@@ -23,6 +23,13 @@
 
 struct replica_link;
 
+/* The groups with a voter that has fallen behind because of the holder's link (chain.c). */
+struct starved_groups {
+    uint64_t newest; /* The id of the group that has reported it last. */
+    /* The times at which the reports of that group, and of all others, expire. */
+    uint64_t newest_until_ns, others_until_ns;
+};
+
 struct connection_pool {
     struct endpoint self;
     enum dialer_use use; /* DIALER_DATA, unless the owner changes it before the first connection. */
@@ -35,6 +42,7 @@ struct connection_pool {
     uint64_t network_wait_ns, network_waited_until_ns;
     uint64_t network_wait_percent; /* The moving average of its share, as of the last tick. */
     bool network_is_limit;         /* That share is large. */
+    struct starved_groups starved;
 };
 
 /* Probes are large messages. They find a broken path before a write depends on it. */

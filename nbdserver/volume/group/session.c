@@ -68,6 +68,11 @@ static void send_message(struct group_session *g, const struct proposer_effect *
 static bool may_send(struct proposer_sink *sink, uint32_t link, const struct entry *e)
 {
     struct group_session *g = container_of(sink, struct group_session, sink);
+
+    /* A CHAINED has no blocks. Behind those of other volumes, the last voter would fall behind. */
+    if (chain_carries(g, link, e))
+        return true;
+
     bool is_urgent =
         g->proposer->state == PROPOSER_STARTING || (g->membership.label.flags & LABEL_CATALOG);
     return replica_link_may_send(&g->link[link], is_urgent ? FAIR_URGENT : g->env->volume,

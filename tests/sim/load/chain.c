@@ -189,6 +189,64 @@ void load_play_chain(struct load *l)
         load_fail(l, "a disk without a part in the volume gets an entry");
 }
 
+/* ---- the scene `chain-shared` ---- */
+
+/* Returns the chosen bytes that the slowest voter of any volume has not received. */
+static uint64_t find_largest_lag(struct load *l)
+{
+    uint64_t most = 0;
+    for_each_volume(v, l) {
+        const struct group_session *g = load_find_open(v)->lead;
+        const struct proposer *p = g->proposer;
+        for (unsigned k = 0; k < p->committed.n_voters; k++) {
+            uint64_t received = p->replica[members_find_link(g, &p->committed.voter[k])].received;
+            most = max_u64(most, minus_u64(p->chosen, received) * ENTRY_BYTES);
+        }
+    }
+    return most;
+}
+
+/* Several volumes of one holder stream. Each start changes the speed that the others have measured,
+ * and each chain changes the load on the holder's connections. The chains may end, but no voter may
+ * fall far behind. */
+void load_play_chain_shared(struct load *l)
+{
+    static const unsigned speeds_mbit[] = {80, 400, 1000}, counts[] = {2, 3, 6};
+    unsigned mbit = speeds_mbit[l->variant % ARRAY_LEN(speeds_mbit)];
+    unsigned n_volumes = counts[l->variant / ARRAY_LEN(speeds_mbit) % ARRAY_LEN(counts)];
+    uint64_t mib_ns = MIB * NS_PER_S / (mbit * MBIT_PER_S);
+
+    sim_config(l->world)->drive = sim_drive_draw(l->world, SIM_NVME);
+    start(l, 3, true, mbit);
+    while (l->n_volumes < n_volumes)
+        load_connect_from(load_add_volume(l, 0, DISKS(0, 1, 2)));
+
+    for_each_volume(v, l) {
+        load_run_pattern(v, (struct load_pattern){.bytes = MIB, .depth = load_draw(l, 1, 8)});
+        load_wait(l, load_draw(l, 0, 24) * mib_ns);
+    }
+
+    uint64_t sent_before = count_sent_bytes(l), end_ns = sim_now(l->world) + 300 * mib_ns;
+    uint64_t lag = 0;
+    load_reset_tallies(l);
+    while (sim_now(l->world) < end_ns && load_step(l, sim_now(l->world) + NS_PER_MS))
+        lag = max_u64(lag, find_largest_lag(l));
+    if (l->result->failed)
+        return;
+
+    uint64_t written = 1, n_breaks = 0;
+    for_each_volume(v, l) {
+        written += count_written_bytes(v);
+        n_breaks += load_find_open(v)->env.n_chain_breaks;
+    }
+
+    unsigned sent_percent = (unsigned)(100 * (count_sent_bytes(l) - sent_before) / written);
+    bool is_good = sent_percent <= 210 && lag <= 16 * MIB;
+    (is_good ? load_print : load_fail)(
+        l, "%u volumes: the holder sends %u %% of the written bytes; %u breaks; lag %u MiB",
+        n_volumes, sent_percent, (unsigned)n_breaks, (unsigned)(lag / MIB));
+}
+
 /* ---- the scene `chain-faults` ---- */
 
 static struct load_disk *disk_of_link(uint32_t link)

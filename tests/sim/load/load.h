@@ -210,6 +210,7 @@ void load_play_coded_rebuild(struct load *l);
 void load_play_move(struct load *l);
 void load_play_scrub(struct load *l);
 void load_play_chain(struct load *l);
+void load_play_chain_shared(struct load *l);
 void load_play_chain_faults(struct load *l);
 
 #endif

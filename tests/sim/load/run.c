@@ -9,7 +9,7 @@
 #include "tests/sim/load/load.h"
 
 #define STEP_NS (10 * NS_PER_MS)
-#define NAMED_SCENES 13u /* The last scenes run only on request. */
+#define NAMED_SCENES 14u /* The last scenes run only on request. */
 
 static const struct scene_entry {
     const char *name;
@@ -39,6 +39,7 @@ static const struct scene_entry {
     {"move", load_play_move},
     {"scrub", load_play_scrub},
     {"chain", load_play_chain},
+    {"chain-shared", load_play_chain_shared},
     {"chain-faults", load_play_chain_faults},
 };
 
