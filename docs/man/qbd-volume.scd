@@ -36,7 +36,7 @@ qbd volume show db
 Grow it and its ext4 file system while it is mounted:
 
 ```
-qbd volume resize db 1T
+qbd volume resize db 1T --wait
 resize2fs /dev/qbd/db
 ```
 

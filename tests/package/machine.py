@@ -76,6 +76,7 @@ class Machine(VM):
         *(f"systemd.mask={u}" for u in UNUSED),
     )
     boot_limit_s = script_limit_s = 600
+    shutdown_limit_s = 400
     show_logs = "journalctl -b -n 150 --no-pager"  # It runs after a script has failed.
 
     def __init__(self, t, package, name, address, neighbors, files=(), system=None):
@@ -199,7 +200,7 @@ class Machine(VM):
         """Returns the output of the console."""
         self._send("systemctl reboot")
         try:
-            self.process.wait(400 * SCALE)
+            self.process.wait(self.shutdown_limit_s * SCALE)
         except subprocess.TimeoutExpired:
             raise Failure(f"the machine does not shut down:\n{self.console()[-3000:]}") from None
         console = self.console()

@@ -3,7 +3,7 @@
 
 A writer appends a number to GROUP.acknowledged after its commit or flush has returned. Only the
 client of PostgreSQL may get an error. Any other writer ends at its first error. The writers pause
-for seconds, because Pacemaker fails to reload systemd in a guest that they keep busy.
+for seconds, so that the emulated guest has time for Pacemaker's agents.
 """
 import shlex
 

@@ -39,6 +39,7 @@ def on_both(guests, step):
 
 class Guest(Machine):
     show_logs = LOGS
+    shutdown_limit_s = 1200  # Pacemaker first moves all services.
     # Each of these takes a long time to start in the emulator, and no recipe needs it.
     append = Machine.append + tuple(
         f"systemd.mask={unit}.service" for unit in ("networking", "systemd-logind", "logd")
@@ -196,7 +197,8 @@ def volumes_grow(rig):
 
 
 def host_reboots_without_a_move(rig):
-    console = rig.first.shut_down()
+    earlier = rig.first.console()  # It has the errors of the fenced devices.
+    console = rig.first.shut_down().removeprefix(earlier)
     require("I/O error" not in console, f"a service has outlived its device: {console}")
     rig.wait_for_services(rig.second, online=["host-2"])
     rig.wait_for_clients()

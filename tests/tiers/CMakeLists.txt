@@ -192,7 +192,7 @@ set(rows
   "package/arm64                release  -        -     900"
   "package/devices              release  -        -     700"
   "package/drives               release  -        -     900"
-  "package/services             release  -        -     1500"
+  "package/services             release  -        -     3600"
   "package/systemd              release  -        -     1500"
   "package/upgrade_*            release  -        -     1500"
   "package/*                    release  -        -     240"
