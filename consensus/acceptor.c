@@ -681,7 +681,7 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
     if (a->retired)
         return "it was voted out of the group";
     bool is_only_voter = acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted;
-    if (is_only_voter && !a->needs_resync)
+    if (is_only_voter && !a->needs_resync && a->n_lost == 0)
         return "it is the group's only voter already";
 
     if (acceptor_describe_use(a, now_ns))

@@ -243,6 +243,13 @@ static json_t *member_problems(const struct replica_group *g)
                     "continues by itself.",
                     "its resync waits for free space");
 
+    /* The holder waits for a lost entry (P3), and no other voter can supply it. */
+    if (g->acceptor.n_lost > 0 && g->acceptor.committed.n_voters == 1 &&
+        acceptor_is_voter(&g->acceptor))
+        problem_add(problems, "replica_lost",
+                    "Check its drive. Then run qbd recover, or restore a backup.",
+                    "its log has damaged entries, and it is the only voter");
+
     if (store_lacks_blocks(g->replica->store, g->id))
         problem_add(
             problems, "blocks_missing",

@@ -103,8 +103,18 @@ const struct copy *verdict_witness(const struct verdict *v)
     return NULL;
 }
 
+bool copy_reports(const struct copy *c, const char *code)
+{
+    for (size_t i = 0; i < c->detail->n_problems; i++)
+        if (strcmp(c->detail->problems[i].code, code) == 0)
+            return true;
+    return false;
+}
+
 static bool has_lost_its_data(const struct copy *c)
 {
+    if (c->state == COPY_BEHIND)
+        return copy_reports(c, "replica_lost");
     if (c->state == COPY_FAILED)
         return c->disk->status.has_lost_state;
     return c->state == COPY_QUARANTINED || c->state == COPY_MISSING || c->state == COPY_LOST;

@@ -90,6 +90,8 @@ const char *copy_state_name(enum copy_state state);
 bool copy_is_full(const struct copy *c);
 /* Returns true for the states that end by themselves. */
 bool copy_catches_up(const struct copy *c);
+/* Returns true if the replica itself reports a problem with this code. */
+bool copy_reports(const struct copy *c, const char *code);
 /* Returns the witness among the voters, or NULL. */
 const struct copy *verdict_witness(const struct verdict *v);
 /* Takes the verdict of a group as if it were a lead group, without `level` and `weakest`. */

@@ -204,11 +204,7 @@ static void check_state(const struct copy *c, struct problems *p)
  * new write is lost if the operator keeps the other side. */
 static void check_divergence(const struct verdict *v, const struct copy *c, struct problems *p)
 {
-    bool diverged = c->state == COPY_DIVERGED;
-    for (size_t i = 0; i < c->detail->n_problems; i++)
-        diverged |= strcmp(c->detail->problems[i].code, "log_diverged") == 0;
-
-    if (!diverged)
+    if (c->state != COPY_DIVERGED && !copy_reports(c, "log_diverged"))
         return;
 
     enum health_level level = p->volume_level;

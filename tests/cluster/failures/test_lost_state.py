@@ -2,11 +2,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica whose files show a loss of durable state keeps running but does not vote.
 
-It reports the reason, and can be replaced as that report describes.
+It reports the reason, and can be replaced as that report describes. The only replica of a volume
+cannot be replaced, so it is recovered if its log is damaged.
 """
+import mmap
 import os
 
-from qbdtest import main, require, run, say, verify, wait_until
+from qbdtest import BLOCK, main, require, run, say, verify, wait_until
 
 
 def copy(source, target):
@@ -17,6 +19,10 @@ def write(t, uri):
     load = t.load(uri, "--depth", 2, "--rate", 400)
     load.wait_progress(50)
     load.finish()
+
+
+def codes(c):
+    return {p["code"] for p in c.json("status")["problems"]}
 
 
 def require_lost(c, evidence):
@@ -37,8 +43,41 @@ def require_lost(c, evidence):
             require(words in text, f"{where} does not say '{words}': {text}")
 
 
+def only_replica_with_a_damaged_log(t):
+    c = t.cluster("single")
+    c.small("--replicas", 1)
+
+    def damage_second_write():
+        """Returns the first write, or None if a checkpoint has saved the second one in time."""
+        blocks, client = [os.urandom(BLOCK) for _ in range(4)], c.hold()
+        for block in blocks:
+            client.pwrite(block, 0)
+        c.kill("all")
+        with open(os.path.join(c.dir, "data", "replica-1", "wal"), "r+b") as f:
+            with mmap.mmap(f.fileno(), 0) as wal:
+                at = wal.find(blocks[1])
+                require(at >= 0, "the write is not in the log")
+                wal[at] ^= 1
+        c.qbd("start", "--timeout", 1, check=False)
+        status = wait_until("it answers", lambda: c.component("replica-1").get("status"))
+        return blocks[0] if any(g["lost_slots"] for g in status["groups"]) else None
+
+    kept = wait_until("an entry is lost", damage_second_write)
+    wait_until("the loss is reported", lambda: "majority_lost" in codes(c))
+    require("replica_not_up_to_date" not in codes(c), "the operator is told to wait")
+
+    c.kill("nbdserver-1")
+    preview = c.follow(c.advice("majority_lost"))
+    require("the next entry of that log is damaged" in preview, preview)
+    c.follow(preview)
+    require(c.hold(c.start()).pread(BLOCK, 0) == kept, "the write before the damage is lost")
+    wait_until("the problems end", lambda: not codes(c) & {"majority_lost", "replica_lost"})
+    c.kill("all")
+
+
 # Advice: replica_failed, majority_lost
 def scenario(t):
+    only_replica_with_a_damaged_log(t)
     c = t.cluster()
     uri = c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
     write(t, uri)
@@ -69,7 +108,7 @@ def scenario(t):
     c.restart("replica-2")
     c.follow(advice)
     c.wait_up_to_date()
-    left = {p["code"] for p in c.json("status")["problems"]}
+    left = codes(c)
     require(not left & {"replica_failed", "majority_lost"}, left)
     verify(uri, t.path("model"))
 
@@ -94,7 +133,7 @@ def scenario(t):
         c.qbd("wipe", name)
     c.follow(next_step)
     c.wait_up_to_date()
-    left = {p["code"] for p in c.json("status")["problems"]}
+    left = codes(c)
     require(not left & {"replica_failed", "majority_lost"}, left)
     verify(uri, t.path("model"))
 

@@ -176,6 +176,22 @@ TEST(test_a_committed_membership_is_cut_as_well)
     assert_true(refused_for(r, "only voter already"));
 }
 
+/* No other replica can supply the value, so a proposer would wait for ever. */
+TEST(test_the_only_voter_gives_up_a_lost_value)
+{
+    struct rig *r = *state;
+    survivor(r, (struct acceptor_state){.n_lost = 1,
+                                        .lost = (uint64_t[]){2},
+                                        .commit = 1,
+                                        .committed = {.n_voters = 1, .voter = {r->identity}}});
+    assert_null(acceptor_may_recover(&r->a, r->now));
+
+    recover(r);
+    all_durable(r);
+    assert_int_equal(r->a.committed.slot, 2);
+    assert_true(refused_for(r, "only voter already"));
+}
+
 /* Catch-up has stored the entries of a session that this replica never promised. */
 TEST(test_the_new_ballot_exceeds_that_of_the_log)
 {

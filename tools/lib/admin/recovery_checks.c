@@ -144,6 +144,18 @@ static bool change_is_stuck(const struct recovery *r)
     return n > 0 && working <= n / 2;
 }
 
+/* Returns true if the only voter has lost entries of its log. The holder waits for them (P3). */
+static bool only_voter_is_damaged(const struct recovery *r)
+{
+    const struct membership *m = &r->group->membership;
+    const struct inventory_member *voter = inventory_find_member(r->group, &m->voter[0]);
+    if (m->n_voters != 1 || !voter || !(voter->row.flags & MEMBER_BEHIND))
+        return false;
+
+    json_auto_t *status = recovery_ask_member(r, voter, &(struct why){""});
+    return json_count(status, "lost_slots") > 0;
+}
+
 /* A recovery of a coded group can only end a resync's wait for the third voter. If the member lacks
  * room, recovery_check_no_resync() gives the reason later, so that --all reports it too. */
 static int check_no_coded_resync(const struct recovery *r, struct why *why)
@@ -172,7 +184,7 @@ int recovery_check_need(const struct recovery *r, struct why *why)
         working += can_vote(r, &m->voter[i]);
     if (recovery_is_coded(r) && !membership_has_quorum(m, working))
         return check_no_coded_resync(r, why);
-    if (!membership_has_quorum(m, working) || change_is_stuck(r))
+    if (!membership_has_quorum(m, working) || change_is_stuck(r) || only_voter_is_damaged(r))
         return 0;
 
     /* The group has a majority. The rest only chooses the message. */

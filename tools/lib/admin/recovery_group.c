@@ -60,11 +60,22 @@ int recovery_describe(const struct recovery *r, struct why *why)
 {
     const struct member_row *row = &r->survivor->row;
     const struct membership *m = &r->group->membership;
+    json_auto_t *status = recovery_ask_member(r, r->survivor, why);
+    if (!status)
+        return -1;
+
+    /* A recovery ends the log before its first lost entry. */
+    bool is_damaged = json_count(status, "lost_slots") > 0;
+    uint64_t last = is_damaged ? json_count(json_object_get(status, "whole"), "slot") : row->last;
     printf("%s: it will be recovered from the data of %s, up to slot %llu; the log is known to be "
            "committed up to slot %llu\n",
-           r->name.s, r->survivor->disk->node.name, (unsigned long long)row->last,
+           r->name.s, r->survivor->disk->node.name, (unsigned long long)last,
            (unsigned long long)row->commit);
 
+    if (is_damaged)
+        printf("%s: warning: the next entry of that log is damaged, so the writes from there up to "
+               "slot %llu are discarded\n",
+               r->name.s, (unsigned long long)row->last);
     if (row->flags & MEMBER_CAN_BECOME_COPY)
         printf("%s: this witness becomes a copy. It has kept all blocks that it has received, "
                "because it has never seen both copies up to date\n",
