@@ -187,12 +187,16 @@ static bool is_forgotten(const struct relayed_report *report)
 }
 
 /* A holder keeps a volume open for a while after its last client. If it is still connected, it may
- * only be paused, and may have got a client just after its last report. */
-static bool has_left_idle(const struct relayed_report *report)
+ * only be paused, and may have got a client just after its last report. The connections of a dead
+ * host stay open for minutes, so they show nothing. */
+static bool has_left_idle(const struct health_input *in, const struct relayed_report *report)
 {
-    bool was_idle =
-        report->role == REPORT_SERVING && report->n_clients == 0 && report->waiting_ms == 0;
-    return was_idle && (!report->connected || is_forgotten(report));
+    if (report->role != REPORT_SERVING || report->n_clients > 0 || report->waiting_ms > 0)
+        return false;
+
+    const struct inventory_node *n = health_find_frontend(in, report->name);
+    return !report->connected || is_forgotten(report) ||
+           (n && health_host_is_down(in, n->node.host));
 }
 
 bool health_report_is_obsolete(const struct health_input *in, const struct relayed_report *report)
@@ -201,7 +205,7 @@ bool health_report_is_obsolete(const struct health_input *in, const struct relay
         return false;
 
     const struct inventory_node *n = health_find_frontend(in, report->name);
-    if (is_forgotten(report) || has_left_idle(report) || (n && inventory_is_removed(n)))
+    if (is_forgotten(report) || has_left_idle(in, report) || (n && inventory_is_removed(n)))
         return true;
 
     if (report->role == REPORT_STOPPED)
@@ -226,7 +230,7 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
     for (unsigned i = 0; i < v->n_reports; i++)
         if (is_later(v->report[i], last_holder))
             last_holder = v->report[i];
-    if (last_holder && (!is_forgotten(last_holder) || has_left_idle(last_holder)))
+    if (last_holder && (!is_forgotten(last_holder) || has_left_idle(in, last_holder)))
         return !health_report_is_obsolete(in, last_holder);
 
     /* The rows name a holder until it releases the volume. Its clients may wait without limit. */

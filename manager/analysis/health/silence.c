@@ -337,6 +337,10 @@ void health_blame_silence(const struct health_input *in, const struct membership
         const struct inventory_node *disk =
             m ? inventory_find_node(inv, &m->voter[i]) : inv->disks.at[i];
 
+        /* The inventory keeps the rows of a silent disk, so a listed disk has no missing group. */
+        if (!m && inventory_listed_ns(disk) != 0)
+            continue;
+
         /* A disk whose host waits for the others explains the most. */
         if (may_return(in, disk) && (!found || (disk->error == -EBUSY && found->error != -EBUSY)))
             found = disk;

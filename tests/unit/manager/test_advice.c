@@ -109,6 +109,19 @@ TEST(a_front_end_that_dies_without_clients_leaves_no_error)
     expect_only("frontend_silent");
 }
 
+TEST(a_host_that_dies_without_clients_leaves_no_error)
+{
+    fill("db", BLOCK_SIZE);
+    disconnect_client();
+    pass_s(3);
+    power_off("h1");
+
+    pass_s(30);
+    json_t *problems = json_object_get(status(), "problems");
+    assert_int_equal(json_array_size(problems), 1);
+    assert_string_equal(json_text(json_array_get(problems, 0), "code"), "host_down");
+}
+
 /* Advice: disk_gone */
 TEST(a_dead_disk_is_replaced)
 {
@@ -298,6 +311,21 @@ TEST(the_disk_of_an_origin_is_brought_back)
     assert_null(strstr(json_text(missing, "advice"), "volume delete"));
     start(disk_of(origin));
     expect_healthy();
+}
+
+TEST(a_silent_disk_is_no_cause_for_a_missing_volume_that_it_did_not_list)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("PATCH /v1/disks/d4 {'class':'own'}");
+    ask("POST /v1/volumes {'name':'a','size_bytes':4096,'replicas':1,'class':'own'}");
+    power_off("d4");
+    ask("DELETE /v1/disks/d4?force");
+    restart_managers();
+    expect_problem("volume_missing", "", "If they are lost");
+
+    power_off("d3");
+    expect_problem("disk_down", "d3", "Check qbd-replica on h3");
+    assert_null(json_object_get(expect_problem("volume_missing", "", "If they are lost"), "cause"));
 }
 
 /* Advice: orphan_pins */

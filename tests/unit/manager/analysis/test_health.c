@@ -645,7 +645,7 @@ TEST(the_manager_adds_its_knowledge)
     rig.in.unplaced = &(struct health_unplaced){.id = RIG_GROUP};
     rig.in.missing = &(struct health_missing){9, "away"};
     rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;
-    expect("error", -1, "disk_gone volume_missing healing_paused no_placement orphans");
+    expect("error", -1, "volume_missing disk_gone healing_paused no_placement orphans");
     rig.in = (struct health_input){.inventory = rig.inventory, .now_ns = rig.in.now_ns};
     expect("warning", 0, "disk_down no_manager");
 }
