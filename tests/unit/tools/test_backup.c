@@ -3,8 +3,10 @@
  * collection. */
 
 #include <semaphore.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 #include <utime.h>
@@ -13,6 +15,7 @@
 #include "tests/lib/test.h"
 #include "tools/qbd/backup/engine/lock.h"
 #include "tools/lib/transfer/s3_xml.h"
+#include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/engine/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
@@ -397,4 +400,30 @@ TEST(a_call_that_hangs_is_abandoned)
     sem_post(&may_answer);
     sem_wait(&is_closed);
     assert_int_equal(n, 0);
+}
+
+/* Like a request to an S3 server that does not answer, it ends only by an interruption. */
+static int remove_slowly(struct target *t, const char *key, struct why *reason)
+{
+    if (task_check(reason) < 0 || task_sleep(60000, reason) == 0)
+        _exit(1);
+    return -EIO;
+}
+
+TEST(an_interrupted_command_tries_only_briefly_to_remove_its_lock)
+{
+    static const struct target_ops ops = {.remove = remove_slowly};
+
+    /* An interruption lasts as long as its process. */
+    pid_t child = fork();
+    if (child == 0) {
+        task_begin(PROGRESS_NONE, 0);
+        raise(SIGTERM);
+        lock_release(&(struct lock){.target = &(struct target){&ops, "hung"}});
+        _exit(0);
+    }
+
+    int status;
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(status, 0);
 }

@@ -19,6 +19,7 @@
 
 static atomic_int caught_signal;
 static atomic_bool is_interrupted, has_failed;
+static _Atomic uint64_t cleanup_until_ms; /* It is 0 unless a cleanup has a time limit. */
 
 static struct {
     pthread_mutex_t lock;
@@ -62,12 +63,21 @@ void task_end(void)
 
 int task_check(struct why *why)
 {
-    return is_interrupted || has_failed ? why_set(why, "interrupted") : 0;
+    uint64_t until_ms = cleanup_until_ms;
+    bool is_overdue = caught_signal && until_ms != 0 && clock_now_ms() >= until_ms;
+    return is_interrupted || is_overdue || has_failed ? why_set(why, "interrupted") : 0;
 }
 
 void task_ignore_signal(bool on)
 {
+    cleanup_until_ms = 0;
     is_interrupted = !on && caught_signal;
+}
+
+void task_ignore_signal_for(uint64_t ms)
+{
+    task_ignore_signal(true);
+    cleanup_until_ms = clock_now_ms() + ms;
 }
 
 int task_sleep(uint64_t ms, struct why *why)

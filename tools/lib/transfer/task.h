@@ -21,6 +21,8 @@ void task_end(void);
 MUST_USE int task_check(struct why *why);
 /* While this is on, a cleanup can run although a signal has arrived before. */
 void task_ignore_signal(bool on);
+/* Turns that on for a cleanup that need not succeed. After this time, the signal counts again. */
+void task_ignore_signal_for(uint64_t ms);
 MUST_USE int task_sleep(uint64_t ms, struct why *why);
 /* Sleeps before another attempt. It tells the user the reason now and then, once the attempts have
  * failed for some seconds since began_ms. */

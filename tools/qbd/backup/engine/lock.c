@@ -20,6 +20,7 @@
 
 #define RENEW_MS 30000
 #define WAIT_MS 1000u
+#define RELEASE_MS 10000u /* How long an interrupted command tries to remove its lock. */
 /* How often to wait for a listing that shows the command's own lock. */
 #define UNLISTED_WAITS 10u
 #define GC_WAITS 3600u
@@ -336,7 +337,7 @@ void lock_release(struct lock *l)
         close(l->stop_fd);
     }
 
-    task_ignore_signal(true);
+    task_ignore_signal_for(RELEASE_MS);
     if (l->target)
         l->target->ops->remove(l->target, l->key, &ignored);
     task_ignore_signal(false);
