@@ -167,6 +167,15 @@ def hook_after_a_return_to_an_older_version(t, h):
         require(result.returncode == (0 if status == 2 else 1), result)
 
 
+def copies_of_the_hook(t, h):
+    h.define("any", "", DEVICE)
+    h.script("qbd", "exit 1")
+    for name in "qbd", "qbd.dpkg-dist", "qbd.dpkg-old", "qbd.rpmnew", "qbd.rpmsave":
+        copy = shutil.copy(HOOK, t.path(name))
+        result = h.sh(f"sh {copy} guest prepare begin -", check=False)
+        require(result.returncode == (1 if name == "qbd" else 0), result)
+
+
 def scenario(t):
     for path in "/run", "/sys/block":
         run(["mount", "-nt", "tmpfs", "none", path])
@@ -179,6 +188,7 @@ def scenario(t):
         release_beside_a_dead_file_server,
         volume_that_no_disk_reports,
         hook_after_a_return_to_an_older_version,
+        copies_of_the_hook,
     ):
         say(step.__name__.replace("_", " "))
         step(t, h)
