@@ -28,7 +28,7 @@ run *start --minority* on each of the others. See _guide/rescue.md_.
 copies their logs to its output. On SIGTERM, it waits for the host's turn to stop. After two minutes
 it also accepts that a volume pauses, and after ten minutes it stops without a turn. The next *run*
 ends the turn when the replicas have caught up. Otherwise the turn ends after ten minutes. The Helm
-chart runs it with *--kubernetes*. See _guide/kubernetes.md_.
+chart uses this command. See _guide/kubernetes.md_.
 
 A token for a storage host gives access to all data. Protect it like a root password until it is
 used.
@@ -37,9 +37,6 @@ used.
 
 *QBD_REPLICA_OPTIONS*, *QBD_NBDSERVER_OPTIONS*, *QBD_MANAGER_OPTIONS*
 	Further options for the daemons of a host that was set up with *--no-systemd*.
-
-*QBD_NODE*, *QBD_POD*, *QBD_POD_UID*
-	The node, the name and the UID of the pod that runs *run --kubernetes*.
 
 # FILES
 

@@ -8,16 +8,12 @@ A cluster needs one *controller*, which sends requests to the managers. Each hos
 workloads needs one *node*, which runs as root and starts *qbd-attach*(8) for each volume. That
 host must have joined the qbd cluster.
 
-With *--share-templates*, the controller also serves file systems that several nodes write to. It
-runs an NFS server in a pod for each of them, and so needs the service account that the Helm chart
-gives it.
-
 The driver keeps no state of its own, so you can restart it at any time. Mounted volumes stay
 mounted. It logs each change and each failed call to stderr.
 
-With *--pod-failover*, the controller also fences a dead Kubernetes node, and deletes its pods so
-that they start on other nodes. The guide says which pods move. The chart sets this option, and
-gives the controller the rights for it.
+The controller of the Helm chart has two more tasks. It runs an NFS server in a pod for each file
+system that several nodes write to. It also fences a dead node, and deletes its pods so that they
+start on other nodes. The guide describes both.
 
 # SOCKETS
 

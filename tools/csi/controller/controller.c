@@ -30,15 +30,10 @@ static void parse(const struct option_row *socket_options, int argc, char **argv
          .take = add_managers},
         {"credentials", "DIR", "The directory with the files ca-cert.pem, user and password",
          .text = &managers.credentials},
-        {"pod-failover", NULL,
-         "Fence a dead Kubernetes node, and delete its pods so that they start on other nodes. "
-         "The controller must run in a pod with a service account",
-         .flag = &has_pod_failover},
+        /* These two need the rights and the templates that only the Helm chart gives. */
+        {"pod-failover", NULL, NULL, .flag = &has_pod_failover},
+        {"share-templates", "DIR", NULL, .text = &share_templates},
         {"heartbeat-ms", "N", NULL /* for tests */, .u32 = &heartbeat_ms, .min = 100},
-        {"share-templates", "DIR",
-         "Serve ReadWriteMany file systems with NFS servers, which are made from the Helm chart's "
-         "templates in this directory. The controller must run in a pod of Kubernetes",
-         .text = &share_templates},
         {0},
     };
 

@@ -365,30 +365,50 @@ int command_cluster_stop(int argc, char **argv)
     return command_end(argv[0], load_and_lock() ? service_stop_all(&args.host, &why) : -1, &why);
 }
 
-int command_cluster_run(int argc, char **argv)
+static const struct option_row foreground_options[] = {
+    {"ready-file", "FILE", "Keep FILE while the daemons run and the replicas have caught up",
+     .text = &args.ready_file},
+    {"kubernetes", NULL, NULL /* for the Helm chart */, .flag = &args.kubernetes},
+    {0},
+};
+
+static void parse_run_of_joined_host(int argc, char **argv)
 {
-    const struct option_row options[] = {
-        {"ready-file", "FILE", "Keep FILE while the daemons run and the replicas have caught up",
-         .text = &args.ready_file},
-        {"kubernetes", NULL,
-         "Found or join the cluster of the Helm chart's pods. With a DIRECTORY, this is a storage "
-         "pod, and the options for a new host and a new disk apply",
-         .flag = &args.kubernetes},
-        {0},
-    };
     struct command_line line = {
-        .options = options,
-        .shared = {host_options, format_options},
-        .arguments = "[--kubernetes [DIRECTORY]]",
+        .options = foreground_options,
         .help = "Run the daemons of this host in the foreground, as process 1 of a container.\vThe "
                 "command restarts dead daemons, and prints their logs. On SIGTERM, it waits up to "
                 "10 minutes for the host's turn, as qbd host restart does, and then stops them. "
-                "The host must have joined with --no-systemd, unless you give --kubernetes."};
+                "The host must have joined with --no-systemd."};
+    parse(line, NULL, DIRS_NONE, argc, argv);
+}
+
+/* Only a pod founds or joins the cluster, so only it takes the options for a new host and disk. */
+static void parse_run_of_pod(int argc, char **argv)
+{
+    struct command_line line = {
+        .options = foreground_options,
+        .shared = {host_options, format_options},
+        .arguments = "--kubernetes [DIRECTORY]",
+        .help = "Found or join the cluster of the Helm chart's pods, and run the daemons of this "
+                "node.\vOnly the chart runs this command. A storage pod has a DIRECTORY."};
     parse(line, NULL, DIRS_OPTIONAL, argc, argv);
-    if (args.disks.n > (args.kubernetes ? 1 : 0))
-        options_fail("only --kubernetes takes a directory, and only one");
-    if (args.kubernetes && (args.name[0] || !args.no_systemd))
+
+    if (args.disks.n > 1)
+        options_fail("--kubernetes takes only one directory");
+    if (args.name[0] || !args.no_systemd)
         options_fail("--kubernetes needs --no-systemd, and takes the name from the node");
+}
+
+int command_cluster_run(int argc, char **argv)
+{
+    bool is_in_pod = argc > 1 && strcmp(argv[1], "--kubernetes") == 0;
+    if (is_in_pod)
+        parse_run_of_pod(argc, argv);
+    else
+        parse_run_of_joined_host(argc, argv);
+    if (args.kubernetes && !is_in_pod)
+        options_fail("--kubernetes must be the first option");
 
     struct pod pod = {.is_storage = args.disks.n > 0};
     struct run_options run = {args.ready_file, args.kubernetes ? &pod : NULL, &args.disks};

@@ -13,12 +13,13 @@ storage:
   labeledNodesOnly: false
   # The directory for the data on each storage node, on ext4 or XFS. Never change it later.
   directory: /var/lib/qbd-data
-  # The most data of each new node, such as 500G. By default, a quarter of the directory's file
-  # system stays free, so that kubelet evicts no pods.
+  # The most data of each new node, such as 500G for 500 GiB. By default, a quarter of the
+  # directory's file system stays free, so that kubelet evicts no pods.
   capacity: ""
-  # Further options of `qbd cluster run` for new nodes, such as --class=ssd.
+  # Further options for new nodes. They are --class, --shards, --wal-size and --extent-size, as in
+  # `qbd cluster join`. Write each with its value, such as --class=ssd.
   options: []
-  # The most memory for the buffers and caches of each node's replica.
+  # The most memory for the buffers and caches of each node's replica. 1G means 1 GiB.
   replicaMemory: 1G
   # Set no limits. All volumes of a node wait while its pod is throttled or killed.
   resources:
