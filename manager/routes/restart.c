@@ -70,11 +70,17 @@ static void begin(struct operation *op)
 void route_begin_restart(struct api_request *rq)
 {
     int force;
-    json_int_t life_s;
-    if (request_unpack(rq, "{s?b s?I}", "force", &force, "life_seconds", &life_s))
-        operation_refresh(
-            operation_start(rq, sizeof(struct operation), "restart host %s", rq->argument),
-            COLLECT_HEALTH, begin);
+    json_int_t life_s = 0;
+    if (!request_unpack(rq, "{s?b s?I}", "force", &force, "life_seconds", &life_s))
+        return;
+    if (life_s < 0) {
+        api_fail(rq, 400, "invalid", "life_seconds must not be negative");
+        return;
+    }
+
+    operation_refresh(
+        operation_start(rq, sizeof(struct operation), "restart host %s", rq->argument),
+        COLLECT_HEALTH, begin);
 }
 
 static void end(struct operation *op)

@@ -165,6 +165,7 @@ static void backdate(const char *key, uint64_t by_s)
 
 TEST(a_turn_with_a_life_ends_by_itself)
 {
+    refused("invalid", "POST /v1/hosts/h2/restart {'life_seconds':-60}");
     ask("POST /v1/hosts/h2/restart {'life_seconds':60}");
     pass_s(50);
     refused("refused", "POST /v1/hosts/h3/restart {}");
