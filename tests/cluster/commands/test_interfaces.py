@@ -40,6 +40,7 @@ NOT_PROVOKED = (
     "Mirror.unreadable_ranges",
     "ErrorDetail.outage_since",
 )
+CHART_SCHEMA = SOURCE / "tools/packaging/helm/qbd-csi/values.schema.json"
 VOLUME = "/v1/volumes/{id}"
 LIMITS = {"iops_limit": 10**6, "bandwidth_limit_bytes": 1 << 30}
 
@@ -78,23 +79,30 @@ def options(page):
         yield from options(child)
 
 
+def chart_values(schema, prefix):
+    for key, member in schema.get("properties", {}).items():
+        yield prefix + key, []
+        yield from chart_values(member, f"{prefix}{key}.")
+
+
 def all_options(host):
     for program in "qbd", *manual.DAEMONS:
         yield from options(manual.read_help(BIN, [program]))
     yield from ((f"qbd cluster set {key}", []) for key in host.json("cluster", "get"))
+    yield from chart_values(json.loads(CHART_SCHEMA.read_text()), "chart ")
 
 
 def codes():
     """A code counts if a table of the documentation has it, and the daemons' source too."""
-    source = "".join(
-        p.read_text() for d in ("manager", "replica") for p in (SOURCE / d).rglob("*.c")
-    )
+    folders = "base/api", "manager", "replica"
+    source = "".join(p.read_text() for d in folders for p in (SOURCE / d).rglob("*.c"))
     for kind, page, title, column in (
         ("problem", "reference/health.md", "Problems", 1),
         ("note", "reference/health.md", "Notes", 1),
         ("disk state", "reference/health.md", "Disk states", 1),
         ("attachment state", "reference/health.md", "Attachment states", 1),
         ("error", "reference/api.md", "Errors", 2),
+        ("reduction", "reference/api.md", "Changes that reduce a protection", 2),
         ("event", "guide/events.md", "What the cluster notices", 1),
     ):
         section = (SOURCE / "docs" / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
