@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the README's commands for fio and qbd rebuild, and the guide's commands for fio.
+"""Runs the README's commands for qemu, fio and qbd rebuild, and the guide's commands for fio.
 
 The three servers have the README's names and addresses, in network namespaces. Only the new drive
 is replaced, by a directory. package/readme runs the commands for a client machine.
