@@ -8,7 +8,7 @@ No test may give qbd a block device outside a virtual machine.
 import shlex
 
 import deb
-from guide import guide
+from guide import guide, session_commands
 from machine import Machine, drive
 from qbdtest import main, require
 
@@ -100,7 +100,7 @@ def unsuitable_drives_are_refused(m):
 
 
 def create_cluster(m):
-    init = guide("deploy", "Set up the cluster")[0]
+    init = session_commands("deploy", "Set up the cluster")[0]
     m.sh(f"printf '{OTHER_LINES}' >/etc/fstab")
     output = m.confirm(init.replace("/dev/sdb", f"{FIRST} {SECOND} {SMALL}"))
     require("qbd cluster join" in output, "the command for the next host is missing")
@@ -128,7 +128,7 @@ def killed_command_continues(m):
 
 
 def use_volume(m):
-    create = guide("deploy", "Set up the cluster")[2].strip()
+    create = session_commands("deploy", "Set up the cluster")[2].strip()
     refused(m, create, "--replicas")
     m.sh(f"{create} --replicas 1")
     (mount,) = guide("attach", "Attach and mount a new volume")

@@ -9,7 +9,7 @@ import re
 import shlex
 
 import deb
-from guide import guide
+from guide import guide, session_commands
 from hosts import Host
 from machine import SMALL_EXT4, Machine
 from qbdtest import SCALE, main, require, wait_until
@@ -45,7 +45,7 @@ def wait_mounted(m, device, path):
 
 
 def deploy(t, m):
-    init, join, create = guide("deploy", "Set up the cluster")
+    init, join, create = session_commands("deploy", "Set up the cluster")
     token = re.search(r"qbd cluster join (\S+)", m.confirm(init))[1]
     hosts = [Host(t, f"host-{2 + i}", address) for i, address in enumerate(NEIGHBORS)]
     for host in hosts:

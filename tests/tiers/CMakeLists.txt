@@ -85,6 +85,7 @@ set(rows
   "cluster/locality             nightly  -        -     40"
   "cluster/libvirt_decisions    nightly  -        -     10"
   "cluster/demo                 full     -        -     90"
+  "cluster/guide_output         nightly  -        -     60"
   "cluster/doctor               nightly  -        -     5"
   "cluster/doctor_paths         nightly  -        -     20"
   "cluster/other_systems        nightly  -        -     20"

@@ -14,3 +14,13 @@ def guide(page, heading, language="sh"):
     blocks = section and re.findall(rf"^ *```{language}\n(.*?)^ *```", section[1], re.M | re.S)
     require(blocks, f"{page}.md has no section '{heading}' with {language} code")
     return [textwrap.dedent(block) for block in blocks]
+
+
+def session(page, heading):
+    """Returns each command of a section's `console` blocks, with the output that the page shows."""
+    text = "".join(guide(page, heading, "console"))
+    return re.findall(r"^\$ ((?:.*\\\n)*.*\n)((?:(?!\$ ).*\n)*)", text, re.M)
+
+
+def session_commands(page, heading):
+    return [command for command, _ in session(page, heading)]
