@@ -125,8 +125,8 @@ void inspect_service(struct inspection *in, const struct service *s)
     }
     REQUIRE(in, s->by_group.n == n_open);
 
-    /* A service that has stopped has no pool. */
-    if (s->connections) {
+    /* A service that has stopped has freed its pool. */
+    if (!s->stopped) {
         REQUIRE(in, s->connections->n_starting == n_starting);
         inspect_connection_pool(in, s->connections);
     }
