@@ -37,7 +37,7 @@ def replica_has_lost_data(site):
     """The only replica has no peer that could be ahead of it, so these problems prove a loss."""
     status = json.loads(site.first.qbd("status", "--json", check=False).stdout)
     codes = {problem["code"] for problem in status["problems"]}
-    return bool(codes & {"replica_failed", "replica_not_up_to_date"})
+    return bool(codes & {"replica_failed", "replica_lost", "replica_not_up_to_date"})
 
 
 def require_loss(site):
