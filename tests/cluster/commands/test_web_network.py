@@ -2,6 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The page and the API at a standby, behind a proxy, and with the administrator's certificate."""
 import concurrent.futures
+import contextlib
 import json
 import os
 import signal
@@ -9,7 +10,7 @@ import socket
 import ssl
 
 from hosts import Api, Host, loopback_address
-from qbdtest import SCALE, main, require, run, wait_until
+from qbdtest import main, require, run, wait_until
 from sessions import Browser
 
 USER = {"name": "ann", "password": "correct horse"}
@@ -114,7 +115,7 @@ def lost_leader(a, b):
             return None
 
     listener = wait_until("the leader's port is free", listen)
-    listener.settimeout(60 * SCALE)
+    listener.settimeout(0.1)
 
     def pose_as(host, method, status, code):
         """Returns what the standby has sent."""
@@ -122,16 +123,18 @@ def lost_leader(a, b):
         context.load_cert_chain(f"{host.dir}/tls/server-cert.pem", f"{host.dir}/tls/server-key.pem")
         with concurrent.futures.ThreadPoolExecutor() as pool:
             reply = pool.submit(Api(b, b).expect, status, method, "/v1/tokens", None, code)
-            try:
-                with context.wrap_socket(listener.accept()[0], server_side=True) as s:
-                    received = s.recv(4096)
-            except (ConnectionError, ssl.SSLError):
-                received = b""
+
+            # The first connection may be one that the standby has already given up.
+            received = b""
+            while not reply.done():
+                with contextlib.suppress(ConnectionError, TimeoutError, ssl.SSLError):
+                    with context.wrap_socket(listener.accept()[0], server_side=True) as s:
+                        received += s.recv(4096)
             reply.result()
         return received
 
     require(not pose_as(b, "POST", 503, "no_leader"), "another host has received the request")
-    require(pose_as(a, "GET", 503, "no_leader"), "nothing was sent")
+    wait_until("the request arrives", lambda: pose_as(a, "GET", 503, "no_leader"))
     pose_as(a, "POST", 504, "outcome_unknown")
 
 
