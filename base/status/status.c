@@ -45,6 +45,7 @@ const struct field status_report_fields[] = {
     {FIELD_LIST_OF(stall_fields, "stalled", relayed_report, stalls), .optional = true},
     {FIELD("process", relayed_report, process)},
     {FIELD("accept_error", relayed_report, accept_error), .optional = true},
+    {FIELD("role_is_new", relayed_report, role_is_new), .optional = true},
     {0},
 };
 

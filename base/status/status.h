@@ -26,6 +26,7 @@ struct relayed_report {
     const char *name, *cause;
     enum report_role role;
     bool connected;
+    bool role_is_new; /* The member has seen this role for less than REPORT_STALL_NS. */
     int error, accept_error;
     int64_t process, counter, age_ms, waiting_ms, n_clients;
     struct reported_stall *stalls;

@@ -148,6 +148,12 @@ static uint32_t voters_heard(const struct frontend_report *f, const struct membe
     return heard;
 }
 
+/* A front end waits briefly whenever it opens a volume. That is a problem only if it lasts. */
+static bool has_new_role(const struct frontend_report *f, uint64_t now_ns)
+{
+    return now_ns < f->role_since_ns + REPORT_STALL_NS;
+}
+
 struct reports_summary reports_summarize(const struct reports *all, const struct membership *m,
                                          uint64_t now_ns)
 {
@@ -175,7 +181,9 @@ struct reports_summary reports_summarize(const struct reports *all, const struct
 
         if (r->waiting_ns >= REPORT_STALL_NS || r->error)
             sum.flags |= MEMBER_HAS_PROBLEM | MEMBER_CLIENTS_WAIT;
-        if (r->role == REPORT_WAITING || r->accept_error || r->n_stalls > 0)
+
+        bool cannot_serve = r->role == REPORT_WAITING && !has_new_role(f, now_ns);
+        if (cannot_serve || r->accept_error || r->n_stalls > 0)
             sum.flags |= MEMBER_HAS_PROBLEM;
     }
     return sum;
@@ -198,6 +206,7 @@ static json_t *report_json(const struct frontend_report *f, uint64_t now_ns)
                                      .cause = r->cause,
                                      .role = r->role,
                                      .connected = f->connected,
+                                     .role_is_new = has_new_role(f, now_ns),
                                      .error = (int)r->error,
                                      .accept_error = (int)r->accept_error,
                                      .process = process,

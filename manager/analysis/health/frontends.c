@@ -23,6 +23,12 @@ static bool is_live(const struct relayed_report *report)
            report->role != REPORT_STOPPED;
 }
 
+/* A front end waits briefly whenever it opens a volume. */
+static bool is_opening(const struct relayed_report *report)
+{
+    return is_live(report) && report->role == REPORT_WAITING && report->role_is_new;
+}
+
 const struct reported_stall *health_report_stall(const struct relayed_report *report,
                                                  const struct copy *c)
 {
@@ -147,7 +153,7 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
     else if (report->error)
         problems_add(p, HEALTH_ERROR, "requests_fail", name, fix_others, "requests fail (%s): %s",
                      strerror(report->error), cause);
-    else if (report->role == REPORT_WAITING)
+    else if (report->role == REPORT_WAITING && !is_opening(report))
         problems_add(p, v->serving || voters_heard(v) ? HEALTH_WARNING : HEALTH_ERROR,
                      "frontend_waiting", name, fix_others, "it cannot serve: %s", cause);
 
@@ -227,9 +233,13 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
     if (membership_has_quorum(&v->group->membership, v->n_leases + n_unseen))
         return false;
 
-    for (unsigned i = 0; i < v->n_reports; i++)
+    for (unsigned i = 0; i < v->n_reports; i++) {
+        if (is_opening(v->report[i]))
+            return false;
         if (is_later(v->report[i], last_holder))
             last_holder = v->report[i];
+    }
+
     if (last_holder && (!is_forgotten(last_holder) || has_left_idle(in, last_holder)))
         return !health_report_is_obsolete(in, last_holder);
 

@@ -17,7 +17,8 @@ TEST(a_report_is_encoded_as_it_was_decoded)
 {
     json_auto_t *report =
         parse("{'name':'f','role':'standby','connected':false,'age_ms':1,'round':2,'clients':3,"
-              "'waiting_ms':4,'error':0,'cause':'','process':5,'stalled':[{'for_ms':6,"
+              "'waiting_ms':4,'error':0,'cause':'','process':5,'role_is_new':true,"
+              "'stalled':[{'for_ms':6,"
               "'replica':'01234567-89ab-cdef-0123-456789abcdef','reason':'r'}]}");
     struct member_detail *d = status_decode_member(json_pack("{s[O]}", "frontends", report));
     json_auto_t *again = fields_encode(status_report_fields, d->reports);

@@ -84,3 +84,25 @@ TEST(test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one)
                      MEMBER_FRONTEND_SILENT);
     reports_free(&all);
 }
+
+TEST(test_a_front_end_that_waits_is_a_problem_only_after_a_while)
+{
+    struct reports all;
+    struct uuid identity = {0};
+    const uint64_t began_ns = 100 * NS_PER_S;
+    reports_init(&all);
+
+    for (uint64_t t = began_ns; t <= began_ns + REPORT_STALL_NS; t += REPORT_INTERVAL_NS) {
+        struct report report = {.t_ns = t, .role = REPORT_WAITING};
+        reports_take(&all, &(struct report_sender){.name = "fe", .identity = &identity},
+                     &(struct msg){.u.report = &report}, t);
+
+        bool is_new = t < began_ns + REPORT_STALL_NS;
+        json_auto_t *list = reports_json(&all, t);
+        assert_int_equal(json_is_true(json_object_get(json_array_get(list, 0), "role_is_new")),
+                         is_new);
+        assert_int_equal(reports_summarize(&all, &(struct membership){0}, t).flags,
+                         is_new ? 0 : MEMBER_HAS_PROBLEM);
+    }
+    reports_free(&all);
+}

@@ -489,6 +489,18 @@ TEST(a_front_end_lists_outages_that_no_replica_knows)
     expect("error", 1, "frontend_waiting");
 }
 
+TEST(a_front_end_that_is_opening_a_volume_is_no_outage)
+{
+    start_with_reports(REPORT("fe-1", "waiting", LIVE ",'role_is_new':true"));
+    expect("ok", 1, "");
+}
+
+TEST(a_front_end_that_keeps_waiting_is_an_outage)
+{
+    start_with_reports(REPORT("fe-1", "waiting", LIVE));
+    expect("error", 1, "frontend_waiting");
+}
+
 TEST(a_lost_report_of_a_release_is_no_outage)
 {
     start_with_reports(REPORT("fe-1", "serving", "'age_ms':30000,'clients':1"));
