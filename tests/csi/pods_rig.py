@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 import kube
+import yaml
 from csitest import Client
 from guide_steps import blocks, replace
 from namespace_nodes import IDLE_IMAGE, IMAGE, SIDECARS, Kubernetes, has_condition
@@ -13,7 +14,8 @@ from qbdtest import require, run, say
 
 PODS = "/api/v1/namespaces/qbd/pods"
 SECRETS = "/api/v1/namespaces/qbd/secrets"
-GUIDE_IMAGE = "registry.example.com/qbd:0.4.0-dev"
+VERSION = yaml.safe_load(Path(kube.CHART, "Chart.yaml").read_text())["appVersion"]
+GUIDE_IMAGE = f"registry.example.com/qbd:{VERSION}"
 # The nodes cannot fetch the sidecars, and the disks are small.
 VALUES = {
     "sidecars": {name: IDLE_IMAGE for name in SIDECARS},
