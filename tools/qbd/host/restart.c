@@ -172,6 +172,21 @@ static int check_stopped_disk(const struct restart *r, struct why *why)
 
 /* ---- the restart ---- */
 
+/* Prepares the devices for the restart of the front end. The caller must restart the device service
+ * again afterward, which restores their queues. */
+static int prepare_devices(const struct host *h, struct why *why)
+{
+    /* The service forks a closer for each new connection, and the closer stays until that
+     * connection ends. An old service would therefore keep the old program in use. */
+    if (service_restart_devices(h, why) < 0)
+        return -1;
+
+    /* A device without a closer could fail a write when the front end ends. A very small queue
+     * prevents that (docs/internals/pods.md#devices). */
+    device_service_shrink_queues(h->dir, SHRINK_WITHOUT_CLOSER);
+    return 0;
+}
+
 /* The leader is asked before each daemon, because another host may have failed meanwhile. */
 static int restart_daemon(void *user, const struct node_config *c, struct why *why)
 {
@@ -195,10 +210,8 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
 
-    /* A device without a closer could fail a write when the front end ends. A very small queue
-     * prevents that (docs/internals/pods.md#devices). */
-    if (c->node.role == ROLE_FRONTEND)
-        device_service_shrink_queues(r->host->dir, SHRINK_WITHOUT_CLOSER);
+    if (c->node.role == ROLE_FRONTEND && prepare_devices(r->host, why) < 0)
+        return -1;
     return c->node.role == ROLE_REPLICA ? restart_disk(r, &c->node, why)
                                         : service_restart_node(r->host, &c->node, why);
 }
