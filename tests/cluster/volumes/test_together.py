@@ -23,13 +23,14 @@ def snapshots(c):
     return sorted(f"{s['volume']}@{s['name']}" for s in c.json("snapshot", "list") if s["name"])
 
 
-def refuses(c, command, words):
+def refuses(c, command, *texts):
     def state():
         return snapshots(c), [v["name"] for v in c.json("volume", "list")]
 
     before = state()
     r = c.tool(*command.split(), check=False)
-    require(r.returncode and words in r.stderr, f"{command}: {r.stdout}{r.stderr}")
+    has_texts = all(text in r.stderr for text in texts)
+    require(r.returncode and has_texts, f"{command}: {r.stdout}{r.stderr}")
     require(state() == before, f"{command} has changed something")
 
 
@@ -112,9 +113,10 @@ def schedule(t, c):
     require("db,wal" in c.tool("schedule", "list").stdout, "the list is not shown")
     c.tool("backup", "restore", target, f"db,wal@{name}", "g,h")
     require_text(c, "g,h", "saved")
-    refuses(c, f"schedule set wal --every=1d --keep=1 --backup {target}", "for the volume db")
+    unnamed = "ends the schedule", "although the command does not name each of them"
+    refuses(c, f"schedule set wal --every=1d --keep=1 --backup {target}", "(volume db)", *unnamed)
     refuses(c, "schedule set a,wal --every=1d --keep=1", "another schedule with this name")
-    refuses(c, "schedule delete db", "for the volume wal")
+    refuses(c, "schedule delete db", "(volumes ", "wal", *unnamed)
     c.tool("schedule", "delete", "wal,db")
     require(c.json("schedule", "list") == [], "the schedule stays")
 
