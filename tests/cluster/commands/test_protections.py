@@ -132,6 +132,7 @@ ROWS = [
     Row("a3: cluster renew"),
     Row("a3: cluster stop", undo=("a3: cluster start",)),
     Row("cluster start"),
+    Row("cluster run --kubernetes", is_refused=True),  # It is only for a pod, and never ends there.
     Row("cluster reconnect {address}"),
     Row("cluster upgrade"),
     Row("cluster init {dir}/unused", is_refused=True),
