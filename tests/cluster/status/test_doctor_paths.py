@@ -96,7 +96,7 @@ def failures(one, two):
     os.rename(one.disk(), one.disk(2))
     checks = with_silence(one, "host2 is unreachable")
     require_no_black_hole(checks)
-    expect_finding(with_silence(one, "should hold"), "disk", "error", "Mount that disk")
+    expect_finding(with_silence(one, "should hold"), "disk", "error", "mount that disk")
 
 
 def scenario(t):
