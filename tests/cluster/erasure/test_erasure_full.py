@@ -12,12 +12,14 @@ from qbdtest import BLOCK, MIB, QBD, main, require, say, wait_until
 
 DISK_MIB = 192
 SIZE_MIB = 2 * DISK_MIB  # It does not fit.
+# A disk has about 167 MiB beside its reserve, and an import must leave it less than 85 % full.
+IMAGE_MIB = SIZE_MIB * 7 // 10 - USED_MIB
 
 
 def import_beside_a_slow_disk(t, c):
     """Temporary fragments of all that the slow disk has missed would not fit."""
     with open(t.path("image"), "wb") as f:
-        f.write(os.urandom(MIB) * (SIZE_MIB * 8 // 10 - USED_MIB))
+        f.write(os.urandom(MIB) * IMAGE_MIB)
     slow = c.local.pid("replica-3")
     command = t.popen([QBD, "volume", "import", t.path("image"), "big", CODE, "--dir", c.local.dir])
     while command.poll() is None:
