@@ -30,13 +30,14 @@ def expect_state(host, state):
     wait_until(f"the attachment is {state}", lambda: states() == [state], 60, 0.5)
 
 
-def decline_restart(host, warning):
+def decline_restart(host, *warnings):
     pids = set(host.pids())
     keyboard, terminal = os.openpty()
     os.write(keyboard, b"n\n")
     argv = host.argv("host", "restart")
     r = subprocess.run(argv, stdin=terminal, capture_output=True, text=True, timeout=120)
-    require(r.stderr.count("warning:") == 1 and warning in r.stderr, r.stderr)
+    require(r.stderr.count("warning:") == len(warnings), r.stderr)
+    require(all(warning in r.stderr for warning in warnings), r.stderr)
     require(r.returncode == 1 and set(host.pids()) == pids, "the host has restarted")
 
 
@@ -50,7 +51,7 @@ def scenario(t):
     expect_state(a, "idle")
     connections = [write(uri), write(uri), write(a.uri("other"))]
     require(not another_process_writes(uri), "the socket has two writers")
-    decline_restart(a, "volume other: the NBD client")
+    decline_restart(a, "volume other: the remote client", "a remote client cannot move")
     decline_restart(client, "volume db: the client of")
 
     say("the writer keeps the socket during a crash and a restart")
