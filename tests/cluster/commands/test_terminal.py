@@ -47,9 +47,12 @@ def require_fit(host, command, *texts, width=80):
 
 
 def test_tables(t, a):
+    # A narrow table has only the name of the entry, which begins like that of the volume.
+    (deleted,) = a.json("trash", "list")
+    require(LONGEST in on_terminal(a, "volume list --trash --wide"), "the trash lacks the name")
     for command, *texts in (
         ("volume list", CLAIM, GUEST, "HEALTH", "ATTACHED_TO", "(--wide shows"),
-        ("volume list --trash", LONGEST),
+        ("volume list --trash", deleted["entry"]),
         (f"volume show {GUEST}", "STATE"),
         ("snapshot list", SNAPSHOT),
         ("schedule list", CLAIM, "STATE"),
