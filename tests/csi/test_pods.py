@@ -114,6 +114,16 @@ def upgrade_to_another_directory(rig):
         require(f"Set {value} again" in refusal, f"the upgrade changes {value}: {refusal}")
 
 
+def wait_for_advice_on_host(rig):
+    """kubectl fails while it chooses the pod of the host that is down."""
+
+    def advice():
+        status = rig.json("status") or {"problems": []}
+        return [p["advice"] for p in status["problems"] if p["code"] == "host_down"]
+
+    return rig.wait("the status names the host", advice)[0]
+
+
 def rollback_of_broken_upgrade(rig):
     """A pod that is never replaced creates its guard while the chart has the broken image."""
     broken = "localhost/qbd:missing"
@@ -127,11 +137,7 @@ def rollback_of_broken_upgrade(rig):
     first = rig.wait("a pod has the broken image", lambda: nodes_with_broken("storage"))
     other = next(node for node in rig.nodes if node.name not in first)
 
-    def advice():
-        status = rig.json("status") or {"problems": []}
-        return [p["advice"] for p in status["problems"] if p["code"] == "host_down"]
-
-    text = rig.wait("the status names the host", advice)[0]
+    text = wait_for_advice_on_host(rig)
     require("Its pod is restarting" in text, text)
 
     template = "cat /etc/qbd-pod/guard.yaml"
@@ -200,11 +206,8 @@ def drain_and_reboot(rig):
     third.power_off()
     rig.require_writes()
     wait_for_budget(rig, 0, "must not stop")
-    advice = rig.wait(
-        "the status names the host",
-        lambda: [p["advice"] for p in rig.json("status")["problems"] if p["code"] == "host_down"],
-    )
-    require("kubectl get pods" in advice[0], advice)
+    advice = wait_for_advice_on_host(rig)
+    require("kubectl get pods" in advice, advice)
 
     third.boot()
     rig.wait_healthy()

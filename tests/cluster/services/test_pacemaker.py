@@ -53,26 +53,30 @@ class Rig:
         require(self.writes()[-1][0] == server.name, f"{server.name} is not the writer")
         return server
 
-    def wait_for_return(self, old):
+    def wait_for_return(self):
+        """If the old host returns during its stop, Pacemaker may start the service there again."""
         self.server = self.wait_for_service(self.hosts)
-        require(not old.run("ls /dev/qbd").stdout, f"{old.name} keeps its attachment")
+        for host in self.others():
+            require(not host.run("ls /dev/qbd").stdout, f"{host.name} keeps its attachment")
+
         failures = self.server.status().failures
         require(not any(f["task"] in ("start", "stop") for f in failures), failures)
         wait_until_healthy(self.server)
 
 
 def move(rig, old):
-    """The target has failed in the step before, so this shows that it is usable again."""
-    rig.server.run(replace(steps("Move a service")[0], "host-1", old.name))
+    """The old host has failed in the step before, so this shows that it is usable again."""
+    target = rig.others()[0] if rig.server is old else old
+    rig.server.run(replace(steps("Move a service")[0], "host-1", target.name))
     rig.server = rig.wait_for_service(rig.hosts)
-    require(rig.server is old, f"the service runs on {rig.server.name}")
+    require(rig.server is target, f"the service runs on {rig.server.name}")
 
 
 def crash(rig, old):
     old.crash()
     rig.wait_for_service(rig.others())
     old.boot()
-    rig.wait_for_return(old)
+    rig.wait_for_return()
 
 
 def cut(rig, old):
@@ -80,7 +84,7 @@ def cut(rig, old):
     rig.wait_for_service(rig.others())
     wait_until("it has lost its quorum", lambda: len(old.status().online) == 1, 60, 1)
     old.cut(False)
-    rig.wait_for_return(old)
+    rig.wait_for_return()
 
 
 def verify(rig):
