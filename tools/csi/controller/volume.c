@@ -325,8 +325,8 @@ int controller_modify_volume(struct grpc_call *call,
                          "StorageClass, or run `qbd schedule set`");
     if (json_object_get(settings, "sector_size_bytes"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
-                         "the sector size of a volume cannot change; set sector-size in the "
-                         "StorageClass of a new volume");
+                         "the driver cannot change the sector size, because the volume's data may "
+                         "depend on it; set sector-size in the StorageClass of a new volume");
 
     if (csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
