@@ -26,11 +26,15 @@ def detach_stops_waiting_unit(vm, storage):
 
 
 def two_commands_attach_one_volume(vm, storage):
-    vm.sh(KILL_SERVICE)
-    for name in "first", "second":
-        vm.spawn(name, "qbd attach a")
-    vm.expect("test -s /run/first.status && test -s /run/second.status")
-    vm.sh(f"test -b /dev/qbd/a && {put('/dev/qbd/a')} && qbd detach a")
+    """The second command begins at various steps of the first one, and may name another device."""
+    for turn in range(20):
+        vm.sh(KILL_SERVICE)
+        device = "/dev/nbd7" if turn % 2 else ""
+        vm.sh(f"qbd attach a & usleep {turn * 15000}; qbd attach a {device}; wait")
+
+        devices = vm.sh("ls /sys/block/nbd*/pid").stdout.split()
+        require(len(devices) == 1, f"the volume has several devices: {devices}")
+        vm.sh(f"{put('/dev/qbd/a')} && qbd detach a")
 
 
 def encrypted_volume_follows_read_only_device(vm, storage):

@@ -754,11 +754,27 @@ static int publish_device(struct attach_command *c)
     return 0;
 }
 
+/* Returns true if another qbd attach has continued the attachment since this command saved it. */
+static bool is_continued_by_other(struct attach_command *c)
+{
+    struct attachment now;
+    struct why ignored;
+    if (attachment_of_name(&c->cluster, c->attachment.volume, &now, &ignored) != 1 ||
+        !attachment_is_same(&now, &c->attachment))
+        return false;
+
+    return now.index != c->attachment.index || attachment_has_device(&c->cluster, &now);
+}
+
 static int attach_device(struct attach_command *c, struct why *why)
 {
     log_open("qbd attach", c->arguments.foreground ? LOG_INFO : LOG_WARNING);
-    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
+    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0) {
+        /* A release of the attachment would fence the other command's device. */
+        if (is_continued_by_other(c))
+            c->is_tentative = false;
         return -1;
+    }
 
     c->is_tentative = false;
     if (device_service_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)

@@ -190,10 +190,41 @@ static bool activates_logical_volumes(const struct attachment *a)
     return runs_as_unit() && !a->shared && !is_for_guest_or_pod;
 }
 
+/*
+ * Gives the first connection to the driver, under the lock of the attachments. Another qbd attach
+ * of the same volume therefore finds either a complete device, or a number that stays free while it
+ * chooses. Otherwise it could take this device for that of another program, and make a second one.
+ */
+static int create_device(struct worker *w, int fd, struct why *why)
+{
+    FILE_FD lock = attachment_lock(w->cluster, why);
+    if (lock < 0)
+        return -1;
+
+    if (is_replaced(w))
+        return why_set(why,
+                       "another command has changed this host's attachment of %s, so %s was not "
+                       "attached; see qbd attach --list",
+                       w->attachment->volume, w->device);
+    if (link_prepare(w->cluster, w->attachment, why) < 0)
+        return -1;
+
+    int rc;
+    uint64_t until_ms = clock_now_ms() + BUSY_MS;
+    while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY &&
+           clock_now_ms() < until_ms)
+        clock_sleep_ms(PAUSE_MS);
+
+    if (rc < 0)
+        return why_set(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
+                       rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
+    return 0;
+}
+
 static int connect_device(struct worker *w, struct why *why)
 {
     struct nbd_export export = {0};
-    int fd = first_connection(w, &export, why), rc;
+    int fd = first_connection(w, &export, why);
     if (fd < 0)
         return -1;
 
@@ -203,19 +234,9 @@ static int connect_device(struct worker *w, struct why *why)
      * and each fsync() would wait for requests that do nothing. */
     w->setup.flags = export.flags & (uint16_t) ~(NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA);
 
-    if (link_prepare(w->cluster, w->attachment, why) < 0) {
+    if (create_device(w, fd, why) < 0) {
         client_nbd_leave(fd);
         return -1;
-    }
-
-    uint64_t until_ms = clock_now_ms() + BUSY_MS;
-    while ((rc = nbd_driver_connect(&w->driver, &w->setup, fd)) == -EBUSY &&
-           clock_now_ms() < until_ms)
-        clock_sleep_ms(PAUSE_MS);
-    if (rc < 0) {
-        client_nbd_leave(fd);
-        return why_set(why, "the kernel cannot attach %s: %s; %s", w->device, strerror(-rc),
-                       rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
     }
 
     close(fd);
@@ -224,7 +245,7 @@ static int connect_device(struct worker *w, struct why *why)
 
     /* The announcement comes last, so that the rules of udev can replace these settings. */
     queue_fit_new_device(&w->queue, queue_shape_for(export.limit));
-    for (until_ms = clock_now_ms() + CHECK_MS;
+    for (uint64_t until_ms = clock_now_ms() + CHECK_MS;
          !queue_is_stable(&w->queue) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
     nbd_device_announce(w->setup.index, activates_logical_volumes(w->attachment));
