@@ -129,8 +129,9 @@ def rollback_of_broken_upgrade(rig):
     broken = "localhost/qbd:missing"
 
     def nodes_with_broken(component):
-        pods = rig.pods(component).items()
-        return [node for node, pod in pods if pod["spec"]["containers"][0]["image"] == broken]
+        """A new pod has no node until the scheduler has seen it."""
+        specs = [pod["spec"] for pod in rig.pods(component).values() if "nodeName" in pod["spec"]]
+        return [spec["nodeName"] for spec in specs if spec["containers"][0]["image"] == broken]
 
     upgrade_only = blocks("Upgrade")[0].partition("kubectl")[0]
     rig.sh(replace(upgrade_only, GUIDE_IMAGE, broken))
