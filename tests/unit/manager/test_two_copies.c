@@ -456,9 +456,15 @@ TEST(a_full_witness_gets_only_advice_that_helps)
     assert_null(strstr(json_text(expect_problem("disk_full", "d3", "grow"), "advice"), "trim"));
 }
 
+/* No write may fail. With such small WALs, a copy can fall behind and fill the witness again. A
+ * write then waits for that copy's resync, which takes a few seconds. */
 static void expect_room(void)
 {
-    assert_int_equal(write_bytes(0, 32 * SIM_MIB), 0);
+    const uint64_t step = 128 * SIM_KIB;
+    for (uint64_t offset = 0; offset < 32 * SIM_MIB; offset += step) {
+        int result = write_bytes(offset, step);
+        assert_int_equal(result == -1 ? await_reply(5) : result, 0);
+    }
 }
 
 TEST(a_full_witness_is_relieved_by_the_returning_copy)
