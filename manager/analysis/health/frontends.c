@@ -23,12 +23,6 @@ static bool is_live(const struct relayed_report *report)
            report->role != REPORT_STOPPED;
 }
 
-/* A front end waits briefly whenever it opens a volume. */
-static bool is_opening(const struct relayed_report *report)
-{
-    return is_live(report) && report->role == REPORT_WAITING && report->role_is_new;
-}
-
 const struct reported_stall *health_report_stall(const struct relayed_report *report,
                                                  const struct copy *c)
 {
@@ -44,6 +38,26 @@ static bool is_same_frontend(const struct relayed_report *a, const struct relaye
 {
     return strcmp(a->name, b->name) == 0 &&
            (!is_live(a) || !is_live(b) || a->process == b->process);
+}
+
+static bool is_waiting(const struct relayed_report *report)
+{
+    return is_live(report) && report->role == REPORT_WAITING;
+}
+
+/* A front end waits briefly whenever it opens a volume. A member also takes the role for new after
+ * each reconnection, so any member's evidence of a longer wait counts. */
+static bool is_opening(const struct verdict *v, const struct relayed_report *report)
+{
+    for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
+        for (size_t k = 0; k < c->detail->n_reports; k++) {
+            const struct relayed_report *seen = &c->detail->reports[k];
+            bool has_lasted = !seen->role_is_new || seen->n_stalls > 0;
+            if (is_same_frontend(seen, report) && is_waiting(seen) && has_lasted)
+                return false;
+        }
+
+    return is_waiting(report);
 }
 
 static bool is_better(const struct relayed_report *a, const struct relayed_report *b)
@@ -153,7 +167,7 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
     else if (report->error)
         problems_add(p, HEALTH_ERROR, "requests_fail", name, fix_others, "requests fail (%s): %s",
                      strerror(report->error), cause);
-    else if (report->role == REPORT_WAITING && !is_opening(report))
+    else if (report->role == REPORT_WAITING && !is_opening(v, report))
         problems_add(p, v->serving || voters_heard(v) ? HEALTH_WARNING : HEALTH_ERROR,
                      "frontend_waiting", name, fix_others, "it cannot serve: %s", cause);
 
@@ -234,7 +248,7 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
         return false;
 
     for (unsigned i = 0; i < v->n_reports; i++) {
-        if (is_opening(v->report[i]))
+        if (is_opening(v, v->report[i]))
             return false;
         if (is_later(v->report[i], last_holder))
             last_holder = v->report[i];

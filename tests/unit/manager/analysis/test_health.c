@@ -495,6 +495,13 @@ TEST(a_front_end_that_is_opening_a_volume_is_no_outage)
     expect("ok", 1, "");
 }
 
+TEST(a_reconnection_to_one_member_does_not_hide_a_long_wait)
+{
+    start_with_reports(REPORT("fe-1", "waiting", LIVE ",'role_is_new':true"));
+    set_detail(2, "frontends", REPORT("fe-1", "waiting", "'connected':true,'age_ms':900"));
+    expect("error", 1, "frontend_waiting");
+}
+
 TEST(a_front_end_that_keeps_waiting_is_an_outage)
 {
     start_with_reports(REPORT("fe-1", "waiting", LIVE));
