@@ -7,6 +7,7 @@ A verifying writer runs through all steps. The commands come from the guide.
 import base64
 import contextlib
 import glob
+import json
 import os
 import shutil
 import signal
@@ -114,12 +115,13 @@ def upgrade_to_another_directory(rig):
         require(f"Set {value} again" in refusal, f"the upgrade changes {value}: {refusal}")
 
 
-def wait_for_advice_on_host(rig):
-    """kubectl fails while it chooses the pod of the host that is down."""
+def wait_for_advice_on_host(rig, living):
+    """Nothing marks the pods of a dead node here, so kubectl must not choose the pod itself."""
 
     def advice():
-        status = rig.json("status") or {"problems": []}
-        return [p["advice"] for p in status["problems"] if p["code"] == "host_down"]
+        output = rig.on(living, "qbd status --json", check=False).stdout
+        problems = json.loads(output)["problems"] if output else []
+        return [p["advice"] for p in problems if p["code"] == "host_down"]
 
     return rig.wait("the status names the host", advice)[0]
 
@@ -138,7 +140,7 @@ def rollback_of_broken_upgrade(rig):
     first = rig.wait("a pod has the broken image", lambda: nodes_with_broken("storage"))
     other = next(node for node in rig.nodes if node.name not in first)
 
-    text = wait_for_advice_on_host(rig)
+    text = wait_for_advice_on_host(rig, other)
     require("Its pod is restarting" in text, text)
 
     template = "cat /etc/qbd-pod/guard.yaml"
@@ -207,7 +209,7 @@ def drain_and_reboot(rig):
     third.power_off()
     rig.require_writes()
     wait_for_budget(rig, 0, "must not stop")
-    advice = wait_for_advice_on_host(rig)
+    advice = wait_for_advice_on_host(rig, second)
     require("kubectl get pods" in advice, advice)
 
     third.boot()
