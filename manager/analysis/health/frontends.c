@@ -45,8 +45,8 @@ static bool is_waiting(const struct relayed_report *report)
     return is_live(report) && report->role == REPORT_WAITING;
 }
 
-/* A front end waits briefly whenever it opens a volume. A member also takes the role for new after
- * each reconnection, so any member's evidence of a longer wait counts. */
+/* Returns true if the front end has only just begun to wait, as it does when it opens a volume. A
+ * member restarts its timer after each reconnection, so the reports of all members must agree. */
 static bool is_opening(const struct verdict *v, const struct relayed_report *report)
 {
     for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)

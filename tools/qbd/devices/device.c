@@ -193,7 +193,7 @@ static bool activates_logical_volumes(const struct attachment *a)
 /*
  * Gives the first connection to the driver, under the lock of the attachments. Another qbd attach
  * of the same volume therefore finds either a complete device, or a number that stays free while it
- * chooses. Otherwise it could take this device for that of another program, and make a second one.
+ * chooses. Otherwise it could mistake this device for another program's, and make a second one.
  */
 static int create_device(struct worker *w, int fd, struct why *why)
 {
