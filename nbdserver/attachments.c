@@ -288,6 +288,22 @@ static void apply_request(struct attachments *a, struct request *req)
         req->status = attachment_socket_status(entry->socket);
 }
 
+/* A front end that was killed has left the files of its sockets behind, and their volumes may have
+ * been detached since. Such a file would make a volume look attached. */
+static void remove_stale_sockets(const struct attachments *a)
+{
+    DIR *dir = opendir(a->socket_dir);
+    if (!dir)
+        return;
+
+    for (const struct dirent *e; (e = readdir(dir));) {
+        char address[ADDRESS_MAX_BYTES];
+        if (fnmatch("*.sock", e->d_name, 0) == 0 && format_address(a, e->d_name, address))
+            uring_remove_stale_socket(path_of(address));
+    }
+    closedir(dir);
+}
+
 /* Opens the sockets of all recorded attachments, when the front end starts. */
 static void open_recorded(struct attachments *a)
 {
@@ -585,6 +601,7 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
     }
 
     a->lender = lender_new();
+    remove_stale_sockets(a);
     open_recorded(a);
 
     err = thread_start(serve_control, a);

@@ -184,6 +184,16 @@ static int remove_stale(const struct sockaddr_un *un)
     return unlink(un->sun_path) < 0 && errno != ENOENT ? -errno : 0;
 }
 
+int uring_remove_stale_socket(const char *path)
+{
+    struct sockaddr_un un = {.sun_family = AF_UNIX};
+    if (strlen(path) >= sizeof un.sun_path)
+        return -ENAMETOOLONG;
+
+    strcpy(un.sun_path, path);
+    return remove_stale(&un);
+}
+
 static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t len)
 {
     bool is_unix = sa->sa_family == AF_UNIX;

@@ -50,6 +50,9 @@ int uring_conn_fd(const struct conn *conn);
 MUST_USE int uring_conn_share(struct conn *conn);
 /* Returns a listening socket for a library that does its own I/O, or an error of io_listen(). */
 MUST_USE int uring_listen_socket(const char *address);
+/* Removes the file of a Unix socket on which nothing listens. Returns 0 if the file is gone,
+ * -EADDRINUSE if the socket has a listener, -ENOTSOCK for another kind of file, or -errno. */
+int uring_remove_stale_socket(const char *path);
 
 /* The reactors of a process. The first runs in the calling thread, and each other reactor has
  * its own thread. With n == 1 there are no extra threads, and the pool behaves like

@@ -131,6 +131,17 @@ def directory_is_restored(uri, host, writer):
     require(read(uri) == OLD and host.attach_socket("db") == uri, "the socket does not work")
 
 
+def stale_socket_is_removed(host):
+    say("a volume that is detached while the front end is dead leaves no socket behind")
+    host.attach_socket("other")
+    host.kill_frontend()
+    host.qbd("detach", "other", "--force")
+    host.qbd("cluster", "start")
+
+    expect_states(host, {"db": "no-client"})
+    require(not os.path.exists(f"{host.sockets}/other.sock"), "the old socket is still there")
+
+
 def scenario(t):
     a, b, client = (Host(t, name).shorten_sockets() for name in ("a", "b", "client"))
     token = next_token(a.init("--fixed-address"))
@@ -146,6 +157,7 @@ def scenario(t):
     directory_is_restored(uri, client, writer)
     writer.shutdown()
     require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
+    stale_socket_is_removed(client)
     b.join(token, "--fixed-address", b.disk())
     only_forwards(client, a)
     failover(t, uri, client, a, b)
