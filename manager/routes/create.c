@@ -236,7 +236,13 @@ static bool is_same_kind(const struct label *existing, const struct label *wante
 static void answer_for_existing(struct creation *c, const struct managed_volume *v)
 {
     const struct membership *ms = &v->first.membership;
-    if (v->orphan)
+    if (v->orphan && v->record.state == RECORD_CREATING)
+        /* The name becomes free as soon as most disks have reported (M12). */
+        operation_retry(&c->op, begin,
+                        "an earlier request for this name was interrupted, and too few disks have "
+                        "reported what it left; start them, or delete the orphan %" PRIu64,
+                        v->id);
+    else if (v->orphan)
         operation_fail(&c->op, 409, "name_taken",
                        "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
     else if (v->record.state != RECORD_LIVE || v->n_operations || ms->label.state != LABEL_LIVE ||

@@ -208,6 +208,30 @@ static void expect_problem_to_outlast_the_leader(const char *code)
     start("m1");
 }
 
+TEST(a_repeated_creation_waits_for_the_reports_of_the_disks)
+{
+    const char *request = "POST /v1/volumes {'name':'a','size_bytes':4096}";
+    bool done = false;
+
+    /* The leader dies when only d1 has created its member. */
+    const unsigned *n_dropped = drop(NULL, "d2 d3", MSG_CREATE);
+    router_submit(leading(), parse_request(request, &done));
+    await_message(n_dropped);
+    pass_s(1);
+    power_off("m1 m2 m3");
+    release_messages();
+
+    /* The next leader cannot know yet whether the other members exist. */
+    drop(NULL, "d2 d3", MSG_INVENTORY);
+    start("m1 m2 m3");
+    pass_s(15);
+    refused("unavailable", "%s", request);
+
+    release_messages();
+    ask("%s", request);
+    expect_healthy();
+}
+
 /* Advice: operation_unfinished */
 TEST(an_abandoned_join_is_named)
 {
