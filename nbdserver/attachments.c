@@ -288,20 +288,43 @@ static void apply_request(struct attachments *a, struct request *req)
         req->status = attachment_socket_status(entry->socket);
 }
 
+/* Returns an object whose keys are the sockets of the attachments that have only a fallback. Such a
+ * socket's file is the proof that lets a command restore the lost or damaged record. */
+static json_t *list_sockets_of_lost_records(const struct attachments *a)
+{
+    char fallbacks[PATH_MAX + sizeof NODE_RECORD_FALLBACKS];
+    json_t *sockets = json_object();
+    snprintf(fallbacks, sizeof fallbacks, "%s/" NODE_RECORD_FALLBACKS, a->socket_dir);
+
+    FILE_WALK w = file_walk("%s", fallbacks);
+    while (file_walk_next(&w)) {
+        json_auto_t *fallback = NULL;
+        json_auto_t *record = NULL;
+        struct why ignored;
+        if (!is_record(w.name) || node_json_load(fallbacks, w.name, &fallback, &ignored) < 0)
+            continue;
+
+        bool has_record = node_json_load(a->record_dir, w.name, &record, &ignored) == 0 &&
+                          json_object_get(record, "socket");
+        if (!has_record)
+            json_object_set_new(sockets, json_text_or(fallback, "socket", ""), json_true());
+    }
+    return sockets;
+}
+
 /* A front end that was killed has left the files of its sockets behind, and their volumes may have
  * been detached since. Such a file would make a volume look attached. */
 static void remove_stale_sockets(const struct attachments *a)
 {
-    DIR *dir = opendir(a->socket_dir);
-    if (!dir)
-        return;
+    json_auto_t *needed = list_sockets_of_lost_records(a);
 
-    for (const struct dirent *e; (e = readdir(dir));) {
+    FILE_WALK w = file_walk("%s", a->socket_dir);
+    while (file_walk_next(&w)) {
         char address[ADDRESS_MAX_BYTES];
-        if (fnmatch("*.sock", e->d_name, 0) == 0 && format_address(a, e->d_name, address))
+        bool is_unneeded = fnmatch("*.sock", w.name, 0) == 0 && !json_object_get(needed, w.name);
+        if (is_unneeded && format_address(a, w.name, address))
             uring_remove_stale_socket(path_of(address));
     }
-    closedir(dir);
 }
 
 /* Opens the sockets of all recorded attachments, when the front end starts. */
