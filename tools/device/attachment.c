@@ -159,6 +159,17 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
     return store(c, file_name(a).s, json, why);
 }
 
+int attachment_watch(const struct cluster_handle *c, const struct attachment *a)
+{
+    return record_fallback_open(c, file_name(a).s);
+}
+
+bool attachment_was_saved_since(int watch)
+{
+    struct stat st;
+    return watch >= 0 && fstat(watch, &st) == 0 && st.st_nlink == 0;
+}
+
 void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a)
 {
     struct why ignored;

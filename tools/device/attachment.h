@@ -121,6 +121,10 @@ MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, 
 void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);
+/* Returns a descriptor with which attachment_was_saved_since() detects the next save or removal of
+ * the record, even if its contents stay the same. With -1, it detects nothing. */
+int attachment_watch(const struct cluster_handle *c, const struct attachment *a);
+bool attachment_was_saved_since(int watch);
 /* Closes the socket, ends the token if it is still valid, and removes the file. */
 MUST_USE int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why);
 

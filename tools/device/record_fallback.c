@@ -91,6 +91,12 @@ bool record_fallback_save(const struct cluster_handle *c, const char *file, cons
     return is_saved;
 }
 
+int record_fallback_open(const struct cluster_handle *c, const char *file)
+{
+    FILE_FD dir = open_directory(c, false);
+    return dir < 0 ? -1 : openat(dir, file, O_RDONLY | O_CLOEXEC);
+}
+
 void record_fallback_remove(const struct cluster_handle *c, const char *file)
 {
     FILE_FD dir = open_directory(c, false);

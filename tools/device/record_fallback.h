@@ -14,6 +14,8 @@
 json_t *record_fallback_load_all(const struct cluster_handle *c);
 /* Returns false if the fallback cannot be written. It then removes the older one, if it can. */
 bool record_fallback_save(const struct cluster_handle *c, const char *file, const json_t *record);
+/* Returns a descriptor of the fallback, or -1. Each save replaces the file. */
+int record_fallback_open(const struct cluster_handle *c, const char *file);
 void record_fallback_remove(const struct cluster_handle *c, const char *file);
 
 #endif

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 
 import nbd
 from hosts import Host, next_token, refused
@@ -142,6 +143,61 @@ def stale_socket_is_removed(host):
     require(not os.path.exists(f"{host.sockets}/other.sock"), "the old socket is still there")
 
 
+def record_of(host, volume):
+    return f"{host.json('volume', 'show', volume)['id']}.json"
+
+
+def stale_socket_restores_record(host):
+    say("a record that is lost while the front end is dead returns from its fallback")
+    host.attach_socket("other")
+    host.kill_frontend()
+    os.unlink(f"{host.dir}/attach/{record_of(host, 'other')}")
+    host.qbd("cluster", "start")
+
+    expect_states(host, {"db": "no-client", "other": "no-client"})
+    host.qbd("detach", "other")
+
+
+def hold_request(listener, real_path, held):
+    """Relays the requests to a control socket. Returns the connection that has sent `held`."""
+    while True:
+        connection, _ = listener.accept()
+        request = connection.recv(4096)
+        if request == held.encode():
+            return connection
+
+        with connection, socket.socket(socket.AF_UNIX) as frontend:
+            frontend.connect(real_path)
+            frontend.sendall(request)
+            connection.sendall(frontend.makefile("rb").read())
+
+
+def failed_command_spares_other_command(host):
+    say("a command that fails does not release the attachment that a second one has continued")
+    record = record_of(host, "other")
+    control, moved = f"{host.sockets}/.control", f"{host.sockets}/.moved"
+    os.rename(control, moved)
+
+    # The first command stops when it has saved its record, and asks for the socket.
+    with socket.create_server(control, family=socket.AF_UNIX) as listener:
+        listener.settimeout(60 * WAIT_SCALE)
+        first = subprocess.Popen(host.argv("attach", "other", "--socket"))
+        connection = hold_request(listener, moved, record)
+        first.send_signal(signal.SIGSTOP)
+        connection.close()
+        os.rename(moved, control)
+
+    try:
+        writer = connect(host.attach_socket("other"))
+    finally:
+        first.send_signal(signal.SIGCONT)
+    require(first.wait() != 0, "the first command has not failed")
+
+    writer.pwrite(OLD, OFFSET)
+    writer.shutdown()
+    host.qbd("detach", "other")
+
+
 def scenario(t):
     a, b, client = (Host(t, name).shorten_sockets() for name in ("a", "b", "client"))
     token = next_token(a.init("--fixed-address"))
@@ -158,6 +214,8 @@ def scenario(t):
     writer.shutdown()
     require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
     stale_socket_is_removed(client)
+    stale_socket_restores_record(client)
+    failed_command_spares_other_command(client)
     b.join(token, "--fixed-address", b.disk())
     only_forwards(client, a)
     failover(t, uri, client, a, b)

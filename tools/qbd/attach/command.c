@@ -165,6 +165,7 @@ struct attach_command {
     struct attachment attachment;
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
+    int watch;         /* From attachment_watch(), while the attachment is tentative, or -1. */
     bool is_confirmed; /* The cluster has just accepted the recorded token. */
     bool has_unconfirmed_name; /* No manager has said that the recorded volume has the name. */
     struct record_check check;
@@ -633,6 +634,8 @@ static int prepare(struct attach_command *c, struct why *why)
     if (lock < 0)
         return -1;
     int err = obtain_attachment(c, why);
+    if (c->is_tentative)
+        c->watch = attachment_watch(&c->cluster, &c->attachment);
     close(lock);
     return err;
 }
@@ -754,29 +757,16 @@ static int publish_device(struct attach_command *c)
     return 0;
 }
 
-/* Returns true if another qbd attach has continued the attachment since this command saved it. */
-static bool is_continued_by_other(struct attach_command *c)
-{
-    struct attachment now;
-    struct why ignored;
-    if (attachment_of_name(&c->cluster, c->attachment.volume, &now, &ignored) != 1 ||
-        !attachment_is_same(&now, &c->attachment))
-        return false;
-
-    return now.index != c->attachment.index || attachment_has_device(&c->cluster, &now);
-}
-
 static int attach_device(struct attach_command *c, struct why *why)
 {
     log_open("qbd attach", c->arguments.foreground ? LOG_INFO : LOG_WARNING);
-    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0) {
-        /* A release of the attachment would fence the other command's device. */
-        if (is_continued_by_other(c))
-            c->is_tentative = false;
+    if (device_connect(&c->cluster, &c->frontend, &c->attachment, why) < 0)
         return -1;
-    }
 
     c->is_tentative = false;
+    file_close(&c->watch);
+    c->watch = -1;
+
     if (device_service_await(&c->cluster, &c->attachment, why) < 0 || publish_device(c) < 0)
         return -1;
     return c->arguments.foreground ? device_await_end(&c->cluster, &c->attachment, why) : 0;
@@ -805,9 +795,19 @@ static bool has_lost_attachment(const struct attach_command *c)
             attachment_refusal(&c->frontend, &c->attachment) == NBD_REFUSAL_STALE_TOKEN);
 }
 
+/* A failed command releases the attachment that it has acquired, so that other hosts can attach the
+ * volume. If another command has continued the attachment, that would fence its users. */
+static int release_unless_continued(struct attach_command *c, struct why *why)
+{
+    FILE_FD lock __attribute__((unused)) = attachment_lock(&c->cluster, why);
+    if (attachment_was_saved_since(c->watch))
+        return 0;
+    return attachment_release(&c->cluster, &c->attachment, why);
+}
+
 int command_attach(int argc, char **argv)
 {
-    static struct attach_command c;
+    static struct attach_command c = {.watch = -1};
     c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE, .tag = ""};
     struct why why, second;
     parse_command_line(&c.arguments, argc, argv);
@@ -816,9 +816,7 @@ int command_attach(int argc, char **argv)
     if (c.unlocking != LUKS_OPEN)
         err = abandon(&c, &why);
 
-    /* A failed command releases the attachment that it has acquired, so that other hosts can attach
-     * the volume. */
-    if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
+    if (err && c.is_tentative && release_unless_continued(&c, &second) < 0) {
         struct why first = why;
         why_set(&why, "%s. %s", first.text, second.text);
     }
