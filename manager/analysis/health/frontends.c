@@ -52,7 +52,11 @@ static bool is_opening(const struct verdict *v, const struct relayed_report *rep
     for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
         for (size_t k = 0; k < c->detail->n_reports; k++) {
             const struct relayed_report *seen = &c->detail->reports[k];
-            bool has_lasted = !seen->role_is_new || seen->n_stalls > 0;
+
+            /* A stall can be older than the opening, because volumes share their connections. */
+            unsigned n_answering = v->n_voters - (unsigned)min_u64(seen->n_stalls, v->n_voters);
+            bool lacks_majority = !membership_is_majority(v->n_voters, n_answering);
+            bool has_lasted = !seen->role_is_new || lacks_majority;
             if (is_same_frontend(seen, report) && is_waiting(seen) && has_lasted)
                 return false;
         }

@@ -676,7 +676,9 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
     note_unencrypted_data(notes, in->inventory);
 
-    if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
+    /* The capacity lacks the disks that do not answer. */
+    bool knows_capacity = capacity > 0 && json_count(disks, "up") == json_count(disks, "total");
+    if (knows_capacity && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "
                               "its capacity",

@@ -502,6 +502,18 @@ TEST(a_reconnection_to_one_member_does_not_hide_a_long_wait)
     expect("error", 1, "frontend_waiting");
 }
 
+TEST(only_a_stalled_majority_shows_that_an_opening_has_lasted)
+{
+    start_with_reports(
+        REPORT("fe-1", "waiting", LIVE ",'role_is_new':true,'stalled':[{'replica':" ID(1) "}]"));
+    expect("warning", 1, "replica_stalled");
+
+    start_with_reports(
+        REPORT("fe-1", "waiting",
+               LIVE ",'role_is_new':true,'stalled':[{'replica':" ID(1) "},{'replica':" ID(2) "}]"));
+    expect("error", 1, "frontend_waiting replica_stalled replica_stalled");
+}
+
 TEST(a_front_end_that_keeps_waiting_is_an_outage)
 {
     start_with_reports(REPORT("fe-1", "waiting", LIVE));
