@@ -88,6 +88,11 @@ def scenario(t):
     wait_whole(admin, f"{mover.name}-disk1")
     progress(loads)
 
+    say("the drained disk is removed, and stops before all managers know of that")
+    admin.qbd("disk", "remove", f"{mover.name}-disk1")
+    mover.qbd("cluster", "start")
+    require(not any(mover.pids("*-disk1")), "the removed disk still runs")
+
     wait_until(
         "all volumes are healthy",
         lambda: admin.json("status")["volumes"]["healthy"] == len(VOLUMES),

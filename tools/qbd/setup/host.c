@@ -319,6 +319,23 @@ static json_t *fetch_book(const struct host *h, const struct book *known, struct
     return api_client_call(&api, "GET", "/v1/book", NULL, why);
 }
 
+/* Any manager answers with its book, but only the leader's is sure to have the latest change. The
+ * other managers are asked only if the leader does not answer. */
+static json_t *fetch_latest_book(const struct host *h, const struct book *known, struct why *why)
+{
+    struct host_path tls = host_path(h, "tls");
+    struct api_client api = {.book = known, .tls_dir = tls.s};
+    struct node leader;
+
+    json_auto_t *catalog = api_client_call(&api, "GET", "/v1/catalog", NULL, why);
+    if (!catalog && api.status == 0)
+        return NULL;
+
+    if (book_find_name(known, json_text_or(catalog, "leader", ""), &leader))
+        TEXT_SET(api.manager, leader.client_address);
+    return api_client_call(&api, "GET", "/v1/book", NULL, why);
+}
+
 int host_await_book(const struct host *h, const struct book *wanted, struct why *why)
 {
     for (uint64_t until = clock_now_ms() + BOOK_WAIT_MS; clock_now_ms() < until;
@@ -340,7 +357,7 @@ int host_await_book(const struct host *h, const struct book *wanted, struct why 
 int host_refresh_book(const struct host *h, struct why *why)
 {
     struct book *book = host_book(h);
-    json_auto_t *reply = fetch_book(h, book, why);
+    json_auto_t *reply = fetch_latest_book(h, book, why);
     const char *wrong = reply ? book_merge_json(book, reply) : NULL;
     if (wrong)
         why_set(why, "the manager has sent an invalid address book: %s", wrong);

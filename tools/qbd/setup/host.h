@@ -90,7 +90,8 @@ MUST_USE int host_take_book(struct book *book, json_t *json, const char *dir, st
 /* Waits a few seconds until the daemons of this host have saved all that `wanted` has. A command
  * must not save such a book itself, because it may come from a removed manager (R4). */
 int host_await_book(const struct host *h, const struct book *wanted, struct why *why);
-/* The same for the book of a manager. It asks each manager once. */
+/* The same for the leader's book, or for another manager's if none leads. It does not wait for a
+ * leader. */
 int host_refresh_book(const struct host *h, struct why *why);
 /* Lets the daemons serve without half of the hosts, until half of them answer again (R7). */
 MUST_USE int host_allow_minority(const struct host *h, struct why *why);
