@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """Commands, device services and a shutdown that overlap never cut off or revive a device."""
-from node_vm import KILL_SERVICE, NodeVm
+from node_vm import KILL_SERVICE, SERVICE, NodeVm
 
 from hosts import Host
 from qbdtest import main, require, say
@@ -55,6 +55,19 @@ def device_without_record_gets_no_new_token(vm, storage):
     vm.sh("qbd detach b")
 
 
+def name_is_reused_before_the_device_notices(vm, storage):
+    """The device service misses the fence, and finds only that its volume no longer exists."""
+    storage.qbd("volume", "create", "reused", "8M", "--replicas", 1)
+    vm.sh("qbd attach reused")
+    vm.sh(f"kill -STOP $({SERVICE})")
+    storage.qbd("detach", "--force", "reused")
+    storage.qbd("volume", "delete", "reused", "--yes")
+    storage.qbd("volume", "create", "reused", "8M", "--replicas", 1)
+
+    vm.sh(f"kill -CONT $({SERVICE})")
+    vm.sh(f"qbd attach reused && {put('/dev/qbd/reused')} && qbd detach reused")
+
+
 def service_copies_record_of_older_version(vm, storage):
     vm.sh(f"qbd attach a && rm {COPIES}/*.json && {KILL_SERVICE}; qbd cluster start")
     vm.expect(f"ls {COPIES}/*.json")
@@ -92,6 +105,7 @@ STEPS = (
     two_commands_attach_one_volume,
     encrypted_volume_follows_read_only_device,
     device_without_record_gets_no_new_token,
+    name_is_reused_before_the_device_notices,
     service_copies_record_of_older_version,
     shutdown_flushes_all_devices_first,
     shutdown_tells_that_only_sync_hangs,

@@ -352,6 +352,19 @@ static bool needs_check(const struct attach_command *c, const struct attachment 
     return !a->staged_at[0] && !(c->arguments.foreground && attachment_has_device(&c->cluster, a));
 }
 
+/* Waits until the device service has ended the unused device of a volume that was just deleted. */
+static void await_end_of_deleted(const struct attach_command *c)
+{
+    const struct attachment *a = &c->attachment;
+    if (!attachment_has_device(&c->cluster, a) ||
+        attachment_refusal(&c->frontend, a) != NBD_REFUSAL_NO_VOLUME)
+        return;
+
+    uint64_t until_ms = clock_now_ms() + DEVICE_MISSING_MS + 2 * DISABLE_MS;
+    while (attachment_has_device(&c->cluster, a) && clock_now_ms() < until_ms)
+        clock_sleep_ms(100);
+}
+
 /* Asks the cluster about c->attachment, unless this command has done so already. */
 static const struct record_check *check_record(struct attach_command *c)
 {
@@ -369,6 +382,9 @@ static const struct record_check *check_record(struct attach_command *c)
         check->name == NAME_CURRENT || strcmp(a->volume, c->arguments.volume) != 0;
     if (is_for_named_volume || attachment_has_device(&c->cluster, a))
         check->token = attachment_check_token(&c->frontend, a, FRONTEND_SYNC_MS);
+
+    if (check->name == NAME_REUSED && check->token == TOKEN_UNKNOWN)
+        await_end_of_deleted(c);
     return check;
 }
 

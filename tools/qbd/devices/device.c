@@ -42,8 +42,6 @@
 #define REPEAT_MS 10000u /* The interval for logging why requests wait. */
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
 #define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
-/* A front end that has just started may not know all disks yet, and therefore miss a volume. */
-#define MISSING_MS 10000u
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
 
 /* Times are on the clock of clock_now_ms(). */
@@ -146,7 +144,7 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     bool is_fenced_by_list = w->dir >= 0 || w->attachment->staged_at[0];
     bool is_final = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
                     code == NBD_REFUSAL_REMOVED;
-    bool is_volume_gone = w->missing_ms && clock_now_ms() - w->missing_ms >= MISSING_MS;
+    bool is_volume_gone = w->missing_ms && clock_now_ms() - w->missing_ms >= DEVICE_MISSING_MS;
     w->is_fenced =
         is_final || is_volume_gone || (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
     return -1;

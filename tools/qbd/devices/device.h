@@ -10,6 +10,9 @@
 
 /* During a shutdown, a device waits this long for an unreachable volume. */
 #define DEVICE_SHUTDOWN_WAIT_MS 30000u
+/* A device is disabled when its volume has been missing for this long. A front end that has just
+ * started may not know all disks yet, and therefore miss a volume. */
+#define DEVICE_MISSING_MS 10000u
 
 /* Attaches the device, or checks that it is already attached to this volume and works. SIGINT and
  * SIGTERM make it fail. Call device_service_await() afterwards. */
