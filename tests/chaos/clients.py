@@ -162,15 +162,22 @@ class Client:
         first = self.random.randrange(self.n_blocks - count + 1)
         return range(first, first + count)
 
+    def use_part(self, block):
+        """Writes a block again, so that the watcher takes no outage of its part for a false alarm.
+
+        A read would not do, because a disk whose writes hang can still serve reads.
+        """
+        version = self.versions[block] if block < self.n_blocks else 0
+        self.request(Connection.write, block * BLOCK, self.contents(block, version))
+
     def run(self):
         while not self.stopping:
             blocks, is_zero = self.draw_blocks(), self.random.random() < self.zeroed_fraction
             self.write(blocks, 0 if is_zero else self.acked + 1)
             recent, _ = self.random.choice(self.writes[-10:])
             self.verify(self.random.choice((recent, self.draw_blocks())))
-            # Otherwise the watcher would take an outage of an unused part for a false alarm.
             for offset in itertools.islice(self.part_offsets, 2):
-                self.request(Connection.read, offset, BLOCK)
+                self.use_part(offset // BLOCK)
             time.sleep(self.pause_s)
         for first in range(0, self.n_blocks, 256):
             self.verify(range(first, first + 256))
