@@ -62,6 +62,7 @@ class Client:
     request_blocks = (1, 1, 2, 4, 16, 128)
     pause_s = 0.25
     zeroed_fraction = 0.1
+    only_overwrites = False  # Such a client needs no new space.
 
     def __init__(self, lab, volume, seed, part_offsets=()):
         """`part_offsets` has an offset in each part of a volume that has several parts."""

@@ -26,6 +26,7 @@ def bulk_client(size_bytes):
 
     class BulkClient(Client):
         zeroed_fraction = 0
+        only_overwrites = True
 
         def choose_host(self, failed):
             return self.lab.desk

@@ -39,11 +39,14 @@ class Watcher:
 
     def false_alarms(self, problems):
         served = {c.volume for c in self.lab.clients if c.served_s() > PROMISE_S}
+        overwriting = {c.volume for c in self.lab.clients if c.only_overwrites}
         for p in problems:
             # EXEMPT(status_delay)
             if p["level"] != "error" or (self.lab.is_copying and p["code"].startswith("requests_")):
                 continue
-            if served.intersection(p["volumes"]) or (
+            # EXEMPT(full_disk)
+            unaffected = overwriting if p["code"] == "no_space" else set()
+            if (served - unaffected).intersection(p["volumes"]) or (
                 not p["volumes"] and len(served) == len(self.lab.clients)
             ):
                 yield f"it has the error {p['code']} for volumes whose clients are served"

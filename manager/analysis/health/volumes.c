@@ -132,7 +132,8 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
         problems_add(p, HEALTH_ERROR, "no_space", "",
                      "Make room on the disks that the other problems name: delete snapshots, or "
                      "run `qbd volume delete NAME --now`. Or add a disk with `qbd disk add DRIVE`.",
-                     "no space: writes fail with ENOSPC, or wait if they are a guest's");
+                     "no space: writes that need space fail with ENOSPC, or wait if they are a "
+                     "guest's");
     else if (has_majority)
         return;
     else if (membership_has_quorum(&v->group->membership,
