@@ -29,7 +29,8 @@
 #include "base/io/error.h"
 
 #define SQ_ENTRIES 1024u
-#define CQ_ENTRIES 8192u
+#define MIN_SQ_ENTRIES 128u /* Each queue then fits in 32 KiB, which Linux can always provide. */
+#define CQES_PER_SQE 8u
 #define OP_TAG UINT64_C(1)
 
 /* ---- time and randomness ---- */
@@ -479,7 +480,7 @@ static const char *why_no_ring(int err)
 }
 
 /* Creates the ring with the best flags that the kernel knows. It refuses others with EINVAL. */
-static int ring_init(struct io_uring *ring)
+static int ring_init_sized(struct io_uring *ring, unsigned entries)
 {
     static const unsigned wanted[] = {
         /* Linux 6.1 */
@@ -493,9 +494,9 @@ static int ring_init(struct io_uring *ring)
     for (unsigned i = 0; i < ARRAY_LEN(wanted) && r == -EINVAL; i++) {
         struct io_uring_params p = {
             .flags = wanted[i] | IORING_SETUP_CQSIZE | IORING_SETUP_CLAMP | IORING_SETUP_SUBMIT_ALL,
-            .cq_entries = CQ_ENTRIES,
+            .cq_entries = CQES_PER_SQE * entries,
         };
-        r = io_uring_queue_init_params(SQ_ENTRIES, ring, &p);
+        r = io_uring_queue_init_params(entries, ring, &p);
         if (r == 0 && (p.features & needed) != needed) {
             io_uring_queue_exit(ring);
             r = -EINVAL;
@@ -509,6 +510,16 @@ static int ring_init(struct io_uring *ring)
     /* Optional: this saves a descriptor lookup in each system call. */
     if (r == 0)
         (void)io_uring_register_ring_fd(ring);
+    return r;
+}
+
+/* Many kernels need physically contiguous memory for each queue, which a server may lack after a
+ * long uptime. A smaller ring limits nothing, and only needs more system calls under load. */
+static int ring_init(struct io_uring *ring)
+{
+    int r = -ENOMEM;
+    for (unsigned entries = SQ_ENTRIES; r == -ENOMEM && entries >= MIN_SQ_ENTRIES; entries /= 2)
+        r = ring_init_sized(ring, entries);
     return r;
 }
 

@@ -716,14 +716,17 @@ TEST(freeing_waits_for_operations_in_flight)
 
 /* ---- a kernel without io_uring ---- */
 
-/* Makes io_uring_setup() fail in a child process, and checks the message of uring_reactor_new(). */
-static void forbidden(int error, const char *says)
+/* In a child process, makes io_uring_setup() fail for rings with more than `max_entries`. Checks
+ * that the message of uring_reactor_new() contains `says`, or that it succeeds if that is NULL. */
+static void limit_rings(unsigned max_entries, int error, const char *says)
 {
     pid_t pid = fork();
     if (pid == 0) {
         struct sock_filter filter[] = {
             BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
-            BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_io_uring_setup, 0, 1),
+            BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_io_uring_setup, 0, 3),
+            BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[0])),
+            BPF_JUMP(BPF_JMP | BPF_JGT | BPF_K, max_entries, 0, 1),
             BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (unsigned)error),
             BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
         };
@@ -731,20 +734,32 @@ static void forbidden(int error, const char *says)
         if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) < 0 ||
             prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &prog) < 0)
             _exit(77);
+
         struct uring_options opt = {.arena_limit_bytes = 1 << 20};
         struct reactor *r = NULL;
         const char *why = NULL;
         int err = uring_reactor_new(&opt, &r, &why);
-        if (err != -error || r || !why || !strstr(why, says) || strchr(why, '\n'))
-            _exit(1);
-        _exit(0);
+        if (!says)
+            _exit(err != 0);
+        _exit(err != -error || r || !why || !strstr(why, says) || strchr(why, '\n'));
     }
+
     int status;
     waitpid(pid, &status, 0);
     assert_true(WIFEXITED(status));
     if (WEXITSTATUS(status) == 77)
         skip(); /* no seccomp here */
     assert_int_equal(WEXITSTATUS(status), 0);
+}
+
+static void forbidden(int error, const char *says)
+{
+    limit_rings(0, error, says);
+}
+
+TEST(a_reactor_starts_although_memory_is_too_fragmented_for_a_large_ring)
+{
+    limit_rings(128, ENOMEM, NULL);
 }
 
 TEST(a_kernel_without_io_uring_gives_one_clear_line)
