@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdio.h>
 #include <sys/file.h>
 #include <sys/socket.h>
@@ -91,9 +92,22 @@ static int send_request(const struct host_frontend *f, const char *request, unsi
     return -1;
 }
 
-/* Returns the reply, or NULL with errno set. A signal interrupts the wait. */
-static json_t *receive_reply(int fd)
+/* Returns true when the reply begins, or false with errno set. A signal with a handler interrupts
+ * the wait. Unlike recv() with a timeout, poll() continues after the process was suspended. */
+static bool await_reply(int fd, unsigned timeout_ms)
 {
+    int n = poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, (int)timeout_ms);
+    if (n == 0)
+        errno = EAGAIN;
+    return n > 0;
+}
+
+/* Returns the reply, or NULL with errno set. */
+static json_t *receive_reply(int fd, unsigned timeout_ms)
+{
+    if (!await_reply(fd, timeout_ms))
+        return NULL;
+
     char text[2 * WHY_MAX];
     ssize_t n = recv(fd, text, sizeof text, MSG_WAITALL);
     if (n < 0)
@@ -107,7 +121,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                   struct socket_state *state, struct why *why)
 {
     FILE_FD fd = send_request(f, record, timeout_ms);
-    json_auto_t *reply = fd < 0 ? NULL : receive_reply(fd);
+    json_auto_t *reply = fd < 0 ? NULL : receive_reply(fd, timeout_ms);
     int cause = errno == EAGAIN ? ETIMEDOUT : errno;
     *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
                                    .has_answered = reply != NULL,
@@ -146,7 +160,7 @@ static int receive_descriptor(int socket)
                        .msg_control = control,
                        .msg_controllen = sizeof control};
 
-    if (recvmsg(socket, &m, MSG_CMSG_CLOEXEC) < 0)
+    if (!await_reply(socket, FRONTEND_SYNC_MS) || recvmsg(socket, &m, MSG_CMSG_CLOEXEC) < 0)
         return -errno;
 
     const struct cmsghdr *h = CMSG_FIRSTHDR(&m);

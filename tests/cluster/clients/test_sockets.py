@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+from pathlib import Path
 
 import nbd
 from hosts import Host, next_token, refused
@@ -158,6 +159,13 @@ def stale_socket_restores_record(host):
     host.qbd("detach", "other")
 
 
+def relay(connection, real_path, request):
+    with connection, socket.socket(socket.AF_UNIX) as frontend:
+        frontend.connect(real_path)
+        frontend.sendall(request)
+        connection.sendall(frontend.makefile("rb").read())
+
+
 def hold_request(listener, real_path, held):
     """Relays the requests to a control socket. Returns the connection that has sent `held`."""
     while True:
@@ -165,33 +173,54 @@ def hold_request(listener, real_path, held):
         request = connection.recv(4096)
         if request == held.encode():
             return connection
-
-        with connection, socket.socket(socket.AF_UNIX) as frontend:
-            frontend.connect(real_path)
-            frontend.sendall(request)
-            connection.sendall(frontend.makefile("rb").read())
+        relay(connection, real_path, request)
 
 
-def failed_command_spares_other_command(host):
-    say("a command that fails does not release the attachment that a second one has continued")
+def suspended_attach(host):
+    """Starts qbd attach, and suspends it when it has saved its record and waits for the front end.
+
+    Returns the process, and the connection on which it waits."""
     record = record_of(host, "other")
     control, moved = f"{host.sockets}/.control", f"{host.sockets}/.moved"
     os.rename(control, moved)
 
-    # The first command stops when it has saved its record, and asks for the socket.
     with socket.create_server(control, family=socket.AF_UNIX) as listener:
         listener.settimeout(60 * WAIT_SCALE)
-        first = subprocess.Popen(host.argv("attach", "other", "--socket"))
+        argv = host.argv("attach", "other", "--socket")
+        command = subprocess.Popen(argv, stderr=subprocess.PIPE, text=True)
         connection = hold_request(listener, moved, record)
-        first.send_signal(signal.SIGSTOP)
-        connection.close()
-        os.rename(moved, control)
+
+    stat = Path(f"/proc/{command.pid}/stat")
+    wait_until("qbd attach waits", lambda: stat.read_text().split()[2] == "S")
+    command.send_signal(signal.SIGSTOP)
+    os.waitpid(command.pid, os.WUNTRACED)
+    os.rename(moved, control)
+    return command, connection
+
+
+def suspended_command_continues(host):
+    say("a command that is suspended while it waits for the front end continues to wait")
+    command, connection = suspended_attach(host)
+    command.send_signal(signal.SIGCONT)
+    relay(connection, f"{host.sockets}/.control", record_of(host, "other").encode())
+
+    errors = command.communicate()[1]
+    require(command.returncode == 0, f"qbd attach has failed: {errors}")
+    host.qbd("detach", "other")
+
+
+def failed_command_spares_other_command(host):
+    say("a command that fails does not release the attachment that a second one has continued")
+    first, connection = suspended_attach(host)
+    connection.close()
 
     try:
         writer = connect(host.attach_socket("other"))
     finally:
         first.send_signal(signal.SIGCONT)
-    require(first.wait() != 0, "the first command has not failed")
+    errors = first.communicate()[1]
+    require(first.returncode != 0, "the first command has not failed")
+    require("may still be attached" in errors, f"the message hides the attachment: {errors}")
 
     writer.pwrite(OLD, OFFSET)
     writer.shutdown()
@@ -215,6 +244,7 @@ def scenario(t):
     require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
     stale_socket_is_removed(client)
     stale_socket_restores_record(client)
+    suspended_command_continues(client)
     failed_command_spares_other_command(client)
     b.join(token, "--fixed-address", b.disk())
     only_forwards(client, a)

@@ -817,7 +817,10 @@ static int release_unless_continued(struct attach_command *c, struct why *why)
 {
     FILE_FD lock __attribute__((unused)) = attachment_lock(&c->cluster, why);
     if (attachment_was_saved_since(c->watch))
-        return 0;
+        return why_set(why,
+                       "Another command has continued the attachment, so %s may still be attached "
+                       "to this host; see qbd attach --list",
+                       c->attachment.volume);
     return attachment_release(&c->cluster, &c->attachment, why);
 }
 
