@@ -235,6 +235,10 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
         return;
     }
 
+    /* Even the promise for an abandoned ballot shows how much time the next attempt needs. */
+    if (m->type == MSG_PROMISE && p->state != PROPOSER_SERVING && m->u.promise.t_ns <= x->now_ns)
+        p->slowest_promise_ns = max_u64(p->slowest_promise_ns, x->now_ns - m->u.promise.t_ns);
+
     /* P5: answers to another ballot never count. */
     if (p->state < PROPOSER_PREPARING || p->state > PROPOSER_SERVING ||
         !ballot_equal(&m->ballot, &p->ballot))

@@ -135,7 +135,7 @@ struct proposer_params {
     char name[NAME_MAX_BYTES];
     uint64_t lease_ns;   /* 0 turns leases off */
     uint64_t beat_ns;    /* must be below lease_ns / 3 */
-    uint64_t timeout_ns; /* the time limit of an attach attempt */
+    uint64_t timeout_ns; /* the shortest time limit of an attach attempt */
     uint64_t retain_bytes;
     /* 0 means PROPOSER_INFLIGHT_BYTES. Use less if the replicas have smaller WALs than a daemon
      * has. */
@@ -208,7 +208,8 @@ struct proposer {
     struct witness_stream witness;
     uint64_t size_blocks; /* the group's size at creation */
     uint64_t attempt_deadline_ns, retry_at_ns, next_beat_ns;
-    uint32_t unchecked; /* see PROPOSER_UNCHECKED */
+    uint64_t slowest_promise_ns; /* the longest wait for a promise since it last served */
+    uint32_t unchecked;          /* see PROPOSER_UNCHECKED */
     uint32_t attempts;
     bool want_attach, want_session_entry;
     bool waits_to_prepare;       /* In QUERYING: the group is free, and start_must_wait was set. */

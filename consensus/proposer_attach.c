@@ -12,6 +12,7 @@
 
 #define BACKOFF_MIN_NS (10 * NS_PER_MS)
 #define BACKOFF_DOUBLINGS 7u
+#define ATTEMPT_TIMEOUTS_MAX 8u
 #define LEASED_POLL_NS (1000 * NS_PER_MS) /* a holder may release early */
 #define LEASED_JITTER_NS (20 * NS_PER_MS)
 
@@ -83,6 +84,14 @@ static uint64_t lease_wait(struct step *x)
     return ns + x->random % LEASED_JITTER_NS;
 }
 
+void proposer_renew_deadline(struct step *x)
+{
+    struct proposer *p = x->p;
+    uint64_t timeout_ns = p->params.timeout_ns;
+    uint64_t needed_ns = min_u64(2 * p->slowest_promise_ns, ATTEMPT_TIMEOUTS_MAX * timeout_ns);
+    p->attempt_deadline_ns = x->now_ns + max_u64(timeout_ns, needed_ns);
+}
+
 /* Begins phase 1 under a new ballot. */
 static void prepare(struct step *x)
 {
@@ -90,7 +99,7 @@ static void prepare(struct step *x)
     p->max_counter++; /* above every counter seen, so this id has never used it */
     p->ballot = (struct ballot){.counter = p->max_counter, .proposer = p->params.id};
 
-    p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+    proposer_renew_deadline(x);
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
 
     /* Promises, acknowledgements and leases of an earlier ballot never count (P5). */

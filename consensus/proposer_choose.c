@@ -474,7 +474,7 @@ static void start(struct step *x)
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
         proposer_account(p, slot);
 
-    p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+    proposer_renew_deadline(x);
     proposer_set_state(x, PROPOSER_STARTING);
     proposer_start_streams(x);
 }
@@ -572,7 +572,7 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
     proposer_emit_entry(x, PROPOSER_RETAIN, at->slot, e);
     s->entry = e;
     p->n_missing--;
-    p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+    proposer_renew_deadline(x);
 
     /* P2: select again if the value is a membership that no promise could list. */
     bool is_known = p->has_uncommitted && p->uncommitted.slot == e->slot;

@@ -100,6 +100,9 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m);
 void proposer_abandon(struct step *x, uint64_t retry_at_ns);
 /* Counts a failed attempt, and returns a random delay in nanoseconds that grows with the count. */
 uint64_t proposer_backoff(struct step *x);
+/* Gives the current attempt its full time limit again. P1: the limit grows with the slowest
+ * promise, so that a quorum with a slow disk can finish. */
+void proposer_renew_deadline(struct step *x);
 /* Decides about the pending writes of an earlier ballot, once the new session start is chosen.
  * Those that the new log lacks return to the driver as UNPLACED (P7). */
 void proposer_settle_own(struct step *x);

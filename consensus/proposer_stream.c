@@ -389,6 +389,7 @@ static void advance_chosen(struct step *x)
         p->state = PROPOSER_SERVING;
         p->last_session_slot = p->session_slot;
         p->attempts = 0;
+        p->slowest_promise_ns = 0;
         proposer_settle_own(x);
     }
 
@@ -439,7 +440,7 @@ void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m)
 
         /* A long tail may take more than one timeout, so progress renews the time limit. */
         if (p->state == PROPOSER_STARTING)
-            p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+            proposer_renew_deadline(x);
         send_start(x);
         advance_chosen(x);
     }

@@ -111,6 +111,28 @@ TEST(a_promise_counts_once_and_a_late_refusal_not_at_all)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
+TEST(a_late_promise_gives_the_next_attempt_more_time)
+{
+    struct rig *r = *state;
+    preparing(r);
+    struct msg late = answer(r, MSG_PROMISE);
+    late.u.promise.t_ns = r->now;
+    uint64_t disk_ns = 3 * r->params.timeout_ns / 2;
+
+    tick(r, disk_ns);
+    assert_int_equal(r->p.state, PROPOSER_WAITING);
+    say(r, 1, late);
+
+    tick(r, 100 * MS);
+    query_ack(r, 0, NULL, 0, zero);
+    query_ack(r, 1, NULL, 0, zero);
+    tick(r, disk_ns);
+    assert_int_equal(r->p.state, PROPOSER_PREPARING);
+
+    tick(r, disk_ns);
+    assert_int_equal(r->p.state, PROPOSER_WAITING);
+}
+
 TEST(opened_elsewhere_or_twice_is_not_opened)
 {
     struct rig *r = *state;
