@@ -67,7 +67,7 @@ struct census {
     struct ck_group *group;
     const struct ck_view *voter[POSITION_PARITY + 1]; /* NULL if it does not exist or is lost. */
     unsigned lost;                                    /* The positions of the lost voters. */
-    bool has_damage;                                  /* One of them is only damaged. */
+    bool has_damage;                                  /* A voter is damaged, or lacks blocks. */
 };
 
 static bool is_intact(const struct ck_view *v)
@@ -95,6 +95,9 @@ static void count_voter(struct census *c, const struct ck_view *v)
         c->lost |= 1u << own;
         return;
     }
+
+    /* Its resync has passed the damage on, and the damaged disk may be lost by now. */
+    c->has_damage |= v->checkpoint_lacks_blocks;
     c->voter[own] = v;
     count_fragments(v);
 }

@@ -175,6 +175,7 @@ struct ck_view {
     /* A resync has begun, and the blocks are exact only through checkpoint_since. */
     bool checkpoint_resyncs;
     uint64_t checkpoint_since;
+    bool checkpoint_lacks_blocks; /* No source of its resync could read them (V5). */
     /* Present or stale in the last audit. The second bitmap is of the temporary fragments. */
     uint64_t audited_chunks[2][REGION_CHUNKS / 64];
 

@@ -493,6 +493,7 @@ static void check_header(struct ck_view *v, const struct root *r)
         v->checkpoint_applied = g->applied.slot;
         v->checkpoint_resyncs = g->since != GROUP_SINCE_NONE;
         v->checkpoint_since = g->since;
+        v->checkpoint_lacks_blocks = g->flags & GROUP_FLAG_LEFT_BLOCKS;
         v->group->has_new_fragments = true;
         ck_note_stable(v->group, &v->identity, g->stable, "a checkpoint");
         ck_check_copies(v->group, "a checkpoint");
