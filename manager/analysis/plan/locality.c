@@ -13,6 +13,10 @@
 #define ARRIVAL_POINTS 8
 _Static_assert(ARRIVAL_POINTS < REBALANCE_START_POINTS, "rebalancing would undo the move");
 
+/* A disk must lack this part of its share of a stripe set. The share follows the capacities of the
+ * disks, which vary a little with each move, and on equal disks it is often a whole number. */
+#define SHARE_MARGIN 0.05
+
 /* Returns by how many percentage points these bytes would fill the shard above the mean. */
 static double points_above_mean(struct planner *p, const struct plan_group *g, uint32_t disk,
                                 uint64_t bytes)
@@ -47,11 +51,12 @@ static bool may_arrive(struct planner *p, const struct plan_group *g, uint32_t d
         return false;
 
     /* Otherwise rebalancing, or the spreading of the stripe set, would undo the move. */
+    double margin = SHARE_MARGIN * rebalance_stripe_set_share(p, g, disk);
     return points_above_mean(p, g, disk, planner_shard(p, g, disk)->used_bytes) <=
                REBALANCE_START_POINTS &&
            local_copies_fit(p, g, disk, planner_load(p, g, disk)->local_bytes + g->used_bytes,
                             ARRIVAL_POINTS) &&
-           rebalance_stripe_set_excess(p, g, disk) < 0;
+           rebalance_stripe_set_excess(p, g, disk) < -margin;
 }
 
 /* The margin keeps small changes of the fill from making room_relieve() undo the move. */

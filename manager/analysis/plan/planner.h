@@ -272,8 +272,11 @@ enum space_purpose room_last_purpose(const struct plan_shard *s);
 bool rebalance(struct planner *p, bool moves_under_way);
 /* Returns true if the group is idle, and all its voters are complete and on sound disks. */
 bool rebalance_may_move(const struct planner *p, const struct plan_group *g);
-/* Returns how many more copies of the group's stripe set the disk has than its capacity calls for.
- * An even spread keeps this number below 1. It needs the index. */
+/* Returns how many copies of the group's stripe set the disk's capacity calls for. It needs the
+ * index. */
+double rebalance_stripe_set_share(struct planner *p, const struct plan_group *g, uint32_t disk);
+/* Returns how many more copies the disk has than that share. An even spread keeps this number
+ * below 1. It needs the index. */
 double rebalance_stripe_set_excess(struct planner *p, const struct plan_group *g, uint32_t disk);
 
 /* ---- locality.c ---- */

@@ -266,8 +266,7 @@ static unsigned count_stripe_set(const struct planner *p, const struct plan_grou
     return n;
 }
 
-/* Returns how many copies of the stripe set the disk's capacity calls for. */
-static double stripe_set_share(struct planner *p, const struct plan_group *g, uint32_t disk)
+double rebalance_stripe_set_share(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     double capacity_bytes = 0;
     for (uint32_t i = 0; i < p->in->disks[disk].n_shards; i++)
@@ -278,7 +277,7 @@ static double stripe_set_share(struct planner *p, const struct plan_group *g, ui
 
 double rebalance_stripe_set_excess(struct planner *p, const struct plan_group *g, uint32_t disk)
 {
-    return count_stripe_set(p, g, disk) - stripe_set_share(p, g, disk);
+    return count_stripe_set(p, g, disk) - rebalance_stripe_set_share(p, g, disk);
 }
 
 /* Returns the fill when half of the group has arrived (sign 1) or left (sign -1). */
@@ -296,7 +295,7 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
 {
     uint32_t from = g->voter[voter].disk, best = PLAN_NONE;
     unsigned on_source = count_stripe_set(p, g, from), fewest = on_source - 1;
-    if (on_source < 2 || on_source <= stripe_set_share(p, g, from) ||
+    if (on_source < 2 || on_source <= rebalance_stripe_set_share(p, g, from) ||
         !all_may_move(p, g, SAME_STRIPE_SET))
         return;
 
@@ -313,7 +312,7 @@ static void spread_voter(struct planner *p, const struct plan_group *g, unsigned
         double fill = halfway_fill(p, g, to, 1);
         bool is_better =
             n < fewest || (n == fewest && best != PLAN_NONE && fill < halfway_fill(p, g, best, 1));
-        if (is_better && n < stripe_set_share(p, g, to) &&
+        if (is_better && n < rebalance_stripe_set_share(p, g, to) &&
             (g->used_bytes == 0 || fill <= halfway_fill(p, g, from, -1))) {
             best = to;
             fewest = n;

@@ -164,6 +164,20 @@ TEST(a_wide_volume_stays_spread)
     }
 }
 
+/* Each of the six disks has a share of exactly four of the 24 copies. */
+TEST(a_small_change_of_a_capacity_moves_nothing)
+{
+    start(6, 1);
+    assert_int_equal(model_add_volume(&m, 3, 128 * GIB, 100), 0);
+    model_attach(&m, m.groups, 0);
+    expect_local_percent(50);
+
+    m.disks[0].shard->capacity_bytes = MODEL_DISK_BYTES + PERCENT_BYTES;
+    assert_false(model_step(&m));
+    m.disks[0].shard->capacity_bytes = MODEL_DISK_BYTES - PERCENT_BYTES;
+    assert_false(model_step(&m));
+}
+
 TEST(rebalancing_takes_the_other_copies)
 {
     double mean;
