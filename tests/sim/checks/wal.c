@@ -311,12 +311,14 @@ static void take_record(struct ck_disk *disk, const struct wal_batch *b, const s
     /* All other records begin with the group's id. */
     struct ck_view *v = ck_view_on(disk, is_entry ? ((const struct entry_format *)body)->group
                                                   : *(const uint64_t *)body);
-    if (r->type == WAL_GROUP && !is_echo)
+    if (r->type == WAL_GROUP && !is_echo) {
         ck_member_created(disk, body, b->lsn);
-    else if (r->type == WAL_DROP && v && !is_echo)
+    } else if (r->type == WAL_DROP && v && !is_echo) {
         v->dropped = true;
-    else if (ck_is_followed(v))
+        v->group->has_new_fragments = true; /* The count may have relied on this member. */
+    } else if (ck_is_followed(v)) {
         take_member_record(v, b, r);
+    }
 }
 
 /* ---- batches ---- */
