@@ -249,6 +249,8 @@ bool room_reclaim(struct planner *p, const struct search *s)
 
 /* ---- relieving full disks ---- */
 
+#define RELIEF_MARGIN_POINTS 1
+
 static const enum space_purpose purposes[] = {SPACE_FOR_HEALING, SPACE_FOR_VOLUME,
                                               SPACE_FOR_BALANCE};
 
@@ -267,9 +269,8 @@ struct relief {
     uint32_t n_targets;
 };
 
-/* Returns true if the shard will refuse the purpose even after its leaving members have gone. */
-static bool stays_above(const struct planner *p, const struct plan_group *g, uint32_t disk,
-                        enum space_purpose purpose)
+/* Returns the shard's fill in percent after its leaving members have gone. */
+static double remaining_fill(const struct planner *p, const struct plan_group *g, uint32_t disk)
 {
     struct plan_shard shard = *planner_shard(p, g, disk);
     const struct shard_load *own = planner_load(p, g, disk), *all = p->load[disk].shard;
@@ -279,7 +280,7 @@ static bool stays_above(const struct planner *p, const struct plan_group *g, uin
     }
     shard.groups -= (uint32_t)min_u64(shard.groups, own->leaving_groups);
 
-    return !space_admits(&shard, purpose);
+    return plan_fill_percent(&shard);
 }
 
 /* The limit for balance is only a warning, which is no reason to put more of a stripe set on one
@@ -297,7 +298,9 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
     uint32_t from = g->voter[voter].disk;
     if (!planner_is_up(p, from) || p->in->disks[from].maintenance)
         return;
-    if (g->voter[voter].state == PLAN_MEMBER_PROTECTED || !stays_above(p, g, from, r->purpose))
+
+    double fill = remaining_fill(p, g, from);
+    if (g->voter[voter].state == PLAN_MEMBER_PROTECTED || space_admits_fill(fill, r->purpose))
         return;
     if (!may_move(p, g) || planner_source(p, g) == PLAN_NONE)
         return;
@@ -314,8 +317,13 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
         planner_load(p, g, from)->leaving_groups > 0)
         return;
 
-    /* The short list of targets is checked first, because the full choice examines all disks. */
+    /* The fill of a shard varies a little by itself. If a member could go from just above the limit
+     * to just below it, it would go back and forth for ever. */
     struct search s = place_successor(g, voter, r->purpose);
+    if (space_admits_fill(fill - RELIEF_MARGIN_POINTS, r->purpose))
+        s.extra_bytes += shard->capacity_bytes / 100 * RELIEF_MARGIN_POINTS;
+
+    /* The short list of targets is checked first, because the full choice examines all disks. */
     struct plan_step step = {0};
     bool has_target = false;
     for (uint32_t i = 0; i < r->n_targets && !has_target; i++)

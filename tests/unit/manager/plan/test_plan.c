@@ -411,6 +411,19 @@ TEST(healing_waits_for_the_space_of_a_former_member)
     assert_true(model_step(&m) && m.moved_bytes[PLAN_ROOM] > 0);
 }
 
+TEST(no_member_moves_from_just_above_a_limit_to_just_below_it)
+{
+    start_with_small_disks(4);
+    add_group_on(0x7, 10);
+    m.disks[0].shard->used_bytes = 90 * GIB + GIB / 2;
+    m.disks[3].shard->used_bytes = 79 * GIB + GIB / 2;
+    assert_false(model_step(&m));
+
+    m.disks[0].shard->used_bytes += GIB;
+    assert_true(model_step(&m));
+    assert_int_equal(m.moved_bytes[PLAN_ROOM], 10 * GIB);
+}
+
 TEST(a_shard_may_use_the_free_space_of_the_others)
 {
     struct plan_shard s = {
@@ -592,13 +605,12 @@ TEST(a_new_volume_avoids_a_dead_disk_without_replicas)
     }
 }
 
-/* Returns true if a disk could take this voter and stay below this fill. */
-static bool has_place(const struct plan_group *g, unsigned voter, unsigned percent)
+/* Returns true if a disk could take so many bytes for this voter and stay below this fill. */
+static bool has_place(const struct plan_group *g, unsigned voter, uint64_t bytes, unsigned percent)
 {
     for (const struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++) {
-        bool fits =
-            d->state == PLAN_DISK_UP && d != &m.disks[g->voter[voter].disk] &&
-            100 * (d->shard->used_bytes + g->used_bytes) < percent * d->shard->capacity_bytes;
+        bool fits = d->state == PLAN_DISK_UP && d != &m.disks[g->voter[voter].disk] &&
+                    100 * (d->shard->used_bytes + bytes) < percent * d->shard->capacity_bytes;
         for (unsigned i = 0; i < g->n_voters; i++)
             fits &= i == voter || m.disks[g->voter[i].disk].host != d->host;
         if (fits)
@@ -635,7 +647,11 @@ TEST(a_crowded_cluster_rests_only_when_no_move_would_help)
                 bool must_leave = g->voter[i].disk == 0
                                       ? g->n_voters > 1
                                       : 10 * s->used_bytes >= 9 * s->capacity_bytes;
-                if (must_leave && has_place(g, i, g->voter[i].disk == 0 ? 99 : 90))
+                bool needs_margin =
+                    g->voter[i].disk != 0 && 100 * s->used_bytes <= 91 * s->capacity_bytes;
+                uint64_t bytes = g->used_bytes + needs_margin * s->capacity_bytes / 100;
+
+                if (must_leave && has_place(g, i, bytes, g->voter[i].disk == 0 ? 99 : 90))
                     fail_msg("with the seed %u, a replica stays although it has a place",
                              (unsigned)seed);
             }
