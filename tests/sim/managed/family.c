@@ -344,6 +344,14 @@ static void interrupt_rewrite(struct managed *s, const struct user_volume *v)
                          (d->node.role == ROLE_MANAGER ? 5000 : pick(s, 1, 500)) * NS_PER_MS);
 }
 
+/* The holder checks the space after the manager has answered. If the rollback does not fit, it ends
+ * without a change. */
+static bool rollback_may_lack_room(const struct membership *m)
+{
+    uint64_t room_bytes = m->label.rollback_room_bytes;
+    return EXEMPT(full_disk, room_bytes != 0 && room_bytes < m->size_blocks * BLOCK_SIZE);
+}
+
 static void roll_back(struct family *f, const struct shot *shot)
 {
     struct user_volume *v = shot->volume;
@@ -352,7 +360,9 @@ static void roll_back(struct family *f, const struct shot *shot)
     struct operator_call call =
         operator_send(f->sim, body, "POST /v1/volumes/%" PRIu64 "/rollback", v->group->id);
     enum outcome outcome = await(f->sim, &call);
-    if (outcome == DONE)
+    if (outcome == DONE && rollback_may_lack_room(&v->group->membership))
+        image_add(&r->now, &shot->image);
+    else if (outcome == DONE)
         r->now = shot->image;
     else if (outcome == UNKNOWN)
         image_add(&r->late, &shot->image);
