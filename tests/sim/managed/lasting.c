@@ -419,7 +419,10 @@ static const char *is_still_unreliable(struct daemon *d)
 
 static const char *is_trusted_again(struct daemon *d)
 {
-    operator_ask(d->sim, NULL, "DELETE /v1/disks/%s/drain", d->node.name);
+    char id[37];
+    uuid_format(&d->node.identity, id);
+    operator_ask(d->sim, NULL, "DELETE /v1/disks/%s/drain", has_namesake(d) ? id : d->node.name);
+
     bool has_problem = EXEMPT(intact_copy_away, is_needed_for_repair(d->sim))
                            ? has_state(d, "unreliable")
                            : operator_sees_problem(d->sim, "subject", d->node.name);
