@@ -12,7 +12,6 @@
 #include "base/util/must.h"
 #include "manager/control/rules.h"
 
-#define COPIES_NEEDED 2u  /* An acknowledged write is on two disks, if the group has two. */
 #define REQUESTS_MAX 256u /* In flight, for all groups. */
 #define STALLED_POLLS 60u
 
@@ -62,7 +61,7 @@ static const struct inventory_member *find_copy(const struct managed_group *g, u
 /* ---- the result ---- */
 
 /* V1: two copies must have read all that the member has, or one if no other copy can verify. A
- * coded group always needs two voters, because one has only half of the data. */
+ * coded group needs one voter more in both cases, because one has only half of the data. */
 enum evidence_state evidence_for(const struct managed_group *g, const struct inventory_member *m)
 {
     const struct evidence *e = g->evidence;
@@ -88,8 +87,8 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
             *(reply->needed & mask ? &n_needing : &n_independent) += 1;
     }
 
-    uint64_t n_needed =
-        max_u64(min_u64(n_asked, COPIES_NEEDED), label_unit_blocks(&g->membership.label));
+    uint64_t n_for_data = label_unit_blocks(&g->membership.label);
+    uint64_t n_needed = n_for_data + (n_asked > n_for_data);
     if ((e->waived & mask) || n_independent >= n_needed)
         return EVIDENCE_SUFFICIENT;
     if (n_needing > 0)

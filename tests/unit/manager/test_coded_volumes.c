@@ -218,6 +218,22 @@ TEST(a_former_member_stays_until_two_voters_have_verified_their_data)
     assert_null(peek_member(daemon_named("d3")->machine, db));
 }
 
+/* The other two voters have all data, but without redundancy. */
+TEST(a_former_member_stays_until_its_successor_has_verified_its_data)
+{
+    unsigned position = position_on(db, "d3");
+    drop(NULL, "d4", MSG_VERIFY);
+    add_disk("h3", RIG_DISK_BYTES);
+    ask("POST " VOLUME "/move {'from':'d3'}", db);
+    expect_position("d4", position);
+    pass_s(20);
+    assert_non_null(peek_member(daemon_named("d3")->machine, db));
+
+    release_messages();
+    pass_s(60);
+    assert_null(peek_member(daemon_named("d3")->machine, db));
+}
+
 static const char *disk_at(unsigned position)
 {
     return position_on(db, "d1") == position   ? "d1"
