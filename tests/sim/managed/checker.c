@@ -278,6 +278,14 @@ static void learn(struct managed *s, struct group *g, const struct membership *m
     check_groups(s, g);
 }
 
+bool checker_keeps_former_member(const struct group *g)
+{
+    for (const struct member *each = g->members; each; each = each->next)
+        if (each->left_slot && !each->dropped)
+            return true;
+    return false;
+}
+
 /* Notes whether a majority of the voters of m durably knows m. */
 static void note_durability(struct group *g, const struct membership *m)
 {

@@ -151,10 +151,12 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     if (io->error) {
         bool is_full = io->error == NBD_ENOSPC && io->type != NBD_CMD_READ &&
                        EXEMPT(full_disk, c->sim->trial.may_be_full || c->fill_blocks);
-        bool is_lost = io->error == NBD_EIO &&
-                       (EXEMPT(beyond_redundancy, c->sim->trial.may_be_unreadable) ||
-                        EXEMPT(single_copy, witness_only_copy_fails(c->sim, c->volume)) ||
-                        EXEMPT(intact_copy_away, c->volume->lacks_intact_copy));
+        bool is_lost =
+            io->error == NBD_EIO &&
+            (EXEMPT(beyond_redundancy, c->sim->trial.may_be_unreadable) ||
+             EXEMPT(single_copy, witness_only_copy_fails(c->sim, c->volume)) ||
+             EXEMPT(intact_copy_away, c->volume->lacks_intact_copy ||
+                                          lasting_awaits_former_member(c->sim, c->volume)));
         if (!is_full && !is_lost && io->error != NBD_ESHUTDOWN &&
             checker_must_survive(c->sim, c->volume->group))
             fail_block(c, first, strerror((int)io->error));

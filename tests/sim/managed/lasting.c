@@ -292,6 +292,27 @@ static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
     return data_fits(d, g, voter);
 }
 
+static bool has_voter_that_lacks_blocks(struct managed *s, const struct group *g)
+{
+    const struct membership *m = &g->membership;
+    for (const struct uuid *id = m->voter; id < m->voter + m->n_voters; id++) {
+        const struct daemon *d = daemon_of_member(s, id);
+        if (d && store_of(d, g) && store_lacks_blocks(store_of(d, g), member_key(g->id, id)))
+            return true;
+    }
+    return false;
+}
+
+/* Healing also replaces a disk whose outage ends later. */
+bool lasting_awaits_former_member(struct managed *s, const struct user_volume *v)
+{
+    for (const struct group *g = s->groups; g; g = g->next)
+        if (g->lead == v->group && has_single_redundancy(&g->membership) &&
+            checker_keeps_former_member(g) && has_voter_that_lacks_blocks(s, g))
+            return faults_damaged_node(s->trial.faults) != NULL;
+    return false;
+}
+
 bool lasting_needs_purge(const struct daemon *d)
 {
     struct managed *s = d->sim;

@@ -226,6 +226,8 @@ struct user_volume *checker_volume_of(struct managed *s, const struct group *g);
 /* Returns true for the newest catalog, and for the listed groups of a live volume that was not
  * deleted by force. */
 bool checker_must_survive(struct managed *s, const struct group *g);
+/* Returns true if a member has left the group, and no manager has ordered its drop. */
+bool checker_keeps_former_member(const struct group *g);
 /* Counts the voters that are durable, were not dropped, and are on a disk that still exists. */
 unsigned checker_count_existing(struct managed *s, const struct group *g);
 /* Returns false once a connection with this admission is certain to have been fenced. */
@@ -294,6 +296,8 @@ void last_copy_play(struct managed *s);
 void lasting_play(struct managed *s);
 /* Returns true if a missing voter fits on the disk only after a purge of the trash. */
 bool lasting_needs_purge(const struct daemon *disk);
+/* Returns true if only a replaced disk may have some block of the volume intact. */
+bool lasting_awaits_former_member(struct managed *s, const struct user_volume *v);
 
 /* ---- locality.c ---- */
 
