@@ -219,8 +219,9 @@ unsigned model_count_copies(const struct plan_group *g, bool only_complete)
 /* A witness that makes way for a new copy may go to the host of the lost one. */
 static bool may_share_host(const struct model *m, struct plan_member a, struct plan_member b)
 {
-    return a.is_witness != b.is_witness &&
-           m->disks[a.is_witness ? b.disk : a.disk].state == PLAN_DISK_LOST;
+    const struct plan_disk *d = &m->disks[a.is_witness ? b.disk : a.disk];
+    return a.is_witness != b.is_witness && d->state == PLAN_DISK_LOST &&
+           (d->declared_lost || d->draining);
 }
 
 static bool is_spread(const struct model *m, const struct plan_group *g, bool racks)

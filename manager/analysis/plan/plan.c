@@ -560,8 +560,8 @@ static bool shrink(struct planner *p, const struct plan_group *g, unsigned n_cop
     return retire > 0;
 }
 
-/* Exchanges one of three copies for a witness, and tries the best copy first. A lost copy leaves
- * even without a witness, so that its disk can be removed. */
+/* Exchanges one of three copies for a witness, and tries the best copy first. A copy whose disk was
+ * given up leaves even without a witness, so that the disk can be removed. */
 static bool shrink_to_two(struct planner *p, const struct plan_group *g)
 {
     const struct shape two = {.n_copies = 2};
@@ -577,8 +577,7 @@ static bool shrink_to_two(struct planner *p, const struct plan_group *g)
             return true;
     }
 
-    uint32_t disk = g->voter[first].disk;
-    return (disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST) && shrink(p, g, 2);
+    return planner_is_given_up(p, g->voter[first].disk) && shrink(p, g, 2);
 }
 
 /* Starts the most urgent replacement that is possible. Returns the same as start_step(). */

@@ -29,6 +29,15 @@ bool planner_is_target(const struct planner *p, uint32_t disk)
            !p->in->disks[disk].maintenance && p->in->disks[disk].condition == PLAN_DISK_SOUND;
 }
 
+bool planner_is_given_up(const struct planner *p, uint32_t disk)
+{
+    if (disk == PLAN_NONE)
+        return true;
+
+    const struct plan_disk *d = &p->in->disks[disk];
+    return d->state == PLAN_DISK_LOST && (d->declared_lost || d->draining);
+}
+
 uint32_t planner_source(const struct planner *p, const struct plan_group *g)
 {
     uint32_t best = PLAN_NONE, fewest = PLAN_MOVES_FROM_DISK;

@@ -137,6 +137,9 @@ static inline bool planner_is_up(const struct planner *p, uint32_t disk)
 
 /* Returns true if the disk is up and may receive members. */
 bool planner_is_target(const struct planner *p, uint32_t disk);
+/* Returns true if an operator has given the lost disk up. A disk that only reports the loss of its
+ * storage returns when its file system is mounted again, and its vote then counts. */
+bool planner_is_given_up(const struct planner *p, uint32_t disk);
 /* Returns the complete copy's disk with the fewest resyncs, or PLAN_NONE if all are busy. */
 uint32_t planner_source(const struct planner *p, const struct plan_group *g);
 /* Removes the disks that may start no further resync from the list. Returns its new length. */

@@ -103,8 +103,7 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
 
     /* If the witness can move to a further host, no third copy is needed. It may share the
      * host of a copy that will never return. */
-    uint32_t disk = g->voter[voter].disk;
-    bool is_lost = disk == PLAN_NONE || p->in->disks[disk].state == PLAN_DISK_LOST;
+    bool is_lost = planner_is_given_up(p, g->voter[voter].disk);
     struct search aside = place_witness_search(g, place_copies(g, is_lost ? leaving : 0));
     aside.purpose = purpose;
     aside.kept.disk[aside.kept.n++] = target.add[0];

@@ -175,11 +175,14 @@ TEST(two_hosts_keep_two_copies_but_never_one)
     model_set_state(&m, 1, PLAN_DISK_GONE);
     expect_roles("ccc"); /* The silent copy keeps its vote, because it may return. */
     model_set_state(&m, 1, PLAN_DISK_LOST);
+    expect_roles("ccc"); /* So may a disk that reports the loss of its storage. */
+    m.disks[1].declared_lost = true;
     expect_roles("c-c");
 
     start_with_group("ABC");
     m.in.has_second_members = false;
     model_set_state(&m, 1, PLAN_DISK_LOST);
+    m.disks[1].declared_lost = true;
     expect_roles("ccw");
     add_disks("C");
     expect_roles("c--c");
