@@ -344,6 +344,7 @@ static void change_mirror(struct api_request *rq,
     char key[NAME_MAX_BYTES];
     bool is_refused = select_all(rq, &s, &why) < 0 || decide(rq, &s, &why) < 0;
     json_auto_t *listed_volumes = s.listed.volumes;
+    (void)listed_volumes; /* Clang 14 does not count the cleanup as a use. */
     if (is_refused) {
         api_fail(rq, 409, "refused", "%s", why.text);
         return;
