@@ -7,6 +7,9 @@ only in a virtual machine. package/drives has the real udev and systemd.
 """
 import contextlib
 import json
+import os
+import threading
+import time
 
 from hardware import enter_namespaces
 from hosts import Host, expect_finding
@@ -14,11 +17,37 @@ from power import FileSystem, Power
 from qbdtest import eventually, main, require, run, wait_until
 
 
-def list_in_fstab(t, file_system):
-    uuid = run(["blkid", "-p", "-o", "value", "-s", "UUID", file_system.drive.device]).stdout
+def list_in_fstab(t, file_system, uuid):
     with open(t.path("fstab"), "w") as f:
-        f.write(f"UUID={uuid.strip()} {file_system.path} ext4 noauto,nofail,x-qbd 0 2\n")
+        f.write(f"UUID={uuid} {file_system.path} ext4 noauto,nofail,x-qbd 0 2\n")
     run(["mount", "--bind", t.path("fstab"), "/etc/fstab"])
+
+
+@contextlib.contextmanager
+def blkid_remembers(device, uuid):
+    """libblkid trusts a cache entry for two seconds, so a thread keeps renewing the entry."""
+    cache, stop = "/run/blkid/blkid.tab", threading.Event()
+
+    def write_entry():
+        number = os.stat(device).st_rdev
+        attributes = f'DEVNO="{number:#x}" TIME="{time.time():.6f}" UUID="{uuid}" TYPE="ext4"'
+        with open(f"{cache}.new", "w") as f:
+            f.write(f"<device {attributes}>{device}</device>\n")
+        os.replace(f"{cache}.new", cache)
+
+    def renew():
+        while not stop.wait(0.1):
+            write_entry()
+
+    os.makedirs(os.path.dirname(cache), exist_ok=True)
+    write_entry()
+    thread = threading.Thread(target=renew)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
 
 
 def dead_drive_is_reported(host, disk):
@@ -48,7 +77,9 @@ def scenario(t):
     with contextlib.ExitStack() as stack:
         file_system = FileSystem(stack, Power.create(), "ext4")
         file_system.mount()
-        list_in_fstab(t, file_system)
+        old_name = file_system.drive.device
+        uuid = run(["blkid", "-p", "-o", "value", "-s", "UUID", old_name]).stdout.strip()
+        list_in_fstab(t, file_system, uuid)
 
         first, second, host = hosts = [Host(t, name) for name in "abc"]
         for each in hosts:
@@ -66,7 +97,8 @@ def scenario(t):
         t.write_random(first.uri("db"), "image", 1)
 
         dead_drive_is_reported(host, file_system.path)
-        start_replaces_the_mount(t, host, file_system)
+        with blkid_remembers(old_name, uuid):
+            start_replaces_the_mount(t, host, file_system)
 
 
 enter_namespaces()

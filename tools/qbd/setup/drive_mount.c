@@ -340,6 +340,11 @@ int drive_mount_start(const struct drive_mount *m, struct why *why)
     if (host_make_dir(m->dir, 0755, why) < 0)
         return -1;
 
+    /* fsck and mount must read the devices. libblkid trusts its cache for two seconds, in which a
+     * drive can have returned under another name. */
+    if (setenv("BLKID_FILE", "/dev/null", 1) < 0)
+        must_fail();
+
     /* systemd checks the file system by itself. */
     if (!systemd_runs() && check_file_system(m, why) < 0)
         return -1;
