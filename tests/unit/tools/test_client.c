@@ -102,6 +102,53 @@ TEST(probe_does_not_fall_back_to_plain_text)
     server_heard(&s, ABORT, sizeof ABORT - 1);
 }
 
+struct late_server {
+    struct server server;
+    pthread_t client;
+};
+
+static void ignore_signal(int signo)
+{
+    (void)signo;
+}
+
+/* Interrupts the client many times, and only then makes room in the backlog. */
+static void *accept_late(void *user)
+{
+    struct late_server *s = user;
+    for (int i = 0; i < 100; i++) {
+        pthread_kill(s->client, SIGUSR1);
+        usleep(2000);
+    }
+
+    close(accept(s->server.listener, NULL, NULL));
+    return NULL;
+}
+
+/* A command that is suspended and continued gets EINTR from connect(), as it does from a signal. */
+TEST(an_interrupted_connect_continues)
+{
+    struct late_server s = {{.listener = socket(AF_INET, SOCK_STREAM, 0)}, pthread_self()};
+    struct stream waiting, late;
+    struct why why;
+    uint64_t until_ms = clock_now_ms() + TIMEOUT_MS;
+    sigaction(SIGUSR1, &(struct sigaction){.sa_handler = ignore_signal}, NULL);
+
+    /* One connection fills a backlog of 0, so the next one must wait. */
+    listen_at(&s.server);
+    assert_int_equal(listen(s.server.listener, 0), 0);
+    assert_int_equal(stream_open(&waiting, s.server.address, until_ms, &why), 0);
+
+    assert_int_equal(pthread_create(&s.server.thread, NULL, accept_late, &s), 0);
+    int err = stream_open(&late, s.server.address, until_ms, &why);
+    pthread_join(s.server.thread, NULL);
+    assert_int_equal(err, 0);
+
+    stream_close(&late);
+    stream_close(&waiting);
+    close(s.server.listener);
+}
+
 static void on_alarm(int signo)
 {
     (void)signo;

@@ -50,14 +50,25 @@ static void limit_connect(int fd, uint64_t until_ms)
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &t, sizeof t);
 }
 
+/* With a timeout, connect fails with EINTR even if the process was only suspended and continued. */
+static bool must_repeat_connect(int result)
+{
+    return result < 0 && errno == EINTR && !interrupted;
+}
+
 static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return why_set(why, "cannot create a socket: %s", strerror(errno));
 
-    limit_connect(fd, until_ms);
-    if (file_connect(fd, path) < 0) {
+    int result;
+    do {
+        limit_connect(fd, until_ms);
+        result = file_connect(fd, path);
+    } while (must_repeat_connect(result));
+
+    if (result < 0) {
         why_set(why, "cannot connect to %s: %s", path,
                 errno == EAGAIN ? "timed out, because the daemon does not accept connections"
                                 : error_text(-errno));
@@ -72,6 +83,22 @@ static int limit_packets(int fd, int family, unsigned mtu)
 {
     int header_bytes = family == AF_INET6 ? 60 : 40, mss = (int)mtu - header_bytes;
     return mtu ? setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &mss, sizeof mss) : 0;
+}
+
+/* Returns 0, or the errno that describes the failure to a user. */
+static int connect_address(int fd, const struct addrinfo *ai, uint64_t until_ms)
+{
+    int result;
+    do {
+        limit_connect(fd, until_ms);
+        result = connect(fd, ai->ai_addr, ai->ai_addrlen);
+    } while (must_repeat_connect(result));
+
+    if (result == 0)
+        return 0;
+    if (errno == EINPROGRESS || errno == EALREADY)
+        return ETIMEDOUT;
+    return errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
 }
 
 static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
@@ -95,21 +122,18 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
             last_error = errno;
             continue;
         }
-        limit_connect(fd, until_ms);
+
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
-        if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
-            connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
-            last_error =
-                errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
+        last_error =
+            limit_packets(fd, ai->ai_family, mtu) < 0 ? errno : connect_address(fd, ai, until_ms);
+        if (last_error) {
             close(fd);
             fd = -1;
         }
     }
 
     freeaddrinfo(found);
-    return fd >= 0 ? fd
-                   : why_set(why, "cannot connect to %s: %s", address,
-                             strerror(last_error == EINPROGRESS ? ETIMEDOUT : last_error));
+    return fd >= 0 ? fd : why_set(why, "cannot connect to %s: %s", address, strerror(last_error));
 }
 
 /* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
