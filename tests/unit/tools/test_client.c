@@ -3,9 +3,12 @@
  * that it receives. */
 
 #include <netinet/in.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <sys/socket.h>
+#include <sys/time.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "tests/lib/test.h"
@@ -102,51 +105,71 @@ TEST(probe_does_not_fall_back_to_plain_text)
     server_heard(&s, ABORT, sizeof ABORT - 1);
 }
 
-struct late_server {
-    struct server server;
-    pthread_t client;
-};
+/* One connection fills a backlog of 0, so the next connect must wait for an accept. */
+static void listen_with_full_backlog(struct server *s, struct stream *ret_first)
+{
+    struct why why;
+    *s = (struct server){.listener = socket(AF_INET, SOCK_STREAM, 0)};
+    listen_at(s);
+    assert_int_equal(listen(s->listener, 0), 0);
+    assert_int_equal(stream_open(ret_first, s->address, clock_now_ms() + TIMEOUT_MS, &why), 0);
+    assert_int_equal(poll(&(struct pollfd){.fd = s->listener, .events = POLLIN}, 1, -1), 1);
+}
 
-static void ignore_signal(int signo)
+TEST(a_connect_continues_after_a_suspension)
+{
+    struct server s;
+    struct stream first, second;
+    struct why why;
+    int status;
+    listen_with_full_backlog(&s, &first);
+
+    pid_t child = fork();
+    assert_true(child >= 0);
+    if (child == 0)
+        _exit(stream_open(&second, s.address, clock_now_ms() + TIMEOUT_MS, &why) == 0 ? 0 : 1);
+
+    /* The first suspensions may come before the child has begun to connect. */
+    for (int i = 0; i < 20; i++) {
+        clock_sleep_ms(10);
+        kill(child, SIGSTOP);
+        assert_int_equal(waitpid(child, &status, WUNTRACED), child);
+        assert_true(WIFSTOPPED(status));
+        kill(child, SIGCONT);
+    }
+
+    close(accept(s.listener, NULL, NULL));
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(status, 0);
+
+    stream_close(&first);
+    close(s.listener);
+}
+
+static void do_nothing(int signo)
 {
     (void)signo;
 }
 
-/* Interrupts the client many times, and only then makes room in the backlog. */
-static void *accept_late(void *user)
+/* The handler of a transfer only sets its own flag, and does not call stream_cancel_all(). */
+TEST(any_handled_signal_ends_a_connect)
 {
-    struct late_server *s = user;
-    for (int i = 0; i < 100; i++) {
-        pthread_kill(s->client, SIGUSR1);
-        usleep(2000);
-    }
-
-    close(accept(s->server.listener, NULL, NULL));
-    return NULL;
-}
-
-/* A command that is suspended and continued gets EINTR from connect(), as it does from a signal. */
-TEST(an_interrupted_connect_continues)
-{
-    struct late_server s = {{.listener = socket(AF_INET, SOCK_STREAM, 0)}, pthread_self()};
-    struct stream waiting, late;
+    struct server s;
+    struct stream first, second;
     struct why why;
-    uint64_t until_ms = clock_now_ms() + TIMEOUT_MS;
-    sigaction(SIGUSR1, &(struct sigaction){.sa_handler = ignore_signal}, NULL);
+    struct timeval period = {.tv_usec = 10000};
+    listen_with_full_backlog(&s, &first);
 
-    /* One connection fills a backlog of 0, so the next one must wait. */
-    listen_at(&s.server);
-    assert_int_equal(listen(s.server.listener, 0), 0);
-    assert_int_equal(stream_open(&waiting, s.server.address, until_ms, &why), 0);
+    sigaction(SIGALRM, &(struct sigaction){.sa_handler = do_nothing, .sa_flags = SA_RESTART}, NULL);
+    setitimer(ITIMER_REAL, &(struct itimerval){period, period}, NULL);
+    int err = stream_open(&second, s.address, clock_now_ms() + TIMEOUT_MS, &why);
+    setitimer(ITIMER_REAL, &(struct itimerval){0}, NULL);
 
-    assert_int_equal(pthread_create(&s.server.thread, NULL, accept_late, &s), 0);
-    int err = stream_open(&late, s.server.address, until_ms, &why);
-    pthread_join(s.server.thread, NULL);
-    assert_int_equal(err, 0);
+    assert_int_equal(err, -1);
+    assert_non_null(strstr(why.text, strerror(EINTR)));
 
-    stream_close(&late);
-    stream_close(&waiting);
-    close(s.server.listener);
+    stream_close(&first);
+    close(s.listener);
 }
 
 static void on_alarm(int signo)

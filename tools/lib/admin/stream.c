@@ -50,25 +50,14 @@ static void limit_connect(int fd, uint64_t until_ms)
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &t, sizeof t);
 }
 
-/* With a timeout, connect fails with EINTR even if the process was only suspended and continued. */
-static bool must_repeat_connect(int result)
-{
-    return result < 0 && errno == EINTR && !interrupted;
-}
-
 static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return why_set(why, "cannot create a socket: %s", strerror(errno));
 
-    int result;
-    do {
-        limit_connect(fd, until_ms);
-        result = file_connect(fd, path);
-    } while (must_repeat_connect(result));
-
-    if (result < 0) {
+    limit_connect(fd, until_ms);
+    if (file_connect(fd, path) < 0) {
         why_set(why, "cannot connect to %s: %s", path,
                 errno == EAGAIN ? "timed out, because the daemon does not accept connections"
                                 : error_text(-errno));
@@ -85,20 +74,26 @@ static int limit_packets(int fd, int family, unsigned mtu)
     return mtu ? setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &mss, sizeof mss) : 0;
 }
 
-/* Returns 0, or the errno that describes the failure to a user. */
+/*
+ * Returns 0 or an errno, and leaves a connected socket blocking. A signal with a handler ends the
+ * wait. Unlike connect with a timeout, poll continues after the process was suspended.
+ */
 static int connect_address(int fd, const struct addrinfo *ai, uint64_t until_ms)
 {
-    int result;
-    do {
-        limit_connect(fd, until_ms);
-        result = connect(fd, ai->ai_addr, ai->ai_addrlen);
-    } while (must_repeat_connect(result));
+    if (ioctl(fd, FIONBIO, &(int){1}) < 0)
+        return errno;
+    if (connect(fd, ai->ai_addr, ai->ai_addrlen) < 0 && errno != EINPROGRESS)
+        return errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
 
-    if (result == 0)
-        return 0;
-    if (errno == EINPROGRESS || errno == EALREADY)
-        return ETIMEDOUT;
-    return errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
+    int n = poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, (int)left_ms(until_ms));
+    if (n <= 0)
+        return n == 0 ? ETIMEDOUT : errno;
+
+    int error;
+    if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof error}) < 0 ||
+        ioctl(fd, FIONBIO, &(int){0}) < 0)
+        return errno;
+    return error;
 }
 
 static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
