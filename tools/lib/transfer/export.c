@@ -177,6 +177,9 @@ static enum answer try_all_frontends(struct export_link *link, struct why *why)
 
     for (unsigned i = 0; i < choose_frontend(link->spec->cluster, link->turn, &frontend);
          i++, link->turn++) {
+        if (task_check(why) < 0)
+            break;
+
         enum answer answer = connect_to(link, &frontend, &cause);
         if (answer == ANSWER_READY)
             return answer;

@@ -93,6 +93,8 @@ int task_sleep(uint64_t ms, struct why *why)
 int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
     uint64_t next_ms = progress.next_notice_ms, now = clock_now_ms();
+    if (task_check(why) < 0)
+        return -1;
 
     /* The exchange lets only one of the waiting threads print the notice. */
     if (progress.style != PROGRESS_NONE && now >= max_u64(began_ms + METER_LINE_MS, next_ms) &&
