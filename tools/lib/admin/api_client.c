@@ -183,6 +183,9 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     CURLcode result = has_credentials ? perform(c, curl, x, error) : CURLE_SSL_CERTPROBLEM;
     bool sent = is_sent(curl);
     curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
+    if (result == CURLE_COULDNT_CONNECT && cause == EINVAL)
+        cause = EHOSTUNREACH; /* A blackhole route gives EINVAL. */
+
     c->has_timed_out |= result == CURLE_OPERATION_TIMEDOUT;
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
