@@ -47,6 +47,15 @@ def reinstall(t, a, b, early):
     wait_until("the cluster is healthy", lambda: not codes(a), 60, 0.2)
 
 
+def add_after_removal(a, b):
+    """The second command runs before the daemons of its host have learned of the removal."""
+    b.qbd("disk", "add", b.disk(3))
+    a.qbd("disk", "drain", "b-disk2")
+    a.qbd("disk", "remove", "b-disk2")
+    refused(b.qbd("disk", "add", b.disk(3), check=False), "which was removed from the cluster")
+    b.qbd("cluster", "start")
+
+
 def stop_disk(host):
     host.kill("b-disk1")
     wait_until("the disk has ended", lambda: not any(host.pids("b-disk1")))
@@ -62,6 +71,7 @@ def scenario(t):
     a.qbd("volume", "move", "single", "--from", "a-disk1", "--to", "b-disk1")
     t.write_random(a.uri("single"), "image", 2)
     reinstall(t, a, b, early)
+    add_after_removal(a, b)
 
     refused(a.qbd("disk", "adopt", b.disk(), check=False), "is running at")
     stop_disk(b)

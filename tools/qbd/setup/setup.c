@@ -318,8 +318,9 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
         host_check_not_removed(h, why) < 0 || host_check_level(h, why) < 0)
         return -1;
 
-    if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */
-        host_refresh_book(h, why);
+    /* The host may not know yet that one of these disks was removed. The result is ignored, because
+     * a disk must also return while no manager answers. */
+    host_refresh_book(h, why);
 
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
