@@ -7,6 +7,7 @@ after a fault, so all of them would otherwise gather there during the run.
 """
 import collections
 import contextlib
+import json
 import os
 import re
 from pathlib import Path
@@ -19,6 +20,8 @@ ROUNDS_MIN = 8
 GROWTH_MAX = 1.1
 # Changes below these amounts are noise, whatever the ratio is.
 NOISE = {"memory, MiB": 4, "descriptors": 8, "data disks, MiB": 64, "state, KiB": 64}
+# The address book keeps each removed disk, and docs/reference/limits.md says what that costs.
+COST_OF_ENTRY = {("manager", "memory, MiB"): 40 / 1024, ("host", "state, KiB"): 1}
 
 
 def bulk_client(size_bytes):
@@ -53,6 +56,11 @@ def count_descriptors(pid):
     return sum(n - 2 * bool(re.search(r"/extents/\d+$", path)) for path, n in targets.items())
 
 
+def count_book_entries(host):
+    book = Path(host.dir, "nodes", f"{host.name}-manager", "book.json")
+    return len(json.loads(book.read_text())["nodes"])
+
+
 def low_level(values):
     """Buffers and copies come and go with the faults. A leak also raises the lower quartile."""
     return sorted(values)[len(values) // 4]
@@ -61,6 +69,7 @@ def low_level(values):
 class Usage:
     def __init__(self, lab):
         self.lab, self.samples = lab, collections.defaultdict(list)
+        self.book_sizes = []
         self.pids = {
             role: next(lab.desk.pids(f"*-{role}*")) for role in ("disk", "frontend", "manager")
         }
@@ -80,6 +89,7 @@ class Usage:
         note("USAGE " + "; ".join(f"{' '.join(key)}: {value}" for key, value in values.items()))
         for key, value in values.items():
             self.samples[key].append(value)
+        self.book_sizes.append(count_book_entries(self.lab.desk))
 
     def check(self):
         """Compares the last quarter with the second one. The caches fill during the first."""
@@ -88,8 +98,14 @@ class Usage:
             require(len(values) >= ROUNDS_MIN, "the soak has too few rounds; raise --minutes")
             n = len(values) // 4
             early, late = low_level(values[n : 2 * n]), low_level(values[-n:])
-            text = f"{owner} {resource}: from {early:g} to {late:g}"
+            n_entries = low_level(self.book_sizes[-n:]) - low_level(self.book_sizes[n : 2 * n])
+
+            # EXEMPT(removed_entries)
+            book_cost = n_entries * COST_OF_ENTRY.get((owner, resource), 0)
+            limit = max(early * GROWTH_MAX, early + NOISE[resource]) + book_cost
+
+            text = f"{owner} {resource}: from {early:g} to {late:g}, with a limit of {limit:.1f}"
             note(text)
-            if late > max(early * GROWTH_MAX, early + NOISE[resource]):
+            if late > limit:
                 growing.append(text)
         require(not growing, f"these resources keep growing: {'; '.join(growing)}")
