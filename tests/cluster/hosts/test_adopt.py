@@ -47,12 +47,24 @@ def reinstall(t, a, b, early):
     wait_until("the cluster is healthy", lambda: not codes(a), 60, 0.2)
 
 
+def refused_as_removed(host, directory):
+    result = host.qbd("disk", "add", directory, check=False)
+    refused(result, "was removed from the cluster")
+    require("again" not in result.stderr, f"a repetition cannot succeed: {result.stderr}")
+
+
 def add_after_removal(a, b):
-    """The second command runs before the daemons of its host have learned of the removal."""
-    b.qbd("disk", "add", b.disk(3))
-    a.qbd("disk", "drain", "b-disk2")
+    """`qbd disk add` runs before the daemons of its host have learned of the removal."""
+    b.qbd("disk", "add", b.disk(3), b.disk(4))
+    for name in "b-disk2", "b-disk3":
+        a.qbd("disk", "drain", name)
+
     a.qbd("disk", "remove", "b-disk2")
-    refused(b.qbd("disk", "add", b.disk(3), check=False), "which was removed from the cluster")
+    refused_as_removed(b, b.disk(3))
+
+    b.end()
+    a.qbd("disk", "remove", "b-disk3", "--force", "--yes")
+    refused_as_removed(b, b.disk(4))
     b.qbd("cluster", "start")
 
 

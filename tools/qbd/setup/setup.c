@@ -115,6 +115,22 @@ int setup_begin(const struct host *h, bool joined, struct new_disks *disks, stru
     return 0;
 }
 
+/* A host that was stopped learns of a removal only after it has started the disk's daemon. */
+static int check_disk_not_removed(const struct host *h, const struct node *disk, struct why *why)
+{
+    struct book *book = host_book(h);
+    struct node n;
+    bool is_removed = book_find(book, &disk->identity, &n) && (n.flags & NODE_REMOVED);
+    book_free(book);
+
+    if (!is_removed)
+        return 0;
+    return why_set(why,
+                   "the disk %s was removed from the cluster; to use it here with its data, run "
+                   "qbd disk adopt with its drive or directory",
+                   disk->name);
+}
+
 /* Waits until the leader has reached a new disk on this host. A later command may rely on the disk,
  * and the wait reveals a firewall. */
 static int wait_for_disk(const struct host *h, const struct node *disk, struct why *why)
@@ -123,6 +139,9 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
     snprintf(path, sizeof path, "/v1/disks/%s", disk->name);
     for (uint64_t until = clock_now_ms() + DISK_WAIT_MS; clock_now_ms() < until;
          clock_sleep_ms(DISK_POLL_MS)) {
+        if (check_disk_not_removed(h, disk, why) < 0)
+            return -1;
+
         json_auto_t *reply = host_call(h, "GET", path, NULL, why);
         const char *state = json_text_or(reply, "state", "");
         bool has_reported = json_number_or(reply, "capacity_bytes", 0) > 0;
@@ -314,13 +333,14 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
 
 int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
 {
-    if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0 ||
-        host_check_not_removed(h, why) < 0 || host_check_level(h, why) < 0)
+    if (host_load(h, why) < 0)
         return -1;
 
-    /* The host may not know yet that one of these disks was removed. The result is ignored, because
-     * a disk must also return while no manager answers. */
-    host_refresh_book(h, why);
+    /* The checks need to know whether one of these disks was removed a moment ago. */
+    service_await_removals(h);
+    if (setup_begin(h, true, disks, why) < 0 || host_check_not_removed(h, why) < 0 ||
+        host_check_level(h, why) < 0)
+        return -1;
 
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
