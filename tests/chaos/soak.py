@@ -56,9 +56,9 @@ def count_descriptors(pid):
     return sum(n - 2 * bool(re.search(r"/extents/\d+$", path)) for path, n in targets.items())
 
 
-def count_book_entries(host):
+def count_removed_entries(host):
     book = Path(host.dir, "nodes", f"{host.name}-manager", "book.json")
-    return len(json.loads(book.read_text())["nodes"])
+    return sum(node["removed"] for node in json.loads(book.read_text())["nodes"])
 
 
 def low_level(values):
@@ -69,7 +69,7 @@ def low_level(values):
 class Usage:
     def __init__(self, lab):
         self.lab, self.samples = lab, collections.defaultdict(list)
-        self.book_sizes = []
+        self.n_removed = []
         self.pids = {
             role: next(lab.desk.pids(f"*-{role}*")) for role in ("disk", "frontend", "manager")
         }
@@ -89,7 +89,7 @@ class Usage:
         note("USAGE " + "; ".join(f"{' '.join(key)}: {value}" for key, value in values.items()))
         for key, value in values.items():
             self.samples[key].append(value)
-        self.book_sizes.append(count_book_entries(self.lab.desk))
+        self.n_removed.append(count_removed_entries(self.lab.desk))
 
     def check(self):
         """Compares the last quarter with the second one. The caches fill during the first."""
@@ -98,7 +98,7 @@ class Usage:
             require(len(values) >= ROUNDS_MIN, "the soak has too few rounds; raise --minutes")
             n = len(values) // 4
             early, late = low_level(values[n : 2 * n]), low_level(values[-n:])
-            n_entries = low_level(self.book_sizes[-n:]) - low_level(self.book_sizes[n : 2 * n])
+            n_entries = low_level(self.n_removed[-n:]) - low_level(self.n_removed[n : 2 * n])
 
             # EXEMPT(removed_entries)
             book_cost = n_entries * COST_OF_ENTRY.get((owner, resource), 0)
