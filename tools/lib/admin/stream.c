@@ -75,8 +75,8 @@ static int limit_packets(int fd, int family, unsigned mtu)
 }
 
 /*
- * Returns 0 or an errno, and leaves a connected socket blocking. A signal with a handler ends the
- * wait. Unlike connect with a timeout, poll continues after the process was suspended.
+ * Returns 0 or an errno, and leaves a connected socket blocking. The wait ends if this thread
+ * handles a signal. Unlike connect with a timeout, poll continues after the process was suspended.
  */
 static int connect_address(int fd, const struct addrinfo *ai, uint64_t until_ms)
 {
