@@ -14,11 +14,16 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
   foreach(commit ${commits})
     string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/upgrade_${short} 3600 test_upgrade_baseline.py ${commit})
+    # The tests of one commit build it in one directory.
+    set_tests_properties(compat/upgrade_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
+    list(APPEND tests compat/upgrade_${short})
+  endforeach()
+  list(SUBLIST commits 0 2 commits_without_chains)
+  foreach(commit ${commits_without_chains})
+    string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/chain_${short} 3600 test_chain_baseline.py ${commit})
-    # These tests build the commit in one directory.
-    set_tests_properties(compat/upgrade_${short} compat/chain_${short}
-      PROPERTIES RESOURCE_LOCK baseline_${short})
-    list(APPEND tests compat/upgrade_${short} compat/chain_${short})
+    set_tests_properties(compat/chain_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
+    list(APPEND tests compat/chain_${short})
   endforeach()
   list(SUBLIST commits 1 -1 commits_with_mirrors) # Version 0.2 has none.
   foreach(commit ${commits_with_mirrors})
