@@ -468,6 +468,7 @@ void option_select_export(struct nbd_conn *c, const struct nbd_go *go, struct by
                         export_name_has_snapshot(&client->asked);
     client->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
     client->wants_name = go->want_name;
+    client->is_kept_device = client->binding && client->binding->name.device;
     nbd_identify(c);
 
     /* The client's identity is known now, so the handshake may belong to another party. */

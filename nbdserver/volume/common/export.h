@@ -71,6 +71,8 @@ struct export_client {
     /* The client uses a unix socket, here or at the front end that relays its requests. */
     bool is_local;
     struct nbd_binding *binding; /* That of an attachment's socket, or NULL. */
+    /* It is a block device that this host's device service connects again after a restart. */
+    bool is_kept_device;
     bool only_asks;  /* Its option is a question such as INFO, which no transmission follows. */
     bool wants_name; /* It has requested NBD_INFO_NAME. */
     /* The directory sets these fields when it admits the client. */
