@@ -234,7 +234,7 @@ void route_remove_host(struct api_request *rq)
 static const char *known_state(const char *state)
 {
     static const char *const states[] = {"connected",  "idle", "waiting", "disconnected",
-                                         "unattended", "swap", "fenced"};
+                                         "unattended", "swap", "fenced",  "unsafe"};
     for (size_t i = 0; i < ARRAY_LEN(states); i++)
         if (strcmp(state, states[i]) == 0)
             return states[i];

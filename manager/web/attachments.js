@@ -14,6 +14,7 @@ const STATES = {
     waiting: ["error", "Its requests wait."],
     disconnected: ["error", "It is not connected to the host's front end."],
     unattended: ["warning", "No service would reconnect its device."],
+    unsafe: ["error", "Its device has an I/O scheduler, and can return wrong data."],
     swap: ["error", "The host swaps to this volume."],
     host_down: ["warning", "The host is down or cut off."],
 };

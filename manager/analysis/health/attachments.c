@@ -197,6 +197,13 @@ static void check_attachment(const struct health_input *in, const struct label *
                      "Run `swapoff` for that swap space on the host, and use a local disk instead.",
                      "this host swaps to a volume, so it can hang when its memory is short");
 
+    if (strcmp(state, "unsafe") == 0)
+        problems_add(p, HEALTH_ERROR, "unsafe_scheduler", host,
+                     "Run `echo none | tee /sys/block/nbd*/queue/scheduler` on that host. Then "
+                     "make /sys writable for its device service, or use Linux 6.14 or newer.",
+                     "a device on this host has an I/O scheduler, with which its kernel can return "
+                     "wrong data");
+
     if (strcmp(state, "fenced") == 0 && label_find_attachment(label, host, NULL))
         problems_add(p, HEALTH_WARNING, "attachment_stuck", host,
                      in->in_pods ? "Delete the pods that use the volume on that node."

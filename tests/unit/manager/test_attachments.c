@@ -138,7 +138,7 @@ TEST(an_import_of_version_0_2_resizes_its_draft, WITH(rig_setup_level_1, rig_tea
     ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':4096,'shrink':true}", db);
 }
 
-/* Advice: attachment_stuck, swap_on_volume */
+/* Advice: attachment_stuck, swap_on_volume, unsafe_scheduler */
 TEST(a_host_reports_its_trouble_and_the_repair)
 {
     static const char *const cases[][4] = {
@@ -146,6 +146,7 @@ TEST(a_host_reports_its_trouble_and_the_repair)
         {"waiting", "attachment_stuck", "qbd doctor", "error"},
         {"unattended", "attachment_stuck", "qbd cluster start", "warning"},
         {"fenced", "attachment_stuck", "attach it again", "warning"},
+        {"unsafe", "unsafe_scheduler", "echo none", "error"},
         {"swap", "swap_on_volume", "swapoff", "error"}};
     add_client_host();
     attach("'host':'app'");

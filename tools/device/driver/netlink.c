@@ -15,7 +15,6 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#include "base/util/file.h"
 #include "tools/lib/common/program.h"
 
 /* From linux/nbd.h, whose other names clash with those of base/proto/nbd.h. */
@@ -147,6 +146,22 @@ static void put_limits(struct nlmsghdr *h, const struct nbd_setup *s, uint64_t r
     mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
 }
 
+/* The driver has no command for that. It creates the device before it checks the sockets of a
+ * connection, and keeps it when it finds none. */
+void nbd_driver_create(struct nbd_driver *d, uint32_t index)
+{
+    struct message m;
+    char path[64];
+    snprintf(path, sizeof path, "/sys/block/nbd%u", (unsigned)index);
+    if (access(path, F_OK) == 0)
+        return;
+
+    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_CONNECT, index);
+    mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, 0);
+    mnl_attr_nest_end(h, mnl_attr_nest_start(h, NBD_ATTR_SOCKETS));
+    call(d, h, NULL, NULL);
+}
+
 int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, int fd)
 {
     struct message m;
@@ -269,6 +284,20 @@ bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index)
 }
 
 /* ---- sysfs ---- */
+
+struct file_walk nbd_device_walk(void)
+{
+    return file_walk("/sys/block");
+}
+
+bool nbd_device_next(struct file_walk *w, uint32_t *ret_index)
+{
+    struct why ignored;
+    while (file_walk_next(w))
+        if (nbd_device_parse(w->name, ret_index, &ignored) == 0)
+            return true;
+    return false;
+}
 
 /*
  * Does not use NBD_CMD_STATUS, which also reports a device that is merely open. udev opens devices

@@ -10,6 +10,7 @@
 #ifndef QBD_TOOLS_DEVICE_DRIVER_NETLINK_H
 #define QBD_TOOLS_DEVICE_DRIVER_NETLINK_H
 
+#include "base/util/file.h"
 #include "tools/lib/common/command.h"
 
 #define NBD_BACKEND_BYTES 176u
@@ -36,6 +37,8 @@ struct nbd_setup {
 MUST_USE int nbd_driver_open(struct nbd_driver *d, struct why *why);
 void nbd_driver_close(struct nbd_driver *d);
 
+/* Makes the kernel create a device that does not exist yet, and leaves it unattached. */
+void nbd_driver_create(struct nbd_driver *d, uint32_t index);
 /* Attaches the device. Returns -EBUSY if it is attached or open. The caller still closes fd. */
 MUST_USE int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, int fd);
 /* Offers a new socket. The driver ignores it, and reports success, unless its own socket is dead.
@@ -67,6 +70,10 @@ MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
 MUST_USE int nbd_driver_disconnect_unused(struct nbd_driver *d, uint32_t index, int fd);
 /* Returns true if a device that is still open was disconnected, and will never work again. */
 bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index);
+
+/* These two functions visit the numbers of all devices of the kernel, attached or not. */
+struct file_walk nbd_device_walk(void);
+bool nbd_device_next(struct file_walk *w, uint32_t *ret_index);
 
 bool nbd_device_is_attached(uint32_t index);
 /* Returns true if the device is attached and has size 0. */

@@ -13,6 +13,7 @@
 #include "base/util/file.h"
 #include "base/log/log.h"
 #include "tools/device/driver/read_ahead.h"
+#include "tools/device/driver/scheduler.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
 #define DEPTH_MAX 128u /* The driver's own depth. */
@@ -79,10 +80,11 @@ static bool write_or_exit(const struct setting *s)
 
 static void warn(const struct device_queue *q, int error)
 {
-    log_warning("/dev/nbd%u: cannot set up its queue (%s); write %u to io_timeout, %u to "
+    log_warning("/dev/nbd%u: cannot set up its queue (%s); write %s%u to io_timeout, %u to "
                 "nr_requests and %u to max_sectors_kb in /sys/block/nbd%u/queue",
-                (unsigned)q->index, strerror(error), QUEUE_TIMER_MS, q->shape.depth,
-                q->shape.request_kib, (unsigned)q->index);
+                (unsigned)q->index, strerror(error),
+                scheduler_is_unsafe(q->index) ? "none to scheduler, " : "", QUEUE_TIMER_MS,
+                q->shape.depth, q->shape.request_kib, (unsigned)q->index);
 }
 
 bool queue_is_stable(struct device_queue *q)
@@ -106,18 +108,22 @@ static void start_writer(struct device_queue *q, bool lacks_read_ahead)
                    depth = setting_of(q->index, "nr_requests", q->shape.depth),
                    size = setting_of(q->index, "max_sectors_kb", q->shape.request_kib);
     q->is_altered = false;
+    q->has_tried_scheduler = true;
 
     pid_t pid = child_fork((struct child_setup){0});
     if (pid == 0) {
         if (lacks_read_ahead)
             read_ahead_set_without_sysfs(q->index, queue_read_ahead_kib(q->shape));
+
+        /* The scheduler comes first, because its change resets the depth. */
+        int err = scheduler_remove(q->index);
         write_or_exit(&timer);
         write_or_exit(&depth);
 
         unsigned read_ahead_kib = read_ahead_get(q->index);
         if (write_or_exit(&size))
             read_ahead_restore(q->index, read_ahead_kib);
-        _exit(0);
+        _exit(-err);
     }
     if (pid < 0)
         warn(q, errno);
@@ -134,8 +140,16 @@ static void take_shape(struct device_queue *q, struct queue_shape shape)
 
 void queue_fit(struct device_queue *q, struct queue_shape shape)
 {
+    if (!queue_is_stable(q))
+        return;
+
+    /* A scheduler that cannot be removed is tried once, so that the log gets one warning. */
+    bool has_scheduler = scheduler_needs_removal(q->index);
+    q->has_tried_scheduler &= has_scheduler;
+
     bool is_new = shape.depth != q->shape.depth || shape.request_kib != q->shape.request_kib;
-    if (!queue_is_stable(q) || (!is_new && !q->is_altered))
+    bool has_new_scheduler = has_scheduler && !q->has_tried_scheduler;
+    if (!is_new && !q->is_altered && !has_new_scheduler)
         return;
 
     if (is_new) {

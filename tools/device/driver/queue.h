@@ -35,13 +35,15 @@ unsigned queue_read_ahead_kib(struct queue_shape shape);
 struct device_queue {
     uint32_t index; /* The device's number. The caller sets it, and zeroes the other fields. */
     struct queue_shape shape;
-    bool is_altered; /* queue_freeze() has changed that shape. */
-    pid_t writer;    /* The child process that is changing the queue, or 0. */
+    bool is_altered;          /* queue_freeze() has changed that shape. */
+    bool has_tried_scheduler; /* A writer has tried to remove the present scheduler. */
+    pid_t writer;             /* The child process that is changing the queue, or 0. */
 };
 
 /* Returns true if no change of the queue is in progress. */
 bool queue_is_stable(struct device_queue *q);
-/* Starts to give the queue this shape, and logs failures. It never waits. Call it regularly. */
+/* Starts to give the queue this shape and a safe scheduler, and logs failures. It never waits. Call
+ * it regularly. */
 void queue_fit(struct device_queue *q, struct queue_shape shape);
 /* Does the same for a device that has just been connected, and also sets its read-ahead. Later
  * shapes change the read-ahead only while it still has the value that qbd has set. */

@@ -20,6 +20,7 @@
 #include "base/util/thread.h"
 #include "base/util/uuid.h"
 #include "tools/device/device_service.h"
+#include "tools/device/driver/scheduler.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/drive_probe.h"
 
@@ -215,6 +216,8 @@ static const char *state_of_device(const struct cluster_handle *c, const struct 
         return "fenced";
     if (flags & DEVICE_SWAP)
         return "swap";
+    if (scheduler_is_unsafe(a->index))
+        return "unsafe";
     if (socket->waits)
         return "waiting";
     if (socket->clients == 0)

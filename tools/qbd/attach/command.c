@@ -5,6 +5,7 @@
 #include "tools/lib/common/program.h"
 #include "tools/qbd/devices/device.h"
 #include "tools/device/attachment.h"
+#include "tools/device/driver/scheduler.h"
 #include "tools/device/link.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/attach/attach_list.h"
@@ -709,6 +710,9 @@ static int publish_socket(struct attach_command *c, struct why *why)
     struct nbd_export export;
     if (ask_volume(c, &export, why) < 0)
         return -1;
+
+    /* nbd-client may connect a device to the socket before udev has applied its rules. */
+    scheduler_remove_from_free_devices();
     puts(frontend_path(&c->frontend, c->attachment.socket).s);
     return 0;
 }

@@ -22,6 +22,7 @@
 #include "tools/device/mapping.h"
 #include "tools/device/driver/read_ahead.h"
 #include "tools/device/driver/resize.h"
+#include "tools/device/driver/scheduler.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -41,7 +42,7 @@
 #define RESIZE_PAUSE_MAX_MS 60000u
 #define REPEAT_MS 10000u /* The interval for logging why requests wait. */
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
-#define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
+#define BUSY_MS 10000u   /* udev has a new device open while it applies its rules. */
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
 
 /* Times are on the clock of clock_now_ms(). */
@@ -188,6 +189,22 @@ static bool activates_logical_volumes(const struct attachment *a)
     return runs_as_unit() && !a->shared && !is_for_guest_or_pod;
 }
 
+/* The scheduler goes before the device is attached, so that no request ever meets it. */
+static int prepare_queue(struct worker *w, struct why *why)
+{
+    uint32_t index = w->setup.index;
+    nbd_driver_create(&w->driver, index);
+    int err = scheduler_remove(index);
+    if (!scheduler_is_unsafe(index))
+        return 0;
+
+    return why_set(why,
+                   "%s was not attached, because this kernel can return wrong data while the "
+                   "device has an I/O scheduler, which cannot be removed (%s); make /sys writable, "
+                   "or use Linux 6.14 or newer",
+                   w->device, strerror(err ? -err : EBUSY));
+}
+
 /*
  * Gives the first connection to the driver, under the lock of the attachments. Another qbd attach
  * of the same volume therefore finds either a complete device, or a number that stays free while it
@@ -204,7 +221,7 @@ static int create_device(struct worker *w, int fd, struct why *why)
                        "another command has changed this host's attachment of %s, so %s was not "
                        "attached; see qbd attach --list",
                        w->attachment->volume, w->device);
-    if (link_prepare(w->cluster, w->attachment, why) < 0)
+    if (link_prepare(w->cluster, w->attachment, why) < 0 || prepare_queue(w, why) < 0)
         return -1;
 
     int rc;
