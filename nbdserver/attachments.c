@@ -14,6 +14,7 @@
 #include <endian.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <inttypes.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
 #include <poll.h>
@@ -64,9 +65,12 @@ struct open_socket {
 /* A request of the control thread to the event loop. */
 struct request {
     struct record record;
-    bool is_readable, lacks_socket_file, drops_clients, borrows;
+    bool is_readable, lacks_socket_file, drops_clients, drops_device, borrows;
+    struct socket_proof device; /* Its mark is 0 unless a device of nbd-client is meant. */
     /* The results. `why` is set if the socket is not as the record describes it. */
     bool is_open;
+    struct socket_device place;
+    uint32_t n_candidates; /* The connections of the process that has attached that device. */
     struct socket_status status;
     struct why why;
 };
@@ -210,7 +214,7 @@ static struct open_socket *open_socket(struct attachments *a, const struct recor
     }
 
     attachment_socket_guard(socket, processes_users(a->processes), !r->is_shared);
-    attachment_socket_observe_device(socket, lender_observer(a->lender));
+    attachment_socket_observe_devices(socket, lender_observer(a->lender));
     if (r->is_guest)
         attachment_socket_wait_for_space(socket);
 
@@ -269,6 +273,23 @@ static struct open_socket *reopen_socket(struct attachments *a, struct open_sock
     return open_socket(a, &record, why);
 }
 
+/* Limits the results to a device of nbd-client. `socket` is NULL if it is not open. */
+static void ask_about_device(struct attachments *a, struct attachment_socket *socket,
+                             struct request *req)
+{
+    const struct socket_proof *device = &req->device;
+    if (socket && device->pid)
+        req->n_candidates = attachment_socket_expect(socket, device);
+
+    if (socket && req->drops_device)
+        attachment_socket_drop_device(socket, device->mark);
+
+    /* A socket may be closed because its record is lost. Only a fence then ends the place. */
+    req->place = socket ? attachment_socket_device(socket, device->mark)
+                        : socket_users_device(processes_users(a->processes), NULL, device->mark);
+    req->status.n_clients = req->place.n_connections;
+}
+
 /* Makes the attachment's socket match the request, and reports its state. Runs in the loop. */
 static void apply_request(struct attachments *a, struct request *req)
 {
@@ -286,6 +307,8 @@ static void apply_request(struct attachments *a, struct request *req)
     req->is_open = entry != NULL;
     if (entry)
         req->status = attachment_socket_status(entry->socket);
+    if (req->device.mark)
+        ask_about_device(a, entry ? entry->socket : NULL, req);
 }
 
 /* Returns an object whose keys are the sockets of the attachments that have only a fallback. Such a
@@ -377,6 +400,7 @@ static bool parse_request(const struct attachments *a, char *text, struct reques
 {
     bool drops = strncmp(text, NODE_CONTROL_DROP, strlen(NODE_CONTROL_DROP)) == 0;
     bool borrows = strstr(text, NODE_CONTROL_LEND) != NULL;
+    bool drops_device = strstr(text, NODE_CONTROL_DROP_DEVICE) != NULL;
     const char *file = strsep(&text, NODE_CONTROL_PEEK);
 
     if (!is_record(file))
@@ -385,8 +409,11 @@ static bool parse_request(const struct attachments *a, char *text, struct reques
     /* `text` is left only after the suffix of a peek. A peek reads no record, so the socket
      * stays. */
     if (text) {
-        *req = (struct request){.borrows = borrows};
+        *req = (struct request){.borrows = borrows, .drops_device = drops_device};
+        struct socket_proof *d = &req->device;
         TEXT_SET(req->record.file, file);
+        sscanf(text, "%*s %" SCNx64 " %" SCNd64 " %" SCNu64 " %" SCNu64, &d->mark, &d->pid,
+               &d->offset, &d->length);
     } else {
         read_record(a, drops ? file + strlen(NODE_CONTROL_DROP) : file, req);
         req->drops_clients = drops;
@@ -398,7 +425,7 @@ static bool parse_request(const struct attachments *a, char *text, struct reques
 static void answer(struct attachments *a, int fd)
 {
     struct timeval timeout = {.tv_sec = REQUEST_TIMEOUT_S};
-    char file[sizeof NODE_CONTROL_DROP + NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
+    char file[NODE_CONTROL_REQUEST_BYTES] = "", text[2 * WHY_MAX];
     struct request req;
 
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
@@ -407,16 +434,20 @@ static void answer(struct attachments *a, int fd)
 
     pass_to_loop(a, &req);
     if (req.borrows) {
-        lender_lend(a->lender, req.status.binding, fd);
+        lender_lend(a->lender, req.status.binding, req.device.mark, fd);
         return;
     }
 
     json_t *reply =
         json_pack("{sb sb sb sb si si si so}", "open", req.is_open, "unlent",
-                  lender_has_unlent(a->lender, req.status.binding), "waits", req.status.waits,
-                  "refused", req.status.was_refused, "refusal", (int)req.status.refusal, "clients",
-                  (int)req.status.n_clients, "absent_pid", (int)req.status.absent_pid, "error",
-                  json_lossy_string(req.why.text));
+                  lender_has_unlent(a->lender, req.status.binding, req.device.mark), "waits",
+                  req.status.waits, "refused", req.status.was_refused, "refusal",
+                  (int)req.status.refusal, "clients", (int)req.status.n_clients, "absent_pid",
+                  (int)req.status.absent_pid, "error", json_lossy_string(req.why.text));
+    json_object_update_new(reply, json_pack("{si sb sb si}", "unproven", (int)req.status.n_unproven,
+                                            "has_place", req.place.has_place, "is_first",
+                                            req.place.has_first_connection, "candidates",
+                                            (int)req.n_candidates));
 
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);

@@ -20,6 +20,7 @@
 struct device_conn {
     struct list link;
     const struct nbd_binding *binding;
+    uint64_t mark;
     const struct conn *conn;
     int fd;       /* A duplicate, because the connection may close its own before on_end. */
     int borrower; /* Or -1. */
@@ -41,7 +42,8 @@ static bool is_lent(struct device_conn *d)
     return d->borrower >= 0;
 }
 
-static void on_begin(struct nbd_observer *o, const struct nbd_binding *binding, struct conn *conn)
+static void on_begin(struct nbd_observer *o, const struct nbd_binding *binding, uint64_t mark,
+                     struct conn *conn)
 {
     struct lender *l = container_of(o, struct lender, observer);
     int fd = uring_conn_share(conn);
@@ -53,7 +55,8 @@ static void on_begin(struct nbd_observer *o, const struct nbd_binding *binding, 
     }
 
     struct device_conn *d = must_calloc(1, sizeof *d);
-    *d = (struct device_conn){.binding = binding, .conn = conn, .fd = fd, .borrower = -1};
+    *d = (struct device_conn){
+        .binding = binding, .mark = mark, .conn = conn, .fd = fd, .borrower = -1};
 
     pthread_mutex_lock(&l->mutex);
     list_push_back(&l->conns, &d->link);
@@ -97,20 +100,21 @@ struct nbd_observer *lender_observer(struct lender *l)
     return &l->observer;
 }
 
-static struct device_conn *find_unlent(struct lender *l, const struct nbd_binding *binding)
+static struct device_conn *find_unlent(struct lender *l, const struct nbd_binding *binding,
+                                       uint64_t mark)
 {
     list_for_each(n, &l->conns) {
         struct device_conn *d = container_of(n, struct device_conn, link);
-        if (d->binding == binding && !is_lent(d))
+        if (d->binding == binding && d->mark == mark && !is_lent(d))
             return d;
     }
     return NULL;
 }
 
-bool lender_has_unlent(struct lender *l, const struct nbd_binding *binding)
+bool lender_has_unlent(struct lender *l, const struct nbd_binding *binding, uint64_t mark)
 {
     pthread_mutex_lock(&l->mutex);
-    bool has_unlent = find_unlent(l, binding) != NULL;
+    bool has_unlent = find_unlent(l, binding, mark) != NULL;
     pthread_mutex_unlock(&l->mutex);
     return has_unlent;
 }
@@ -132,11 +136,11 @@ static bool send_descriptor(int socket, int fd)
     return sendmsg(socket, &m, MSG_NOSIGNAL | MSG_DONTWAIT) == 1;
 }
 
-void lender_lend(struct lender *l, const struct nbd_binding *binding, int borrower)
+void lender_lend(struct lender *l, const struct nbd_binding *binding, uint64_t mark, int borrower)
 {
     pthread_mutex_lock(&l->mutex);
 
-    struct device_conn *d = find_unlent(l, binding);
+    struct device_conn *d = find_unlent(l, binding, mark);
     int kept = d ? fcntl(borrower, F_DUPFD_CLOEXEC, 0) : -1;
     if (kept >= 0 && send_descriptor(kept, d->fd))
         d->borrower = kept;

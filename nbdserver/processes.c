@@ -2,8 +2,7 @@
 /*
  * See processes.h. The unit's sandbox hides other processes in /proc, so this file uses pidfds.
  *
- * The table's file has the boot id in its first 64 bytes, and then the rows. It is never synced,
- * because no process survives a loss of the page cache.
+ * The table's file is never synced, because no process survives a loss of the page cache.
  */
 #include "nbdserver/processes.h"
 
@@ -20,6 +19,8 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#include "base/daemon/device_state.h"
+#include "base/daemon/node_dir.h"
 #include "base/uring/uring.h"
 #include "base/util/file.h"
 #include "base/log/log.h"
@@ -28,7 +29,6 @@
 #ifndef SO_PEERPIDFD
 #define SO_PEERPIDFD 77
 #endif
-#define TABLE_FILE ".users"
 #define PIDFS_TYPE 0x50494446
 #define ROW_BYTES ((off_t)sizeof(struct socket_user))
 #define RESERVED_ROWS 1024 /* These rows can be stored even if the file system is full. */
@@ -85,6 +85,11 @@ static bool has_exited(struct socket_users_io *io, struct process_id process)
     return is_zombie || (serial && process.serial && serial != process.serial);
 }
 
+static bool has_device(struct socket_users_io *io, uint64_t mark)
+{
+    return device_mark_is_current(mark);
+}
+
 static int store(struct socket_users_io *io, uint32_t index, const struct socket_user *row)
 {
     struct processes *p = container_of(io, struct processes, io);
@@ -137,13 +142,13 @@ static void prune(struct timer *t)
 int processes_open(struct reactor *r, const char *socket_dir, struct processes **ret)
 {
     char path[PATH_MAX + 8];
-    snprintf(path, sizeof path, "%s/" TABLE_FILE, socket_dir);
+    snprintf(path, sizeof path, "%s/" NODE_SOCKET_USERS, socket_dir);
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
 
     struct processes *p = must_calloc(1, sizeof *p);
-    *p = (struct processes){.io = {identify, has_exited, store},
+    *p = (struct processes){.io = {identify, has_exited, has_device, store},
                             .reactor = r,
                             .timer.fn = prune,
                             .mutex = PTHREAD_MUTEX_INITIALIZER,
@@ -181,7 +186,7 @@ static int copy_table(int from, int to)
 int processes_restore(struct processes *p, const char *socket_dir)
 {
     char path[PATH_MAX + 8];
-    snprintf(path, sizeof path, "%s/" TABLE_FILE, socket_dir);
+    snprintf(path, sizeof path, "%s/" NODE_SOCKET_USERS, socket_dir);
     int fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return errno == EEXIST ? 0 : -errno;

@@ -19,6 +19,8 @@ enum {
     DEVICE_FENCED = 1 << 2,  /* It was disconnected for good, and returns I/O errors. */
     DEVICE_SWAP = 1 << 3,    /* The host swaps to it. */
     DEVICE_PAUSED = 1 << 4,  /* A command changes it, so the service must leave it alone. */
+    DEVICE_EXAMINED =
+        1 << 5, /* It is of another NBD client, and the service has tried to adopt it. */
 };
 
 /* The flags of the whole host have this index, which no device can have. */
@@ -36,5 +38,13 @@ enum {
 unsigned device_flags(int dir, uint32_t index);
 /* Sets or clears one flag. The flag also ends when the last copy of `dir` is closed. */
 void device_flag_set(int dir, uint32_t index, unsigned flag, bool is_set);
+
+/*
+ * Returns the mark of /dev/nbd<index>, or 0 if it is not attached. A mark names one attachment of
+ * a device to the kernel, and never returns until the host reboots. It never waits.
+ */
+uint64_t device_mark(uint32_t index);
+/* Returns true if the device that had this mark still has it. */
+bool device_mark_is_current(uint64_t mark);
 
 #endif

@@ -38,14 +38,23 @@ struct node_config {
 /* These files are in node_config.sockets (docs/internals/attach.md#sockets). */
 #define NODE_RECORD_FALLBACKS ".records"
 #define NODE_CONTROL_SOCKET ".control"
+#define NODE_SOCKET_USERS ".users"
 #define NODE_RESIZE_LOCK ".resize"
 /* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer
  * it. */
 #define NODE_CONTROL_PEEK "?"
 /* With this suffix, the reply is a descriptor of the device's connection (nbdserver/lender.h). */
 #define NODE_CONTROL_LEND NODE_CONTROL_PEEK "lend"
+/* This suffix and the previous one may be followed by a space and the mark of a device of
+ * nbd-client, in hexadecimal. They then concern only that device. */
+#define NODE_CONTROL_DEVICE NODE_CONTROL_PEEK "device"
+/* With this suffix and a mark, the front end also disconnects that device. */
+#define NODE_CONTROL_DROP_DEVICE NODE_CONTROL_PEEK "drop"
+/* This suffix is followed by a mark too, and by the other members of struct socket_proof. */
+#define NODE_CONTROL_EXPECT NODE_CONTROL_PEEK "expect"
 /* With this prefix, a request to the control socket also disconnects the clients of the record. */
 #define NODE_CONTROL_DROP "drop "
+#define NODE_CONTROL_REQUEST_BYTES 192u
 
 /* Writes a path to that directory which leaves room for a name in a socket's address. For a long
  * directory, the path leads through a descriptor that stays open.

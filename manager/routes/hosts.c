@@ -233,8 +233,9 @@ void route_remove_host(struct api_request *rq)
 /* A later version may report further states. */
 static const char *known_state(const char *state)
 {
-    static const char *const states[] = {"connected",  "idle", "waiting", "disconnected",
-                                         "unattended", "swap", "fenced",  "unsafe"};
+    static const char *const states[] = {"connected",    "idle",       "waiting",
+                                         "disconnected", "unattended", "swap",
+                                         "fenced",       "unsafe",     "not_kept"};
     for (size_t i = 0; i < ARRAY_LEN(states); i++)
         if (strcmp(state, states[i]) == 0)
             return states[i];

@@ -15,6 +15,7 @@ const STATES = {
     disconnected: ["error", "It is not connected to the host's front end."],
     unattended: ["warning", "No service would reconnect its device."],
     unsafe: ["error", "Its device has an I/O scheduler, and can return wrong data."],
+    not_kept: ["warning", "A device of nbd-client fails when the front end restarts."],
     swap: ["error", "The host swaps to this volume."],
     host_down: ["warning", "The host is down or cut off."],
 };

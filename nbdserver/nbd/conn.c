@@ -350,10 +350,10 @@ static void detach(struct nbd_conn *c)
         return;
     nbd_volume_of(c->export)->n_connections--;
     struct nbd_binding *b = c->client.binding;
-    if (b && b->observer)
-        b->observer->on_end(b->observer, c->conn);
-    if (b)
+    if (b) {
+        nbd_device_end(c);
         atomic_fetch_sub(&b->n_clients, 1);
+    }
     if (c->export->client_gone)
         c->export->client_gone(c->export, &c->client);
 }
@@ -734,12 +734,13 @@ void nbd_server_visit_clients(const struct nbd_server *s,
     }
 }
 
-void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding)
+void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding, uint64_t mark)
 {
+    const char *why = mark ? NULL : "the attachment has ended or changed";
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        if (c->client.binding == binding)
-            nbd_client_drop(&c->client, c->export ? "the attachment has ended or changed" : NULL);
+        if (c->client.binding == binding && (!mark || c->mark == mark))
+            nbd_client_drop(&c->client, c->export ? why : NULL);
     }
 }
 

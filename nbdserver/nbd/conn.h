@@ -18,10 +18,12 @@
 
 struct nbd_binding;
 
-/* Learns when a connection enters the transmission phase, and when the server has stopped taking
- * its requests. The calls come from the connection's thread. */
+/* Learns when the connection of a block device is in the transmission phase, and when the server
+ * has stopped taking its requests. `mark` is 0 for the attachment's own device. The calls come from
+ * the connection's thread. */
 struct nbd_observer {
-    void (*on_begin)(struct nbd_observer *o, const struct nbd_binding *b, struct conn *c);
+    void (*on_begin)(struct nbd_observer *o, const struct nbd_binding *b, uint64_t mark,
+                     struct conn *c);
     void (*on_end)(struct nbd_observer *o, const struct conn *c);
 };
 
@@ -36,9 +38,10 @@ struct nbd_binding {
     struct nbd_observer *observer; /* Or NULL. */
     struct socket_key key;
     bool has_one_writer;
-    bool waits_for_space;  /* Its writes wait instead of failing with ENOSPC. */
-    atomic_uint refs;      /* The socket and each connection hold a reference. */
-    atomic_uint n_clients; /* The connections in the transmission phase. */
+    bool waits_for_space;   /* Its writes wait instead of failing with ENOSPC. */
+    atomic_uint refs;       /* The socket and each connection hold a reference. */
+    atomic_uint n_clients;  /* The connections in the transmission phase. */
+    atomic_uint n_unproven; /* Those of them that may be a device which is not kept. */
     /* When a client was last seen to have waited for seconds, or 0. */
     _Atomic uint64_t stalled_ns;
     atomic_bool was_refused; /* The last handshake has ended with a final refusal. */
@@ -135,8 +138,8 @@ void nbd_server_visit_clients(const struct nbd_server *s,
                               void (*visit)(void *user, const struct export_client *client,
                                             const struct export *x),
                               void *user);
-/* Closes all connections with this binding. */
-void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
+/* Closes all connections with this binding, or only those with `mark` unless it is 0. */
+void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding, uint64_t mark);
 /* Abandons the writes to x that continue after their client has sent DISC and hung up. */
 void nbd_server_abandon_disowned(struct nbd_server *s, struct export *x);
 /*

@@ -7,6 +7,7 @@
  * - handshake.c: options.
  * - select.c: the options that select or list exports.
  * - meta_context.c: the options for metadata contexts.
+ * - device.c: the connections of block devices.
  * - tls.c: TLS requirements and access control.
  * - transmit.c: request checks, admission, payloads and submission to the export.
  * - fairness.c: each connection's share of an export.
@@ -43,6 +44,13 @@ enum nbd_state {
     NBD_DISC_SEEN,    /* After DISC or a shutdown: answer the requests in flight, then close. */
     NBD_FINISHING,    /* The last replies are being sent. */
     NBD_CLOSED,       /* conn_close() was called. */
+};
+
+/* What the requests of a connection still have to show about its client (device.c). */
+enum nbd_device_check {
+    NBD_CHECK_NOTHING,
+    NBD_CHECK_PROOF, /* It may be a device of nbd-client, which a read would prove. */
+    NBD_CHECK_MARK,  /* It was opened for such a device, which must still exist. */
 };
 
 /* The reasons why a socket is not read. */
@@ -178,6 +186,8 @@ struct nbd_conn {
     uint32_t contexts;     /* Those for which the client may send BLOCK_STATUS. */
     struct export_client client;
     struct socket_use use;
+    uint64_t mark; /* That of the device of nbd-client that it is for, or 0. */
+    enum nbd_device_check device_check;
     /* handshake */
     struct nbd_go go;
     uint32_t option; /* For NBD_OPTION_SKIP: the option, its remaining bytes and its reply. */
@@ -289,6 +299,13 @@ void nbd_handshake_timer(struct nbd_conn *c);
 /* In NBD_ATTACHING: asks the directory, and answers the option if there is a decision. */
 void nbd_attach_check(struct nbd_conn *c, bool may_move);
 void nbd_leave_directory(struct nbd_conn *c);
+
+/* ---- nbdserver/nbd/device.c ---- */
+/* For a client of an attachment's socket that enters and leaves the transmission phase. */
+void nbd_device_begin(struct nbd_conn *c);
+void nbd_device_end(struct nbd_conn *c);
+/* Applies c->device_check to a request. Returns false if it has closed the connection. */
+bool nbd_device_check(struct nbd_conn *c, const struct nbd_header *h);
 
 /* ---- nbdserver/nbd/tls.c ---- */
 bool nbd_offers_tls(const struct nbd_conn *c);

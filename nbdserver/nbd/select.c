@@ -74,10 +74,10 @@ static void enter_transmission(struct nbd_conn *c)
     nbd_volume_of(c->export)->n_connections++;
 
     struct nbd_binding *b = c->client.binding;
-    if (b && b->observer)
-        b->observer->on_begin(b->observer, b, c->conn);
-    if (b)
+    if (b) {
+        nbd_device_begin(c);
         atomic_fetch_add(&b->n_clients, 1);
+    }
 
     c->state = NBD_REQUEST;
     nbd_client_log(&c->client, LOG_INFO, " uses %s (%s%s)", c->export->name,
@@ -276,13 +276,18 @@ static bool check_process(struct nbd_conn *c, struct export_answer *a)
      * table. */
     if (is_stale || a->code == NBD_REFUSAL_NOT_LISTED)
         socket_users_fence(b->users, &b->key,
-                           is_stale && c->go.option != NBD_OPT_INFO ? c->conn : NULL);
+                           is_stale && c->go.option != NBD_OPT_INFO && !c->mark ? c->conn : NULL);
 
     if (a->verdict != EXPORT_ADMIT || client->only_asks)
         return true;
 
-    int err = socket_users_enter(b->users, &b->key, c->conn,
-                                 b->has_one_writer && !client->read_only, &c->use, &writer_pid);
+    bool as_writer = b->has_one_writer && !client->read_only;
+    int err = c->mark
+                  ? socket_users_resume(b->users, &b->key, c->mark, client->read_only, &c->use)
+                  : socket_users_enter(b->users, &b->key, c->conn, as_writer, &c->use, &writer_pid);
+    if (err == -EROFS && c->mark)
+        return false;
+
     if (err == -EBUSY)
         nbd_client_log(client, LOG_WARNING,
                        " may only read %s, because process %lld writes to this exclusive socket; "
@@ -456,6 +461,9 @@ void option_select_export(struct nbd_conn *c, const struct nbd_go *go, struct by
 {
     struct export_client *client = &c->client;
     const char *wrong = export_name_parse(name.at, name.len, &client->asked);
+    c->mark = wrong ? 0 : client->asked.mark;
+    if (c->mark && !(client->binding && client->binding->users))
+        wrong = "no such export: +mark needs the socket of qbd attach --socket";
     if (!wrong && client->binding)
         wrong = apply_binding(&client->binding->name, &client->asked);
     if (wrong) {
@@ -468,7 +476,6 @@ void option_select_export(struct nbd_conn *c, const struct nbd_go *go, struct by
                         export_name_has_snapshot(&client->asked);
     client->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
     client->wants_name = go->want_name;
-    client->is_kept_device = client->binding && client->binding->name.device;
     nbd_identify(c);
 
     /* The client's identity is known now, so the handshake may belong to another party. */

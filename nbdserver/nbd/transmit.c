@@ -475,6 +475,9 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
 
 static void on_request(struct nbd_conn *c, const struct nbd_header *h)
 {
+    if (c->device_check != NBD_CHECK_NOTHING && !nbd_device_check(c, h))
+        return;
+
     if (h->type == NBD_CMD_DISC) {
         on_disc(c);
         return;

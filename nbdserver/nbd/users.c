@@ -12,8 +12,10 @@ struct entry {
     struct socket_user row;
     uint32_t n_connections, n_writing;
     /* How connections have ended since the process last connected. */
-    bool lacks_disc;  /* At least one connection has ended without DISC. */
-    bool was_dropped; /* The front end has ended at least one connection. */
+    bool lacks_disc;           /* At least one connection has ended without DISC. */
+    bool was_dropped;          /* The front end has ended at least one connection. */
+    struct socket_proof proof; /* Its mark is 0 unless a read is expected. */
+    bool has_first_connection; /* Only for a device. */
 };
 
 struct socket_users {
@@ -43,8 +45,11 @@ void socket_users_free(struct socket_users *u)
 }
 
 /* Without serials, a reused pid can keep a new process out, but never lets an old one in. */
-static bool is_same_process(struct process_id a, struct process_id b)
+static bool is_of_process(const struct entry *e, struct process_id b)
 {
+    struct process_id a = e->row.process;
+    if (e->row.is_device)
+        return false;
     return a.serial && b.serial ? a.serial == b.serial : a.pid && a.pid == b.pid;
 }
 
@@ -73,7 +78,10 @@ static void forget_user(struct socket_users *u, struct entry *e)
 /* A child or the kernel may have inherited the connection of a process that has exited. */
 static bool user_is_gone(struct socket_users *u, const struct entry *e)
 {
-    return e->n_connections == 0 && u->io->has_exited(u->io, e->row.process);
+    if (e->n_connections > 0)
+        return false;
+    return e->row.is_device ? !u->io->has_device(u->io, e->row.process.serial)
+                            : u->io->has_exited(u->io, e->row.process);
 }
 
 void socket_users_prune(struct socket_users *u)
@@ -94,7 +102,7 @@ static bool process_is_fenced(const struct socket_users *u, const struct socket_
         bool is_related = used->path == key->path || is_same_volume(used, key);
         bool has_ended = e->row.is_fenced || !is_same_attachment(used, key);
 
-        if (is_related && has_ended && is_same_process(e->row.process, process))
+        if (is_related && has_ended && is_of_process(e, process))
             return true;
     }
     return false;
@@ -107,7 +115,7 @@ static const struct entry *find_other_writer(struct socket_users *u, const struc
     for (struct entry *e = u->at; e < u->at + u->n; e++) {
         bool is_writer =
             e->row.is_writer && !e->row.is_fenced && is_same_attachment(&e->row.key, key);
-        if (is_writer && !is_same_process(e->row.process, process) && !user_is_gone(u, e))
+        if (is_writer && !is_of_process(e, process) && !user_is_gone(u, e))
             return e;
     }
     return NULL;
@@ -120,7 +128,7 @@ static struct entry *find_or_add(struct socket_users *u, const struct socket_key
 {
     struct entry *unused = NULL;
     for (struct entry *e = u->at; e < u->at + u->n; e++) {
-        if (is_same_process(e->row.process, process) && e->row.key.path == key->path &&
+        if (is_of_process(e, process) && e->row.key.path == key->path &&
             is_same_attachment(&e->row.key, key))
             return e;
         if (!unused && !e->row.key.group)
@@ -195,11 +203,15 @@ void socket_users_leave(struct socket_use *use, enum socket_exit how)
     e->n_writing -= use->is_writer;
     e->lacks_disc |= how != SOCKET_CLOSED;
     e->was_dropped |= how == SOCKET_DROPPED;
+    e->proof.mark = 0;
+    e->has_first_connection = false;
 
     /* A process whose connection the front end has dropped will reconnect, so it stays the
-     * writer. */
-    if (use->is_writer && e->n_writing == 0 && !e->was_dropped)
+     * writer. A device always does, until nbd-client -d sends DISC. */
+    bool will_reconnect = e->was_dropped || e->row.is_device;
+    if (use->is_writer && e->n_writing == 0 && !will_reconnect)
         e->row.is_writer = false;
+    e->row.is_fenced |= e->row.is_device && how == SOCKET_CLOSED;
 
     /* A guest whose disk was unplugged may get the disk of a later attachment. */
     bool has_closed_all = e->n_connections == 0 && !e->lacks_disc;
@@ -244,4 +256,101 @@ void socket_users_fence(struct socket_users *u, const struct socket_key *key, co
         }
     }
     pthread_mutex_unlock(&u->lock);
+}
+
+/* ---- devices of nbd-client ---- */
+
+/* The read alone would also pass through a proxy, such as nbdkit with an overlay. The connection
+ * must therefore be that of the process which has attached the device. */
+uint32_t socket_users_expect(struct socket_users *u, const struct socket_key *key,
+                             const struct socket_proof *proof)
+{
+    uint32_t n_connections = 0;
+    pthread_mutex_lock(&u->lock);
+    for (struct entry *e = u->at; e < u->at + u->n; e++) {
+        bool has_pid = proof->pid > 0 && e->row.process.pid == proof->pid;
+        if (!has_pid || e->row.is_device || !is_same_attachment(&e->row.key, key))
+            continue;
+
+        n_connections += e->n_connections;
+        if (e->n_connections == 1)
+            e->proof = *proof;
+    }
+
+    pthread_mutex_unlock(&u->lock);
+    return n_connections;
+}
+
+uint64_t socket_users_see_read(const struct socket_use *use, uint64_t offset, uint64_t length,
+                               bool is_read_only)
+{
+    struct socket_users *u = use->users;
+    uint64_t mark = 0;
+    pthread_mutex_lock(&u->lock);
+
+    struct entry *e = &u->at[use->index];
+    bool is_expected = e->proof.mark && e->proof.offset == offset && e->proof.length == length;
+    if (is_expected && e->n_connections == 1) {
+        struct socket_user row = e->row;
+        row.process.serial = e->proof.mark;
+        row.is_device = true;
+        row.is_read_only = is_read_only;
+
+        if (u->io->store(u->io, use->index, &row) == 0) {
+            e->row = row;
+            e->has_first_connection = true;
+            mark = e->proof.mark;
+        }
+        e->proof.mark = 0;
+    }
+
+    pthread_mutex_unlock(&u->lock);
+    return mark;
+}
+
+/* C22: only a proof gives a device its place, and a fence or another attachment ends it. */
+static struct entry *find_device(struct socket_users *u, const struct socket_key *key,
+                                 uint64_t mark)
+{
+    for (struct entry *e = u->at; e < u->at + u->n; e++) {
+        bool has_mark = e->row.is_device && e->row.process.serial == mark;
+        if (has_mark && !e->row.is_fenced && (!key || is_same_attachment(&e->row.key, key)))
+            return e;
+    }
+    return NULL;
+}
+
+int socket_users_resume(struct socket_users *u, const struct socket_key *key, uint64_t mark,
+                        bool is_read_only, struct socket_use *ret)
+{
+    int err = -ESTALE;
+    pthread_mutex_lock(&u->lock);
+    struct entry *e = find_device(u, key, mark);
+    if (e)
+        err = e->row.is_read_only && !is_read_only ? -EROFS : add_use(u, e, false, ret);
+    pthread_mutex_unlock(&u->lock);
+    return err;
+}
+
+bool socket_users_has_device(const struct socket_use *use)
+{
+    struct socket_users *u = use->users;
+    pthread_mutex_lock(&u->lock);
+    struct socket_user row = u->at[use->index].row;
+    pthread_mutex_unlock(&u->lock);
+
+    assert(row.is_device);
+    return u->io->has_device(u->io, row.process.serial);
+}
+
+struct socket_device socket_users_device(struct socket_users *u, const struct socket_key *key,
+                                         uint64_t mark)
+{
+    pthread_mutex_lock(&u->lock);
+    const struct entry *e = find_device(u, key, mark);
+    struct socket_device device = {0};
+    if (e)
+        device = (struct socket_device){true, e->has_first_connection, e->n_connections};
+    pthread_mutex_unlock(&u->lock);
+    return device;
 }

@@ -6,39 +6,24 @@
  * process of an earlier attachment. This table does that, and selects the writer of an exclusive
  * socket. All threads of a front end share it.
  *
+ * A device of nbd-client takes the place of the process that has connected it, once it is proven to
+ * have that connection (C22). It then counts as a process that runs until the device ends.
+ *
  * Invariant: a process is stored before it can send a request, so a crash forgets none.
  */
 #ifndef QBD_NBDSERVER_NBD_USERS_H
 #define QBD_NBDSERVER_NBD_USERS_H
 
+#include "base/daemon/socket_user_format.h"
 #include "base/io/io.h"
-
-#define SOCKET_USERS_MAX 65536u
-
-struct process_id {
-    uint64_t serial; /* It is unique until the host reboots. 0 if the kernel has no such number. */
-    int64_t pid;     /* 0 if the process is outside the front end's PID namespace. */
-};
-
-struct socket_key {
-    uint64_t path; /* A hash of the socket's file name. */
-    uint64_t group, token;
-    struct uuid snapshot;
-};
-
-/* One process at one attachment. Later builds read this layout. A free row has the group 0. */
-struct socket_user {
-    struct process_id process;
-    struct socket_key key;
-    uint8_t is_writer, is_fenced, reserved[6];
-};
-static_assert(sizeof(struct socket_user) == 64, "a row has no padding, and lies within one page");
 
 /* The operating system's part. Any thread may call these functions. */
 struct socket_users_io {
     struct process_id (*identify)(struct socket_users_io *io, const struct conn *c);
     /* Returns false if that is not certain. */
     bool (*has_exited)(struct socket_users_io *io, struct process_id process);
+    /* Returns true only if the device that had this mark is still attached. */
+    bool (*has_device)(struct socket_users_io *io, uint64_t mark);
     /* The row must survive this process, but no reboot. Returns 0 or -errno. */
     int (*store)(struct socket_users_io *io, uint32_t index, const struct socket_user *row);
 };
@@ -82,5 +67,38 @@ void socket_users_leave(struct socket_use *use, enum socket_exit how);
 int64_t socket_users_find_absent(struct socket_users *u, const struct socket_key *key);
 /* Fences all processes of an attachment. Unless `c` is NULL, its process counts among them. */
 void socket_users_fence(struct socket_users *u, const struct socket_key *key, const struct conn *c);
+
+/* ---- devices of nbd-client ---- */
+
+/* A read that the device service is about to make on a device. */
+struct socket_proof {
+    uint64_t mark; /* That of the device (base/daemon/device_state.h). */
+    int64_t pid;   /* The process that has connected the device, as the kernel reports it. */
+    uint64_t offset, length;
+};
+
+/* Makes that process's connection expect the read, if it has only one. Returns the number of its
+ * connections to this attachment. */
+uint32_t socket_users_expect(struct socket_users *u, const struct socket_key *key,
+                             const struct socket_proof *proof);
+/* Reports a read of a connection. If it is the expected one, the device replaces the process, and
+ * the result is its mark. Otherwise it is 0. */
+uint64_t socket_users_see_read(const struct socket_use *use, uint64_t offset, uint64_t length,
+                               bool is_read_only);
+/* Admits a new connection for a proven device. Returns 0, -ESTALE if the device has no place at
+ * this attachment, -EROFS if it may only read, or another -errno. */
+MUST_USE int socket_users_resume(struct socket_users *u, const struct socket_key *key,
+                                 uint64_t mark, bool is_read_only, struct socket_use *ret);
+/* Returns true if the device of this use is still attached. */
+bool socket_users_has_device(const struct socket_use *use);
+
+struct socket_device {
+    bool has_place; /* It is proven, and not fenced. Otherwise the other members are 0. */
+    bool has_first_connection; /* The connection that nbd-client has opened is still open. */
+    uint32_t n_connections;
+};
+/* `key` may be NULL for any attachment. */
+struct socket_device socket_users_device(struct socket_users *u, const struct socket_key *key,
+                                         uint64_t mark);
 
 #endif

@@ -65,9 +65,9 @@ void attachment_socket_guard(struct attachment_socket *sock, struct socket_users
                                  .snapshot = b->name.snapshot_id};
 }
 
-void attachment_socket_observe_device(struct attachment_socket *sock, struct nbd_observer *o)
+void attachment_socket_observe_devices(struct attachment_socket *sock, struct nbd_observer *o)
 {
-    sock->binding->observer = sock->binding->name.device ? o : NULL;
+    sock->binding->observer = o;
 }
 
 void attachment_socket_wait_for_space(struct attachment_socket *sock)
@@ -88,10 +88,23 @@ struct socket_status attachment_socket_status(const struct attachment_socket *so
     return (struct socket_status){
         .binding = b,
         .n_clients = b->n_clients,
+        .n_unproven = b->n_unproven,
         .absent_pid = b->users ? socket_users_find_absent(b->users, &b->key) : 0,
         .waits = stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,
         .was_refused = b->was_refused,
         .refusal = b->refusal};
+}
+
+uint32_t attachment_socket_expect(struct attachment_socket *sock, const struct socket_proof *proof)
+{
+    const struct nbd_binding *b = sock->binding;
+    return b->users ? socket_users_expect(b->users, &b->key, proof) : 0;
+}
+
+struct socket_device attachment_socket_device(const struct attachment_socket *sock, uint64_t mark)
+{
+    const struct nbd_binding *b = sock->binding;
+    return b->users ? socket_users_device(b->users, &b->key, mark) : (struct socket_device){0};
 }
 
 static void stop_listening(struct attachment_socket *sock)
@@ -119,7 +132,7 @@ static void socket_free(struct attachment_socket *sock)
 static void drop_clients(struct reactor_call *c)
 {
     struct service *s = c->callee;
-    nbd_server_drop_bound(&s->nbd, container_of(c, struct attachment_socket, closing)->binding);
+    nbd_server_drop_bound(&s->nbd, container_of(c, struct attachment_socket, closing)->binding, 0);
     reactor_return(c);
 }
 
@@ -134,12 +147,45 @@ void attachment_socket_close(struct attachment_socket *sock)
 
     stop_listening(sock);
     sock->binding->is_revoked = true; /* This stops a connection that is between two threads. */
-    nbd_server_drop_bound(&s->nbd, sock->binding);
+    nbd_server_drop_bound(&s->nbd, sock->binding, 0);
 
     /* Admitted clients are on the volume's thread. The socket is freed when that thread has dropped
      * them. */
     thread_pool_call(&sock->closing, s, thread_pool_service_of(s, sock->binding->name.group),
                      drop_clients, on_clients_dropped);
+}
+
+struct device_drop {
+    struct reactor_call call;
+    struct nbd_binding *binding;
+    uint64_t mark;
+};
+
+static void drop_device(struct reactor_call *c)
+{
+    struct device_drop *drop = container_of(c, struct device_drop, call);
+    struct service *s = c->callee;
+    nbd_server_drop_bound(&s->nbd, drop->binding, drop->mark);
+    reactor_return(c);
+}
+
+static void on_device_dropped(struct reactor_call *c)
+{
+    struct device_drop *drop = container_of(c, struct device_drop, call);
+    nbd_binding_unref(drop->binding);
+    free(drop);
+}
+
+void attachment_socket_drop_device(struct attachment_socket *sock, uint64_t mark)
+{
+    assert(mark != 0);
+    struct service *s = sock->service;
+    struct device_drop *drop = must_calloc(1, sizeof *drop);
+    *drop = (struct device_drop){.binding = sock->binding, .mark = mark};
+    atomic_fetch_add(&sock->binding->refs, 1);
+
+    thread_pool_call(&drop->call, s, thread_pool_service_of(s, sock->binding->name.group),
+                     drop_device, on_device_dropped);
 }
 
 void attachment_sockets_stop(struct service *s)

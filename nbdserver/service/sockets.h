@@ -25,9 +25,8 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
  */
 void attachment_socket_guard(struct attachment_socket *sock, struct socket_users *users,
                              bool is_exclusive);
-/* Reports the connections of a new socket to `o`, if it is the socket of a device. `o` must outlive
- * the service. */
-void attachment_socket_observe_device(struct attachment_socket *sock, struct nbd_observer *o);
+/* Reports the connections of a new socket's devices to `o`, which must outlive the service. */
+void attachment_socket_observe_devices(struct attachment_socket *sock, struct nbd_observer *o);
 /* Makes the writes of a new socket wait for space, instead of failing with ENOSPC. */
 void attachment_socket_wait_for_space(struct attachment_socket *sock);
 /* Fences the socket's processes, even if the next attachment has the same token. */
@@ -40,12 +39,18 @@ void attachment_socket_close(struct attachment_socket *sock);
 struct socket_status {
     const struct nbd_binding *binding; /* It identifies the socket to its observer. */
     uint32_t n_clients;                /* The clients in the transmission phase. */
+    uint32_t n_unproven;               /* Those that may be a device which is not kept. */
     int64_t absent_pid;                /* See socket_users_find_absent(). */
     bool waits;                        /* A request or a handshake has been waiting for seconds. */
     bool was_refused;                  /* The cluster has refused the most recent client. */
     enum nbd_refusal refusal;
 };
 struct socket_status attachment_socket_status(const struct attachment_socket *sock);
+/* These two apply socket_users_expect() and socket_users_device() to the socket. */
+uint32_t attachment_socket_expect(struct attachment_socket *sock, const struct socket_proof *proof);
+struct socket_device attachment_socket_device(const struct attachment_socket *sock, uint64_t mark);
+/* Disconnects a device of nbd-client soon. It keeps its place, and the other clients stay. */
+void attachment_socket_drop_device(struct attachment_socket *sock, uint64_t mark);
 
 /* For service_stop() and service_free(). */
 void attachment_sockets_stop(struct service *s);

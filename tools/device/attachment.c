@@ -12,6 +12,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/daemon/device_state.h"
 #include "base/daemon/node_dir.h"
 #include "base/proto/table.h"
 #include "base/util/json.h"
@@ -298,6 +299,14 @@ int attachment_list(const struct cluster_handle *c, struct attachment **ret, siz
     return err;
 }
 
+bool attachment_has_sockets(const struct attachment *all, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (all[i].index == ATTACHMENT_NO_DEVICE && all[i].socket[0])
+            return true;
+    return false;
+}
+
 /* Finds an attachment that has the name or the id of `key`. With `is_strict`, an unreadable file
  * with that id is an error. */
 static int find(const struct cluster_handle *c, const struct attachment *key, bool is_strict,
@@ -513,6 +522,9 @@ static bool is_of_other_host(const struct cluster_handle *c, uint32_t index, con
 
 bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a)
 {
+    if (a->mark)
+        return device_mark_is_current(a->mark);
+
     char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
     attachment_backend(c, a, ours);
     nbd_device_backend(a->index, backend);
@@ -557,15 +569,41 @@ struct socket_state attachment_peek(const struct host_frontend *f, const struct 
     return state;
 }
 
+struct request {
+    char s[NODE_CONTROL_REQUEST_BYTES];
+};
+
+static struct request request_of(const struct attachment *a, const char *suffix)
+{
+    struct request r;
+    int len = snprintf(r.s, sizeof r.s, "%s%s", file_name(a).s, suffix);
+    if (a->mark)
+        snprintf(r.s + len, sizeof r.s - (size_t)len, " %" PRIx64, a->mark);
+    return r;
+}
+
 int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                     struct socket_state *state, struct why *why)
 {
-    return frontend_sync(f, file_name(a).s, FRONTEND_SYNC_MS, state, why);
+    struct request r = request_of(a, a->mark ? NODE_CONTROL_DEVICE : "");
+    return frontend_sync(f, r.s, FRONTEND_SYNC_MS, state, why);
+}
+
+int attachment_expect_read(const struct host_frontend *f, const struct attachment *a,
+                           uint64_t offset, uint64_t length, struct socket_state *state,
+                           struct why *why)
+{
+    assert(a->mark);
+    struct request r = request_of(a, NODE_CONTROL_EXPECT);
+    size_t len = strlen(r.s);
+    snprintf(r.s + len, sizeof r.s - len, " %d %" PRIu64 " %" PRIu64, (int)nbd_device_pid(a->index),
+             offset, length);
+    return frontend_sync(f, r.s, FRONTEND_SYNC_MS, state, why);
 }
 
 int attachment_start_closer(const struct host_frontend *f, const struct attachment *a)
 {
-    return frontend_start_closer(f, file_name(a).s, a->index);
+    return frontend_start_closer(f, request_of(a, NODE_CONTROL_LEND).s, a->index);
 }
 
 /* A front end of version 0.2 takes the request for the name of a record that does not exist. */
@@ -573,9 +611,10 @@ int attachment_drop_clients(const struct host_frontend *f, const struct attachme
 {
     struct socket_state state;
     struct why ignored;
-    char request[sizeof NODE_CONTROL_DROP + sizeof(struct file_name)];
-    snprintf(request, sizeof request, NODE_CONTROL_DROP "%s", file_name(a).s);
-    int err = frontend_sync(f, request, FRONTEND_SYNC_MS, &state, &ignored);
+    struct request r = request_of(a, NODE_CONTROL_DROP_DEVICE);
+    if (!a->mark)
+        snprintf(r.s, sizeof r.s, NODE_CONTROL_DROP "%s", file_name(a).s);
+    int err = frontend_sync(f, r.s, FRONTEND_SYNC_MS, &state, &ignored);
     if (state.is_open)
         return 0;
     return err ? -EIO : -ENOTSUP;

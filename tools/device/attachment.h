@@ -20,6 +20,7 @@ struct attachment {
     struct uuid snapshot;
     uint64_t id, token;
     uint32_t index; /* N of /dev/nbdN, or ATTACHMENT_NO_DEVICE after --socket. */
+    uint64_t mark;  /* It is 0, except for a device of nbd-client on the socket (stock.h). */
     /* The file name of its socket, or "" before it is opened and after it is closed. */
     char socket[ADDRESS_MAX_BYTES];
     uid_t owner;           /* This user may connect to the socket too. */
@@ -50,6 +51,8 @@ MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
  * It restores the lost or damaged file from its fallback. The caller always frees *ret. */
 MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
                              struct why *why);
+/* Returns true if one of these attachments has a socket for another NBD client. */
+bool attachment_has_sockets(const struct attachment *all, size_t n);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
 MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,
                                   struct attachment *ret, struct why *why);
@@ -95,9 +98,13 @@ MUST_USE int attachment_name_socket(const struct host_frontend *f, struct attach
 enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a);
 /* Asks the front end for the state of the socket, and changes nothing. */
 struct socket_state attachment_peek(const struct host_frontend *f, const struct attachment *a);
-/* Calls frontend_sync() for the attachment's file. */
+/* Calls frontend_sync() for the attachment's file. With a mark, it only asks about that device. */
 MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                              struct socket_state *state, struct why *why);
+/* Tells the front end of the next read on a device with a mark. The length 0 announces none. */
+MUST_USE int attachment_expect_read(const struct host_frontend *f, const struct attachment *a,
+                                    uint64_t offset, uint64_t length, struct socket_state *state,
+                                    struct why *why);
 enum token_state { TOKEN_VALID, TOKEN_ENDED, TOKEN_UNKNOWN };
 /* Presents the token to the cluster through the socket, which needs no manager. */
 enum token_state attachment_check_token(const struct host_frontend *f, const struct attachment *a,

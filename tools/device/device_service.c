@@ -13,12 +13,14 @@
 #include "base/log/log.h"
 #include "base/util/json.h"
 #include "tools/device/driver/queue.h"
+#include "tools/device/stock.h"
 #include "tools/lib/common/program.h"
 
 #define POLL_MS 20u
-#define ANSWER_MS 30000u /* The time that the service gets to follow a request. */
-#define SHRINK_MS 30000u /* How long the change of a queue waits if no request ends. */
-#define CLOSER_MS 3000u  /* The time in which a closer usually ends its connection. */
+#define ANSWER_MS 30000u  /* The time that the service gets to follow a request. */
+#define SHRINK_MS 30000u  /* How long the change of a queue waits if no request ends. */
+#define EXAMINE_MS 15000u /* An adoption can hang with its device. */
+#define CLOSER_MS 3000u   /* The time in which a closer usually ends its connection. */
 
 static int pause_fd = -1, agent_fd = -1;
 
@@ -237,6 +239,33 @@ static bool may_have_devices(const char *host_dir)
     return geteuid() == 0 && access("/sys/module/nbd", F_OK) == 0 && access(records, F_OK) == 0;
 }
 
+int device_service_start_for_socket(const struct cluster_handle *c, const struct attachment *a,
+                                    struct why *why)
+{
+    bool is_needed = may_have_devices(c->host_dir) && !belongs_to_pod(c->host_dir);
+    return is_needed ? device_service_start(c, a, why) : 0;
+}
+
+/* Starts the service for the sockets, and waits until it has tried to adopt their devices. */
+static int await_adoptions(const struct cluster_handle *c, const struct attachment *all, size_t n,
+                           struct why *why)
+{
+    if (!attachment_has_sockets(all, n))
+        return 0;
+    if (device_service_start(c, &(struct attachment){.volume = "each device"}, why) < 0)
+        return -1;
+
+    FILE_FD dir = device_service_open(c);
+    FILE_WALK w = nbd_device_walk();
+    uint64_t until_ms = clock_now_ms() + EXAMINE_MS;
+    device_flag_set(dir, DEVICES_HOST, DEVICES_CALLED, true);
+    for (uint32_t index; nbd_device_next(&w, &index);)
+        while (stock_is_foreign(index) && !(device_flags(dir, index) & DEVICE_EXAMINED) &&
+               clock_now_ms() < until_ms)
+            clock_sleep_ms(POLL_MS);
+    return 0;
+}
+
 int device_service_await_all(const char *host_dir, bool anew, struct why *why)
 {
     static struct cluster_handle c; /* stream.h keeps a pointer into it. */
@@ -251,6 +280,10 @@ int device_service_await_all(const char *host_dir, bool anew, struct why *why)
 
     int err = anew && !uses_systemd(&c) ? stop_service(&c, why) : 0;
     (void)!attachment_list(&c, &all, &n, &ignored); /* The service logs a damaged record. */
+    if (!err)
+        err = await_adoptions(&c, all, n, why);
+
+    stock_append(&c, &all, &n);
     for (size_t i = 0; !err && i < n; i++)
         if (attachment_has_device(&c, &all[i]))
             err = take_over(&c, &all[i], anew, why);
@@ -296,8 +329,10 @@ void device_service_shrink_queues(const char *host_dir, enum shrink_choice choic
     if (!may_have_devices(host_dir) ||
         cluster_open(&c, &(struct cluster_option){.host_dir = host_dir}, &ignored) < 0)
         return;
-    if (frontend_find(&c, &f, &ignored) == 0)
+    if (frontend_find(&c, &f, &ignored) == 0) {
         (void)!attachment_list(&c, &all, &n, &ignored);
+        stock_append(&c, &all, &n);
+    }
 
     bool has_device = false;
     for (size_t i = 0; i < n; i++) {
@@ -308,7 +343,8 @@ void device_service_shrink_queues(const char *host_dir, enum shrink_choice choic
         bool is_connected = !socket.has_timed_out &&
                             attachment_sync(&f, &all[i], &socket, &ignored) == 0 &&
                             socket.clients > 0;
-        bool lacks_closer = socket.has_unlent || !socket.can_lend;
+        bool can_lend = all[i].mark ? socket.knows_marks : socket.can_lend;
+        bool lacks_closer = socket.has_unlent || !can_lend;
         if (is_connected && (lacks_closer || choice == SHRINK_ALL))
             shrink_queue(all[i].index);
     }

@@ -25,9 +25,12 @@ MUST_USE int device_service_start(const struct cluster_handle *c, const struct a
 /* Does the same, and waits until the service watches the device, which must be attached. */
 MUST_USE int device_service_await(const struct cluster_handle *c, const struct attachment *a,
                                   struct why *why);
-/* Makes the service watch all devices of a host directory. With `anew`, the installed program
- * first replaces the agents, and a service that runs without systemd. If a pod runs the host, it
- * does nothing. */
+/* Starts the service for the attachment's socket, if nbd-client could connect a device to it. */
+MUST_USE int device_service_start_for_socket(const struct cluster_handle *c,
+                                             const struct attachment *a, struct why *why);
+/* Makes the service watch all devices of a host directory, also those of nbd-client. With `anew`,
+ * the installed program first replaces the agents, and a service that runs without systemd. If a
+ * pod runs the host, it does nothing. */
 MUST_USE int device_service_await_all(const char *host_dir, bool anew, struct why *why);
 
 enum shrink_choice {

@@ -134,6 +134,11 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
                                    .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
+    state->unproven = (unsigned)json_number_or(reply, "unproven", 0);
+    state->knows_marks = json_object_get(reply, "has_place") != NULL;
+    state->has_place = json_flag(reply, "has_place");
+    state->is_first = json_flag(reply, "is_first");
+    state->candidates = (unsigned)json_number_or(reply, "candidates", 0);
 
     if (state->is_down)
         return why_set(why,
@@ -170,10 +175,8 @@ static int receive_descriptor(int socket)
     return fd;
 }
 
-int frontend_start_closer(const struct host_frontend *f, const char *record, uint32_t index)
+int frontend_start_closer(const struct host_frontend *f, const char *request, uint32_t index)
 {
-    char request[NAME_MAX_BYTES + sizeof NODE_CONTROL_LEND];
-    snprintf(request, sizeof request, "%s" NODE_CONTROL_LEND, record);
     FILE_FD notice = send_request(f, request, FRONTEND_SYNC_MS);
     FILE_FD fd = notice < 0 ? -errno : receive_descriptor(notice);
     return fd < 0 ? fd : closer_start(fd, notice, index);

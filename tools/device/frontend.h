@@ -33,6 +33,12 @@ struct socket_state {
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
     int absent_pid; /* A process that the front end has disconnected and that may return, or 0. */
+    unsigned unproven; /* The clients that may be a device which is not kept. */
+    /* If the request names a device of nbd-client, `clients` counts only its connections. */
+    bool knows_marks;    /* It is false for version 0.4, which ignores the device. */
+    bool has_place;      /* The device is proven, and not fenced. */
+    bool is_first;       /* It still has the connection that nbd-client has opened. */
+    unsigned candidates; /* The connections of the process that has attached it. */
 };
 
 struct socket_path {
@@ -52,9 +58,9 @@ void frontend_address(const struct host_frontend *f, const char *socket,
  * sets *state even if it fails. */
 MUST_USE int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
                            struct socket_state *state, struct why *why);
-/* Starts a closer for a connection that has none, of the device with this record and index. Returns
+/* Starts a closer for a connection that has none, of the device that `request` names. Returns
  * 0, -ENOENT if the front end has lent no connection, or another -errno. */
-MUST_USE int frontend_start_closer(const struct host_frontend *f, const char *record,
+MUST_USE int frontend_start_closer(const struct host_frontend *f, const char *request,
                                    uint32_t index);
 
 /* Returns a descriptor, and the front end delays a clean stop until it is closed. Returns -1 if the

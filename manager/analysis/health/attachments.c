@@ -27,6 +27,11 @@ static const struct trouble {
      "no service keeps a device on this host connected, so it will hang when the front end "
      "restarts",
      "Run `qbd cluster start` on that host. On a Kubernetes node, start the node plugin."},
+    {"not_kept", HEALTH_WARNING,
+     "the device service does not keep a device of nbd-client on this host, so it will fail when "
+     "the front end restarts",
+     "Run `qbd cluster start` on that host. If the problem stays, connect the device again without "
+     "`-C` and `-nonetlink`. `qbd attach --list` names it."},
 };
 
 static bool is_silent_since(const struct health_input *in, uint64_t ns)

@@ -97,6 +97,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return n->group == 0 && take_id(value, &n->group);
     if (strcmp(key, "snapshot") == 0)
         return uuid_is_zero(&n->snapshot_id) && snapshot_id_parse(value, &n->snapshot_id);
+    if (strcmp(key, "mark") == 0)
+        return n->mark == 0 && take_number(value, &n->mark) && n->mark != 0;
     if (strcmp(key, "fail-after") == 0)
         return n->fail_after_s == 0 && take_seconds(value, &n->fail_after_s);
 
@@ -174,7 +176,7 @@ static char *put_number(char *at, const char *key, uint64_t number)
     return at + snprintf(at, 17, "%" PRIx64, number);
 }
 
-static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 344 < EXPORT_NAME_MAX_BYTES,
+static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 366 < EXPORT_NAME_MAX_BYTES,
               "the names, the client's texts, and all keys and numbers fit");
 
 void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
@@ -193,6 +195,8 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
         at = stpcpy(stpcpy(at, "+snapshot="), snapshot_id_text(&n->snapshot_id).s);
     at = stpcpy(at, n->single ? "+single" : "");
     at = stpcpy(at, n->device ? "+device" : "");
+    if (n->mark != 0)
+        at = put_number(at, "+mark=", n->mark);
     if (n->fail_after_s != 0)
         at += snprintf(at, 23, "+fail-after=%" PRIu32, n->fail_after_s);
 

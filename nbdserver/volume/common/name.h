@@ -32,6 +32,7 @@ struct export_name {
     uint64_t group; /* +id=DECIMAL selects the volume whatever its name is. Otherwise it is 0. */
     bool single; /* +single: the client has one connection at a time, and may repeat its writes. */
     bool device; /* +device: the connection is for the block device of an attachment. */
+    uint64_t mark; /* +mark=HEX: it is for the device of nbd-client with this mark. Otherwise 0. */
     uint32_t fail_after_s; /* +fail-after=SECONDS, or 0. See export_request.fail_after_ns. */
     /* +relay or +standby: another front end asks. Only then may the name have the next options. */
     bool relay;

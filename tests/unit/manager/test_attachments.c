@@ -146,6 +146,7 @@ TEST(a_host_reports_its_trouble_and_the_repair)
         {"waiting", "attachment_stuck", "qbd doctor", "error"},
         {"unattended", "attachment_stuck", "qbd cluster start", "warning"},
         {"fenced", "attachment_stuck", "attach it again", "warning"},
+        {"not_kept", "attachment_stuck", "-nonetlink", "warning"},
         {"unsafe", "unsafe_scheduler", "echo none", "error"},
         {"swap", "swap_on_volume", "swapoff", "error"}};
     add_client_host();

@@ -84,12 +84,12 @@ TEST(client_sends_abort_or_disc_before_closing)
     struct nbd_export x;
     struct why why;
     server_start(&s, GO_BYTES, REFUSAL, sizeof REFUSAL - 1);
-    assert_int_equal(client_nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(client_nbd_open(s.address, 0, TIMEOUT_MS, &x, &why), -1);
     assert_string_equal(why.text, "held");
     server_heard(&s, ABORT, sizeof ABORT - 1);
 
     server_start(&s, GO_BYTES, CONSENT, sizeof CONSENT - 1);
-    int fd = client_nbd_open(s.address, TIMEOUT_MS, &x, &why);
+    int fd = client_nbd_open(s.address, 0, TIMEOUT_MS, &x, &why);
     assert_true(fd >= 0 && x.size_bytes == 1 << 20 && x.flags == 1);
     client_nbd_leave(fd);
     server_heard(&s, DISC, sizeof DISC - 1);
@@ -189,7 +189,7 @@ TEST(a_signal_ends_the_wait)
     sigaction(SIGALRM, &act, NULL);
     uint64_t began = clock_now_ms();
     alarm(1);
-    assert_int_equal(client_nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(client_nbd_open(s.address, 0, TIMEOUT_MS, &x, &why), -1);
     assert_true(clock_now_ms() - began < TIMEOUT_MS / 2);
     close(s.listener);
 }

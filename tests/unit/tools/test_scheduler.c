@@ -11,7 +11,7 @@ TEST(the_releases_of_distributions_are_classified)
         enum scheduler_risk risk;
     } kernels[] = {
         {"5.14.0-570.12.1.el9_6.x86_64", SCHEDULER_SUSPECT},
-        {"6.1.0-40-amd64", SCHEDULER_SUSPECT},
+        {"6.1.0-40-amd64", SCHEDULER_HARMLESS},
         {"6.5.13-5-pve", SCHEDULER_SUSPECT},
         {"6.6.0", SCHEDULER_HARMFUL},
         {"6.8.0-60-generic", SCHEDULER_HARMFUL},

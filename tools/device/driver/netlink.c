@@ -7,6 +7,7 @@
 #include <linux/blkpg.h>
 #include <linux/genetlink.h>
 #include <linux/nbd-netlink.h>
+#include <linux/sockios.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,6 +23,7 @@
 
 #define PARTITIONS_MAX 256 /* The limit of the kernel. */
 #define DRAINED_LIMIT_S 3u
+#define RECEIVER_MS 30000u /* A kernel thread begins to read a new socket within this time. */
 
 /* A buffer for one netlink message. */
 struct message {
@@ -129,7 +131,8 @@ static struct nlmsghdr *begin_device(struct nbd_driver *d, struct message *m, ui
 /* NBD_ATTR_TIMEOUT is left out. Its default is 0, and sending it would reset queue/io_timeout. */
 static void put_socket(struct nlmsghdr *h, const struct nbd_setup *s, int fd)
 {
-    mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, s->socket_timeout_s);
+    if (!s->is_adopted)
+        mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, s->socket_timeout_s);
     mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
     struct nlattr *sockets = mnl_attr_nest_start(h, NBD_ATTR_SOCKETS);
     struct nlattr *item = mnl_attr_nest_start(h, NBD_SOCK_ITEM);
@@ -179,6 +182,46 @@ int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd)
     struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
     put_socket(h, s, fd);
     return call(d, h, NULL, NULL);
+}
+
+int nbd_driver_set_limits(struct nbd_driver *d, const struct nbd_setup *s)
+{
+    struct message m;
+    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
+    put_limits(h, s, 0, s->socket_timeout_s);
+    return call(d, h, NULL, NULL);
+}
+
+/* The driver starts a thread for each socket, which would read the next socket if it began late. */
+static void await_receiver(int other_end)
+{
+    uint64_t until_ms = clock_now_ms() + RECEIVER_MS;
+    for (int unread;
+         ioctl(other_end, SIOCOUTQ, &unread) == 0 && unread && clock_now_ms() < until_ms;)
+        clock_sleep_ms(1);
+}
+
+/*
+ * When its timer fires, the driver repeats a request if the device has had another socket since. It
+ * therefore gets a socket that is shut down, so that no request can be sent in part.
+ *
+ * The driver closes a socket that it ignores. That socket has an unread byte, so the other end then
+ * has the error ECONNRESET.
+ */
+bool nbd_driver_park_requests(struct nbd_driver *d, const struct nbd_setup *s)
+{
+    int ends[2], error = 0;
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return false;
+
+    bool is_offered = write(ends[0], "", 1) == 1 && shutdown(ends[0], SHUT_RDWR) == 0 &&
+                      nbd_driver_offer(d, s, ends[1]) == 0;
+    close(ends[1]);
+    getsockopt(ends[0], SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof error});
+
+    await_receiver(ends[0]);
+    close(ends[0]);
+    return is_offered && error == 0;
 }
 
 int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s)
@@ -307,6 +350,21 @@ bool nbd_device_is_attached(uint32_t index)
 {
     char path[64];
     snprintf(path, sizeof path, "/sys/block/nbd%u/pid", (unsigned)index);
+    return access(path, F_OK) == 0;
+}
+
+pid_t nbd_device_pid(uint32_t index)
+{
+    char pid[16];
+    file_read_text(pid, sizeof pid, "/sys/block/nbd%u/pid", (unsigned)index);
+    return (pid_t)strtol(pid, NULL, 10);
+}
+
+/* Each connection has a hardware queue. */
+bool nbd_device_has_several_connections(uint32_t index)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/sys/block/nbd%u/mq/1", (unsigned)index);
     return access(path, F_OK) == 0;
 }
 

@@ -32,6 +32,8 @@ struct nbd_setup {
     uint64_t socket_timeout_s; /* How long new requests wait for a socket before they fail. */
     /* Identifies the backend. A process that offers sockets later must give the same string. */
     char backend[NBD_BACKEND_BYTES];
+    /* No backend protects the device, so an offer may reach another one, and changes no setting. */
+    bool is_adopted;
 };
 
 MUST_USE int nbd_driver_open(struct nbd_driver *d, struct why *why);
@@ -44,6 +46,11 @@ MUST_USE int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s,
 /* Offers a new socket. The driver ignores it, and reports success, unless its own socket is dead.
  * The caller still closes fd. */
 MUST_USE int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd);
+/* Gives the time limits of qbd to a device of another program. It resets queue/io_timeout. */
+MUST_USE int nbd_driver_set_limits(struct nbd_driver *d, const struct nbd_setup *s);
+/* Makes the requests that were lost with a dead socket wait for the next one without a timer.
+ * Returns false if the socket is still alive. */
+bool nbd_driver_park_requests(struct nbd_driver *d, const struct nbd_setup *s);
 /*
  * Updates the size. The socket must stay alive meanwhile: Linux 6.9 and newer first wait for all
  * requests in flight, and no socket can be offered during that wait.
@@ -62,7 +69,7 @@ MUST_USE int nbd_driver_resize_drained(struct nbd_driver *d, const struct nbd_se
 MUST_USE int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index);
 /*
  * Sets the size of a disconnected device that is still open to 0, so that it has no data even if it
- * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway (Linux 6.1).
+ * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway, as in newer kernels.
  */
 MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
 /* Closes `fd`, a descriptor of the device, and disconnects the device if that was its last opener.
@@ -76,6 +83,9 @@ struct file_walk nbd_device_walk(void);
 bool nbd_device_next(struct file_walk *w, uint32_t *ret_index);
 
 bool nbd_device_is_attached(uint32_t index);
+/* Returns the process that has attached the device, in the initial PID namespace, or 0. */
+pid_t nbd_device_pid(uint32_t index);
+bool nbd_device_has_several_connections(uint32_t index);
 /* Returns true if the device is attached and has size 0. */
 bool nbd_device_is_void(uint32_t index);
 uint64_t nbd_device_size_bytes(uint32_t index);

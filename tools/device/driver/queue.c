@@ -13,6 +13,7 @@
 #include "base/util/file.h"
 #include "base/log/log.h"
 #include "tools/device/driver/read_ahead.h"
+#include "tools/lib/common/command.h"
 #include "tools/device/driver/scheduler.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
@@ -21,6 +22,7 @@
 #define REQUEST_MIN_KIB 64u
 #define SOCKET_KIB 128u /* With the kernel's overhead, this fits the default send buffer. */
 #define READ_AHEAD_REQUESTS 8u
+#define BUSY_MS 5000u /* Newer kernels refuse a change while udev makes another one. */
 
 struct queue_shape queue_shape_for(struct rate_limit limit)
 {
@@ -73,8 +75,10 @@ static bool write_or_exit(const struct setting *s)
         _exit(errno);
 
     bool differs = strcmp(present, s->value) != 0;
-    if (differs && pwrite(fd, s->value, strlen(s->value), 0) < 0)
-        _exit(errno);
+    for (uint64_t until_ms = clock_now_ms() + BUSY_MS;
+         differs && pwrite(fd, s->value, strlen(s->value), 0) < 0; clock_sleep_ms(10))
+        if (errno != EBUSY || clock_now_ms() > until_ms)
+            _exit(errno);
     return differs;
 }
 

@@ -26,9 +26,11 @@ static struct queue_path path_of(uint32_t index, const char *name)
     return p;
 }
 
+/* Linux 6.1 keeps its scheduler. It is known to lack the fault, and sends from a kernel thread only
+ * if it has one, which spares programs a wait that no signal ends. */
 enum scheduler_risk scheduler_risk_of(const char *release)
 {
-    if (strverscmp(release, FIRST_FIXED) >= 0)
+    if (strverscmp(release, FIRST_FIXED) >= 0 || strncmp(release, "6.1.", 4) == 0)
         return SCHEDULER_HARMLESS;
     return strverscmp(release, FIRST_HARMFUL) >= 0 ? SCHEDULER_HARMFUL : SCHEDULER_SUSPECT;
 }

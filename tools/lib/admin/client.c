@@ -175,6 +175,7 @@ json_t *client_status(const char *address, const struct book *book, const struct
 #define NBD_HOLDER "+holder"
 /* The socket of a device admits only this name. The other sockets of attachments accept it too. */
 #define NBD_DEVICE "+device"
+#define NAME_BYTES (NBD_EXPORT_BYTES + sizeof NBD_HOLDER)
 
 static int send_option(struct stream *s, uint32_t option, const void *data, uint32_t len,
                        uint64_t until_ms, struct why *why)
@@ -288,16 +289,13 @@ static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32
 
 /* Sends NBD_OPT_GO or NBD_OPT_INFO, and requests the sector size and the information of the type
  * `info`. An empty `volume` means the volume of an attachment's socket. */
-static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *volume,
+static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *name,
                   uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
-    assert(strlen(volume) < NBD_EXPORT_BYTES);
-    char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
-    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s%s", volume,
-                                           *volume ? NBD_HOLDER : NBD_DEVICE),
-             be_name_len = htobe32(name_len);
+    uint32_t name_len = (uint32_t)strlen(name), be_name_len = htobe32(name_len);
+    assert(name_len < NAME_BYTES);
     uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(info)};
-    uint8_t go[4 + sizeof name + sizeof infos], *p = go;
+    uint8_t go[4 + NAME_BYTES + sizeof infos], *p = go;
     struct nbd_export reported = {.sector_bytes = BLOCK_SIZE};
 
     p = mempcpy(p, &be_name_len, 4);
@@ -313,8 +311,8 @@ static int nbd_go(struct stream *s, uint32_t option, uint16_t info, const char *
     return 0;
 }
 
-/* Connects and completes the handshake. Without a volume, the handshake stays open. */
-static int nbd_connect(struct stream *s, const char *address, const char *volume, bool secure,
+/* Connects and completes the handshake. Without a name, the handshake stays open. */
+static int nbd_connect(struct stream *s, const char *address, const char *name, bool secure,
                        unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
     uint64_t until_ms = clock_now_ms() + timeout_ms;
@@ -326,8 +324,8 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
         err = nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, ret, why);
     if (!err && secure)
         err = stream_secure(s, until_ms, NULL, why);
-    if (!err && volume)
-        err = nbd_go(s, NBD_OPT_GO, NBD_INFO_QBD_LIMIT, volume, until_ms, ret, why);
+    if (!err && name)
+        err = nbd_go(s, NBD_OPT_GO, NBD_INFO_QBD_LIMIT, name, until_ms, ret, why);
 
     if (err)
         stream_close(s);
@@ -380,12 +378,15 @@ int client_nbd_fetch_managers(struct stream *s, const struct book *keys, uint64_
     return err;
 }
 
-int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+int client_nbd_open(const char *address, uint64_t mark, unsigned timeout_ms, struct nbd_export *ret,
                     struct why *why)
 {
     struct timeval none = {0};
     struct stream s;
-    if (nbd_connect(&s, address, "", false, timeout_ms, ret, why) < 0)
+    char name[NAME_BYTES] = NBD_DEVICE;
+    if (mark)
+        snprintf(name, sizeof name, "+mark=%llx", (unsigned long long)mark);
+    if (nbd_connect(&s, address, name, false, timeout_ms, ret, why) < 0)
         return -1;
 
     setsockopt(s.fd, SOL_SOCKET, SO_SNDTIMEO, &none, sizeof none);
@@ -396,8 +397,8 @@ int client_nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
                    struct nbd_export *ret, struct why *why)
 {
     if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
-        if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, "", clock_now_ms() + timeout_ms, ret,
-                   why) == 0)
+        if (nbd_go(s, NBD_OPT_INFO, NBD_INFO_QBD_LIMIT, NBD_DEVICE, clock_now_ms() + timeout_ms,
+                   ret, why) == 0)
             return 0;
         stream_close(s);
     }
@@ -411,7 +412,8 @@ int client_nbd_ask_name(const char *address, unsigned timeout_ms, struct nbd_exp
     struct stream s;
     if (nbd_connect(&s, address, NULL, false, timeout_ms, ret, why) < 0)
         return -1;
-    int err = nbd_go(&s, NBD_OPT_INFO, NBD_INFO_NAME, "", clock_now_ms() + timeout_ms, ret, why);
+    int err =
+        nbd_go(&s, NBD_OPT_INFO, NBD_INFO_NAME, NBD_DEVICE, clock_now_ms() + timeout_ms, ret, why);
     stream_close(&s);
     return err;
 }
@@ -435,7 +437,9 @@ int client_nbd_probe(const char *address, const char *volume, unsigned timeout_m
     struct nbd_export ignored;
     struct stream s;
     struct why ignored_why;
-    if (nbd_connect(&s, address, volume, true, timeout_ms, &ignored, why) < 0)
+    char name[NAME_BYTES];
+    snprintf(name, sizeof name, "%s" NBD_HOLDER, volume);
+    if (nbd_connect(&s, address, name, true, timeout_ms, &ignored, why) < 0)
         return -1;
 
     struct nbd_request_header request = disconnect_request();

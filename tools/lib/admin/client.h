@@ -76,9 +76,10 @@ struct nbd_export {
  * Connects to the socket of an attachment and completes the NBD handshake with NBD_OPT_GO, within
  * timeout_ms in total. Returns a blocking socket without timeouts that is ready for requests. The
  * caller owns it. Returns -1 on failure, with the server's error message if there is one.
+ * `mark` is that of a device of nbd-client, or 0 for the attachment's own device.
  */
-MUST_USE int client_nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
-                             struct why *why);
+MUST_USE int client_nbd_open(const char *address, uint64_t mark, unsigned timeout_ms,
+                             struct nbd_export *ret, struct why *why);
 /*
  * Asks that socket about its volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
  * connection for the next call. Returns 0, or -1 after closing the connection.

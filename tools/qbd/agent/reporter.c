@@ -21,6 +21,7 @@
 #include "base/util/uuid.h"
 #include "tools/device/device_service.h"
 #include "tools/device/driver/scheduler.h"
+#include "tools/device/stock.h"
 #include "tools/qbd/setup/drive_mount.h"
 #include "tools/qbd/setup/drive_probe.h"
 
@@ -218,7 +219,10 @@ static const char *state_of_device(const struct cluster_handle *c, const struct 
         return "swap";
     if (scheduler_is_unsafe(a->index))
         return "unsafe";
-    if (socket->waits)
+    /* A device leaves its connection during an outage, and its next handshake waits instead. */
+    bool is_reconnecting = socket->is_open && flags & DEVICE_WAITING && flags & DEVICE_KEPT &&
+                           socket->clients == 0 && !socket->was_refused;
+    if (socket->waits || is_reconnecting)
         return "waiting";
     if (socket->clients == 0)
         return "disconnected";
@@ -236,13 +240,30 @@ static const char *state_of_socket(const struct socket_state *socket)
     return socket->refusal == NBD_REFUSAL_STALE_TOKEN ? "fenced" : "idle";
 }
 
+/* Returns the state of the socket, unless one of its devices of nbd-client has a worse one. */
+static const char *state_with_stock_devices(const struct cluster_handle *c,
+                                            const struct attachment *a,
+                                            const struct socket_state *socket)
+{
+    FILE_WALK w = nbd_device_walk();
+    for (struct attachment device; stock_next(c, &w, a, &device);) {
+        /* A device that has ended may be from an earlier attachment. */
+        const char *state = state_of_device(c, &device, socket);
+        if (strcmp(state, "connected") != 0 && strcmp(state, "fenced") != 0)
+            return state;
+    }
+
+    const char *state = state_of_socket(socket);
+    return strcmp(state, "connected") == 0 && stock_has_unkept(socket) ? "not_kept" : state;
+}
+
 static const char *state_of(const struct cluster_handle *c, const struct attachment *a,
                             const struct socket_state *socket)
 {
     /* During an upgrade, the front end may be too old for the question. */
     if (!socket->has_answered && !socket->is_down)
         return socket->has_timed_out ? "waiting" : "unknown";
-    return a->index == ATTACHMENT_NO_DEVICE ? state_of_socket(socket)
+    return a->index == ATTACHMENT_NO_DEVICE ? state_with_stock_devices(c, a, socket)
                                             : state_of_device(c, a, socket);
 }
 

@@ -13,6 +13,7 @@
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"
+#include "tools/device/stock.h"
 #include "tools/qbd/manage/output.h"
 
 #define PROBE_MS 3000u /* For the tokens of all attachments together. */
@@ -74,6 +75,30 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
                      "swap", has_swap ? json_lossy_string(swap) : json_null());
 }
 
+/* Adds the devices of nbd-client to the row of a socket. */
+static void describe_stock_devices(const struct cluster_handle *c, const struct attachment *a,
+                                   const struct socket_state *socket, json_t *row)
+{
+    json_t *kept = json_array(), *others = json_array();
+    bool has_unkept = stock_has_unkept(socket);
+
+    FILE_WALK w = nbd_device_walk();
+    for (uint32_t index; nbd_device_next(&w, &index);) {
+        struct attachment device = {.index = index};
+        if (stock_load(c, index, &device) && attachment_is_same(&device, a)) {
+            unsigned flags = device_service_flags(c, index);
+            if (!(flags & DEVICE_FENCED))
+                json_array_append_new(flags & DEVICE_KEPT ? kept : others,
+                                      json_string(attachment_device(&device).s));
+        } else if (has_unkept && stock_is_foreign(index)) {
+            json_array_append_new(others, json_string(attachment_device(&device).s));
+        }
+    }
+
+    json_object_set_new(row, "kept_devices", kept);
+    json_object_set_new(row, "unkept_devices", others);
+}
+
 static int by_name(const void *a, const void *b)
 {
     return strverscmp(((const struct attachment *)a)->volume,
@@ -109,6 +134,8 @@ int attach_list_collect(const struct cluster_handle *c, const struct host_fronte
         socket.was_refused |= is_fenced;
 
         json_t *row = describe(c, f, &all[i], &socket, is_fenced);
+        if (all[i].index == ATTACHMENT_NO_DEVICE)
+            describe_stock_devices(c, &all[i], &socket, row);
         if (all[i].token)
             json_put_text(row, "attachment_id", attachment_id_of_token(all[i].token).text);
         if (all[i].tag[0])
@@ -129,6 +156,20 @@ static void explain_state(json_t *row)
         json_is_true(json_object_get(row, "fenced")) ? "fenced" : json_text_or(row, "state", "");
     json_object_set_new(
         row, "state", json_sprintf("%s%s", state, json_text_or(row, "swap", NULL) ? ",swap" : ""));
+}
+
+/* Prints a line for each device of nbd-client, below the table. */
+static void explain_stock_devices(json_t *row)
+{
+    const char *volume = json_text(row, "volume");
+    json_t *device;
+    size_t i;
+    json_array_foreach(json_object_get(row, "kept_devices"), i, device)
+        printf("%s uses the socket of %s, and the device service keeps it connected\n",
+               json_string_value(device), volume);
+    json_array_foreach(json_object_get(row, "unkept_devices"), i, device)
+        printf("%s seems to use the socket of %s, but the device service does not keep it\n",
+               json_string_value(device), volume);
 }
 
 int attach_list(const struct cluster_handle *c, const struct host_frontend *f, bool as_json,
@@ -163,6 +204,9 @@ int attach_list(const struct cluster_handle *c, const struct host_frontend *f, b
         output_table(rows, columns);
     else if (!err)
         puts("this host has attached no volumes");
+
+    for (i = 0; !as_json && i < n; i++)
+        explain_stock_devices(json_array_get(rows, i));
     json_decref(rows);
     return err;
 }

@@ -713,6 +713,10 @@ static int publish_socket(struct attach_command *c, struct why *why)
 
     /* nbd-client may connect a device to the socket before udev has applied its rules. */
     scheduler_remove_from_free_devices();
+
+    /* Other clients need no service, and the status names a device that lacks it. */
+    if (device_service_start_for_socket(&c->cluster, &c->attachment, why) < 0)
+        fprintf(stderr, "qbd attach: %s\n", why->text);
     puts(frontend_path(&c->frontend, c->attachment.socket).s);
     return 0;
 }

@@ -8,6 +8,7 @@
 #include "tools/device/disk_user.h"
 #include "tools/device/link.h"
 #include "tools/device/mapping.h"
+#include "tools/device/stock.h"
 #include "tools/lib/common/outcome.h"
 
 #include "base/util/json.h"
@@ -397,6 +398,45 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
     }
 }
 
+/* A device of nbd-client uses the socket even while it has no connection. Without `force`, this
+ * fails if one still works. Otherwise it ends them, because the front end may not be running. */
+static int end_stock_devices(const struct cluster_handle *c, const struct attachment *attachment,
+                             bool force, struct why *why)
+{
+    FILE_WALK w = nbd_device_walk();
+    for (struct attachment device; stock_next(c, &w, attachment, &device);) {
+        struct device_path path = attachment_device(&device);
+        if (force && device_disable(NULL, &device, why) < 0)
+            return -1;
+        if (force)
+            continue;
+
+        /* nbd-client -d may have run a moment ago. */
+        for (uint64_t until_ms = clock_now_ms() + BRIEF_OPEN_MS;
+             attachment_has_device(c, &device) &&
+             !(device_service_flags(c, device.index) & DEVICE_FENCED);
+             clock_sleep_ms(20))
+            if (clock_now_ms() > until_ms)
+                return refuse_in_use(why,
+                                     "%s is in use: %s is connected to its socket; unmount it and "
+                                     "run nbd-client -d %s first, or use --force",
+                                     attachment->volume, path.s, path.s);
+    }
+    return 0;
+}
+
+/* Makes sure that the socket has no user left. */
+static int end_socket_users(const struct cluster_handle *c, struct attachment *attachment,
+                            bool force, struct why *why)
+{
+    /* The driver cannot disconnect while it waits to send a request, so the socket closes first. */
+    if (force && attachment_close_socket(c, attachment, why) < 0)
+        return -1;
+    if (end_stock_devices(c, attachment, force, why) < 0)
+        return -1;
+    return attachment->socket[0] ? check_socket_unused(c, attachment, why) : 0;
+}
+
 int detach_end_device(const struct cluster_handle *c, struct attachment *attachment, bool force,
                       struct why *why)
 {
@@ -426,8 +466,7 @@ int detach_attachment(struct cluster_handle *c, struct attachment *attachment, b
     bool is_device = attachment->index != ATTACHMENT_NO_DEVICE;
     if (is_device && detach_end_device(c, attachment, force, why) < 0)
         return -1;
-    if (!is_device && attachment->socket[0] && !force &&
-        check_socket_unused(c, attachment, why) < 0)
+    if (!is_device && end_socket_users(c, attachment, force, why) < 0)
         return -1;
 
     outcome_if_interrupted(
@@ -487,6 +526,12 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
 
     int found = a->volume ? find_by_name(c, a, &attachment, why)
                           : attachment_of_device(c, a->index, &attachment, why);
+    struct attachment stock;
+    if (!a->volume && !found && !a->force && stock_load(c, a->index, &stock))
+        return why_set(
+            why,
+            "nbd-client has connected %s; unmount it, and run nbd-client -d %s and qbd detach %s",
+            attachment_device(&stock).s, attachment_device(&stock).s, stock.volume);
     if (!a->volume && (!found || (found < 0 && a->force)))
         return detach_unknown_device(c, a, why);
 

@@ -10,6 +10,7 @@
  *   none. It keeps no connection that the driver did not take.
  * - The worker may exit at any time. A new worker continues with the device in its current state.
  * - All connections of a device present the same token. If it is stale, the device is disabled.
+ * - A device of nbd-client, which has a mark, gets only connections that name this mark.
  */
 #include "tools/qbd/devices/device.h"
 
@@ -42,6 +43,8 @@
 #define RESIZE_PAUSE_MAX_MS 60000u
 #define REPEAT_MS 10000u /* The interval for logging why requests wait. */
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
+#define PARK_MS 1000u    /* The time without a connection after which requests are parked. */
+#define OUTAGE_MS 10000u /* The time without progress after which an outage begins. */
 #define BUSY_MS 10000u   /* udev has a new device open while it applies its rules. */
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
 
@@ -59,6 +62,8 @@ struct worker {
     struct why refusal; /* The reason why the device has no connection. */
     bool is_fenced;     /* That refusal is final. */
     bool has_swap;
+    bool is_in_outage;          /* The worker has ended the connection to an unavailable volume. */
+    bool has_parked;            /* Requests wait for a socket, and do not count as in flight. */
     bool lacks_closer;          /* The worker has logged that. */
     struct socket_state socket; /* The last report of the front end. */
     uint64_t missing_ms;    /* Since when each refusal has said that the volume is gone, or 0. */
@@ -89,9 +94,23 @@ static void on_signal(int signo)
 static int sync_and_count_clients(struct worker *w)
 {
     struct socket_state *state = &w->socket;
-    if (attachment_sync(w->frontend, w->attachment, state, &w->refusal) == 0 && !state->is_open)
+    bool has_reply = attachment_sync(w->frontend, w->attachment, state, &w->refusal) == 0;
+    if (has_reply && !state->is_open)
         why_set(&w->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
+
+    /* A front end of version 0.4 admits no second connection of an adopted device. */
+    bool has_place = state->knows_marks ? state->has_place : state->clients > 0;
+    if (has_reply && w->attachment->mark && !has_place) {
+        why_set(&w->refusal,
+                "it was fenced, detached or disconnected; unmount it, and connect it again");
+        w->is_fenced = true;
+    }
     return state->is_open ? (int)state->clients : -1;
+}
+
+static bool has_device(const struct worker *w)
+{
+    return attachment_has_device(w->cluster, w->attachment);
 }
 
 static void start_closer(struct worker *w)
@@ -124,7 +143,7 @@ static bool is_replaced(const struct worker *w)
 /* Returns a new connection, or -1 with the reason in w->refusal. */
 static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_export *ret)
 {
-    int fd = client_nbd_open(w->address, timeout_ms, ret, &w->refusal);
+    int fd = client_nbd_open(w->address, w->attachment->mark, timeout_ms, ret, &w->refusal);
     enum nbd_refusal code =
         fd >= 0 || stop_asked ? NBD_REFUSAL_OTHER : attachment_refusal(w->frontend, w->attachment);
     if (code != NBD_REFUSAL_NO_VOLUME)
@@ -132,7 +151,8 @@ static int open_connection(struct worker *w, unsigned timeout_ms, struct nbd_exp
     else if (!w->missing_ms)
         w->missing_ms = clock_now_ms();
 
-    if (fd >= 0 && is_replaced(w)) {
+    /* For a device with a mark, the front end has checked that. */
+    if (fd >= 0 && !w->attachment->mark && is_replaced(w)) {
         client_nbd_leave(fd);
         w->is_fenced = true;
         return why_set(&w->refusal, "a newer attachment of this host has replaced it");
@@ -278,7 +298,7 @@ static bool offer_connection(struct worker *w)
         return false;
 
     start_closer(w);
-    int rc = nbd_driver_offer(&w->driver, &w->setup, fd);
+    int rc = has_device(w) ? nbd_driver_offer(&w->driver, &w->setup, fd) : -ENODEV;
     close(fd);
     if (rc < 0)
         why_set(&w->refusal, "the kernel refuses a new connection: %s", strerror(-rc));
@@ -303,6 +323,8 @@ static bool makes_progress(const struct worker *w)
 /* The qbd-csi of version 0.2 resizes its devices with agents that this host cannot see. */
 static bool may_resize(struct worker *w)
 {
+    if (w->attachment->mark) /* The number alone does not select a device of nbd-client safely. */
+        return false;
     if (w->attachment->staged_at[0] && !(device_flags(w->dir, DEVICES_HOST) & DEVICES_PLUGIN))
         return false;
     return clock_now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) && makes_progress(w);
@@ -319,6 +341,15 @@ static void resize_without_relay(struct worker *w)
     close(lock);
 }
 
+/* Call it before the connection ends, because a request that is lost with it waits for its timer.
+ */
+static void await_idle_moment(const struct worker *w)
+{
+    for (uint64_t until_ms = clock_now_ms() + IDLE_MS;
+         nbd_device_work(w->setup.index).under_way && clock_now_ms() < until_ms;)
+        clock_sleep_ms(1);
+}
+
 /* Gives the device a new size. After a failure, it delays the next attempt, longer each time. */
 static void resize(struct worker *w, uint64_t size_bytes)
 {
@@ -326,11 +357,7 @@ static void resize(struct worker *w, uint64_t size_bytes)
     unsigned long long size_mib = size_bytes >> 20;
     w->setup.size_bytes = size_bytes;
 
-    /* A request that is lost with the connection waits for its timer. */
-    for (uint64_t until_ms = clock_now_ms() + IDLE_MS;
-         nbd_device_work(w->setup.index).under_way && clock_now_ms() < until_ms;)
-        clock_sleep_ms(1);
-
+    await_idle_moment(w);
     int rc = attachment_drop_clients(w->frontend, w->attachment);
     int fd = rc == 0 ? open_connection(w, HANDSHAKE_MS, &export) : -1;
     unsigned read_ahead_kib = read_ahead_get(w->setup.index);
@@ -391,18 +418,23 @@ static void start_growing_mapping(struct worker *w)
         w->is_growing = false;
 }
 
-/* NBD has no message that announces a new size or limit, so the worker asks for them. */
-static void follow_volume(struct worker *w)
+/* NBD has no message that announces a new size or limit, so the worker asks for them. Returns
+ * false without an answer. */
+static bool follow_volume(struct worker *w)
 {
     struct nbd_export export;
     struct why ignored; /* The next check notices a front end that has failed. */
     if (client_nbd_ask(&w->info, w->address, INFO_MS, &export, &ignored) < 0)
-        return;
+        return false;
 
-    queue_fit(&w->queue, queue_shape_for(export.limit));
+    /* qbd host restart shrinks the queue of a device that a front end of 0.4 cannot lend. */
+    bool awaits_upgrade = w->attachment->mark && !w->socket.knows_marks;
+    if (!awaits_upgrade && has_device(w))
+        queue_fit(&w->queue, queue_shape_for(export.limit));
     if (export.size_bytes != nbd_device_size_bytes(w->setup.index) && may_resize(w))
         resize(w, export.size_bytes);
     start_growing_mapping(w);
+    return true;
 }
 
 /* ---- the worker ---- */
@@ -416,8 +448,11 @@ int device_disable(const struct host_frontend *f, const struct attachment *a, st
     /* The driver cannot disconnect while it waits to send a request. */
     if (f)
         (void)!attachment_drop_clients(f, a);
-    link_remove(a->index);
-    int rc = nbd_driver_disconnect(&driver, a->index);
+
+    bool has_new_user = a->mark && !device_mark_is_current(a->mark);
+    if (!has_new_user)
+        link_remove(a->index);
+    int rc = has_new_user ? -EINVAL : nbd_driver_disconnect(&driver, a->index);
     if (rc >= 0 && nbd_device_is_attached(a->index))
         rc = nbd_driver_void(&driver, a->index);
 
@@ -459,6 +494,8 @@ static void publish_swap(struct worker *w)
 static void publish_state(struct worker *w)
 {
     struct nbd_work work = nbd_device_work(w->setup.index);
+    if (w->has_parked)
+        work.under_way = max_u64(work.under_way, 1);
     if (work.requests != w->work.requests || (work.under_way == 0 && !w->socket.waits))
         w->moved_ms = clock_now_ms();
     w->work = work;
@@ -476,21 +513,56 @@ static void publish_state(struct worker *w)
     }
 }
 
+/*
+ * The driver logs each request in flight whenever its timer fires. While the volume admits no
+ * client, the connection therefore ends, so that its requests can be parked. The handshake of the
+ * next one waits for the volume in their place.
+ */
+static void leave_unavailable_volume(struct worker *w)
+{
+    const struct attachment *a = w->attachment;
+    struct nbd_work work = nbd_device_work(a->index);
+    bool is_stalled = work.under_way > 0 && work.requests == w->work.requests &&
+                      clock_now_ms() - w->moved_ms > OUTAGE_MS;
+
+    /* With --fail-after, the front end fails the requests, and the device works again later. */
+    if (is_stalled && w->socket.waits && !a->fail_after_s)
+        w->is_in_outage = attachment_drop_clients(w->frontend, a) == 0;
+}
+
+/* The socket of nbd-client keeps the time limit of its option -t. Since Linux 6.14, a write that
+ * reaches this limit fails, and leaves the stream of requests damaged. */
+static void leave_first_connection(struct worker *w)
+{
+    bool has_short_timer = w->queue.shape.depth > 0 && queue_is_stable(&w->queue);
+    if (!has_short_timer || !makes_progress(w))
+        return;
+
+    await_idle_moment(w);
+    (void)!attachment_drop_clients(w->frontend, w->attachment);
+    w->fast_until_ms = clock_now_ms() + CHECK_MS;
+}
+
 static void check_connected(struct worker *w)
 {
+    if (w->socket.is_first && (!w->socket.has_unlent || w->lacks_closer))
+        leave_first_connection(w);
     if (w->socket.has_unlent || !w->socket.can_lend)
         start_closer(w);
+    w->is_in_outage = false;
     if (w->lost_ms)
         log_info("%s is connected again after %.1f s", w->device,
                  (double)(clock_now_ms() - w->lost_ms) / 1000);
-    else /* Just after an offer, the front end may still count a connection that was not taken. */
-        follow_volume(w);
+    /* Just after an offer, the front end may still count a connection that was not taken. */
+    else if (!follow_volume(w) && !stop_asked)
+        leave_unavailable_volume(w);
 
     w->lost_ms = w->logged_ms = 0;
+    w->has_parked = false;
     publish_swap(w);
     publish_state(w);
 
-    if (clock_now_ms() < w->fast_until_ms) { /* A resize has just ended the connection. */
+    if (clock_now_ms() < w->fast_until_ms) { /* The worker has just ended the connection. */
         clock_sleep_ms(POLL_MS);
         return;
     }
@@ -503,6 +575,18 @@ static void check_connected(struct worker *w)
     }
 }
 
+/* Keeps the requests that were lost with the connection out of the kernel's log. The pauses let the
+ * kernel's thread for one socket end before it gets the next. */
+static void park_requests(struct worker *w)
+{
+    if (w->has_parked || w->work.under_way == 0 || clock_now_ms() - w->lost_ms < PARK_MS)
+        return;
+
+    w->has_parked = has_device(w) && nbd_driver_park_requests(&w->driver, &w->setup);
+    if (w->has_parked)
+        clock_sleep_ms(PAUSE_MS);
+}
+
 /* Returns false if the device's requests must fail. */
 static bool check_disconnected(struct worker *w, bool has_socket)
 {
@@ -510,7 +594,12 @@ static bool check_disconnected(struct worker *w, bool has_socket)
         w->lost_ms = clock_now_ms();
     publish_state(w);
 
-    if (!(has_socket && offer_connection(w)) && !stop_asked) {
+    park_requests(w);
+
+    /* A handshake can wait for long, so the requests of an outage are parked before it. */
+    bool must_park_first = w->is_in_outage && !w->has_parked && w->work.under_way > 0 &&
+                           clock_now_ms() - w->lost_ms < HANDSHAKE_MS;
+    if (!(has_socket && !must_park_first && offer_connection(w)) && !stop_asked) {
         /* The driver never fails a request that it has sent on the dead socket, so the worker
          * enforces --fail-after. */
         uint64_t waited_ms = clock_now_ms() - max_u64(w->lost_ms, w->moved_ms);
@@ -528,11 +617,6 @@ static bool check_disconnected(struct worker *w, bool has_socket)
     return true;
 }
 
-static bool has_device(const struct worker *w)
-{
-    return attachment_has_device(w->cluster, w->attachment);
-}
-
 /* Keeps the device connected until it is gone or the worker must stop. Returns true if the device's
  * requests must fail, which would otherwise wait forever. */
 static bool watch(struct worker *w)
@@ -542,6 +626,8 @@ static bool watch(struct worker *w)
         int clients = sync_and_count_clients(w);
         if (!has_device(w) || (clients <= 0 && nbd_driver_is_disabled(&w->driver, w->setup.index)))
             return false;
+        if (w->is_fenced)
+            break;
 
         if (clients > 0) {
             check_connected(w);
@@ -581,12 +667,24 @@ static int check_device(struct worker *w, struct why *why)
     return 0;
 }
 
+void device_describe(const struct cluster_handle *c, const struct attachment *a,
+                     struct nbd_setup *ret)
+{
+    *ret =
+        (struct nbd_setup){.index = a->index,
+                           .socket_timeout_s = a->fail_after_s ? a->fail_after_s : WAIT_FOR_EVER_S,
+                           .is_adopted = a->mark != 0};
+    if (a->mark)
+        nbd_device_backend(a->index, ret->backend);
+    else
+        attachment_backend(c, a, ret->backend);
+}
+
 static void configure(struct worker *w)
 {
     const struct attachment *a = w->attachment;
-    w->setup.index = w->queue.index = a->index;
-    w->setup.socket_timeout_s = a->fail_after_s ? a->fail_after_s : WAIT_FOR_EVER_S;
-    attachment_backend(w->cluster, a, w->setup.backend);
+    device_describe(w->cluster, a, &w->setup);
+    w->queue.index = a->index;
     TEXT_SET(w->device, attachment_device(a).s);
     frontend_address(w->frontend, a->socket, w->address);
     w->info.fd = w->dir = -1;
@@ -670,7 +768,8 @@ int device_keep(const struct cluster_handle *c, const struct attachment *a, stru
     if (log_start_writer() < 0)
         return why_set(why, "cannot start the thread that writes the log");
     daemon_lock_memory();
-    attachment_ensure_fallback(c, a); /* A command pauses this worker before it ends the record. */
+    if (!a->mark) /* A command pauses this worker before it ends the record. */
+        attachment_ensure_fallback(c, a);
     log_info("keeping %s connected to volume %s", w.device, a->volume);
 
     /* A fenced device has no connection to drop, and its socket must remember the refusal. */

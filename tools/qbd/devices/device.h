@@ -14,6 +14,9 @@
  * started may not know all disks yet, and therefore miss a volume. */
 #define DEVICE_MISSING_MS 10000u
 
+/* Fills in the settings of a device that do not depend on its volume. */
+void device_describe(const struct cluster_handle *c, const struct attachment *a,
+                     struct nbd_setup *ret);
 /* Attaches the device, or checks that it is already attached to this volume and works. SIGINT and
  * SIGTERM make it fail. Call device_service_await() afterwards. */
 MUST_USE int device_connect(const struct cluster_handle *c, const struct host_frontend *f,

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The command qbd devices, which is the device service of a host (docs/internals/attach.md). It
- * runs one worker process for each device that has a record and is attached in the kernel.
+ * runs one worker process for each device that has a record and is attached in the kernel. That
+ * includes the devices of nbd-client that it has adopted.
  *
  * Invariants:
  * - The main process never waits for a device, a daemon or the nbd driver, so that one device
@@ -20,7 +21,10 @@
 #include "base/daemon/daemon.h"
 #include "base/process/child.h"
 #include "base/util/must.h"
+#include "base/util/text.h"
+#include "tools/device/stock.h"
 #include "tools/qbd/devices/device.h"
+#include "tools/qbd/devices/examine.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
 
@@ -43,6 +47,9 @@ struct device_service {
     int dir;
     struct child *workers;
     size_t n_workers;
+    struct examiner examiner;
+    bool has_sockets;     /* The host has an attachment without a device. */
+    char last_event[24];  /* The number of the kernel's last uevent at the last scan. */
     pid_t standby, probe; /* Each is 0 unless it runs. */
     uint64_t next_scan_ms, next_probe_ms, next_reminder_ms, needed_ms;
 };
@@ -95,6 +102,8 @@ static void reap(struct device_service *s)
 {
     int status;
     for (pid_t pid; (pid = waitpid(-1, &status, WNOHANG)) > 0;) {
+        if (examiner_reap(&s->examiner, pid, status))
+            s->next_scan_ms = 0;
         if (pid == s->standby)
             s->standby = 0;
         if (pid == s->probe) {
@@ -121,8 +130,31 @@ static void probe_shutdown(struct device_service *s)
 
 static bool has_changed(const struct attachment *a, const struct attachment *b)
 {
-    return !attachment_is_same(a, b) || a->token != b->token ||
+    return !attachment_is_same(a, b) || a->token != b->token || a->mark != b->mark ||
            a->fail_after_s != b->fail_after_s || strcmp(a->socket, b->socket) != 0;
+}
+
+/* nbd-client may connect a device to the socket of an attachment at any time. */
+static void look_for_stock_devices(struct device_service *s, const struct attachment *all, size_t n)
+{
+    s->has_sockets = !s->staged && attachment_has_sockets(all, n);
+    if (!s->has_sockets)
+        return;
+    s->needed_ms = clock_now_ms();
+    examiner_scan(&s->examiner, &s->cluster, s->dir);
+}
+
+/* Such a device fails if the front end ends before its adoption, so it does not wait for the next
+ * scan. The kernel announces each device that is attached. */
+static bool may_have_new_device(struct device_service *s)
+{
+    char event[sizeof s->last_event];
+    if (!s->has_sockets || !file_read_text(event, sizeof event, "/sys/kernel/uevent_seqnum"))
+        return false;
+
+    bool is_new = strcmp(event, s->last_event) != 0;
+    TEXT_SET(s->last_event, event);
+    return is_new;
 }
 
 /* Starts a worker for each device that has none, and stops those that are paused or whose record
@@ -138,6 +170,8 @@ static void scan(struct device_service *s)
         s->next_reminder_ms = clock_now_ms() + REMINDER_MS;
     }
 
+    look_for_stock_devices(s, all, n);
+    stock_append(&s->cluster, &all, &n);
     for (size_t i = 0; i < n; i++) {
         const struct attachment *a = &all[i];
         if ((s->staged && !a->staged_at[0]) || !attachment_has_device(&s->cluster, a))
@@ -225,8 +259,8 @@ static void start_standby(struct device_service *s)
     log_warning("the main process of the device service was killed; its standby continues");
     daemon_lock_memory();
 
-    /* The workers and the probe were children of the dead process. */
-    s->n_workers = 0;
+    /* The workers, the examinations and the probe were children of the dead process. */
+    s->n_workers = s->examiner.n = 0;
     s->probe = 0;
     s->needed_ms = clock_now_ms();
 }
@@ -301,7 +335,7 @@ static int serve(struct device_service *s, struct why *why)
     for (s->needed_ms = clock_now_ms(); !stop_asked && !err; clock_sleep_ms(TICK_MS)) {
         unsigned flags = device_flags(s->dir, DEVICES_HOST);
         reap(s);
-        if (flags & DEVICES_CALLED || clock_now_ms() >= s->next_scan_ms)
+        if (may_have_new_device(s) || flags & DEVICES_CALLED || clock_now_ms() >= s->next_scan_ms)
             scan(s);
 
         if (flags & DEVICES_CALLED || s->n_workers > 0)
@@ -327,7 +361,7 @@ int command_devices(int argc, char **argv)
     struct why why;
     const struct option_row options[] = {
         {"background", NULL,
-         "Run in the background for as long as this host has devices, and log to "
+         "Run in the background for as long as this host has attachments, and log to "
          "ROOT/logs/devices.log",
          .flag = &s.background},
         /* Keep only the devices of qbd-csi. */

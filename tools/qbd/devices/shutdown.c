@@ -5,7 +5,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <glob.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mount.h>
@@ -18,6 +17,7 @@
 #include "base/util/must.h"
 #include "base/util/text.h"
 #include "tools/device/freeze.h"
+#include "tools/device/stock.h"
 #include "tools/lib/common/program.h"
 
 #define POLL_MS 100u
@@ -119,8 +119,8 @@ static bool flush_device(const struct cluster_option *option, struct attachment 
     return own == 0 && stacked == 0;
 }
 
-/* nbd-client may use the socket of an attachment, which ends with the front end. Its device could
- * also be the root of this host, so it is neither unmounted nor disconnected. */
+/* A device that was not adopted may use the socket of an attachment too, which ends with the front
+ * end. It could also be the root of this host, so it is neither unmounted nor disconnected. */
 static bool flush_other_device(const struct cluster_option *option, struct attachment a)
 {
     (void)option;
@@ -139,9 +139,10 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
     struct attachment record;
     struct why why;
 
-    bool is_ours = cluster_open(&c, option, &why) == 0 && frontend_find(&c, &f, &why) == 0 &&
-                   attachment_of_device(&c, a.index, &record, &why) == 1 &&
-                   attachment_has_device(&c, &record);
+    bool has_frontend = cluster_open(&c, option, &why) == 0 && frontend_find(&c, &f, &why) == 0;
+    bool has_record = has_frontend && (stock_load(&c, a.index, &record) ||
+                                       attachment_of_device(&c, a.index, &record, &why) == 1);
+    bool is_ours = has_record && attachment_has_device(&c, &record);
 
     if (device_service_pause(&c, a.index, &why) < 0)
         log_warning("%s", why.text);
@@ -158,24 +159,18 @@ static bool end_device(const struct cluster_option *option, struct attachment a)
 typedef bool device_step(const struct cluster_option *option, struct attachment a);
 
 /* Runs a step for all connected devices at once. `for_others` is the step for the devices that qbd
- * has not connected, or NULL. Returns true if each step has succeeded. */
+ * does not keep, or NULL. Returns true if each step has succeeded. */
 static bool for_all_devices(device_step *for_own, device_step *for_others,
                             const struct cluster_option *option)
 {
-    glob_t disks;
-    struct why ignored;
     bool has_failed = false;
-    if (glob("/sys/block/nbd*", 0, NULL, &disks) != 0)
-        return true;
-
-    for (size_t i = 0; i < disks.gl_pathc; i++) {
-        struct attachment a = {0};
+    FILE_WALK disks = nbd_device_walk();
+    for (uint32_t index; nbd_device_next(&disks, &index);) {
+        struct attachment a = {.index = index};
         char backend[NBD_BACKEND_BYTES];
-        if (nbd_device_parse(basename(disks.gl_pathv[i]), &a.index, &ignored) < 0)
-            continue;
-
         nbd_device_backend(a.index, backend);
-        bool is_own = sscanf(backend, "qbd %*s %127s", a.volume) == 1;
+        bool is_own =
+            sscanf(backend, "qbd %*s %127s", a.volume) == 1 || stock_load(NULL, index, &a);
         if (!is_own && (!for_others || !nbd_device_is_attached(a.index)))
             continue;
 
@@ -186,7 +181,6 @@ static bool for_all_devices(device_step *for_own, device_step *for_others,
         if (child < 0)
             has_failed |= !step(option, a);
     }
-    globfree(&disks);
 
     for (int status; wait(&status) > 0;)
         has_failed |= status != 0;

@@ -10,6 +10,7 @@ static struct {
     uint64_t serial[PIDS];
     bool has_exited[PIDS], hides_pids;
     int caller, store_error;
+    uint64_t mark; /* That of its only device, or 0. */
     struct socket_user file[8];
 } kernel;
 
@@ -31,6 +32,11 @@ static bool has_exited(struct socket_users_io *io, struct process_id process)
     return kernel.has_exited[process.pid];
 }
 
+static bool has_device(struct socket_users_io *io, uint64_t mark)
+{
+    return kernel.mark == mark;
+}
+
 static int store(struct socket_users_io *io, uint32_t index, const struct socket_user *row)
 {
     assert_true(index < ARRAY_LEN(kernel.file));
@@ -39,7 +45,7 @@ static int store(struct socket_users_io *io, uint32_t index, const struct socket
     return kernel.store_error;
 }
 
-static struct socket_users_io io = {identify, has_exited, store};
+static struct socket_users_io io = {identify, has_exited, has_device, store};
 
 /* The socket and the table end as in a crash, which stores nothing more. */
 static void crash_socket(void)
