@@ -5,6 +5,10 @@ clock, the certificates, the installed programs, SELinux, and the ports in firew
 disk, the command tries the operations of a replica on a temporary file that has no name. It also
 reports whether the disks and the host's keys are on LUKS.
 
+If the nbd driver is loaded, it warns of each fault of that driver that qbd cannot avoid, and names
+the version of Linux that fixes it. Some vendors add fixes without changing the kernel's version.
+For their kernels, it only names the fixes to look for, with the level *ok*.
+
 It shows each attachment of the host, and reports an error if one is stuck, fenced, not served, or
 used as swap. It warns if udev or LVM would look inside the disk of a guest.
 

@@ -71,8 +71,8 @@ unit_tests(nbdserver/service service threads USES volume_harness nbd_harness Pkg
 
 unit_tests(tools backup bench* book_refresh histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
-unit_tests(tools api_client child closer distro drive_link firewall founding sandbox scheduler
-  USES qbd_tools)
+unit_tests(tools api_client child closer distro drive_link driver_faults firewall founding sandbox
+  scheduler USES qbd_tools)
 set_tests_properties(unit/tools/test_drive_link unit/tools/test_sandbox
   PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools backup_faults USES backup_world)

@@ -44,7 +44,7 @@ typedef void check_fn(const struct examination *e, const char *subject);
 /* These checks have no subject. */
 check_fn doctor_check_kernel, doctor_check_software, doctor_check_firewall, doctor_check_frontend,
     doctor_check_attachments, doctor_check_resources, doctor_check_clock, doctor_check_credentials,
-    doctor_check_programs, doctor_check_state;
+    doctor_check_programs, doctor_check_state, doctor_check_driver;
 /* The subject is a directory. The first finding names the `device` of its file system. */
 check_fn doctor_check_disk;
 /* The subject is a directory. doctor_check_disk includes this check. */

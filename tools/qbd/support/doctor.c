@@ -127,6 +127,7 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
 
     add_check(d, "version", doctor_check_programs, "");
     add_check(d, "kernel", doctor_check_kernel, "");
+    add_check(d, "nbd_faults", doctor_check_driver, "");
     add_check(d, "programs", doctor_check_software, "");
     add_check(d, "firewall", doctor_check_firewall, "");
     add_check(d, "limits", doctor_check_resources, "");
