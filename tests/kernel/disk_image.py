@@ -8,7 +8,7 @@ import shutil
 import struct
 
 from qbdtest import MIB, run
-from vm import KERNEL_PARAMETERS, Initramfs
+from vm import EXT4_MODULES, KERNEL_PARAMETERS, Initramfs
 
 MBR = "/usr/lib/syslinux/mbr/mbr.bin"
 SECTOR = 512
@@ -31,7 +31,7 @@ def write_initramfs(path, kernel):
         archive.directory(directory)
     archive.text("init", INIT)
     archive.file("bin/busybox", shutil.which("busybox"))
-    names = ["virtio_pci", "virtio_blk", "virtio_console", "crc32c-intel"]
+    names = ["virtio_pci", "virtio_blk", "virtio_console", *EXT4_MODULES]
     for i, module in enumerate(kernel.with_dependencies(names)):
         archive.file(f"modules/{i:02}.ko", module)
     archive.write(path)

@@ -81,7 +81,7 @@ def scenario(t):
         cluster.wait_up_to_date()
 
 
-for program in PROGRAMS + ["qemu-system-x86_64", "lz4", "busybox"]:
+for program in PROGRAMS + ["qemu-system-x86_64", "zstd", "busybox"]:
     if not shutil.which(program, path=os.environ["PATH"] + ":/usr/sbin:/sbin"):
         print(f"SKIP: {program} is not installed")
         sys.exit(SKIPPED)

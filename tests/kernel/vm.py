@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A temporary virtual machine with a Linux kernel and its nbd driver, which the host may lack.
 
-The kernel is Debian's cloud image. It is downloaded and unpacked into a cache directory, and is not
-installed. The root file system is an initramfs with busybox, the nbd driver and the programs that a
-test names.
+The kernel is Debian's usual one, because users run it. The cloud kernel is smaller, but from 6.12
+on its nbd devices have no I/O scheduler, which hides faults of the driver. The kernel is downloaded
+and unpacked into a cache directory, and is not installed. The root file system is an initramfs with
+busybox, the nbd driver and the programs that a test names.
 
 The guest has two virtio-serial ports. It writes its output to "log". On "control" it sends requests
 to the host and waits for the replies.
@@ -21,13 +22,18 @@ import time
 
 from qbdtest import BIN, WAIT_SCALE, SCALE, SKIPPED, Failure, debian_mirror, require, say
 
-MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd"]
+# ext4 asks for its checksum at the mount, and an initramfs has no modprobe that could load it.
+EXT4_MODULES = ["crc32c_generic", "crc32c-intel", "ext4"]
+MODULES = ["virtio_pci", "virtio_net", "virtio_console", *EXT4_MODULES, "nbd"]
+# No guest has this hardware. Its drivers would take most of the space, and of the time of depmod.
+UNUSED_DRIVERS = """sound drivers/comedi drivers/gpu drivers/hwmon drivers/iio drivers/media
+    drivers/net/ethernet drivers/net/wireless drivers/staging""".split()
 KERNEL_PARAMETERS = (
     "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on "
     "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
-COMPRESSORS = {b"\x02\x21\x4c\x18": "lz4", b"\x28\xb5\x2f\xfd": "zstd"}
+XZ_MAGIC, ZSTD_MAGIC = b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd"
 
 
 def free_port():
@@ -37,7 +43,7 @@ def free_port():
 
 
 def skip_without(*programs):
-    for program in [*programs, "strip", "qemu-system-x86_64", "lz4", "zstd", "busybox"]:
+    for program in [*programs, "strip", "qemu-system-x86_64", "zstd", "busybox"]:
         if not shutil.which(program):
             print(f"SKIP: {program} is not installed")
             raise SystemExit(SKIPPED)
@@ -52,6 +58,31 @@ def attempt(argv, otherwise, **kw):
         print(f"SKIP: {otherwise}: {r.stderr.strip()[-500:]}")
         raise SystemExit(SKIPPED)
     return r.stdout
+
+
+def decompress(data):
+    """Returns data that is compressed with neither xz nor zstd unchanged."""
+    if data.startswith(XZ_MAGIC):
+        return lzma.decompress(data)
+    if data.startswith(ZSTD_MAGIC):
+        return subprocess.run(["zstd", "-dc"], input=data, capture_output=True, check=True).stdout
+    return data
+
+
+def unpack_package(deb, root):
+    os.makedirs(root, exist_ok=True)
+    excluded = [f"--exclude=*/kernel/{folder}" for folder in UNUSED_DRIVERS]
+    with subprocess.Popen(["dpkg-deb", "--fsys-tarfile", deb], stdout=subprocess.PIPE) as archive:
+        subprocess.run(["tar", "-xC", root, *excluded], stdin=archive.stdout, check=True)
+    require(archive.returncode == 0, f"{deb} cannot be unpacked")
+
+
+def write_whole(path, data):
+    """An interrupted test must not leave a part of a file under its final name in the cache."""
+    partial = f"{os.path.dirname(path)}/partial-{os.getpid()}"
+    with open(partial, "wb") as f:
+        f.write(data)
+    os.rename(partial, path)
 
 
 class Kernel:
@@ -75,14 +106,16 @@ class Kernel:
         self.apt_options = self.use_suite() if self.series in self.FOREIGN else []
         wanted = self.find_package().removeprefix("linux-image-") if self.apt_options else "*"
         found = glob.glob(os.path.join(cache, f"vmlinux-{wanted}"))
+        # The cache of an older source tree has a cloud kernel, which fetch() replaces.
+        found = [path for path in found if "-cloud-" not in os.path.basename(path)]
         self.vmlinux = found[0] if found else self.fetch()
         self.version = os.path.basename(self.vmlinux).removeprefix("vmlinux-")
         say(f"the guest runs Linux {self.version}")
         self.modules = {}
         for path in glob.glob(
-            os.path.join(cache, "root/lib/modules", self.version, "**/*.ko"), recursive=True
+            os.path.join(cache, "root/lib/modules", self.version, "**/*.ko*"), recursive=True
         ):
-            self.modules[os.path.basename(path)[:-3].replace("-", "_")] = path
+            self.modules[os.path.basename(path).partition(".ko")[0].replace("-", "_")] = path
 
     def use_suite(self):
         """Returns options that make apt use only the series' suite, with its state in the cache."""
@@ -115,7 +148,7 @@ class Kernel:
     def find_package(self):
         # A series has a package of its own only where it is not the default.
         series = "" if self.apt_options else self.series
-        depends = self.depends(f"linux-image-{series}-cloud-amd64", "linux-image-cloud-amd64")
+        depends = self.depends(f"linux-image-{series}-amd64", "linux-image-amd64")
         package = re.search(rf"Depends: (linux-image-{re.escape(series)}\b\S+)", depends)
         require(package, f"apt knows no Linux {self.series}: {depends}")
         return package[1]
@@ -135,14 +168,10 @@ class Kernel:
             cwd=self.cache,
         )
         for deb in glob.glob(f"{self.cache}/*.deb"):
-            subprocess.run(["dpkg-deb", "-x", deb, root], check=True)
+            unpack_package(deb, root)
             os.unlink(deb)
         if not os.path.exists(f"{root}/lib"):
             os.symlink("usr/lib", f"{root}/lib")
-        for path in glob.glob(f"{root}/lib/modules/**/*.ko.xz", recursive=True):
-            with lzma.open(path) as packed, open(path.removesuffix(".xz"), "wb") as module:
-                shutil.copyfileobj(packed, module)
-            os.unlink(path)
         (version,) = os.listdir(f"{root}/lib/modules")
         places = f"{root}/boot/vmlinuz-{version}", f"{root}/lib/modules/{version}/vmlinuz"
         return self.uncompress(next(filter(os.path.exists, places)), version)
@@ -154,23 +183,28 @@ class Kernel:
         # The header of the x86 boot protocol locates the payload, which ends with its full size.
         offset, length = struct.unpack_from("<II", image, 0x248)
         payload = image[(image[0x1F1] + 1) * 512 + offset :][: length - 4]
-        require(payload[:4] in COMPRESSORS, f"{vmlinuz} has an unknown compression")
+        vmlinux = decompress(payload)
+        require(vmlinux.startswith(b"\x7fELF"), f"{vmlinuz} has an unknown compression")
         to = f"{self.cache}/vmlinux-{version}"
-        r = subprocess.run(
-            [COMPRESSORS[payload[:4]], "-dc"], input=payload, capture_output=True, check=True
-        )
-        require(r.stdout.startswith(b"\x7fELF"), "the kernel did not unpack")
-        with open(to + ".new", "wb") as f:
-            f.write(r.stdout)
-        os.rename(to + ".new", to)
+        write_whole(to, vmlinux)
         return to
+
+    def uncompressed_module(self, name):
+        """Returns a path. A guest needs few of the modules, so each is uncompressed on demand."""
+        path = f"{self.cache}/root/uncompressed/{name}.ko"
+        if not os.path.exists(path):
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            with open(self.modules[name], "rb") as f:
+                write_whole(path, decompress(f.read()))
+        return path
 
     def with_dependencies(self, names):
         """Paths in the order in which to insert them. What is built in is no file."""
         done = []
 
         def add(name):
-            path = self.modules.get(name.replace("-", "_"))
+            name = name.replace("-", "_")
+            path = name in self.modules and self.uncompressed_module(name)
             if not path or path in done:
                 return
             with open(path, "rb") as f:
@@ -256,6 +290,9 @@ ask() { echo "$*" >&3; read answer <&3; [ "$answer" = ok ] || fail "the host say
 say() { echo "$(cut -d' ' -f1 /proc/uptime) $*"; }
 fail() { say "FAILED: $*"; dmesg | tail -40; echo "failed $*" >&3; sync; poweroff -f; }
 ask booted
+# Some faults of the driver need the I/O scheduler, which a device has on the machines of users.
+grep -qF '[mq-deadline]' /sys/block/nbd0/queue/scheduler ||
+    fail "a new nbd device lacks the scheduler mq-deadline: $(cat /sys/block/nbd0/queue/scheduler)"
 . /test.sh
 echo "done" >&3
 poweroff -f

@@ -43,7 +43,7 @@ while read -r script <&3; do
     echo "$? $(base64 -w0 $output)" >&3
 done
 """
-FURTHER_MODULES = ["virtio_blk", "crc32c_generic", "ext4", "9pnet_virtio", "9p"]
+FURTHER_MODULES = ["virtio_blk", "9pnet_virtio", "9p"]
 
 
 class Arm64Kernel(Kernel):

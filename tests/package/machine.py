@@ -14,7 +14,7 @@ import subprocess
 
 import deb
 from qbdtest import SCALE, Failure, run, say
-from vm import VM, Initramfs, Kernel
+from vm import EXT4_MODULES, VM, Initramfs, Kernel
 
 CLONE_NEWNET = 0x40000000
 UNUSED = ["getty.target", "timers.target", "e2scrub_reap.service"]
@@ -82,7 +82,7 @@ class Machine(VM):
     def __init__(self, t, package, name, address, neighbors, files=(), system=None):
         """The package and `files` are in /root. `neighbors` are the addresses of the test. The
         disk is a copy of the directory `system`, which by default has the package's needs."""
-        deb.need("qemu-system-x86_64", "busybox", "lz4", "ip", "mke2fs")
+        deb.need("qemu-system-x86_64", "busybox", "zstd", "ip", "mke2fs")
         system = system or deb.system(deb.dependencies(package))
         kernel = Kernel()
         t = copy.copy(t)  # The files of several machines have the same names.
@@ -115,7 +115,7 @@ class Machine(VM):
         a.directory("root")
         a.text("init", INIT)
         a.file("bin/busybox", shutil.which("busybox"))
-        modules = self.kernel.with_dependencies(["virtio_pci", "virtio_blk", "crc32c-intel"])
+        modules = self.kernel.with_dependencies(["virtio_pci", "virtio_blk", *EXT4_MODULES])
         for number, path in enumerate(modules):
             a.file(f"modules/{number:02}.ko", path)
         a.write(self.initrd)
