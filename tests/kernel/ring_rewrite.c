@@ -3,7 +3,10 @@
  * back. Like qemu, it also has a timer in its ring. Each completion interrupts the thread while the
  * nbd driver sends another write in it.
  *
- * Usage: ring_rewrite DEVICE. It runs until SIGTERM, and exits with 1 after an error. */
+ * With --mixed, it uses the first 24 MiB, and many small requests run beside a few large ones. If
+ * the driver gives up the tag of an interrupted write, a small request then soon takes that tag.
+ *
+ * Usage: ring_rewrite [--mixed] DEVICE. It runs until SIGTERM, and exits with 1 after an error. */
 #include <err.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -13,13 +16,17 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define AREAS 8u
-#define AREA_BYTES (512u << 10)
+#define PLAIN_AREAS 8u
+#define MIXED_AREAS 48u
+#define MIXED_LARGE_EVERY 12u
+#define LARGE_BYTES (512u << 10) /* It exceeds the socket's buffer, so the sender must wait. */
+#define SMALL_BYTES 4096u
 #define SECTOR_BYTES 512u
 #define TIMER_NS 100000000
 
 struct area {
     uint64_t offset, n_writes;
+    unsigned size_bytes;
     bool is_reading;
     uint64_t *data;
 };
@@ -44,12 +51,12 @@ static void start(struct area *a, bool is_reading)
     struct io_uring_sqe *sqe = io_uring_get_sqe(&ring);
     a->is_reading = is_reading;
     a->n_writes += !is_reading;
-    for (unsigned at = 0; at < AREA_BYTES; at += SECTOR_BYTES)
+    for (unsigned at = 0; at < a->size_bytes; at += SECTOR_BYTES)
         a->data[at / sizeof *a->data] = is_reading ? 0 : stamp(a, at);
     if (is_reading)
-        io_uring_prep_read(sqe, device, a->data, AREA_BYTES, a->offset);
+        io_uring_prep_read(sqe, device, a->data, a->size_bytes, a->offset);
     else
-        io_uring_prep_write(sqe, device, a->data, AREA_BYTES, a->offset);
+        io_uring_prep_write(sqe, device, a->data, a->size_bytes, a->offset);
     io_uring_sqe_set_data(sqe, a);
 }
 
@@ -64,32 +71,37 @@ static void start_timer(void)
 static void check(const struct area *a, int result)
 {
     unsigned long long offset = a->offset;
-    if (result != AREA_BYTES)
+    if (result != (int)a->size_bytes)
         errx(1, "a %s at %llu has failed: %s", a->is_reading ? "read" : "write", offset,
              result < 0 ? strerror(-result) : "it is short");
-    for (unsigned at = 0; a->is_reading && at < AREA_BYTES; at += SECTOR_BYTES)
+    for (unsigned at = 0; a->is_reading && at < a->size_bytes; at += SECTOR_BYTES)
         if (a->data[at / sizeof *a->data] != stamp(a, at))
             errx(1, "the sector at %llu does not hold its last write", offset + at);
 }
 
 int main(int argc, char **argv)
 {
-    static struct area areas[AREAS];
+    static struct area areas[MIXED_AREAS];
     unsigned long long n_checked = 0;
-    if (argc != 2)
-        errx(2, "usage: ring_rewrite DEVICE");
-    device = open(argv[1], O_RDWR | O_DIRECT);
-    if (device < 0 || (errno = -io_uring_queue_init(2 * AREAS, &ring, 0)) > 0)
-        err(2, "cannot open %s with io_uring", argv[1]);
+    bool is_mixed = argc == 3 && strcmp(argv[1], "--mixed") == 0;
+    if (argc != 2 && !is_mixed)
+        errx(2, "usage: ring_rewrite [--mixed] DEVICE");
+    const char *path = argv[argc - 1];
+    unsigned n_areas = is_mixed ? MIXED_AREAS : PLAIN_AREAS;
+
+    device = open(path, O_RDWR | O_DIRECT);
+    if (device < 0 || (errno = -io_uring_queue_init(2 * n_areas, &ring, 0)) > 0)
+        err(2, "cannot open %s with io_uring", path);
     signal(SIGTERM, on_term);
     start_timer();
-    for (unsigned i = 0; i < AREAS; i++) {
-        areas[i].offset = (uint64_t)i * AREA_BYTES;
-        if (!(areas[i].data = aligned_alloc(AREA_BYTES, AREA_BYTES)))
+    for (unsigned i = 0; i < n_areas; i++) {
+        areas[i].offset = (uint64_t)i * LARGE_BYTES;
+        areas[i].size_bytes = is_mixed && i % MIXED_LARGE_EVERY ? SMALL_BYTES : LARGE_BYTES;
+        if (!(areas[i].data = aligned_alloc(areas[i].size_bytes, areas[i].size_bytes)))
             errx(2, "out of memory");
         start(&areas[i], false);
     }
-    for (unsigned n_busy = AREAS; n_busy > 0;) {
+    for (unsigned n_busy = n_areas; n_busy > 0;) {
         struct io_uring_cqe *cqe;
         io_uring_submit_and_wait(&ring, 1);
         for (; io_uring_peek_cqe(&ring, &cqe) == 0; io_uring_cqe_seen(&ring, cqe)) {
