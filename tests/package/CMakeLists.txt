@@ -9,7 +9,7 @@ foreach(name devices drives image lintian nbd_client needrestart piuparts portab
   set_tests_properties(package/${name} PROPERTIES LABELS package RESOURCE_LOCK vm
     ENVIRONMENT "${environment}")
 endforeach()
-set_property(TEST package/devices APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
+set_property(TEST package/devices package/nbd_client APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
 
 python_test(package/services 7200 test_services.py)
 set_tests_properties(package/services PROPERTIES LABELS package RUN_SERIAL ON

@@ -2,7 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A machine without qbd follows docs/guide/nbd-clients.md for its whole life.
 
-It has systemd, the kernel's nbd driver and Debian's nbd-client, which uses TLS.
+It has systemd, the kernel's nbd driver and Debian's nbd-client, which uses TLS. Its kernel must be
+Linux 6.12, on which the unit must remove the device's I/O scheduler.
 """
 import base64
 import re
@@ -48,6 +49,34 @@ def admit_and_mount(t, m, server):
     m.sh("systemd-run --scope -p After=systemd-user-sessions.service bash -e recipe")
 
 
+def require_no_scheduler(m, volume):
+    """The write stands for udev or tuned, which may set a scheduler at any time."""
+    file = f"/sys/block/$(basename $(readlink /dev/qbd-nbd/{volume}))/queue/scheduler"
+    require("Permission denied" in m.sh(f"echo mq-deadline >{file}", status=1), "it is writable")
+    m.sh(f"grep -F '[none]' {file}")
+
+
+def refuse_device_with_scheduler(m, server):
+    """The unit sees a read-only /sys, and gets a device that it has not used before."""
+    unit = "qbd-nbd@unsafe"
+    settings = f"/run/systemd/system/{unit}.service.d"
+    server.qbd("volume", "create", "unsafe", "16M", "--clients", "app-1")
+    m.sh(
+        f"mkdir {settings}\n"
+        f"printf '%s\\n' '[Service]' ReadOnlyPaths=/sys Restart=no >{settings}/test.conf\n"
+        "systemctl daemon-reload"
+    )
+
+    m.sh(f"systemctl start {unit}", status=1)
+    m.until(f"journalctl -u {unit} | grep 'cannot set the I/O scheduler of volume unsafe'")
+    m.until("[ $(ls /sys/block/nbd*/pid | wc -l) = 1 ]")
+    m.sh("udevadm settle; [ $(ls /dev/qbd-nbd) = db ]")
+
+    m.sh(f"rm -r {settings}; systemctl daemon-reload; systemctl start {unit}")
+    require_no_scheduler(m, "unsafe")
+    m.sh(f"systemctl stop {unit}")
+
+
 def follow_refusal(m, server):
     """nbd-client shortens a refusal, and must still show the whole command."""
     name = "a-name-that-has-thirty-letters"
@@ -77,6 +106,7 @@ def restart_while_mounted(m):
 
 def check_after_boot(m):
     m.until(f"mountpoint -q {MOUNT}")
+    require_no_scheduler(m, "db")
     m.check_files()
     require("recovery complete" not in m.sh("dmesg | grep EXT4"), "it was not unmounted")
 
@@ -126,6 +156,8 @@ def scenario(t):
     m.first_boot()
 
     admit_and_mount(t, m, servers[0])
+    require_no_scheduler(m, "db")
+    refuse_device_with_scheduler(m, servers[0])
     restart_while_mounted(m)
     add_second_volume(m, servers[0])
     follow_refusal(m, servers[0])
