@@ -33,7 +33,12 @@ the file system. With *--shared*, nothing prevents a mount on a second host, whi
 system such as ext4 or XFS.
 
 With *--socket*, the command needs no kernel driver. The socket leads only to this
-volume, needs no TLS, and returns by itself after a reboot.
+volume, needs no TLS, and returns by itself after a reboot. The device service keeps a device that
+*nbd-client*(8) connects to it without *-C* and *-nonetlink*. *--list* names such devices, with
+*--json* in the members _kept_devices_ and _unkept_devices_.
+
+Before Linux 6.14, except for 6.1, the command removes the device's I/O scheduler, with which the
+driver can return wrong data. From 6.6 to 6.13, it fails if it cannot, as with a read-only _/sys_.
 
 With *--key-file*, the command opens the volume with cryptsetup. The key is the whole file, and
 stays on this host. *--format* needs a random key of at least 32 bytes. It writes a 2 MiB header to

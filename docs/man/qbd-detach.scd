@@ -2,7 +2,8 @@
 
 The command refuses while the device or one of its partitions has any user, such as a mount, a
 process in any container, swap, a loop device, LVM or RAID. It refuses to close a socket that has a
-client, even one that has not yet reconnected after a restart of the front end.
+client, even one that has not yet reconnected after a restart of the front end. With *--force*, it
+also disconnects the devices that *nbd-client*(8) has connected to that socket.
 It works even if the host's root file system is full or read-only.
 
 You can give the name or the path that *qbd attach --list* shows, or the present name of a renamed

@@ -4,6 +4,10 @@ The device service reconnects the devices of *qbd attach* after this host's fron
 It passes on a volume's new size, and makes the device of a fenced host return I/O errors. A restart
 of the service does not affect the devices.
 
+The service also adopts each device that *nbd-client*(8) connects to the socket of an attachment,
+once a read has proven that connection. Such a device keeps its size. The log says why a device was
+not adopted.
+
 Each device also has a process named *qbd-closer*, which keeps a write from failing when the front
 end stops or dies. It outlives the service, and ends with the device's connection.
 

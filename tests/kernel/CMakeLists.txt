@@ -23,17 +23,19 @@ kernel_test(libvirt test_libvirt.py)
 kernel_test(libvirt_hook test_libvirt_hook.py)
 
 # These tests run with the distribution's default kernel, and with Linux 6.12.
-foreach(name attach client_host device_users exclusive mixed_load)
+foreach(name attach client_host device_users exclusive mixed_load outage stock_client)
   kernel_test(${name} test_${name}.py)
   kernel_test(${name}_6.12 test_${name}.py)
   set_property(TEST kernel/${name}_6.12 APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
 endforeach()
 
 # These tests run with the newest kernel of Debian 13's backports.
-kernel_test(attach_newest test_attach.py)
-kernel_test(mixed_load_newest test_mixed_load.py)
+foreach(name attach mixed_load outage stock_client)
+  kernel_test(${name}_newest test_${name}.py)
+  set_property(TEST kernel/${name}_newest APPEND PROPERTY ENVIRONMENT QBD_KERNEL=newest)
+endforeach()
 set(limit_s 3600)
 kernel_test(interrupted_writes test_interrupted_writes.py)
 kernel_test(interrupted_writes_512M test_interrupted_writes.py --short-of-memory)
-set_property(TEST kernel/attach_newest kernel/mixed_load_newest kernel/interrupted_writes
-  kernel/interrupted_writes_512M APPEND PROPERTY ENVIRONMENT QBD_KERNEL=newest)
+set_property(TEST kernel/interrupted_writes kernel/interrupted_writes_512M
+  APPEND PROPERTY ENVIRONMENT QBD_KERNEL=newest)

@@ -6,7 +6,10 @@
  * With --mixed, it uses the first 24 MiB, and many small requests run beside a few large ones. If
  * the driver gives up the tag of an interrupted write, a small request then soon takes that tag.
  *
- * Usage: ring_rewrite [--mixed] DEVICE. It runs until SIGTERM, and exits with 1 after an error. */
+ * With --deep, it uses the first 16 MiB, in requests of 1 MiB.
+ *
+ * Usage: ring_rewrite [--mixed | --deep] FILE. It runs until SIGTERM, and exits with 1 after an
+ * error. */
 #include <err.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -20,6 +23,8 @@
 #define MIXED_AREAS 48u
 #define MIXED_LARGE_EVERY 12u
 #define LARGE_BYTES (512u << 10) /* It exceeds the socket's buffer, so the sender must wait. */
+#define DEEP_AREAS 16u
+#define DEEP_BYTES (1u << 20)
 #define SMALL_BYTES 4096u
 #define SECTOR_BYTES 512u
 #define TIMER_NS 100000000
@@ -84,10 +89,12 @@ int main(int argc, char **argv)
     static struct area areas[MIXED_AREAS];
     unsigned long long n_checked = 0;
     bool is_mixed = argc == 3 && strcmp(argv[1], "--mixed") == 0;
-    if (argc != 2 && !is_mixed)
-        errx(2, "usage: ring_rewrite [--mixed] DEVICE");
+    bool is_deep = argc == 3 && strcmp(argv[1], "--deep") == 0;
+    if (argc != 2 && !is_mixed && !is_deep)
+        errx(2, "usage: ring_rewrite [--mixed | --deep] FILE");
     const char *path = argv[argc - 1];
-    unsigned n_areas = is_mixed ? MIXED_AREAS : PLAIN_AREAS;
+    unsigned n_areas = is_mixed ? MIXED_AREAS : is_deep ? DEEP_AREAS : PLAIN_AREAS;
+    unsigned large_bytes = is_deep ? DEEP_BYTES : LARGE_BYTES;
 
     device = open(path, O_RDWR | O_DIRECT);
     if (device < 0 || (errno = -io_uring_queue_init(2 * n_areas, &ring, 0)) > 0)
@@ -95,8 +102,8 @@ int main(int argc, char **argv)
     signal(SIGTERM, on_term);
     start_timer();
     for (unsigned i = 0; i < n_areas; i++) {
-        areas[i].offset = (uint64_t)i * LARGE_BYTES;
-        areas[i].size_bytes = is_mixed && i % MIXED_LARGE_EVERY ? SMALL_BYTES : LARGE_BYTES;
+        areas[i].offset = (uint64_t)i * large_bytes;
+        areas[i].size_bytes = is_mixed && i % MIXED_LARGE_EVERY ? SMALL_BYTES : large_bytes;
         if (!(areas[i].data = aligned_alloc(areas[i].size_bytes, areas[i].size_bytes)))
             errx(2, "out of memory");
         start(&areas[i], false);

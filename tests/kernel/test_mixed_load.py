@@ -5,7 +5,7 @@
 io_uring interrupts the driver while it sends a large write. On Linux 6.6 to 6.13, an I/O scheduler
 then gives that write another tag, and the reply meets another request. The driver usually notices
 that and drops the connection, but it can also complete the wrong request. qbd therefore removes the
-scheduler before Linux 6.14, and the further steps check that no device keeps or regains one.
+scheduler there, and the further steps check that no device keeps or regains one.
 """
 import os
 import re
@@ -93,14 +93,13 @@ def scenario(t):
     linux = tuple(map(int, re.findall(r"\d+", vm.kernel.version)[:2]))
 
     load_is_verified(vm)
-    if linux >= FIRST_FIXED:
+    if not FIRST_FAULTY <= linux < FIRST_FIXED:
         vm.sh(uses(0, "mq-deadline"))
         return
 
     scheduler_is_removed(vm)
     service_corrects_old_device(vm)
-    if linux >= FIRST_FAULTY:
-        attachment_fails_with_scheduler(vm, storage)
+    attachment_fails_with_scheduler(vm, storage)
 
 
 main(scenario)

@@ -23,6 +23,13 @@ foreach(commit ${commits})
     ENVIRONMENT "${environment};QBD_KERNEL=newest")
 endforeach()
 
+list(GET commits -1 last_release)
+foreach(kernel 6.12 newest)
+  python_test(package/stock_client_${kernel} 7200 test_stock_client.py ${last_release})
+  set_tests_properties(package/stock_client_${kernel} PROPERTIES LABELS package RUN_SERIAL ON
+    ENVIRONMENT "${environment};QBD_KERNEL=${kernel}")
+endforeach()
+
 python_test(package/arm64 7200 test_arm64.py)
 set_tests_properties(package/arm64 PROPERTIES LABELS package RUN_SERIAL ON
   ENVIRONMENT "${environment}")

@@ -34,8 +34,8 @@ SHUTDOWN_ERRORS = "I/O error.*WRITE|EXT4-fs error|could not be flushed"
 class ClientMachine(Machine):
     append = (*Machine.append, "net.ifnames=0", "systemd.mask=systemd-networkd-wait-online.service")
 
-    def __init__(self, t, package, name, system=None):
-        super().__init__(t, package, name, "192.0.2.50", ["192.0.2.1"], system=system)
+    def __init__(self, t, package, name, system=None, files=()):
+        super().__init__(t, package, name, "192.0.2.50", ["192.0.2.1"], files, system)
         self.written = []  # The directories that have a writer.
 
     def _add_files(self, root):

@@ -52,15 +52,11 @@ def reboot_with_busy_file_systems(m):
 
 
 def restart_own_frontend(m):
-    """The README says that the device of nbd-client does not survive this."""
-    m.sh(f"umount {STOCK}; nbd-client -d /dev/nbd9")
-    m.start_writers(ATTACHED)
+    m.start_writers(ATTACHED, STOCK)
     for command in "qbd host restart", f"systemctl kill --signal=KILL {FRONTEND}":
         m.sh(command)
         m.require_progress()
     m.stop_writers()
-
-    m.sh(RECONNECT)
     m.check_files()
     m.require_no_kernel_error()
 

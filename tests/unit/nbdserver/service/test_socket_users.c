@@ -2,6 +2,8 @@
 /* The processes behind an attachment's socket (docs/internals/attach.md#processes). */
 #include "tests/lib/nbdserver/fronts.h"
 
+#include <stdio.h>
+
 #include "nbdserver/service/sockets.h"
 
 enum { GUEST = 1, SECOND, THIRD, PIDS };
@@ -11,6 +13,7 @@ static struct {
     bool has_exited[PIDS], hides_pids;
     int caller, store_error;
     uint64_t mark; /* That of its only device, or 0. */
+    uint64_t last_mark;
     struct socket_user file[8];
 } kernel;
 
@@ -242,6 +245,215 @@ TEST(shared_sockets_and_devices_admit_more)
     name.device = true;
     attach_again();
     assert_true(writes_once(GUEST));
+}
+
+/* ---- devices of nbd-client (C22) ---- */
+
+#define PROOF_OFFSET (8 * 4096u)
+
+static struct socket_device device_of(uint64_t mark)
+{
+    return attachment_socket_device(sock, mark);
+}
+
+/* Reads as the device service does. Returns the number of the process's connections. */
+static uint32_t try_proof(struct client *k, int pid, uint64_t offset)
+{
+    struct socket_proof proof = {kernel.mark, pid, PROOF_OFFSET, 4096};
+    uint32_t n_connections = attachment_socket_expect(sock, &proof);
+    send_request(k, NBD_CMD_READ, 0, 7, offset, 4096);
+    assert_int_equal(take_reply(k, false, NBD_CMD_READ, 0, offset, 4096, buffer).error, 0);
+    return n_connections;
+}
+
+/* nbd-client connects the kernel's device anew, and exits. Returns the device's mark. */
+static uint64_t run_nbd_client(struct client *k, int pid)
+{
+    kernel.caller = pid;
+    kernel.serial[pid] = kernel.mark = ++kernel.last_mark;
+    client_enter(k, &attached, "", false);
+    kernel.has_exited[pid] = true;
+    return kernel.mark;
+}
+
+static uint64_t adopt(struct client *k, int pid)
+{
+    uint64_t mark = run_nbd_client(k, pid);
+    assert_int_equal(try_proof(k, pid, PROOF_OFFSET), 1);
+    assert_true(device_of(mark).has_place && device_of(mark).has_first_connection);
+    return mark;
+}
+
+static const char *name_for(uint64_t mark)
+{
+    static char text[32];
+    snprintf(text, sizeof text, "+mark=%llx", (unsigned long long)mark);
+    return text;
+}
+
+/* Connects as the device service does. Returns true if the connection can write. */
+static bool resume(struct client *k, uint64_t mark)
+{
+    kernel.caller = THIRD;
+    return !(client_enter(k, &attached, name_for(mark), false) & NBD_FLAG_READ_ONLY);
+}
+
+static void expect_no_resume(uint64_t mark)
+{
+    assert_false(device_of(mark).has_place);
+    client_greet(&c, &attached, 3);
+    send_go(&c, NBD_OPT_GO, name_for(mark));
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, NULL);
+    client_close(&c);
+}
+
+TEST(only_the_expected_read_of_the_only_connection_proves_a_device)
+{
+    uint64_t mark = run_nbd_client(&a, GUEST);
+    assert_int_equal(attachment_socket_status(sock).n_unproven, 1);
+    assert_int_equal(try_proof(&a, GUEST, 0), 1);
+    expect_no_resume(mark);
+
+    /* A proxy passes the read on, but has not attached the device. */
+    assert_int_equal(try_proof(&a, SECOND, 0), 0);
+    kernel.caller = SECOND;
+    client_enter(&b, &attached, "", false);
+    try_proof(&b, GUEST, PROOF_OFFSET);
+    client_close(&b);
+    expect_no_resume(mark);
+
+    kernel.caller = GUEST;
+    client_enter(&b, &attached, "", false);
+    assert_int_equal(try_proof(&a, GUEST, PROOF_OFFSET), 2);
+    expect_no_resume(mark);
+
+    client_close(&b);
+    run_s(1);
+    try_proof(&a, GUEST, PROOF_OFFSET);
+    assert_int_equal(device_of(mark).n_connections, 1);
+    assert_int_equal(attachment_socket_status(sock).n_unproven, 0);
+    client_close(&a);
+}
+
+TEST(a_device_stays_the_writer_until_it_ends)
+{
+    uint64_t mark = adopt(&a, GUEST);
+    do_write(&a, false, 0, pattern, 4096);
+    client_close(&a);
+    assert_false(writes_once(SECOND));
+    restart_socket();
+    assert_false(writes_once(SECOND));
+
+    /* Without serials, a new process may have the pid of nbd-client. */
+    kernel.serial[GUEST] = 0;
+    assert_false(writes_once(GUEST));
+
+    assert_true(resume(&a, mark));
+    do_write(&a, false, 0, pattern, 4096);
+    assert_false(device_of(mark).has_first_connection);
+    client_close(&a);
+    kernel.mark = 0;
+    assert_true(writes_once(SECOND));
+}
+
+TEST(a_device_that_reads_stays_a_reader)
+{
+    assert_true(may_write(&b, SECOND));
+    uint64_t mark = adopt(&a, GUEST);
+    attachment_socket_drop_device(sock, mark);
+    expect_end(&a);
+    client_close(&a);
+    expect_alive(&b, true);
+
+    client_close(&b);
+    kernel.has_exited[SECOND] = true;
+    restart_socket();
+    assert_false(resume(&a, mark));
+    client_close(&a);
+}
+
+TEST(a_device_that_was_disconnected_does_not_return)
+{
+    uint64_t mark = adopt(&a, GUEST);
+    send_request(&a, NBD_CMD_DISC, 0, 2, 0, 0);
+    expect_end(&a);
+    client_close(&a);
+    expect_no_resume(mark);
+    assert_true(writes_once(SECOND));
+}
+
+/* The faults that can meet a device, which the last test combines. */
+enum device_fault { RESTART, DROP, NEW_TOKEN, FENCE, NEW_DEVICE, DEVICE_FAULTS };
+
+/* Returns true if the device may write afterwards. It sets *has_connection. */
+static bool inject(enum device_fault fault, uint64_t mark, bool *has_connection)
+{
+    if (fault == DROP)
+        attachment_socket_drop_device(sock, mark);
+    if (fault == NEW_TOKEN)
+        change_token();
+    if (fault == FENCE)
+        attachment_socket_fence(sock);
+    if (fault == NEW_DEVICE)
+        kernel.mark = ++kernel.last_mark;
+    if (fault == RESTART || fault == NEW_TOKEN || fault == FENCE)
+        restart_socket();
+
+    run_s(1);
+    *has_connection &= fault == NEW_DEVICE;
+    return fault == RESTART || fault == DROP;
+}
+
+/* Connects for the device if the front end agrees. */
+static bool try_resume(uint64_t mark)
+{
+    client_greet(&a, &attached, 3);
+    send_go(&a, NBD_OPT_GO, name_for(mark));
+    uint32_t type;
+    while ((type = take_option_reply(&a, NBD_OPT_GO).type) == NBD_REP_INFO)
+        ;
+    return type == NBD_REP_ACK;
+}
+
+/* One fault comes before the service connects, and one before the kernel uses that connection. The
+ * volume must have the write exactly if the device is the proven one, and was never fenced. */
+static void check_faults(enum device_fault before, enum device_fault after)
+{
+    static const uint8_t old_data[4096];
+    uint64_t mark = adopt(&a, GUEST);
+    do_write(&a, false, 0, old_data, sizeof old_data);
+    client_close(&a);
+
+    bool has_connection = false, may_write = inject(before, mark, &has_connection);
+    has_connection = try_resume(mark);
+    may_write &= inject(after, mark, &has_connection);
+    if (!has_connection) {
+        client_close(&a);
+        has_connection = try_resume(mark);
+    }
+
+    if (has_connection)
+        send_write(&a, 0, 1, 0, pattern, 4096);
+    run_s(1);
+    client_close(&a);
+
+    kernel.mark = 0;
+    kernel.caller = SECOND;
+    kernel.serial[SECOND] = ++kernel.last_mark;
+    client_enter(&b, &attached, "+ro", true);
+    expect_read(&b, true, 0, 0, 4096, may_write ? pattern : old_data);
+    client_close(&b);
+
+    kernel.has_exited[SECOND] = true;
+    run_s(1);
+    socket_users_prune(users);
+}
+
+TEST(after_any_two_faults_only_the_proven_device_writes)
+{
+    for (enum device_fault before = 0; before < DEVICE_FAULTS; before++)
+        for (enum device_fault after = 0; after < DEVICE_FAULTS; after++)
+            check_faults(before, after);
 }
 
 EACH_TEST(WITH(begin, end));
