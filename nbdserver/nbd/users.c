@@ -273,7 +273,7 @@ uint32_t socket_users_expect(struct socket_users *u, const struct socket_key *ke
             continue;
 
         n_connections += e->n_connections;
-        if (e->n_connections == 1)
+        if (e->n_connections == 1 && proof->length > 0)
             e->proof = *proof;
     }
 

@@ -77,8 +77,8 @@ struct socket_proof {
     uint64_t offset, length;
 };
 
-/* Makes that process's connection expect the read, if it has only one. Returns the number of its
- * connections to this attachment. */
+/* Makes that process's connection expect the read, if it has only one. The length 0 announces
+ * no read. Returns the number of the process's connections to this attachment. */
 uint32_t socket_users_expect(struct socket_users *u, const struct socket_key *key,
                              const struct socket_proof *proof);
 /* Reports a read of a connection. If it is the expected one, the device replaces the process, and

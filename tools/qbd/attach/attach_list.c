@@ -87,6 +87,8 @@ static void describe_stock_devices(const struct cluster_handle *c, const struct 
         struct attachment device = {.index = index};
         if (stock_load(c, index, &device) && attachment_is_same(&device, a)) {
             unsigned flags = device_service_flags(c, index);
+            if (flags & DEVICE_WAITING && socket->is_open && !socket->was_refused)
+                json_put_text(row, "state", "waiting");
             if (!(flags & DEVICE_FENCED))
                 json_array_append_new(flags & DEVICE_KEPT ? kept : others,
                                       json_string(attachment_device(&device).s));

@@ -17,10 +17,12 @@
 
 #include "base/daemon/device_state.h"
 #include "base/log/log.h"
+#include "base/util/thread.h"
 #include "tools/device/driver/scheduler.h"
 #include "tools/device/stock.h"
 #include "tools/qbd/devices/device.h"
 
+#define POLL_MS 20u
 #define PROOF_BLOCKS_MAX 16u
 #define PROOF_ATTEMPTS 3u /* The kernel may merge the read with another one. */
 
@@ -41,24 +43,46 @@ static enum outcome fail(struct adoption *a, enum outcome outcome, const char *r
     return outcome;
 }
 
-/* Reads random blocks of the device. Returns true if the front end has seen that read. */
+/* The read has its own thread, because its reply waits while the volume is unavailable. There is
+ * one read at a time, and it may outlive the adoption. */
+static struct {
+    int fd;
+    uint64_t offset, length;
+    _Atomic bool has_ended;
+    _Alignas(BLOCK_SIZE) char data[PROOF_BLOCKS_MAX * BLOCK_SIZE];
+} proof;
+
+/* A read of a lost block fails, and is a proof all the same. */
+static void *read_proof(void *unused)
+{
+    (void)!pread(proof.fd, proof.data, proof.length, (off_t)proof.offset);
+    proof.has_ended = true;
+    return NULL;
+}
+
+/* Reads random blocks of the device. Returns true as soon as the front end has seen that read. */
 static bool prove_once(struct adoption *a)
 {
-    static _Alignas(BLOCK_SIZE) char data[PROOF_BLOCKS_MAX * BLOCK_SIZE];
     uint64_t n_blocks = nbd_device_size_bytes(a->device.index) / BLOCK_SIZE;
+    uint64_t n_read = 1 + arc4random_uniform((uint32_t)min_u64(PROOF_BLOCKS_MAX, n_blocks));
+    uint64_t first = arc4random_uniform((uint32_t)min_u64(n_blocks - n_read + 1, UINT32_MAX));
+    proof.fd = a->fd;
+    proof.offset = first * BLOCK_SIZE;
+    proof.length = n_read * BLOCK_SIZE;
+    proof.has_ended = false;
+
     struct socket_state state;
-    if (n_blocks == 0)
+    if (attachment_expect_read(&a->frontend, &a->device, proof.offset, proof.length, &state,
+                               &a->why) < 0 ||
+        thread_start(read_proof, NULL) < 0)
         return false;
 
-    uint64_t length = 1 + arc4random_uniform((uint32_t)min_u64(PROOF_BLOCKS_MAX, n_blocks));
-    uint64_t first = arc4random_uniform((uint32_t)min_u64(n_blocks - length + 1, UINT32_MAX));
-    if (attachment_expect_read(&a->frontend, &a->device, first * BLOCK_SIZE, length * BLOCK_SIZE,
-                               &state, &a->why) < 0)
-        return false;
-
-    /* A read of a lost block fails, and is a proof all the same. */
-    (void)!pread(a->fd, data, length * BLOCK_SIZE, (off_t)(first * BLOCK_SIZE));
-    return attachment_sync(&a->frontend, &a->device, &state, &a->why) == 0 && state.clients > 0;
+    for (bool is_last = false; !is_last; clock_sleep_ms(POLL_MS)) {
+        is_last = proof.has_ended;
+        if (attachment_sync(&a->frontend, &a->device, &state, &a->why) == 0 && state.clients > 0)
+            return true;
+    }
+    return false;
 }
 
 static bool prove(struct adoption *a)

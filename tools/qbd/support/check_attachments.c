@@ -58,6 +58,16 @@ static void report(json_t *row)
                         "the volume %s (%s) %s", t.subject, json_text_or(row, "path", ""), v->text);
     }
 
+    const char *unkept =
+        json_string_value(json_array_get(json_object_get(row, "unkept_devices"), 0));
+    if (unkept)
+        finding_add(t, SEVERITY_WARNING,
+                    "Run `qbd cluster start`. If that does not help, connect the device again "
+                    "without `-C` and `-nonetlink`.",
+                    "the device service does not keep %s, which seems to use the volume %s, so it "
+                    "fails when the front end restarts",
+                    unkept, t.subject);
+
     if (!swap)
         return;
     why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
