@@ -22,6 +22,7 @@
 #include "base/uring/uring.h"
 #include "nbdserver/attachments.h"
 #include "nbdserver/service/threads.h"
+#include "nbdserver/status_socket.h"
 
 #define RETAIN_BYTES (UINT64_C(64) << 20)
 #define FILES_PER_CONNECTION 8u /* One in each stage, their relays, and an attachment's socket. */
@@ -50,6 +51,7 @@ struct frontend {
     struct service service[REACTORS_MAX];
     struct thread_pool pool;
     struct attachments *attachments; /* NULL if this front end serves none. */
+    struct listener *status_socket;  /* NULL except on a client host. */
     struct timer stop_timer;
     bool only_forwards, stopping;
 };
@@ -245,6 +247,9 @@ static int frontend_start(struct frontend *f)
     /* The front end of a storage host can still serve the other hosts. */
     if (err < 0 && f->only_forwards)
         return -1;
+
+    if (f->only_forwards && f->attachments)
+        f->status_socket = status_socket_open(&f->service[0], f->node.config.sockets);
 
     daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));
     daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));

@@ -39,6 +39,7 @@ struct node_config {
 #define NODE_RECORD_FALLBACKS ".records"
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_SOCKET_USERS ".users"
+#define NODE_STATUS_SOCKET ".status" /* Only on a client host (nbdserver/status_socket.h). */
 #define NODE_RESIZE_LOCK ".resize"
 /* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer
  * it. */

@@ -119,6 +119,15 @@ const struct field status_remote_client_fields[] = {
     {0},
 };
 
+static const char *const local_client_kinds[] = {"", "direct", "attachment", "device", NULL};
+
+const struct field status_local_client_fields[] = {
+    {FIELD("volume", local_client, volume)},
+    {FIELD("kind", local_client, kind), .names = local_client_kinds},
+    {FIELD("writes", local_client, writes)},
+    {0},
+};
+
 static const struct field frontend_fields[] = {
     {FIELD("accept_error", daemon_status, accept_error)},
     {FIELD("uptime_ms", daemon_status, uptime_ms)},
@@ -133,6 +142,12 @@ static const struct field frontend_fields[] = {
     {FIELD_LIST_OF(status_remote_client_fields, "remote_writers", daemon_status, remote_writers),
      .optional = true},
     {FIELD_LIST_OF(status_remote_client_fields, "remote_readers", daemon_status, remote_readers),
+     .optional = true},
+    /* Version 0.4 lacks these keys too. */
+    {FIELD("n_local_clients", daemon_status, n_local_clients), .optional = true},
+    {FIELD_LIST_OF(status_local_client_fields, "local_writers", daemon_status, local_writers),
+     .optional = true},
+    {FIELD_LIST_OF(status_local_client_fields, "local_readers", daemon_status, local_readers),
      .optional = true},
     {0},
 };
@@ -194,6 +209,7 @@ struct daemon_status status_decode(enum node_role role, json_t *json)
     s.bad_key = fields_decode(s.fields, json, &s);
 
     s.reports_remote_clients = json_object_get(json, "n_remote_clients");
+    s.reports_local_clients = json_object_get(json, "n_local_clients");
     if (s.failure && !json_object_get(json, "state_lost"))
         s.has_lost_state = strncmp(s.failure, STATE_LOST_0_2, strlen(STATE_LOST_0_2)) == 0;
 

@@ -67,6 +67,20 @@ struct remote_client {
     bool writes;
 };
 
+/* A front end on a busy host stops and serves again within this time. */
+#define STATUS_RESTART_S 30u
+
+/* A client of a unix socket that may get I/O errors when its front end restarts. */
+struct local_client {
+    const char *volume; /* VOLUME or VOLUME@SNAPSHOT. */
+    enum local_client_kind {
+        LOCAL_DIRECT = 1, /* It uses a socket on which the front end serves all volumes. */
+        LOCAL_ATTACHMENT, /* It uses the socket of an attachment, and is no kept device. */
+        LOCAL_DEVICE,     /* A kept device, for which status_outlasts_restart() is false. */
+    } kind;
+    bool writes;
+};
+
 struct scrub_findings {
     int64_t n_blocks;
     uint64_t *groups; /* Some of the groups that have these blocks. */
@@ -96,6 +110,10 @@ struct daemon_status {
     int64_t n_remote_clients;    /* The two lists may be too short for all of them. */
     struct remote_client *remote_writers, *remote_readers;
     size_t n_remote_writers, n_remote_readers;
+    bool reports_local_clients; /* Version 0.4 does not. */
+    int64_t n_local_clients;    /* The two lists may be too short for all of them. */
+    struct local_client *local_writers, *local_readers;
+    size_t n_local_writers, n_local_readers;
 
     /* Only for a manager (manager/analysis/inventory/reach.h): */
     bool leads, can_lead;
@@ -109,7 +127,13 @@ struct daemon_status {
 /* The tables of the structs above, for fields_encode(). */
 extern const struct field status_problem_fields[], status_report_fields[],
     status_unreadable_fields[], status_lookup_fields[], status_outage_fields[],
-    status_identity_fields[], status_remote_client_fields[];
+    status_identity_fields[], status_remote_client_fields[], status_local_client_fields[];
+
+/* Returns true if a device with this --fail-after still waits when its front end is back. */
+static inline bool status_outlasts_restart(uint32_t fail_after_s)
+{
+    return fail_after_s == 0 || fail_after_s >= STATUS_RESTART_S;
+}
 
 static inline size_t status_count_listed_clients(const struct daemon_status *s)
 {

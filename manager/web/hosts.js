@@ -57,7 +57,7 @@ function startMaintenance(host) {
         body: (check) => [
             h("p", "The manager will not replace this host's replicas, however long the host is ",
                 "away. Its volumes have less redundancy while it is stopped."),
-            notice(check.ok && check.remote_client_count === 0 ? "ok" : "warning",
+            notice(check.ok && check.warnings?.length === 0 ? "ok" : "warning",
                 prose(check.message), check.warnings?.map((text) => h("p", prose(text)))),
         ],
         async submit(values, { ok }) {

@@ -18,7 +18,7 @@
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
 
-/* A status without a group lists this many volumes, lookups, outages and remote clients. */
+/* A status without a group lists this many volumes, lookups, outages and clients. */
 #define LISTED_MAX 16u
 #define LISTED_VOLUME_BYTES 4096u
 #define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
@@ -173,14 +173,25 @@ static bool is_direct(const struct export_client *c)
     return !c->binding && !c->asked.relay && !is_own_transfer(c);
 }
 
-struct remote_clients {
+/* The writers have their own list, so that many readers cannot hide them. */
+struct client_lists {
     json_t *seen; /* A set, because a client may have several connections. */
     json_t *writers, *readers;
 };
 
+/* Takes the reference to `client`. `key` is the same for all connections of a client. */
+static void list_client(struct client_lists *all, const char *key, bool writes, json_t *client)
+{
+    json_t *list = writes ? all->writers : all->readers;
+    if (!json_object_get(all->seen, key) && json_array_size(list) < LISTED_MAX)
+        json_array_append(list, client);
+
+    json_object_set_new_nocheck(all->seen, key, json_true());
+    json_decref(client);
+}
+
 static void note_remote_client(void *user, const struct export_client *c, const struct export *x)
 {
-    struct remote_clients *all = user;
     bool writes = nbd_client_writes(c) && !x->read_only;
 
     /* C6: a remote writer ends with the holder's session, even if a standby relays it. */
@@ -197,26 +208,45 @@ static void note_remote_client(void *user, const struct export_client *c, const 
         .writes = writes};
 
     struct why key;
-    why_set(&key, "%d %s %s", client.writes, client.volume, name_client(&c->who).text);
-    if (json_object_get(all->seen, key.text))
-        return;
-    json_object_set_new_nocheck(all->seen, key.text, json_true());
-
-    json_t *list = client.writes ? all->writers : all->readers;
-    if (json_array_size(list) < LISTED_MAX)
-        json_array_append_new(list, fields_encode(status_remote_client_fields, &client));
+    why_set(&key, "%d %s %s", writes, client.volume, name_client(&c->who).text);
+    list_client(user, key.text, writes, fields_encode(status_remote_client_fields, &client));
 }
 
-/* The writers have their own list, so that many readers cannot hide them. */
-static void add_remote_clients(const struct service *s, json_t *o)
+static void note_local_client(void *user, const struct export_client *c, const struct export *x)
 {
-    struct remote_clients all = {json_object(), json_array(), json_array()};
-    nbd_server_visit_clients(&s->nbd, note_remote_client, &all);
+    /* The local client of another front end continues there, with the next holder. */
+    bool uses_own_socket = c->is_local && (c->binding || is_direct(c));
+    bool only_pauses = c->is_kept_device && status_outlasts_restart(c->asked.fail_after_s);
+    if (!uses_own_socket || only_pauses)
+        return;
 
-    json_put_count(o, "n_remote_clients", json_object_size(all.seen));
-    json_object_set_new(o, "remote_writers", all.writers);
-    json_object_set_new(o, "remote_readers", all.readers);
-    json_decref(all.seen);
+    struct local_client client = {.volume = x->name,
+                                  .kind = c->is_kept_device ? LOCAL_DEVICE
+                                          : c->binding      ? LOCAL_ATTACHMENT
+                                                            : LOCAL_DIRECT,
+                                  .writes = nbd_client_writes(c) && !x->read_only};
+
+    struct why key;
+    why_set(&key, "%d %s %u", client.writes, client.volume, client.kind);
+    list_client(user, key.text, client.writes, fields_encode(status_local_client_fields, &client));
+}
+
+/* Adds the clients that may get I/O errors when this front end stops. */
+static void add_dependent_clients(const struct service *s, json_t *o)
+{
+    struct client_lists remote = {json_object(), json_array(), json_array()};
+    nbd_server_visit_clients(&s->nbd, note_remote_client, &remote);
+    json_put_count(o, "n_remote_clients", json_object_size(remote.seen));
+    json_object_set_new(o, "remote_writers", remote.writers);
+    json_object_set_new(o, "remote_readers", remote.readers);
+    json_decref(remote.seen);
+
+    struct client_lists local = {json_object(), json_array(), json_array()};
+    nbd_server_visit_clients(&s->nbd, note_local_client, &local);
+    json_put_count(o, "n_local_clients", json_object_size(local.seen));
+    json_object_set_new(o, "local_writers", local.writers);
+    json_object_set_new(o, "local_readers", local.readers);
+    json_decref(local.seen);
 }
 
 static const char *sender_of(const struct export_client *c)
@@ -359,7 +389,7 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     json_object_set_new(o, "counters", counters);
 
     add_lookups(s, o);
-    add_remote_clients(s, o);
+    add_dependent_clients(s, o);
 
     json_put_count(o, "volumes_open", s->by_group.n);
     json_object_set_new(o, "volumes", list_volumes(s, group));

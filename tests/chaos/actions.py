@@ -12,7 +12,7 @@ def drain(lab, host):
 
 
 def restart(lab, host):
-    host.insist("host", "restart")
+    host.insist("host", "restart", "--yes")
 
 
 def back_up(lab, client, number):

@@ -106,7 +106,7 @@ def upgrade(host, package):
 
     host.sh(f"dpkg -i {package}")
     require(int(host.sh(OLD_PROCESSES)) > loads, "the package has restarted the daemons")
-    host.sh("qbd host restart")
+    host.sh("qbd host restart --yes")
     require(int(host.sh(OLD_PROCESSES)) == loads, f"{host.name} still runs an old daemon")
     host.sh("! systemctl --failed | grep qbd")
 

@@ -147,10 +147,21 @@ bool health_key_manages_volumes(const struct host_record *host, const struct nod
 /* Says whether every volume and the catalog keep a majority without this host and those under
  * maintenance, and no other host is restarting. The result has `host`, `ok`, `message`,
  * `volume_count`, and some of those volumes' names in `volumes`. It also describes the host's
- * remote clients (openapi.json). They do not affect `ok`, because they may never disconnect. */
+ * clients (openapi.json). They do not affect `ok`, because they may never disconnect. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
-/* Returns an array of texts that name the remote clients in a front end's status, with advice. */
-json_t *health_remote_client_warnings(const struct daemon_status *s);
+
+/* The clients that may get I/O errors when a front end stops, as two arrays of texts. */
+struct health_clients {
+    json_t *warnings; /* Sentences about all of them, with advice. */
+    json_t *writers;  /* Phrases that name those that can write. */
+};
+/* Adds the remote and the local clients in a front end's status. */
+void health_name_clients(const struct daemon_status *s, struct health_clients *all);
+void health_name_local_client(const struct local_client *c, struct health_clients *all);
+/* Adds a client. `who` names it, and `when` follows the words "gets I/O errors" in its warning. */
+void health_name_client(const char *volume, bool writes, const char *who, const char *when,
+                        struct health_clients *all);
+
 /* Returns true if half of the managers that a client host has last reported still exist, not
  * counting that of the host `without`. It is also true if the host's record has no such report. */
 bool health_knows_managers(const struct book *book, const struct host_record *host,

@@ -135,10 +135,9 @@ void health_check_leftovers(const struct health_input *in, struct problems *p);
 
 /* ---- remote_clients.c ---- */
 
-/* Sets `remote_clients`, `remote_client_count` and `warnings` in the result of ok-to-stop. Returns
- * the words that must follow "HOST may stop", which are empty if it surely has no such client. */
-struct advice health_add_remote_clients(const struct health_input *in, const char *host,
-                                        json_t *verdict);
+/* Sets `remote_clients`, `remote_client_count`, `local_clients` and `warnings` in the result of
+ * ok-to-stop. Returns the condition that follows "HOST may stop" in its message, or "". */
+struct advice health_add_clients(const struct health_input *in, const char *host, json_t *verdict);
 /* Returns the message of the note `remote_writers`, or NULL. */
 json_t *health_describe_remote_writers(const struct health_input *in);
 

@@ -366,7 +366,7 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
         json_pack("{s:s, s:b, s:i, s:o}", "host", host, "ok", keeps_majorities && !obstacle,
                   "volume_count", (int)n_volumes, "volumes", names);
 
-    struct advice proviso = health_add_remote_clients(in, host, verdict);
+    struct advice proviso = health_add_clients(in, host, verdict);
     json_t *message = obstacle
                           ? obstacle
                           : stop_message(host, proviso.s, names, n_volumes, has_catalog,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The remote clients of a host, which depend on its front end (docs/guide/maintenance.md).
+/* The remote and local clients that depend on a host's front end (docs/guide/maintenance.md).
  *
  * Invariant: a front end that has not reported its remote clients is never said to have none. */
 #include "manager/analysis/health/health_internal.h"
@@ -26,28 +26,75 @@ static const char *find_gap(const struct inventory_node *n)
     return NULL;
 }
 
-json_t *health_remote_client_warnings(const struct daemon_status *s)
+void health_name_client(const char *volume, bool writes, const char *who, const char *when,
+                        struct health_clients *all)
 {
-    json_t *warnings = json_array();
+    json_array_append_new(all->warnings,
+                          json_sprintf("volume %s: %s gets I/O errors %s", volume, who, when));
+    if (writes)
+        json_array_append_new(all->writers, json_sprintf("%s (volume %s)", who, volume));
+}
+
+static void count_unlisted(struct health_clients *all, const char *kind, int64_t n, size_t n_listed)
+{
+    if (n > (int64_t)n_listed)
+        json_array_append_new(all->warnings,
+                              json_sprintf("further %s clients: %" PRId64 "; see `qbd volume list`",
+                                           kind, n - (int64_t)n_listed));
+}
+
+static void name_remote_clients(const struct daemon_status *s, struct health_clients *all)
+{
     size_t n_listed = status_count_listed_clients(s);
     for (size_t i = 0; i < n_listed; i++) {
         const struct remote_client *c = status_listed_client(s, i);
-        json_array_append_new(
-            warnings,
-            json_sprintf("volume %s: the remote client %s gets I/O errors unless it reconnects",
-                         c->volume, name_client(c).s));
+        struct advice who = advice_format("the remote client %s", name_client(c).s);
+        health_name_client(c->volume, c->writes, who.s, "unless it reconnects", all);
     }
 
-    if (s->n_remote_clients > (int64_t)n_listed)
-        json_array_append_new(warnings, json_sprintf("further remote clients: %" PRId64
-                                                     "; see `qbd volume list`",
-                                                     s->n_remote_clients - (int64_t)n_listed));
+    count_unlisted(all, "remote", s->n_remote_clients, n_listed);
     if (s->n_remote_clients > 0)
         json_array_append_new(
-            warnings, json_string("a remote client cannot move to another server, so unmount and "
-                                  "disconnect it first; to avoid that in future, join its machine "
-                                  "with " REMOTE_CLIENT_ADVICE));
-    return warnings;
+            all->warnings,
+            json_string("a remote client cannot move to another server, so unmount and disconnect "
+                        "it first; to avoid that in future, join its machine "
+                        "with " REMOTE_CLIENT_ADVICE));
+}
+
+void health_name_local_client(const struct local_client *c, struct health_clients *all)
+{
+    if (c->kind == LOCAL_DEVICE)
+        health_name_client(c->volume, c->writes, "the device with a short --fail-after",
+                           "if its front end is away for that time", all);
+    else if (c->kind == LOCAL_ATTACHMENT)
+        health_name_client(c->volume, c->writes, "the client of the attachment's socket",
+                           "unless it reconnects, as qemu does with reconnect-delay", all);
+    else
+        health_name_client(c->volume, c->writes, "the client of the front end's unix socket",
+                           "unless it reconnects", all);
+}
+
+void health_name_clients(const struct daemon_status *s, struct health_clients *all)
+{
+    name_remote_clients(s, all);
+
+    for (size_t i = 0; i < s->n_local_writers; i++)
+        health_name_local_client(&s->local_writers[i], all);
+    for (size_t i = 0; i < s->n_local_readers; i++)
+        health_name_local_client(&s->local_readers[i], all);
+    count_unlisted(all, "local", s->n_local_clients, s->n_local_writers + s->n_local_readers);
+}
+
+static json_t *list_local_clients(const struct daemon_status *s)
+{
+    json_t *list = json_array();
+    for (size_t i = 0; i < s->n_local_writers; i++)
+        json_array_append_new(list,
+                              fields_encode(status_local_client_fields, &s->local_writers[i]));
+    for (size_t i = 0; i < s->n_local_readers; i++)
+        json_array_append_new(list,
+                              fields_encode(status_local_client_fields, &s->local_readers[i]));
+    return list;
 }
 
 static const struct inventory_node *frontend_of_host(const struct inventory *inv, const char *host)
@@ -60,15 +107,17 @@ static const struct inventory_node *frontend_of_host(const struct inventory *inv
     return NULL;
 }
 
-struct advice health_add_remote_clients(const struct health_input *in, const char *host,
-                                        json_t *verdict)
+struct advice health_add_clients(const struct health_input *in, const char *host, json_t *verdict)
 {
     static const struct daemon_status no_status;
     const struct inventory_node *n = frontend_of_host(in->inventory, host);
     const struct daemon_status *s = n && n->up ? &n->status : &no_status;
     const char *gap = n ? find_gap(n) : NULL;
 
-    json_t *clients = json_array(), *warnings = health_remote_client_warnings(s);
+    json_auto_t *writers = json_array();
+    json_t *clients = json_array(), *warnings = json_array();
+    health_name_clients(s, &(struct health_clients){warnings, writers});
+
     for (size_t i = 0; i < status_count_listed_clients(s); i++)
         json_array_append_new(
             clients, fields_encode(status_remote_client_fields, status_listed_client(s, i)));
@@ -80,6 +129,8 @@ struct advice health_add_remote_clients(const struct health_input *in, const cha
     json_object_set_new(verdict, "remote_clients", clients);
     json_object_set_new(verdict, "remote_client_count",
                         gap ? json_null() : json_integer(s->n_remote_clients));
+    if (!gap && s->reports_local_clients)
+        json_object_set_new(verdict, "local_clients", list_local_clients(s));
     json_object_set_new(verdict, "warnings", warnings);
 
     /* An older `qbd` prints only the message, so the message names a client too. */

@@ -51,7 +51,7 @@ def scenario(t):
     for h in storage, host:
         status = f"/proc/{next(h.pids('*-frontend'))}/status"
         say(f"the front end of {h.name}: {run(['grep', 'VmRSS', status]).stdout.strip()}")
-    host.qbd("host", "restart")
+    host.qbd("host", "restart", "--yes")
     for number, (client, _) in enumerate(connect_all(uris)):
         require(client.pread(BLOCK, 0) == block(number), f"v{number} has other data")
 

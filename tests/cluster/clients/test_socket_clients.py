@@ -3,7 +3,6 @@
 """Tests how a front end tells real processes apart, what a client host reports, and the warnings of
 qbd host restart. The test's own process is the guest."""
 import os
-import subprocess
 import sys
 
 import nbd
@@ -32,10 +31,7 @@ def expect_state(host, state):
 
 def decline_restart(host, *warnings):
     pids = set(host.pids())
-    keyboard, terminal = os.openpty()
-    os.write(keyboard, b"n\n")
-    argv = host.argv("host", "restart")
-    r = subprocess.run(argv, stdin=terminal, capture_output=True, text=True, timeout=120)
+    r = host.on_terminal("n\n", "host", "restart")
     require(r.stderr.count("warning:") == len(warnings), r.stderr)
     require(all(warning in r.stderr for warning in warnings), r.stderr)
     require(r.returncode == 1 and set(host.pids()) == pids, "the host has restarted")
@@ -61,7 +57,9 @@ def scenario(t):
     require(not another_process_writes(uri), "a crash has freed the socket")
     connections.append(write(uri))
     expect_state(a, "connected")
-    require("volume db" in client.qbd("host", "restart").stderr, "the restart gives no warning")
+    require(
+        "volume db" in client.qbd("host", "restart", "--yes").stderr, "the restart gives no warning"
+    )
     require(not another_process_writes(uri), "a restart has freed the socket")
     refused(client.qbd("detach", "db", check=False), f"process {os.getpid()} has lost", 3)
 

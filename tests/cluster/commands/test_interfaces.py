@@ -456,6 +456,19 @@ def use_remote_client(call, a):
     client.shutdown()
 
 
+def use_local_client(call, a):
+    a.qbd("volume", "create", "local", "4M")
+    client = nbd.NBD()
+    client.connect_uri(a.attach_socket("local"))
+
+    def is_listed():
+        return call("GET", "/v1/hosts/{name}/ok-to-stop", name="a").get("local_clients")
+
+    wait_until("the local client is listed", is_listed)
+    client.shutdown()
+    a.qbd("detach", "local")
+
+
 def scenario(t):
     a, b, w = Host(t, "a").shorten_sockets(), Host(t, "b"), Host(t, "w")
     b.join(next_token(a.init()), b.disk())
@@ -475,6 +488,7 @@ def scenario(t):
     use_mirror(t, call)
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)
     use_remote_client(call, a)
+    use_local_client(call, a)
     a.qbd("scrub", "--now")
     keep_promise("json.txt", outputs(t, call.description, a))
     wait_until("the catalog has three voters", lambda: call("GET", "/v1/catalog")["voters"] == 3)

@@ -50,7 +50,7 @@ def maintain_then_heal(c):
     host = disk(c, victim)["host"]
     wait_until("all volumes are healthy", lambda: all_healthy(c), pause=0.1)
     before = users(c, victim)
-    c.tool("host", "maintenance", host, "on")
+    c.tool("host", "maintenance", host, "on", "--yes")
     c.kill(victim)
     c.set("heal-after", "2s")
     wait_until("heal-after ends", lambda: f"disk {victim} has not answered" in c.log("manager-1"))

@@ -3,8 +3,6 @@
 """The commands that prepare the stop of a host name its remote clients, and no other connection."""
 import json
 import os
-import pty
-import subprocess
 
 import nbd
 from hosts import Host, refused
@@ -34,15 +32,6 @@ def await_count(host, count):
 
 def note(host):
     return {n["code"]: n["message"] for n in host.json("status")["notes"]}.get("remote_writers")
-
-
-def on_terminal(host, answer, *words):
-    ours, theirs = pty.openpty()
-    os.write(ours, answer)
-    result = subprocess.run(host.argv(*words), stdin=theirs, capture_output=True, text=True)
-    os.close(ours)
-    os.close(theirs)
-    return result
 
 
 def own_connections_do_not_count(t, a):
@@ -92,21 +81,23 @@ def remote_clients_are_named(t, a, b, c):
     require("may stop only after" in result.stdout and warning in result.stdout, result)
 
     for command in ("maintenance", "a", "on"), ("restart",):
-        result = on_terminal(a, b"n\n", "host", *command)
+        result = a.on_terminal("n\n", "host", *command)
         require(result.returncode == 1 and "not confirmed" in result.stderr, result)
         require(warning in result.stderr and result.stderr.count("volume db:") == 1, result)
         require(not a.json("host", "show", "a")["maintenance"], "a is under maintenance")
 
-    require(on_terminal(a, b"y\n", "host", "maintenance", "a", "on").returncode == 0, "no consent")
-    result = on_terminal(a, b"n\n", "host", "maintenance", "a", "on", "--yes")
+    require(a.on_terminal("y\n", "host", "maintenance", "a", "on").returncode == 0, "no consent")
+    result = a.on_terminal("n\n", "host", "maintenance", "a", "on", "--yes")
     require(result.returncode == 0, result)
-    require(warning in a.qbd("host", "maintenance", "a", "on").stderr, "a script gets no warning")
+    refused(a.qbd("host", "maintenance", "a", "on", check=False), "the remote client app at", 3)
     a.qbd("host", "maintenance", "a", "off")
 
     for client in clients[:2]:
         client.shutdown()
     wait_until("a reader causes no note", lambda: not note(a), 60, 0.2)
     await_count(a, 1)
+    require("volume db@s: " in a.qbd("host", "maintenance", "a", "on").stderr, "no warning")
+    a.qbd("host", "maintenance", "a", "off")
 
 
 def scenario(t):

@@ -50,7 +50,7 @@ def a_failed_restart_keeps_its_turn(t, a, b):
     qbd = b.argv()[0]
     for name in "qbd", "qbd-manager":
         shutil.copy(os.path.join(os.path.dirname(qbd), name), t.path(name))
-    r = run([t.path("qbd"), "host", "restart", "--root", b.dir], check=False)
+    r = run([t.path("qbd"), "host", "restart", "--yes", "--root", b.dir], check=False)
     # The load may be connected.
     r.stderr = re.sub(r"(?m)^warning: (volume|a remote client) .*\n", "", r.stderr)
     refused(r, "b stays under maintenance")
@@ -66,11 +66,11 @@ def restart_all(t, hosts):
     b.qbd("cluster", "start")
     c.qbd("cluster", "stop")
     before = all_pids(hosts)
-    restarts = [Restart(t, a), Restart(t, b)]
+    restarts = [Restart(t, a, "--yes"), Restart(t, b, "--yes")]
     for restart in restarts:
         restart.wait_for(": 2 volumes")
     require(all_pids(hosts) == before, "a daemon was restarted while c was down")
-    restarts.append(Restart(t, c))
+    restarts.append(Restart(t, c, "--yes"))
     for restart in restarts:
         restart.finish()
     lines = restarts[0].lines()

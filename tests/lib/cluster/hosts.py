@@ -10,6 +10,7 @@ import shutil
 import signal
 import ssl
 import struct
+import subprocess
 import sys
 import tempfile
 
@@ -64,6 +65,15 @@ class Host:
 
     def qbd(self, *args, **kw):
         return run(self.argv(*args), **kw)
+
+    def on_terminal(self, answer, *args):
+        """Runs qbd with a terminal as its input, on which `answer` has been typed."""
+        keyboard, terminal = os.openpty()
+        with open(keyboard, "w") as typed, open(terminal) as stdin:
+            print(answer, end="", file=typed, flush=True)
+            return subprocess.run(
+                self.argv(*args), stdin=stdin, capture_output=True, text=True, timeout=180 * SCALE
+            )
 
     def sh(self, script):
         """Runs commands of the documents on this host. Returns their output."""

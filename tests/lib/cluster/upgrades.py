@@ -79,7 +79,10 @@ class InstalledHost(Host):
         say(f"{self.name} changes to {build}")
         before = self.count_daemons()
         self.install(build)
-        self.qbd("host", "restart", timeout=600)
+
+        # The loads connect again by themselves. Releases before 0.5 lack the option.
+        has_yes = "--yes" in self.qbd("host", "restart", "--help").stdout
+        self.qbd("host", "restart", *(["--yes"] if has_yes else []), timeout=600)
         require(self.count_daemons() == before > 0, f"{self.name} has lost a daemon")
 
 

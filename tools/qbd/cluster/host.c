@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
-#include <unistd.h>
-
 #include "base/api/join_token.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"
+#include "tools/qbd/host/disruption.h"
 
 /* The API's role "manager" does not say what the host stores, so the text for users adds that. */
 static void explain_role(const struct invocation *in, json_t *host)
@@ -76,7 +75,7 @@ static int show_host(struct invocation *in)
     return output_details(in, host, fields, disks, columns);
 }
 
-/* Returns the answer of ok-to-stop, or NULL. Its warnings name the host's remote clients. */
+/* Returns the answer of ok-to-stop, or NULL. Its warnings name the host's clients. */
 static json_t *check_host(struct invocation *in)
 {
     const char *host = in->argument[0];
@@ -92,19 +91,35 @@ static json_t *check_host(struct invocation *in)
     return verdict;
 }
 
-/* Without a terminal it only warns, so that a script never waits for a remote client. */
+/* A host that is already under maintenance is checked too, because a script stops the host as soon
+ * as the command succeeds. */
 static int confirm_maintenance(struct invocation *in)
 {
-    json_t *verdict = check_host(in);
-    if (!verdict)
+    json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
+    if (!host)
         return -1;
 
-    output_warnings(in, verdict);
-    bool has_clients = json_array_size(json_object_get(verdict, "remote_clients")) > 0;
-    if (!has_clients || !isatty(STDIN_FILENO))
+    /* Other hosts cannot reach the front end of a client host. */
+    if (json_text_is(host, "role", "client")) {
+        fprintf(stderr,
+                "warning: the clients of the client host %s are not known; run qbd attach --list "
+                "there\n",
+                in->argument[0]);
         return 0;
-    return verb_confirm(in, "prepares a stop of %s, which will cut off these clients",
-                        in->argument[0]);
+    }
+
+    /* This host may not know the front end of a host that has just joined or moved. */
+    cluster_refresh(&in->cluster);
+
+    struct disruption d = {.host = in->argument[0],
+                           .action = "stop",
+                           .has_yes = in->option[VERB_YES] != NULL,
+                           .is_host_down = json_text_is(host, "state", "down")};
+    int err = disruption_confirm(&d, &in->cluster, &in->why);
+    if (d.has_refused)
+        in->failure_status = DISRUPTION_EXIT_STATUS;
+    disruption_clear(&d);
+    return err < 0 ? why_append(&in->why, "nothing was changed") : 0;
 }
 
 static int set_maintenance(struct invocation *in)
@@ -154,7 +169,7 @@ static int ok_to_stop(struct invocation *in)
     json_t *reply = check_host(in);
     const char *message = json_text_or(reply, "message", "");
 
-    /* The remote clients are a part of the answer, and a refusal is the only line on stderr. */
+    /* The clients are a part of the answer, and a refusal is the only line on stderr. */
     json_t *warnings = in->option[VERB_JSON] ? NULL : json_object_get(reply, "warnings");
     for (size_t i = 0; i < json_array_size(warnings); i++)
         printf("warning: %s\n", json_string_value(json_array_get(warnings, i)));
@@ -218,7 +233,8 @@ int command_host(int argc, char **argv)
          set_maintenance, .options = {VERB_JSON, VERB_FORCE, VERB_YES},
          .details = "It also takes the host's turn to stop. Without --force, a running host gets "
                     "no turn while a volume needs it in place of another host that has one. "
-                    "It names the host's remote clients, and then asks on a terminal."},
+                    "If a stop would cut off a writer, it asks on a terminal. Without a terminal, "
+                    "it then exits with 3, unless you add --yes."},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack,
          .options = {VERB_JSON, VERB_YES}},
         {"manage-volumes", "HOST on|off", "Let a client host manage volumes", set_manages_volumes,
@@ -229,8 +245,7 @@ int command_host(int argc, char **argv)
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
          .options = {VERB_JSON},
          .details = "The exit status is 0 only if the volumes can serve without the host. It also "
-                    "names the host's remote clients, which a stop cuts off. They do not change "
-                    "the exit status."},
+                    "names the clients that a stop cuts off. They do not change the exit status."},
         {"restart", "", "Restart the daemons of this host when that is safe",
          .command = command_host_restart},
         {"promote", "", "Run a manager on this storage host", .command = command_host_promote},

@@ -433,6 +433,8 @@ int command_host_restart(int argc, char **argv)
         {"force", NULL,
          "Restart even if a volume has no majority without this host. Such a volume pauses",
          .flag = &args.force},
+        {"yes", NULL, "Restart without a question, even if that cuts off a writer",
+         .flag = &args.yes, .letter = 'y'},
         {0},
     };
     struct command_line line = {
@@ -441,11 +443,17 @@ int command_host_restart(int argc, char **argv)
                 "waits until qbd host ok-to-stop agrees, restarts one daemon after the other, and "
                 "waits until the replicas have caught up. Hosts take turns, so you can start it on "
                 "all hosts at once. A volume with a single replica on this host needs --force. A "
-                "disk that is already down and does not start is skipped with a warning."};
+                "disk that is already down and does not start is skipped with a warning. If the "
+                "restart would cut off a writer, the command asks on a terminal. Without a "
+                "terminal, it then exits with 3, unless you add --yes."};
     parse(line, NULL, DIRS_NONE, argc, argv);
+    if (!load_and_lock())
+        return command_end(argv[0], -1, &why);
 
-    int err = load_and_lock() ? restart_host(&args.host, args.force, &why) : -1;
-    return command_end(argv[0], err, &why);
+    struct disruption d = {.host = args.host.name, .action = "restart", .has_yes = args.yes};
+    int status = command_end(argv[0], restart_host(&args.host, args.force, &d, &why), &why);
+    disruption_clear(&d);
+    return d.has_refused ? DISRUPTION_EXIT_STATUS : status;
 }
 
 int command_cluster_renew(int argc, char **argv)

@@ -1,88 +1,78 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See disruption.h. During an upgrade, the front end that is asked here may still run 0.2. */
+/* See disruption.h. The facts come from the front end itself, so the leader's version is
+ * irrelevant. During an upgrade, that front end may still run any earlier version.
+ *
+ * Invariant: a client counts as a writer unless it is known to be none. */
 #include "tools/qbd/host/disruption.h"
 
-#include <stdarg.h>
 #include <stdlib.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/daemon/node_dir.h"
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "manager/analysis/health/health.h"
 #include "tools/device/attachment.h"
 
-#define STATUS_MS 5000u
-#define RESTART_S 30u /* A front end on a busy host stops and serves again within this time. */
+#define STATUS_S 5u
+#define STATUS_MS (STATUS_S * 1000u)
+#define NAMES_BYTES 600u /* The rest of a message is for the next step and the outcome. */
 
-enum { AT_CLIENTS = 2, AT_DIRECT = 4 }; /* See describe_usage() in nbdserver/service/status.c. */
+/* See describe_usage() in nbdserver/service/status.c. */
+enum { AT_CLIENTS = 2, AT_ATTACHED = 3, AT_DIRECT = 4 };
 
-struct disruption {
-    struct cluster_handle cluster;
-    json_t *shown;
-    unsigned n_warnings; /* Only the new ones. */
+/* One search for the clients of a host. */
+struct survey {
+    const struct disruption *disruption;
+    struct cluster_handle *cluster;
+    struct host_frontend own; /* It serves the attachments of this host. Zeroed if there is none. */
+    struct health_clients found;
+    struct why gap; /* Why there may be further writers, or "". */
 };
 
-/* Prints a warning, unless the operator has already seen the same text. */
-static PRINTF_LIKE(2, 3) void warn_of(struct disruption *d, const char *format, ...)
+static void note_gap(struct survey *s, const char *frontend, const char *cause)
 {
-    char text[2 * WHY_MAX];
-    va_list ap;
-    va_start(ap, format);
-    vsnprintf(text, sizeof text, format, ap);
-    va_end(ap);
+    why_set(&s->gap, "cannot ask %s whether a %s would cut off a writer: %.600s", frontend,
+            s->disruption->action, cause);
+}
 
-    if (json_object_get(d->shown, text))
+/* ---- a front end whose status lacks the local clients, as in version 0.4 ---- */
+
+/* The front end only counts the connections of a socket, so each of them may be a writer. */
+static void check_attachment(struct survey *s, const struct attachment *a)
+{
+    struct local_client client = {.volume = a->volume, .writes = uuid_is_zero(&a->snapshot)};
+
+    if (a->index != ATTACHMENT_NO_DEVICE) {
+        client.kind = LOCAL_DEVICE;
+        if (!status_outlasts_restart(a->fail_after_s) && attachment_has_device(s->cluster, a))
+            health_name_local_client(&client, &s->found);
         return;
+    }
 
-    json_object_set_new_nocheck(d->shown, text, json_true());
-    fprintf(stderr, "warning: %s\n", text);
-    d->n_warnings++;
+    struct socket_state socket = attachment_peek(&s->own, a);
+    client.kind = LOCAL_ATTACHMENT;
+    if (socket.clients > 0)
+        health_name_local_client(&client, &s->found);
+    else if (!socket.has_answered && !socket.is_down)
+        note_gap(s, s->own.name, "it does not answer");
 }
 
-static void check_device(struct disruption *d, const struct attachment *a)
+static void check_attachments(struct survey *s)
 {
-    bool fails_soon = a->fail_after_s != 0 && a->fail_after_s < RESTART_S;
-    if (fails_soon && attachment_has_device(&d->cluster, a))
-        warn_of(d,
-                "volume %s: %s has --fail-after, and returns I/O errors if the restart takes more "
-                "than %u s",
-                a->volume, attachment_device(a).s, a->fail_after_s);
-}
-
-/* Warns of each device that would fail its requests, and of each socket that has clients. */
-static void check_attachments(struct disruption *d)
-{
-    struct host_frontend f;
-    struct socket_state socket = {.has_answered = true};
     struct attachment *all;
     struct why why;
     size_t n;
+    int err = attachment_list(s->cluster, &all, &n, &why);
 
-    if (frontend_find(&d->cluster, &f, &why) < 0)
-        return;
-
-    if (attachment_list(&d->cluster, &all, &n, &why) < 0)
-        warn_of(d, "cannot check all attachments: %s", why.text);
-
-    for (size_t i = 0; i < n; i++) {
-        if (all[i].index != ATTACHMENT_NO_DEVICE) {
-            check_device(d, &all[i]);
-            continue;
-        }
-
-        /* A front end that has not answered once is not asked again. */
-        if (socket.has_answered)
-            (void)!attachment_sync(&f, &all[i], &socket, &why);
-
-        /* A front end that runs but does not answer may have clients. */
-        bool is_unknown = !socket.has_answered && !socket.is_down;
-        if (socket.clients > 0 || is_unknown)
-            warn_of(d,
-                    "volume %s: the client of %s gets I/O errors unless it reconnects, as qemu "
-                    "does with reconnect-delay",
-                    all[i].volume, frontend_path(&f, all[i].socket).s);
-    }
+    /* A front end that has not answered once is not asked again. */
+    for (size_t i = 0; i < n && !s->gap.text[0]; i++)
+        check_attachment(s, &all[i]);
     free(all);
+
+    if (err < 0)
+        note_gap(s, s->own.name, why.text);
 }
 
 /* `client` has the form NAME@ADDRESS, or is one of these parts. */
@@ -119,70 +109,214 @@ static bool is_listed_as_remote(const struct daemon_status *s, const char *volum
     return false;
 }
 
-/* Names the clients of unix sockets, and all clients of a front end of version 0.2 or 0.3. */
-static void check_unlisted_clients(struct disruption *d, const struct daemon_status *s)
+/* Names the direct clients of unix sockets, and all clients of version 0.2 or 0.3. */
+static void check_direct_clients(struct survey *s, const struct daemon_status *status,
+                                 const char *volume, json_t *usage)
 {
-    json_t *by_volume = json_object_get(s->json, "usage"), *usage, *client;
+    /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
+    json_t *direct = json_array_get(usage, AT_DIRECT), *client;
+    size_t i;
+    json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client) {
+        const char *text = json_string_value(client);
+        bool is_direct = text && (direct || !is_host(s->cluster->book, text));
+        if (!is_direct || is_listed_as_remote(status, volume, text))
+            continue;
+
+        struct why who;
+        why_set(&who, "the NBD client %s", text);
+        health_name_client(volume, true, who.text, "unless it reconnects", &s->found);
+    }
+}
+
+/* Only a host's own records tell its devices from the other clients of its attachments. Unless
+ * `has_records` is true, every attachment that writes therefore counts. */
+static void check_usage(struct survey *s, const struct daemon_status *status, bool has_records)
+{
+    json_t *by_volume = json_object_get(status->json, "usage"), *usage;
     if (json_object_size(by_volume) == 0)
         return;
 
     struct why ignored;
     json_auto_t *volumes =
-        cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/volumes?poll=false");
+        cluster_call(s->cluster, "GET", NULL, &ignored, "/v1/volumes?poll=false");
     const char *id;
-    size_t i;
     json_object_foreach(by_volume, id, usage) {
-        /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
-        json_t *direct = json_array_get(usage, AT_DIRECT);
         const char *volume = name_of(volumes, id);
-        json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client) {
-            const char *text = json_string_value(client);
-            bool is_direct = text && (direct || !is_host(d->cluster.book, text));
-            if (is_direct && !is_listed_as_remote(s, volume, text))
-                warn_of(d, "volume %s: the NBD client %s gets I/O errors unless it reconnects",
-                        volume, text);
-        }
+        check_direct_clients(s, status, volume, usage);
+
+        json_t *attached = json_array_get(usage, AT_ATTACHED);
+        if (!has_records && json_object_get(attached, s->disruption->host))
+            health_name_client(volume, true, "the client of an attachment",
+                               "unless it reconnects, as a device of qbd attach does", &s->found);
     }
 }
 
-/* Asks this host's front end for the NBD clients that use no attachment, and warns of them. */
-static int check_direct_clients(void *user, const struct node_config *c, struct why *why)
+/* ---- asking the front end ---- */
+
+/* Takes the reference to `reply`. */
+static void check_status(struct survey *s, const char *frontend, json_t *reply)
 {
-    struct disruption *d = user;
-    struct node frontend;
-    if (c->node.role != ROLE_FRONTEND || !book_find(d->cluster.book, &c->node.identity, &frontend))
-        return 0;
-
-    json_t *reply = cluster_node_status(&d->cluster, &frontend, 0, STATUS_MS, why);
-    if (!reply) {
-        warn_of(d, "cannot ask %s for its NBD clients: %s", frontend.name, why->text);
-        return 0;
-    }
-
     struct daemon_status status = status_decode(ROLE_FRONTEND, reply);
-    check_unlisted_clients(d, &status);
+    health_name_clients(&status, &s->found);
 
-    json_auto_t *warnings = health_remote_client_warnings(&status);
-    for (size_t i = 0; i < json_array_size(warnings); i++)
-        warn_of(d, "%s", json_string_value(json_array_get(warnings, i)));
+    if (!status.reports_local_clients) {
+        bool is_own = strcmp(frontend, s->own.name) == 0;
+        check_usage(s, &status, is_own);
+        if (is_own)
+            check_attachments(s);
+    }
+
+    if (status.bad_key || status.n_missing_threads > 0)
+        note_gap(s, frontend, "its status is incomplete");
     status_clear(&status);
-    return 0;
 }
 
-int disruption_confirm(const struct host *h, json_t *shown, struct why *why)
+/* A front end that does not answer may still have clients, unless it is known to have ended. */
+static bool has_ended(const struct survey *s, const struct node *frontend)
 {
-    struct disruption d = {.shown = shown};
-    if (cluster_open(&d.cluster, &(struct cluster_option){.host_dir = h->dir}, why) < 0)
-        return -1;
+    if (strcmp(frontend->name, s->own.name) != 0)
+        return s->disruption->is_host_down;
 
-    d.cluster.api.wait_ms = 0;
-    check_attachments(&d);
-    int err = host_each_node(h, check_direct_clients, &d, why);
-    cluster_close(&d.cluster);
+    /* Any request shows whether its control socket is open. */
+    return attachment_peek(&s->own, &(struct attachment){0}).is_down;
+}
 
-    if (err || d.n_warnings == 0 || !isatty(STDIN_FILENO))
-        return err;
+static void ask_frontend(struct survey *s, const struct node *frontend)
+{
+    struct why why;
+    json_t *reply = cluster_node_status(s->cluster, frontend, 0, STATUS_MS, &why);
+    if (reply)
+        check_status(s, frontend->name, reply);
+    else if (!has_ended(s, frontend))
+        note_gap(s, frontend->name, why.text);
+}
 
-    err = command_confirm("disconnects these clients, unless you stop or migrate them first", why);
-    return err < 0 ? -1 : 1;
+/* Returns the status of a front end that has no address (nbdserver/status_socket.h), or NULL. */
+static json_t *read_status_socket(const struct host_frontend *f)
+{
+    char address[ADDRESS_MAX_BYTES];
+    struct stream stream;
+    struct why ignored;
+    frontend_address(f, NODE_STATUS_SOCKET, address);
+    if (stream_open(&stream, address, clock_now_ms() + STATUS_MS, &ignored) < 0)
+        return NULL;
+
+    struct timeval timeout = {.tv_sec = STATUS_S};
+    int err = setsockopt(stream.fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    json_t *status = err ? NULL : json_loadfd(stream.fd, 0, NULL);
+    stream_close(&stream);
+    return status;
+}
+
+/* The front end of a client host serves only attachments, so they can stand in for its status. */
+static void ask_client_host(struct survey *s)
+{
+    json_t *reply = read_status_socket(&s->own);
+    if (reply)
+        check_status(s, s->own.name, reply);
+    else
+        check_attachments(s);
+}
+
+static void find_clients(struct survey *s)
+{
+    const char *host = s->disruption->host;
+    struct why ignored;
+    bool has_own = frontend_find(s->cluster, &s->own, &ignored) == 0, is_in_book = false;
+
+    struct node n;
+    for (uint32_t i = 0; book_get(s->cluster->book, i, &n); i++) {
+        if (n.role != ROLE_FRONTEND || (n.flags & NODE_REMOVED) || strcmp(n.host, host) != 0)
+            continue;
+        is_in_book = true;
+        ask_frontend(s, &n);
+    }
+
+    if (!is_in_book && has_own && strcmp(host, s->cluster->host) == 0)
+        ask_client_host(s);
+    if (has_own && s->own.short_fd >= 0)
+        close(s->own.short_fd);
+}
+
+/* ---- the consent ---- */
+
+/* Returns false if the operator has already seen the text. */
+static bool mark_shown(struct disruption *d, const char *text)
+{
+    if (!d->shown)
+        d->shown = json_object();
+
+    bool is_new = !json_object_get(d->shown, text);
+    json_object_set_new_nocheck(d->shown, text, json_true());
+    return is_new;
+}
+
+/* Prints the new warnings. Returns true if there is a new writer, or a new gap. */
+static bool warn(struct disruption *d, const struct survey *s)
+{
+    json_t *text;
+    size_t i;
+    json_array_foreach(s->found.warnings, i, text)
+        if (mark_shown(d, json_string_value(text)))
+            fprintf(stderr, "warning: %s\n", json_string_value(text));
+
+    bool needs_consent = s->gap.text[0] && mark_shown(d, s->gap.text);
+    if (needs_consent)
+        fprintf(stderr, "warning: %s\n", s->gap.text);
+
+    json_array_foreach(s->found.writers, i, text)
+        needs_consent |= mark_shown(d, json_string_value(text));
+    return needs_consent;
+}
+
+/* Returns -1. */
+static int refuse(struct disruption *d, const struct survey *s, struct why *why)
+{
+    size_t n = json_array_size(s->found.writers), n_named = 0;
+    d->has_refused = true;
+    if (n == 0)
+        return why_set(why, "%s; to continue anyway, add --yes", s->gap.text);
+
+    char names[NAMES_BYTES] = "";
+    for (size_t len = 0; n_named < n; n_named++) {
+        const char *name = json_string_value(json_array_get(s->found.writers, n_named));
+        if (len + strlen(", ") + strlen(name) >= sizeof names)
+            break;
+        len += (size_t)snprintf(names + len, sizeof names - len, "%s%s", len ? ", " : "", name);
+    }
+
+    return why_set(why, "a %s of %s would cut off %s: %s%s; stop %s first, or add --yes", d->action,
+                   d->host, n == 1 ? "a writer" : "writers", names, n_named < n ? " and more" : "",
+                   n == 1 ? "it" : "them");
+}
+
+static int decide(struct disruption *d, const struct survey *s, struct why *why)
+{
+    /* The refusal comes before the warnings, so that it is the only line on stderr. */
+    bool may_cut_off_writer = json_array_size(s->found.writers) > 0 || s->gap.text[0];
+    if (may_cut_off_writer && !d->has_yes && !isatty(STDIN_FILENO))
+        return refuse(d, s, why);
+
+    bool needs_consent = warn(d, s);
+    if (!needs_consent || d->has_yes)
+        return 0;
+
+    struct why question;
+    why_set(&question, "%s of %s may cut off writers, unless you stop or migrate them first",
+            d->action, d->host);
+    return command_confirm(question.text, why) < 0 ? why_set(why, "not confirmed") : 1;
+}
+
+int disruption_confirm(struct disruption *d, struct cluster_handle *c, struct why *why)
+{
+    json_auto_t *warnings = json_array(), *writers = json_array();
+    struct survey s = {.disruption = d, .cluster = c, .found = {warnings, writers}};
+    find_clients(&s);
+    return decide(d, &s, why);
+}
+
+void disruption_clear(struct disruption *d)
+{
+    json_decref(d->shown);
+    d->shown = NULL;
 }

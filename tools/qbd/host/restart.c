@@ -9,7 +9,6 @@
 #include "tools/device/device_service.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/common/outcome.h"
-#include "tools/qbd/host/disruption.h"
 #include "tools/qbd/setup/service.h"
 
 #define PATH_BYTES 2000u
@@ -22,8 +21,11 @@
 struct restart {
     const struct host *host;
     bool force, has_turn;
-    json_t *warnings; /* Those that the operator has seen. */
-    json_t *down;     /* Maps each disk that is skipped to the reason why it does not run. */
+    bool was_in_service; /* The host was not under maintenance before it asked for its turn. */
+    bool has_begun;      /* A daemon has been restarted. */
+    bool lacks_consent;  /* The restart has ended because of a writer. */
+    struct disruption *disruption;
+    json_t *down; /* Maps each disk that is skipped to the reason why it does not run. */
     struct api_client api;
 };
 
@@ -83,10 +85,27 @@ static int await_leader(struct restart *r, const char *method, struct why *why)
     return 0;
 }
 
+/* Returns false if no manager answers. */
+static bool is_in_service(const struct host *h)
+{
+    char path[2 * NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "/v1/hosts/%s", h->name);
+    json_auto_t *host = host_call(h, "GET", path, NULL, &(struct why){0});
+    return json_is_false(json_object_get(host, "maintenance"));
+}
+
+/* Ends the turn at once, and also a maintenance that the operator has started. */
+static int end_maintenance(const struct host *h, struct why *why)
+{
+    char path[2 * NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "/v1/hosts/%s", h->name);
+    json_auto_t *reply = host_call(h, "PATCH", path, json_pack("{s:b}", "maintenance", false), why);
+    return reply ? 0 : -1;
+}
+
 /* Waits until the replicas have caught up, which ends the host's turn. */
 static int end_turn(struct restart *r, struct why *why)
 {
-    char path[2 * NAME_MAX_BYTES];
     if (await_leader(r, "DELETE", why) == 0)
         return 0;
 
@@ -95,14 +114,30 @@ static int end_turn(struct restart *r, struct why *why)
      * host's other replicas have caught up. */
     if (json_object_size(r->down) == 0 || strcmp(r->api.code, "invalid") != 0)
         return -1;
+    if (end_maintenance(r->host, why) < 0)
+        return -1;
 
-    snprintf(path, sizeof path, "/v1/hosts/%s", r->host->name);
-    json_auto_t *reply =
-        host_call(r->host, "PATCH", path, json_pack("{s:b}", "maintenance", false), why);
-    if (reply)
-        printf("%s is no longer under maintenance\n", r->host->name);
-    r->has_turn = !reply;
-    return reply ? 0 : -1;
+    printf("%s is no longer under maintenance\n", r->host->name);
+    r->has_turn = false;
+    return 0;
+}
+
+/* Ends a restart that has not reached the front end, and adds the outcome to `why`. Returns -1. */
+static int give_up(struct restart *r, struct why *why)
+{
+    const struct host *h = r->host;
+    why_append(why, "%s was restarted", r->has_begun ? "no front end or replica" : "nothing");
+
+    struct why cause;
+    if (!r->has_turn || ask_leader(r, "DELETE", &cause))
+        return -1;
+
+    /* The leader keeps the turn while a daemon hangs or a replica is behind. This command has not
+     * caused that, so the other hosts must not wait for it. */
+    if (r->was_in_service && end_maintenance(h, &cause) == 0)
+        return -1;
+    return why_append(why, "%s stays under maintenance until you run qbd host maintenance %s off",
+                      h->name, h->name);
 }
 
 /* ---- disks that are down ---- */
@@ -155,15 +190,12 @@ static int restart_disk(struct restart *r, const struct node *disk, struct why *
 static int check_stopped_disk(const struct restart *r, struct why *why)
 {
     const struct host *h = r->host;
-    char disk[NAME_MAX_BYTES + 1], path[2 * NAME_MAX_BYTES];
-    if (file_read_text(disk, sizeof disk, "%s/" STOPPED_FILE, h->dir) &&
-        json_object_get(r->down, disk)) {
-        snprintf(path, sizeof path, "/v1/hosts/%s", h->name);
-        json_auto_t *host = host_call(h, "GET", path, NULL, why);
-        if (!json_is_false(json_object_get(host, "maintenance"))) {
-            why_set(why, "%s", json_text(r->down, disk));
-            return advise_on_stopped_disk(h, why);
-        }
+    char disk[NAME_MAX_BYTES + 1];
+    bool is_still_down = file_read_text(disk, sizeof disk, "%s/" STOPPED_FILE, h->dir) &&
+                         json_object_get(r->down, disk);
+    if (is_still_down && !r->was_in_service) {
+        why_set(why, "%s", json_text(r->down, disk));
+        return advise_on_stopped_disk(h, why);
     }
 
     unlink(host_path(h, STOPPED_FILE).s);
@@ -187,6 +219,20 @@ static int prepare_devices(const struct host *h, struct why *why)
     return 0;
 }
 
+/* Has the results of disruption_confirm(). */
+static int confirm(struct restart *r, struct why *why)
+{
+    struct cluster_handle cluster;
+    if (cluster_open(&cluster, &(struct cluster_option){.host_dir = r->host->dir}, why) < 0)
+        return -1;
+
+    cluster.api.wait_ms = 0;
+    int asked = disruption_confirm(r->disruption, &cluster, why);
+    cluster_close(&cluster);
+    r->lacks_consent = asked < 0;
+    return asked;
+}
+
 /* The leader is asked before each daemon, because another host may have failed meanwhile. */
 static int restart_daemon(void *user, const struct node_config *c, struct why *why)
 {
@@ -196,17 +242,20 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
 
     /* Clients may connect during the wait for the turn, and hosts may fail during a question. Both
      * checks are therefore repeated until no new question was necessary. */
+    bool may_refuse_early = !r->has_begun && !r->disruption->has_yes;
+    bool checks_clients = may_refuse_early || c->node.role == ROLE_FRONTEND;
     for (int asked = 1; asked;) {
         if (!host_is(r->host, "client")) {
             if (await_leader(r, "POST", why) < 0)
                 return -1;
             r->has_turn = true;
         }
-        asked = c->node.role == ROLE_FRONTEND ? disruption_confirm(r->host, r->warnings, why) : 0;
+        asked = checks_clients ? confirm(r, why) : 0;
         if (asked < 0)
             return -1;
     }
 
+    r->has_begun = true;
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
 
@@ -216,31 +265,37 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
                                         : service_restart_node(r->host, &c->node, why);
 }
 
-int restart_host(const struct host *h, bool force, struct why *why)
+int restart_host(const struct host *h, bool force, struct disruption *d, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    json_auto_t *warnings = json_object(), *down = json_object();
+    json_auto_t *down = json_object();
     struct restart r = {.host = h,
                         .force = force,
-                        .warnings = warnings,
+                        .disruption = d,
                         .down = down,
                         .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
 
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
-    if (disruption_confirm(h, warnings, why) < 0)
-        return -1;
+    if (confirm(&r, why) < 0)
+        return why_append(why, "nothing was changed");
 
     outcome_if_interrupted("%s may be under maintenance, with a daemon stopped. Run qbd host "
                            "restart again",
                            h->name);
 
     /* An interrupted run may have left a daemon stopped, which the leader may need. */
-    if (service_start_all(h, down, why) < 0 || check_stopped_disk(&r, why) < 0)
+    if (service_start_all(h, down, why) < 0)
+        return -1;
+
+    r.was_in_service = !host_is(h, "client") && is_in_service(h);
+    if (check_stopped_disk(&r, why) < 0)
         return -1;
 
     bool has_failed_step =
         service_each(h, restart_daemon, &r, why) < 0 || service_restart_devices(h, why) < 0;
+    if (r.lacks_consent)
+        return give_up(&r, why);
     if (has_failed_step && !r.has_turn)
         return -1;
 

@@ -4,12 +4,13 @@
 #ifndef QBD_TOOLS_QBD_HOST_RESTART_H
 #define QBD_TOOLS_QBD_HOST_RESTART_H
 
+#include "tools/qbd/host/disruption.h"
 #include "tools/qbd/setup/host.h"
 
 /* Waits for this host's turn, restarts one daemon after the other, and waits until the replicas
  * have caught up. The waits have no time limit, and print their reasons. With `force`, it also
  * restarts a host that a volume needs. It skips the disks that were already down, with a
- * warning. After a failure the host keeps its turn. */
-MUST_USE int restart_host(const struct host *h, bool force, struct why *why);
+ * warning. After a failure the host keeps its turn, unless disruption_confirm() has failed. */
+MUST_USE int restart_host(const struct host *h, bool force, struct disruption *d, struct why *why);
 
 #endif

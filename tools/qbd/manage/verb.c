@@ -268,7 +268,9 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     free(in.argument);
     json_decref(in.replies);
     cluster_close(&in.cluster);
-    return command_end(in.name, err, &in.why);
+
+    int status = command_end(in.name, err, &in.why);
+    return err && in.failure_status ? in.failure_status : status;
 }
 
 /* Returns the index of the verb. The options that name the cluster may come before it. */

@@ -86,7 +86,8 @@ struct invocation {
     struct cluster_option where;
     struct cluster_handle cluster;
     struct why why;
-    json_t *replies; /* Keeps all replies until the command ends. */
+    int failure_status; /* The exit status after a failure, if it is not 1. Otherwise 0. */
+    json_t *replies;    /* Keeps all replies until the command ends. */
     /* NULL except in run_list. output_result() then collects its JSON in this array. */
     json_t *results;
 };

@@ -179,6 +179,20 @@ TEST(remote_clients_qualify_the_consent_to_a_stop)
     expect("ok", 1, "");
 }
 
+TEST(local_clients_are_listed_only_if_they_are_known)
+{
+    rig_start(3);
+    rig_status(rig.frontend, "{'clients':1,'n_remote_clients':0}");
+    json_auto_t *answer = health_ok_to_stop(&rig.in, "host-1");
+    assert_null(json_object_get(answer, "local_clients"));
+
+    rig_status(rig.frontend, "{'n_remote_clients':0,'n_local_clients':20,'local_writers':["
+                             "{'volume':'vol7','kind':'attachment','writes':true}]}");
+    expect_remote_clients(0, "\"kind\": \"attachment\"");
+    expect_remote_clients(0, "volume vol7: the client of the attachment's socket gets I/O errors");
+    expect_remote_clients(0, "further local clients: 19");
+}
+
 TEST(unreported_remote_clients_are_unknown)
 {
     rig_start(3);
