@@ -208,6 +208,8 @@ def other_devices_are_named(vm, storage):
         expect_state(storage, "a", "not_kept")
         require(attachment(vm, "a")["unkept_devices"] == [DEVICE], "the list lacks the device")
         problems = storage.json("status")["problems"]
+        refusal = vm.sh("qbd host restart", check=False)
+        require(refusal.returncode == 3 and "cut off a writer" in refusal.stdout, refusal)
         require([p["code"] for p in problems] == ["attachment_stuck"], problems)
         vm.sh(f"nbd-client -d {DEVICE} {options if options == '-nonetlink' else ''}")
         vm.expect("test ! -e /sys/block/nbd9/pid")

@@ -94,17 +94,19 @@ bool stock_is_foreign(uint32_t index)
     return !is_of_qbd && !stock_load(NULL, index, &(struct attachment){0});
 }
 
-/* Nothing tells which device has the connection of nbd-client -nonetlink. */
-bool stock_has_unkept(const struct socket_state *socket)
+bool stock_has_foreign(void)
 {
-    if (socket->unproven == 0)
-        return false;
-
     FILE_WALK w = nbd_device_walk();
     for (uint32_t index; nbd_device_next(&w, &index);)
         if (stock_is_foreign(index))
             return true;
     return false;
+}
+
+/* Nothing tells which device has the connection of nbd-client -nonetlink. */
+bool stock_has_unkept(const struct socket_state *socket)
+{
+    return socket->unproven > 0 && stock_has_foreign();
 }
 
 int stock_prepare(const struct cluster_handle *c, const struct attachment *device, struct why *why)

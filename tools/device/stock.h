@@ -22,6 +22,7 @@ void stock_append(const struct cluster_handle *c, struct attachment **all, size_
 
 /* Returns true if another program has attached the device, and no host has adopted it. */
 bool stock_is_foreign(uint32_t index);
+bool stock_has_foreign(void);
 /* Returns true if the socket of this attachment seems to have such a device. */
 bool stock_has_unkept(const struct socket_state *socket);
 

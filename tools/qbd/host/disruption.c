@@ -13,7 +13,8 @@
 #include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "manager/analysis/health/health.h"
-#include "tools/device/attachment.h"
+#include "tools/device/device_service.h"
+#include "tools/device/stock.h"
 
 #define STATUS_S 5u
 #define STATUS_MS (STATUS_S * 1000u)
@@ -39,7 +40,19 @@ static void note_gap(struct survey *s, const char *frontend, const char *cause)
 
 /* ---- a front end whose status lacks the local clients, as in version 0.4 ---- */
 
-/* The front end only counts the connections of a socket, so each of them may be a writer. */
+/* Counts the devices of nbd-client on the attachment's socket that a restart only pauses. */
+static unsigned count_kept_devices(const struct survey *s, const struct attachment *a)
+{
+    unsigned n = 0;
+    FILE_WALK w = nbd_device_walk();
+    for (struct attachment device; stock_next(s->cluster, &w, a, &device);) {
+        unsigned flags = device_service_flags(s->cluster, device.index);
+        n += (flags & (DEVICE_KEPT | DEVICE_FENCED)) == DEVICE_KEPT;
+    }
+    return status_outlasts_restart(a->fail_after_s) ? n : 0;
+}
+
+/* The front end only counts the connections of a socket, so each other one may be a writer. */
 static void check_attachment(struct survey *s, const struct attachment *a)
 {
     struct local_client client = {.volume = a->volume, .writes = uuid_is_zero(&a->snapshot)};
@@ -53,7 +66,7 @@ static void check_attachment(struct survey *s, const struct attachment *a)
 
     struct socket_state socket = attachment_peek(&s->own, a);
     client.kind = LOCAL_ATTACHMENT;
-    if (socket.clients > 0)
+    if (socket.clients > count_kept_devices(s, a))
         health_name_local_client(&client, &s->found);
     else if (!socket.has_answered && !socket.is_down)
         note_gap(s, s->own.name, "it does not answer");

@@ -7,6 +7,7 @@
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "tools/device/device_service.h"
+#include "tools/device/stock.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/setup/service.h"
@@ -277,6 +278,10 @@ int restart_host(const struct host *h, bool force, struct disruption *d, struct 
 
     if (host_check_level(h, why) < 0)
         return why_append(why, "nothing was restarted");
+
+    /* The installed service may adopt a device of nbd-client that would count as a writer. */
+    if (stock_has_foreign() && service_restart_devices(h, why) < 0)
+        return -1;
     if (confirm(&r, why) < 0)
         return why_append(why, "nothing was changed");
 
