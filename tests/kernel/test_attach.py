@@ -9,6 +9,7 @@ from node_vm import KILL_SERVICE, SERVICE, NodeVm
 
 from hosts import Host, next_token
 from qbdtest import BIN, main, require, say, wait_until
+from vm import FIRST_FAULTY, FIRST_FIXED
 
 PUT = "dd if=/dev/zero of=/dev/nbd0 bs=4k count=1 oflag=direct"
 # A virtual machine opens a device without claiming it.
@@ -75,6 +76,12 @@ def read_ahead_follows_limits_and_administrators(vm, hosts):
     vm.expect(f"grep -qx 64 {READ_AHEAD}")
 
     say("a container with a read-only /sys")
+    if FIRST_FAULTY <= vm.kernel.numbers < FIRST_FIXED:
+        # Here the container can attach only a device whose scheduler the host has removed.
+        vm.sh("qbd attach old /dev/nbd601")
+        vm.expect("grep -qx 8192 /sys/block/nbd601/queue/read_ahead_kb")
+        vm.expect("qbd detach old")
+        vm.sh("echo 128 >/sys/block/nbd601/queue/read_ahead_kb")
     attach = "mount -o remount,bind,ro /sys && qbd attach old /dev/nbd601"
     require("Read-only" in vm.sh(f"unshare -m sh -c '{attach}'").stdout, "/sys is writable")
     vm.expect("grep -qx 8192 /sys/block/nbd601/queue/read_ahead_kb")

@@ -14,8 +14,8 @@ from node_vm import NodeVm
 
 from hosts import Host
 from qbdtest import BIN, main, require, say, wait_until
+from vm import FIRST_FAULTY, FIRST_FIXED
 
-FIRST_FAULTY, FIRST_FIXED = (6, 6), (6, 14)
 # With a scheduler, Linux 6.12 drops the connection once in some hundred requests.
 REQUESTS = 10000
 DRIVER_FAULTS = (
@@ -90,10 +90,9 @@ def scenario(t):
         storage.qbd("volume", "create", name, "64M", "--replicas", 1)
     vm = NodeVm(t, storage, [os.path.join(BIN, "ring_rewrite")])
     vm.boot()
-    linux = tuple(map(int, re.findall(r"\d+", vm.kernel.version)[:2]))
 
     load_is_verified(vm)
-    if not FIRST_FAULTY <= linux < FIRST_FIXED:
+    if not FIRST_FAULTY <= vm.kernel.numbers < FIRST_FIXED:
         vm.sh(uses(0, "mq-deadline"))
         return
 

@@ -33,6 +33,8 @@ KERNEL_PARAMETERS = (
     "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+# Between these versions of Linux, an nbd device with an I/O scheduler can return wrong data.
+FIRST_FAULTY, FIRST_FIXED = (6, 6), (6, 14)
 XZ_MAGIC, ZSTD_MAGIC = b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd"
 
 
@@ -110,6 +112,7 @@ class Kernel:
         found = [path for path in found if "-cloud-" not in os.path.basename(path)]
         self.vmlinux = found[0] if found else self.fetch()
         self.version = os.path.basename(self.vmlinux).removeprefix("vmlinux-")
+        self.numbers = tuple(map(int, re.findall(r"\d+", self.version)[:2]))  # such as (6, 12)
         say(f"the guest runs Linux {self.version}")
         self.modules = {}
         for path in glob.glob(
