@@ -105,7 +105,7 @@ def scenario(t):
     say("a shutdown ends although the front end is gone")
     m.sh(RECONNECT)
     m.until("qbd attach --list | grep 'keeps it connected'")
-    m.sh(f"systemctl stop {FRONTEND}; touch {MOUNT}/late")
+    m.sh(f"touch {MOUNT}/late; systemctl stop {FRONTEND}")
     m.shut_down()
 
 
