@@ -35,7 +35,7 @@ system such as ext4 or XFS.
 With *--socket*, the command needs no kernel driver. The socket leads only to this
 volume, needs no TLS, and returns by itself after a reboot. The device service keeps a device that
 *nbd-client*(8) connects to it without *-C* and *-nonetlink*. *--list* names such devices, with
-*--json* in the members _kept_devices_ and _unkept_devices_.
+*--json* in the members _kept_devices_, _unkept_devices_ and _failed_devices_.
 
 Before Linux 6.14, except for 6.1, the command removes the device's I/O scheduler, with which the
 driver can return wrong data. From 6.6 to 6.13, it fails if it cannot, as with a read-only _/sys_.

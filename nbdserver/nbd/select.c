@@ -439,8 +439,7 @@ static const char *apply_binding(const struct export_name *bound, struct export_
          !uuid_equal(&requested.snapshot_id, &bound->snapshot_id));
 
     if (is_other_volume || is_other_snapshot)
-        return "no such export: this socket belongs to another volume or snapshot; see qbd attach "
-               "--list";
+        return "no such export: this socket is for another volume or name; see qbd attach --list";
 
     /* Another client would write beneath the device, and would be taken for the kernel. */
     if (bound->device && !requested.device)

@@ -91,6 +91,14 @@ def file_system_survives(vm, storage):
 
     vm.sh("kill $(pidof ring_rewrite)")
     vm.finish("writer")
+
+    say("a snapshot freezes the file system")
+    storage.qbd("host", "manage-volumes", vm.name, "on")
+    require("/mnt" in vm.sh("qbd snapshot create fs@frozen").stdout, "nothing was frozen")
+
+    say("the record of a paused device is lost")
+    vm.kill_frontend()
+    vm.sh(f"{KILL_SERVICE}; rm /run/qbd-stock-nbd9; touch /mnt/file; qbd cluster start; sync")
     vm.require_failure("qbd detach fs", f"run nbd-client -d {DEVICE}")
     vm.sh(f"umount /mnt && e2fsck -fn {DEVICE} && ! dmesg | grep -E '{KERNEL_FAULTS}'")
     disconnect(vm)
@@ -202,6 +210,26 @@ def fence_is_final(vm, storage):
     vm.sh("qbd cluster start && qbd attach a --socket")
 
 
+def failed_device_is_named(vm, storage):
+    """The device stays open after its time limit, and must not keep the place of the writer."""
+    vm.sh("qbd detach b && qbd attach b --socket --fail-after 2")
+    connect_kept(vm, "b")
+    vm.sh(KEEP_OPEN)
+    vm.signal_frontend("STOP")
+    vm.spawn("put", PUT)
+    vm.expect("grep -q 1 /sys/block/nbd9/inflight")
+    vm.kill_frontend()
+    vm.finish("put", 1)
+
+    vm.sh("qbd cluster start")
+    expect_state(storage, "b", "fenced")
+    require(attachment(vm, "b")["failed_devices"] == [DEVICE], "the list lacks the device")
+    connect(vm, "b", device="/dev/nbd8")
+    vm.sh(f"grep -qx 0 /sys/block/nbd8/ro && {CLOSE}")
+    disconnect(vm, "/dev/nbd8")
+    vm.expect("test ! -e /sys/block/nbd9/pid")
+
+
 def other_devices_are_named(vm, storage):
     for options in "-C 2", "-nonetlink":
         connect(vm, "a", options)
@@ -249,6 +277,7 @@ def scenario(t):
         number_is_reused,
         disconnect_is_final,
         fence_is_final,
+        failed_device_is_named,
         other_devices_are_named,
         proxy_is_not_bypassed,
     ):

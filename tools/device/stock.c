@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See stock.h. Only root can write to /run, so the front end cannot claim a device for itself. */
+/* See stock.h. */
 #include "tools/device/stock.h"
 
 #include <errno.h>
@@ -7,12 +7,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/daemon/device_state.h"
 #include "base/daemon/node_dir.h"
 #include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
+#include "tools/device/device_service.h"
 
 #define RECORD_DIR "/run"
 
@@ -71,6 +71,21 @@ bool stock_next(const struct cluster_handle *c, struct file_walk *w, const struc
     for (uint32_t index; nbd_device_next(w, &index);)
         if (stock_load(c, index, ret) && (!of || attachment_is_same(ret, of)))
             return true;
+    return false;
+}
+
+bool stock_find_writer(const struct cluster_handle *c, struct attachment *a)
+{
+    FILE_WALK w = nbd_device_walk();
+    for (struct attachment device; stock_next(c, &w, a, &device);) {
+        char read_only[4];
+        file_read_text(read_only, sizeof read_only, "/sys/block/nbd%u/ro", (unsigned)device.index);
+        if (strcmp(read_only, "0") == 0 &&
+            !(device_service_flags(c, device.index) & DEVICE_FENCED)) {
+            *a = device;
+            return true;
+        }
+    }
     return false;
 }
 

@@ -17,7 +17,10 @@ bool stock_load(const struct cluster_handle *c, uint32_t index, struct attachmen
  * visits only those of that attachment's volume. */
 bool stock_next(const struct cluster_handle *c, struct file_walk *w, const struct attachment *of,
                 struct attachment *ret);
-/* Appends them to the result of attachment_list(). */
+/* Replaces an attachment by the first of its devices that can write. Returns false if it has none.
+ */
+bool stock_find_writer(const struct cluster_handle *c, struct attachment *a);
+/* Appends the adopted devices to the result of attachment_list(). */
 void stock_append(const struct cluster_handle *c, struct attachment **all, size_t *n);
 
 /* Returns true if another program has attached the device, and no host has adopted it. */

@@ -247,9 +247,10 @@ static const char *state_with_stock_devices(const struct cluster_handle *c,
 {
     FILE_WALK w = nbd_device_walk();
     for (struct attachment device; stock_next(c, &w, a, &device);) {
-        /* A device that has ended may be from an earlier attachment. */
+        /* A device that has ended may have been replaced by another client. */
         const char *state = state_of_device(c, &device, socket);
-        if (strcmp(state, "connected") != 0 && strcmp(state, "fenced") != 0)
+        bool is_replaced = strcmp(state, "fenced") == 0 && socket->clients > 0;
+        if (strcmp(state, "connected") != 0 && !is_replaced)
             return state;
     }
 

@@ -79,7 +79,7 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
 static void describe_stock_devices(const struct cluster_handle *c, const struct attachment *a,
                                    const struct socket_state *socket, json_t *row)
 {
-    json_t *kept = json_array(), *others = json_array();
+    json_t *kept = json_array(), *others = json_array(), *failed = json_array();
     bool has_unkept = stock_has_unkept(socket);
 
     FILE_WALK w = nbd_device_walk();
@@ -89,9 +89,8 @@ static void describe_stock_devices(const struct cluster_handle *c, const struct 
             unsigned flags = device_service_flags(c, index);
             if (flags & DEVICE_WAITING && socket->is_open && !socket->was_refused)
                 json_put_text(row, "state", "waiting");
-            if (!(flags & DEVICE_FENCED))
-                json_array_append_new(flags & DEVICE_KEPT ? kept : others,
-                                      json_string(attachment_device(&device).s));
+            json_t *list = flags & DEVICE_FENCED ? failed : flags & DEVICE_KEPT ? kept : others;
+            json_array_append_new(list, json_string(attachment_device(&device).s));
         } else if (has_unkept && stock_is_foreign(index)) {
             json_array_append_new(others, json_string(attachment_device(&device).s));
         }
@@ -99,6 +98,7 @@ static void describe_stock_devices(const struct cluster_handle *c, const struct 
 
     json_object_set_new(row, "kept_devices", kept);
     json_object_set_new(row, "unkept_devices", others);
+    json_object_set_new(row, "failed_devices", failed);
 }
 
 static int by_name(const void *a, const void *b)
@@ -171,6 +171,9 @@ static void explain_stock_devices(json_t *row)
                json_string_value(device), volume);
     json_array_foreach(json_object_get(row, "unkept_devices"), i, device)
         printf("%s seems to use the socket of %s, but the device service does not keep it\n",
+               json_string_value(device), volume);
+    json_array_foreach(json_object_get(row, "failed_devices"), i, device)
+        printf("%s has lost %s, and returns I/O errors; unmount it, and connect it again\n",
                json_string_value(device), volume);
 }
 

@@ -99,6 +99,10 @@ static int confirm_maintenance(struct invocation *in)
     if (!host)
         return -1;
 
+    /* A client host may ask no front end, and the leader refuses its request. */
+    if (strcmp(in->cluster.role, "client") == 0)
+        return 0;
+
     /* Other hosts cannot reach the front end of a client host. */
     if (json_text_is(host, "role", "client")) {
         fprintf(stderr,

@@ -79,7 +79,7 @@ static bool prove_once(struct adoption *a)
 
     for (bool is_last = false; !is_last; clock_sleep_ms(POLL_MS)) {
         is_last = proof.has_ended;
-        if (attachment_sync(&a->frontend, &a->device, &state, &a->why) == 0 && state.clients > 0)
+        if (attachment_sync(&a->frontend, &a->device, &state, &a->why) == 0 && state.has_place)
             return true;
     }
     return false;
@@ -127,7 +127,7 @@ static enum outcome adopt_candidate(struct adoption *a, const struct socket_stat
         return UNDECIDED;
     if (!socket->knows_marks && handover_reserve_place(&a->frontend, &a->device, &a->why) < 0)
         return UNDECIDED;
-    if (socket->knows_marks && !prove(a))
+    if (socket->knows_marks && !socket->has_place && !prove(a))
         return fail(a, UNDECIDED, "the front end has not seen a read of the device");
     return take_over(a);
 }
@@ -138,9 +138,9 @@ static enum outcome try_socket(struct adoption *a)
     if (attachment_expect_read(&a->frontend, &a->device, 0, 0, &socket, &a->why) < 0)
         return UNDECIDED;
 
-    /* An interrupted adoption may have proven the device already. */
+    /* A proven device may have lost its record, or its adoption was interrupted. */
     bool is_candidate = socket.knows_marks
-                            ? socket.candidates > 0 || socket.clients > 0
+                            ? socket.candidates > 0 || socket.has_place
                             : socket.clients > 0 && handover_is_proven(&a->frontend, &a->device);
     if (!is_candidate)
         return NOT_THIS_SOCKET;

@@ -146,8 +146,11 @@ static void leave_unavailable_volume(struct worker *w)
                       clock_now_ms() - w->moved_ms > OUTAGE_MS;
 
     /* With --fail-after, the front end fails the requests, and the device works again later. */
-    if (is_stalled && w->socket.waits && !a->fail_after_s)
-        w->is_in_outage = attachment_drop_clients(w->frontend, a) == 0;
+    if (!is_stalled || !w->socket.waits || a->fail_after_s)
+        return;
+
+    w->is_in_outage = attachment_drop_clients(w->frontend, a) == 0;
+    why_set(&w->refusal, "volume %s is unavailable; see qbd status", a->volume);
 }
 
 /* The socket of nbd-client keeps the time limit of its option -t. Since Linux 6.14, a write that
@@ -272,6 +275,22 @@ static bool watch(struct worker *w)
     return w->is_fenced;
 }
 
+/* A disabled device of nbd-client must not keep the next writer from the socket. Its place ends
+ * with NBD_CMD_DISC, which the front end may have missed. Returns true if it has no place. */
+static bool give_up_place(struct worker *w)
+{
+    struct nbd_export export;
+    if (attachment_sync(w->frontend, w->attachment, &w->socket, &w->refusal) < 0)
+        return false;
+
+    int fd = w->socket.has_place
+                 ? client_nbd_open(w->address, w->attachment->mark, CHECK_MS, &export, &w->refusal)
+                 : -1;
+    if (fd >= 0)
+        client_nbd_leave(fd);
+    return !w->socket.has_place;
+}
+
 int device_keep(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     static struct host_frontend frontend;
@@ -312,8 +331,11 @@ int device_keep(const struct cluster_handle *c, const struct attachment *a, stru
     device_flag_set(w.dir, a->index, DEVICE_WAITING, false);
 
     /* A disabled device exists for as long as it is open, and is shown as fenced until then. */
-    for (; !worker_stop_asked && worker_has_device(&w); clock_sleep_ms(PAUSE_MS))
+    for (bool has_place = a->mark != 0; !worker_stop_asked && worker_has_device(&w);
+         clock_sleep_ms(PAUSE_MS)) {
         device_flag_set(w.dir, a->index, DEVICE_FENCED, true);
+        has_place = has_place && !give_up_place(&w);
+    }
 
     if (!nbd_device_is_attached(a->index))
         link_remove(a->index);

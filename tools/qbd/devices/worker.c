@@ -50,8 +50,8 @@ int worker_count_clients(struct worker *w)
     /* A front end of version 0.4 admits no second connection of an adopted device. */
     bool has_place = state->knows_marks ? state->has_place : state->clients > 0;
     if (has_reply && w->attachment->mark && !has_place) {
-        why_set(&w->refusal,
-                "it was fenced, detached or disconnected; unmount it, and connect it again");
+        why_set(&w->refusal, "the front end no longer admits it, as after a fence or the loss of "
+                             "its socket's directory; unmount it, and connect it again");
         w->is_fenced = true;
     }
     return state->is_open ? (int)state->clients : -1;

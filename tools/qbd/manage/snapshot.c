@@ -12,6 +12,7 @@
 #include "base/util/text.h"
 #include "tools/device/attachment.h"
 #include "tools/device/freeze.h"
+#include "tools/device/stock.h"
 
 /* A manager that hangs must not stop the applications for long. */
 #define FREEZE_LIMIT_MS 10000u
@@ -23,8 +24,10 @@ static int freeze_volume(const struct cluster_handle *c, uint64_t id, struct fre
     struct attachment a;
     struct stat st;
     int found = attachment_of_id(c, id, &a, why);
-    if (found <= 0 || !attachment_has_device(c, &a))
-        return found < 0 ? -1 : 0;
+    if (found <= 0)
+        return found;
+    if (!attachment_has_device(c, &a) && !stock_find_writer(c, &a))
+        return 0;
 
     if (stat(attachment_device(&a).s, &st) < 0)
         return why_set(why, "cannot examine %s: %s", attachment_device(&a).s, strerror(errno));

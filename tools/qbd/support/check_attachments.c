@@ -68,6 +68,12 @@ static void report(json_t *row)
                     "fails when the front end restarts",
                     unkept, t.subject);
 
+    const char *failed =
+        json_string_value(json_array_get(json_object_get(row, "failed_devices"), 0));
+    if (failed)
+        finding_add(t, SEVERITY_WARNING, "Unmount it, and connect it again.",
+                    "%s has lost the volume %s, and returns I/O errors", failed, t.subject);
+
     if (!swap)
         return;
     why_set(&advice, "Run `swapoff %s`, remove it from /etc/fstab, and swap to a local disk.",
