@@ -22,7 +22,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/eventfd.h>
-#include <sys/file.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/xattr.h>
@@ -81,7 +80,7 @@ struct attachments {
     struct lender *lender;
     const char *socket_dir;
     char record_dir[PATH_MAX], short_dir[PATH_MAX];
-    int control, wakeup, resize_lock;
+    int control, wakeup;
     int short_fd; /* The descriptor that short_dir names, or -1. */
     struct list sockets;
     _Atomic bool is_stopping;
@@ -480,21 +479,12 @@ static int make_directory(const struct attachments *a)
     return 0;
 }
 
-/* Opens the lock and the control socket, unless they are open and still have their files. */
-static int open_control_files(struct attachments *a)
+/* Opens the control socket, unless it is open and still has its file. */
+static int open_control_socket(struct attachments *a)
 {
-    char lock[ADDRESS_MAX_BYTES], control[ADDRESS_MAX_BYTES];
-    if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
-        !format_address(a, NODE_RESIZE_LOCK, lock))
+    char control[ADDRESS_MAX_BYTES];
+    if (!format_address(a, NODE_CONTROL_SOCKET, control))
         return -ENAMETOOLONG;
-
-    if (a->resize_lock < 0 || is_missing(path_of(lock))) {
-        int fd = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-        int err = fd < 0 ? -errno : replace_descriptor(&a->resize_lock, fd);
-        if (err)
-            return err;
-    }
-
     if (a->control >= 0 && !is_missing(path_of(control)))
         return 0;
 
@@ -539,7 +529,7 @@ static int restore_directory(struct attachments *a)
     if (!err)
         err = processes_restore(a->processes, a->socket_dir);
     if (!err)
-        err = open_control_files(a);
+        err = open_control_socket(a);
     if (err)
         return err;
 
@@ -623,7 +613,7 @@ static int open_control(struct attachments *a)
         return err;
 
     a->short_fd = node_short_path(a->socket_dir, a->short_dir);
-    err = open_control_files(a);
+    err = open_control_socket(a);
     if (err)
         return err;
 
@@ -634,8 +624,7 @@ static int open_control(struct attachments *a)
 int attachments_start(struct service *s, const struct daemon_node *node, struct attachments **ret)
 {
     struct attachments *a = must_calloc(1, sizeof *a);
-    *a = (struct attachments){
-        .service = s, .socket_dir = node->config.sockets, .control = -1, .resize_lock = -1};
+    *a = (struct attachments){.service = s, .socket_dir = node->config.sockets, .control = -1};
     snprintf(a->record_dir, sizeof a->record_dir, "%s/../../attach", node->dir);
     list_init(&a->sockets);
     sem_init(&a->answered, 0, 0);
@@ -648,8 +637,6 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
                   a->socket_dir, error_text_listen(err));
         if (a->control >= 0)
             close(a->control);
-        if (a->resize_lock >= 0)
-            close(a->resize_lock);
         free(a);
         return err;
     }
@@ -669,10 +656,7 @@ int attachments_start(struct service *s, const struct daemon_node *node, struct 
     return 0;
 }
 
-bool attachments_try_stop(struct attachments *a)
+void attachments_stop(struct attachments *a)
 {
-    if (flock(a->resize_lock, LOCK_EX | LOCK_NB) < 0 && errno == EWOULDBLOCK)
-        return false;
     a->is_stopping = true;
-    return true;
 }

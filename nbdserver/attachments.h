@@ -16,8 +16,7 @@ struct attachments;
  * runs. *ret lives until the process exits. Returns 0, or -errno after logging it. */
 MUST_USE int attachments_start(struct service *s, const struct daemon_node *node,
                                struct attachments **ret);
-/* Returns false while the kernel resizes a device, whose connection must then stay open. After it
- * has returned true, no resize begins and no socket is opened. */
-MUST_USE bool attachments_try_stop(struct attachments *a);
+/* After this call, no socket is opened. */
+void attachments_stop(struct attachments *a);
 
 #endif

@@ -28,7 +28,6 @@
 #define FILES_PER_CONNECTION 8u /* One in each stage, their relays, and an attachment's socket. */
 #define CONNECTIONS_MIN 256u
 #define CONNECTIONS_MAX 16384u
-#define RESIZE_POLL_NS (200 * NS_PER_MS)
 
 struct frontend_arguments {
     const char *listen[SERVICE_LISTENERS_MAX - 1];
@@ -52,7 +51,6 @@ struct frontend {
     struct thread_pool pool;
     struct attachments *attachments; /* NULL if this front end serves none. */
     struct listener *status_socket;  /* NULL except on a client host. */
-    struct timer stop_timer;
     bool only_forwards, stopping;
 };
 
@@ -256,27 +254,6 @@ static int frontend_start(struct frontend *f)
     return 0;
 }
 
-/* Returns false if it has to try again later. */
-static bool try_stop(struct frontend *f)
-{
-    struct reactor *r = f->service[0].reactor;
-    /* The kernel needs a device's connection until it has finished a resize. */
-    if (f->attachments && !attachments_try_stop(f->attachments)) {
-        daemon_delay_stop();
-        timer_set(r, &f->stop_timer, io_now(r) + RESIZE_POLL_NS);
-        return false;
-    }
-
-    daemon_node_stop(&f->node);
-    thread_pool_stop(&f->pool);
-    return true;
-}
-
-static void on_stop_timer(struct timer *t)
-{
-    try_stop(container_of(t, struct frontend, stop_timer));
-}
-
 static void on_signal(int signo, void *user)
 {
     struct frontend *f = user;
@@ -288,10 +265,10 @@ static void on_signal(int signo, void *user)
     } else {
         log_info("stopping (%s)", strsignal(signo));
         f->stopping = true;
-        f->stop_timer.fn = on_stop_timer;
-        if (!try_stop(f))
-            log_warning("waiting until the kernel has resized an attached device; do not kill this "
-                        "front end, because the device would hang until a reboot");
+        if (f->attachments)
+            attachments_stop(f->attachments);
+        daemon_node_stop(&f->node);
+        thread_pool_stop(&f->pool);
     }
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See join_token.h. The text is a prefix and the base64url form of these bytes: struct header, the
  * NUL-terminated addresses, a byte with the number of keys, the keys, and NULs up to a multiple of
- * three bytes. Version 0.2 ignores all that follows the addresses. */
+ * three bytes. */
 #include "base/api/join_token.h"
 
 #include <openssl/evp.h>
@@ -55,15 +55,13 @@ void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX
     /* The keys must fit, so an address that would take their room is left out. */
     char *end = e.addresses;
     size_t keys_bytes = t->n_keys * sizeof *t->key;
-    const char *limit = end + sizeof e.addresses - (t->n_keys ? 1 + keys_bytes : 0);
+    const char *limit = end + sizeof e.addresses - 1 - keys_bytes;
     while (e.header.n_managers < t->n_managers &&
            strlen(t->manager[e.header.n_managers]) < (size_t)(limit - end))
         end = stpcpy(end, t->manager[e.header.n_managers++]) + 1;
 
-    if (t->n_keys) {
-        *end++ = (char)t->n_keys;
-        end = mempcpy(end, t->key, keys_bytes);
-    }
+    *end++ = (char)t->n_keys;
+    end = mempcpy(end, t->key, keys_bytes);
 
     /* A multiple of three bytes needs no padding in base64. */
     size_t len = (sizeof e.header + (size_t)(end - e.addresses) + 2) / 3 * 3;
@@ -113,10 +111,9 @@ const char *join_token_parse(const char *text, struct join_token *ret)
         address += len + 1;
     }
 
-    /* A token of version 0.2 has only zeros here, and thus no keys. */
     size_t left = sizeof e.addresses - (size_t)(address - e.addresses);
     t.n_keys = left ? (uint8_t)*address++ : 0;
-    if (t.n_keys > JOIN_MANAGERS_MAX || (t.n_keys && t.n_keys * sizeof *t.key >= left))
+    if (t.n_keys < 1 || t.n_keys > JOIN_MANAGERS_MAX || t.n_keys * sizeof *t.key >= left)
         return "its number of keys is invalid";
     memcpy(t.key, address, t.n_keys * sizeof *t.key);
 

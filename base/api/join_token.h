@@ -20,12 +20,12 @@ struct join_token {
     unsigned n_managers;
     char manager[JOIN_MANAGERS_MAX][ADDRESS_MAX_BYTES]; /* The addresses of the API. */
     /* The secret goes only to a manager with one of these keys, because a removed manager still has
-     * the CA. A token of version 0.2 has none. */
+     * the CA. */
     unsigned n_keys;
     struct pki_digest key[JOIN_MANAGERS_MAX];
 };
 
-/* It leaves out the last address if the token would be too long for version 0.2. */
+/* It leaves out the last address if the token would be too long. */
 void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX]);
 /* Parses untrusted text. Returns NULL, or a static description of the error. */
 MUST_USE const char *join_token_parse(const char *text, struct join_token *ret);

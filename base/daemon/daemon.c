@@ -286,11 +286,6 @@ void daemon_tell_ready_now(void)
         send_ready(NULL);
 }
 
-void daemon_delay_stop(void)
-{
-    notify("EXTEND_TIMEOUT_USEC=60000000", MSG_DONTWAIT);
-}
-
 /* ---- the watchdog ---- */
 
 #define WATCHDOG_TICKS 8u /* Each event loop ticks this often within the watchdog's time limit. */

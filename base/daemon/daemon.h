@@ -61,8 +61,6 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads);
 void daemon_tell_ready(void);
 /* Does the same without a thread, and may therefore wait. */
 void daemon_tell_ready_now(void);
-/* Asks the service manager to wait one more minute for the daemon to stop. */
-void daemon_delay_stop(void);
 /* Feeds the service manager's watchdog for as long as all watched event loops run. Call it in the
  * thread of each reactor, one after the other, before the loops start. */
 void daemon_watch_loop(struct reactor *r);

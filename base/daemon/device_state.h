@@ -31,7 +31,7 @@ enum {
     DEVICES_CALLED = 1 << 2,        /* A command waits for the service to read the records. */
     DEVICES_RESTART = 1 << 3,       /* A command waits for the host's service to exit. */
     DEVICES_SHUTDOWN = 1 << 4,      /* The host is shutting down. */
-    DEVICES_PLUGIN = 1 << 5,        /* A qbd-csi runs that leaves its devices to the service. */
+    DEVICES_PLUGIN = 1 << 5,        /* qbd-csi runs. A service of 0.4 needs that to resize. */
 };
 
 /* Returns the flags that are set, or 0 if `dir` is not valid. It never waits. */

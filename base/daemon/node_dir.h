@@ -40,9 +40,7 @@ struct node_config {
 #define NODE_CONTROL_SOCKET ".control"
 #define NODE_SOCKET_USERS ".users"
 #define NODE_STATUS_SOCKET ".status" /* Only on a client host (nbdserver/status_socket.h). */
-#define NODE_RESIZE_LOCK ".resize"
-/* A request with this suffix only asks for the state of a socket. Version 0.2 does not answer
- * it. */
+/* A request with this suffix only asks for the state of a socket. */
 #define NODE_CONTROL_PEEK "?"
 /* With this suffix, the reply is a descriptor of the device's connection (nbdserver/lender.h). */
 #define NODE_CONTROL_LEND NODE_CONTROL_PEEK "lend"

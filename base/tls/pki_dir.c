@@ -30,13 +30,11 @@ struct pki_path pki_path(const char *dir, const char *name)
     return p;
 }
 
-mode_t pki_key_copy_mode(const char *dir, const char *name)
+bool pki_is_key_copy(const char *dir, const char *name)
 {
     struct stat st;
-    if (lstat(pki_path(dir, name).s, &st) < 0 || st.st_uid != 0 || !S_ISREG(st.st_mode))
-        return 0;
-    mode_t mode = st.st_mode & ALLPERMS;
-    return mode == PKI_KEY_COPY_MODE || mode == PKI_KEY_COPY_MODE_0_2 ? mode : 0;
+    return lstat(pki_path(dir, name).s, &st) == 0 && st.st_uid == 0 &&
+           st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE);
 }
 
 /* The daemons' user can replace the files, so only the opened file counts. The next key's copy
@@ -52,7 +50,7 @@ int pki_key_copy_make_private(const char *dir)
             continue;
 
         bool has_old_mode = fstat(fd, &st) == 0 && st.st_uid == 0 &&
-                            st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE_0_2);
+                            st.st_mode == (S_IFREG | PKI_KEY_COPY_MODE | S_IROTH);
         if (has_old_mode && fchmod(fd, PKI_KEY_COPY_MODE) < 0)
             err = -errno;
         close(fd);

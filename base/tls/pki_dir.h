@@ -14,9 +14,6 @@
 #define PKI_KEY_COPY "./client-key"
 #define PKI_NEXT_KEY_COPY "next-client-key"
 #define PKI_KEY_COPY_MODE 0600
-/* Version 0.2 opens root's file in the daemons' directory only if it has the bit for others. The
- * directory keeps those users out, and the file's group keeps the daemons out. */
-#define PKI_KEY_COPY_MODE_0_2 0604
 
 struct pki_path {
     /* A path that is too long is still too long after truncation, so the kernel refuses it. */
@@ -27,9 +24,9 @@ struct pki_path {
  * files client-* are copies for root's other programs, and these names select the files daemon-*
  * instead. */
 struct pki_path pki_path(const char *dir, const char *name);
-/* Returns one of the two modes above, or 0 if the file is not root's copy. */
-mode_t pki_key_copy_mode(const char *dir, const char *name);
-/* Gives root's copies the private mode. Returns 0 or a negative errno. */
+/* Returns true if the file is root's private copy. */
+bool pki_is_key_copy(const char *dir, const char *name);
+/* Migrates root's copies that were stored with the mode 0604. Returns 0 or a negative errno. */
 int pki_key_copy_make_private(const char *dir);
 
 #endif

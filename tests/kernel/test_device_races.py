@@ -68,7 +68,7 @@ def name_is_reused_before_the_device_notices(vm, storage):
     vm.sh(f"qbd attach reused && {put('/dev/qbd/reused')} && qbd detach reused")
 
 
-def service_copies_record_of_older_version(vm, storage):
+def service_restores_lost_fallback(vm, storage):
     vm.sh(f"qbd attach a && rm {COPIES}/*.json && {KILL_SERVICE}; qbd cluster start")
     vm.expect(f"ls {COPIES}/*.json")
     vm.sh(f"rm {RECORDS}/*.json && qbd host restart && {put('/dev/qbd/a')} && qbd detach a")
@@ -106,7 +106,7 @@ STEPS = (
     encrypted_volume_follows_read_only_device,
     device_without_record_gets_no_new_token,
     name_is_reused_before_the_device_notices,
-    service_copies_record_of_older_version,
+    service_restores_lost_fallback,
     shutdown_flushes_all_devices_first,
     shutdown_tells_that_only_sync_hangs,
 )

@@ -71,7 +71,6 @@ def closer_outlives_service(vm):
 
 
 def service_replaces_closer(vm):
-    """A device that version 0.2 has connected also gets its closer in this way."""
     vm.expect(f"test $({CLOSERS} | wc -l) = 1")
     old = vm.sh(f"{CLOSERS}; true").stdout.strip()
     vm.sh(f"kill -9 {old}")
@@ -85,7 +84,7 @@ def frontend_stops(vm):
 
 
 def upgrade_finds_no_closer(vm):
-    """An agent of version 0.2 holds this lock, which keeps the service away from its device."""
+    """The lock keeps the service away from the device until the front end has restarted."""
     vm.sh(f"{KILL_SERVICE}; kill -9 $({CLOSERS})")
     vm.sh("socat -u PIPE OPEN:/run/qbd-attach-nbd0,setlk >/dev/null 2>&1 &")
     vm.expect('grep -q "POSIX.*:$(stat -c %i /run/qbd-attach-nbd0) " /proc/locks')

@@ -243,8 +243,8 @@ static void apply_fallback(const struct cluster_handle *c, struct records *r, js
     if (is_recorded || !a.socket[0])
         return;
 
-    /* qbd 0.2 removes no fallbacks, so only the device or the socket proves that the attachment
-     * still exists. */
+    /* A killed command can leave a fallback behind, so only the device or the socket proves that
+     * the attachment still exists. */
     bool still_exists = a.index == ATTACHMENT_NO_DEVICE
                             ? json_is_true(json_object_get(fallback, "has_socket_file"))
                             : attachment_has_device(c, &a);
@@ -502,7 +502,7 @@ void attachment_backend(const struct cluster_handle *c, const struct attachment 
 }
 
 /* Hosts with different host directories may share a kernel, and give their devices for one volume
- * the same backend. This file says "BACKEND/HOST". A device of qbd 0.2 has none. */
+ * the same backend. This file says "BACKEND/HOST". */
 #define OWNER_FILE "qbd-owner-nbd%" PRIu32
 
 void attachment_note_device_owner(const struct cluster_handle *c, const struct attachment *a)
@@ -606,7 +606,6 @@ int attachment_start_closer(const struct host_frontend *f, const struct attachme
     return frontend_start_closer(f, request_of(a, NODE_CONTROL_LEND).s, a->index);
 }
 
-/* A front end of version 0.2 takes the request for the name of a record that does not exist. */
 int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a)
 {
     struct socket_state state;
@@ -614,10 +613,8 @@ int attachment_drop_clients(const struct host_frontend *f, const struct attachme
     struct request r = request_of(a, NODE_CONTROL_DROP_DEVICE);
     if (!a->mark)
         snprintf(r.s, sizeof r.s, NODE_CONTROL_DROP "%s", file_name(a).s);
-    int err = frontend_sync(f, r.s, FRONTEND_SYNC_MS, &state, &ignored);
-    if (state.is_open)
-        return 0;
-    return err ? -EIO : -ENOTSUP;
+    (void)!frontend_sync(f, r.s, FRONTEND_SYNC_MS, &state, &ignored);
+    return state.is_open ? 0 : -EIO;
 }
 
 enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a)

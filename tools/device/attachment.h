@@ -114,8 +114,7 @@ MUST_USE int attachment_forget(const struct cluster_handle *c, struct attachment
                                struct why *why);
 /* Calls frontend_start_closer() for the attachment's device. */
 MUST_USE int attachment_start_closer(const struct host_frontend *f, const struct attachment *a);
-/* Disconnects a device from its socket, which stays open. Returns 0, -ENOTSUP if the front end is
- * of version 0.2, or -EIO. */
+/* Disconnects a device from its socket, which stays open. Returns 0 or -EIO. */
 MUST_USE int attachment_drop_clients(const struct host_frontend *f, const struct attachment *a);
 /* Closes the socket for good, which disconnects its clients. */
 MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
@@ -124,7 +123,7 @@ MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct atta
 /* Gets a->token from a manager. `beside` is the only other host that keeps its token, or NULL. */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
                                 const char *beside, struct why *why);
-/* Saves the fallback of a record that has no current one, as with qbd 0.2. It ignores failures. */
+/* Saves the fallback of a record that has no current one. It ignores failures. */
 void attachment_ensure_fallback(const struct cluster_handle *c, const struct attachment *a);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);

@@ -22,7 +22,7 @@
 #define EXAMINE_MS 15000u /* An adoption can hang with its device. */
 #define CLOSER_MS 3000u   /* The time in which a closer usually ends its connection. */
 
-static int pause_fd = -1, agent_fd = -1;
+static int pause_fd = -1, lock_fd = -1;
 
 int device_service_open(const struct cluster_handle *c)
 {
@@ -37,38 +37,36 @@ static unsigned read_flags(const struct cluster_handle *c, uint32_t index)
     return device_flags(dir, index);
 }
 
-/* ---- the agents of qbd 0.2 ---- */
+/* ---- the lock of a device's number ---- */
 
-/* An agent locks these bytes of a file. A worker locks the first one too, so that it excludes an
- * agent, and so that the commands of qbd 0.2 find it. */
-enum { BYTE_RUNNING, BYTE_WAITING };
+/* A worker holds this lock, and so does a qbd attach that connects the device. Unlike the flags, it
+ * is common to all clusters, and names its holder. */
+static const struct flock number_lock = {.l_type = F_WRLCK, .l_len = 1};
 
-static int open_agent_file(uint32_t index, int flags)
+static int open_lock_file(uint32_t index, int flags)
 {
     char path[64];
     snprintf(path, sizeof path, "/run/qbd-attach-nbd%u", (unsigned)index);
     return open(path, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
 }
 
-static pid_t holder_of(uint32_t index, off_t byte)
+static pid_t holder_of(uint32_t index)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_start = byte, .l_len = 1};
-    FILE_FD fd = open_agent_file(index, O_RDONLY);
+    struct flock lock = number_lock;
+    FILE_FD fd = open_lock_file(index, O_RDONLY);
     bool held = fd >= 0 && fcntl(fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
     return held ? lock.l_pid : 0;
 }
 
 unsigned device_service_flags(const struct cluster_handle *c, uint32_t index)
 {
-    return read_flags(c, index) | (holder_of(index, BYTE_RUNNING) ? DEVICE_KEPT : 0) |
-           (holder_of(index, BYTE_WAITING) ? DEVICE_WAITING : 0);
+    return read_flags(c, index) | (holder_of(index) ? DEVICE_KEPT : 0);
 }
 
-static bool lock_agent_file(uint32_t index)
+static bool lock_number(uint32_t index)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_start = BYTE_RUNNING, .l_len = 1};
-    agent_fd = open_agent_file(index, O_RDWR | O_CREAT);
-    return agent_fd < 0 || fcntl(agent_fd, F_SETLK, &lock) == 0;
+    lock_fd = open_lock_file(index, O_RDWR | O_CREAT);
+    return lock_fd < 0 || fcntl(lock_fd, F_SETLK, &number_lock) == 0;
 }
 
 /* Each side sets its flag before it reads the other flags, so two sides never both continue. */
@@ -77,7 +75,7 @@ bool device_service_become_worker(int dir, uint32_t index)
     device_flag_set(dir, index, DEVICE_KEPT, true);
     if (dir < 0 || device_flags(dir, index) & (DEVICE_KEPT | DEVICE_PAUSED))
         return false;
-    return lock_agent_file(index);
+    return lock_number(index);
 }
 
 /* ---- pausing ---- */
@@ -91,10 +89,10 @@ int device_service_pause(const struct cluster_handle *c, uint32_t index, struct 
     device_flag_set(pause_fd, index, DEVICE_PAUSED, true);
     device_flag_set(pause_fd, DEVICES_HOST, DEVICES_CALLED, true);
 
-    /* The service stops its worker when it sees the flag. An agent of qbd 0.2 needs a signal. */
+    /* The service stops its worker when it sees the flag. A qbd attach needs a signal. */
     for (uint64_t start_ms = clock_now_ms(); !err && device_service_flags(c, index) & DEVICE_KEPT;
          clock_sleep_ms(POLL_MS)) {
-        pid_t holder = holder_of(index, BYTE_RUNNING);
+        pid_t holder = holder_of(index);
         if (holder > 0)
             kill(holder, clock_now_ms() - start_ms < DEVICE_SERVICE_KILL_MS ? SIGTERM : SIGKILL);
         if (clock_now_ms() - start_ms > ANSWER_MS)
@@ -115,10 +113,10 @@ int device_service_reserve(const struct cluster_handle *c, uint32_t index, struc
         return -1;
 
     for (uint64_t until_ms = clock_now_ms() + DEVICE_SERVICE_KILL_MS;
-         holder_of(index, BYTE_RUNNING) && clock_now_ms() < until_ms;)
+         holder_of(index) && clock_now_ms() < until_ms;)
         clock_sleep_ms(POLL_MS);
 
-    if (lock_agent_file(index))
+    if (lock_number(index))
         return 0;
     return why_set(why, "another qbd attach is connecting /dev/nbd%u; see qbd attach --list",
                    (unsigned)index);
@@ -128,9 +126,9 @@ void device_service_resume(void)
 {
     if (pause_fd >= 0)
         close(pause_fd);
-    if (agent_fd >= 0)
-        close(agent_fd);
-    pause_fd = agent_fd = -1;
+    if (lock_fd >= 0)
+        close(lock_fd);
+    pause_fd = lock_fd = -1;
 }
 
 /* ---- starting ---- */
@@ -220,18 +218,6 @@ static int stop_service(const struct cluster_handle *c, struct why *why)
     return err;
 }
 
-/* Makes the host's service keep a device. With `anew`, it first ends an agent of qbd 0.2. */
-static int take_over(const struct cluster_handle *c, struct attachment *a, bool anew,
-                     struct why *why)
-{
-    a->staged_at[0] = '\0'; /* The caller runs on the host, so it starts the host's service. */
-    int err = device_service_start(c, a, why);
-    if (!err && anew && !(read_flags(c, a->index) & DEVICE_KEPT))
-        err = device_service_pause(c, a->index, why);
-    device_service_resume();
-    return err ? -1 : device_service_await(c, a, why);
-}
-
 static bool may_have_devices(const char *host_dir)
 {
     char records[PATH_MAX + 16];
@@ -284,9 +270,12 @@ int device_service_await_all(const char *host_dir, bool anew, struct why *why)
         err = await_adoptions(&c, all, n, why);
 
     stock_append(&c, &all, &n);
-    for (size_t i = 0; !err && i < n; i++)
+    for (size_t i = 0; !err && i < n; i++) {
+        all[i].staged_at[0] =
+            '\0'; /* The caller runs on the host, so it starts the host's service. */
         if (attachment_has_device(&c, &all[i]))
-            err = take_over(&c, &all[i], anew, why);
+            err = device_service_await(&c, &all[i], why);
+    }
 
     free(all);
     cluster_close(&c);
@@ -343,8 +332,7 @@ void device_service_shrink_queues(const char *host_dir, enum shrink_choice choic
         bool is_connected = !socket.has_timed_out &&
                             attachment_sync(&f, &all[i], &socket, &ignored) == 0 &&
                             socket.clients > 0;
-        bool can_lend = all[i].mark ? socket.knows_marks : socket.can_lend;
-        bool lacks_closer = socket.has_unlent || !can_lend;
+        bool lacks_closer = socket.has_unlent || (all[i].mark && !socket.knows_marks);
         if (is_connected && (lacks_closer || choice == SHRINK_ALL))
             shrink_queue(all[i].index);
     }

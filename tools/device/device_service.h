@@ -2,8 +2,6 @@
 /*
  * Starts, pauses and asks the device service, which keeps the devices of this host connected
  * (docs/internals/attach.md). `index` is N of /dev/nbdN. Functions that take `why` return 0 or -1.
- *
- * In qbd 0.2, each device has an agent instead. These functions treat it as a part of the service.
  */
 #ifndef QBD_TOOLS_DEVICE_DEVICE_SERVICE_H
 #define QBD_TOOLS_DEVICE_DEVICE_SERVICE_H
@@ -29,7 +27,7 @@ MUST_USE int device_service_await(const struct cluster_handle *c, const struct a
 MUST_USE int device_service_start_for_socket(const struct cluster_handle *c,
                                              const struct attachment *a, struct why *why);
 /* Makes the service watch all devices of a host directory, also those of nbd-client. With `anew`,
- * the installed program first replaces the agents, and a service that runs without systemd. If a
+ * the installed program first replaces a service that runs without systemd. If a
  * pod runs the host, it does nothing. */
 MUST_USE int device_service_await_all(const char *host_dir, bool anew, struct why *why);
 
@@ -51,7 +49,7 @@ MUST_USE int device_service_reserve(const struct cluster_handle *c, uint32_t ind
 void device_service_resume(void);
 
 /* Makes this process the only worker of a device, until it exits. Returns false if the device is
- * paused or has a worker or an agent. The process must then exit. */
+ * paused or has a worker. The process must then exit. */
 MUST_USE bool device_service_become_worker(int dir, uint32_t index);
 
 #endif

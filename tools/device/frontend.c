@@ -3,10 +3,8 @@
 #include "tools/device/frontend.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
-#include <sys/file.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -129,7 +127,6 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .is_open = json_is_true(json_object_get(reply, "open")),
                                    .waits = json_is_true(json_object_get(reply, "waits")),
                                    .was_refused = json_is_true(json_object_get(reply, "refused")),
-                                   .can_lend = json_object_get(reply, "unlent") != NULL,
                                    .has_unlent = json_is_true(json_object_get(reply, "unlent")),
                                    .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
                                    .absent_pid = (int)json_number_or(reply, "absent_pid", 0),
@@ -180,32 +177,4 @@ int frontend_start_closer(const struct host_frontend *f, const char *request, ui
     FILE_FD notice = send_request(f, request, FRONTEND_SYNC_MS);
     FILE_FD fd = notice < 0 ? -errno : receive_descriptor(notice);
     return fd < 0 ? fd : closer_start(fd, notice, index);
-}
-
-/* ---- resizing ---- */
-
-static int lock_shared(const char *sockets)
-{
-    struct socket_path p;
-    snprintf(p.s, sizeof p.s, "%s/" NODE_RESIZE_LOCK, sockets);
-    int fd = file_open(p.s, O_RDONLY | O_NONBLOCK);
-    if (fd < 0 || flock(fd, LOCK_SH | LOCK_NB) == 0)
-        return fd;
-    close(fd);
-    return -1;
-}
-
-int frontend_begin_resize(const struct host_frontend *f)
-{
-    return lock_shared(f->sockets);
-}
-
-bool frontend_is_resizing(const char *sockets)
-{
-    int fd = lock_shared(sockets);
-    if (fd < 0)
-        return false;
-    bool is_shared = flock(fd, LOCK_EX | LOCK_NB) < 0;
-    close(fd);
-    return is_shared;
 }

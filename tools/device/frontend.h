@@ -28,7 +28,6 @@ struct host_frontend {
 struct socket_state {
     bool is_down; /* The front end does not run. */
     bool has_answered, has_timed_out, is_open, waits, was_refused;
-    bool can_lend;            /* The front end is newer than version 0.2. */
     bool has_unlent;          /* A connection of the device has no closer. */
     enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
@@ -62,11 +61,5 @@ MUST_USE int frontend_sync(const struct host_frontend *f, const char *record, un
  * 0, -ENOENT if the front end has lent no connection, or another -errno. */
 MUST_USE int frontend_start_closer(const struct host_frontend *f, const char *request,
                                    uint32_t index);
-
-/* Returns a descriptor, and the front end delays a clean stop until it is closed. Returns -1 if the
- * front end is already stopping. */
-MUST_USE int frontend_begin_resize(const struct host_frontend *f);
-/* Returns true if any process has such a descriptor for the front end with this directory. */
-bool frontend_is_resizing(const char *sockets);
 
 #endif

@@ -299,9 +299,7 @@ sub container_runs_here {
 
 sub other_hosts {
     my ($volume) = @_;
-    my $hosts = $volume->{attached_hosts}
-        // die "qbd's managers are too old for Proxmox; upgrade qbd on all hosts\n";
-    return grep { $_ ne PVE::INotify::nodename() } @$hosts;
+    return grep { $_ ne PVE::INotify::nodename() } @{ $volume->{attached_hosts} };
 }
 
 # The lock of a guest that belongs to this node but does not run is left from a failed migration.

@@ -159,12 +159,12 @@ def volume_that_no_disk_reports(t, h):
     refused(h.sh(command, check=False), "no disk reports volume late")
 
 
-def hook_after_a_return_to_an_older_version(t, h):
-    for source, status in itertools.product([DEVICE, MAPPING, SOCKET], [1, 2]):
+def hook_handles_each_kind_of_disk(t, h):
+    h.script("qbd", "exit 1")
+    for source in DEVICE, MAPPING, SOCKET:
         h.define("any", "", source)
-        h.script("qbd", f"exit {status}")
         result = h.sh(f"sh {HOOK} guest prepare begin -", check=False)
-        require(result.returncode == (0 if status == 2 else 1), result)
+        require(result.returncode == 1, result)
 
 
 def copies_of_the_hook(t, h):
@@ -187,7 +187,7 @@ def scenario(t):
         take_over_without_an_exclusive_volume,
         release_beside_a_dead_file_server,
         volume_that_no_disk_reports,
-        hook_after_a_return_to_an_older_version,
+        hook_handles_each_kind_of_disk,
         copies_of_the_hook,
     ):
         say(step.__name__.replace("_", " "))

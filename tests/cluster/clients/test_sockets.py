@@ -1,7 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """Tests qbd attach --socket on a storage host and on a client host, in a cluster that needs TLS."""
-import fcntl
 import os
 import shutil
 import signal
@@ -97,16 +96,6 @@ def fencing(t, uri, client, b):
         host.qbd("detach", "renamed@old", "--force")
     expect_states(client, {})
     return taken
-
-
-def stop_waits_for_resize(uri, host):
-    """The test holds the lock that an agent holds while the kernel resizes its device."""
-    with open(f"{host.sockets}/.resize") as lock:
-        fcntl.flock(lock, fcntl.LOCK_SH)
-        os.kill(next(host.pids("*-frontend")), signal.SIGTERM)
-        wait_until("the stop waits", lambda: "has resized" in host.log(f"{host.name}-frontend"))
-        require(read(uri) == NEW, "a write of the fenced host has taken effect")
-    wait_until("the front end stops", lambda: not any(host.pids("*-frontend")))
 
 
 def watchdog(t, host):
@@ -251,7 +240,9 @@ def scenario(t):
     failover(t, uri, client, a, b)
     say("a storage host takes the volume")
     uri = fencing(t, uri, client, b)
-    stop_waits_for_resize(uri, b)
+    require(read(uri) == NEW, "a write of the fenced host has taken effect")
+    b.kill("*-frontend", signal.SIGTERM)
+    wait_until("the front end stops", lambda: not any(b.pids("*-frontend")))
     watchdog(t, b)
     writer = connect(uri)
     writer.pwrite(OLD, OFFSET)

@@ -58,7 +58,7 @@ class Row:
     command: str
     lowers: str = ""  # The protections, with commas.
     undo: tuple = ()
-    needs_yes: bool = False  # Otherwise a script of version 0.3 must still work.
+    needs_yes: bool = False  # Otherwise a script without --yes must still work.
     is_refused: bool = False  # It is only for another situation, such as a disaster.
 
 

@@ -54,26 +54,10 @@ def only_root_operates(host, managers):
             api.expect(421, "FORWARD", "/v1/users")
 
 
-def expect_key_mode(host, expected):
-    """The CSI node plugin of 0.2 refuses links, and root's files that have the mode 0600."""
-    for name, wanted in ("client-key", expected), ("client-cert", 0o644):
+def expect_key_mode(host):
+    for name, wanted in ("client-key", 0o600), ("client-cert", 0o644):
         mode = os.lstat(f"{host.dir}/tls/{name}.pem").st_mode
         require(mode == stat.S_IFREG | wanted, f"{name} has the mode {mode:o}")
-
-
-def node_plugin_makes_key_private(t, host):
-    def findings():
-        return host.qbd("doctor", check=False).stdout
-
-    require("chmod 600" in findings(), "qbd doctor does not name the key")
-    driver = os.path.join(os.path.dirname(QBD), "qbd-csi")
-    endpoint = f"--endpoint=unix://{host.dir}/csi.sock"
-    plugin = t.popen([driver, "node", "--root", host.dir, endpoint])
-    wait_until("the key is private", lambda: not os.stat(f"{host.dir}/{KEY}").st_mode & 0o077)
-    plugin.terminate()
-    plugin.wait()
-    host.qbd("cluster", "renew")
-    expect_key_mode(host, 0o600)
 
 
 # Advice: renewal_fails
@@ -124,15 +108,16 @@ def scenario(t):
     for host in a, b:
         host.qbd("cluster", "renew")
         only_root_operates(host, [a, b])
-        expect_key_mode(host, 0o600)
+        expect_key_mode(host)
         argv = ["nbdinfo", "--size", f"nbds{host.uri('db')[3:]}?tls-certificates={host.dir}/tls"]
         wait_until("a stock client is admitted", lambda: not run(argv, check=False).returncode)
     require(not any(h["rack"] for h in a.json("host", "list")), "a key was taken for a rack")
     failed_installation_is_named(a, b)
-    os.chmod(f"{b.dir}/{KEY}", 0o604)
+    os.chmod(f"{b.dir}/{KEY}", 0o604)  # Some hosts have stored the key with this mode.
+    b.qbd("cluster", "start")
+    expect_key_mode(b)
     lost_operator_key(a, b)
-    expect_key_mode(b, 0o604)
-    node_plugin_makes_key_private(t, b)
+    expect_key_mode(b)
     impostor_gets_no_request(t, a, b, c)
 
 

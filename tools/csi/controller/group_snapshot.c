@@ -120,9 +120,6 @@ int controller_create_group_snapshot(struct grpc_call *call,
     json_t *body =
         json_pack("{ss sO ss+}", "name", name, "volume_ids", ids, "request_id", hash, hash);
     struct answer a = managers_ask(call, "POST", body, "/v1/snapshots");
-    if (answer_is(&a, "method_not_allowed"))
-        return grpc_fail(call, GRPC_FAILED_PRECONDITION,
-                         "group snapshots need format level 2; upgrade the qbd cluster");
     if (!a.json)
         return answer_is(&a, "name_taken") ? refuse_name(call, name) : -1;
 

@@ -8,12 +8,9 @@
 #include "base/api/snapshot_kind.h"
 #include "tools/csi/controller/controller.h"
 
-/* A manager of version 0.2 reports no kind. */
 static enum snapshot_kind kind_of(json_t *snapshot)
 {
-    if (json_object_get(snapshot, "kind"))
-        return snapshot_kind_parse(answer_text(snapshot, "kind"));
-    return snapshot_kind_of_name(answer_text(snapshot, "name"), answer_text(snapshot, "id"));
+    return snapshot_kind_parse(answer_text(snapshot, "kind"));
 }
 
 bool controller_snapshot_is_visible(json_t *snapshot)

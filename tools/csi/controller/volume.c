@@ -5,7 +5,6 @@
 #include <errno.h>
 
 #include "base/log/log.h"
-#include "base/api/claim.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
@@ -28,20 +27,9 @@ bool controller_has_majority_without(json_t *volume, const char *host)
     return membership_is_majority(json_number_or(volume, "voters", 0), n);
 }
 
-/* A manager of version 0.2 reports neither csi_luks nor csi_deleted, so the driver decodes them. */
 int64_t controller_header_bytes(json_t *object)
 {
-    json_t *reported = json_object_get(object, "csi_luks");
-    const char *name = json_text_or(object, "volume", answer_text(object, "name"));
-    bool has_header = reported ? json_is_true(reported) : claim_has_luks_header(name);
-    return has_header ? LUKS_HEADER_BYTES : 0;
-}
-
-static bool is_deleted_claim(const struct volume_info *v)
-{
-    json_t *reported = json_object_get(v->json, "csi_deleted");
-    return reported ? json_is_true(reported)
-                    : claim_find_deleted_mark(v->name, csi_volume_id_parse(v->id)) != NULL;
+    return json_flag(object, "csi_luks") ? LUKS_HEADER_BYTES : 0;
 }
 
 int64_t controller_capacity_bytes(json_t *object)
@@ -63,7 +51,7 @@ struct volume_info controller_describe_volume(json_t *volume)
 
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
     v.is_current = controller_has_majority_without(volume, "");
-    v.is_deleted = v.is_hidden || is_deleted_claim(&v);
+    v.is_deleted = v.is_hidden || json_flag(volume, "csi_deleted");
     return v;
 }
 
@@ -141,25 +129,6 @@ static int delete_unless_kept(struct grpc_call *call, const struct volume_info *
     return a.json || answer_is(&a, "not_found") ? 0 : -1;
 }
 
-/* A manager of version 0.2 does not pause the schedules of a deleted claim. They would replace the
- * last useful backups with copies of the deleted volume. */
-static bool delete_schedules(struct grpc_call *call, const struct volume_info *v)
-{
-    if (json_object_get(v->json, "csi_deleted"))
-        return true;
-
-    json_t *all = managers_ask(call, "GET", NULL, "/v1/schedules?volume_id=%s", v->id).json,
-           *schedule;
-    size_t i;
-    json_array_foreach(all, i, schedule) {
-        struct answer a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s",
-                                       v->id, json_text_or(schedule, "name", ""));
-        if (!a.json && !answer_is(&a, "not_found"))
-            return false;
-    }
-    return all != NULL;
-}
-
 static int mark_deleted(struct grpc_call *call, const struct volume_info *v)
 {
     const char *name = names_deleted(call, v->name, v->id);
@@ -213,7 +182,7 @@ int controller_delete_volume(struct grpc_call *call, const Csi__V1__DeleteVolume
         return kept;
 
     /* Snapshots keep the volume, so it only gets a name that marks it as deleted. */
-    if ((!v.is_deleted && mark_deleted(call, &v) < 0) || !delete_schedules(call, &v))
+    if (!v.is_deleted && mark_deleted(call, &v) < 0)
         return -1;
 
     /* A DeleteSnapshot may have removed the last snapshot before the mark was set. That call has

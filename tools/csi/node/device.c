@@ -362,10 +362,6 @@ int devices_start(struct devices *d, const struct cluster_option *o, struct why 
     if (forget_leftovers(d, why) < 0)
         log_warning("%s", why->text);
 
-    /* Only the plugin of version 0.2, which this one replaces, needs the other mode. */
-    if (pki_key_copy_make_private(d->cluster.tls) < 0)
-        log_warning("cannot make root's key private; run qbd doctor on this host");
-
     int err = thread_start(supervise, d);
     return err ? why_set(why, "cannot start a thread: %s", strerror(-err)) : 0;
 }

@@ -224,15 +224,6 @@ bool nbd_driver_park_requests(struct nbd_driver *d, const struct nbd_setup *s)
     return is_offered && error == 0;
 }
 
-int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s)
-{
-    struct message m;
-    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
-    mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, s->size_bytes);
-    mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
-    return call(d, h, NULL, NULL);
-}
-
 /*
  * Three messages set time limits, resize, and remove the limits. They are sent in one system call,
  * so that no signal can separate them. A limit that expires disables the device, and only a new

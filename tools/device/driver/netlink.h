@@ -52,12 +52,8 @@ MUST_USE int nbd_driver_set_limits(struct nbd_driver *d, const struct nbd_setup 
  * Returns false if the socket is still alive. */
 bool nbd_driver_park_requests(struct nbd_driver *d, const struct nbd_setup *s);
 /*
- * Updates the size. The socket must stay alive meanwhile: Linux 6.9 and newer first wait for all
- * requests in flight, and no socket can be offered during that wait.
- */
-MUST_USE int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s);
-/*
- * Does the same for a device whose requests are about to end. If they do not, they fail after a few
+ * Updates the size of a device whose requests are about to end. Linux 6.9 and newer wait for them,
+ * and no socket can be offered meanwhile. If they do not end, they fail after a few
  * seconds, and the device then waits for a new socket. It resets queue/io_timeout. It returns no
  * error of the driver, and `d` can only be closed afterwards.
  */

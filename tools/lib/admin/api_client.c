@@ -216,25 +216,6 @@ static bool responds(struct api_client *c, uint64_t extra_ms, struct why *why)
     return c->status != 0;
 }
 
-/* Versions 0.2 and 0.3 name the parameter only in their message, whose words are therefore fixed.
- */
-static void take_unknown_parameter(struct api_client *c, const json_t *error)
-{
-    static const char older_words[] = "no parameter '";
-    const char *in_message = strstr(json_text(error, "message"), older_words);
-    TEXT_SET(c->unknown_parameter, json_text(error, "unknown_parameter"));
-    if (c->unknown_parameter[0] || !in_message)
-        return;
-
-    TEXT_SET(c->unknown_parameter, in_message + strlen(older_words));
-    c->unknown_parameter[strcspn(c->unknown_parameter, "'")] = '\0';
-}
-
-bool api_client_lacks_parameter(const struct api_client *c, const char *name)
-{
-    return c->status == 400 && strcmp(c->unknown_parameter, name) == 0;
-}
-
 /* Asks c->manager. Returns true if the result is final. */
 static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
@@ -269,7 +250,6 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     if (!x->reply && c->error)
         json_object_update(c->error, json_object_get(json, "error"));
     TEXT_SET(c->code, x->reply ? "" : code);
-    take_unknown_parameter(c, json_object_get(json, "error"));
     if (!x->reply)
         TEXT_SET(why->text, message);
     return strcmp(c->code, "no_leader") != 0;

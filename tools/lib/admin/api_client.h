@@ -40,8 +40,7 @@ struct api_client {
      * "no_leader", or "outcome_unknown" if a manager may have received a change. */
     long status;
     char code[NAME_MAX_BYTES];
-    char unknown_parameter[NAME_MAX_BYTES]; /* The manager has refused it as unknown, or "". */
-    bool has_timed_out;                     /* An attempt of any call has run out of time. */
+    bool has_timed_out; /* An attempt of any call has run out of time. */
 };
 
 /* Sends a request to any manager, and takes the reference to `body`, which may be NULL. Without
@@ -49,7 +48,5 @@ struct api_client {
  * owns, or NULL. A reply in plain text becomes a JSON string. */
 json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,
                         struct why *why);
-/* Returns true if the last call has failed because the manager is too old for this parameter. */
-bool api_client_lacks_parameter(const struct api_client *c, const char *name);
 
 #endif

@@ -273,9 +273,7 @@ static int check_incomplete(const struct recovery *r, json_t *stale, struct why 
                            r->name.s, m->disk->node.name);
 
     if (!stale)
-        return why_set(why,
-                       "%s has not said which data of %s it lacks; upgrade qbd on its host if it "
-                       "runs version 0.2, and run this command again",
+        return why_set(why, "%s has not said which data of %s it lacks; run this command again",
                        disk, r->name.s);
 
     if (json_array_size(chunks) == 0) {

@@ -33,25 +33,10 @@ static int ask_daemons(struct cluster_handle *c, enum collector_depth depth, str
     return cluster_scan_take(s, c->book, c->tls, depth, why);
 }
 
-/* A leader of version 0.2 says nothing about versions, although it may be the forgotten host. */
-static void note_old_leader(json_t *status)
-{
-    if (!status || json_object_get(status, "format_level"))
-        return;
-    json_array_append_new(
-        json_object_get(status, "notes"),
-        json_pack("{ss so}", "code", "upgrade_unfinished", "message",
-                  json_sprintf("the upgrade to version " QBD_VERSION " is not finished: the leader "
-                               "%s runs 0.2; install the new version on its host, and run `qbd "
-                               "host restart` there",
-                               json_text(status, "leader"))));
-}
-
 json_t *report_status(struct cluster_handle *c, struct why *why)
 {
     struct cluster_scan s;
     json_t *status = ask_leader(c, "/v1/status", why);
-    note_old_leader(status);
     if (status || ask_daemons(c, COLLECT_HEALTH, &s, why) < 0)
         return status;
 

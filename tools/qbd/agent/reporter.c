@@ -261,7 +261,6 @@ static const char *state_with_stock_devices(const struct cluster_handle *c,
 static const char *state_of(const struct cluster_handle *c, const struct attachment *a,
                             const struct socket_state *socket)
 {
-    /* During an upgrade, the front end may be too old for the question. */
     if (!socket->has_answered && !socket->is_down)
         return socket->has_timed_out ? "waiting" : "unknown";
     return a->index == ATTACHMENT_NO_DEVICE ? state_with_stock_devices(c, a, socket)
@@ -358,8 +357,7 @@ static void report(struct reporter *r, const struct host *h, struct cluster_hand
                                "version", QBD_VERSION, "managers", r->managers),
                      &why, "/v1/hosts/%s/attachments", c->host);
 
-    /* A leader of 0.2 has no such route. */
-    bool failed = !reply && strcmp(c->api.code, "not_found") != 0;
+    bool failed = !reply;
     r->due_ms = failed || json_object_size(findings) > 0 ? 0 : clock_now_ms() + REPEAT_MS;
 
     if (reply)

@@ -512,13 +512,6 @@ static int fence_others(struct attach_command *c, struct why *why)
     if (!beside && (!c->arguments.force || needs_token(c)))
         return 0;
 
-    if (!beside) { /* A manager of qbd 0.2 knows neither a second host nor "beside". */
-        json_auto_t *volume =
-            cluster_call(&c->cluster, "GET", NULL, why, "/v1/volumes/%" PRIu64, a.id);
-        if (!json_object_get(volume, "attached_hosts"))
-            return volume ? 0 : -1;
-    }
-
     if (attachment_acquire(&c->cluster, &a, false, beside ? beside : c->cluster.host, why) < 0)
         return -1;
 

@@ -55,7 +55,7 @@ static int set_setting(struct invocation *in)
 
 static int upgrade(struct invocation *in)
 {
-    /* Scripts for version 0.2 have no --yes. */
+    /* The guide gives this command to scripts without --yes. */
     if (isatty(STDIN_FILENO) &&
         verb_confirm(in, "raises the format level for good, so that no host can return to an "
                          "earlier version") < 0)

@@ -75,22 +75,6 @@ static int show_host(struct invocation *in)
     return output_details(in, host, fields, disks, columns);
 }
 
-/* Returns the answer of ok-to-stop, or NULL. Its warnings name the host's clients. */
-static json_t *check_host(struct invocation *in)
-{
-    const char *host = in->argument[0];
-    json_t *verdict = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", host);
-    if (!verdict || json_object_get(verdict, "remote_clients"))
-        return verdict;
-
-    json_t *warning = json_sprintf("the remote clients of %s are not known, because the leading "
-                                   "manager runs an older version; check the column CONNECTED of "
-                                   "`qbd volume list`",
-                                   host);
-    json_object_set_new(verdict, "warnings", json_pack("[o]", warning));
-    return verdict;
-}
-
 /* A host that is already under maintenance is checked too, because a script stops the host as soon
  * as the command succeeds. */
 static int confirm_maintenance(struct invocation *in)
@@ -133,15 +117,11 @@ static int set_maintenance(struct invocation *in)
     if (on && confirm_maintenance(in) < 0)
         return -1;
 
-    json_t *reply =
-        verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
+    json_t *body = json_pack("{s:b}", "maintenance", on);
+    if (in->option[VERB_FORCE])
+        json_put_flag(body, "force", true);
 
-    /* `force` is sent only after a refusal. A leader of version 0.2 has no turns to stop, and would
-     * not accept that member. */
-    if (!reply && in->option[VERB_FORCE] && strcmp(in->cluster.api.code, "refused") == 0)
-        reply = verb_call(in, "PATCH", json_pack("{s:b, s:b}", "maintenance", on, "force", true),
-                          "/v1/hosts/%s", host);
-
+    json_t *reply = verb_call(in, "PATCH", body, "/v1/hosts/%s", host);
     return output_result(in, reply, "%s is %s", host,
                          on ? "under maintenance; its replicas are not replaced while it is away"
                             : "no longer under maintenance");
@@ -170,7 +150,7 @@ static int set_manages_volumes(struct invocation *in)
 
 static int ok_to_stop(struct invocation *in)
 {
-    json_t *reply = check_host(in);
+    json_t *reply = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", in->argument[0]);
     const char *message = json_text_or(reply, "message", "");
 
     /* The clients are a part of the answer, and a refusal is the only line on stderr. */

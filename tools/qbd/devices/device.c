@@ -30,14 +30,14 @@
 
 static void start_closer(struct worker *w)
 {
-    int rc = w->socket.can_lend ? attachment_start_closer(w->frontend, w->attachment) : -ENOTSUP;
+    int rc = attachment_start_closer(w->frontend, w->attachment);
     if (rc == -ENOENT || worker_stop_asked) /* The connection has just ended. */
         return;
 
     if (rc < 0 && !w->lacks_closer)
         log_warning("on Linux 6.14 or newer, a write to %s can fail if the front end ends, because "
                     "the device service cannot share their connection (%s); run qbd host restart",
-                    w->device, rc == -ENOTSUP ? "the front end is of version 0.2" : strerror(-rc));
+                    w->device, strerror(-rc));
     w->lacks_closer = rc < 0;
 }
 
@@ -170,7 +170,7 @@ static void check_connected(struct worker *w)
 {
     if (w->socket.is_first && (!w->socket.has_unlent || w->lacks_closer))
         leave_first_connection(w);
-    if (w->socket.has_unlent || !w->socket.can_lend)
+    if (w->socket.has_unlent)
         start_closer(w);
     w->is_in_outage = false;
     if (w->lost_ms)

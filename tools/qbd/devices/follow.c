@@ -28,26 +28,12 @@ bool worker_makes_progress(const struct worker *w)
     return false;
 }
 
-/* The qbd-csi of version 0.2 resizes its devices with agents that this host cannot see. */
 static bool may_resize(struct worker *w)
 {
     if (w->attachment->mark) /* The number alone does not select a device of nbd-client safely. */
         return false;
-    if (w->attachment->staged_at[0] && !(device_flags(w->dir, DEVICES_HOST) & DEVICES_PLUGIN))
-        return false;
     return clock_now_ms() >= w->resize_after_ms && queue_is_stable(&w->queue) &&
            worker_makes_progress(w);
-}
-
-/* A front end of version 0.2 cannot drop a connection. It only delays its stop for a resize. */
-static void resize_without_relay(struct worker *w)
-{
-    int lock = frontend_begin_resize(w->frontend);
-    if (lock < 0)
-        return;
-    if (worker_count_clients(w) > 0)
-        (void)!nbd_driver_resize(&w->driver, &w->setup);
-    close(lock);
 }
 
 void worker_await_idle_moment(const struct worker *w)
@@ -70,8 +56,6 @@ static void resize(struct worker *w, uint64_t size_bytes)
     unsigned read_ahead_kib = read_ahead_get(w->setup.index);
     if (fd >= 0)
         resize_device(&w->driver, &w->setup, &w->queue, fd, &worker_stop_asked);
-    else if (rc == -ENOTSUP)
-        resize_without_relay(w);
     read_ahead_restore(w->setup.index, read_ahead_kib);
 
     w->fast_until_ms = clock_now_ms() + CHECK_MS;

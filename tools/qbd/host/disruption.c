@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See disruption.h. The facts come from the front end itself, so the leader's version is
- * irrelevant. During an upgrade, that front end may still run any earlier version.
+ * irrelevant. During an upgrade, that front end may still run version 0.4.
  *
  * Invariant: a client counts as a writer unless it is known to be none. */
 #include "tools/qbd/host/disruption.h"
@@ -10,7 +10,6 @@
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
-#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "manager/analysis/health/health.h"
 #include "tools/device/device_service.h"
@@ -21,7 +20,7 @@
 #define NAMES_BYTES 600u /* The rest of a message is for the next step and the outcome. */
 
 /* See describe_usage() in nbdserver/service/status.c. */
-enum { AT_CLIENTS = 2, AT_ATTACHED = 3, AT_DIRECT = 4 };
+enum { AT_ATTACHED = 3, AT_DIRECT = 4 };
 
 /* One search for the clients of a host. */
 struct survey {
@@ -88,17 +87,6 @@ static void check_attachments(struct survey *s)
         note_gap(s, s->own.name, why.text);
 }
 
-/* `client` has the form NAME@ADDRESS, or is one of these parts. */
-static bool is_host(const struct book *book, const char *client)
-{
-    size_t len = strcspn(client, "@");
-    struct node n;
-    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);)
-        if (strlen(n.host) == len && strncmp(n.host, client, len) == 0)
-            return true;
-    return false;
-}
-
 static const char *name_of(json_t *volumes, const char *id)
 {
     json_t *volume;
@@ -109,7 +97,7 @@ static const char *name_of(json_t *volumes, const char *id)
     return id;
 }
 
-/* `client` has the same form as for is_host(). */
+/* `client` has the form NAME@ADDRESS, or is one of these parts. */
 static bool is_listed_as_remote(const struct daemon_status *s, const char *volume,
                                 const char *client)
 {
@@ -122,17 +110,15 @@ static bool is_listed_as_remote(const struct daemon_status *s, const char *volum
     return false;
 }
 
-/* Names the direct clients of unix sockets, and all clients of version 0.2 or 0.3. */
+/* Names the direct clients of unix sockets. */
 static void check_direct_clients(struct survey *s, const struct daemon_status *status,
                                  const char *volume, json_t *usage)
 {
-    /* 0.2 does not say which clients use an attachment. Those of hosts usually do. */
-    json_t *direct = json_array_get(usage, AT_DIRECT), *client;
+    json_t *client;
     size_t i;
-    json_array_foreach(direct ? direct : json_array_get(usage, AT_CLIENTS), i, client) {
+    json_array_foreach(json_array_get(usage, AT_DIRECT), i, client) {
         const char *text = json_string_value(client);
-        bool is_direct = text && (direct || !is_host(s->cluster->book, text));
-        if (!is_direct || is_listed_as_remote(status, volume, text))
+        if (!text || is_listed_as_remote(status, volume, text))
             continue;
 
         struct why who;

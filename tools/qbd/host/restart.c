@@ -10,6 +10,7 @@
 #include "tools/device/stock.h"
 #include "tools/lib/admin/api_client.h"
 #include "tools/lib/common/outcome.h"
+#include "tools/qbd/host/old_hosts.h"
 #include "tools/qbd/setup/service.h"
 
 #define PATH_BYTES 2000u
@@ -102,25 +103,6 @@ static int end_maintenance(const struct host *h, struct why *why)
     snprintf(path, sizeof path, "/v1/hosts/%s", h->name);
     json_auto_t *reply = host_call(h, "PATCH", path, json_pack("{s:b}", "maintenance", false), why);
     return reply ? 0 : -1;
-}
-
-/* Waits until the replicas have caught up, which ends the host's turn. */
-static int end_turn(struct restart *r, struct why *why)
-{
-    if (await_leader(r, "DELETE", why) == 0)
-        return 0;
-
-    /* A leader of version 0.2 refuses the list of disks that are down, and would wait for them
-     * without it. The maintenance is then ended directly. The next host still waits until this
-     * host's other replicas have caught up. */
-    if (json_object_size(r->down) == 0 || strcmp(r->api.code, "invalid") != 0)
-        return -1;
-    if (end_maintenance(r->host, why) < 0)
-        return -1;
-
-    printf("%s is no longer under maintenance\n", r->host->name);
-    r->has_turn = false;
-    return 0;
 }
 
 /* Ends a restart that has not reached the front end, and adds the outcome to `why`. Returns -1. */
@@ -276,7 +258,7 @@ int restart_host(const struct host *h, bool force, struct disruption *d, struct 
                         .down = down,
                         .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
 
-    if (host_check_level(h, why) < 0)
+    if (host_check_level(h, why) < 0 || old_hosts_check(h, force, why) < 0)
         return why_append(why, "nothing was restarted");
 
     /* The installed service may adopt a device of nbd-client that would count as a writer. */
@@ -304,8 +286,9 @@ int restart_host(const struct host *h, bool force, struct disruption *d, struct 
     if (has_failed_step && !r.has_turn)
         return -1;
 
-    /* After a failure the host keeps its turn, so that no further host restarts. */
-    if (has_failed_step || (r.has_turn && end_turn(&r, why) < 0))
+    /* The turn ends when the replicas have caught up. After a failure the host keeps it, so that no
+     * further host restarts. */
+    if (has_failed_step || (r.has_turn && await_leader(&r, "DELETE", why) < 0))
         return why_append(why,
                           "%s stays under maintenance, and other hosts wait, until "
                           "qbd host restart succeeds here",

@@ -54,9 +54,7 @@ static void print_volumes(FILE *f, json_t *status)
         }
     }
 
-    /* A manager of 0.2 counts only the open volumes, which include new ones without a client. */
-    fprintf(f, "), %" PRIu64 " in use; ",
-            number(volumes, json_object_get(volumes, "with_clients") ? "with_clients" : "in_use"));
+    fprintf(f, "), %" PRIu64 " in use; ", number(volumes, "with_clients"));
 
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
         fputs(number(volumes, "unavailable") ? "requests wait or fail" : describe_errors(status),

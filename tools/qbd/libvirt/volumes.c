@@ -216,9 +216,7 @@ static json_t *fetch_hosts(struct cluster_handle *c, const char *name, struct wh
             why_set(why, "no disk reports volume %.*s; see qbd status", len, name);
             return NULL;
         }
-        if (!volume || hosts)
-            return json_incref(hosts);
-        return json_pack("[s*]", json_text_or(volume, "attached_to", NULL)); /* From qbd 0.2. */
+        return json_incref(hosts);
     }
 }
 
@@ -265,12 +263,10 @@ static bool is_attached_shared(const struct guest_volume *v)
                : v->is_shared;
 }
 
-/* A guest cannot damage a read-only disk. At format level 1, the hosts of a shared volume have one
- * token, so the cluster does not list them. */
+/* A guest cannot damage a read-only disk. */
 static bool needs_source_check(const struct guest_volume *v)
 {
-    bool lists_sharers = book_settings(v->guest->cluster->book).level >= HOST_TOKEN_LEVEL;
-    return v->guest->is_incoming && (!is_attached_shared(v) || (!v->is_read_only && lists_sharers));
+    return v->guest->is_incoming && (!is_attached_shared(v) || !v->is_read_only);
 }
 
 /* Refuses a migration from a host without a token, because that host may have been fenced, and its

@@ -40,8 +40,8 @@ static bool add_condition(const char *path, const json_t *expected, char ret[API
     return len < API_PATH_BYTES;
 }
 
-/* Checks the basis with a request of its own, for a leader that cannot check it. This finds each
- * change during a question, but not one between this request and the next. */
+/* Checks the basis with a request of its own. This finds each change during a question, but not
+ * one between this request and the next. */
 static int read_again(struct invocation *in, const struct basis *b)
 {
     json_t *reply = verb_call(in, "GET", NULL, "%s", b->path), *present = reply, *item;
@@ -78,15 +78,11 @@ json_t *verb_call_if(struct invocation *in, struct basis basis, const char *meth
     if (json_object_size(basis.expected) == 0)
         return verb_call(in, method, body, "%s", plain);
 
-    json_array_append_new(in->replies, body);
-    if (add_condition(plain, basis.expected, conditional)) {
-        json_t *reply = verb_call(in, method, json_incref(body), "%s", conditional);
-        /* A leader of version 0.2 refuses the condition. */
-        if (!api_client_lacks_parameter(&in->cluster.api, "expect"))
-            return reply;
-    }
+    if (add_condition(plain, basis.expected, conditional))
+        return verb_call(in, method, body, "%s", conditional);
 
-    /* The leader is too old, or the condition is too long for a path. */
+    /* The condition is too long for a path. */
+    json_array_append_new(in->replies, body);
     return read_again(in, &basis) < 0 ? NULL
                                       : verb_call(in, method, json_incref(body), "%s", plain);
 }

@@ -31,17 +31,6 @@ struct watch {
     uint64_t total_bytes; /* The largest amount of work that was reported. */
 };
 
-/* A manager of 0.3 only counts the volumes, and includes the catalog. */
-static struct why name_contents(json_t *progress)
-{
-    struct why text;
-    if (*json_text(progress, "contents"))
-        why_set(&text, "%s", json_text(progress, "contents"));
-    else
-        why_set(&text, "%" PRId64 " volumes", json_number_or(progress, "volumes_left", 0));
-    return text;
-}
-
 void progress_print_plan(json_t *progress)
 {
     static const struct column columns[] = {{"VOLUME", "name", COLUMN_ALWAYS},
@@ -61,7 +50,7 @@ void progress_print_plan(json_t *progress)
 
     terminal_wrap(stdout, 0, 0, "%s (%s) has %s to copy, for %s\n",
                   json_text_or(progress, "name", ""), json_text_or(progress, "id", ""),
-                  output_size(progress, "left_bytes").s, name_contents(progress).text);
+                  output_size(progress, "left_bytes").s, json_text(progress, "contents"));
     if (n > 0)
         output_table(volumes, columns);
     if (n > (int64_t)json_array_size(volumes))
@@ -86,7 +75,7 @@ static void show(struct watch *w, json_t *progress)
     else if (is_rewrite(progress))
         meter_show(&w->meter, "passed %s", text.s);
     else
-        meter_show(&w->meter, "copied %s; left: %s", text.s, name_contents(progress).text);
+        meter_show(&w->meter, "copied %s; left: %s", text.s, json_text(progress, "contents"));
 }
 
 static bool is_blocked(json_t *progress)

@@ -101,12 +101,10 @@ struct attempt {
     json_t *error; /* It receives the error of each reply. */
 };
 
-/* `accept` is NULL for an older leader. */
 static json_t *send_attempt(struct invocation *in, const struct attempt *a, const char *accept)
 {
-    char query[64] = "";
-    if (accept)
-        snprintf(query, sizeof query, "%caccept=%.32s", strchr(a->path, '?') ? '&' : '?', accept);
+    char query[64];
+    snprintf(query, sizeof query, "%caccept=%.32s", strchr(a->path, '?') ? '&' : '?', accept);
 
     /* The handle is reset when it is opened. */
     if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &in->why) < 0)
@@ -116,11 +114,6 @@ static json_t *send_attempt(struct invocation *in, const struct attempt *a, cons
                                  a->path, query);
     in->cluster.api.error = NULL;
     return reply;
-}
-
-static bool leader_is_older(const struct invocation *in)
-{
-    return api_client_lacks_parameter(&in->cluster.api, "accept");
 }
 
 json_t *reduction_call(struct invocation *in, const struct reduction_options *options,
@@ -142,16 +135,14 @@ json_t *reduction_call(struct invocation *in, const struct reduction_options *op
      * command's own question always comes first. */
     json_t *reply = send_attempt(in, &a, o->loss ? "unconfirmed" : PROTECTION_NO_REDUCTIONS);
     for (unsigned n = 0; !reply && n < ATTEMPTS_MAX; n++) {
-        bool is_older = leader_is_older(in);
-        if (!is_older && strcmp(in->cluster.api.code, "not_accepted") != 0)
+        if (strcmp(in->cluster.api.code, "not_accepted") != 0)
             break;
 
         json_decref(reductions);
-        reductions =
-            json_incref(is_older ? o->for_older_leader : json_object_get(error, "reductions"));
+        reductions = json_incref(json_object_get(error, "reductions"));
         if (confirm(in, o, reductions) < 0)
             return NULL;
-        reply = send_attempt(in, &a, is_older ? NULL : json_text(error, "accept"));
+        reply = send_attempt(in, &a, json_text(error, "accept"));
     }
 
     /* Without a question, the user learns of the reductions from a warning. */

@@ -13,8 +13,6 @@ struct reduction_options {
     /* The command asks in any case, as with verb_confirm(). The reductions join that question. */
     const char *loss;
     bool names_nothing; /* No reduction is evident from the command line. */
-    /* A leader before version 0.4 lists no reductions. These take their place then. */
-    json_t *for_older_leader;
 };
 
 /* Like verb_call(), for a route with the parameter `accept`. `options` may be NULL. */

@@ -126,11 +126,6 @@ json_t *snapshot_take_together(struct cluster_handle *c, json_t *volume_ids, con
     json_auto_t *body = json_pack("{ss sO ss}", "name", name, "volume_ids", volume_ids,
                                   "request_id", snapshot_id_text(&request).s);
     json_t *reply = post_frozen(c, ids, n, "/v1/snapshots", body, why);
-
-    if (!reply && strcmp(c->api.code, "method_not_allowed") == 0)
-        why_set(why, "snapshots of several volumes need format level 2; upgrade qbd on the storage "
-                     "hosts, and run qbd cluster upgrade");
-
     if (reply || strcmp(c->api.code, "outcome_unknown") != 0)
         return reply;
 

@@ -16,7 +16,7 @@
 #define RULES_DIR "/etc/udev/rules.d"
 /* The rules that make the stable names come earlier. */
 #define RULES_FILE "90-qbd-drive-%s.rules"
-/* This comment begins the part of a rule that version 0.3 does not write. */
+/* This comment begins the part of a rule that a stored rule may lack. */
 #define IDENTITIES_COMMENT "# These rules recognize the drive after a change of that name.\n"
 /* Neither udev's patterns nor the shell give these characters a meaning. */
 #define PLAIN "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789#+-.:=@_/"

@@ -27,7 +27,7 @@ int drive_link_find(const char *uuid, bool needs_link, dev_t ret[2]);
 /* Writes the rule for the device at `node`, and applies it. Returns 1, or 0 if the device has no
  * stable name, or -1. */
 MUST_USE int drive_link_add(const char *uuid, const char *node, struct why *why);
-/* Adds the WWN and the serial number to a rule that has only a name, as those of version 0.3 do. It
+/* Adds the WWN and the serial number to a rule that has only a name. It
  * takes them from the device that has the link. Returns 0, also if it has nothing to add, or -1. */
 MUST_USE int drive_link_complete(const char *uuid, struct why *why);
 void drive_link_remove(const char *uuid);

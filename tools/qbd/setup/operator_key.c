@@ -122,8 +122,7 @@ static int replace_others(const struct host *h, struct book *book, const struct 
 }
 
 /* Atomically writes PKI_NEXT_KEY_COPY. The file belongs to root and to the daemons' group. */
-static int write_copy(const struct host *h, const char *tls, const char *key, mode_t mode,
-                      struct why *why)
+static int write_copy(const struct host *h, const char *tls, const char *key, struct why *why)
 {
     const struct passwd *daemons = getpwnam(h->user);
     if (!daemons)
@@ -137,7 +136,7 @@ static int write_copy(const struct host *h, const char *tls, const char *key, mo
     if (fd < 0)
         return why_set(why, "cannot write to %s: %s", tls, error_text(-errno));
 
-    bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, mode) == 0 &&
+    bool good = fchown(fd, 0, daemons->pw_gid) == 0 && fchmod(fd, PKI_KEY_COPY_MODE) == 0 &&
                 dprintf(fd, "%s", key) > 0 && fsync(fd) == 0 &&
                 renameat(AT_FDCWD, temporary, dir.fd, PKI_NEXT_KEY_COPY ".pem") == 0;
     int err = good ? file_sync_dir(tls) : -errno;
@@ -162,26 +161,22 @@ static bool copy_has_key(const char *tls, const char *name, const char *key)
     return is_equal;
 }
 
-/* Keeps a copy of the operator key in tls/. Root may not be present when the format level rises, so
- * qbd-renew then renames this copy to the client's key. */
-static int provide_copy(const struct host *h, const char *dir, unsigned level, struct why *why)
+/* Keeps a copy of the operator key in tls/. qbd-renew, which is not root, renames this copy to the
+ * client's key when it has the certificate. */
+static int provide_copy(const struct host *h, const char *dir, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    const char *name =
-        pki_key_copy_mode(tls.s, PKI_NEXT_KEY_COPY) ? PKI_NEXT_KEY_COPY : PKI_KEY_COPY;
-    mode_t mode = pki_key_copy_mode(tls.s, name);
+    int err = pki_key_copy_make_private(tls.s);
+    if (err)
+        return why_set(why, "cannot make root's key in %s private: %s", tls.s, error_text(err));
 
     char *key = pki_read(dir, "operator-key", why);
     if (!key)
         return -1;
 
-    bool exists = mode && copy_has_key(tls.s, name, key);
-
-    /* A new copy keeps the mode of the old one. The first one is private unless the cluster may
-     * still have version 0.2. */
-    if (!mode)
-        mode = level < PRINCIPAL_OPERATOR_LEVEL ? PKI_KEY_COPY_MODE_0_2 : PKI_KEY_COPY_MODE;
-    int err = exists ? 0 : write_copy(h, tls.s, key, mode, why);
+    const char *name = pki_is_key_copy(tls.s, PKI_NEXT_KEY_COPY) ? PKI_NEXT_KEY_COPY : PKI_KEY_COPY;
+    bool exists = pki_is_key_copy(tls.s, name) && copy_has_key(tls.s, name, key);
+    err = exists ? 0 : write_copy(h, tls.s, key, why);
     pki_text_free(key);
     return err;
 }
@@ -199,10 +194,9 @@ int operator_key_prepare(const struct host *h, struct why *why)
         csr = request_for(dir.s, book, &key, why);
 
     int err = csr && save_request(h, csr, &key, why) == 0 ? replace_others(h, book, &key, why) : -1;
-    unsigned level = book_settings(book).level;
     pki_text_free(csr);
     book_free(book);
-    return err ? -1 : provide_copy(h, dir.s, level, why);
+    return err ? -1 : provide_copy(h, dir.s, why);
 }
 
 /* ---- the part that the daemons' user can do ---- */
@@ -260,14 +254,14 @@ static int copy_file(const char *dir, const char *from, const char *to, struct w
     return err;
 }
 
-/* Scripts and the CSI node plugin of version 0.2 use these files. */
+/* Scripts use these files. */
 static int replace_client_files(const char *tls, struct why *why)
 {
     FILE_PIN dir = file_pin(tls);
     if (renameat(dir.fd, PKI_NEXT_KEY_COPY ".pem", dir.fd, PKI_KEY_COPY ".pem") < 0 &&
         errno != ENOENT)
         return why_set(why, "cannot replace %s/client-key.pem: %s", tls, error_text(-errno));
-    if (!pki_key_copy_mode(tls, PKI_KEY_COPY))
+    if (!pki_is_key_copy(tls, PKI_KEY_COPY))
         return why_set(why, "%s/client-key.pem is missing, or has the wrong owner or mode", tls);
     return copy_file(tls, PKI_OPERATOR_CERT, CLIENT_CERT, why);
 }
@@ -306,11 +300,8 @@ int operator_key_certify(const struct host *h, bool always, struct why *why)
         return 0;
 
     struct enrollment e = {.tls = host_path(h, "tls"), .book = host_book(h)};
-    int err = 0;
-    if (book_settings(e.book).level >= PRINCIPAL_OPERATOR_LEVEL) {
-        e.csr = read_request(h, &e.key, why);
-        err = e.csr ? enroll(&e, always, why) : why_append(why, "run qbd cluster renew as root");
-    }
+    e.csr = read_request(h, &e.key, why);
+    int err = e.csr ? enroll(&e, always, why) : why_append(why, "run qbd cluster renew as root");
 
     pki_text_free(e.csr);
     book_free(e.book);

@@ -12,7 +12,7 @@
  */
 MUST_USE int operator_key_prepare(const struct host *h, struct why *why);
 /* Gets and installs the key's certificate if that is due, or `always`. It needs no leader and no
- * access to the key, and does nothing below format level 2. */
+ * access to the key. */
 MUST_USE int operator_key_certify(const struct host *h, bool always, struct why *why);
 /* Takes both steps, and waits until the managers have learned of a replaced key. */
 MUST_USE int operator_key_renew(const struct host *h, struct why *why);

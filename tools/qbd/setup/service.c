@@ -336,12 +336,6 @@ static int stop_process(const struct host *h, const struct process *p, const cha
                        ? why_set(why, "%s did not stop within %u s and was killed", name,
                                  STOP_WAIT_MS / 1000)
                        : 0;
-
-        if (frontend_is_resizing(socket_dir(h).s))
-            return why_set(why,
-                           "%s has not stopped, because the kernel is resizing a device whose "
-                           "requests wait; see qbd status, and run the same command again",
-                           name);
     }
     return why_set(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
 }

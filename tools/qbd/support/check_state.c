@@ -31,21 +31,6 @@ static int print_failed_rehearsals(const void *argument, struct why *why)
     return 0;
 }
 
-static void check_root_key(const struct host *h)
-{
-    struct host_path tls = host_path(h, "tls");
-    struct why advice;
-    if (pki_key_copy_mode(tls.s, PKI_KEY_COPY) != PKI_KEY_COPY_MODE_0_2)
-        return;
-
-    why_set(&advice,
-            "Unless the CSI node plugin of version 0.2 runs on this host, run `chmod 600 "
-            "%s/client-key.pem`.",
-            tls.s);
-    finding_add((struct topic){"state", ""}, SEVERITY_WARNING, advice.text,
-                "only its directory keeps root's key private, so all users could read a copy");
-}
-
 void doctor_check_state(const struct examination *e, const char *subject)
 {
     struct topic t = {"state", ""};
@@ -62,7 +47,6 @@ void doctor_check_state(const struct examination *e, const char *subject)
 
     if (e->cluster->local)
         return;
-    check_root_key(&e->host);
 
     /* doctor_check_paths() reports the managers that do not answer, so a failure is ignored. */
     subtask_start(&task, print_failed_rehearsals, e);

@@ -6,7 +6,6 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/api/protection.h"
 #include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
@@ -74,47 +73,6 @@ static json_t *request_of(struct invocation *in)
                      at ? json_lossy_string(at) : NULL);
 }
 
-static json_t *describe_subject(const char *volume, const char *name, json_t *schedule)
-{
-    return json_pack("{ss s{sO*}}", volume ? "volume" : "title",
-                     volume ? volume : "each of the template's volumes", "schedules", name,
-                     schedule);
-}
-
-/* Computes the reductions of protection for a leader that is too old to list them. The volumes
- * `ids` get `request` in place of the schedule or template `old`, which may be NULL. The invocation
- * owns the result. */
-static json_t *compare_here(struct invocation *in, json_t *old, json_t *request, json_t *ids)
-{
-    json_auto_t *before = json_object(), *after = json_object();
-    const char *name = json_text(old, "name");
-    json_t *listed = json_object_get(old, "volume_ids");
-
-    for (size_t i = 0; i < max_u64(json_array_size(listed), 1); i++) {
-        const char *id = json_string_value(json_array_get(listed, i));
-        const char *volume =
-            id ? json_string_value(json_array_get(json_object_get(old, "volumes"), i))
-               : json_text_or(old, "volume", NULL);
-
-        /* A volume that the new list leaves out loses the schedule. */
-        bool continues = !id || json_has_text(ids, id);
-        json_object_set_new(before, id ? id : "", describe_subject(volume, name, old));
-        json_object_set_new(after, id ? id : "",
-                            describe_subject(volume, name, continues ? request : NULL));
-    }
-
-    json_t *reductions = protection_compare(before, after, NULL);
-    json_array_append_new(in->replies, reductions);
-    return reductions;
-}
-
-/* Returns the members on which compare_here() depends. They must not change while the user is
- * asked. */
-static const char *basis_keys(const struct invocation *in)
-{
-    return in->option[VERB_YES] ? "" : "target keep keep_backups key_file";
-}
-
 static json_t *find_named(json_t *all, const char *name)
 {
     json_t *each;
@@ -127,16 +85,8 @@ static json_t *find_named(json_t *all, const char *name)
 
 static int set_template(struct invocation *in, const char *name, json_t *request)
 {
-    json_t *all = verb_call(in, "GET", NULL, "/v1/schedule-templates");
-    json_t *old = find_named(all, name);
-    if (!all)
-        return -1;
-
-    struct reduction_options options = {
-        .basis = verb_basis(in, old, basis_keys(in), "/v1/schedule-templates/%s", name),
-        .for_older_leader = compare_here(in, old, request, NULL)};
-    json_t *reply = reduction_call(in, &options, "PUT", json_incref(request),
-                                   "/v1/schedule-templates/%s", name);
+    json_t *reply =
+        reduction_call(in, NULL, "PUT", json_incref(request), "/v1/schedule-templates/%s", name);
     int n = (int)json_number_or(reply, "volumes", 0);
     return output_result(in, reply,
                          "set the template %s, which %d volume%s; a new volume gets it with qbd "
@@ -163,10 +113,7 @@ static int set_schedule(struct invocation *in)
     if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
         json_object_set(request, "volume_ids", ids);
 
-    struct reduction_options options = {
-        .basis = verb_basis(in, old, basis_keys(in), "/v1/volumes/%s/schedule?name=%s", id, name),
-        .for_older_leader = compare_here(in, old, request, ids)};
-    json_t *reply = reduction_call(in, &options, "PUT", json_incref(request),
+    json_t *reply = reduction_call(in, NULL, "PUT", json_incref(request),
                                    "/v1/volumes/%s/schedule?name=%s", id, name);
 
     if (reply && json_object_get(old, "template"))
@@ -193,11 +140,6 @@ int schedule_follow_template(struct invocation *in, const char *volume, const ch
 
     json_t *reply = reduction_call(in, &(struct reduction_options){.names_nothing = true}, "PUT",
                                    NULL, "/v1/volumes/%s/schedule?template=%s", id, template);
-    if (!reply && api_client_lacks_parameter(&in->cluster.api, "template"))
-        return why_set(&in->why,
-                       "%s cannot follow a template, because the leading manager is older than "
-                       "version 0.4; upgrade the managers; nothing was changed",
-                       volume);
 
     size_t i;
     json_array_foreach(reply ? all : NULL, i, other)
@@ -282,10 +224,8 @@ static int delete_schedule(struct invocation *in)
                            "the volumes %s do not share the schedule %s; see qbd schedule list%s",
                            in->argument[0], name, in->cluster.option);
 
-    struct reduction_options options = {.for_older_leader = compare_here(in, old, NULL, ids)};
     return output_result(
-        in,
-        reduction_call(in, &options, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),
+        in, reduction_call(in, NULL, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name),
         "deleted the schedule %s of %s; its snapshots and backups stay until you "
         "delete them",
         name, in->argument[0]);

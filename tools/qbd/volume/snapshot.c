@@ -8,7 +8,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/volume/together.h"
 
-/* Returns an array, or NULL. A single volume also works at format level 1. */
+/* Returns an array, or NULL. */
 static json_t *take_snapshots(struct invocation *in, json_t *volumes, const char *name)
 {
     bool freezes = !in->option[VERB_NO_FREEZE];

@@ -110,8 +110,6 @@ static json_t *attachment_texts(json_t *volume)
     size_t i;
     json_array_foreach(json_object_get(volume, "attachments"), i, a)
         json_array_append_new(texts, attachment_text(a));
-    if (i == 0) /* A manager of 0.2 names only the exclusive host. */
-        json_array_append(texts, json_object_get(volume, "attached_to"));
     return texts;
 }
 

@@ -625,7 +625,7 @@ static void report_backup(struct creation *c)
     json_auto_t *reply =
         cluster_call(c->cluster, "PUT", body, &why, "/v1/volumes/%s/last-backup", c->m->volume_id);
 
-    /* A manager of 0.3 lacks the route, and a client host lacks the right to use it. */
+    /* The volume may have been deleted, and a client host lacks the right to use the route. */
     const char *code = c->cluster->api.code;
     if (!reply && strcmp(code, "not_found") != 0 && strcmp(code, "forbidden") != 0)
         warn(c, "the backup is complete, but the cluster may not have recorded it: %s", why.text);

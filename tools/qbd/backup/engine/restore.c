@@ -94,7 +94,7 @@ int restore_reserve(struct restore *r, uint64_t data_bytes, uint64_t written_byt
                              (json_int_t)written_bytes, "force", r->rq->force);
     json_auto_t *reply = restore_call(r, "PUT", "/reservation", body, &cause);
 
-    /* A manager of version 0.3 lacks the route. If the draft is missing, the next step fails. */
+    /* If the draft is missing, the next step fails. */
     if (reply || strcmp(r->cluster->api.code, "not_found") == 0)
         return 0;
     if (!r->lacks_space)
@@ -155,20 +155,16 @@ static json_t *create_draft(struct restore *r, unsigned like, struct why *why)
 
     if (rq->template)
         json_put_text(body, "schedule", rq->template);
-    json_t *volume = restore_call(r, "POST", "", json_incref(with_clients(r, body)), why);
-
-    /* A manager of version 0.3 refuses the member, so it is sent only if it is needed. */
-    if (!volume && r->lacks_space && rq->force) {
+    if (rq->force)
         json_put_flag(body, "force", true);
-        volume = restore_call(r, "POST", "", json_incref(body), why);
-    } else if (!volume && r->lacks_space) {
+
+    json_t *volume = restore_call(r, "POST", "", with_clients(r, body), why);
+    if (!volume && r->lacks_space && !rq->force)
         why_append(why, "with --force, the restore may use all free space");
-    }
-    json_decref(body);
     return volume;
 }
 
-/* The cluster may lack the hosts, the format level or the version for a property. An earlier
+/* The cluster may lack the hosts or the disks for a property. An earlier
  * command may have left a draft without the property for that reason. */
 static bool may_work_with_less(const char *code)
 {

@@ -37,14 +37,9 @@ static int resize_draft(struct restore *r, uint64_t size_bytes, struct why *why)
 
     bool shrinks = size_bytes < r->draft.size_bytes;
     r->draft.size_bytes = size_bytes;
-    json_auto_t *body = json_pack("{sI sb sb}", "size_bytes", (json_int_t)size_bytes, "shrink",
-                                  shrinks, "restore", true);
-    int err = restore_change_draft(r, "PATCH", "", json_incref(body), why);
-    if (err == 0 || r->cluster->api.status != 400)
-        return err;
-
-    json_object_del(body, "restore"); /* A manager of version 0.2 does not know it. */
-    return restore_change_draft(r, "PATCH", "", json_incref(body), why);
+    json_t *body = json_pack("{sI sb sb}", "size_bytes", (json_int_t)size_bytes, "shrink", shrinks,
+                             "restore", true);
+    return restore_change_draft(r, "PATCH", "", body, why);
 }
 
 /* It searches by the name, so it also finds the draft of a command that was killed. */
