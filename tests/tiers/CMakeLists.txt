@@ -138,6 +138,7 @@ set(rows
   "cluster/client_host          nightly  -        -     100"
   "cluster/remote_clients       nightly  -        -     30"
   "cluster/cut_off_writers      nightly  -        -     95"
+  "cluster/old_hosts            nightly  -        -     60"
   "cluster/late_host            nightly  -        -     60"
   "cluster/lost_managers        nightly  -        -     90"
   "cluster/join                 full     -        -     40"
