@@ -33,12 +33,14 @@ with_hooks() {
     sed -e '/^#HOOKS#$/ { r tools/packaging/hooks.sh' -e 'd }' "$1"
 }
 
-# debian_mirror LABEL DEFAULT prints the address from which this machine's apt gets that archive.
+# debian_mirror LABEL prints the address from which this machine's apt gets that archive.
 debian_mirror() {
     local address
     # shellcheck disable=SC2016 # apt expands the variable
     address=$(apt-get indextargets --format '$(REPO_URI)' "Label: $1" 2>/dev/null | sed -n 1p)
-    echo "${address:-$2}"
+    [ -n "$address" ] || die "apt knows no archive with the label $1." \
+        "Add it to the sources of apt if it is missing there, and run apt-get update."
+    echo "$address"
 }
 
 # bootstrap SUITE TARGET MMDEBSTRAP-OPTION... creates a Debian system with its security updates,
@@ -46,8 +48,8 @@ debian_mirror() {
 bootstrap() {
     local suite=$1 target=$2 main security line options=()
     shift 2
-    main=$(debian_mirror Debian http://deb.debian.org/debian)
-    security=$(debian_mirror Debian-Security http://deb.debian.org/debian-security)
+    main=$(debian_mirror Debian) || exit
+    security=$(debian_mirror Debian-Security) || exit
 
     while read -r line; do
         options+=("--aptopt=$line")
