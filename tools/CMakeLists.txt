@@ -1,4 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
+add_compile_options(${QBD_COVERAGE_OPTIONS})
+
 if(NOT LIBNBD_FOUND)
   message(FATAL_ERROR "qbd bench needs libnbd, which is missing. "
     "Run 'tools/install-packages build' (Debian package: libnbd-dev).")
