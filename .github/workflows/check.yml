@@ -18,7 +18,8 @@ concurrency:
 jobs:
   full:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    # This is three times the duration in docs/internals/testing.md, to allow for a slow machine.
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
