@@ -9,8 +9,8 @@ function(lint name)
   set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
 endfunction()
 
-foreach(name advice errors exemptions failure_table format line_length links names nbd_rules
-    python python_format shell units workflows)
+foreach(name advice errors exemptions failure_table format javascript javascript_types line_length
+    links names nbd_rules old_files perl python python_format python_types shell units workflows)
   lint(${name} ${CMAKE_SOURCE_DIR})
 endforeach()
 lint(layers ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} ${CMAKE_NM})
@@ -22,3 +22,6 @@ lint(tidy_changed ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR} --changed)
 lint(format_changed ${CMAKE_SOURCE_DIR} --changed)
 lint(python_format_changed ${CMAKE_SOURCE_DIR} --changed)
 lint(manual ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})
+
+add_test(NAME lint/new_files COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/test_new_files.py)
+set_tests_properties(lint/new_files PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)

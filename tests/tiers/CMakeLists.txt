@@ -11,6 +11,7 @@ set(rows
   "lint/tidy                    full     -        -     80"
   "lint/format                  full     -        -     15"
   "lint/python_format           full     -        -     15"
+  "lint/new_files               full     -        -     20"
   "lint/workflows               full     -        -     1"
   "lint/symbols                 quick    full     -     1"
   "lint/*                       quick    -        -     5"
