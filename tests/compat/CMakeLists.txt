@@ -14,23 +14,11 @@ if(CMOCKA_FOUND AND LIBNBD_FOUND)
   foreach(commit ${commits})
     string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/upgrade_${short} 3600 test_upgrade_baseline.py ${commit})
-    # The tests of one commit build it in one directory.
-    set_tests_properties(compat/upgrade_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
-    list(APPEND tests compat/upgrade_${short})
-  endforeach()
-  list(SUBLIST commits 0 2 commits_without_chains)
-  foreach(commit ${commits_without_chains})
-    string(SUBSTRING ${commit} 0 8 short)
-    python_test(compat/chain_${short} 3600 test_chain_baseline.py ${commit})
-    set_tests_properties(compat/chain_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
-    list(APPEND tests compat/chain_${short})
-  endforeach()
-  list(SUBLIST commits 1 -1 commits_with_mirrors) # Version 0.2 has none.
-  foreach(commit ${commits_with_mirrors})
-    string(SUBSTRING ${commit} 0 8 short)
     python_test(compat/mirror_${short} 3600 test_mirror_baseline.py ${commit})
-    set_tests_properties(compat/mirror_${short} PROPERTIES RESOURCE_LOCK baseline_${short})
-    list(APPEND tests compat/mirror_${short})
+    set(of_commit compat/upgrade_${short} compat/mirror_${short})
+    # The tests of one commit build it in one directory.
+    set_tests_properties(${of_commit} PROPERTIES RESOURCE_LOCK baseline_${short})
+    list(APPEND tests ${of_commit})
   endforeach()
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
     QBD_SCALE=${QBD_TEST_SCALE} PYTHONPATH=${CMAKE_SOURCE_DIR}/tests/lib/cluster

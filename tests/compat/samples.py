@@ -16,7 +16,7 @@ RULES = "see CONTRIBUTING.md#compatibility"
 
 
 def releases():
-    found = sorted(HERE.glob("[0-9]*/"))
+    found = sorted(HERE.glob("[0-9]*/"), key=lambda path: [*map(int, path.name.split("."))])
     require(found, f"{HERE} has no folder with samples")
     return found
 

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""This build has the messages, the struct layouts and the catalog's records of every release."""
+"""This build has the struct layouts and the catalog's records of every release, and the messages
+of the last one."""
 import json
 import lzma
 import re
@@ -37,7 +38,8 @@ def changed_layouts(t):
 
 
 def changed_messages():
-    frames = b"".join(lzma.decompress((r / "messages.xz").read_bytes()) for r in releases())
+    """Messages are not stored, so only the last release counts."""
+    frames = lzma.decompress((releases()[-1] / "messages.xz").read_bytes())
     r = subprocess.run([MESSAGES, "check"], input=frames, capture_output=True)
     if r.returncode:
         yield r.stderr.decode()

@@ -12,7 +12,6 @@ import os
 import sys
 
 import nbd
-from hosts import refused
 from qbdtest import BIN, BLOCK, MIB, Failure, main, require, run, say, wait_until
 from samples import Model, require_contents
 from upgrades import (
@@ -88,7 +87,6 @@ def change_all(work, build, name):
 
 
 def convert(host, volume, n_copies):
-    """With three disks, this needs format level 2."""
     host.qbd("volume", "set", volume, "replicas", n_copies)
 
     def is_converted():
@@ -96,14 +94,6 @@ def convert(host, volume, n_copies):
         return shown["copies_up_to_date"] == n_copies == 3 - len(shown["witnesses"])
 
     wait_until(f"{volume} has {n_copies} copies", is_converted, 120, 0.2)
-
-
-def wait_named_as_unfenced(host, attachment):
-    def is_named():
-        notes = {note["code"]: note["message"] for note in host.json("status")["notes"]}
-        return attachment in notes.get("cannot_be_fenced", "")
-
-    wait_until(f"the status names {attachment}", is_named, 120, 0.2)
 
 
 def check_fence(host, client, volume, *options):
@@ -122,7 +112,7 @@ def check_fence(host, client, volume, *options):
         raise Failure(f"the fenced host can use {volume}")
     client.qbd("detach", volume)
 
-    # From version 0.3 on, a socket refuses a process that was fenced, so another one reads.
+    # A socket refuses a process that was fenced, so another one reads.
     uri = client.attach_socket(volume, *options)
     read = run(["qemu-io", "-f", "raw", "-c", f"read -P {ord('a')} 0 {BLOCK}", uri], check=False)
     require(read.returncode == 0, f"a fenced write has changed {volume}: {read}")
@@ -147,12 +137,9 @@ def scenario(t):
     change_all(work, old, "return")
     change_all(work, BIN, "again")
     wait_level(hosts, highest_level(old))
-    create_coded = ("volume", "create", "coded", "8M", "--erasure", "2+1")
-    if highest_level(old) == 1:
-        refused(a.qbd(*create_coded, check=False), "qbd cluster upgrade")
     say(a.qbd("cluster", "upgrade").stdout.strip())
     a.qbd("snapshot", "create", "pair,attached@raised")
-    a.qbd(*create_coded)
+    a.qbd("volume", "create", "coded", "8M", "--erasure", "2+1")
     t.write_random(client.attach_socket("coded"), "coded", 2)
     client.qbd("detach", "coded")
     t.compare(b.uri("coded"), "coded")
@@ -166,9 +153,6 @@ def scenario(t):
     client.qbd("detach", "upgrade-a")
     check_fence(a, client, "fenced-exclusive")
     check_fence(a, client, "fenced-shared", "--shared")
-    if highest_level(old) == 1:
-        wait_named_as_unfenced(a, "shared on client")
-        wait_named_as_unfenced(a, "attached on client")  # Version 0.2 does not guard a socket.
     work.finish()
 
     b.qbd("backup", "create", "wide@after", target)

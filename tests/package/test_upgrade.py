@@ -20,7 +20,7 @@ from guide import guide
 from hosts import SMALL
 from machine import Machine
 from qbdtest import BIN, main, require, run, say
-from upgrades import build_baseline, highest_level
+from upgrades import build_baseline
 
 # The commands of the earlier release are not those of the present guide.
 MOUNT = """
@@ -112,8 +112,6 @@ def scenario(t):
         keeps_writing(m)
         upgrade(host)
     together = "qbd snapshot create db,raw@both"
-    if highest_level(tree / "build/release/bin") == 1:
-        require("qbd cluster upgrade" in first.sh(together, status=1), "the refusal has no advice")
     say(last.sh(guide("upgrade", "Raise the level")[0]))
     keeps_writing(m)
     finish_loads(m)

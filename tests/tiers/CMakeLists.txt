@@ -155,7 +155,6 @@ set(rows
   "cluster/*                    full     -        -     25"
   "compat/formats               quick    -        -     1"
   "compat/stored_cluster        full     -        -     25"
-  "compat/chain_*               nightly  -        -     120"
   "compat/mirror_*              nightly  -        -     90"
   "compat/upgrade_*             nightly  -        -     300"
   "chaos/short                  full     -        -     150"
