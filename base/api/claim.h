@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the name of a volume of the CSI driver says about it (docs/internals/csi.md#names). Version
- * 0.2 stores these facts nowhere else. The API reports them as `csi_deleted` and `csi_luks`. */
+/* What the name of a volume of the CSI driver says about it (docs/internals/csi.md#names). These
+ * facts are stored nowhere else. The API reports them as `csi_deleted` and `csi_luks`. */
 #ifndef QBD_BASE_API_CLAIM_H
 #define QBD_BASE_API_CLAIM_H
 

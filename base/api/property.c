@@ -35,7 +35,7 @@ const struct property property_table[] = {
      .traits = AT_ANY_CREATION | PROPERTY_IN_STORAGE_CLASS | PROPERTY_AT_RESTORE |
                PROPERTY_AT_MIRROR | PROPERTY_OF_LAYOUT,
      .noun = "erasure code", .rule = ERASURE_NAME ", which is the only erasure code",
-     .is_valid_text = is_erasure_code, .level = ERASURE_LEVEL, .option_value = "CODE",
+     .is_valid_text = is_erasure_code, .option_value = "CODE",
      .option_help = "Use the erasure code 2+1 instead of copies"},
 
     {"clients", "clients", PROPERTY_CLIENTS,
@@ -240,9 +240,6 @@ static json_t *load(const struct property *p, const struct label *label)
 
 static void store(const struct property *p, const json_t *value, struct label *label)
 {
-    /* A daemon of a lower level then leaves the volume alone, and does not take it for damaged. */
-    label->level = (uint8_t)max_u64(label->level, p->level);
-
     if (p->label_flag) {
         label->flags &= (uint8_t)~p->label_flag;
         label->flags |= json_is_true(value) ? p->label_flag : 0;
@@ -267,11 +264,8 @@ void property_inherit_all(const struct label *origin, struct label *clone)
     for_each_property(p) {
         if (!is_in_label(p) || !(p->traits & PROPERTY_INHERITED))
             continue;
-        json_auto_t *value = load(p, origin), *present = load(p, clone);
-
-        /* An equal value is not stored, because store() would raise the label's level. */
-        if (!json_equal(value, present))
-            store(p, value, clone);
+        json_auto_t *value = load(p, origin);
+        store(p, value, clone);
     }
 }
 

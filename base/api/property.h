@@ -58,7 +58,6 @@ struct property {
     uint32_t choices[PROPERTY_CHOICES_MAX];
     uint64_t least, most, unit;
     bool (*is_valid_text)(const char *text);
-    uint8_t level; /* The format level that the cluster needs for it, or 0. */
 
     /* Its place in the label is one of these two. With neither, the manager has own code for it. */
     uint8_t label_flag;  /* enum label_flag */

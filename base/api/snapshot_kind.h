@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The purpose of a snapshot, which the API reports as its `kind`.
  *
- * Version 0.2 stores the purpose only in the snapshot's name. A name therefore counts only if it
- * has the complete form that qbd generates. Any other snapshot belongs to a user, and is kept. */
+ * The purpose is stored only in the snapshot's name. A name therefore counts only if it has the
+ * complete form that qbd generates. Any other snapshot belongs to a user, and is kept. */
 #ifndef QBD_BASE_API_SNAPSHOT_KIND_H
 #define QBD_BASE_API_SNAPSHOT_KIND_H
 

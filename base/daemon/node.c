@@ -345,7 +345,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
     }
 
     unsigned level = book_settings(n->book).level;
-    if (!node_only_forwards(&n->config.node) && (level < LEVEL_MIN || level > LEVEL_MAX)) {
+    if (!node_only_forwards(&n->config.node) && level > LEVEL_MAX) {
         log_error("the cluster is at format level %u, but this build supports only levels %d to "
                   "%d; install a version of qbd that supports it (see docs/guide/upgrade.md)",
                   level, LEVEL_MIN, LEVEL_MAX);

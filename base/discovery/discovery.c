@@ -232,8 +232,8 @@ static bool probe_daemon(struct discovery *d, uint32_t index)
     return book_get(d->book, index, &n) && call_node(d, &n, index, CALL_PROBE);
 }
 
-/* Gives this daemon's entry a higher version than a wrong entry that others have of it. Version 0.2
- * and the commands let the highest version of an entry win. */
+/* Gives this daemon's entry a higher version than a wrong entry that others have of it. The
+ * commands let the highest version of an entry win. */
 static void override_own_entry(struct discovery *d, const struct node *wrong)
 {
     struct node self = d->self;

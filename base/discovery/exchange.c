@@ -204,11 +204,6 @@ bool exchange_answer(struct book *book, struct wire_peer *peer, const struct msg
 
     send_page(book, peer, request);
 
-    if (!is_admitted)
-        return false;
-    if (request->group & EXCHANGE_REPORTS)
-        return (uint32_t)request->group == book_removals(book);
-
-    /* Version 0.2 does not report its saved removals, but saves its book every second. */
-    return q->digest == book_digest(book);
+    return is_admitted && (request->group & EXCHANGE_REPORTS) &&
+           (uint32_t)request->group == book_removals(book);
 }

@@ -10,7 +10,7 @@
 #include "base/rpc/dialer.h"
 
 /* The header's `group` in BOOK and BOOK_REPLY is the sender's report. Its low 32 bits are
- * book_saved_removals(). Version 0.2 sends 0 there, and ignores the field. */
+ * book_saved_removals(). */
 #define EXCHANGE_REPORTS (UINT64_C(1) << 32)
 #define EXCHANGE_SERVES (UINT64_C(1) << 33) /* The sender is not closed. */
 

@@ -347,7 +347,7 @@ static bool rewrite_field(struct label *l, const char *list, const char *removed
     if (added)
         used = append_grant(text, used, l, list, added);
 
-    /* A longer field of version 0.2 stays valid, but must not grow. */
+    /* A stored field that is longer stays valid, but must not grow. */
     if (used + strlen(list) > max_u64(CLIENT_LIST_MAX, strlen(l->clients)))
         return false;
 

@@ -20,7 +20,7 @@
 #include "base/util/why.h"
 
 /* The end of the field is left to later format levels, because a label has no other spare byte. A
- * longer list of version 0.2 stays valid, and may become shorter. */
+ * stored list may be longer. It stays valid, and may become shorter. */
 #define LABEL_SPARE_BYTES 64
 #define CLIENT_LIST_MAX (LABEL_CLIENTS_BYTES - LABEL_SPARE_BYTES - 1)
 
@@ -67,7 +67,7 @@ MUST_USE bool client_address_parse(const char *peer, struct in6_addr *ret);
 
 /* ---- the list and the tokens in a label ---- */
 
-/* Below this format level, a volume has only the label's own token. */
+/* A label below this level has only its own token. */
 #define HOST_TOKEN_LEVEL 2u
 
 /* A host that has attached the volume. */

@@ -64,13 +64,6 @@ static inline bool node_is_principal(const struct node *n)
     return n->role == ROLE_TOOL;
 }
 
-/* Returns true if the daemon's build knows VERIFY and the flags of BLOCKS. They change no stored
- * format, so they do not wait for the cluster's level. */
-static inline bool node_verifies(const struct node *n)
-{
-    return n->level_max >= 2;
-}
-
 #define NODE_VERSION_MAX ((uint64_t)INT64_MAX)
 void node_make_canonical(struct node *n); /* Pads its texts with NULs. */
 bool node_is_valid(const struct node *n);
@@ -81,7 +74,6 @@ enum tls_scope {
     TLS_SCOPE_ALL,     /* NBD clients must use it too. */
     TLS_SCOPE_CONTROL, /* Data connections use it only for the handshake and HELLO. */
 };
-#define TLS_SCOPE_CONTROL_LEVEL 2
 
 /* The settings that all daemons need. The higher (generation, version) replaces the lower. */
 struct cluster_settings {
@@ -273,9 +265,9 @@ enum command_verb {
     /* A compare-and-swap on a volume that the front end holds. `membership` is the wanted state.
      * Its slot and label.recoveries must be those of the committed membership. */
     COMMAND_CHANGE = 2,
-    /* The remaining verbs need format level 2, and are otherwise like a COMMAND_CHANGE that takes a
-     * snapshot (docs/internals/snapshots.md#several-volumes). This one only makes all checks. It
-     * also serves the dry run of another change. */
+    /* The remaining verbs are like a COMMAND_CHANGE that takes a snapshot
+     * (docs/internals/snapshots.md#several-volumes). This one only makes all checks. It also serves
+     * the dry run of another change. */
     COMMAND_CHECK = 3,
     /* It also pauses the writes. The reply has the pause's ticket in place of job_total_bytes. */
     COMMAND_PAUSE = 4,

@@ -2,8 +2,8 @@
 /* A draft is a volume that a restore or an import has not finished. Its clients need its token, and
  * the manager gives that only to a restore (docs/internals/backup-format.md#restores).
  *
- * Version 0.2 marks a draft only by its name, which is DRAFT_PREFIX, 8 hex digits, a hyphen and the
- * beginning of the final name. */
+ * Only its name marks a draft. That name is DRAFT_PREFIX, 8 hex digits, a hyphen and the beginning
+ * of the final name. */
 #ifndef QBD_BASE_PROTO_DRAFT_H
 #define QBD_BASE_PROTO_DRAFT_H
 
@@ -13,8 +13,7 @@
 #define DRAFT_PREFIX "incomplete-restore-"
 #define DRAFT_HASH_DIGITS 8
 
-/* Only drafts may get such a name, because version 0.2 takes every volume that has one for a draft.
- */
+/* Only drafts may get such a name, because nothing else tells them from other volumes. */
 static inline bool draft_reserves_name(const char *name)
 {
     return strncmp(name, DRAFT_PREFIX, strlen(DRAFT_PREFIX)) == 0;

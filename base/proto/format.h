@@ -21,8 +21,7 @@ static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 &&
                   sizeof(struct log_pos) == 32,
               "identities, ballots and places have no padding");
 
-/* The flags of a BLOCKS. A reply with SOURCE_OK repeats them. Send them only if node_verifies() is
- * true for the receiver. */
+/* The flags of a BLOCKS. A reply with SOURCE_OK repeats them. */
 enum blocks_flag {
     /* The births of bad and lost blocks are upper bounds instead of 0. A block has not changed
      * since its bound. 0 still means that nothing is known. */
@@ -206,15 +205,15 @@ static inline const uint64_t *table_reply_space(const struct table_reply *r)
 #define REGIONS_PER_MESSAGE 2048u
 
 /* The messages that a build knows beyond those of its format levels. A HELLO has these flags in
- * place of its ballot's counter. Versions 0.2 and 0.3 ignore that field, and send 0. */
+ * place of its ballot's counter. */
 enum hello_feature {
-    HELLO_CHAINS = 1, /* CHAINED, PULL and PULLED */
+    HELLO_CHAINS = 1, /* CHAINED, PULL and PULLED. hello_check() requires it. */
 };
 
 struct wire_hello {
     uint32_t version;
     uint32_t role; /* enum node_role */
-    /* The format levels at which the sender can work. 0 stands for the first level. */
+    /* The format levels at which the sender can work. */
     uint16_t level_min, level_max;
     uint32_t n_shards; /* of a replica; 0 from other senders */
     struct uuid cluster;
@@ -319,7 +318,7 @@ static_assert(sizeof(struct wire_accept) == 8, "wire_accept has no padding");
 
 #define CHAIN_TRANSFER_MAX_NS (200 * NS_PER_MS)
 
-/* Followed by the entry. The frame has no payload. Send it only to a peer with HELLO_CHAINS. */
+/* Followed by the entry. The frame has no payload. */
 struct wire_chained {
     uint64_t commit;
     struct uuid passing;

@@ -55,7 +55,7 @@ enum member_position {
     POSITION_FIRST_BLOCK = 1,
     POSITION_SECOND_BLOCK = 2,
     POSITION_PARITY = 3,
-    /* From format level 2 on: the same roles, for a member that has begun beside another one. */
+    /* The same roles, for a member that has begun beside another one. */
     POSITION_SECOND_COPY = 253,
     POSITION_SECOND_WITNESS = 254,
     POSITION_WITNESS = 255, /* Only the blocks that a copy may lack (docs/internals/witness.md). */
@@ -83,7 +83,6 @@ static inline bool member_is_witness(const struct uuid *member)
 
 /* While a disk changes its role, it has a copy and a witness of one group. Exactly one of them is
  * a second member, and it remains one for life (docs/internals/witness.md#changing-the-role). */
-#define SECOND_MEMBER_LEVEL 2u
 #define SECOND_MEMBER_KEY_BIT (UINT64_C(1) << 63) /* No group's id has this bit. */
 
 static inline bool member_is_second(const struct uuid *member)
@@ -261,6 +260,9 @@ struct label {
 };
 static_assert(sizeof(struct label) == 2720, "label has no padding");
 
+/* The level of a label that uses no later format. It is independent of the cluster's level. */
+#define LABEL_BASE_LEVEL 1u
+
 /* The erasure code (docs/internals/erasure.md). */
 #define ERASURE_LEVEL 2u
 #define ERASURE_MEMBERS 3u
@@ -290,7 +292,7 @@ static inline uint64_t label_volume(const struct label *l, uint64_t group)
 }
 
 /* After a shrink, the lead group's label says how far data may still lie beyond the volume's end
- * (docs/internals/resize.md). Version 0.2 keeps that field of a lead group and ignores it. */
+ * (docs/internals/resize.md). */
 #define SHRINK_UNIT_BLOCKS UINT64_C(256)
 
 /* Returns the block at which the untrimmed range ends, or 0 if there is no such range. */

@@ -5,7 +5,7 @@
 
 #include "base/proto/table.h"
 
-#define MIRROR_LEVEL 2u /* The format level that a mirror needs. */
+#define MIRROR_LEVEL 2u /* The level of a mirrored volume's label. */
 #define MIRROR_VOLUMES_MAX SNAPSHOT_VOLUMES_MAX
 
 /* A volume without a mirror is a primary too. The other roles admit no client. */

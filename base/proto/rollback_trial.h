@@ -3,7 +3,7 @@
  * snapshot can be read, and how much space the rollback needs (docs/internals/snapshots.md, G5).
  *
  * Two flags in rollback_room_bytes mark it, because no real figure is that large. A trial that has
- * passed has the state ROLLBACK_CANCELED, which all versions know. Trials need format level 2. */
+ * passed has the state ROLLBACK_CANCELED. */
 #ifndef QBD_BASE_PROTO_ROLLBACK_TRIAL_H
 #define QBD_BASE_PROTO_ROLLBACK_TRIAL_H
 

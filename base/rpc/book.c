@@ -52,6 +52,8 @@ struct book *book_new(const struct uuid *cluster)
     b->gate = book_gate_new();
     b->findings = findings_new();
     b->saved_removals = -1;
+
+    /* A merge never lowers the level, so this also raises a stored book (base/util/version.h). */
     b->settings = (struct cluster_settings){.lease_ms = LEASE_DEFAULT_MS, .level = LEVEL_MIN};
     b->digest = book_hash(&b->settings, sizeof b->settings);
     pthread_mutex_init(&b->lock, NULL);

@@ -91,7 +91,6 @@ static void on_hello(struct dialer *d, const struct msg *m)
     } else {
         timer_cancel(d->self->reactor, &d->timer);
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
-        d->features = m->ballot.counter;
 
         /* The peer agrees to leave TLS by repeating the offer (plain.h). */
         if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)
@@ -198,7 +197,7 @@ static bool is_on_own_host(const struct endpoint *self, const struct node *to)
 }
 
 /* Prefers the local socket of a replica on this host, and falls back to its address. A replica has
- * no local socket for this process if it is older, or runs as another user. */
+ * no local socket for this process if it runs as another user. */
 static int connect_to(struct dialer *d, const struct node *to, const struct wire_handler *h)
 {
     if (d->use == DIALER_DATA && is_on_own_host(d->self, to)) {

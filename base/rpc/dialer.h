@@ -59,7 +59,6 @@ struct dialer {
     enum dialer_use use;
     uint64_t offer;    /* The offer to leave TLS that this dialer has sent in its HELLO. */
     uint32_t n_shards; /* From its HELLO: 1 to REACTORS_MAX. */
-    uint64_t features; /* From its HELLO: enum hello_feature. */
     uint64_t opened_ns;
     uint64_t heard_ns;    /* When its last message arrived. */
     uint64_t book_digest; /* For principal_recheck(). */

@@ -7,19 +7,16 @@
 #include "base/rpc/principal.h"
 #include "base/util/text.h"
 
-/* The cluster's level never falls, so the levels below it are of no use any more. */
-static uint16_t lowest_level(const struct book *book)
-{
-    return (uint16_t)max_u64(LEVEL_MIN, book_settings(book).level);
-}
-
 struct msg hello_make(const struct book *book, enum node_role role, const struct uuid *identity,
                       const char *name)
 {
+    /* HELLO has no ballot, so that field carries the features. The cluster's level never falls, so
+     * the levels below it are of no use any more. */
     struct msg m = {.type = MSG_HELLO,
+                    .ballot.counter = HELLO_CHAINS,
                     .u.hello = {.version = WIRE_VERSION,
                                 .role = role,
-                                .level_min = lowest_level(book),
+                                .level_min = book_settings(book).level,
                                 .level_max = LEVEL_MAX,
                                 .cluster = *book_cluster(book),
                                 .identity = *identity}};
@@ -40,17 +37,16 @@ void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cook
     struct msg m = hello_make(self->book, self->role, &self->identity, self->name);
     m.cookie = cookie;
 
-    /* HELLO has no group and no ballot. These fields carry the offer and the features instead. */
+    /* HELLO has no group, so that field carries the offer. */
     m.group = offer;
-    m.ballot.counter = HELLO_CHAINS;
     m.u.hello.n_shards = self->n_shards;
     wire_peer_send(to, &m);
 }
 
 static bool has_common_level(const struct book *book, const struct msg *m)
 {
-    uint64_t peer_max = max_u64(m->u.hello.level_max, 1);
-    return max_u64(lowest_level(book), m->u.hello.level_min) <= min_u64(LEVEL_MAX, peer_max);
+    return max_u64(book_settings(book).level, m->u.hello.level_min) <=
+           min_u64(LEVEL_MAX, m->u.hello.level_max);
 }
 
 static const char *describe_versions(const struct msg *m)
@@ -79,6 +75,10 @@ const char *hello_check(const struct book *book, const struct tls_identity *who,
 
     if (m->u.hello.role != ROLE_TOOL && !uuid_equal(&m->u.hello.cluster, book_cluster(book)))
         return "it belongs to another cluster";
+
+    /* HELLO names no version, but exactly the builds before 0.4 lack this flag. */
+    if (!(m->ballot.counter & HELLO_CHAINS))
+        return "one side runs a qbd before 0.4; " LEVEL_UPGRADE_ADVICE;
     if (!has_common_level(book, m))
         return "one side does not support the cluster's format level; compare qbd --version on "
                "both hosts, and upgrade the older one";

@@ -30,9 +30,9 @@ struct endpoint endpoint_of(struct reactor *r, const struct book *book, const st
 void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie, uint64_t offer);
 struct msg hello_make(const struct book *book, enum node_role role, const struct uuid *identity,
                       const char *name);
-/* Checks the type, protocol version, certificate, cluster and levels of a peer's first message.
- * `who` is NULL without TLS. Returns NULL, or a phrase that says why the peer is refused. The
- * phrase is valid until the thread calls this function again.
+/* Checks the type, protocol version, certificate, cluster, features and levels of a peer's first
+ * message. `who` is NULL without TLS. Returns NULL, or a phrase that says why the peer is refused.
+ * The phrase is valid until the thread calls this function again.
  *
  * A tool of another cluster passes, because it may ask any daemon for its status. A caller that
  * expects a certain role or identity must check that itself. */

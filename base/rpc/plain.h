@@ -4,7 +4,7 @@
  *
  * Only a data connection can become plain. That is a connection to a replica for the logs and the
  * blocks of volumes. Its HELLO has an offer in place of a group. The replica agrees by repeating
- * the offer in its own HELLO. Version 0.2 ignores that field, and sends 0. */
+ * the offer in its own HELLO. */
 #ifndef QBD_BASE_RPC_PLAIN_H
 #define QBD_BASE_RPC_PLAIN_H
 

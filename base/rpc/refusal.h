@@ -12,10 +12,6 @@ enum refusal_code {
     REFUSAL_HOST_REMOVED = 2, /* The caller's host was removed, or has a new key. */
 };
 
-/* Versions 0.2 and 0.3 send no code, and recognize these words. A refusal must keep them. */
-#define REFUSAL_NOT_SERVING_WORDS "it does not serve yet, because "
-#define REFUSAL_HOST_REMOVED_WORDS "its host was removed"
-
 /* Returns REFUSAL_OTHER for a code that this version does not know. */
 enum refusal_code refusal_code_of(const struct msg *refused);
 

@@ -254,7 +254,7 @@ static void refuse_removed_host(struct caller *c, const char *why)
 static void refuse_at_closed_gate(struct caller *c)
 {
     struct why reason;
-    why_set(&reason, REFUSAL_NOT_SERVING_WORDS "%s",
+    why_set(&reason, "it does not serve yet, because %s",
             book_gate_reason(book_gate(c->server->self.book)).text);
     wire_peer_refuse_with(&c->peer, REFUSAL_NOT_SERVING, reason.text);
 }
@@ -394,7 +394,7 @@ static void on_request(struct caller *c, const struct msg *m)
 
     /* A removed host may still ask for the book, from which it learns of its removal. */
     if (m->type != MSG_BOOK && host_was_removed(c))
-        refuse_removed_host(c, REFUSAL_HOST_REMOVED_WORDS " from the cluster");
+        refuse_removed_host(c, "its host was removed from the cluster");
     else if (c->peer.conn->is_plain != accepts_offer(c))
         caller_refuse(c, PLAIN_SETTING_CHANGED);
     else if (c->peer.conn->is_plain && !plain_may_carry(m))

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See status.h. A key is optional only if a daemon leaves it out when it has nothing to report, or
- * if version 0.2 leaves it out when its status does not fit into one message. */
+/* See status.h. A key is optional only if a daemon may leave it out, for example when it has
+ * nothing to report. */
 #include "base/status/status.h"
 
 #include <stdlib.h>
@@ -85,12 +85,9 @@ static const struct field disk_fields[] = {
 
 static const struct field failed_disk_fields[] = {
     {FIELD("reason", daemon_status, failure)},
-    {FIELD("state_lost", daemon_status, has_lost_state), .optional = true},
+    {FIELD("state_lost", daemon_status, has_lost_state)},
     {0},
 };
-
-/* Version 0.2 has no member `state_lost`, and begins the reason with these words instead. */
-#define STATE_LOST_0_2 "state lost, does not vote"
 
 const struct field status_lookup_fields[] = {
     {FIELD("volume", reported_outage, volume)},
@@ -137,13 +134,12 @@ static const struct field frontend_fields[] = {
     {FIELD_LIST_OF(status_outage_fields, "outages", daemon_status, outages)},
     {FIELD_LIST_OF(thread_fields, "missing_threads", daemon_status, missing_threads),
      .optional = true},
-    /* Versions 0.2 and 0.3 lack the remaining keys. */
-    {FIELD("n_remote_clients", daemon_status, n_remote_clients), .optional = true},
+    {FIELD("n_remote_clients", daemon_status, n_remote_clients)},
     {FIELD_LIST_OF(status_remote_client_fields, "remote_writers", daemon_status, remote_writers),
      .optional = true},
     {FIELD_LIST_OF(status_remote_client_fields, "remote_readers", daemon_status, remote_readers),
      .optional = true},
-    /* Version 0.4 lacks these keys too. */
+    /* Version 0.4 lacks the remaining keys. */
     {FIELD("n_local_clients", daemon_status, n_local_clients), .optional = true},
     {FIELD_LIST_OF(status_local_client_fields, "local_writers", daemon_status, local_writers),
      .optional = true},
@@ -208,10 +204,7 @@ struct daemon_status status_decode(enum node_role role, json_t *json)
                                        : disk_fields;
     s.bad_key = fields_decode(s.fields, json, &s);
 
-    s.reports_remote_clients = json_object_get(json, "n_remote_clients");
     s.reports_local_clients = json_object_get(json, "n_local_clients");
-    if (s.failure && !json_object_get(json, "state_lost"))
-        s.has_lost_state = strncmp(s.failure, STATE_LOST_0_2, strlen(STATE_LOST_0_2)) == 0;
 
     const char *bad_key =
         s.fields == disk_fields ? decode_scrub(json_object_get(json, "scrub"), &s) : NULL;

@@ -106,8 +106,7 @@ struct daemon_status {
     struct reported_outage *lookups, *outages;
     int *missing_threads;
     size_t n_lookups, n_outages, n_missing_threads;
-    bool reports_remote_clients; /* Versions 0.2 and 0.3 do not. */
-    int64_t n_remote_clients;    /* The two lists may be too short for all of them. */
+    int64_t n_remote_clients; /* The two lists may be too short for all of them. */
     struct remote_client *remote_writers, *remote_readers;
     size_t n_remote_writers, n_remote_readers;
     bool reports_local_clients; /* Version 0.4 does not. */

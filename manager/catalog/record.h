@@ -30,7 +30,7 @@ uint64_t group_key_parse(const char *text);
 /* The party that has created or changed a record (manager/control/revocation.h). */
 struct record_author {
     const char *name; /* "host NAME" or "user NAME". */
-    const char *key;  /* The digest of a host's key. It is "" for a user, and from version 0.2. */
+    const char *key;  /* The digest of a host's key. It is "" for a user, or if none is stored. */
 };
 
 /* Records store times as seconds since 1970, because they must outlast a leader. */

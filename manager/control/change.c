@@ -234,12 +234,10 @@ static void propose(struct change *c, const struct membership *committed)
     c->table_change = (struct table_change){0};
     c->is_prelude = false;
     struct membership wanted = *committed;
-    uint64_t size_blocks = wanted.size_blocks;
     int err = c->edit ? c->edit(c, &wanted) : 0;
     if (err == 0)
         err = permission_check_edit(c, committed, &wanted);
 
-    bool shrinks = wanted.size_blocks < size_blocks;
     bool is_same = !c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0;
     /* "It is so already" and "it does not exist" are answers that an earlier command could undo. */
     bool ends_earlier = may_have_earlier_command(c->group, committed) && c->edit &&
@@ -268,8 +266,6 @@ static void propose(struct change *c, const struct membership *committed)
     }
 
     c->was_in_doubt = c->in_doubt;
-    /* A holder of version 0.2 trims before it shrinks, and may fail afterwards. */
-    c->was_in_doubt |= shrinks && c->frontend.level_max == LEVEL_MIN;
 
     if (c->on_ready)
         c->on_ready(c);

@@ -66,7 +66,7 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
 {
     const struct evidence *e = g->evidence;
     uint32_t mask = mask_of(e, m);
-    unsigned n_old = 0, n_asked = 0, n_needing = 0, n_independent = 0;
+    unsigned n_asked = 0, n_needing = 0, n_independent = 0;
     if (!mask)
         return EVIDENCE_NONE;
 
@@ -76,11 +76,7 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
         if (!copy)
             continue;
 
-        /* A disk of an old version cannot verify. */
-        if (node_verifies(&copy->disk->node))
-            n_asked++;
-        else
-            n_old++;
+        n_asked++;
 
         /* A result says whether the copy needs blocks from the former member. */
         if (reply->has_result && uuid_equal(&e->copy[i].identity, &copy->row.identity))
@@ -92,10 +88,8 @@ enum evidence_state evidence_for(const struct managed_group *g, const struct inv
     if ((e->waived & mask) || n_independent >= n_needed)
         return EVIDENCE_SUFFICIENT;
     if (n_needing > 0)
-        return node_verifies(&m->disk->node) ? EVIDENCE_MEMBER_NEEDED : EVIDENCE_NEEDS_UPGRADE;
+        return EVIDENCE_MEMBER_NEEDED;
 
-    if (n_old > 0 && n_asked == 0)
-        return EVIDENCE_NEEDS_UPGRADE;
     bool is_stalled =
         manager_now(g->manager) - e->progress_ns > STALLED_POLLS * g->manager->timing.poll_ns;
     return is_stalled ? EVIDENCE_STALLED : EVIDENCE_PENDING;
@@ -111,8 +105,6 @@ const char *evidence_obstacle(const struct managed_group *g, const struct invent
 {
     static const char *const text[] = {
         [EVIDENCE_STALLED] = "the other replicas make no progress in verifying their data",
-        [EVIDENCE_NEEDS_UPGRADE] =
-            "a disk of the volume runs qbd 0.2, which cannot verify replicas; upgrade its host",
         [EVIDENCE_MEMBER_NEEDED] = "it may have blocks that the other replicas cannot read",
     };
     return text[evidence_for(g, m)];
@@ -192,8 +184,7 @@ static void ask_copies(struct managed_group *g)
         if (!copy || !uuid_equal(&c->identity, &copy->row.identity))
             forget_copy(c);
 
-        bool can_verify = copy && node_verifies(&copy->disk->node);
-        if (!can_verify || c->is_asking)
+        if (!copy || c->is_asking)
             continue;
         if (manager_now(m) < c->ask_at_ns || m->term.n_verify_requests >= REQUESTS_MAX)
             continue;

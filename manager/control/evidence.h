@@ -14,7 +14,6 @@ enum evidence_state {
     EVIDENCE_PENDING,
     /* The member stays until something changes. */
     EVIDENCE_STALLED,
-    EVIDENCE_NEEDS_UPGRADE,
     EVIDENCE_MEMBER_NEEDED,
 };
 

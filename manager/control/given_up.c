@@ -188,7 +188,8 @@ void given_up_forget(struct managed_group *g)
     g->given_up = NULL;
 }
 
-/* Version 0.2 does not name its last write, so the end of its log takes that place. */
+/* Only a quarantined member names its last write. A voter's answer still counts after a recovery
+ * has given that voter up, so the end of its log takes that place. */
 static void take_answer(struct given_up *u, json_t *member)
 {
     json_t *last_write = json_object_get(member, "last_write");

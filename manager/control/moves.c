@@ -325,8 +325,6 @@ void moves_collect_state(struct manager *m, struct moves_state *s)
     s->input = (struct plan_input){.disks = s->disks,
                                    .groups = s->groups,
                                    .n_disks = m->inventory->disks.n,
-                                   .has_second_members =
-                                       book_settings(m->book).level >= SECOND_MEMBER_LEVEL,
                                    .rebalance = settings_rebalance(m),
                                    .rebalancing = m->term.rebalancing,
                                    .seed = manager_random(m)};
@@ -380,8 +378,7 @@ static struct uuid draw_learner(const struct managed_group *g, const struct inve
     struct uuid id = member_draw_identity(g->manager, &disk->node.identity,
                                           is_witness ? POSITION_WITNESS : POSITION_COPY);
     for (const struct inventory_member *m = group_members(g); m; m = m->next)
-        if (m->disk == disk && !member_is_second(&m->row.identity) &&
-            book_settings(g->manager->book).level >= SECOND_MEMBER_LEVEL)
+        if (m->disk == disk && !member_is_second(&m->row.identity))
             id.b[MEMBER_POSITION_BYTE] =
                 is_witness ? POSITION_SECOND_WITNESS : POSITION_SECOND_COPY;
     return id;

@@ -4,27 +4,11 @@
 
 #include "base/api/claim.h"
 #include "base/proto/client_list.h"
-#include "base/rpc/principal.h"
 #include "manager/control/mirror.h"
-
-/* A client host of version 0.2 sends no reports, and keeps the token of a shared volume after it
- * has detached it. Its token therefore says nothing, and only its connections count. */
-static bool gives_tokens_back(const struct manager *m, const char *host)
-{
-    struct node n;
-    return !principal_find_host(m->book, host, &n) || n.principal.role != PRINCIPAL_CLIENT ||
-           host_record_get(m->term.catalog, host).has_reported;
-}
 
 uint32_t permission_conditions(const struct managed_volume *v, const struct label *label)
 {
     uint32_t conditions = label_conditions(label);
-
-    bool has_sharer = false;
-    for (struct host_token t = {0}; !has_sharer && label_next_attachment(label, &t);)
-        has_sharer = gives_tokens_back(v->manager, t.host);
-    if (!has_sharer)
-        conditions &= ~CONDITION(IS_SHARED);
 
     /* A deleted claim pauses in its mirror, except during the promotion of a former secondary. That
      * must be able to finish, because the mirror prevents the rename that would keep the volume. */

@@ -71,7 +71,7 @@ static bool is_named(const struct creator *c, struct record_author author)
     if (!c->key)
         return true;
 
-    /* Version 0.2 writes no key, and leaves the key of an earlier author in the record. */
+    /* A stored record may have no key, or still the key of an earlier author. */
     if (!find_key(c->book, author.key, &n) || strcmp(n.name, c->key->name) != 0)
         return !principal_is_operator(c->key);
     return uuid_equal(&n.identity, &c->key->identity) || principal_is_operator_of(&n, c->key);

@@ -2,7 +2,7 @@
 /* The consequences of removing a key or a user (docs/guide/security.md#removed-hosts).
  *
  * A record names its creator in created_by, as "host NAME" or "user NAME". For a host, it also has
- * created_by_key, unless version 0.2 has written it. password_by works in the same way. */
+ * created_by_key, which a stored record may lack. password_by works in the same way. */
 #ifndef QBD_MANAGER_CONTROL_REVOCATION_H
 #define QBD_MANAGER_CONTROL_REVOCATION_H
 

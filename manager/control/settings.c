@@ -175,9 +175,6 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
         why_set(why, "resync-floor must not be above resync-ceiling");
     else if (values[SETTING_REQUIRE_TLS] && !m->tls)
         why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
-    else if (!values[SETTING_ENCRYPT_DATA] &&
-             book_settings(m->book).level < TLS_SCOPE_CONTROL_LEVEL)
-        why_set(why, "turning encrypt-data off needs format level 2; run `qbd cluster upgrade`");
     else
         return 0;
     return -EINVAL;

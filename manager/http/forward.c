@@ -63,8 +63,8 @@ static bool is_from_manager(const struct api_request *a, const struct book *book
            host.principal.role == PRINCIPAL_MANAGER;
 }
 
-/* The standby may not know yet that the key is revoked, or has lost its role. A standby of version
- * 0.2 does not name the key. */
+/* The standby may not know yet that the key is revoked, or has lost its role. A caller without
+ * a certificate has no key. */
 static void check_forwarded_key(struct http_request *r, const struct book *book)
 {
     struct node n;

@@ -476,8 +476,7 @@ static bool take_operator_entry(struct api_request *rq, const struct applicant *
         bool is_valid_operator =
             rq->role == API_OPERATOR && !principal_is_operator(host) &&
             rq->certificate->expires_s >= (int64_t)record_now_s(rq->manager->reactor);
-        is_allowed = is_valid_operator && book_settings(book).level >= PRINCIPAL_OPERATOR_LEVEL &&
-                     !principal_next_operator(book, host, &(uint32_t){0}, ret);
+        is_allowed = is_valid_operator && !principal_next_operator(book, host, &(uint32_t){0}, ret);
         *ret = principal_make_operator(host, &a->key);
     }
 

@@ -49,8 +49,7 @@ static bool is_bearer(enum token_role role)
     return role == TOKEN_VIEWER || role == TOKEN_OPERATOR || role == TOKEN_SITE;
 }
 
-/* The members used_by and public_key describe the latest host, and earlier_keys has the others. A
- * leader of version 0.2 therefore admits no second host. */
+/* The members used_by and public_key describe the latest host, and earlier_keys has the others. */
 unsigned tokens_uses_left(const struct token_record *token)
 {
     uint64_t n_uses = max_u64(token->n_uses, 1);
@@ -201,8 +200,6 @@ void route_create_token(struct api_request *rq)
                  "only a token for a host or a site can have a name; " NAME_RULE);
     else if (role == TOKEN_SITE && !name)
         api_fail(rq, 400, "invalid", "a token for a site needs the name of that site; add --name");
-    else if (role == TOKEN_SITE && book_settings(rq->manager->book).level < MIRROR_LEVEL)
-        api_fail(rq, 409, "refused", "a mirror needs format level 2; run `qbd cluster upgrade`");
     else if (n_uses < 1 || n_uses > USES_MAX)
         api_fail(rq, 400, "invalid", "a token can admit 1 to %d hosts", USES_MAX);
     else if (json_object_get(rq->body, "uses") && (is_bearer(role) || (name && n_uses > 1)))

@@ -54,11 +54,6 @@ static int finish_edit(struct attachment *a, const struct label *before, const s
     return 0;
 }
 
-static bool has_host_tokens(const struct attachment *a)
-{
-    return book_settings(a->op.manager->book).level >= HOST_TOKEN_LEVEL;
-}
-
 static int refuse_exclusive(struct change *c, const char *host)
 {
     return change_refuse(c, -EPERM,
@@ -74,17 +69,14 @@ static int attach_beside(struct change *c, struct membership *m)
     bool is_attached = label_find_attachment(&before, a->host, NULL);
     bool is_operator = a->op.rq->role > API_CLIENT;
 
-    if (!is_attached && !has_host_tokens(a))
-        return change_refuse(c, -EOPNOTSUPP,
-                             "--beside needs format level 2; run `qbd cluster upgrade`");
     if (a->shared && before.attached_to[0])
         return refuse_exclusive(c, before.attached_to);
 
     /* The guest of a fenced host must not escape from the fence by migrating. */
     if (!label_find_attachment(&before, a->beside, NULL))
         return change_refuse(c, -EPERM,
-                             "%s has no token for it, because it is detached or fenced, or has "
-                             "shared it since format level 1; see `qbd volume show %s`",
+                             "%s has no token for it, because it is detached or fenced, or "
+                             "shares the volume's token; see `qbd volume show %s`",
                              a->beside, before.name);
     if (!a->shared && !before.attached_to[0])
         return change_refuse(c, -EPERM,
@@ -162,9 +154,8 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (!a->shared && a->op.rq->role > API_CLIENT && strcmp(l->attached_to, a->host) == 0)
         l->flags |= LABEL_ADMITS_ATTACHED;
 
-    /* At format level 1, the host gets the label's token, and the status reports that. */
-    bool needs_own_token = a->shared && !a->restores && has_host_tokens(a) &&
-                           parse_is_valid_name(a->host) && !label_find_attachment(l, a->host, NULL);
+    bool needs_own_token = a->shared && !a->restores && parse_is_valid_name(a->host) &&
+                           !label_find_attachment(l, a->host, NULL);
     if (needs_own_token && !membership_add_attachment(m, a->host, false))
         return change_refuse(c, -ENOSPC,
                              "its list of clients and its other attachments leave no room for a "

@@ -74,7 +74,7 @@ static void create_catalog(struct founding *f, const struct inventory_node *disk
                                          .generation = f->generation,
                                          .flags = LABEL_CATALOG,
                                          .n_replicas = 1,
-                                         .level = LEVEL_MIN}};
+                                         .level = LABEL_BASE_LEVEL}};
 
     log_info("founding catalog generation %" PRIu64 " on %s", f->generation, disk->node.name);
     f->op.changed = true;

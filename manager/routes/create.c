@@ -451,7 +451,7 @@ void route_create_volume(struct api_request *rq)
                                    .label = {.token = manager_draw_token(rq->manager),
                                              .state = LABEL_CREATING,
                                              .n_replicas = (uint8_t)replicas,
-                                             .level = LEVEL_MIN}};
+                                             .level = LABEL_BASE_LEVEL}};
     TEXT_SET(c->first.label.name, name);
 
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;

@@ -14,14 +14,6 @@
 #define MIRRORS_MAX 256u
 #define LIST_MAX_BYTES 2400u /* With the ids. The rest of a record is for its results. */
 
-static bool check_level(struct api_request *rq)
-{
-    if (book_settings(rq->manager->book).level >= MIRROR_LEVEL)
-        return true;
-    api_fail(rq, 409, "refused", "a mirror needs format level 2; run `qbd cluster upgrade`");
-    return false;
-}
-
 /* ---- sites ---- */
 
 static json_t *describe_site(const struct site_record *site)
@@ -101,7 +93,7 @@ void route_add_site(struct api_request *rq)
     struct join_token t, old;
     if (!request_unpack(rq, "{ss ss s?o}", "name", &name, "token", &text, "addresses",
                         &(json_t *){0}) ||
-        !request_check_name(rq, "site", name) || !check_level(rq))
+        !request_check_name(rq, "site", name))
         return;
 
     json_auto_t *addresses = request_addresses(rq);
@@ -469,7 +461,7 @@ void route_add_mirror(struct api_request *rq)
                                            &(json_t *){0}, "to", &to, "from", &from,
                                            "every_seconds", &every_s) ||
         !volumes_check_properties(rq) ||
-        ((to || from) && !request_check_name(rq, "site", to ? to : from)) || !check_level(rq))
+        ((to || from) && !request_check_name(rq, "site", to ? to : from)))
         return;
 
     if (!to == !from)
@@ -672,8 +664,7 @@ static int decide_cancellation(struct api_request *rq, struct selection *s, stru
 
 void route_demote_mirror(struct api_request *rq)
 {
-    if (request_unpack(rq, "{so s?b}", "volumes", &(json_t *){0}, "force", &(int){0}) &&
-        check_level(rq))
+    if (request_unpack(rq, "{so s?b}", "volumes", &(json_t *){0}, "force", &(int){0}))
         change_mirror(rq, decide_demotion);
 }
 
@@ -681,8 +672,7 @@ void route_promote_mirror(struct api_request *rq)
 {
     int force = false, cancel = false;
     if (!request_unpack(rq, "{so s?b s?b}", "volumes", &(json_t *){0}, "force", &force, "cancel",
-                        &cancel) ||
-        !check_level(rq))
+                        &cancel))
         return;
     if (force && cancel)
         api_fail(rq, 400, "invalid", "a promotion is either forced or canceled");

@@ -299,12 +299,6 @@ void route_rollback(struct api_request *rq)
     if (r->volume_ids && request_volumes(rq, r->volume_ids, listed) == 0)
         return;
 
-    if ((dry_run || r->trial) && book_settings(rq->manager->book).level == LEVEL_MIN) {
-        operation_fail(&r->op, 409, "refused",
-                       "a dry run or a trial needs format level 2; run `qbd cluster upgrade`");
-        return;
-    }
-
     r->op.change.only_checks = dry_run;
     rq->without_event |= dry_run || r->trial;
     operation_refresh_members(&r->op, command_rollback);

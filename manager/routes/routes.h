@@ -91,8 +91,6 @@ MUST_USE int snapshots_check_room(struct change *c, enum api_role role, bool for
 void snapshots_take_together(struct api_request *rq, struct managed_volume *const *volumes,
                              unsigned n, const char *name, uint32_t owner,
                              int (*check)(struct change *c, const struct membership *m));
-/* Checks that the cluster's format level allows it. It ends the request if it returns false. */
-bool snapshots_check_level(struct api_request *rq, unsigned n_volumes);
 
 /* The volumes of a mirror have equal sizes, so that of a coded secondary is not rounded up. */
 #define SECONDARY_SIZE_RULE \

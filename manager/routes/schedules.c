@@ -201,8 +201,7 @@ static unsigned find_scheduled(struct api_request *rq, bool has_list,
         return 0;
     }
 
-    unsigned n = request_volumes(rq, ids, ret);
-    return n && snapshots_check_level(rq, n) ? n : 0;
+    return request_volumes(rq, ids, ret);
 }
 
 /* A request cannot name the paused volumes, so they stay in the list. Returns the request with

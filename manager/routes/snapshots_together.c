@@ -10,7 +10,6 @@
 
 #include "manager/routes/routes.h"
 
-#define TOGETHER_LEVEL 2
 /* The ids of all attempts of one request begin with the same bytes. */
 #define REQUEST_BYTES 8u
 
@@ -309,23 +308,11 @@ static void begin_attempt(struct operation *op)
     start_changes(t, STEP_OPEN);
 }
 
-bool snapshots_check_level(struct api_request *rq, unsigned n_volumes)
-{
-    if (n_volumes == 1 || book_settings(rq->manager->book).level >= TOGETHER_LEVEL)
-        return true;
-    api_fail(rq, 409, "refused",
-             "snapshots of several volumes need format level %d; run `qbd cluster upgrade`",
-             TOGETHER_LEVEL);
-    return false;
-}
-
 /* It ends the request if it returns NULL. */
 static struct together *prepare(struct api_request *rq, struct managed_volume *const *volumes,
                                 unsigned n, const char *name, uint32_t owner)
 {
     assert(n >= 1 && n <= SNAPSHOT_VOLUMES_MAX);
-    if (!snapshots_check_level(rq, n))
-        return NULL;
 
     struct together *t =
         operation_start(rq, sizeof *t + n * sizeof t->all[0], "take the snapshots %s", name);

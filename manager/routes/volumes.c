@@ -67,11 +67,6 @@ bool volumes_check_properties(struct api_request *rq)
             why_set(&why, "the %s must be %s", p->noun, property_value_rule(p));
             return refuse_property(rq, 400, "invalid", &why);
         }
-        if (value && book_settings(rq->manager->book).level < p->level) {
-            why_set(&why, "the %s needs format level %u; run `qbd cluster upgrade`", p->noun,
-                    p->level);
-            return refuse_property(rq, 409, "refused", &why);
-        }
     }
     return true;
 }
@@ -167,31 +162,7 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
                              "a shrink needs all its parts, and a majority of the replicas of part "
                              "%u does not answer; start their disks (see `qbd status`)",
                              stalled->index);
-
-    /* A newer holder waits for the trim by itself. */
-    if (size_blocks > m->size_blocks && label_untrimmed_end(&m->label) > m->size_blocks &&
-        c->frontend.level_max == LEVEL_MIN)
-        return change_refuse(c, -EAGAIN,
-                             "the range that its last shrink has removed is not trimmed yet; "
-                             "upgrade qbd on %s, which holds the volume",
-                             c->frontend.host);
     return 0;
-}
-
-/* An older front end keeps the sector size with which it has opened a volume. One of version 0.2
- * would also accept the change while clients are connected. */
-static const struct node *find_older_frontend(const struct manager *m)
-{
-    const struct inventory_nodes *all = &m->inventory->frontends;
-    for (uint32_t i = 0; i < all->n; i++) {
-        const struct inventory_node *n = all->at[i];
-        const char *version = json_text(n->status.json, "version");
-        bool is_older =
-            n->node.level_max == LEVEL_MIN || (*version && strverscmp(version, "0.4") < 0);
-        if (is_older && !inventory_is_removed(n))
-            return &n->node;
-    }
-    return NULL;
 }
 
 /* The table of conditions refuses an attached volume, and the holder refuses one with clients. */
@@ -200,13 +171,6 @@ static int alter_sector_size(struct change *c, struct label *label)
     const struct alteration *a = c->user;
     if (a->sector_bytes == 0 || a->sector_bytes == label_sector_bytes(label))
         return 0;
-
-    const struct node *older = find_older_frontend(a->op.manager);
-    if (older)
-        return change_refuse(c, -EINVAL,
-                             "its sector size can change only if all storage hosts run qbd 0.4 or "
-                             "later; upgrade %s, and run `qbd host restart` there",
-                             older->host);
 
     label->flags ^= LABEL_SMALL_SECTORS;
     return 0;
@@ -280,21 +244,6 @@ static int undelete(struct change *c, struct membership *m)
     m->label.flags &= ~LABEL_HIDDEN;
     m->label.trash = (struct trash_entry){0};
     return 0;
-}
-
-static void warn_of_level(const struct operation *op, json_t *warnings)
-{
-    struct moves_state s;
-    if (!json_object_get(op->rq->body, "replicas") && !json_object_get(op->rq->body, "class"))
-        return;
-
-    moves_collect_state(op->manager, &s);
-    if (plan_needs_level(&s.input, op->volume->id))
-        json_array_append_new(warnings,
-                              json_string("the change waits, because a disk must change between a "
-                                          "replica and a witness, which is safe only from format "
-                                          "level 2 on; run `qbd cluster upgrade`, or add a disk"));
-    moves_free_state(&s);
 }
 
 static void find_referrers(const struct operation *op, struct referrers *ret)
@@ -384,7 +333,6 @@ static void reply_altered(struct operation *op)
     json_t *volume = overview_volume(&v, op->volume);
     json_object_set_new(volume, "warnings", overview_warnings(&v, op->volume, op->rq->body));
 
-    warn_of_level(op, json_object_get(volume, "warnings"));
     warn_of_referrers(&a->referrers, "stay with it", json_object_get(volume, "warnings"));
     if (a->sector_bytes)
         warn_of_sector_size(json_object_get(volume, "warnings"));
@@ -416,7 +364,7 @@ static int record_locality(struct managed_volume *v, bool locality)
     return managed_update_record(v, &record);
 }
 
-/* The record has the setting locality, because a label of format level 1 has no room for it. */
+/* The record has the setting locality, because the label has no room for it. */
 static void on_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
@@ -569,8 +517,8 @@ void route_change_volume(struct api_request *rq)
         !check_proposal(a))
         return;
 
-    /* An import resizes its draft. An import of version 0.2 does not set `restore`. */
-    if (a->restore || book_settings(rq->manager->book).level == LEVEL_MIN)
+    /* An import resizes its draft. */
+    if (a->restore)
         a->op.change.owned = CONDITION(IS_RESTORING);
 
     if (a->name && strcmp(a->name, managed_name(v)) != 0)

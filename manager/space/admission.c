@@ -668,8 +668,8 @@ static const struct inventory_node *find_stopping_disk(const struct space_summar
     return NULL;
 }
 
-/* The commands of qbd 0.3 state no need, so this asks the label. A rollback never stops, because a
- * partly restored volume is of no use. */
+/* A caller of the API need not state a need, so this asks the label. A rollback never stops,
+ * because a partly restored volume is of no use. */
 static bool may_stop(const struct managed_volume *v)
 {
     /* A reservation includes the maps, which the volume's own size leaves out. */

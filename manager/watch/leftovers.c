@@ -97,16 +97,6 @@ static json_t *find_owner(const struct book *book, const struct snapshot_row *ro
     return json_string("an unknown host");
 }
 
-/* Version 0.2 does not report. A client host may run it at any format level. */
-static bool can_report(const struct manager *m, const char *owner)
-{
-    if (book_settings(m->book).level == LEVEL_MIN ||
-        strncmp(owner, HOST_PREFIX, strlen(HOST_PREFIX)) != 0)
-        return false;
-    const char *host = owner + strlen(HOST_PREFIX);
-    return has_daemon(&m->inventory->disks, host) || json_object_get(m->host_reports, host);
-}
-
 static void note_snapshot(struct scan *s, const struct managed_volume *v,
                           const struct snapshot_row *row)
 {
@@ -125,8 +115,9 @@ static void note_snapshot(struct scan *s, const struct managed_volume *v,
                             kind == KIND_CSI_CLONE ? json_string("the CSI driver")
                                                    : find_owner(book, row, kind == KIND_EXPORT));
 
-    /* An owner that sends reports gets the short deadline. */
-    if (json_flag(entry, "inherited") || can_report(s->manager, json_text(entry, "owner")))
+    /* A host sends reports, so it gets the short deadline. */
+    bool is_of_host = strncmp(json_text(entry, "owner"), HOST_PREFIX, strlen(HOST_PREFIX)) == 0;
+    if (json_flag(entry, "inherited") || is_of_host)
         json_put_count(entry, "deadline_s", SNAPSHOT_DEADLINE_S);
 }
 
@@ -191,8 +182,8 @@ static void scan_join(struct scan *s, const struct node *host)
 
 /* ---- maintenance and restarts ---- */
 
-/* These deadlines may be longer than a term, so they use the date in the record. A mark of version
- * 0.2 has none. */
+/* These deadlines may be longer than a term, so they use the date in the record. A stored mark may
+ * have none. */
 static void scan_mark(struct scan *s, const struct host_record *host, const struct host_mark *mark,
                       enum leftover_kind kind, unsigned deadline_s)
 {

@@ -10,11 +10,6 @@ export class ApiError extends Error {
         super(message);
         const { outage_since: outageSince, reductions, accept } = details;
         Object.assign(this, { status, code, outageSince, reductions, accept });
-
-        /* Versions 0.2 and 0.3 name the parameter only in their message. */
-        if (status === 400)
-            this.unknownParameter =
-                details.unknown_parameter ?? /no parameter '(\w+)'/.exec(message)?.[1];
     }
 }
 
@@ -119,8 +114,8 @@ async function readAgain(subject, shown) {
 }
 
 /* Like request(), but fails with the code "changed" unless the object at the URL `subject` still
- * has the members that the dialog has shown. The page compares them itself if the leader runs
- * version 0.2, or if they do not fit into a URL. `sender` takes the place of request(). */
+ * has the members that the dialog has shown. The page compares them itself if they do not fit
+ * into a URL. `sender` takes the place of request(). */
 export async function requestIf(subject, shown, method, url, body, sender = request) {
     /* The parameter has only printable ASCII, because JSON can escape all other characters. */
     const ascii = JSON.stringify(shown).replace(/[^ -~]/g,
@@ -130,7 +125,7 @@ export async function requestIf(subject, shown, method, url, body, sender = requ
     try {
         return await sender(method, url + condition, body);
     } catch (error) {
-        if (error.status !== 414 && error.unknownParameter !== "expect")
+        if (error.status !== 414)
             throw error;
     }
 

@@ -90,11 +90,6 @@ function obstacle(progress) {
     ];
 }
 
-/* A leader of version 0.3 only counts the volumes, and includes the catalog. */
-function contents(progress) {
-    return progress.contents ?? format.plural(progress.volumes_left, "volume");
-}
-
 function startDrain(disk) {
     const url = path`/v1/disks/${disk.id}/drain`;
     ask({
@@ -105,7 +100,7 @@ function startDrain(disk) {
             ...(await request("POST", url, { dry_run: true })).body,
         }),
         body: (plan) => [
-            h("p", `This moves the replicas of ${contents(plan)} with `,
+            h("p", `This moves the replicas of ${plan.contents} with `,
                 `${format.size(plan.left_bytes)} to other disks, and the disk gets no new ones. `,
                 "The volumes stay in use and keep their redundancy."),
             obstacle(plan) && notice("warning", obstacle(plan)),
@@ -195,7 +190,7 @@ function diskRemark({ error, silent_seconds: silentS, drain }) {
     if (error)
         return [`Silent for at least ${format.duration(1000 * silentS)}: `, error];
     return drain && [
-        `${format.size(drain.left_bytes)} left, for ${contents(drain)}. `, obstacle(drain),
+        `${format.size(drain.left_bytes)} left, for ${drain.contents}. `, obstacle(drain),
     ];
 }
 

@@ -206,11 +206,8 @@ function affectedVolumes({ volumes = [], volume_count: n }) {
         n > volumes.length && muted(`and ${format.count(n - volumes.length)} more`));
 }
 
-/* The page lists the affected volumes itself, so it prefers the summary, which does not name them.
- * A leader before version 0.4 sends only the message. */
-function problemText({ subject, summary, message }) {
-    if (summary === undefined)
-        return prose(message);
+/* The page lists the affected volumes itself, so it shows the summary, which names none. */
+function problemText({ subject, summary }) {
     return subject ? [h("strong", subject), prose(`: ${summary}`)] : prose(summary);
 }
 

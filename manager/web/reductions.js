@@ -29,9 +29,6 @@ export async function requestReducing(method, url, body, acceptedKinds) {
         try {
             return await request(method, url + separator + path`accept=${accept}`, body);
         } catch (error) {
-            /* A leader before version 0.4 lists no reductions. */
-            if (error.unknownParameter === "accept")
-                return request(method, url, body);
             if (error.code !== "not_accepted")
                 throw error;
 

@@ -62,15 +62,14 @@ function settingsTable(settings) {
     return list(COLUMNS, rows, ({ name }) => name);
 }
 
-/* A leader of version 0.2 names neither the versions nor the level. */
-function versions({ versions: all = [], format_level: level, notes }) {
+function versions({ versions: all, format_level: level, notes }) {
     const upgrade = notes.find(({ code }) => code === "upgrade_unfinished");
     return [
         upgrade && notice("info", prose(format.sentence(upgrade.message))),
         facts(
             ["Version", all.join(" and ") || format.UNKNOWN,
                 h("a", { href: "#/hosts" }, "See each host")],
-            ["Format level", level ? String(level) : format.UNKNOWN,
+            ["Format level", String(level),
                 "No daemon uses a newer format"]),
     ];
 }

@@ -134,7 +134,7 @@ export async function patch(volume, changes, acceptedKinds) {
 
 /* Only the edited fields are sent, so the dialog does not undo the change of another user. */
 export function changeVolume(volume) {
-    /* An older leader does not report the locality, which is on by default. */
+    /* The leader may not know the locality yet, which is on by default. */
     const old = { name: volume.name, ...propertyTexts({ locality: true, ...volume }) };
     ask({
         title: `Properties of ${volume.name}`,

@@ -311,9 +311,7 @@ static json_t *describe_usage(const struct served_volume *sv)
         bool is_attached_writer =
             c->is_local && c->asked.has_token && *host && nbd_client_writes(c);
         if (is_attached_writer && json_object_size(writers) < LISTED_MAX && host_is_heard(sv, c))
-            json_object_set_new(writers, host,
-                                json_sprintf("%" PRIx64 " %s", c->asked.token,
-                                             c->asked.device ? "device" : "socket"));
+            json_object_set_new(writers, host, json_sprintf("%" PRIx64, c->asked.token));
 
         if (is_direct(c) && json_array_size(direct) < LISTED_MAX)
             json_add_unique(direct, json_lossy_string(name_client(&c->who).text));

@@ -17,7 +17,6 @@
 #include "replica/admin/member.h"
 #include "replica/resync/behind.h"
 #include "replica/server/connection.h"
-#include "replica/server/level.h"
 
 static bool is_repeated(const struct replica_group *g, const struct msg *m)
 {
@@ -61,10 +60,6 @@ static int refuse_create(const struct connection *s, const struct replica_group 
     if (membership_has_voter(want, &m->target) ? want->slot != 0
                                                : !membership_has_learner(want, &m->target))
         return EPERM;
-
-    /* An older version must not find a second member, so the superblock needs the level first. */
-    if (member_is_second(&m->target) && !level_note(r, SECOND_MEMBER_LEVEL))
-        return EAGAIN;
 
     MARK_IF(sibling, "replica: a member is created beside another one");
     if (!store_can_create(r->store, m->group))
@@ -116,8 +111,6 @@ void replica_create_group(struct caller *c, const struct msg *m)
     struct connection *s = connection_of_caller(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     int err = refuse_create(s, g, m);
-    if (!err && level_delays_create(s->replica, c, m, replica_create_group))
-        return;
 
     struct msg answer = {
         .type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
@@ -168,7 +161,7 @@ static const char *refuse_recovery(const struct replica_group *g, const struct u
                                    const struct msg *m)
 {
     if (replica_is_coded(g) && m->type == MSG_RECOVER)
-        return "it has only one fragment of each stripe; run a newer qbd, which recovers two disks";
+        return "it has only one fragment of each stripe; recover two of its disks together";
 
     struct acceptor renamed = g->acceptor;
     renamed.identity = *identity;

@@ -327,9 +327,8 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
     m->u.blocks.view = compared ? rq->chunk.compared_view : rq->chunk.from_view;
     m->u.blocks.skips = !compared;
 
-    if (node_verifies(&p->node))
-        m->u.blocks.flags =
-            BLOCKS_WITH_BOUNDS | BLOCKS_IN_BACKGROUND | (rq->fill->is_urgent ? BLOCKS_URGENT : 0);
+    m->u.blocks.flags =
+        BLOCKS_WITH_BOUNDS | BLOCKS_IN_BACKGROUND | (rq->fill->is_urgent ? BLOCKS_URGENT : 0);
     m->u.blocks.since = compared ? 0 : rq->since;
     m->u.blocks.until = compared ? 0 : st.resync_start; /* The stream brings the later blocks. */
     m->u.blocks.most = n < max_blocks ? n : max_blocks;
@@ -546,10 +545,6 @@ static void install_reply(struct pairing *p, const struct msg *m, struct buf *pa
     struct resync_fill *f = rq->fill;
     struct replica_group *g = f->group;
     struct replica *r = g->replica;
-
-    /* A source of version 0.2 has no shares, so only small requests protect its clients. */
-    if (m->u.blocks_reply.wal_ns > 0 && !(m->u.blocks_reply.flags & BLOCKS_IN_BACKGROUND))
-        pace_give_way(&r->pace, io_now(r->reactor) + CLIENTS_NS);
 
     if (f->is_urgent && m->u.blocks_reply.payload_len > 0)
         r->urgent_resync_ns = io_now(r->reactor);

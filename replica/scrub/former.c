@@ -191,10 +191,10 @@ static struct peer *next_peer(struct inquiry *q)
         struct peer *disk =
             peer_of_disk(&f->replica->peers, former, member_is_second(former), DIALER_CONTROL);
         struct peer *p = peer_at(disk, step->group);
-        if (node_verifies(&p->node))
+        if (p->node.address[0])
             return p;
 
-        /* The daemon is too old for this request, or its version is unknown. */
+        /* The address book does not have that disk. */
         note_silence(q);
     }
     return NULL;

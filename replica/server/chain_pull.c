@@ -131,8 +131,6 @@ static void on_down(struct peer_request *q)
     fail(container_of(q, struct pull, request));
 }
 
-/* A peer that does not announce chains gets no PULL (K9). It may have returned to an older version.
- * The pull then ends by its time limit. */
 static void send_pull(struct peer_request *q)
 {
     const struct pull *p = container_of(q, struct pull, request);
@@ -141,8 +139,7 @@ static void send_pull(struct peer_request *q)
                     .group = p->group->id,
                     .target = p->chained.u.chained.passing,
                     .u.fetch.at = {e->slot, e->e}};
-    if (q->peer->dialer.features & HELLO_CHAINS)
-        peer_request_send(q, q->peer, &m);
+    peer_request_send(q, q->peer, &m);
 }
 
 /* Returns a connection to the voter that is up or connecting, or NULL. */

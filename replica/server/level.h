@@ -12,10 +12,6 @@ void level_free(struct replica *r);
 /* Returns true if the superblock durably has this level. Otherwise it starts to write the level,
  * if this build supports it. Data of a level may be stored only after this has returned true. */
 bool level_note(struct replica *r, unsigned level);
-/* Returns true if this CREATE of a coded group must wait for the superblock. It is then passed to
- * `serve` later. A refusal would cost the member, because no CREATE is ever repeated (M7). */
-bool level_delays_create(struct replica *r, const struct caller *c, const struct msg *m,
-                         void (*serve)(struct caller *c, const struct msg *m));
 /* Returns false if the member's label, or a label in the message, is above this build's level. */
 bool level_admits(const struct replica_group *g, const struct msg *m);
 

@@ -177,13 +177,17 @@ static void on_superblock_flushed(struct superblock_writer_request *q)
 {
     struct store *s = container_of(q, struct store, opening.flush);
     if (q->err)
-        replay_refuse(s, q->err, "superblock: cannot flush the file: %s", strerror(-q->err));
+        replay_refuse(s, q->err, "superblock: cannot write or flush the file: %s",
+                      strerror(-q->err));
     else
         meta_load(&s->meta);
 }
 
 /* A killed daemon may have left a superblock that is not durable yet. A power cut would undo it,
- * and later state would then refer to an extent that is not counted. */
+ * and later state would then refer to an extent that is not counted.
+ *
+ * The same request gives LEVEL_MIN to a superblock that lacks it (base/util/version.h). The disk
+ * may therefore store all formats of that level as soon as it serves. */
 void opening_begin(struct store *s)
 {
     if (s->env.options.salvages) {
@@ -192,7 +196,8 @@ void opening_begin(struct store *s)
         return;
     }
 
-    s->opening.flush.op = SUPERBLOCK_WRITER_FLUSH;
+    s->opening.flush.op = SUPERBLOCK_WRITER_LEVEL;
+    s->opening.flush.level = LEVEL_MIN;
     s->opening.flush.fn = on_superblock_flushed;
     superblock_writer_submit(s->superblock_writer, s->env.reactor, &s->opening.flush);
 }

@@ -92,7 +92,6 @@ def check_mirrors(t, c, release, known):
     site = t.cluster(f"{release.name}-site")
     unpack(site, release / "site.tar.xz")
     site.start()
-    site.tool("cluster", "upgrade")
     connect_sites(c, site)
     wait_for_round(site, "sent")
     site.tool("volume", "clone", "sent", "drill")
@@ -121,7 +120,6 @@ def check_release(t, release):
     for volume in {export.split("+")[0] for export in known["contents"] if "@" not in export}:
         wait_until(f"{volume} is healthy", lambda: c.status(volume)["health"] == "healthy", 60)
         c.require_clean_scrub(volume)
-    c.tool("cluster", "upgrade")
     check_backups(c, known)
     say("the backups have their contents")
     if "mirrors" in known:

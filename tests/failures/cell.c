@@ -12,7 +12,6 @@
 
 struct cell cell;
 static json_t *state_before;
-static bool awaits_upgrade; /* The reply has warned that the work waits for a format level. */
 static const char *stage = "before the command";
 
 void cell_fail(const char *format, ...)
@@ -150,7 +149,6 @@ static void send_command(void)
     /* EXEMPT(waiting_and_retrying) */
     bool was_done = interrupts && !has_code(reply, "outcome_unknown") && probe_holds(c->effect) &&
                     (!c->may_be_in_effect || has_code(reply, "login_required"));
-    awaits_upgrade = strstr(json_dumps(reply, 0), "run `qbd cluster upgrade`");
     if (cell.wait_text && !strstr(json_dumps(reply, 0), cell.wait_text))
         cell_fail("the reply does not say why the command waits");
     if (!cell.refusal && (!*message || was_done))
@@ -219,9 +217,6 @@ void cell_run(void)
     stage = "after the failure";
     cell_tell("the failure ends");
     f->end();
-    /* EXEMPT(no_place) */
-    if (awaits_upgrade)
-        operator_must("POST /v1/upgrade {}");
     if (cell.refusal) {
         pass_s(LATER_S);
         check_unchanged();

@@ -43,8 +43,6 @@ void make_site_token(void)
 
 void add_site(void)
 {
-    operator_must("POST /v1/upgrade {}");
-    pass_s(5);
     make_site_token();
     operator_must(ADD_SITE);
 }

@@ -57,8 +57,7 @@ void operator_start(void)
     static struct launcher launcher = {start_child, check_child, read_child, stop_child,
                                        free_child};
     struct why why;
-    rig_start(cell.layout->is_wide ? 2 : 0, cell.layout->level ? cell.layout->level : LEVEL_MAX,
-              &launcher);
+    rig_start(cell.layout->is_wide ? 2 : 0, LEVEL_MAX, &launcher);
     assert_int_equal(pki_authority_new(PKI_UNLIMITED_DAYS, &authority, &why), 0);
     variables = json_pack("{ss si}", "csr", pki_new_csr(pki_new_key(&why), &why), "wanted",
                           (int)cell.layout->n_copies);
@@ -263,8 +262,11 @@ void add_orphan(void)
         .n_voters = 3,
         .size_blocks = CHUNK_BLOCKS,
         .voter = {member_draw_identity(m, &daemon_named("d3")->node.identity, false), {{1}}, {{2}}},
-        .label = {
-            .name = "stray", .token = 1, .state = LABEL_LIVE, .n_replicas = 3, .level = LEVEL_MIN}};
+        .label = {.name = "stray",
+                  .token = 1,
+                  .state = LABEL_LIVE,
+                  .n_replicas = 3,
+                  .level = LABEL_BASE_LEVEL}};
     member_send_create(m, 4711, &first, &first.voter[0], on_created, NULL);
     pass_s(3);
 }

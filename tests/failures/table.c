@@ -24,7 +24,6 @@ const struct volume_layout layouts[] = {
     {"two-servers",       2, .is_wide = true, .has_witness_host = true},
     {"three-copies",      3},
     {"three-copies-wide", 3, .is_wide = true},
-    {"level-1",           3, .is_wide = true, .level = 1},
     {"clone",             3, .is_wide = true, .is_clone = true},
     {"coded",             3, .is_coded = true},
     {"coded-clone",       3, .is_coded = true, .is_wide = true, .is_clone = true},
@@ -226,14 +225,6 @@ const struct command commands[] = {
 
 /* The first matching entry applies. Each cell that it matches must be refused. */
 const struct refusal refusals[] = {
-    {"attach-beside", "level-1", "*", "qbd cluster upgrade",
-        "A label of format level 1 has only one token."},
-    {"snapshots", "level-1", "*", "qbd cluster upgrade",
-        "A front end of format level 1 cannot pause a volume."},
-    {"site", "level-1", "*", "qbd cluster upgrade",
-        "A front end of format level 1 would let clients write to a secondary."},
-    {"create-coded", "level-1", "*", "qbd cluster upgrade",
-        "A disk of format level 1 would take fragments for blocks."},
     {"create-coded", "two-servers", "*", "too few",
         "Only two hosts store data."},
     {"replicas-*", "coded*", "*", "flatten the clone",
@@ -272,7 +263,7 @@ const struct refusal refusals[] = {
         "The same holds for the moves of a drain.", .only_waits = true},
     {"restart-end", "*", "third-host-down", "d3 is not up",
         "The host has not come back, so the next host must not begin its restart."},
-    {"flatten", "*-cop* two-servers level-1 coded", "*", "it is not a clone",
+    {"flatten", "*-cop* two-servers coded", "*", "it is not a clone",
         "Only a clone has a base."},
     {"lost", "*", "third-host-down disk-full all-at-* disk-damaged disk-res* link-cut leader-*",
         "it is running and has its data",

@@ -48,7 +48,6 @@ struct command {
 struct volume_layout {
     const char *name;
     unsigned n_copies;
-    uint16_t level; /* The cluster's format level, or 0 for the highest. */
     bool is_wide, is_clone, is_coded;
     bool has_witness_host; /* h3 stores only witnesses. */
 };

@@ -37,6 +37,20 @@ static size_t crcs_at(const struct wire_header *h)
     }
 }
 
+/* Otherwise every recorded input would end at its HELLO once the build requires more. */
+static void update_hello(struct frame *f)
+{
+    struct wire_hello hello;
+    if (f->header.body_len < sizeof hello)
+        return;
+
+    memcpy(&hello, f->body, sizeof hello);
+    hello.version = WIRE_VERSION;
+    hello.level_max = (uint16_t)max_u64(hello.level_max, LEVEL_MIN);
+    memcpy(f->body, &hello, sizeof hello);
+    f->header.ballot_round |= HELLO_CHAINS;
+}
+
 void frame_seal(struct frame *f)
 {
     struct wire_header *h = &f->header;
@@ -50,9 +64,8 @@ void frame_seal(struct frame *f)
         }
     if (f->flags & FRAME_AS_IT_IS)
         return;
-    /* Otherwise every input would end at its HELLO once the protocol's version is raised. */
-    if (h->type == MSG_HELLO && !(f->flags & FRAME_OLD_CRCS) && h->body_len >= 4)
-        memcpy(f->body, &(uint32_t){WIRE_VERSION}, 4);
+    if (h->type == MSG_HELLO && !(f->flags & FRAME_OLD_CRCS))
+        update_hello(f);
     h->magic = WIRE_MAGIC;
     h->body_crc = crc32c(f->body, h->body_len);
     h->header_crc = 0;

@@ -441,7 +441,7 @@ if __name__ == "__main__":
         (
             "a pinned address",
             (5, {1, 2}, True),
-            ["R5 the version decides, as in 0.2", "R5 hearsay replaces"],
+            ["R5 the version decides", "R5 hearsay replaces"],
         ),
         ("all hosts move and reconnect", (5, {0, 1, 2, 3, 4}, True, 0), []),
     ]:

@@ -600,7 +600,7 @@ static void make_book(struct cluster *c)
     c->book = book_new(&c->id);
     struct cluster_settings settings = {
         .version = 1,
-        .level = c->seed % 11 >= 9 && !c->sizes.codes_others ? LEVEL_MIN : LEVEL_MAX,
+        .level = LEVEL_MAX,
         .lease_ms = c->lease_ms,
         .resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s,
         .resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16};
@@ -741,7 +741,7 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
                                       .token = 1,
                                       .n_replicas = SIM_REPLICAS - sizes->has_witness,
                                       .n_data_fragments = sizes->is_coded ? STRIPE_BLOCKS : 0,
-                                      .level = sizes->is_coded ? ERASURE_LEVEL : 1}};
+                                      .level = sizes->is_coded ? ERASURE_LEVEL : LABEL_BASE_LEVEL}};
     span_plan_apply(&sizes->plan, &c->members);
     unsigned n_disks = sizes_are_wide(sizes) ? c->n_nodes : SIM_REPLICAS;
     for (struct machine *n = c->node; n < c->node + n_disks; n++) {

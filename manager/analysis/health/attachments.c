@@ -60,14 +60,8 @@ static bool sends_no_reports(const struct health_input *in, const char *host)
     return is_silent_since(in, max_u64(heard_ns, in->leading_since_ns));
 }
 
-/* On a client host of version 0.2, a fenced process can use the socket of the next attachment. */
-static bool is_unguarded_socket(const struct health_input *in, json_t *writers, const char *host)
-{
-    return in->host_records && strstr(json_text_or(writers, host, ""), "socket") &&
-           !has_polled_frontend(in, host) && sends_no_reports(in, host);
-}
-
-/* The silence of a client host that has never reported means nothing, because it may run 0.2. */
+/* The silence of a client host that has never reported an attachment means nothing. A program may
+ * have attached the volume through the API, under any name. */
 static bool attached_host_is_down(const struct health_input *in, const char *host)
 {
     if (has_polled_frontend(in, host))
@@ -163,9 +157,6 @@ json_t *health_attachments(const struct health_input *in, const struct inventory
         bool is_fenced = strcmp(json_text_or(value, "state", ""), "fenced") == 0;
         if (!is_fenced && !json_object_get(writers, host) && attached_host_is_down(in, host))
             json_put_text(value, "state", "host_down");
-
-        if (is_unguarded_socket(in, writers, host))
-            json_object_set_new(value, "can_be_fenced", json_false());
 
         struct host_token own;
         if (label_find_attachment(label, host, &own))

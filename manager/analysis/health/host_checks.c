@@ -171,8 +171,7 @@ static void check_renewer_runs(const struct health_input *in, const struct inven
         json_object_get(report, "is_missing") ||
         (json_object_get(report, "findings") && in->now_ns > since_ns + HOST_REPORT_MISSING_NS);
 
-    /* A host that has returned to version 0.2 (format level 1) sends no reports. */
-    if (n->node.level_max >= 2 && is_missing)
+    if (is_missing)
         problems_add(
             p, HEALTH_WARNING, "renewal_fails", n->node.host,
             health_advice_for_daemons(

@@ -9,7 +9,7 @@
 /* Says that a host may be down, so that its replicas are not replaced. */
 struct host_mark {
     bool is_set;
-    /* Who has set it, and when, in seconds since 1970. Version 0.2 stores neither. */
+    /* Who has set it, and when, in seconds since 1970. A stored mark may lack both. */
     const char *by;
     uint64_t since_s;
 };

@@ -16,9 +16,9 @@ static void add_problem(json_t *leftover, struct problems *p)
     case LEFTOVER_SNAPSHOT:
         problems_add(
             p, HEALTH_WARNING, "operation_unfinished", subject,
-            advice_format("Check that its command has ended, because a paused command or qbd 0.2 "
-                          "does not report. Then run `qbd snapshot delete %s --deferred`. An "
-                          "export also leaves a directory FILE.partial-* on its host.",
+            advice_format("Check that its command has ended, because a paused command does not "
+                          "report. Then run `qbd snapshot delete %s --deferred`. An export also "
+                          "leaves a directory FILE.partial-* on its host.",
                           subject)
                 .s,
             "this temporary snapshot takes space, and its export, backup or clone (by %s) has not "

@@ -19,10 +19,6 @@ static const char *find_gap(const struct inventory_node *n)
         return "does not answer";
     if (n->status.bad_key || n->status.n_missing_threads > 0)
         return "has sent an incomplete status";
-
-    /* An older front end counts only its connections of all kinds. */
-    if (!n->status.reports_remote_clients && n->status.n_clients > 0)
-        return "runs an older version";
     return NULL;
 }
 
@@ -133,7 +129,7 @@ struct advice health_add_clients(const struct health_input *in, const char *host
         json_object_set_new(verdict, "local_clients", list_local_clients(s));
     json_object_set_new(verdict, "warnings", warnings);
 
-    /* An older `qbd` prints only the message, so the message names a client too. */
+    /* A caller may print only the message, so the message names a client too. */
     if (status_count_listed_clients(s) > 0) {
         const struct remote_client *first = status_listed_client(s, 0);
         return advice_format(" only after you have disconnected %s %s from volume %s",

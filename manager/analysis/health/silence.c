@@ -21,9 +21,6 @@ struct obstacle_text health_obstacle_text(enum fit fit)
                            "Add a disk in a rack that has no replica of the volume."},
         [FIT_DRAINING] = {"it is drained",
                           "Run `qbd disk drain DISK --cancel` for it, or add another disk."},
-        [FIT_NEEDS_LEVEL] =
-            {"it can change between a replica and a witness only from format level 2 on",
-             "Run `qbd cluster upgrade`, or add another disk."},
         [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
         [FIT_SUSPECT] = {"it is slow or unreliable",
                          "Add another disk on its host or on a new one."},

@@ -614,14 +614,12 @@ static void add_note(json_t *notes, const char *code, json_t *message)
     json_array_append_new(notes, json_pack("{s:s, s:o}", "code", code, "message", message));
 }
 
-static json_t *describe_unfenced(const struct health_input *in, const struct totals *t)
+static json_t *describe_unfenced(const struct totals *t)
 {
-    bool needs_level = book_settings(in->inventory->book).level < HOST_TOKEN_LEVEL;
     return json_sprintf(
-        "a fence may not be final for these attachments, which share a token or are sockets of qbd "
-        "0.2: %s%s; upgrade their hosts, then %sdetach them and attach them again",
-        t->unfenced, t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "",
-        needs_level ? "run `qbd cluster upgrade`, then " : "");
+        "a fence may not be final for these attachments, which share a token: %s%s; detach them "
+        "and attach them again",
+        t->unfenced, t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "");
 }
 
 /* Each plain connection leads to a disk, which ends it once it knows that encrypt-data is on. The
@@ -727,7 +725,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                               t->n_migrating, t->migrating->name));
 
     if (t->n_unfenced > 0)
-        add_note(notes, "cannot_be_fenced", describe_unfenced(in, t));
+        add_note(notes, "cannot_be_fenced", describe_unfenced(t));
 
     if (t->unconnected)
         add_note(

@@ -9,7 +9,7 @@
 #define VERSION_CHARACTERS "0123456789abcdefghijklmnopqrstuvwxyz.-+~"
 #define VERSIONS_LISTED 8u /* The size of the status must not depend on the number of hosts. */
 
-/* A version with a suffix, such as 0.3.0-dev, comes before the release. */
+/* A version with a suffix, such as 1.2.0-dev, comes before the release. */
 static bool is_older(const char *version, const char *other)
 {
     char a[VERSION_BYTES], b[VERSION_BYTES];

@@ -149,30 +149,28 @@ bool place_suits_member(const struct planner *p, const struct plan_group *g, uin
 }
 
 /* T20: a disk may have one copy and one witness of a group. */
-static enum fit fit_of_members(const struct planner *p, const struct search *s, uint32_t disk)
+static bool has_blocking_member(const struct search *s, uint32_t disk)
 {
     const struct plan_group *g = s->group;
     unsigned of_other_role = s->for_witness ? g->former_copies : g->former_witnesses;
-    enum fit fit = FIT_OK;
 
     for (unsigned i = 0; i < g->n_voters; i++) {
         const struct plan_member *m = &g->voter[i];
         if (m->disk != disk || m->state == PLAN_MEMBER_FAILED || (s->vacated >> i & 1))
             continue;
         if (m->is_witness == s->for_witness)
-            return FIT_HAS_MEMBER;
-        fit = p->in->has_second_members ? FIT_OK : FIT_NEEDS_LEVEL;
+            return true;
     }
 
     for (unsigned i = 0; i < g->n_learners; i++)
         if (g->learner[i].disk == disk)
-            return FIT_HAS_MEMBER;
+            return true;
 
     /* A former member blocks its disk, unless it works and has the other role. */
     for (unsigned i = 0; i < g->n_leftovers; i++)
-        if (g->leftover[i] == disk && !(p->in->has_second_members && (of_other_role >> i & 1)))
-            return FIT_HAS_MEMBER;
-    return fit;
+        if (g->leftover[i] == disk && !(of_other_role >> i & 1))
+            return true;
+    return false;
 }
 
 /* Returns the space that a shard with a complete copy uses beside the data of its members. That is
@@ -279,8 +277,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
     if (!suits && d->only_witnesses)
         return FIT_LEAVING;
 
-    enum fit of_members = fit_of_members(p, s, disk);
-    if (of_members == FIT_HAS_MEMBER)
+    if (has_blocking_member(s, disk))
         return suits ? FIT_HAS_MEMBER : FIT_OTHER_CLASS;
     if (kept_neighbors(p, s, DOMAIN_HOST, disk) > 0)
         return FIT_SAME_HOST;
@@ -289,7 +286,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
 
     if (kept_neighbors(p, s, DOMAIN_RACK, disk) >= voters_per_rack(p, s->group, s->n_copies))
         return FIT_SAME_RACK;
-    return of_members != FIT_OK ? of_members : fit_of_state(p, s, disk);
+    return fit_of_state(p, s, disk);
 }
 
 /* An operator's move lasts until all parts have left the disk. It would undo an optional move to

@@ -874,32 +874,6 @@ enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *r
     return heal_pause;
 }
 
-bool plan_needs_level(const struct plan_input *in, uint64_t volume)
-{
-    if (in->has_second_members)
-        return false;
-
-    struct plan_group *groups = must_calloc(in->n_groups, sizeof *groups);
-    struct plan_input alone = *in;
-    struct plan_output out;
-    bool needs = false;
-
-    /* Plan for this volume alone. A busy group gets no step. */
-    for (uint32_t i = 0; i < in->n_groups; i++) {
-        groups[i] = in->groups[i];
-        groups[i].busy = groups[i].volume != volume;
-    }
-
-    alone.groups = groups;
-    plan(&alone, &out);
-    for (uint32_t i = 0; i < out.n_unplaced; i++)
-        needs |= out.unplaced[i].obstacle.fit == FIT_NEEDS_LEVEL;
-
-    plan_output_free(&out);
-    free(groups);
-    return needs;
-}
-
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
 {
     static const char no_host[] =
@@ -916,7 +890,6 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_DRAINING] = {"the target disk is draining",
                           "the disks that could take it are drained; add a disk, or run `qbd disk "
                           "drain DISK --cancel`"},
-        [FIT_NEEDS_LEVEL] = {"the target disk already has a member of the volume", no_host},
         [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
         [FIT_SUSPECT] = {"the target disk is slow or unreliable",
                          "the disks that could take it are slow or unreliable"},

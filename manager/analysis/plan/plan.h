@@ -117,8 +117,6 @@ struct plan_input {
     const struct plan_disk *disks;
     const struct plan_group *groups;
     uint32_t n_disks, n_groups;
-    /* The format level lets a disk have a copy and a witness of a group. */
-    bool has_second_members;
     bool lacks_volumes; /* No disk reports some volume, so its number of copies is unknown. */
     bool rebalance;     /* The setting of this name. */
     bool rebalancing;   /* plan_output.rebalancing of the previous call, or false. */
@@ -160,7 +158,6 @@ enum fit {
     FIT_OTHER_CLASS,
     FIT_SAME_RACK,
     FIT_DRAINING,
-    FIT_NEEDS_LEVEL, /* It has a voter of the other role, and has_second_members is false. */
     FIT_DOWN,
     FIT_SUSPECT,
     FIT_MAINTENANCE,
@@ -288,9 +285,6 @@ enum plan_catalog_fate {
 };
 /* Only disks that an operator drains, has declared lost or has removed count as leaving. */
 enum plan_catalog_fate plan_catalog_fate(const struct plan_input *in, const struct plan_group *g);
-
-/* Returns true if a group of the volume has the obstacle FIT_NEEDS_LEVEL. */
-bool plan_needs_level(const struct plan_input *in, uint64_t volume);
 
 /* Counts the voters of a disk by whether healing could replace them. */
 struct plan_outlook {

@@ -244,7 +244,7 @@ void choose_gather(struct planner *p, const struct plan_group *lead);
 enum fit witness_choose(struct planner *p, const struct search *s, struct plan_step *step);
 /* The next functions fill in a step for a group that has found no disk without a member. They
  * return FIT_OK, FIT_BUSY if the step must wait, or a lower value if it would not help. */
-/* Moves the witness, so that its disk can take a third copy even at format level 1. */
+/* Moves the witness, if its disk has room for a third copy only without it. */
 enum fit witness_give_disk(struct planner *p, const struct plan_group *g, struct plan_step *step);
 /* Begins to replace a copy whose successor fits only on the witness's host or rack. The reason is
  * PLAN_HEAL, PLAN_DRAIN or PLAN_MOVE. The last one only moves the witness. */

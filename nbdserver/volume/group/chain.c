@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See chain.h. The rules K1 to K10 are in docs/internals/chained-writes.md. */
+/* See chain.h. The rules K1 to K9 are in docs/internals/chained-writes.md. */
 #include "nbdserver/volume/group/session.h"
 
 #include "base/util/mark.h"
@@ -9,7 +9,7 @@
 #define LARGEST_KIB (EXPORT_PIECE_BLOCKS * BLOCK_SIZE / 1024)
 /* The last voter may be this far behind the passing voter before it gets help (K8). */
 #define LAG_MAX_BYTES (UINT64_C(4) << 20)
-/* A voter that is further behind stops the chains of the other groups for some time (K10). */
+/* A voter that is further behind stops the chains of the other groups for some time (K9). */
 #define STARVED_BYTES (UINT64_C(8) << 20)
 #define STARVED_PAUSE_NS NS_PER_S
 /* The speed of the direct way is measured again after this much. */
@@ -25,7 +25,7 @@ static uint64_t bytes_between(const struct proposer *p, uint64_t after, uint64_t
     return minus_u64(proposer_bytes_from(p, after + 1), proposer_bytes_from(p, through + 1));
 }
 
-/* ---- the chains of other groups (K10) ---- */
+/* ---- the chains of other groups (K9) ---- */
 
 /* Returns true if a voter is far behind, and its next entry waits for the holder's link. */
 static bool has_starved_voter(const struct group_session *g)
@@ -92,14 +92,14 @@ static bool still_applies(const struct group_session *g)
 
 /* ---- the trial (K2) ---- */
 
-/* Returns a bit mask of the links to the remote voters that know chained writes. */
+/* Returns a bit mask of the links to the remote voters. */
 static uint32_t find_candidates(const struct group_session *g)
 {
     const struct membership *m = &g->proposer->committed;
     uint32_t links = 0;
     for (unsigned v = 0; v < m->n_voters; v++) {
         const struct replica_link *l = &g->link[members_find_link(g, &m->voter[v])];
-        if (!replica_link_is_local(l) && (l->connection->dialer.features & HELLO_CHAINS))
+        if (!replica_link_is_local(l))
             links |= 1u << l->index;
     }
     return links;

@@ -96,14 +96,23 @@ static void write_generation(struct superblock_writer *writer)
     write_next(writer);
 }
 
+static void note_level(struct superblock_writer *writer, unsigned level)
+{
+    writer->next = writer->now;
+    writer->next.features_incompat |= format_features(level);
+    if (writer->next.features_incompat != writer->now.features_incompat) {
+        write_generation(writer);
+        return;
+    }
+
+    writer->op.fn = on_flushed;
+    dev_flush(writer->dev, &writer->op);
+}
+
 /* Starts the first request of the queue. */
 static void begin(struct superblock_writer *writer)
 {
     switch (first(writer)->op) {
-    case SUPERBLOCK_WRITER_FLUSH:
-        writer->op.fn = on_flushed;
-        dev_flush(writer->dev, &writer->op);
-        return;
     case SUPERBLOCK_WRITER_GROW:
         writer->next = writer->now;
         *superblock_extents(&writer->next, first(writer)->shard) += 1;
@@ -115,9 +124,7 @@ static void begin(struct superblock_writer *writer)
         write_generation(writer);
         return;
     case SUPERBLOCK_WRITER_LEVEL:
-        writer->next = writer->now;
-        writer->next.features_incompat |= format_features(first(writer)->level);
-        write_generation(writer);
+        note_level(writer, first(writer)->level);
         return;
     case SUPERBLOCK_WRITER_CHECK:
         writer->copies = buf_alloc_must(writer->dev->reactor->arena, SUPERBLOCK_BYTES);

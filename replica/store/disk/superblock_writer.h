@@ -20,13 +20,14 @@ struct superblock_writer {
 };
 
 enum superblock_op {
-    SUPERBLOCK_WRITER_FLUSH, /* Makes the superblock that was read durable. */
-    SUPERBLOCK_WRITER_GROW,  /* Adds one extent to the shard's count. */
+    SUPERBLOCK_WRITER_GROW, /* Adds one extent to the shard's count. */
     /* Reads all copies, and rewrites them if any differs from the current superblock. */
     SUPERBLOCK_WRITER_CHECK,
     /* Draws a new identity for the disk. */
     SUPERBLOCK_WRITER_NEW_IDENTITY,
-    SUPERBLOCK_WRITER_LEVEL, /* Notes that the disk may hold data of the format level `level`. */
+    /* Notes that the disk may hold data of the format level `level`. If the superblock says so
+     * already, this only makes it durable. */
+    SUPERBLOCK_WRITER_LEVEL,
 };
 
 /* The caller embeds this struct and must leave it alone until fn is called. */

@@ -128,7 +128,7 @@ static void make_session_samples(void)
     m->u.hello.version = WIRE_VERSION;
     m->u.hello.role = ROLE_REPLICA;
     uint64_t random = next_random();
-    m->u.hello.level_min = LEVEL_MIN;
+    m->u.hello.level_min = 1;
     m->u.hello.level_max = (uint16_t)random;
     m->u.hello.n_shards = (uint32_t)(random >> 32);
     m->u.hello.cluster = some_uuid();

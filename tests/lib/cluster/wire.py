@@ -21,7 +21,7 @@ CREATE, CREATED, STATUS, STATUS_REPLY, DONE, MEMBER_ORDER = 80, 81, 82, 83, 86, 
 ROLE_MANAGER, ENTRY_WRITE, MEMBER_DROP, MEMBERS_MAX, LEVEL = 4, 1, 1, 7, 2
 INVENTORY, INVENTORY_REPLY, ROW_LABEL_OFFSET = 98, 99, 408
 HEADER = struct.Struct("<4sIHHIIIQQ16s24s")
-BALLOT = struct.pack("<Q16s", 1, b"\1" * 16)
+BALLOT = struct.pack("<Q16s", 1, b"\1" * 16)  # In a HELLO, this counter is HELLO_CHAINS.
 BLOCK = b"\x5a" * 4096
 WINDOW = 200  # The number of groups whose requests are sent before the replies are read.
 

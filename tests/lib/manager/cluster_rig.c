@@ -385,6 +385,17 @@ void expect_healthy(void)
     expect_only("");
 }
 
+void expect_service_for(unsigned seconds)
+{
+    uint64_t end_ns = sim_now(cluster->world) + seconds * NS_PER_S;
+    for (; sim_now(cluster->world) < end_ns; pass_s(1)) {
+        assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+        json_t *now = status();
+        if (strcmp(json_text_or(now, "health", ""), "error") == 0)
+            fail_msg("the volume serves: %s", json_dumps(json_object_get(now, "problems"), 0));
+    }
+}
+
 json_t *events(const char *code)
 {
     json_t *all = ask("GET /v1/events"), *found = json_array(), *e;
@@ -609,9 +620,9 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
     ask("PATCH /v1/settings {'rebalance':'off'}");
 }
 
-static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
+static int set_up(uint32_t group_chunks, uint64_t db_bytes)
 {
-    rig_start(group_chunks, level, NULL);
+    rig_start(group_chunks, LEVEL_MAX, NULL);
     db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':%" PRIu64 "}", db_bytes));
     expect_healthy();
     assert_string_equal(leader(), "m1");
@@ -620,17 +631,12 @@ static int set_up(uint32_t group_chunks, uint64_t db_bytes, uint16_t level)
 
 int rig_setup(void **state)
 {
-    return set_up(0, UINT64_C(64) << 30, LEVEL_MAX);
-}
-
-int rig_setup_level_1(void **state)
-{
-    return set_up(0, UINT64_C(64) << 30, 1);
+    return set_up(0, UINT64_C(64) << 30);
 }
 
 int rig_setup_wide(void **state)
 {
-    return set_up(2, 8 * SIM_MIB, LEVEL_MAX);
+    return set_up(2, 8 * SIM_MIB);
 }
 
 int rig_teardown(void **state)

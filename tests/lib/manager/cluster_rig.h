@@ -26,8 +26,6 @@ extern uint64_t db;             /* The id of the volume "db", which is on d1, d2
 
 /* m1 leads, and rebalancing is off. */
 int rig_setup(void **state);
-/* The cluster starts at format level 1 instead of the highest one. */
-int rig_setup_level_1(void **state);
 /* Volumes get groups of 2 MiB, and db has four of them. */
 int rig_setup_wide(void **state);
 /* Starts the cluster without a volume. group_chunks is the size of new groups in MiB, or 0. */
@@ -89,6 +87,8 @@ json_t *expect_problem(const char *code, const char *subject, const char *advice
 /* Waits until these are the codes of all problems, in their order. */
 void expect_only(const char *codes);
 void expect_healthy(void);
+/* The client writes once a second for this long, and the health must never be `error`. */
+void expect_service_for(unsigned seconds);
 /* Returns the messages of the events with this code. */
 json_t *events(const char *code);
 

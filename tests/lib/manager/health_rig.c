@@ -66,6 +66,7 @@ static void complete(const char *name, json_t *o)
     static const char *const defaults[][2] = {
         {"disk", "{'state':'up','problems':[],'scrub':{}}"},
         {"frontend", "{'accept_error':0,'uptime_ms':86400000,'clients':0,'volumes_open':1,"
+                     "'n_remote_clients':0,"
                      "'lookups':[],'outages':[]}"},
         {"frontends", "{'cause':'','connected':false,'error':0,'process':0,'round':0,"
                       "'waiting_ms':0,'clients':0,'stalled':[]}"},

@@ -65,8 +65,8 @@ struct rig *rig_bare(uint64_t seed)
     rig->world = sim_world_new(seed);
     rig->cluster = id_of(99);
     rig->book = book_new(&rig->cluster);
-    book_merge_settings(rig->book,
-                        &(struct cluster_settings){.version = 1, .level = 1, .lease_ms = 1000});
+    book_merge_settings(
+        rig->book, &(struct cluster_settings){.version = 1, .level = LEVEL_MIN, .lease_ms = 1000});
     add_disks(rig);
     return rig;
 }

@@ -411,8 +411,11 @@ struct rr_probe *rr_connect(struct rr *rr)
 struct rr_probe *rr_greet(struct rr *rr, enum node_role role)
 {
     struct rr_probe *p = rr_connect(rr);
-    struct msg m = {.type = MSG_HELLO,
-                    .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->cluster}};
+    struct msg m = {
+        .type = MSG_HELLO,
+        .ballot.counter = HELLO_CHAINS,
+        .u.hello = {
+            .version = WIRE_VERSION, .level_max = LEVEL_MAX, .role = role, .cluster = rr->cluster}};
     memset(m.u.hello.identity.b, 0xfe, 16);
     p->role = role;
     strcpy(m.u.hello.name, "probe");
@@ -658,8 +661,9 @@ static void source_serve(struct rr_probe *p, const struct msg *m)
     }
     assert_int_equal(m->u.hello.role, ROLE_REPLICA);
     struct msg hello = {.type = MSG_HELLO,
-                        .ballot.counter = rr->source_features,
+                        .ballot.counter = HELLO_CHAINS,
                         .u.hello = {.version = WIRE_VERSION,
+                                    .level_max = LEVEL_MAX,
                                     .role = ROLE_REPLICA,
                                     .cluster = rr->cluster,
                                     .identity = rr->source_identity[p->index],

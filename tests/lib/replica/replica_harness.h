@@ -81,7 +81,6 @@ struct rr {
                                const struct msg *m); /* of fake replicas; NULL: the greeting only */
     struct uuid source_identity[RR_REPLICAS];
     uint32_t source_shards[RR_REPLICAS];
-    uint64_t source_features; /* enum hello_feature */
     struct rr_probe *last_source;
     unsigned n_source_connects;
 };

@@ -188,15 +188,29 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
     buf_unref(b);
 }
 
+/* Counts the replica's requests in flight that are of the same kind as this BLOCKS. */
+static unsigned count_block_requests(struct rr *rr, const struct msg *m)
+{
+    /* The replica may have ended, or given up the request, since it asked. */
+    struct peers *peers = rr->replica ? &rr->replica->peers : NULL;
+    const struct peer_request *own = peers ? hash_get(&peers->requests_by_cookie, m->cookie) : NULL;
+    unsigned n = 0;
+    if (!own)
+        return 0;
+
+    list_for_each(disk, &peers->disks)
+        list_for_each(l, &container_of(disk, struct peer, link)->requests)
+            n += container_of(l, struct peer_request, link)->on_reply == own->on_reply;
+    return n;
+}
+
 static void on_blocks(struct rr_probe *p, const struct msg *m)
 {
     typeof(model.source[0]) *d = &model.source[p->index];
     int how = d->block_requests++ < d->wrong ? d->how : GOOD;
     if (d->answers > 0 && d->block_requests > d->answers)
         how = SILENT;
-    struct replica_group *g =
-        p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g ? g->replica->peers.requests_by_cookie.n : 0;
+    unsigned requests = count_block_requests(p->rr, m);
     model.most_blocks = m->u.blocks.most > model.most_blocks ? m->u.blocks.most : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)

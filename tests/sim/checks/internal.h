@@ -459,7 +459,7 @@ void ck_check_roles(struct ck_group *grp);
 void ck_resolve_split(const struct ck_view *v, struct ck_entry *e);
 /* Checks the membership that has just been chosen. */
 void ck_check_positions(struct ck_group *grp);
-/* Checks that an older version would refuse the disk of a new coded member. */
+/* Checks that the superblock has the format level of a new coded member. */
 void ck_check_level(const struct ck_view *v);
 /* Checks that any two voters can decode each view from their durable state. */
 void ck_sample_fragments(struct ck_group *grp);

@@ -192,7 +192,7 @@ static struct membership membership_of(const struct load_volume *v)
 {
     const struct load *l = v->load;
     struct membership m = {.size_blocks = l->volume_bytes / BLOCK_SIZE,
-                           .label = {.token = 1, .level = LEVEL_MIN}};
+                           .label = {.token = 1, .level = LABEL_BASE_LEVEL}};
     TEXT_SET(m.label.name, v->name);
     for (unsigned i = 0; i < l->n_disks; i++) {
         if (v->disks >> i & 1)

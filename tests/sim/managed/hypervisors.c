@@ -50,7 +50,7 @@ struct site {
     struct reactor *reactor;
     uint64_t volume;
     const char *name;
-    bool has_tokens, is_shared, uses_list, is_over;
+    bool is_shared, uses_list, is_over;
     unsigned listed;
     struct device reader, device[DEVICES_MAX], *current[HYPERVISORS];
     unsigned n_devices, n_held;
@@ -261,7 +261,7 @@ static void attach(struct site *t, unsigned host)
     if (beside && attached_hosts(t) && !chance(s, 4))
         while (!t->current[other])
             other = (other + 1) % HYPERVISORS;
-    bool succeeds = beside ? t->current[other] && (t->has_tokens || other == host)
+    bool succeeds = beside ? t->current[other] != NULL
                            : force || t->is_shared || t->current[host] || !attached_hosts(t);
     if (!(t->listed & 1u << host))
         set_list(t, t->listed | 1u << host);
@@ -337,10 +337,9 @@ void hypervisors_play(struct managed *s)
     t->rng.state = pick(s, 0, UINT32_MAX);
     t->reactor = sim_reactor_io(sim_reactor_new(s->world, "devices", 16 << 20));
     t->name = v->group->membership.label.name;
-    t->has_tokens = book_settings(daemon_leader(s)->book).level >= HOST_TOKEN_LEVEL;
     s->trial.faults_over = false;
     t->uses_list = chance(s, 2);
-    t->is_shared = chance(s, 2) && !EXEMPT(shared_token, !t->has_tokens);
+    t->is_shared = chance(s, 2);
     start_device(t, &t->reader, READER_HOST, 0);
     if (t->uses_list)
         set_list(t, ALL_HOSTS);

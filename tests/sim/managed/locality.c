@@ -86,9 +86,7 @@ static bool has_place(const struct stay *t)
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         if (s->trial.scale.sizes.capacity_bytes[i] < 1024 * SIM_MIB)
             return false;
-    return layout_count_groups(&t->lead->membership.label) == 1 &&
-           (!s->has_witnesses ||
-            book_settings(daemon_leader(s)->book).level >= SECOND_MEMBER_LEVEL);
+    return layout_count_groups(&t->lead->membership.label) == 1;
 }
 
 /* Returns 0 if work is left, or else a number that changes with each step of a move. */

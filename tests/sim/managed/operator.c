@@ -435,11 +435,6 @@ void operator_clean_up(struct managed *s)
     size_t i;
     if (!operator_configure(s))
         return;
-    if (EXEMPT(no_place,
-               operator_sees_problem(s, "advice", health_obstacle_text(FIT_NEEDS_LEVEL).remedy))) {
-        MARK("operator: the level is raised for a change of roles");
-        operator_ask(s, json_object(), "POST /v1/upgrade");
-    }
     list = operator_ask(s, NULL, "GET /v1/hosts");
     json_array_foreach(list, i, item)
         if (json_is_true(json_object_get(item, "maintenance")))

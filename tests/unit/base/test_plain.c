@@ -108,14 +108,6 @@ TEST(a_disk_that_only_its_own_front_end_reaches_is_replaced)
     expect_data("db");
 }
 
-TEST(the_setting_needs_level_2, WITH(rig_setup_level_1, rig_teardown))
-{
-    json_t *reply = ask_manager("m1", "PATCH /v1/settings {'encrypt-data':'off'}");
-    assert_non_null(strstr(json_text(json_object_get(reply, "error"), "message"), "level 2"));
-    connect_client("fe1", "db");
-    expect_plain_between_hosts(false);
-}
-
 /* Behind a relay, the two ends see different connections. */
 static void offer_another_connection(struct msg *m)
 {

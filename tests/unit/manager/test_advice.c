@@ -198,8 +198,12 @@ TEST(a_drained_disk_is_named_as_the_obstacle)
     ask("PATCH /v1/settings {'heal-after':'5s'}");
     power_off("d3");
     expect_problem("disk_gone", "d3", "d4, but it is drained. Run `qbd disk drain DISK --cancel`");
+
+    /* An empty volume would otherwise heal between two looks at the status. */
+    hold(NULL, "d4", MSG_CREATE);
     ask("DELETE /v1/disks/d4/drain");
     expect_problem("disk_gone", "d3", "Healing has begun");
+    release_messages();
     expect_only("disk_gone");
 }
 

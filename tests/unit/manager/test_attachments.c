@@ -109,15 +109,10 @@ TEST(a_new_leader_misses_a_client_host_that_has_reported)
     expect_healthy();
 }
 
-/* A client host of version 0.2 sends no reports, and never gives back the token. */
-TEST(a_shared_attachment_prevents_a_deletion_if_its_host_reports)
+TEST(a_shared_attachment_prevents_a_deletion)
 {
     add_client_host();
     attach("'host':'app','shared':true");
-    ask("DELETE /v1/volumes/%" PRIu64, db);
-    ask("POST /v1/volumes/%" PRIu64 "/undelete {}", db);
-    attach("'host':'app','shared':true");
-    report("app", "idle");
     assert_string_equal(code_of("DELETE", ""), "attached");
     ask("DELETE /v1/volumes/%" PRIu64 "/attachment?only=app&force", db);
     ask("DELETE /v1/volumes/%" PRIu64, db);
@@ -130,12 +125,6 @@ TEST(only_a_restore_uses_its_draft_and_such_a_name)
     assert_true(json_flag(ask("GET /v1/volumes/%" PRIu64, db), "restoring"));
     assert_string_equal(code_of("PATCH", " {'size_bytes':4096,'shrink':true}"), "attached");
     ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':4096,'shrink':true,'restore':true}", db);
-}
-
-TEST(an_import_of_version_0_2_resizes_its_draft, WITH(rig_setup_level_1, rig_teardown))
-{
-    ask("PATCH /v1/volumes/%" PRIu64 " {'name':'incomplete-restore-0123abcd-db'}", db);
-    ask("PATCH /v1/volumes/%" PRIu64 " {'size_bytes':4096,'shrink':true}", db);
 }
 
 /* Advice: attachment_stuck, swap_on_volume, unsafe_scheduler */
@@ -174,14 +163,13 @@ static bool has_note(const char *text)
     return false;
 }
 
-TEST(an_attachment_without_its_own_token_is_named, WITH(rig_setup_level_1, rig_teardown))
+/* A host may have stored the label's token for a shared attachment. */
+TEST(an_attachment_without_its_own_token_is_named)
 {
-    attach("'host':'h2','shared':true");
+    snprintf(token, sizeof token, "%016" PRIx64,
+             peek_acceptor(daemon_named("d1")->machine, db)->committed.label.token);
     attach_client_with_token("fe2", token);
-    assert_true(has_note("db on h2; upgrade their hosts, then run `qbd cluster upgrade`"));
-    ask("POST /v1/upgrade {}");
-    pass_s(10);
-    assert_true(has_note("db on h2; upgrade their hosts, then detach"));
+    assert_true(has_note("db on h2; detach them"));
     disconnect_client();
     attach("'host':'h2','shared':true");
     report("h2", "idle");

@@ -92,13 +92,6 @@ TEST(a_code_is_checked_and_never_changes)
     expect_refusal(CREATE "'name':'a','size_bytes':8192}", "on three hosts");
 }
 
-TEST(a_code_needs_the_format_level, WITH(rig_setup_level_1, rig_teardown))
-{
-    expect_refusal(CREATE "'name':'a','size_bytes':8192}", "qbd cluster upgrade");
-    ask("POST /v1/upgrade {}");
-    expect_words(ask(CREATE "'name':'a','size_bytes':8192}"), "erasure", "2+1");
-}
-
 TEST(sizes_are_rounded_up_to_stripes)
 {
     db = id_of(ask(CREATE "'name':'a','size_bytes':4096}"));
@@ -167,7 +160,6 @@ TEST(each_successor_gets_the_position_of_its_predecessor)
     expect_data("db");
 }
 
-/* A disk raises its format level for a creation with a code (E2). */
 static void expect_code(struct msg *m)
 {
     assert_true(label_is_coded(&m->u.create.membership->label));

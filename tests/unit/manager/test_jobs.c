@@ -162,7 +162,7 @@ TEST(a_dead_job_loses_its_reservation)
     assert_null(reserve(second, 50, false));
 }
 
-/* The commands of version 0.3 state no need. */
+/* A caller of the API need not state a need. */
 TEST(a_restore_without_a_reservation_is_stopped_before_the_disks_are_full)
 {
     uint64_t draft = create(DRAFT "a");

@@ -55,7 +55,7 @@ static void expect_no_move(const char *state, int percent)
     expect_state(state, percent);
 }
 
-TEST(a_replica_follows_a_lasting_attachment_at_level_1, WITH(rig_setup_level_1, rig_teardown))
+TEST(a_replica_follows_a_lasting_attachment)
 {
     move_away();
     attach("h1");

@@ -16,17 +16,6 @@ static bool mentions(const json_t *value, const char *words)
     return strstr(json_dumps(value, 0), words);
 }
 
-static void expect_service_for(unsigned seconds)
-{
-    uint64_t end_ns = sim_now(cluster->world) + seconds * NS_PER_S;
-    for (; sim_now(cluster->world) < end_ns; pass_s(1)) {
-        assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
-        json_t *now = status();
-        if (strcmp(json_text_or(now, "health", ""), "error") == 0)
-            fail_msg("the volume serves: %s", json_dumps(json_object_get(now, "problems"), 0));
-    }
-}
-
 /* ---- broken paths ---- */
 
 /* Advice: path_broken */
@@ -94,31 +83,6 @@ TEST(a_leader_with_a_wrong_clock_gives_way)
 }
 
 /* The manager keeps opening the idle volume for the replica, and the holder keeps releasing it. */
-/* The simulated network cannot reject a connection, so this changes the leader's last error. */
-static json_t *upgrade_while_d3_refuses(void)
-{
-    struct manager *m = daemon_named(leader())->frontend->manager;
-    struct inventory_node *disk =
-        inventory_find_node(m->inventory, &daemon_named("d3")->node.identity);
-    struct node old = disk->node;
-    old.level_max = 1;
-    old.version++;
-    assert_true(book_merge(m->book, &old));
-    disk->error = -ECONNREFUSED;
-    return ask_manager(leader(), "POST /v1/upgrade {}");
-}
-
-TEST(an_old_replica_behind_a_firewall_keeps_the_level, WITH(rig_setup_level_1, rig_teardown))
-{
-    connect_client("fe3", "db");
-    cut("m1 m2 m3", "d3");
-    expect_service_for(20);
-    assert_true(mentions(upgrade_while_d3_refuses(), "d3 on host h3 does not support"));
-    power_off("d3");
-    expect_service_for(20);
-    assert_int_equal(json_count(upgrade_while_d3_refuses(), "level"), LEVEL_MAX);
-}
-
 TEST(a_replica_that_no_holder_reaches_never_counts_and_is_replaced)
 {
     ask("PATCH /v1/hosts/h3 {'maintenance':true}"); /* The other volume must not need d3. */

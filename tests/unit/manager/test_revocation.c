@@ -137,7 +137,7 @@ TEST(a_revocation_in_the_book_spares_the_new_key_of_that_name)
     assert_non_null(strstr(json_dumps(events("key_revoked"), 0), "spy"));
 }
 
-TEST(a_token_of_version_0_2_ends_with_its_host)
+TEST(a_token_without_its_authors_key_ends_with_its_host)
 {
     begin();
     struct key old = add_host("x", PRINCIPAL_STORAGE), fresh = new_key("x");
@@ -176,14 +176,10 @@ static bool enrolls(const struct key *host, const struct key *k, const char *ste
                            json_pack("{ss ss}", "csr", k->csr, "operator_key", step)));
 }
 
-TEST(the_daemons_choose_only_the_first_operator_key_at_level_2,
-     WITH(rig_setup_level_1, rig_teardown))
+TEST(the_daemons_choose_only_the_first_operator_key)
 {
     begin();
     struct key x = add_host("x", PRINCIPAL_STORAGE), root = new_key("x"), intruder = new_key("x");
-    assert_false(enrolls(&x, &root, "new"));
-    ask("POST /v1/upgrade {}");
-    pass_s(2);
     assert_true(enrolls(&x, &root, "new") && may_operate(&x));
     assert_false(enrolls(&x, &intruder, "new") || enrolls(&x, &x, "new"));
     assert_true(enrolls(&x, &root, "installed") && may_operate(&root) && !may_operate(&x));

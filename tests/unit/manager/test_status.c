@@ -12,7 +12,7 @@ static json_t *parse(const char *text)
     return json_loads(copy, 0, NULL);
 }
 
-/* Both sides use one table, so only this text keeps the keys that version 0.2 knows. */
+/* Both sides use one table, so only this text keeps the keys that the last release knows. */
 TEST(a_report_is_encoded_as_it_was_decoded)
 {
     json_auto_t *report =
@@ -36,11 +36,10 @@ static bool has_lost_state(const char *text)
     return result;
 }
 
-TEST(only_version_0_2_reports_lost_state_in_words)
+TEST(the_words_do_not_decide_whether_state_is_lost)
 {
     assert_true(has_lost_state("{'state':'failed','reason':'any words','state_lost':true}"));
-    assert_true(has_lost_state("{'state':'failed','reason':'state lost, does not vote: why'}"));
-    assert_false(has_lost_state("{'state':'failed','reason':'cannot write /srv/state lost'}"));
+    assert_false(has_lost_state("{'state':'failed','reason':'state lost','state_lost':false}"));
 }
 
 TEST(a_merge_follows_the_rules_and_leaves_the_parts_alone)

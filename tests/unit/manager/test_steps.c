@@ -291,8 +291,7 @@ TEST(a_draft_is_named_an_hour_after_its_restore_has_ended)
     expect_healthy();
 }
 
-/* A client host may run version 0.2 at any format level. */
-TEST(only_a_host_that_can_report_must_report_its_snapshot)
+TEST(a_client_host_must_report_its_snapshot)
 {
     struct node host = principal_make("c", PRINCIPAL_CLIENT, &(struct pki_digest){{99}});
     TEXT_SET(host.host, "c");
@@ -301,8 +300,6 @@ TEST(only_a_host_that_can_report_must_report_its_snapshot)
     book_publish(leading()->book, &host);
     ask("POST " DB "/snapshots {'name':'backup-export-2e7d2c03'}", db); /* The hash of c. */
     pass_s(120);
-    assert_no_problem();
-    ask("PUT /v1/hosts/c/attachments {'volumes':{},'findings':{}}");
     expect_problem("operation_unfinished", NULL, "");
 }
 
@@ -321,23 +318,8 @@ TEST(a_schedule_replaces_the_deleted_snapshot_of_a_failed_backup)
     assert_string_equal(json_text(after, "next_at"), json_text(before, "next_at"));
 }
 
-static void pretend_version_0_3(struct msg *m)
+TEST(the_sector_size_changes_only_without_clients)
 {
-    static char text[WIRE_BODY_MAX];
-    json_auto_t *status = json_loadb(m->u.status_reply.json, m->u.status_reply.len, 0, NULL);
-    json_put_text(status, "version", "0.3.0");
-    m->u.status_reply.len = (uint32_t)json_dumpb(status, text, sizeof text, JSON_COMPACT);
-    m->u.status_reply.json = text;
-}
-
-TEST(the_sector_size_needs_new_front_ends_without_clients)
-{
-    tamper("fe3", NULL, MSG_STATUS_REPLY, pretend_version_0_3);
-    status();
-    refused("refused", "PATCH " DB " {'sector_size_bytes':512}", db);
-    release_messages();
-    status();
-
     connect_reader("fe2", "db+ro");
     refused("in_use", "PATCH " DB " {'sector_size_bytes':512}", db);
     refused("invalid", "PATCH " DB " {'sector_size_bytes':1024}", db);

@@ -127,10 +127,11 @@ TEST(a_clone_gets_the_list_but_no_token)
         peek_acceptor(daemon_named("d1")->machine, id_of(clone))->committed.label.clients, "app");
 }
 
-TEST(level_1_ends_the_shared_token_when_no_writer_stays, WITH(rig_setup_level_1, rig_teardown))
+TEST(the_labels_token_ends_when_no_writer_stays)
 {
     set_clients("'h1','h2'");
-    uint64_t token = attach("'host':'h2','shared':true");
+    pass_s(1);
+    uint64_t token = peek_acceptor(daemon_named("d1")->machine, db)->committed.label.token;
     set_clients("'h2'");
     assert_true(is_valid(token));
     set_clients("'h1'");
@@ -149,7 +150,7 @@ TEST(an_attachment_whose_token_does_not_fit_is_refused)
     expect_refusal("POST", members, "no room for a token");
 }
 
-TEST(a_long_list_of_version_0_2_may_shrink_but_not_grow, WITH(NULL, NULL))
+TEST(a_long_stored_list_may_shrink_but_not_grow, WITH(NULL, NULL))
 {
     struct label l = {0};
     char list[LABEL_CLIENTS_BYTES] = "";

@@ -284,17 +284,6 @@ TEST(the_disk_of_the_witness_replaces_a_lost_host)
     expect_roles(db, "c-cw");
 }
 
-TEST(a_change_of_roles_waits_for_the_format_level, WITH(rig_setup_level_1, rig_teardown))
-{
-    assert_int_equal(set_replicas(2), 1);
-    expect_problem("no_placement", NULL, "`qbd cluster upgrade`");
-    expect_roles(db, "ccc");
-    ask("POST /v1/upgrade {}");
-    pass_s(30);
-    expect_healthy();
-    assert_int_equal(json_count(ask("GET " VOLUME, db), "copies_up_to_date"), 2);
-}
-
 /* ---- new parts ---- */
 
 static const char *const new_volumes[] = {"a", "clone", "db"};

@@ -75,29 +75,6 @@ TEST(sparse_chunks_are_fetched_in_parallel_from_both_peers)
     assert_int_equal(*of_d1 + *of_d2, 16);
 }
 
-static void report_clients_like_0_2(struct msg *m)
-{
-    m->u.blocks_reply.flags &= ~(uint32_t)(BLOCKS_IN_BACKGROUND | BLOCKS_URGENT);
-    m->u.blocks_reply.wal_ns = 300000;
-    m->u.blocks_reply.wal_quiet_ns = 100000;
-}
-
-TEST(requests_are_few_and_small_while_sources_without_shares_have_clients)
-{
-    fall_behind();
-    write_data(4 * CHUNK, 4 * CHUNK);
-    tamper(PEERS, "d3", MSG_BLOCKS_REPLY, report_clients_like_0_2);
-    start("d3");
-    while (sent_blocks < MISSED_BLOCKS)
-        assert_true(sim_step(cluster->world));
-    const unsigned *exchanges = hold("d3", PEERS, MSG_BLOCKS);
-    sim_run_for(cluster->world, NS_PER_S / 2);
-    assert_int_equal(most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(*exchanges, 1, RESYNC_GENTLE_EXCHANGES);
-    release_messages();
-    expect_complete_copy();
-}
-
 TEST(a_gentle_pace_limits_the_requests_of_all_resyncs_together)
 {
     static const char *const names[] = {"a", "b", "c", "d", "e", "f"};

@@ -132,7 +132,7 @@ static void make_clone(bool deletes_origin)
         ask("DELETE " VOLUME "?deferred", origin);
 }
 
-static void begin(unsigned new_layout, bool is_wide, uint16_t level)
+static void begin(unsigned new_layout, bool is_wide)
 {
     layout = new_layout;
     n_requests = 0;
@@ -140,7 +140,7 @@ static void begin(unsigned new_layout, bool is_wide, uint16_t level)
     present = models;
     *present = (struct model){.name = "db"};
     memset(present->may_be_zero, true, sizeof present->may_be_zero);
-    rig_start(is_wide ? 2 : 0, level, NULL);
+    rig_start(is_wide ? 2 : 0, LEVEL_MAX, NULL);
     db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':%u,%s}", BLOCKS * BLOCK_SIZE,
                    layouts[layout]));
     expect_healthy();
@@ -473,7 +473,7 @@ TEST(any_two_disks_have_all_writes_and_damage_is_listed, WITH(NULL, NULL))
     }
     for (seed = first; seed <= last; seed++) {
         random_state = seed * UINT64_C(0x9e3779b97f4a7c15);
-        begin(seed % 3, seed / 3 % 2, seed % 3 != CODED && seed % 5 == 0 ? 1 : LEVEL_MAX);
+        begin(seed % 3, seed / 3 % 2);
         live_randomly();
         stop_all();
         expect_complete_from_each_pair(present);
@@ -492,7 +492,7 @@ EACH_TEST(WITH(NULL, rig_teardown));
 
 TEST(a_longer_log_of_an_older_ballot_loses)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 1);
     abandon_write(0, 200, 700);
     write_blocks(300, 1);
@@ -512,7 +512,7 @@ TEST(a_longer_log_of_an_older_ballot_loses)
 
 TEST(a_damaged_page_of_another_volume_costs_nothing)
 {
-    begin(CODED, false, LEVEL_MAX);
+    begin(CODED, false);
     ask("POST /v1/volumes {'name':'unrelated','size_bytes':4096}");
     write_blocks(0, 600);
     pass_s(10);
@@ -525,7 +525,7 @@ TEST(a_damaged_page_of_another_volume_costs_nothing)
 
 TEST(each_block_comes_from_the_disk_that_has_it_intact)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 8);
     pass_s(10);
     power_off("d3");
@@ -549,7 +549,7 @@ TEST(each_block_comes_from_the_disk_that_has_it_intact)
 TEST(a_witness_alone_lacks_the_stable_blocks)
 {
     unsigned n_missing = 0;
-    begin(WITNESS, false, LEVEL_MAX);
+    begin(WITNESS, false);
     write_blocks(0, 8);
     pass_s(10);
     stop_all();
@@ -563,7 +563,7 @@ TEST(a_witness_alone_lacks_the_stable_blocks)
 /* d3 misses the writes, so d1 is their only source if d2 is lost. */
 static void write_without_d3(void)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 1);
     pass_s(10);
     power_off("d3");
@@ -589,7 +589,7 @@ TEST(the_log_continues_after_batches_that_nothing_describes)
 
 TEST(a_trim_erases_a_write_that_only_another_member_has)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 1);
     pass_s(10);
     write_blocks(600, 1);
@@ -605,7 +605,7 @@ TEST(a_trim_erases_a_write_that_only_another_member_has)
 
 TEST(a_lost_row_is_no_hole)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 8);
     pass_s(10);
     write_blocks(4, 1);
@@ -664,7 +664,7 @@ static bool has_stale_chunks(void *machine)
 /* Stops all disks while the first one with data resyncs, and returns that disk. */
 static unsigned stop_during_resync(unsigned new_layout)
 {
-    begin(new_layout, false, LEVEL_MAX);
+    begin(new_layout, false);
     write_blocks(0, 600);
     pass_s(10);
     unsigned disk = peek_key(daemon_named("d1")->machine, db) &&
@@ -698,7 +698,7 @@ TEST(a_member_in_a_resync_still_completes_a_pair, WITH(NULL, NULL))
 
 TEST(an_unfinished_rollback_is_listed)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 700);
     const struct model *snapshot = take_snapshot();
     write_blocks(0, 700);
@@ -715,7 +715,7 @@ TEST(an_unfinished_rollback_is_listed)
 
 TEST(an_unfinished_restore_is_listed)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     disconnect_client();
     ask("PATCH " VOLUME " {'name':'" DRAFT_PREFIX "0123abcd-db'}", db);
     stop_all();
@@ -726,7 +726,7 @@ TEST(an_unfinished_restore_is_listed)
 TEST(a_block_that_a_mirror_has_marked_as_lost_is_missing)
 {
     uint8_t block[BLOCK_SIZE];
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     lost_sector_mark_block(block, book_cluster(daemon_named("m1")->book), BLOCK_SIZE);
     for (uint64_t offset = 0; offset <= BLOCK_SIZE; offset += BLOCK_SIZE)
         assert_int_equal(transfer(NBD_CMD_WRITE, offset, block, BLOCK_SIZE, 10), 0);
@@ -738,7 +738,7 @@ TEST(a_block_that_a_mirror_has_marked_as_lost_is_missing)
 
 TEST(a_clone_without_its_base_has_only_its_own_blocks)
 {
-    begin(COPIES, false, LEVEL_MAX);
+    begin(COPIES, false);
     write_blocks(0, 8);
     uint64_t origin = db;
     make_clone(false);

@@ -60,9 +60,12 @@ TEST(pending_connections_must_send_hello_first)
     rr_refused(p, "the protocol versions differ");
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         p = rr_connect(rr);
-        rr_say(p,
-               (struct msg){.type = MSG_HELLO,
-                            .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = {{9}}}});
+        rr_say(p, (struct msg){.type = MSG_HELLO,
+                               .ballot.counter = HELLO_CHAINS,
+                               .u.hello = {.version = WIRE_VERSION,
+                                           .level_max = LEVEL_MAX,
+                                           .role = role,
+                                           .cluster = {{9}}}});
         rr_refused(p, "it belongs to another cluster");
     }
     assert_int_equal(rr->replica->server.n_refused, 6);
@@ -74,9 +77,12 @@ TEST(a_tool_of_another_cluster_gets_the_status_only)
 {
     struct rr *rr = rr_begin(2);
     struct rr_probe *p = rr_connect(rr);
-    rr_say(p,
-           (struct msg){.type = MSG_HELLO,
-                        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = {{9}}}});
+    rr_say(p, (struct msg){.type = MSG_HELLO,
+                           .ballot.counter = HELLO_CHAINS,
+                           .u.hello = {.version = WIRE_VERSION,
+                                       .level_max = LEVEL_MAX,
+                                       .role = ROLE_TOOL,
+                                       .cluster = {{9}}}});
     assert_true(uuid_equal(&rr_take(p, MSG_HELLO)->m.u.hello.cluster, &rr->cluster));
     rr_say(p, (struct msg){.type = MSG_STATUS, .cookie = 7});
     json_t *o = parsed(rr_take(p, MSG_STATUS_REPLY)->json);
@@ -825,9 +831,12 @@ TEST(a_failed_replica_only_reports_its_failure)
     /* A front end hears why, and is never answered as by an empty log. */
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         struct rr_probe *p = rr_connect(rr);
-        rr_say(p, (struct msg){
-                      .type = MSG_HELLO,
-                      .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->cluster}});
+        rr_say(p, (struct msg){.type = MSG_HELLO,
+                               .ballot.counter = HELLO_CHAINS,
+                               .u.hello = {.version = WIRE_VERSION,
+                                           .level_max = LEVEL_MAX,
+                                           .role = role,
+                                           .cluster = rr->cluster}});
         rr_refused(p, "replica-1 has failed: writing the log failed");
     }
     static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_CREATE, MSG_READ,

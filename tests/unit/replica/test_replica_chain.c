@@ -24,11 +24,10 @@ static void note_pull(struct rr_probe *p, const struct msg *m)
 }
 
 /* Returns the holder. */
-static struct rr_probe *begin(uint64_t features)
+static struct rr_probe *begin(void)
 {
     memset(&pulls, 0, sizeof pulls);
     struct rr *rr = rr_begin(1);
-    rr->source_features = features;
     rr_source(rr, 1, note_pull);
     struct rr_probe *holder = rr_greet(rr, ROLE_FRONTEND);
     rr_create_stream(holder, COUNTER, 0);
@@ -70,7 +69,7 @@ static void end_refused(struct rr_probe *holder)
 
 TEST(entries_keep_their_order_and_count_as_backlog)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     struct rr *rr = holder->rr;
     chain(holder, 1, rr->member[1]);
     rr_accept(holder, COUNTER, rr_entry(rr, 2, COUNTER, 0, 1, FILL), 0);
@@ -87,7 +86,7 @@ TEST(entries_keep_their_order_and_count_as_backlog)
 
 TEST(other_blocks_than_the_holders_are_refused)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     chain(holder, 1, holder->rr->member[1]);
     pass(holder->rr, 1, FILL + 1);
     end_refused(holder);
@@ -95,7 +94,7 @@ TEST(other_blocks_than_the_holders_are_refused)
 
 TEST(blocks_that_arrive_after_a_higher_promise_are_refused)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     chain(holder, 1, holder->rr->member[1]);
     rr_prepare(rr_greet(holder->rr, ROLE_FRONTEND), COUNTER + 1, 0);
     pass(holder->rr, 1, FILL);
@@ -104,7 +103,7 @@ TEST(blocks_that_arrive_after_a_higher_promise_are_refused)
 
 TEST(a_front_end_without_the_stream_causes_no_pull)
 {
-    struct rr *rr = begin(HELLO_CHAINS)->rr;
+    struct rr *rr = begin()->rr;
     struct rr_probe *other = rr_greet(rr, ROLE_FRONTEND);
     chain(other, 1, rr->member[1]);
     assert_int_equal(pulls.n, 0);
@@ -114,7 +113,7 @@ TEST(a_front_end_without_the_stream_causes_no_pull)
 
 TEST(only_a_voter_is_asked)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     struct uuid stranger = holder->rr->member[1];
     stranger.b[sizeof stranger.b - 1] ^= 1;
     chain(holder, 1, stranger);
@@ -122,18 +121,9 @@ TEST(only_a_voter_is_asked)
     end_refused(holder);
 }
 
-TEST(an_older_peer_gets_no_pull)
-{
-    struct rr_probe *holder = begin(0);
-    chain(holder, 1, holder->rr->member[1]);
-    assert_int_equal(holder->rr->n_source_connects, 1);
-    assert_int_equal(pulls.n, 0);
-    end_refused(holder);
-}
-
 TEST(a_member_is_dropped_during_a_pull)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     struct rr *rr = holder->rr;
     chain(holder, 1, rr->member[1]);
     rr_drop(rr);
@@ -165,7 +155,7 @@ static struct rr_probe *connect_slow_voter(struct rr *rr, struct caller **ret_ca
 
 TEST(background_work_does_not_pay_for_passed_blocks)
 {
-    struct rr_probe *holder = begin(HELLO_CHAINS);
+    struct rr_probe *holder = begin();
     struct rr *rr = holder->rr;
     struct caller *caller;
     struct rr_probe *voter = connect_slow_voter(rr, &caller);

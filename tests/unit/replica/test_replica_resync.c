@@ -75,7 +75,9 @@ static void check_blocks(struct rr *rr, uint64_t slot, const bool is_stale[CHUNK
 {
     struct rr_probe *p = rr_connect(rr);
     rr_say(p, (struct msg){.type = MSG_HELLO,
+                           .ballot.counter = HELLO_CHAINS,
                            .u.hello = {.version = WIRE_VERSION,
+                                       .level_max = LEVEL_MAX,
                                        .role = ROLE_REPLICA,
                                        .cluster = rr->cluster,
                                        .identity = rr->disk[0].identity,
@@ -131,7 +133,7 @@ TEST(a_resync_yields_to_a_waiting_catchup)
     tell_target(rr);
     expect_complete(rr);
     assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_EXCHANGES + 1); /* With the catch-up. */
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_EXCHANGES);
     rr_free(rr);
 }
 

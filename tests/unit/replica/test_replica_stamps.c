@@ -192,6 +192,22 @@ TEST(holders_wait_for_the_check_of_a_manager)
     end();
 }
 
+TEST(a_peer_before_0_4_is_refused_with_the_ways_to_upgrade)
+{
+    static const enum node_role roles[] = {ROLE_FRONTEND, ROLE_REPLICA, ROLE_MANAGER, ROLE_TOOL};
+    begin(1);
+    for (size_t i = 0; i < 2 * ARRAY_LEN(roles); i++) {
+        struct rr_probe *p = rr_connect(rr);
+        struct msg hello = hello_make(rr->book, roles[i / 2], &rr->member[1], "old");
+        hello.ballot.counter = 0;
+        hello.u.hello.level_min = 1;
+        hello.u.hello.level_max = (uint16_t)(1 + i % 2);
+        rr_say(p, hello);
+        rr_refused(p, LEVEL_UPGRADE_ADVICE);
+    }
+    end();
+}
+
 TEST(peers_and_labels_above_the_level_of_the_build_are_refused)
 {
     struct rr_probe *holder = begin(1), *p = rr_connect(rr);

@@ -33,7 +33,9 @@ static void expect_no_vote(struct rr *rr)
 {
     struct rr_probe *frontend = rr_connect(rr), *manager = rr_greet(rr, ROLE_MANAGER);
     rr_say(frontend, (struct msg){.type = MSG_HELLO,
+                                  .ballot.counter = HELLO_CHAINS,
                                   .u.hello = {.version = WIRE_VERSION,
+                                              .level_max = LEVEL_MAX,
                                               .role = ROLE_FRONTEND,
                                               .cluster = rr->cluster}});
     rr_refused(frontend, "has lost its storage");

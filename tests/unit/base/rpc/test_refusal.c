@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The codes of REFUSED, from this version and from versions that send only words. */
+/* The codes of REFUSED. */
 #include "base/rpc/refusal.h"
 #include "base/util/text.h"
 #include "tests/lib/test.h"
@@ -15,14 +15,6 @@ TEST(a_code_decides_whatever_the_words_are)
 {
     assert_int_equal(code_of(1, "its host was removed"), REFUSAL_NOT_SERVING);
     assert_int_equal(code_of(2, "other words"), REFUSAL_HOST_REMOVED);
+    assert_int_equal(code_of(0, "its host was removed"), REFUSAL_OTHER);
     assert_int_equal(code_of(99, "its host was removed"), REFUSAL_OTHER);
-}
-
-TEST(the_sentences_of_released_versions_are_recognized)
-{
-    assert_int_equal(code_of(0, "it does not serve yet, because h2 is silent"),
-                     REFUSAL_NOT_SERVING);
-    assert_int_equal(code_of(0, "d1: its host was removed from the cluster, or has a new key"),
-                     REFUSAL_HOST_REMOVED);
-    assert_int_equal(code_of(0, "d1: it belongs to another cluster"), REFUSAL_OTHER);
 }

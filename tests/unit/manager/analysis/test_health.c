@@ -196,8 +196,8 @@ TEST(local_clients_are_listed_only_if_they_are_known)
 TEST(unreported_remote_clients_are_unknown)
 {
     rig_start(3);
-    rig_status(rig.frontend, "{'clients':2}");
-    expect_remote_clients(-1, "runs an older version");
+    rig_status(rig.frontend, "{'clients':2,'n_remote_clients':null}");
+    expect_remote_clients(-1, "incomplete status");
     rig_status(rig.frontend, "{'clients':0}");
     expect_remote_clients(0, "may stop:");
 
@@ -269,10 +269,10 @@ TEST(an_unfinished_upgrade_is_noted)
     report_version("host-2", "0.1\033");
     expect_upgrade("[\"0.10.0\"]", NULL);
 
-    rig.frontend->node.level_max = rig.inventory->managers.at[0]->node.level_max = 2;
-    rig_disk(0)->node.level_max = rig_disk(1)->node.level_max = 2;
-    expect_upgrade("[\"0.10.0\"]", "disk-2 does not support format level 2");
-    rig_disk(2)->node.level_max = 2;
+    rig.frontend->node.level_max = rig.inventory->managers.at[0]->node.level_max = 3;
+    rig_disk(0)->node.level_max = rig_disk(1)->node.level_max = 3;
+    expect_upgrade("[\"0.10.0\"]", "disk-2 does not support format level 3");
+    rig_disk(2)->node.level_max = 3;
     expect_upgrade("[\"0.10.0\"]", "`qbd cluster upgrade`");
 }
 

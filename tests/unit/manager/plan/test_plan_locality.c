@@ -18,7 +18,6 @@ static void start(uint32_t n_hosts, uint32_t disks_per_host)
 {
     model_free(&m);
     model_init(&m, 40, 2000);
-    m.in.has_second_members = true;
     add_hosts(n_hosts, disks_per_host);
 }
 
@@ -125,14 +124,11 @@ TEST(a_move_ends_when_its_host_dies_or_is_left)
     }
 }
 
-TEST(the_witness_and_a_copy_exchange_their_hosts_from_level_2_on)
+TEST(the_witness_and_a_copy_exchange_their_hosts)
 {
     start(3, 1);
     add_groups(1, 2, PERCENT_BYTES);
     model_attach(&m, m.groups, m.groups->voter[2].disk);
-    m.in.has_second_members = false;
-    assert_false(model_step(&m));
-    m.in.has_second_members = true;
     expect_local_percent(100);
     assert_true(model_is_whole(&m, false));
     assert_int_equal(m.n_steps_to_two_voters + m.n_local_copies_lost, 0);
@@ -227,7 +223,6 @@ static void draw_cluster(uint64_t seed)
     start(0, 0);
     m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
     m.interval_s = 1800;
-    m.in.has_second_members = seed % 4 > 0;
     add_hosts(3 + (uint32_t)model_random(&m, 5), 1 + seed % 3);
     for (struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++) {
         d->shard->capacity_bytes = TIB / 2 << (seed % 2 ? model_random(&m, 3) : 0);

@@ -23,7 +23,6 @@ static void start(const char *hosts)
 {
     model_free(&m);
     model_init(&m, 20, 200);
-    m.in.has_second_members = true;
     add_disks(hosts);
 }
 
@@ -62,6 +61,15 @@ static void fill_witness(void)
     m.groups->witness_bytes = m.disks[2].shard->used_bytes = m.disks[2].shard->capacity_bytes;
 }
 
+/* The disk of the witness then has room for a copy only if the witness leaves it first. */
+static void leave_room_only_without_witness(void)
+{
+    struct plan_shard *shard = m.disks[2].shard;
+    m.groups->witness_bytes = shard->used_bytes = m.groups->used_bytes;
+    shard->capacity_bytes = 2 * m.groups->used_bytes;
+    m.disks[3].shard->capacity_bytes = 4 * m.groups->used_bytes;
+}
+
 TEST(two_copies_need_a_third_host)
 {
     start("ABb");
@@ -83,7 +91,7 @@ TEST(only_healing_returns_to_a_disk_that_the_volume_is_leaving)
     start_with_group("ABCd");
     m.groups->volume_has_move = true;
     m.groups->move_from = 3;
-    m.in.has_second_members = false;
+    leave_room_only_without_witness();
     /* The third copy needs the disk of the witness, which would otherwise go to disk 3 first. */
     struct plan_output out;
     want(3);
@@ -139,8 +147,7 @@ TEST(a_witness_makes_way_for_a_copy)
 
     start_with_group("ABCd");
     want(3);
-    m.in.has_second_members = false;
-    assert_false(plan_needs_level(&m.in, 0));
+    leave_room_only_without_witness();
     expect_roles("ccc-");
     assert_int_equal(m.n_steps_to_two_voters, 0);
 
@@ -178,17 +185,11 @@ TEST(two_hosts_keep_two_copies_but_never_one)
     expect_roles("ccc"); /* So may a disk that reports the loss of its storage. */
     m.disks[1].declared_lost = true;
     expect_roles("c-c");
-
-    start_with_group("ABC");
-    m.in.has_second_members = false;
-    model_set_state(&m, 1, PLAN_DISK_LOST);
-    m.disks[1].declared_lost = true;
-    expect_roles("ccw");
     add_disks("C");
-    expect_roles("c--c");
+    expect_roles("c-c-");
     assert_int_equal(m.n_unplaced, 1);
     add_disks("d");
-    expect_roles("c--cw");
+    expect_roles("c-c-w");
 
     start_with_group("ABCC");
     m.disks[1].draining = true;
@@ -228,16 +229,12 @@ TEST(every_conversion_ends_with_the_wanted_copies)
     }
 }
 
-TEST(three_disks_convert_with_three_voters_or_wait)
+TEST(three_disks_convert_with_three_voters)
 {
     start("ABC");
     assert_int_equal(model_add_volume(&m, 3, TIB, 50), 0);
     for (unsigned n_copies = 2; n_copies <= 3; n_copies++) {
         want(n_copies);
-        m.in.has_second_members = false;
-        assert_true(plan_needs_level(&m.in, m.groups->volume));
-        assert_false(model_step(&m));
-        m.in.has_second_members = true;
         model_settle(&m);
         assert_true(model_is_whole(&m, false) && m.n_steps_to_two_voters == 0);
     }

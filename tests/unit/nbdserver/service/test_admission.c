@@ -222,8 +222,8 @@ TEST(the_list_fences_a_storage_host_from_a_shared_volume)
     struct node a_frontend = {.identity.b = {0xa},
                               .version = 1,
                               .role = ROLE_FRONTEND,
-                              .level_min = 1,
-                              .level_max = 1,
+                              .level_min = LEVEL_MIN,
+                              .level_max = LEVEL_MAX,
                               .name = "a-frontend",
                               .host = "a",
                               .address = "a:1"};

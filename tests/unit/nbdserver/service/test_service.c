@@ -139,7 +139,9 @@ static const struct msg *greet(struct front *f, struct asker *a)
     return ask(f, a,
                (struct msg){.type = MSG_HELLO,
                             .cookie = 3,
+                            .ballot.counter = HELLO_CHAINS,
                             .u.hello = {.version = WIRE_VERSION,
+                                        .level_max = LEVEL_MAX,
                                         .role = ROLE_TOOL,
                                         .cluster = *book_cluster(f->rig->book)}});
 }
@@ -267,11 +269,14 @@ TEST(the_operators_socket_takes_nothing_else)
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */
-    assert_int_equal(ask(&f, &a,
-                         (struct msg){.type = MSG_HELLO,
-                                      .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL}})
-                         ->type,
-                     MSG_HELLO);
+    assert_int_equal(
+        ask(&f, &a,
+            (struct msg){
+                .type = MSG_HELLO,
+                .ballot.counter = HELLO_CHAINS,
+                .u.hello = {.version = WIRE_VERSION, .level_max = LEVEL_MAX, .role = ROLE_TOOL}})
+            ->type,
+        MSG_HELLO);
     assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS})->type, MSG_STATUS_REPLY);
     m = ask(&f, &a, command);
     assert_int_equal(m->type, MSG_REFUSED);

@@ -294,7 +294,9 @@ static void greet(struct front *f, struct asker *a)
                      0);
     ask(f, a,
         (struct msg){.type = MSG_HELLO,
+                     .ballot.counter = HELLO_CHAINS,
                      .u.hello = {.version = WIRE_VERSION,
+                                 .level_max = LEVEL_MAX,
                                  .role = ROLE_MANAGER,
                                  .cluster = *book_cluster(f->rig->book)}});
 }

@@ -155,14 +155,14 @@ TEST(a_volume_follows_the_book)
     sim_run_for(rig->world, 250 * NS_PER_MS);
     assert_int_equal(link[1].connects, 2);
     book_remove(rig->book, &rig->disk[2].identity);
-    book_merge_settings(rig->book,
-                        &(struct cluster_settings){.version = 2, .level = 1, .lease_ms = 3000});
+    book_merge_settings(
+        rig->book, &(struct cluster_settings){.version = 2, .level = LEVEL_MIN, .lease_ms = 3000});
     sim_run_for(rig->world, 2 * NS_PER_S);
     assert_false(replica_link_is_up(&link[2]));
     assert_int_equal(rig->replica[0].acceptor->max_lease_ns, 3 * NS_PER_S);
     /* The old lease must not run out before the first beat asks for the longer one. */
-    book_merge_settings(rig->book,
-                        &(struct cluster_settings){.version = 3, .level = 1, .lease_ms = 600000});
+    book_merge_settings(rig->book, &(struct cluster_settings){
+                                       .version = 3, .level = LEVEL_MIN, .lease_ms = 600000});
     for (unsigned i = 0; i < 100; i++) {
         sim_run_for(rig->world, 200 * NS_PER_MS);
         assert_true(volume_has_lease(rig->frontend[0].volume));
