@@ -35,7 +35,6 @@ bool principal_list_limits_storage(const struct book *b, const char *list);
 /* An operator key is a second key of a storage host, which only root and the manager can read
  * (docs/internals/hardening.md#the-operator-key). Its entry has the role storage. In place of a
  * rack, it has the identity of the host's key. It has no expiry until the host has installed it. */
-#define PRINCIPAL_OPERATOR_LEVEL 2
 struct node principal_make_operator(const struct node *host, const struct pki_digest *key);
 bool principal_is_operator(const struct node *n);
 bool principal_is_operator_of(const struct node *n, const struct node *host);

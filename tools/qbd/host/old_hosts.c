@@ -3,12 +3,12 @@
 #include "tools/qbd/host/old_hosts.h"
 
 #include "base/util/json.h"
+#include "base/util/version.h"
 #include "tools/lib/common/command.h"
 
 #define OLDEST_VERSION "0.4"
 #define REPORT_MS 40000u /* A new leader has heard from each client host within this time. */
 #define POLL_MS 1000u
-#define LEVEL_UPGRADE_ADVICE "upgrade to 0.4 first"
 
 static bool has_connected_attachment(json_t *volumes, const char *host)
 {
@@ -59,7 +59,7 @@ static enum verdict check_once(const struct host *h, struct why *why)
             why_set(why,
                     "%s reports no version, so it may be too old for this build; if it "
                     "runs " OLDEST_VERSION " or later, start its service qbd-renew or add --force; "
-                                           "otherwise " LEVEL_UPGRADE_ADVICE,
+                    "otherwise " LEVEL_UPGRADE_ADVICE,
                     name);
             verdict = ONE_UNKNOWN;
         }
