@@ -167,11 +167,16 @@ static bool commit_first_log(struct restore *s)
         cluster_start_node(s->restored);
     }
     sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
-    if (applied(s->keeper) <= s->common_last)
-        restart_frontends(
-            r->cluster); /* The clients are idle, but a session start is an entry too. */
-    return AWAIT(r, applied(s->keeper) > s->common_last, "two replicas commit nothing") &&
-           make_durable(r, s->keeper);
+
+    /* The clients may be idle, but a session start is an entry too. The absent replica may have had
+     * many uncommitted entries, so one session may not be enough. Each of them must commit. */
+    for (uint64_t before; (before = applied(s->keeper)) <= s->common_last;) {
+        restart_frontends(r->cluster);
+        if (!AWAIT(r, applied(s->keeper) > before, "two replicas commit nothing"))
+            return false;
+        sim_run_for(r->world, NS_PER_S);
+    }
+    return make_durable(r, s->keeper);
 }
 
 static bool has_committed_newest_session(const struct machine *n)
