@@ -20,6 +20,7 @@
 struct answer {
     struct uuid id; /* From evidence_orphan_id(). */
     uint32_t recoveries;
+    bool is_of_given_up; /* Otherwise it is a voter's, and only its forks count. */
     bool is_discarded;
     struct log_pos last_write;
     json_t *forks; /* Where recoveries have left the earlier logs, or NULL. */
@@ -42,16 +43,20 @@ static bool is_given_up(const struct managed_group *g, const struct inventory_me
            !(g->membership.label.flags & LABEL_CATALOG);
 }
 
-static bool is_about(const struct answer *a, const struct inventory_member *m)
+/* A voter takes further writes, so it is asked again after a recovery has given it up. */
+static bool is_about(const struct managed_group *g, const struct answer *a,
+                     const struct inventory_member *m)
 {
     struct uuid id = evidence_orphan_id(m);
-    return uuid_equal(&a->id, &id) && a->recoveries == m->row.membership.label.recoveries;
+    bool is_same_log =
+        uuid_equal(&a->id, &id) && a->recoveries == m->row.membership.label.recoveries;
+    return is_same_log && a->is_of_given_up == is_given_up(g, m);
 }
 
 static struct answer *find_answer(const struct managed_group *g, const struct inventory_member *m)
 {
     for (unsigned i = 0; m && g->given_up && i < g->given_up->n_answers; i++)
-        if (is_about(&g->given_up->answer[i], m))
+        if (is_about(g, &g->given_up->answer[i], m))
             return &g->given_up->answer[i];
     return NULL;
 }
@@ -188,13 +193,9 @@ void given_up_forget(struct managed_group *g)
     g->given_up = NULL;
 }
 
-/* Only a quarantined member names its last write. A voter's answer still counts after a recovery
- * has given that voter up, so the end of its log takes that place. */
 static void take_answer(struct given_up *u, json_t *member)
 {
-    json_t *last_write = json_object_get(member, "last_write");
-    u->asked.last_write =
-        parse_position(last_write ? last_write : json_object_get(member, "whole"));
+    u->asked.last_write = parse_position(json_object_get(member, "last_write"));
     u->asked.forks = json_incref(json_object_get(member, "forks"));
     u->answer = must_realloc(u->answer, (u->n_answers + 1) * sizeof *u->answer);
     u->answer[u->n_answers++] = u->asked;
@@ -234,7 +235,8 @@ static void ask(struct given_up *u, const struct inventory_member *member)
     u->ask_at_ns = manager_now(m) + m->timing.poll_ns;
     u->asked_member = member->row.identity;
     u->asked = (struct answer){.id = evidence_orphan_id(member),
-                               .recoveries = member->row.membership.label.recoveries};
+                               .recoveries = member->row.membership.label.recoveries,
+                               .is_of_given_up = is_given_up(u->group, member)};
 
     m->term.n_given_up_requests++;
     rpc_call(m->rpc, &member->disk->node.identity,
