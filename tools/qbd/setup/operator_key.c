@@ -166,9 +166,9 @@ static bool copy_has_key(const char *tls, const char *name, const char *key)
 static int provide_copy(const struct host *h, const char *dir, struct why *why)
 {
     struct host_path tls = host_path(h, "tls");
-    int err = pki_key_copy_make_private(tls.s);
-    if (err)
-        return why_set(why, "cannot make root's key in %s private: %s", tls.s, error_text(err));
+    int cause = pki_key_copy_make_private(tls.s);
+    if (cause)
+        return why_set(why, "cannot make root's key in %s private: %s", tls.s, error_text(cause));
 
     char *key = pki_read(dir, "operator-key", why);
     if (!key)
@@ -176,7 +176,7 @@ static int provide_copy(const struct host *h, const char *dir, struct why *why)
 
     const char *name = pki_is_key_copy(tls.s, PKI_NEXT_KEY_COPY) ? PKI_NEXT_KEY_COPY : PKI_KEY_COPY;
     bool exists = pki_is_key_copy(tls.s, name) && copy_has_key(tls.s, name, key);
-    err = exists ? 0 : write_copy(h, tls.s, key, why);
+    int err = exists ? 0 : write_copy(h, tls.s, key, why);
     pki_text_free(key);
     return err;
 }
