@@ -346,7 +346,7 @@ static void update_site(struct api_request *rq, const char *name)
     if (join_token_parse(site.token, &old) ||
         join_token_parse(json_text(rq->body, "managers"), &present))
         return;
-    if (!uuid_equal(&old.cluster, &present.cluster))
+    if (!uuid_equal(&old.cluster, &present.cluster) || present.n_keys == 0)
         return;
 
     /* The token in a listing has no secret, so the stored secret stays. */

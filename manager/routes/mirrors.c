@@ -107,7 +107,7 @@ void route_add_site(struct api_request *rq)
 
     /* A site's token must have the keys of that site's managers, and must not be a token for a
      * storage host. */
-    if (join_token_parse(text, &t) || t.storage) {
+    if (join_token_parse(text, &t) || t.n_keys == 0 || t.storage) {
         api_fail(rq, 400, "invalid",
                  "the token is not valid; run `qbd cluster token --role site --name NAME` at the "
                  "other site");

@@ -179,8 +179,8 @@ def install(t, k, manager):
 
     upgrade = f"helm upgrade qbd-csi {chart} --namespace qbd"
     shell(t, f"! {upgrade} --set image=a 2>error; grep 'outside cluster' error", **environment)
-    if old_chart != chart:
-        shell(t, f"! {upgrade} --reuse-values 2>error; grep then-reuse-values error", **environment)
+    # This option drops the new chart's defaults, so a new value needs a refusal in the chart.
+    shell(t, f"{upgrade} --reuse-values --dry-run=server", **environment)
     shell(t, f"{upgrade} --reset-then-reuse-values", **environment)
     shell(t, *blocks("Upgrade and maintain"), **environment)
     require(k.call("GET", f"{WORKLOADS}/daemonsets/qbd-storage")[0] == 404, "qbd runs in pods")

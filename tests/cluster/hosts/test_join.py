@@ -39,13 +39,13 @@ def bad_input(t, a, token):
     a.qbd("cluster", "token", "--revoke", revoked["id"])
     foreign = next_token(other.init())
     wait_until("the token expires", lambda: expired["id"] not in a.token("--list"), pause=0.2)
-    address, one_key = Api(other).address.encode() + b"\0", b"\1" + bytes(range(32))
-    elsewhere = forge(token, ADDRESSES_OFFSET, address + one_key, cut=True)
-    without_keys = forge(token, ADDRESSES_OFFSET, address, cut=True)
+    managers = base64.urlsafe_b64decode(foreign.removeprefix("qbd1-"))[ADDRESSES_OFFSET:]
+    elsewhere = forge(token, ADDRESSES_OFFSET, managers, cut=True)
+    without_keys = forge(token, ADDRESSES_OFFSET, Api(a).address.encode() + b"\0", cut=True)
     for args, text, status in [
         (["nonsense"], "does not begin with", 1),
         ([token[:-4]], "incomplete", 1),
-        ([without_keys], "number of keys", 1),
+        ([without_keys], "no key of a manager", 1),
         ([forge(token, SECRET_OFFSET, bytes(16))], "does not know this token", 1),
         ([elsewhere], "the token was not sent", 1),
         ([expired["token"]], "has expired", 1),

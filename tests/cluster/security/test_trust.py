@@ -120,6 +120,7 @@ EXPORTS = [
     (STORAGE, "db+id={id}+standby+watch+operator other other+ro other@s"),
     (STORAGE, f"db{STANDBY}+candidate"),  # The holder may change after it.
     (NOBODY, ".catalog"),
+    (NOBODY, "db+mark=1"),  # Only the socket of an attachment knows marks.
     (NOBODY, "db+relay+watch+offer=1"),  # Even an accepted offer admits no client.
 ]
 # The parties for which an option succeeds, with the snapshot db@s if it takes a name.

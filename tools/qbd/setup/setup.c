@@ -285,6 +285,9 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (wrong)
         return why_set(
             why, "the token is not valid: %s; copy the whole output of qbd cluster token", wrong);
+    if (t.n_keys == 0)
+        return why_set(
+            why, "the token names no key of a manager; create another one with qbd cluster token");
     if (disks->n && !t.storage)
         return why_set(why, "this is a token for a client, which has no disks; create one with qbd "
                             "cluster token --role storage");

@@ -25,7 +25,7 @@ struct reply {
 int site_open(struct site_client *ret, const char *token, const char *addresses, struct why *why)
 {
     *ret = (struct site_client){0};
-    if (join_token_parse(token, &ret->token) || ret->token.storage)
+    if (join_token_parse(token, &ret->token) || ret->token.n_keys == 0 || ret->token.storage)
         return why_set(why, "this is no token of a site; run qbd cluster token --role site --name "
                             "NAME at the other site");
     if (addresses && !join_token_set_addresses(&ret->token, addresses))

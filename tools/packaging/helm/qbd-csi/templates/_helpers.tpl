@@ -3,14 +3,7 @@ SPDX-License-Identifier: Apache-2.0
 A Kubernetes cluster has only one driver named csi.qbd, so no name depends on the release's name.
 */}}
 
-{{- define "qbd-csi.requireDefaults" -}}
-{{- if not (and .Values.storage .Values.podFailover .Values.shares) }}
-{{- fail "--reuse-values drops the defaults of this chart. Use --reset-then-reuse-values." }}
-{{- end }}
-{{- end }}
-
 {{- define "qbd-csi.labels" -}}
-{{- include "qbd-csi.requireDefaults" . -}}
 app.kubernetes.io/name: qbd-csi
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
