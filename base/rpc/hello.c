@@ -76,8 +76,9 @@ const char *hello_check(const struct book *book, const struct tls_identity *who,
     if (m->u.hello.role != ROLE_TOOL && !uuid_equal(&m->u.hello.cluster, book_cluster(book)))
         return "it belongs to another cluster";
 
-    /* HELLO names no version, but exactly the builds before 0.4 lack this flag. */
-    if (!(m->ballot.counter & HELLO_CHAINS))
+    /* HELLO names no version, but exactly the daemons before 0.4 lack this flag. The commands of
+     * 0.4 lack it too. */
+    if (m->u.hello.role != ROLE_TOOL && !(m->ballot.counter & HELLO_CHAINS))
         return "one side runs a qbd before 0.4; " LEVEL_UPGRADE_ADVICE;
     if (!has_common_level(book, m))
         return "one side does not support the cluster's format level; compare qbd --version on "

@@ -134,6 +134,8 @@ def scenario(t):
     a.qbd("backup", "create", "wide@before", target)
 
     change_all(work, BIN, "upgrade")
+    # This command of the earlier release talks to each disk itself.
+    run([old / "qbd", *a.argv("scrub", "--now")[1:]], timeout=180)
     change_all(work, old, "return")
     change_all(work, BIN, "again")
     wait_level(hosts, highest_level(old))

@@ -194,7 +194,7 @@ TEST(holders_wait_for_the_check_of_a_manager)
 
 TEST(a_peer_before_0_4_is_refused_with_the_ways_to_upgrade)
 {
-    static const enum node_role roles[] = {ROLE_FRONTEND, ROLE_REPLICA, ROLE_MANAGER, ROLE_TOOL};
+    static const enum node_role roles[] = {ROLE_FRONTEND, ROLE_REPLICA, ROLE_MANAGER};
     begin(1);
     for (size_t i = 0; i < 2 * ARRAY_LEN(roles); i++) {
         struct rr_probe *p = rr_connect(rr);
