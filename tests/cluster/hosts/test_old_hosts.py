@@ -43,7 +43,7 @@ def scenario(t):
         "it is connected",
         lambda: a.json("volume", "show", "db")["attachments"][0]["state"] == "connected",
     )
-    refused(restart(), "app reports no version")
+    refused(restart("--force"), "app reports no version")
 
     report("0.4.0")
     require(restart("--force").returncode == 0, "a host of the last release is refused")

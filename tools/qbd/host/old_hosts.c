@@ -5,10 +5,12 @@
 #include "base/util/json.h"
 #include "base/util/version.h"
 #include "tools/lib/common/command.h"
+#include "tools/lib/common/outcome.h"
 
 #define OLDEST_VERSION "0.4"
 #define REPORT_MS 40000u /* A new leader has heard from each client host within this time. */
 #define POLL_MS 1000u
+#define QUIET_POLLS 3u
 
 static bool has_connected_attachment(json_t *volumes, const char *host)
 {
@@ -30,6 +32,10 @@ static bool runs_without_version(const struct host *h, json_t *host, json_t **vo
         return false;
     if (!json_text_is(host, "role", "client"))
         return json_text_is(host, "state", "up");
+
+    /* This restart starts the service that reports this host's version. */
+    if (json_text_is(host, "name", h->name))
+        return false;
 
     if (!*volumes)
         *volumes = host_call(h, "GET", "/v1/volumes", NULL, &(struct why){0});
@@ -58,7 +64,7 @@ static enum verdict check_once(const struct host *h, struct why *why)
         if (runs_without_version(h, host, &volumes)) {
             why_set(why,
                     "%s reports no version, so it may be too old for this build; if it "
-                    "runs " OLDEST_VERSION " or later, start its service qbd-renew or add --force; "
+                    "runs " OLDEST_VERSION " or later, run qbd cluster start there; "
                     "otherwise " LEVEL_UPGRADE_ADVICE,
                     name);
             verdict = ONE_UNKNOWN;
@@ -67,14 +73,19 @@ static enum verdict check_once(const struct host *h, struct why *why)
     return verdict;
 }
 
-int old_hosts_check(const struct host *h, bool force, struct why *why)
+int old_hosts_check(const struct host *h, struct why *why)
 {
     uint64_t until_ms = clock_now_ms() + REPORT_MS;
-    for (;; clock_sleep_ms(POLL_MS)) {
+    for (unsigned n_polls = 1;; n_polls++, clock_sleep_ms(POLL_MS)) {
         enum verdict verdict = check_once(h, why);
-        if (verdict == ALL_CURRENT || (verdict == ONE_UNKNOWN && force))
+        if (verdict == ALL_CURRENT)
             return 0;
         if (verdict == ONE_OLD || clock_now_ms() > until_ms)
             return -1;
+
+        if (n_polls == QUIET_POLLS) {
+            puts("waiting: a host has not reported its version");
+            outcome_flush_stdout();
+        }
     }
 }

@@ -6,7 +6,7 @@
 #include "tools/qbd/setup/host.h"
 
 /* Returns -1 if a running host is older than the last release, and otherwise 0, also if no manager
- * answers. With `force`, a host whose version is not known does not count. */
-MUST_USE int old_hosts_check(const struct host *h, bool force, struct why *why);
+ * answers. */
+MUST_USE int old_hosts_check(const struct host *h, struct why *why);
 
 #endif

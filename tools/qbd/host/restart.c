@@ -258,7 +258,7 @@ int restart_host(const struct host *h, bool force, struct disruption *d, struct 
                         .down = down,
                         .api = {.tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS}};
 
-    if (host_check_level(h, why) < 0 || old_hosts_check(h, force, why) < 0)
+    if (host_check_level(h, why) < 0 || old_hosts_check(h, why) < 0)
         return why_append(why, "nothing was restarted");
 
     /* The installed service may adopt a device of nbd-client that would count as a writer. */
