@@ -113,7 +113,7 @@ const char *join_token_parse(const char *text, struct join_token *ret)
 
     size_t left = sizeof e.addresses - (size_t)(address - e.addresses);
     t.n_keys = left ? (uint8_t)*address++ : 0;
-    if (t.n_keys > JOIN_MANAGERS_MAX || (t.n_keys && t.n_keys * sizeof *t.key >= left))
+    if (t.n_keys > JOIN_MANAGERS_MAX || t.n_keys * sizeof *t.key >= left)
         return "its number of keys is invalid";
     memcpy(t.key, address, t.n_keys * sizeof *t.key);
 
