@@ -35,8 +35,7 @@ class NewFiles(unittest.TestCase):
     def setUp(self):
         self.top = Path(self.enterContext(tempfile.TemporaryDirectory()))
         shutil.copytree(SOURCE / "tests/lint", self.top / "tests/lint")
-        for name in ".clang-tidy", ".eslintrc.json":
-            shutil.copy(SOURCE / name, self.top)
+        shutil.copy(SOURCE / ".clang-tidy", self.top)
 
     def write(self, files):
         for path, text in files.items():
