@@ -237,5 +237,6 @@ int command_host(int argc, char **argv)
         {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
          .options = {VERB_JSON}},
     };
+
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -334,6 +334,7 @@ static const char *other_command(const char *noun, const char *verb)
         {"qbd host", "drain", "qbd disk drain for each of its disks"},
         {"qbd host", "status", "qbd host list"},
     };
+
     for (size_t i = 0; i < ARRAY_LEN(others); i++)
         if (strcmp(noun, others[i].noun) == 0 && strcmp(verb, others[i].verb) == 0)
             return others[i].command;
