@@ -124,10 +124,10 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
     for host in hosts:
         run([f"{BIN}/next-level/qbd", *host.argv("host", "restart", "--force")[1:]], timeout=180)
     c.qbd("cluster", "stop")
-    wait_until("the level rises", lambda: "3" in a.qbd("cluster", "upgrade", check=False).stdout)
+    wait_until("the level rises", lambda: "4" in a.qbd("cluster", "upgrade", check=False).stdout)
     for host in hosts[:2]:
         path = f"nodes/{host.name}-manager/book.json"
-        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 3)
+        wait_until(path, lambda: json.loads(host.read(path))["settings"]["level"] == 4)
     before = all_pids(hosts)
     for host in a, c:
         for command in (
@@ -136,7 +136,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
             ["disk", "add", host.disk(3)],
             ["disk", "grow", f"{host.name}-disk1", "--force"],
         ):
-            refused(host.qbd(*command, check=False), "at format level 3")
+            refused(host.qbd(*command, check=False), "at format level 4")
             require(all_pids(hosts) == before, f"{command} has started or stopped a daemon")
         require(not os.path.exists(host.disk(3)), f"{host.name} has formatted a disk")
     require(not under_maintenance(a), "a refused restart has taken the turn")
@@ -145,7 +145,7 @@ def an_old_build_stops_nothing_at_a_higher_level(hosts):
 def an_old_build_completes_its_join_after_an_upgrade(t, a):
     d = Host(t, "d")
     join = d.argv("cluster", "join", *d.options(), a.token(), d.disk())
-    refused(run(join, check=False), "at format level 3")
+    refused(run(join, check=False), "at format level 4")
     require(not os.path.exists(d.disk()), "the old build has formatted a disk")
     run([f"{BIN}/next-level/qbd", *join[1:]], timeout=180)
 
