@@ -7,6 +7,7 @@
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
 #include "base/proto/erasure.h"
+#include "base/proto/writer_lock.h"
 #include "base/util/parse.h"
 
 static bool is_erasure_code(const char *text)
@@ -47,6 +48,14 @@ const struct property property_table[] = {
     {"read-only", "read_only", PROPERTY_SWITCH,
      .traits = PROPERTY_CHANGES | PROPERTY_IN_PAGE | PROPERTY_DETAIL, .noun = "property read-only",
      .label_flag = LABEL_READ_ONLY, .key_help = "on or off", .heading = "read-only"},
+
+    {"multi-writer", "multi_writer", PROPERTY_SWITCH,
+     .traits = AT_ANY_CREATION | PROPERTY_CHANGES | PROPERTY_IN_PAGE,
+     .noun = "property multi-writer", .label_flag = LABEL_MULTI_WRITER,
+     .option_help = "Let several machines write without an attachment, as a cluster file system "
+                    "needs",
+     .key_help = "Let several machines write without an attachment: on or off",
+     .heading = "multi-writer"},
 
     {"class", "class", PROPERTY_TEXT,
      .traits = AT_ANY_CREATION | PROPERTY_CHANGES | PROPERTY_IN_STORAGE_CLASS | PROPERTY_IN_PAGE |
@@ -257,6 +266,7 @@ void property_store_all(const json_t *request, struct label *label)
         if (value && is_in_label(p))
             store(p, value, label);
     }
+    writer_lock_follow_flag(label);
 }
 
 void property_inherit_all(const struct label *origin, struct label *clone)

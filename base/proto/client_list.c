@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/writer_lock.h"
 #include "base/util/text.h"
 
 #define IPV4_PREFIX_BITS 96u
@@ -47,6 +48,18 @@ bool client_address_parse(const char *peer, struct in6_addr *ret)
         peer = "127.0.0.1";
     return *peer == '[' ? parse_ip(peer + 1, strcspn(peer + 1, "]"), ret)
                         : parse_ip(peer, strcspn(peer, ":"), ret);
+}
+
+bool client_address_is_loopback(const char *peer)
+{
+    struct in6_addr address;
+    return client_address_parse(peer, &address) &&
+           client_list_has_address("plain:127.0.0.0/8,plain:::1/128", &address);
+}
+
+bool client_ip_parse(const char *text, struct in6_addr *ret)
+{
+    return parse_ip(text, strlen(text), ret);
 }
 
 /* Parses "plain:NETWORK/BITS". The bits of an IPv4 network also count the prefix of its mapping. */
@@ -314,7 +327,14 @@ bool label_may_exclude(const struct label *from, const struct label *to)
     for (struct host_token t = {0}; label_next_attachment(from, &t);)
         if (!label_accepts_token(to, t.token))
             return true;
-    return strcmp(label_clients(from), label_clients(to)) != 0;
+    return strcmp(label_clients(from), label_clients(to)) != 0 || writer_lock_may_exclude(from, to);
+}
+
+/* Stores the grants and the list, and keeps the writer's lock behind them. */
+static void store_field(struct label *l, const char *text)
+{
+    text_set(l->clients, text,
+             label_has_room_for_lock(l) ? CLIENT_LIST_MAX + 1 : sizeof l->clients);
 }
 
 /* Appends a grant at text[used], and names its host by the offset in `list` if that is shorter.
@@ -352,7 +372,7 @@ static bool rewrite_field(struct label *l, const char *list, const char *removed
         return false;
 
     memcpy(text + used, list, strlen(list) + 1);
-    TEXT_SET(l->clients, text);
+    store_field(l, text);
     return true;
 }
 
@@ -364,9 +384,13 @@ bool label_set_clients(struct label *l, const char *list)
 
 void label_reset_attachments(struct label *l, const char *host, uint64_t token)
 {
+    struct writer_lock lock = label_writer_lock(l);
+    if (writer_lock_is_held(&lock))
+        writer_lock_bar(l, &lock.writer);
+
     char list[LABEL_CLIENTS_BYTES];
     TEXT_SET(list, label_clients(l));
-    TEXT_SET(l->clients, list);
+    store_field(l, list);
     TEXT_SET(l->attached_to, host);
     l->flags &= ~LABEL_ADMITS_ATTACHED;
     l->token = token;

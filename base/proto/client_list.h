@@ -19,8 +19,8 @@
 #include "base/proto/membership.h"
 #include "base/util/why.h"
 
-/* The end of the field is left to later format levels, because a label has no other spare byte. A
- * stored list may be longer. It stays valid, and may become shorter. */
+/* The end of the field has the writer's lock, because a label has no other spare byte. A stored
+ * list may be longer. It stays valid, and may become shorter. */
 #define LABEL_SPARE_BYTES 64
 #define CLIENT_LIST_MAX (LABEL_CLIENTS_BYTES - LABEL_SPARE_BYTES - 1)
 
@@ -64,6 +64,9 @@ void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements);
 /* Takes the address from the peer of a connection. IPv4 is mapped into IPv6, and a unix socket
  * counts as 127.0.0.1. */
 MUST_USE bool client_address_parse(const char *peer, struct in6_addr *ret);
+bool client_address_is_loopback(const char *peer);
+/* Parses an address without a port or brackets. */
+MUST_USE bool client_ip_parse(const char *text, struct in6_addr *ret);
 
 /* ---- the list and the tokens in a label ---- */
 
@@ -91,11 +94,11 @@ bool label_find_attachment(const struct label *label, const char *host, struct h
 bool label_find_token(const struct label *label, uint64_t token, struct host_token *ret);
 /* Returns true for the token of an attached host, and for the label's token of a shared volume. */
 bool label_accepts_token(const struct label *label, uint64_t token);
-/* Returns true if `to` has another list than `from`, or ends the token of an attached host. */
+/* Returns true if `to` has another list than `from`, or ends a token or the writer's lock. */
 bool label_may_exclude(const struct label *from, const struct label *to);
 
-/* Ends all tokens. The volume becomes exclusive to `host`, or shared if that is "". `token` must be
- * random. */
+/* Ends all tokens, and bars the writer that has the lock. The volume becomes exclusive to `host`,
+ * or shared if that is "". `token` must be random. */
 void label_reset_attachments(struct label *label, const char *host, uint64_t token);
 /* Gives a token to a host that has none. `m` must be an edit of the committed membership, whose
  * slot makes the token unique. Returns false, and changes nothing, if the label has no room. */

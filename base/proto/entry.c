@@ -12,6 +12,7 @@
 
 #include "base/proto/layout.h"
 #include "base/proto/mirror.h"
+#include "base/proto/writer_lock.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -76,7 +77,7 @@ static bool rewrite_is_valid(const struct label *l)
 
 static bool label_is_valid(const struct label *l)
 {
-    if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
+    if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !label_clients_are_valid(l) ||
         !TEXT_IS_ASCII(l->trash.name) || !TEXT_IS_ASCII(l->disk_class))
         return false;
     if (l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
@@ -93,6 +94,8 @@ static bool label_is_valid(const struct label *l)
 
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
                            LABEL_SMALL_SECTORS | LABEL_SETTABLE_FLAGS | LABEL_ADMITS_ATTACHED;
+    if (l->level < WRITER_LOCK_LEVEL)
+        known_flags &= ~(unsigned)LABEL_MULTI_WRITER;
     if (l->flags & ~known_flags)
         return false;
 

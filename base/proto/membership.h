@@ -136,9 +136,10 @@ enum label_flag {
     LABEL_CSI = 32, /* A login with the role csi may change the volume. */
     /* An operator has made the attachment, so its host needs no element in the list of clients. */
     LABEL_ADMITS_ATTACHED = 64,
+    LABEL_MULTI_WRITER = 128, /* The volume has no writer's lock (base/proto/writer_lock.h). */
 };
 /* These flags may change whenever a volume admits ACTION_SET (base/proto/permit.h). */
-#define LABEL_SETTABLE_FLAGS LABEL_CSI
+#define LABEL_SETTABLE_FLAGS (LABEL_CSI | LABEL_MULTI_WRITER)
 
 /* Identifies a snapshot. All zeroes mean "none". */
 struct snapshot_ref {
@@ -255,7 +256,8 @@ struct label {
     struct rate_limit limit;
     struct trash_entry trash;
     char disk_class[DISK_CLASS_BYTES]; /* The class of the disks that it may use, or "" for all. */
-    /* See base/proto/client_list.h. It is the last field, because a disk stores its end apart. */
+    /* See base/proto/client_list.h and writer_lock.h. It is the last field, because a disk stores
+     * its end apart. */
     char clients[LABEL_CLIENTS_BYTES];
 };
 static_assert(sizeof(struct label) == 2720, "label has no padding");

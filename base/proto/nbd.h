@@ -71,7 +71,8 @@ enum nbd_info_type {
     NBD_INFO_QBD_LIMIT = 0x7163,  /* Not in the specification. qbd attach asks for it. */
     NBD_INFO_QBD_SECTOR = 0x7164, /* Not in the specification. qbd attach asks for it. */
     /* Not in the specification. It gives a relay connection the 16-bit code of its refusal. */
-    NBD_INFO_QBD_REFUSAL = 0x7165
+    NBD_INFO_QBD_REFUSAL = 0x7165,
+    NBD_INFO_QBD_LOCK = 0x7166 /* Not in the specification. It follows NBD_INFO_QBD_TOKEN. */
 };
 
 enum nbd_transmission_flag {
@@ -151,6 +152,13 @@ struct NBD_PACKED nbd_info_token {
     uint64_t session, serial;
 };
 static_assert(sizeof(struct nbd_info_token) == 26, "nbd_info_token has no padding");
+
+/* The serial of the client's struct writer_claim. It is not sent while it is 0. */
+struct NBD_PACKED nbd_info_lock {
+    uint16_t type;
+    uint32_t serial;
+};
+static_assert(sizeof(struct nbd_info_lock) == 6, "nbd_info_lock has no padding");
 
 /* The volume's struct rate_limit. It is sent only if there is a limit. */
 struct NBD_PACKED nbd_info_limit {

@@ -10,6 +10,7 @@
 #include "base/proto/client_list.h"
 #include "base/proto/draft.h"
 #include "base/proto/mirror.h"
+#include "base/proto/writer_lock.h"
 #include "base/util/text.h"
 
 /* After a recovery, the manager restores a volume's size and pins, and makes its name unique. */
@@ -87,6 +88,11 @@ const struct permit_row permit_rows[N_VOLUME_CONDITIONS] = {
         ACTION_DEMOTE,
         EPERM, "it is attached to HOST; run `qbd detach VOLUME` there first, or `qbd detach VOLUME "
                "--host HOST --force` on a host with disks"},
+    [IS_LOCKED] = {"locked",
+        SETTINGS | HISTORY | USE | REWRITE | ACTION_RENAME | ACTION_SNAPSHOT,
+        ACTION_DEMOTE,
+        EPERM, "it is in use by WRITER, which has the writer's lock; disconnect that machine "
+               "first, or run `qbd detach VOLUME --force` if it is dead"},
     [IS_READ_ONLY] = {"read-only",
         SETTINGS | HISTORY | USE | REWRITE | DELETE | ACTION_RENAME | ACTION_SNAPSHOT |
             ACTION_SET_SECTOR_SIZE,
@@ -112,6 +118,7 @@ uint32_t label_conditions(const struct label *l)
         return CONDITION(label_is_in_trash(l) ? IS_IN_TRASH : IS_HIDDEN);
 
     struct host_token first = {0};
+    struct writer_lock lock = label_writer_lock(l);
     const bool holds[N_VOLUME_CONDITIONS] = {
         [IS_RESTORING] = draft_has_name(l->name),
         [IS_DEMOTED] = l->mirror_role == MIRROR_DEMOTED,
@@ -121,6 +128,7 @@ uint32_t label_conditions(const struct label *l)
         [IS_FLATTENING] = l->rewrite == LABEL_REWRITE_FLATTEN,
         [IS_ATTACHED] = l->attached_to[0],
         [IS_SHARED] = !l->attached_to[0] && label_next_attachment(l, &first),
+        [IS_LOCKED] = writer_lock_is_held(&lock),
         [IS_READ_ONLY] = l->flags & LABEL_READ_ONLY,
     };
 
@@ -170,7 +178,8 @@ static uint32_t client_actions(const struct label *a, const struct label *b, str
 {
     uint32_t actions = strcmp(label_clients(a), label_clients(b)) != 0 ? ACTION_SET : 0;
 
-    /* Only a new attachment is an action. No condition may prevent a detach. */
+    /* Only a new attachment is an action. No condition may prevent a detach, or a change of the
+     * writer's lock, which shares the field `clients`. */
     if (b->attached_to[0] && !a->attached_to[0])
         actions |= ACTION_ATTACH;
     for (struct host_token t = {0}; label_next_attachment(b, &t);)
@@ -274,19 +283,21 @@ uint32_t permit_actions(const struct membership *from, const struct membership *
 
 /* ---- the decision ---- */
 
-/* Copies a row's refusal to `why`, with the names in place of VOLUME and HOST. */
-static void explain(const char *refusal, const struct label *l, struct why *why)
+void permit_explain(enum volume_condition c, const struct label *l, struct why *why)
 {
     struct host_token first = {0};
+    struct writer_lock lock = label_writer_lock(l);
     size_t used = 0;
     label_next_attachment(l, &first);
 
-    for (const char *at = refusal; *at && used < sizeof why->text;) {
+    for (const char *at = permit_rows[c].refusal; *at && used < sizeof why->text;) {
         const char *value = NULL;
         if (strncmp(at, "VOLUME", strlen("VOLUME")) == 0)
             value = label_is_in_trash(l) ? l->trash.name : l->name;
         else if (strncmp(at, "HOST", strlen("HOST")) == 0)
             value = first.host;
+        else if (strncmp(at, "WRITER", strlen("WRITER")) == 0)
+            value = lock.writer.name;
 
         used += (size_t)snprintf(why->text + used, sizeof why->text - used, "%.*s",
                                  value ? NAME_MAX_BYTES : 1, value ? value : at);
@@ -310,7 +321,7 @@ int permit_check(const struct label *label, uint32_t conditions, uint32_t owned,
         uint32_t allowed = row->allows | (owned & CONDITION(c) ? row->owner_may : 0);
         if ((conditions & CONDITION(c)) && (actions & ~allowed)) {
             assert(row->error > 0);
-            explain(row->refusal, label, why);
+            permit_explain(c, label, why);
             return -row->error;
         }
     }

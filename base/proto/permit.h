@@ -28,6 +28,7 @@ enum volume_condition {
     IS_FLATTENING,
     IS_ATTACHED, /* Exclusively. */
     IS_SHARED,   /* Hosts have attached it with --shared, and have tokens of their own. */
+    IS_LOCKED,   /* A client has the writer's lock (base/proto/writer_lock.h). */
     IS_READ_ONLY,
     /* Its claim was deleted, and its snapshots keep it (base/api/claim.h). Only the manager checks
      * this. */
@@ -78,7 +79,8 @@ struct permit_row {
     /* The further actions of the condition's owner: the restore, the mirror, or a repair. */
     uint32_t owner_may;
     int error;
-    const char *refusal; /* The reason and the way forward. VOLUME and HOST are placeholders. */
+    /* The reason and the way forward. VOLUME, HOST and WRITER are placeholders. */
+    const char *refusal;
 };
 
 extern const struct permit_row permit_rows[N_VOLUME_CONDITIONS];
@@ -94,6 +96,9 @@ static inline bool label_is(const struct label *label, enum volume_condition c)
 /* Returns the set of actions that turn `from` into `to`. Both are memberships of a lead group. */
 uint32_t permit_actions(const struct membership *from, const struct membership *to,
                         const struct table_change *table_change);
+
+/* Sets `why` to the refusal of a condition that holds. */
+void permit_explain(enum volume_condition c, const struct label *label, struct why *why);
 
 /* Returns 0 if all `conditions` allow all `actions`. The caller is the owner of the conditions in
  * `owned`. Otherwise it returns -errno, and sets `why` to a clause that calls the volume "it". */

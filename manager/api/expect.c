@@ -5,7 +5,7 @@
  * catalog follows its check in the same callback. A change of a volume is checked against the
  * membership that its compare-and-swap replaces. */
 #include "base/api/property.h"
-#include "base/proto/client_list.h"
+#include "base/proto/writer_lock.h"
 #include "base/api/expectation.h"
 #include "manager/api/operation.h"
 
@@ -65,6 +65,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
 
     json_put_text(o, "name", l->name);
     json_put_text(o, "class", l->disk_class);
+    json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(l).writer.name));
     json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
     json_put_count(o, "sector_size_bytes", label_sector_bytes(l));

@@ -15,7 +15,8 @@
 /* Returns the conditions as whose owner a mirror acts. With force, it ends the attachments. */
 static inline uint32_t mirror_owned_conditions(bool force)
 {
-    return CONDITIONS_OF_MIRROR | (force ? CONDITION(IS_ATTACHED) | CONDITION(IS_SHARED) : 0);
+    uint32_t in_use = CONDITION(IS_ATTACHED) | CONDITION(IS_SHARED) | CONDITION(IS_LOCKED);
+    return CONDITIONS_OF_MIRROR | (force ? in_use : 0);
 }
 
 /* The local volumes of a mirror. It is valid until the caller returns to the loop. */

@@ -25,8 +25,10 @@ uint32_t permission_conditions(const struct managed_volume *v, const struct labe
 int permission_check(const struct managed_volume *v, uint32_t owned, uint32_t actions,
                      struct why *why)
 {
+    /* The holder releases the writer's lock without the manager, whose label may still have it. */
     const struct label *label = managed_label(v);
-    return permit_check(label, permission_conditions(v, label), owned, actions, why);
+    uint32_t conditions = permission_conditions(v, label) & ~CONDITION(IS_LOCKED);
+    return permit_check(label, conditions, owned, actions, why);
 }
 
 /* The changes that the manager makes by itself are repairs, or follow from an earlier request. */

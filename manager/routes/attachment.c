@@ -19,6 +19,7 @@ struct attachment {
     bool is_only;                 /* Even with force, the request detaches no other host. */
     bool was_found;               /* An attempt has found the token that the request ends. */
     char subject[NAME_MAX_BYTES]; /* The host that was attached or detached, or "". */
+    struct writer fenced;         /* The writer whose lock the request ends. Its id may be 0. */
     uint64_t token;               /* The result. */
     struct label label;           /* The result. The group's own label may already be newer. */
 };
@@ -36,10 +37,11 @@ static void reply(struct operation *op)
     char token[TOKEN_TEXT_BYTES];
     bool attaches = op->rq->route->handle == route_attach;
     api_reply(op->rq, 200,
-              json_pack("{ss* ss ss ss? ss* ss}", "host", a->subject[0] ? a->subject : NULL, "id",
-                        group_key(op->volume->id).text, "name", a->label.name, "attached_to",
+              json_pack("{ss* ss ss ss? ss* ss so*}", "host", a->subject[0] ? a->subject : NULL,
+                        "id", group_key(op->volume->id).text, "name", a->label.name, "attached_to",
                         *host ? host : NULL, "token", attaches ? token_text(a->token, token) : NULL,
-                        "holder", op->volume->holder.name));
+                        "holder", op->volume->holder.name, "barred_client",
+                        a->fenced.id != 0 ? writer_element(&a->fenced) : NULL));
 }
 
 /* Keeps the results for the reply. A request that leaves the label as it is writes no event. */
@@ -129,7 +131,7 @@ static int check_no_sharer(struct change *c, const struct label *l)
 
 static int attach_alone_or_shared(struct change *c, struct membership *m)
 {
-    const struct attachment *a = c->user;
+    struct attachment *a = c->user;
     struct label *l = &m->label;
     bool is_exclusive = l->attached_to[0];
 
@@ -147,6 +149,11 @@ static int attach_alone_or_shared(struct change *c, struct membership *m)
     if (!a->force && !a->shared && !is_exclusive && check_no_sharer(c, l) < 0)
         return -EPERM;
 
+    if (resets && !a->force && writer_yield_to_host(c, l, a->host) < 0)
+        return -EPERM;
+
+    if (label_is(l, IS_LOCKED) && resets)
+        a->fenced = label_writer_lock(l).writer;
     if (resets)
         label_reset_attachments(l, a->shared ? "" : a->host, manager_draw_token(a->op.manager));
 
@@ -217,6 +224,26 @@ static bool has_other_id(const struct attachment *a, const struct label *l)
            strcmp(json_string_value(id), attachment_id_of_token(t.token).text) != 0;
 }
 
+/* L6: a forced request ends the lock of the writer that it names, or of any if it names nothing. A
+ * later attempt keeps to that writer, because another machine may have taken the lock since. */
+static void fence_writer(struct attachment *a, struct label *l)
+{
+    json_t *query = a->op.rq->query;
+    struct writer_lock lock = label_writer_lock(l);
+    bool names_nothing = !json_object_get(query, "host") && !json_object_get(query, "token");
+    bool is_meant = a->is_only ? !json_object_get(query, "attachment_id") &&
+                                     strcmp(a->host, lock.writer.name) == 0
+                               : names_nothing;
+
+    if (a->force && is_meant && writer_lock_is_held(&lock) && a->fenced.id == 0) {
+        a->fenced = lock.writer;
+        a->was_found = true;
+        TEXT_SET(a->subject, lock.writer.name);
+    }
+    if (a->fenced.id != 0 && label_has_room_for_lock(l))
+        writer_lock_bar(l, &a->fenced);
+}
+
 static int detach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
@@ -233,6 +260,8 @@ static int detach(struct change *c, struct membership *m)
     /* The CSI controller unpublishes a shared volume without force, and expects a fence. */
     if (!is_exclusive && !a->is_only && client_list_count(label_clients(&before), ELEMENT_CSI) > 0)
         c->flags |= COMMAND_FORCE;
+
+    fence_writer(a, &m->label);
 
     bool detaches_all = is_exclusive && a->force && !a->is_only && !*token;
     if (detaches_all) {
@@ -258,7 +287,7 @@ static int detach(struct change *c, struct membership *m)
 
 /* ---- a new list of clients ---- */
 
-static bool list_lets_write(const struct book *book, const char *list, const char *host)
+bool attachment_list_lets_write(const struct book *book, const char *list, const char *host)
 {
     struct node n;
     bool is_storage = false;
@@ -285,7 +314,7 @@ static bool replaces_all_writers(const struct book *book, const char *from, cons
         const char *name = json_string_value(element);
         if (client_element_kind(name) == ELEMENT_STORAGE_LIMIT)
             continue;
-        if (list_lets_write(book, to, name))
+        if (attachment_list_lets_write(book, to, name))
             return false;
         had_writer = true;
     }
@@ -299,11 +328,13 @@ int attachment_set_clients(struct change *c, struct label *l, const char *list, 
     const struct label before = *l;
     const char *old = label_clients(&before);
 
+    writer_follow_list(c, l, list);
+
     for (struct host_token t = {0}; label_next_attachment(&before, &t);) {
         /* A host that may write by the old list, but not by the new one, is fenced. */
-        bool was_listed =
-            t.admits ? client_list_has(old, t.host) : list_lets_write(m->book, old, t.host);
-        if (!was_listed || list_lets_write(m->book, list, t.host))
+        bool was_listed = t.admits ? client_list_has(old, t.host)
+                                   : attachment_list_lets_write(m->book, old, t.host);
+        if (!was_listed || attachment_list_lets_write(m->book, list, t.host))
             continue;
 
         if (only_adds)

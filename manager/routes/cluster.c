@@ -204,15 +204,26 @@ static int level_max_of(const struct manager *m, const struct node *n)
     return n->level_max;
 }
 
-/* M19: the level rises only to one that every registered daemon supports, even one that is away. */
-void route_upgrade(struct api_request *rq)
+/* L7: the holders set the property, because only they can do so before the next write. */
+static json_t *list_multi_writer_volumes(const struct manager *m)
 {
+    json_t *names = json_array();
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        const struct inventory_group *reports = group_reports(&v->first);
+        if (reports && health_needs_multi_writer(m->inventory, reports))
+            json_array_append_new(names, json_lossy_string(managed_name(v)));
+    }
+    return names;
+}
+
+/* M19: the level rises only to one that every registered daemon supports, even one that is away. */
+static void raise_level(struct operation *op)
+{
+    struct api_request *rq = op->rq;
     struct manager *m = rq->manager;
     int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
     struct node oldest = m->self, n;
-
-    if (!request_unpack(rq, "{}"))
-        return;
 
     /* `level` becomes the highest level that all daemons support, and `highest` the highest that
      * any of them supports. */
@@ -237,7 +248,17 @@ void route_upgrade(struct api_request *rq)
     }
 
     level = level > previous ? level : previous;
+    bool adds_lock = previous < (int)WRITER_LOCK_LEVEL && level >= (int)WRITER_LOCK_LEVEL;
     if (request_check_stored(rq, settings_set_level(m, (unsigned)level)))
         api_reply_when_durable(rq, 200,
-                               json_pack("{si si}", "level", level, "previous_level", previous));
+                               json_pack("{si si so*}", "level", level, "previous_level", previous,
+                                         "multi_writer_volumes",
+                                         adds_lock ? list_multi_writer_volumes(m) : NULL));
+}
+
+void route_upgrade(struct api_request *rq)
+{
+    if (request_unpack(rq, "{}"))
+        operation_refresh(operation_start(rq, sizeof(struct operation), "raise the format level"),
+                          COLLECT_ROWS, raise_level);
 }

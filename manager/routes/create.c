@@ -221,14 +221,14 @@ static void poll_and_begin(struct creation *c)
     operation_refresh(&c->op, COLLECT_ROWS, begin);
 }
 
-/* Returns true if the existing volume has the base, the class, the mirror role and the CSI flag
+/* Returns true if the existing volume has the base, the class, the mirror role and the flags
  * that the request asks for. */
 static bool is_same_kind(const struct label *existing, const struct label *wanted)
 {
     return memcmp(&existing->base, &wanted->base, sizeof existing->base) == 0 &&
            strcmp(existing->disk_class, wanted->disk_class) == 0 &&
            existing->mirror_role == wanted->mirror_role &&
-           !((existing->flags ^ wanted->flags) & LABEL_CSI);
+           !((existing->flags ^ wanted->flags) & LABEL_SETTABLE_FLAGS);
 }
 
 /* Answers a request whose name is in use. A repeated request finds the volume that the first one

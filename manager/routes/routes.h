@@ -3,6 +3,7 @@
 #ifndef QBD_MANAGER_ROUTES_ROUTES_H
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
+#include "base/proto/writer_lock.h"
 #include "base/api/join_token.h"
 #include "manager/catalog/token_record.h"
 #include "manager/control/rules.h"
@@ -110,10 +111,23 @@ bool volumes_take_clients(struct operation *op, json_t *clients, char list[LABEL
  * place in it. With `only_adds`, it refuses to fence. Returns 0 or a refusal of the change. */
 MUST_USE int attachment_set_clients(struct change *c, struct label *label, const char *list,
                                     bool only_adds);
+bool attachment_list_lets_write(const struct book *book, const char *list, const char *host);
 /* Returns true if the disk may be removed. Otherwise it ends the request, or gives up the moves to
  * a disk that has failed, and continues with `again` later. */
 bool disks_prepare_removal(struct operation *op, const struct inventory_node *disk,
                            operation_step_fn *again);
+
+/* ---- writer.c: the steps of an edit that concern the writer's lock ---- */
+
+/* Before an exclusive attachment without force: ends the host's own lock. Returns 0, or a refusal
+ * of the change if another machine has the lock. */
+MUST_USE int writer_yield_to_host(struct change *c, struct label *label, const char *host);
+/* Before the label gets this list of clients: ends the lock of a writer that the list removes. */
+void writer_follow_list(struct change *c, struct label *label, const char *list);
+/* Lifts the bars of these valid elements. Returns a new array of those that the list should get. */
+json_t *writer_allow(const struct book *book, struct label *label, json_t *elements);
+/* Returns the element with which an operator lifts the writer's bar. */
+json_t *writer_element(const struct writer *writer);
 
 /* ---- changes.c, mirror_reads.c: these functions end the request ---- */
 

@@ -68,6 +68,15 @@ bool volumes_check_properties(struct api_request *rq)
             return refuse_property(rq, 400, "invalid", &why);
         }
     }
+
+    if (json_flag(rq->body, "multi_writer") &&
+        book_settings(rq->manager->book).level < WRITER_LOCK_LEVEL) {
+        why_set(&why,
+                "the property multi-writer needs format level %u, and until then every volume "
+                "admits several writers; run `qbd cluster upgrade` first",
+                WRITER_LOCK_LEVEL);
+        return refuse_property(rq, 409, "refused", &why);
+    }
     return true;
 }
 
@@ -130,8 +139,8 @@ static bool lifts_storage_limit(const struct alteration *a)
 }
 
 /* Removing the last storage host from a list must fence that host, and not admit all of them. */
-static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYTES],
-                         struct why *why)
+static int alter_clients(const struct alteration *a, struct label *label,
+                         char list[LABEL_CLIENTS_BYTES], struct why *why)
 {
     const struct book *book = a->op.manager->book;
     bool keeps_limit = principal_list_limits_storage(book, list) && !lifts_storage_limit(a);
@@ -139,7 +148,9 @@ static int alter_clients(const struct alteration *a, char list[LABEL_CLIENTS_BYT
     if (a->clients)
         text_set(list, a->client_list, LABEL_CLIENTS_BYTES);
     client_list_remove(list, a->remove_clients);
-    if (a->add_clients && client_list_add(list, a->add_clients, why) < 0)
+
+    json_auto_t *added = writer_allow(book, label, a->add_clients);
+    if (client_list_add(list, added, why) < 0)
         return -1;
 
     if (!keeps_limit || principal_list_limits_storage(book, list))
@@ -213,7 +224,7 @@ static int alter(struct change *c, struct membership *m)
     struct why why;
     char list[LABEL_CLIENTS_BYTES];
     TEXT_SET(list, label_clients(&m->label));
-    if (alter_clients(a, list, &why) < 0)
+    if (alter_clients(a, &m->label, list, &why) < 0)
         return change_refuse(c, -EINVAL, "%s", why.text);
     if (rights_check_list(a->op.rq, label_clients(&m->label), list, &why) < 0)
         return change_refuse(c, -EACCES, "%s", why.text);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The hosts that have attached a volume. */
+/* The hosts that have attached a volume, and the client that has the writer's lock. */
 import { path, query, requestIf } from "./api.js";
 import { ask } from "./dialog.js";
 import { h } from "./dom.js";
@@ -64,4 +64,29 @@ export function attachmentsCard(volume) {
         card("Attachments", muted(volume.attached_to ? "Exclusive" : "Shared"),
             table(COLUMNS, h("tbody",
                 volume.attachments.map((a) => row(COLUMNS, { ...a, volume }, { key: a.host })))));
+}
+
+function endLock({ id, name, writer }) {
+    ask({
+        title: `End the lock of ${writer} on ${name}`,
+        confirm: "End the lock",
+        isDestructive: true,
+        body: () => h("p", `If ${writer} still runs, its programs get I/O errors. `,
+            h("strong", "They lose the data that they have not yet written to the volume."),
+            " That machine cannot write again until you allow it."),
+        async submit() {
+            const reply = await requestIf(path`/v1/volumes/${id}`, { name, writer }, "DELETE",
+                path`/v1/volumes/${id}/attachment` + query({ force: true }));
+            return `The lock has ended. To let ${writer} write again, run ` +
+                `qbd volume allow ${name} ${reply.barred_client}.`;
+        },
+    });
+}
+
+export function writerCard(volume) {
+    const { writer, writer_connected: isConnected } = volume;
+    return writer && card("Writer",
+        action("End the lock", () => endLock(volume), { kind: "small risky", subject: writer }),
+        h("p.lead", `${writer} has the writer's lock, so other machines can only read. `,
+            !isConnected && "It is not connected. End its lock unless it will connect again."));
 }

@@ -243,7 +243,7 @@ function deletionRemark({ volume, clones }) {
     return [format.size(volume.size_bytes),
         snapshots > 0 && `, ${format.plural(snapshots, "snapshot")}`,
         clones.length > 0 && `, kept for ${format.plural(clones.length, "clone")}`,
-        (volume.connections > 0 || attachedHosts(volume)) &&
+        (volume.connections > 0 || volume.writer || attachedHosts(volume)) &&
             [", ", h("span.flag.warning", "in use")]];
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of one volume. */
 import { findVolumeId, get, path, query } from "./api.js";
-import { attachedHosts, attachmentsCard } from "./attachments.js";
+import { attachedHosts, attachmentsCard, writerCard } from "./attachments.js";
 import { backUp } from "./backup_actions.js";
 import { backupsCard, watchBackups } from "./backups.js";
 import { h } from "./dom.js";
@@ -219,7 +219,7 @@ function openById(id) {
         rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" },
             problems(v.problems ?? [], { namesVolumes: false }), figures(v)),
-        h("div.columns", h("div.stack", attachmentsCard(v), replicasCard(v)),
+        h("div.columns", h("div.stack", writerCard(v), attachmentsCard(v), replicasCard(v)),
             traceCard(trace, v.load)),
         layoutCard(v),
         treeCard(tree, v),

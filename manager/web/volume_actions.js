@@ -301,7 +301,10 @@ function lossText(volume) {
         h("strong", "This cannot be undone."), " Its backups are kept.");
 }
 
-function usersNotice({ name, attached_to: host, connections }) {
+function usersNotice({ name, attached_to: host, connections, writer }) {
+    if (writer)
+        return notice("warning", `${writer} has the writer's lock, so the manager refuses this. ` +
+            "Disconnect that machine first, or end its lock.");
     if (host)
         return notice("warning", prose(`It is attached to ${host}, so the manager refuses ` +
             `this. Run \`qbd detach ${name}\` there first.`));

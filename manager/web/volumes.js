@@ -25,6 +25,8 @@ function user(volume) {
         return h("span.flag.warning", icon("warning"), volume.attachments
             .filter((a) => a.state !== "fenced")
             .map((a) => (a.state === "host_down" ? `${a.host} (down)` : a.host)).join(", "));
+    if (volume.writer && !volume.writer_connected)
+        return h("span.flag.warning", icon("warning"), `${volume.writer} (not connected)`);
     return attachedHosts(volume) ||
         (volume.connected?.join(", ") || muted(volume.connections ? "shared" : format.UNKNOWN));
 }

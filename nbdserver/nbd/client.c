@@ -152,6 +152,7 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
         uint16_t type, type_and_code[2];
         struct nbd_info_export export;
         struct nbd_info_token token;
+        struct nbd_info_lock lock;
         struct nbd_info_limit limit;
         struct nbd_info_sector sector;
     } info = {0};
@@ -166,6 +167,8 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
         l->token = be64toh(info.token.token);
         l->ticket = (struct ticket){be64toh(info.token.session), be64toh(info.token.serial)};
         l->has_token = true;
+    } else if (type == NBD_INFO_QBD_LOCK && len == sizeof info.lock) {
+        l->lock_serial = be32toh(info.lock.serial);
     } else if (type == NBD_INFO_QBD_LIMIT && len == sizeof info.limit) {
         l->limit = (struct rate_limit){.iops = be32toh(info.limit.iops),
                                        .kib_per_s = be32toh(info.limit.kib_per_s)};
@@ -562,6 +565,7 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
     l->export = export;
     l->refusal = l->refusal_code = 0;
     l->has_token = l->told = l->finishing = l->was_silent = false;
+    l->lock_serial = 0;
     l->limit = (struct rate_limit){0};
     l->holder[0] = '\0';
 

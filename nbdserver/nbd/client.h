@@ -63,6 +63,7 @@ struct nbd_link {
     bool has_token; /* The holder has reported the token to which the link is bound. */
     uint64_t token;
     struct ticket ticket;
+    uint32_t lock_serial;
     struct rate_limit limit;
     char holder[NAME_MAX_BYTES]; /* The front end that a refusal has named as the holder, or "". */
     bool was_silent;             /* The handshake timed out before it came to GO. */

@@ -472,6 +472,16 @@ static void on_drained(struct conn *conn)
     nbd_resume(c, NBD_PAUSE_UNSENT);
 }
 
+/* L5: returns true if a client has ended its connection on purpose, although it has sent no DISC.
+ * Only a network can reset a connection by accident, and only a timeout leaves requests behind. */
+static bool has_closed_on_purpose(const struct nbd_conn *c, int err)
+{
+    bool may_reconnect = c->client.asked.single || c->client.asked.relay;
+    if (may_reconnect || c->state >= NBD_DISC_SEEN)
+        return false;
+    return client_address_is_loopback(c->conn->peer) || (err == 0 && c->in_flight == 0);
+}
+
 static void on_closed(struct conn *conn, int err)
 {
     struct nbd_conn *c = conn->user;
@@ -489,6 +499,7 @@ static void on_closed(struct conn *conn, int err)
         else
             log_debug("NBD client %s disconnected during the handshake", conn->peer);
 
+        c->client.has_left |= has_closed_on_purpose(c, err);
         end_use(c, true);
         detach(c);
     }

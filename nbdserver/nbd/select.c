@@ -135,6 +135,12 @@ static void send_infos(struct nbd_conn *c)
         option_reply(c, go->option, NBD_REP_INFO, &t, sizeof t);
     }
 
+    if (go->want_token && c->client.claim.serial != 0) {
+        struct nbd_info_lock l = {.type = htobe16(NBD_INFO_QBD_LOCK),
+                                  .serial = htobe32(c->client.claim.serial)};
+        option_reply(c, go->option, NBD_REP_INFO, &l, sizeof l);
+    }
+
     if (go->want_sector && x->sector_bytes) {
         struct nbd_info_sector s = {.type = htobe16(NBD_INFO_QBD_SECTOR),
                                     .sector_bytes = htobe32(x->sector_bytes)};

@@ -226,6 +226,7 @@ static void on_done(struct export_request *x)
 static void submit(struct nbd_conn *c, struct nbd_request *r)
 {
     c->state = NBD_REQUEST;
+    c->client.has_sent_write |= export_op_writes(r->x.op);
     if (c->client.before_first_write && export_op_writes(r->x.op)) {
         c->client.before_first_write(&c->client);
         c->client.before_first_write = NULL;
@@ -243,7 +244,7 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
  * close. */
 static void on_disc(struct nbd_conn *c)
 {
-    c->said_disc = true;
+    c->said_disc = c->client.has_left = true;
     nbd_end_when_idle(c);
 }
 

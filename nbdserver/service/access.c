@@ -10,14 +10,9 @@
 #include "base/proto/nbd.h"
 #include "base/proto/permit.h"
 
-struct element {
-    char text[sizeof CLIENT_PSK + NAME_MAX_BYTES + TLS_PSK_NAME_MAX];
-};
-
-/* Returns the element of a list that admits only this client. */
-static struct element element_of(const struct client_identity *who)
+struct access_element access_element_of(const struct client_identity *who)
 {
-    struct element e = {CLIENT_PLAIN "NETWORK/BITS"};
+    struct access_element e = {CLIENT_PLAIN "NETWORK/BITS"};
     struct in6_addr a;
     char ip[INET6_ADDRSTRLEN];
 
@@ -43,8 +38,7 @@ static bool is_in_networks(const char *list, const struct client_identity *who)
  * simulation. */
 static bool is_local(const struct client_identity *who, const struct access_policy *p)
 {
-    return !p->has_tls ||
-           (p->admits_local && is_in_networks("plain:127.0.0.0/8,plain:::1/128", who));
+    return !p->has_tls || (p->admits_local && client_address_is_loopback(who->address));
 }
 
 static bool has_names(const char *list)
@@ -63,7 +57,7 @@ static bool list_admits(const struct label *l, const struct client_identity *who
         return label_admits_name(l, who->host);
     if (who->psk[0])
         return client_list_has(label_clients(l), CLIENT_ALL) ||
-               client_list_has(label_clients(l), element_of(who).text);
+               client_list_has(label_clients(l), access_element_of(who).text);
 
     return is_in_networks(label_clients(l), who) && !book_requires_tls(p->book);
 }
@@ -106,7 +100,7 @@ void access_deny(const char *volume, const struct export_client *c, struct expor
         ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
         "not admitted; run `qbd volume allow %s %s` if that volume exists; access is "
         "denied for %.80s",
-        *volume ? volume : "VOLUME", element_of(&c->who).text, describe(c, text));
+        *volume ? volume : "VOLUME", access_element_of(&c->who).text, describe(c, text));
 }
 
 /* A writer of an exclusive volume needs a valid token, and must be the host that owns that

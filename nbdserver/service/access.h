@@ -3,6 +3,7 @@
 #ifndef QBD_NBDSERVER_SERVICE_ACCESS_H
 #define QBD_NBDSERVER_SERVICE_ACCESS_H
 
+#include "base/proto/client_list.h"
 #include "base/rpc/lookup.h"
 #include "nbdserver/nbd/directory.h"
 
@@ -13,6 +14,12 @@ struct access_policy {
     bool admits_local; /* As in struct service_options. */
 };
 
+struct access_element {
+    char text[sizeof CLIENT_PSK + NAME_MAX_BYTES + TLS_PSK_NAME_MAX];
+};
+
+/* Returns the element of a list that admits only this client. */
+struct access_element access_element_of(const struct client_identity *who);
 /* Returns true if the client may read the volume and its snapshots. */
 bool access_is_listed(const struct label *label, const struct client_identity *who,
                       const struct access_policy *p);

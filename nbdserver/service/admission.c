@@ -285,8 +285,8 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
     if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) || is_rolling_back(sv)))
         return sv;
 
-    if (sv && sv->n_commands > 0) {
-        export_answer_set(ret, EXPORT_WAIT, "it executes a command of the manager");
+    if (sv && (sv->n_commands > 0 || locking_is_releasing(sv))) {
+        export_answer_set(ret, EXPORT_WAIT, "it is changing the volume's label");
         return NULL;
     }
 
@@ -322,6 +322,7 @@ static bool join_volume(struct service *s, struct admission *a, struct export_an
     if (!sv)
         return false;
 
+    locking_identify(s, a->client);
     a->volume = sv;
     a->joined_ns = io_now(s->reactor);
     list_push_back(&sv->admissions, &a->link);
@@ -334,10 +335,11 @@ static void leave_volume(struct admission *a)
 {
     struct served_volume *sv = a->volume;
     list_remove(&a->link);
-    a->volume = NULL;
     if (!sv)
         return;
 
+    locking_leave(a);
+    a->volume = NULL;
     relay_leave(a->client);
     if (keeps_volume_open(a->client)) {
         sv->n_clients--;
@@ -354,6 +356,8 @@ static void check_label(const struct served_volume *sv, const struct export_clie
                         struct export_answer *ret)
 {
     access_check(&volume_membership(sv->volume)->label, c, &sv->service->policy, ret);
+    if (ret->verdict == EXPORT_ADMIT)
+        locking_check_bar(sv, c, ret);
 }
 
 /* Decides about a client by the label of this front end's session. *ret stays a wait if it
@@ -374,6 +378,9 @@ static void check_as_holder(struct admission *a, struct export_answer *ret)
      */
     bool needs_lease = !admits || (c->asked.watcher && !c->asked.standby);
     if (needs_lease && !volume_has_lease(sv->volume))
+        return;
+
+    if (admits && !locking_admit(a, ret))
         return;
 
     /* C3: a new writer waits until no write of an earlier connection can arrive late. */
@@ -504,6 +511,7 @@ static void on_select(struct export_directory *d, struct export_client *c,
         /* Later labels must still have this token, or the client is disconnected. */
         c->asked.is_bound = true;
         c->asked.bound_token = c->token;
+        locking_enter(a);
     } else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled && !c->asked.standby) {
         /* The hint may be outdated, so ask the disks once before refusing the client. */
         look_up_again(s, a, ret);

@@ -198,6 +198,9 @@ bool commands_allow_change(void *served_volume, const struct group_command *comm
         return false;
     }
 
+    if (!locking_allows_change(sv, to, why))
+        return false;
+
     /* C1: a writer that connects again by name would reach the next volume that gets this name. */
     if (ends_service || strcmp(from->name, to->name) == 0 ||
         list_clients(sv, writes_by_name, to, by_name, sizeof by_name) == 0)

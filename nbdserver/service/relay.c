@@ -45,7 +45,8 @@ struct relay_client {
     struct nbd_link to_holder;
     struct export_name name; /* The name that it sends to the holder. Admission sets is_bound. */
     char name_text[EXPORT_NAME_MAX_BYTES];
-    uint32_t refusal; /* The holder's final refusal, or 0. to_holder.problem has the reason. */
+    uint32_t refusal;    /* The holder's final refusal, or 0. to_holder.problem has the reason. */
+    bool withholds_disc; /* The client is gone, but may return and needs its lock then. */
     uint64_t next_open_ns;
     uint64_t delivery_mark, progress_ns, stall_ns;
 };
@@ -166,6 +167,10 @@ static void client_connect(struct relay_client *rc)
         return;
 
     rc->next_open_ns = now + watcher_retry_ns(&rc->to_holder);
+
+    /* A holder of version 0.4 refuses this option. */
+    bool has_level = book_settings(r->book).level >= WRITER_LOCK_LEVEL;
+    rc->name.has_written = has_level && rc->client->has_sent_write && !rc->name.has_token;
     export_name_format(&rc->name, rc->name_text);
     if (!nbd_link_open(&rc->to_holder, holder->client_address, rc->name_text) &&
         error_filter_admits(&r->log_filter, now, rc->to_holder.problem))
@@ -305,13 +310,14 @@ static void recheck_snapshot_server(struct relay_client *rc, uint64_t now)
 }
 
 /* Ends the relay connection of a client that is gone, unless it has writes from before a DISC. */
-static void end_link(struct nbd_link *l)
+static void end_link(struct relay_client *rc)
 {
+    struct nbd_link *l = &rc->to_holder;
     list_for_each(n, &l->sent)
         if (!request_of(n)->abandoned)
             return;
 
-    if (list_empty(&l->sent))
+    if (list_empty(&l->sent) && !rc->withholds_disc)
         nbd_link_finish(l);
     else
         nbd_link_close(l); /* The holder then drops the requests that have no slot. */
@@ -330,7 +336,7 @@ static void client_step(struct relay_client *rc)
         nbd_link_close(l);
 
     if (!rc->client || r->closing) {
-        end_link(l);
+        end_link(rc);
     } else if (l->state == NBD_LINK_UP) {
         while (!list_empty(&rc->queue))
             nbd_link_send(l, request_of(list_pop_front(&rc->queue)));
@@ -465,7 +471,9 @@ void relay_admit(struct relay *r, struct export_client *client, struct export_an
     } else if (l->state == NBD_LINK_UP && l->has_token) {
         rc->name.is_bound = true;
         rc->name.bound_token = client->token = l->token;
+        rc->name.lock_serial = client->claim.serial = l->lock_serial;
         client->read_only = l->read_only;
+        rc->name.read_only |= l->read_only && !rc->name.has_token;
         ret->verdict = EXPORT_ADMIT;
     } else {
         client_pump(rc);
@@ -478,6 +486,7 @@ void relay_add_own(struct relay *r, struct export_client *client)
     struct relay_client *rc = client_new(r, client);
     rc->name.is_bound = true;
     rc->name.bound_token = client->token;
+    rc->name.lock_serial = client->claim.serial;
     rc->session = r->session;
 }
 
@@ -486,6 +495,10 @@ void relay_leave(struct export_client *client)
     struct relay_client *rc = client->data;
     if (!rc)
         return;
+
+    /* L5: a DISC would make the holder release the writer's lock. */
+    rc->withholds_disc =
+        client->claim.writer.id != 0 && nbd_client_writes(client) && !client->has_left;
     rc->client = NULL;
     client->data = NULL;
     client_pump(rc);

@@ -124,6 +124,7 @@ static void on_state(void *user, struct volume *v)
     served_report(sv);
     admission_review(sv);
     relay_update(&sv->relay);
+    locking_review(sv);
 
     served_close_unused_soon(s);
     if (s->cb.on_state)
@@ -147,6 +148,7 @@ static void on_fenced(void *user, struct volume *v)
 
     relay_fenced(&sv->relay);
     sv->command_until_ns = 0;
+    sv->departure = (struct departure){0}; /* The writer may return at another holder. */
     served_close_unused_soon(s);
 
     if (s->cb.on_fenced)
@@ -174,6 +176,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
                                   .on_fenced = on_fenced,
                                   .evict_clients = commands_evict_clients,
                                   .allows_change = commands_allow_change,
+                                  .edit_lock = locking_edit,
                                   .user = sv};
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0)
@@ -278,6 +281,7 @@ void served_review(struct served_volume *sv)
 {
     status_measure(sv);
     admission_drop_removed(sv);
+    locking_review(sv);
 
     sv->relay.may_offer = has_client_that_follows(sv);
     relay_update(&sv->relay);
@@ -388,7 +392,8 @@ void served_close_unused(struct service *s)
 
         if (s->stopping || served_is_wanted(sv) || sv->n_commands > 0)
             continue;
-        if (volume_has_own_work(sv->volume) && !served_is_missing(sv))
+        bool has_work = volume_has_own_work(sv->volume) || locking_is_releasing(sv);
+        if (has_work && !served_is_missing(sv))
             continue;
 
         if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)

@@ -6,6 +6,7 @@
  * - served.c: opening and releasing volumes.
  * - admission.c: finding, opening and checking the volume that a client has named.
  * - writers.c: the holder's rules that keep abandoned writes from arriving late.
+ * - locking.c: the holder's rules for the writer's lock.
  * - forward.c: the directory of a client host, which replaces admission.c there.
  * - snapshots.c: the exports of snapshots.
  * - commands.c: the managers' commands.
@@ -22,6 +23,12 @@
 
 /* A relay allows half the burst, so that its requests rarely wait again at the holder. */
 #define RELAY_BURST_NS (LIMITER_BURST_NS / 2)
+
+/* The last connection that has written and was ended on purpose. All zeroes mean "none". */
+struct departure {
+    uint32_t writer_id;
+    uint64_t joined_ns;
+};
 
 /* A volume that the service has open, as its holder or as a standby. */
 struct served_volume {
@@ -52,6 +59,7 @@ struct served_volume {
     struct label label;
     uint64_t size_bytes;
     uint64_t n_tickets;
+    struct departure departure;
     /* The requests in the last interval, its length, and the time at which it ended. */
     struct traffic traffic;
     uint64_t interval_ns, measured_ns;
@@ -76,6 +84,8 @@ struct admission {
     struct served_volume *volume;
     uint64_t joined_ns;
     uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
+    bool is_claimant;         /* It is admitted for writing, and has a claim. */
+    bool predates_lock;       /* It was admitted before the cluster had WRITER_LOCK_LEVEL. */
     /* The resolvers fetch the table of a snapshot's volume, or the tables for LIST. */
     struct resolver *resolver;
     uint32_t n_resolvers;
@@ -138,6 +148,30 @@ void admission_check_again(const struct service *s, struct export_client *c,
 bool writers_admit(struct admission *a);
 /* Returns true if the holder should release the volume. Call it about once a second. */
 bool writers_want_handover(struct served_volume *sv);
+
+/* ---- nbdserver/service/locking.c ---- */
+/* Sets the writer of the client's claim, if the lock concerns the client. */
+void locking_identify(const struct service *s, struct export_client *c);
+/* Sets a refusal in *ret if the client's lock was broken. */
+void locking_check_bar(const struct served_volume *sv, const struct export_client *c,
+                       struct export_answer *ret);
+/* For a client that the label admits at the holder: completes its claim, or makes it a reader.
+ * Returns false with a wait or a refusal in *ret. */
+bool locking_admit(struct admission *a, struct export_answer *ret);
+/* Call these when a client was admitted by any holder, and before it leaves its volume. */
+void locking_enter(struct admission *a);
+void locking_leave(struct admission *a);
+/* Returns true if the lock is held, and its writer is connected. */
+bool locking_has_connection(const struct served_volume *sv);
+/* Returns true if the lock is about to be released. The volume must stay open until then. */
+bool locking_is_releasing(const struct served_volume *sv);
+/* Returns true if the volume gets the property multi-writer with WRITER_LOCK_LEVEL. */
+bool locking_needs_multi_writer(const struct served_volume *sv);
+/* Has the lock taken or released if that is due. Call it about once a second. */
+void locking_review(struct served_volume *sv);
+/* See edit_lock and allows_change in struct volume_callbacks. */
+bool locking_edit(void *served_volume, const struct writer *waiter, struct label *next);
+bool locking_allows_change(const struct served_volume *sv, const struct label *to, struct why *why);
 
 /* ---- nbdserver/service/forward.c ---- */
 extern const struct export_directory forward_directory;

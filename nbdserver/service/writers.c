@@ -160,7 +160,8 @@ bool writers_want_handover(struct served_volume *sv)
         sv->successor_since_ns = now;
     }
 
-    bool is_due = now - sv->successor_since_ns >= HANDOVER_AFTER_NS && sv->n_commands == 0;
+    bool is_busy = sv->n_commands > 0 || locking_is_releasing(sv);
+    bool is_due = now - sv->successor_since_ns >= HANDOVER_AFTER_NS && !is_busy;
     MARK_IF(is_due, "writers: the holder follows the writer");
     return is_due;
 }

@@ -40,6 +40,13 @@ void change_submit_own(struct volume *v, struct group_command *command);
 /* Does the same for the next phase of the rewrite, or for its end. */
 void change_advance_rewrite(struct volume *v, const struct membership *next);
 
+/* ---- write_gate.c ---- */
+/* Starts the ops of a listed WRITE, TRIM or ZERO, makes it wait for the writer's lock, or sets its
+ * error. */
+void write_gate_submit(struct volume *v, struct export_request *r);
+/* Continues the writes whose wait is over, and submits the next change of the lock. */
+void write_gate_pump(struct volume *v);
+
 /* ---- snapshot_recovery.c ---- */
 /* Notes the group's snapshots, if a lead group that was founded anew needs them. */
 void snapshot_recovery_collect(struct further_group *f);

@@ -209,6 +209,7 @@ static void pump_lead(struct volume *v)
     if (shrink_pump(v))
         change_submit_own(v, &(struct group_command){.membership = g->membership});
     rewrite_pump(v);
+    write_gate_pump(v);
 
     if (!v->client_list_is_new && !commands_block_writes(g) && !pause_blocks_writes(v)) {
         volume_write_granted(v);

@@ -281,9 +281,11 @@ static bool group_is_stalled(const struct volume *v, struct export_request *r, u
             return true;
     }
 
-    /* The writes of a further group may also wait for a membership, here or in the lead group. */
+    /* The writes of a further group may also wait for a membership, here or in the lead group. So
+     * do the writes that need the writer's lock. */
+    bool needs_membership = g->index > 0 || !list_empty(&v->write_gate.waiting);
     bool awaits_membership =
-        g->index > 0 && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted);
+        needs_membership && (g->proposer->has_uncommitted || v->lead->proposer->has_uncommitted);
     bool has_entries = !list_empty(&g->writes.inflight) || awaits_membership;
     return export_op_writes(r->op) && has_entries && now - g->chosen_ns >= time_limit_ns(v, r);
 }

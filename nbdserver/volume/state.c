@@ -98,7 +98,7 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
                              : "the replicas do not answer reads";
     }
 
-    if (!list_empty(&g->writes.inflight))
+    if (!list_empty(&g->writes.inflight) || !list_empty(&v->write_gate.waiting))
         return report_names_bottleneck(g, room->text, sizeof room->text)
                    ? room->text
                    : "no majority of the replicas acknowledges writes";

@@ -41,14 +41,6 @@ static bool refuses_clients(const struct volume *v)
            label->rewrite == LABEL_REWRITE_ROLLBACK;
 }
 
-static void submit_write(struct volume *v, struct export_request *r)
-{
-    /* A predecessor may have left undecided entries in any group, and only a new session decides
-     * them. All groups are opened after a delay, so that those which clients need go first. */
-    further_groups_open_all(v, request_state(r)->submitted_ns + 2 * v->env.lease_ns);
-    volume_write_submit(v, r);
-}
-
 static void start_ops(struct volume *v, struct export_request *r)
 {
     switch (r->op) {
@@ -64,7 +56,7 @@ static void start_ops(struct volume *v, struct export_request *r)
     case EXPORT_WRITE:
     case EXPORT_TRIM:
     case EXPORT_ZERO:
-        submit_write(v, r);
+        write_gate_submit(v, r);
         break;
     case EXPORT_FLUSH:
         /*
@@ -103,6 +95,7 @@ static void follow_book(struct volume *v)
 {
     v->book_digest = book_digest(v->options.book);
     v->env.lease_ns = book_settings(v->options.book).lease_ms * NS_PER_MS;
+    v->write_gate.cluster_has_level = book_settings(v->options.book).level >= WRITER_LOCK_LEVEL;
 
     /* The present grants still have the old length, so the beats may slow down only gradually. */
     uint64_t slowest_ns = v->env.beat_ns ? v->env.beat_ns + v->env.beat_ns / 8 : UINT64_MAX;
@@ -245,6 +238,7 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     list_init(&v->requests);
     list_init(&v->ops_free);
     list_init(&v->ops_granted);
+    list_init(&v->write_gate.waiting);
     list_init(&v->reads);
     block_locks_init(&v->locks);
 

@@ -77,6 +77,12 @@ struct volume_callbacks {
     void (*evict_clients)(void *user, const struct group_command *command);
     /* Called before each change. To refuse it, describe the clients in `why` and return false. */
     bool (*allows_change)(void *user, const struct group_command *command, struct why *why);
+    /*
+     * Called when the label may change, while the writes of `waiter` need the writer's lock, or
+     * after volume_review_lock(). `waiter` may be NULL. Return true after editing `next`, which is
+     * a copy of the label. An owner whose clients have claims needs this callback.
+     */
+    bool (*edit_lock)(void *user, const struct writer *waiter, struct label *next);
     void *user;
 };
 
@@ -119,6 +125,9 @@ uint32_t volume_find_cut_off_part(struct volume *v, uint64_t for_ns);
  * refuse the client, for example because its state is not LABEL_LIVE.
  */
 bool volume_admits(const struct volume *v);
+
+/* Has edit_lock called soon, until it has nothing left to change. */
+void volume_review_lock(struct volume *v);
 
 /* Returns true if this session flattens, rolls back, settles or trims the volume. The owner should
  * keep it open. */

@@ -10,8 +10,8 @@
  * Each file calls only the files to its right and below it. The I/O does not know about changes.
  *
  *     control  volume.c > pump.c > state.c                                    control_internal.h
- *     changes  rewrite.c, settle.c > snapshot_recovery.c, change.c >          control_internal.h
- *              shrink.c, pause.c
+ *     changes  rewrite.c, settle.c, write_gate.c > snapshot_recovery.c,       control_internal.h
+ *              change.c > shrink.c, pause.c
  *     I/O      write.c > request.c > read.c                                   this header
  *     groups   further.c > budget.c                                           this header
  *
@@ -49,7 +49,7 @@ struct volume_read {
 
 /* One entry on its way into a log, or one piece of a READ. */
 struct volume_op {
-    struct list link;               /* In ops_granted or ops_free. */
+    struct list link;               /* In ops_granted, ops_free or write_gate.waiting. */
     struct list of_request;         /* In its request's ops. */
     struct export_request *request; /* NULL if the request was already answered. */
     struct volume *volume;
@@ -60,6 +60,7 @@ struct volume_op {
     bool sub_block;
     uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the unit that change. */
     const uint8_t *sub_data; /* Their new value, within the request's payload. NULL means zeroes. */
+    struct writer_claim claim; /* Only for an op that waits for the writer's lock. */
     struct block_lock lock;
     struct volume_read read;
     struct session_write write; /* Its kind is 0 if the op only reads. */
@@ -117,6 +118,15 @@ struct own_commands {
     uint64_t slot, retry_ns;
 };
 
+/* The volume's part of the writer's lock (write_gate.c). */
+struct write_gate {
+    bool cluster_has_level; /* The address book has WRITER_LOCK_LEVEL. */
+    bool is_due;            /* See volume_review_lock(). */
+    struct list waiting;    /* One op for each write that waits for the lock. */
+    struct own_commands tried;
+    struct writer_claim refused; /* The last one that the log has named. */
+};
+
 /* The holder's state for a further group. It is the `owner` of its open session. */
 struct further_group {
     struct volume *volume;
@@ -170,6 +180,7 @@ struct volume {
     struct volume_change change;
     struct volume_shrink shrink;
     struct volume_pause pause;
+    struct write_gate write_gate;
     /* A new list of clients is proposed, and the owner has not checked its clients by it yet. */
     bool client_list_is_new;
     bool has_successor; /* See volume_end_session(). */

@@ -22,6 +22,7 @@ add_executable(qbd-sim main.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/hypervisors.c managed/last_copy.c managed/locality.c managed/trash.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c managed/witness.c
+  managed/writers.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c
   workload/side_groups.c workload/snapshot_operator.c workload/snapshot_reader.c
@@ -84,6 +85,7 @@ campaign(erasure_beyond ${some} --erasure --beyond)
 campaign(chained ${few} --chained)
 campaign(chained_members ${few} --chained --scenario members)
 campaign(managers ${some} --managers)
+campaign(managers_writers ${few} --managers --writers)
 campaign(managers_beyond ${few} --managers --beyond)
 campaign(load 12..23 --load)
 campaign(load_variants 24..131 --load)
@@ -108,8 +110,11 @@ add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:
   ${CMAKE_SOURCE_DIR} ${fresh} --jobs 2 --stats)
 add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
+add_test(NAME sim/fresh_writers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
+  ${CMAKE_SOURCE_DIR} ${fresh} --managers --writers --jobs 2)
 # Their length depends on QBD_FRESH_SEEDS.
-set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES LABELS sim TIMEOUT 86400 PROCESSORS 2)
+set_tests_properties(sim/fresh sim/fresh_managers sim/fresh_writers PROPERTIES
+  LABELS sim TIMEOUT 86400 PROCESSORS 2)
 if(QBD_SANITIZE)
   add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
     $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..12)

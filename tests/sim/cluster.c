@@ -741,7 +741,8 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
                                       .token = 1,
                                       .n_replicas = SIM_REPLICAS - sizes->has_witness,
                                       .n_data_fragments = sizes->is_coded ? STRIPE_BLOCKS : 0,
-                                      .level = sizes->is_coded ? ERASURE_LEVEL : LABEL_BASE_LEVEL}};
+                                      .flags = LABEL_MULTI_WRITER,
+                                      .level = WRITER_LOCK_LEVEL}};
     span_plan_apply(&sizes->plan, &c->members);
     unsigned n_disks = sizes_are_wide(sizes) ? c->n_nodes : SIM_REPLICAS;
     for (struct machine *n = c->node; n < c->node + n_disks; n++) {

@@ -32,6 +32,7 @@ enum {
     KEY_CLIENTS,
     KEY_BEYOND,
     KEY_MANAGERS,
+    KEY_WRITERS,
     KEY_LOAD,
     KEY_STORMS,
     KEY_SCENARIO,
@@ -85,6 +86,8 @@ static const struct argp_option options[] = {
      "No faults but storms of takeovers, as a quarter of all seeds has it", 3},
     {"managers", KEY_MANAGERS, NULL, 0,
      "Simulate managers, several volumes and an operator instead of one volume's data path", 3},
+    {"writers", KEY_WRITERS, NULL, 0, "With --managers, two machines race for the writer's lock",
+     3},
     {"load", KEY_LOAD, "SCENE", OPTION_ARG_OPTIONAL,
      "Simulate many volumes on limited networks, disks and CPUs. The scenes are saturated, shares, "
      "read-shares, neighbor, connections, no-majority, no-space, lagging, damaged, reopen, "
@@ -198,6 +201,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         {KEY_SHRINK, &a->shrink},
         {KEY_BEYOND, &run->beyond},
         {KEY_MANAGERS, &run->managers},
+        {KEY_WRITERS, &run->writers},
         {KEY_STORMS, &run->storms},
         {KEY_WIDE, &run->wide},
         {KEY_WITNESS, &run->witness},

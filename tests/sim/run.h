@@ -20,6 +20,7 @@ struct run_options {
     bool snapshots;   /* every run has them (tests/sim/workload/snapshot_work.h) */
     bool wide;        /* every run has several groups (tests/sim/faults/wide.h) */
     bool witness;     /* every run has two copies and a witness (tests/sim/faults/witness.h) */
+    bool writers;     /* with `managers`: see tests/sim/managed/writers.c */
     bool erasure;     /* every run has coded volumes (tests/sim/faults/witness.h) */
     bool chained;     /* every run has chained writes (tests/sim/faults/chain.h) */
     bool managers;    /* a managed cluster (tests/sim/managed/managed.h) */

@@ -3,6 +3,7 @@
 #include "base/api/claim.h"
 #include "base/api/property.h"
 #include "base/proto/erasure.h"
+#include "base/proto/writer_lock.h"
 #include "manager/analysis/health/health_internal.h"
 
 #include <stdlib.h>
@@ -306,6 +307,8 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
         json_array_append_new(hosts, json_lossy_string(t.host));
     json_object_set_new(o, "attached_hosts", hosts);
     json_object_set_new(o, "attachments", health_attachments(in, g));
+    json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(label).writer.name));
+    json_put_flag(o, "writer_connected", health_writer_is_connected(in->inventory, g));
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);
     health_count(o, "connections", v.n_clients);

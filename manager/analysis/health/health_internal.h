@@ -168,6 +168,8 @@ struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t
                                          json_t *clients);
 /* Returns an object that maps each host with a connected, writing attachment to its token. */
 json_t *health_volume_writers(const struct health_input *in, uint64_t id);
+/* Returns true if a client has the writer's lock, and is connected. */
+bool health_writer_is_connected(const struct inventory *inv, const struct inventory_group *lead);
 /* Returns the share of the volume's parts, from 0 to 1, with a complete copy on this host. */
 double health_local_share(const struct inventory *inv, const struct inventory_group *lead,
                           const char *host);

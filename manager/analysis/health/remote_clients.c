@@ -153,15 +153,16 @@ json_t *health_describe_remote_writers(const struct health_input *in)
             continue;
 
         for (size_t k = 0; k < n->status.n_remote_writers; k++) {
-            const char *volume = n->status.remote_writers[k].volume;
+            const struct remote_client *c = &n->status.remote_writers[k];
+            const char *volume = c->volume;
             if (json_object_get(named, volume))
                 continue;
             has_more |= json_object_size(named) == PROBLEM_VOLUMES_NAMED;
             if (has_more)
                 break;
             json_object_set_new(named, volume, json_true());
-            list = advice_format("%s%s%.63s (on %s)", list.s, *list.s ? ", " : "", volume,
-                                 n->node.host);
+            list = advice_format("%s%s%.63s (%.63s through %s)", list.s, *list.s ? ", " : "",
+                                 volume, c->name ? c->name : c->address, n->node.host);
         }
     }
 

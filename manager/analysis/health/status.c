@@ -3,6 +3,7 @@
 #include "base/api/claim.h"
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
+#include "base/proto/writer_lock.h"
 #include "base/util/uuid.h"
 #include "manager/analysis/health/health_internal.h"
 #include "manager/analysis/health/host_checks.h"
@@ -26,9 +27,9 @@ struct totals {
     json_t *hosts_with_disks; /* No other host can have a local copy. */
     uint64_t n_with_user;
     double local_shares; /* The sum over those volumes. */
-    uint64_t n_drafts, n_unconnected, n_pending, n_migrating, n_deleted_claims;
+    uint64_t n_drafts, n_unconnected, n_pending, n_migrating, n_deleted_claims, n_absent_writers;
     /* One example of each. */
-    const struct label *draft, *unconnected, *pending, *migrating, *deleted_claim;
+    const struct label *draft, *unconnected, *pending, *migrating, *deleted_claim, *absent_writer;
     json_t *attachments; /* A state -> the number of attachments in it. */
     uint64_t n_unfenced;
     char unfenced[UNFENCED_NAMED * (2 * NAME_MAX_BYTES + 8)];
@@ -136,6 +137,11 @@ static void count_volume(const struct health_input *in, struct totals *t, struct
                !health_owner_is_down(in, &m->label)) {
         t->n_unconnected++;
         t->unconnected = &m->label;
+    }
+
+    if (label_is(&m->label, IS_LOCKED) && !health_writer_is_connected(in->inventory, v->group)) {
+        t->n_absent_writers++;
+        t->absent_writer = &m->label;
     }
 
     struct host_name user = health_user_host(in->inventory, v->group);
@@ -733,6 +739,15 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
             json_sprintf("volumes that are attached but not open: %" PRIu64
                          ", such as %s on %s; its client has stopped, or that host is unreachable",
                          t->n_unconnected, t->unconnected->name, t->unconnected->attached_to));
+
+    if (t->absent_writer)
+        add_note(notes, "writer_not_connected",
+                 json_sprintf("volumes whose writer has the lock but no connection: %" PRIu64
+                              ", such as %s with %s; unless that machine will connect again, run "
+                              "`qbd detach %s --force`",
+                              t->n_absent_writers, t->absent_writer->name,
+                              label_writer_lock(t->absent_writer).writer.name,
+                              t->absent_writer->name));
 
     if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
         add_note(notes, "incomplete",

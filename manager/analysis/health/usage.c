@@ -5,10 +5,20 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/permit.h"
+#include "base/proto/writer_lock.h"
 #include "base/util/text.h"
 
 /* See nbdserver/service/status.c. */
-enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS, AT_WRITERS, AT_DIRECT, AT_WRITERS_ARE_LOCAL };
+enum {
+    AT_INTERVAL_MS,
+    AT_COUNTERS,
+    AT_CLIENTS,
+    AT_WRITERS,
+    AT_DIRECT,
+    AT_WRITERS_ARE_LOCAL,
+    AT_LOCK_HAS_CONNECTION,
+    AT_NEEDS_MULTI_WRITER
+};
 
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
                                          json_t *clients)
@@ -49,6 +59,33 @@ json_t *health_volume_writers(const struct health_input *in, uint64_t id)
             json_object_update(writers, json_array_get(usage, AT_WRITERS));
     }
     return writers;
+}
+
+/* Returns true if any front end has set this element in its usage of the volume. */
+static bool any_frontend_says(const struct inventory *inv, uint64_t id, size_t at)
+{
+    char key[24];
+    snprintf(key, sizeof key, "%" PRIu64, id);
+
+    for (uint32_t i = 0; i < inv->frontends.n; i++) {
+        const struct inventory_node *n = inv->frontends.at[i];
+        json_t *usage = json_object_get(json_object_get(n->status.json, "usage"), key);
+        if (n->up && json_is_true(json_array_get(usage, at)))
+            return true;
+    }
+    return false;
+}
+
+bool health_writer_is_connected(const struct inventory *inv, const struct inventory_group *lead)
+{
+    return label_is(&lead->membership.label, IS_LOCKED) &&
+           any_frontend_says(inv, lead->id, AT_LOCK_HAS_CONNECTION);
+}
+
+bool health_needs_multi_writer(const struct inventory *inv, const struct inventory_group *lead)
+{
+    return !label_has_room_for_lock(&lead->membership.label) ||
+           any_frontend_says(inv, lead->id, AT_NEEDS_MULTI_WRITER);
 }
 
 /* Returns the holder's host if all writers of the volume are there, or NULL. The holder sees all

@@ -18,6 +18,7 @@
 #include "base/util/list.h"
 #include "base/proto/msg.h"
 #include "base/proto/layout.h"
+#include "base/proto/writer_lock.h"
 #include "nbdserver/volume/common/name.h"
 
 /*
@@ -75,10 +76,13 @@ struct export_client {
     bool is_kept_device;
     bool only_asks;  /* Its option is a question such as INFO, which no transmission follows. */
     bool wants_name; /* It has requested NBD_INFO_NAME. */
+    bool has_sent_write;
+    bool has_left; /* It has ended the connection on purpose, so it will not repeat a request. */
     /* The directory sets these fields when it admits the client. */
     uint64_t token; /* The fencing token to which the connection is bound. */
     bool read_only;
     struct ticket ticket;
+    struct writer_claim claim;
     /* Optional. The server calls it once, before it submits the client's first write. */
     void (*before_first_write)(struct export_client *client);
 };

@@ -83,6 +83,8 @@ static bool take_flag(struct export_name *n, const char *key)
         return set_once(&n->local);
     if (n->standby && strcmp(key, "candidate") == 0)
         return set_once(&n->candidate);
+    if (n->standby && strcmp(key, "written") == 0)
+        return set_once(&n->has_written);
     return n->standby && strcmp(key, "operator") == 0 && set_once(&n->client.is_operator);
 }
 
@@ -117,6 +119,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
     /* Only a standby may describe its client. C9: the holder does not believe a client host. */
     if (!n->standby)
         return false;
+    if (strcmp(key, "lock") == 0)
+        return n->lock_serial == 0 && take_number(value, &n->lock_serial);
     if (strcmp(key, "via") == 0)
         return take_text(value, n->via, sizeof n->via);
     if (strcmp(key, "host") == 0)
@@ -176,7 +180,7 @@ static char *put_number(char *at, const char *key, uint64_t number)
     return at + snprintf(at, 17, "%" PRIx64, number);
 }
 
-static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 366 < EXPORT_NAME_MAX_BYTES,
+static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 396 < EXPORT_NAME_MAX_BYTES,
               "the names, the client's texts, and all keys and numbers fit");
 
 void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
@@ -219,6 +223,9 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
         return;
     at = stpcpy(at, n->candidate ? "+candidate" : "");
     at = stpcpy(at, n->client.is_operator ? "+operator" : "");
+    if (n->lock_serial != 0)
+        at = put_number(at, "+lock=", n->lock_serial);
+    at = stpcpy(at, n->has_written ? "+written" : "");
     at = put_text(at, "+via=", n->via);
     at = put_text(at, "+host=", n->client.host);
     at = put_text(at, "+psk=", n->client.psk);

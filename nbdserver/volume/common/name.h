@@ -48,6 +48,9 @@ struct export_name {
     bool standby;
     char via[NAME_MAX_BYTES]; /* +via=: the standby's name. */
     bool candidate; /* +candidate: the standby has local writers and reaches a majority. */
+    /* +lock=HEX: the serial of the writer's lock at the first admission of a bound client. */
+    uint64_t lock_serial;
+    bool has_written; /* +written: that client has sent a write. */
     /* +host=, +psk=, +from= and +operator: the standby's client. Texts are in hexadecimal. */
     struct client_identity client;
 };

@@ -400,7 +400,7 @@ enum group_flags {
 };
 
 /* The ends of the client lists of a group page's memberships. The page is all zero, and therefore
- * absent, unless a list is long. */
+ * absent, unless a list is long or a client has had the writer's lock. */
 #define CLIENTS_END_BYTES (BLOCK_SIZE / 2)
 struct clients_page {
     char committed[CLIENTS_END_BYTES], uncommitted[CLIENTS_END_BYTES];

@@ -173,8 +173,9 @@ static void take_image(struct checkpoint *c, struct group *g)
 
     groups_fill_page(g, g->checkpoint.image);
 
-    /* The group's page has no room for the end of a long list of clients. */
-    if (*membership_end(&g->committed) || g->uncommitted) {
+    /* The group's page has no room for the end of a long list of clients, or for the writer's
+     * lock. */
+    if (!bytes_are_zero(membership_end(&g->committed), CLIENTS_END_BYTES) || g->uncommitted) {
         struct clients_page *p = g->checkpoint.clients = must_calloc(1, sizeof *p);
         memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
         if (g->uncommitted)

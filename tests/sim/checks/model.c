@@ -511,4 +511,7 @@ void model_apply(struct model *m, const uint8_t *entry)
         apply_range(m, &f, entry + sizeof f);
     else if (f.kind == ENTRY_MEMBER && !m->all->stale)
         apply_member(m, entry + sizeof f);
+
+    if (m->all->on_chosen && !m->all->stale)
+        m->all->on_chosen(m->all->user, m, entry);
 }

@@ -90,6 +90,9 @@ struct models {
     unsigned n;
     struct model *further_groups;
     uint64_t tick;
+    /* Optional. It is called after a model has applied an encoded entry. */
+    void (*on_chosen)(void *user, const struct model *m, const uint8_t *entry);
+    void *user;
 };
 
 /* Adds a group with its first membership. `base` is NULL unless it is a clone. */

@@ -313,7 +313,7 @@ static void create_relative(struct family *f, struct shot *base)
                                       json_sprintf("%" PRIu64, base->volume->group->id), "snapshot",
                                       json_sprintf("s%u", (unsigned)(base - f->shot))));
     struct operator_call call =
-        operator_send(s, operator_choose_code(s, v, body), "POST /v1/volumes");
+        operator_send(s, operator_complete_body(s, v, body), "POST /v1/volumes");
     if (base && chance(s, 4)) {
         managed_wait(s, NULL, fault_draw_log(&s->rng, 10000, 50 * NS_PER_MS));
         if (chance(s, 3))

@@ -119,7 +119,7 @@ struct user_volume {
     bool forced;                  /* One of them used force. */
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
-    bool in_family;               /* family.c writes it and deletes it. */
+    bool in_family;               /* Only family.c or writers.c writes it and deletes it. */
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
     bool may_have_one_copy;       /* The operator has asked for that. */
@@ -147,6 +147,7 @@ struct managed {
     struct group *groups;
     struct client *clients;
     struct family *family;      /* NULL in the half of the runs that take no snapshots. */
+    struct race *race;          /* NULL without --writers. */
     struct group *guests;       /* The volume of the guests. NULL in three quarters of the runs. */
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
@@ -245,9 +246,9 @@ struct operator_call {
 };
 struct operator_call operator_send(struct managed *s, json_t *body, const char *format, ...)
     PRINTF_LIKE(3, 4);
-/* In a run with coded volumes, it chooses the redundancy in the body that creates v. Returns the
- * body. */
-json_t *operator_choose_code(struct managed *s, const struct user_volume *v, json_t *body);
+/* Completes the body that creates v, and returns it. In a run with coded volumes, it chooses the
+ * redundancy. It turns the writer's lock off, because several client hosts write to each volume. */
+json_t *operator_complete_body(struct managed *s, const struct user_volume *v, json_t *body);
 /* Each function sends one request and does not wait. */
 void operator_create(struct managed *s);
 void operator_act(struct managed *s);
@@ -279,6 +280,12 @@ void clients_verify(struct managed *s, struct user_volume *v);
 void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
+
+/* ---- writers.c ---- */
+
+/* Takes the place of the random actions of a run. */
+void writers_play(struct managed *s);
+void writers_check_end(struct managed *s);
 
 /* ---- hypervisors.c ---- */
 

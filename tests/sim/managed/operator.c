@@ -136,8 +136,9 @@ static void check_create(struct call *c)
                      c->rq.response.status);
 }
 
-json_t *operator_choose_code(struct managed *s, const struct user_volume *v, json_t *body)
+json_t *operator_complete_body(struct managed *s, const struct user_volume *v, json_t *body)
 {
+    json_put_flag(body, "multi_writer", true);
     if (s->has_code && (v - s->volume) % STRIPE_BLOCKS == 0) {
         json_object_del(body, "replicas");
         json_put_text(body, "erasure", "2+1");
@@ -161,7 +162,7 @@ void operator_create(struct managed *s)
     v->shift_blocks = chunks > 0 ? (unsigned)pick(s, 1, chunks) * CHUNK_BLOCKS - 6 : 0;
     json_t *body = json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
                              size_of(s, v, chunks * STEPS_PER_CHUNK), "replicas", replicas);
-    struct call *c = request(s, operator_choose_code(s, v, body), "POST /v1/volumes");
+    struct call *c = request(s, operator_complete_body(s, v, body), "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
 }
@@ -176,7 +177,7 @@ struct user_volume *operator_create_now(struct managed *s, unsigned filled_block
     json_t *body = json_pack("{so* so sI}", "replicas", s->has_witnesses ? json_integer(2) : NULL,
                              "name", json_sprintf("late%u", s->n_volumes), "size_bytes",
                              size_of(s, v, filled_blocks / VOLUMES_MAX));
-    struct call *c = request(s, operator_choose_code(s, v, body), "POST /v1/volumes");
+    struct call *c = request(s, operator_complete_body(s, v, body), "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
     managed_wait(s, &c->done, 30 * NS_PER_S);

@@ -93,7 +93,7 @@ static void draw_scale(struct managed *s)
                            : (s->has_witnesses || s->has_code) * CHUNK_BLOCKS * BLOCK_SIZE;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
         z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
-    if (s->options->seed % 24 == 6 && !s->options->beyond)
+    if (s->options->seed % 24 == 6 && !s->options->beyond && !s->options->writers)
         make_tight(s);
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
     scale->fault_ns = 20 * NS_PER_S;
@@ -116,7 +116,7 @@ static void start_guests(struct managed *s)
     v->has_guests = true;
     json_t *body = json_pack("{ss si}", "name", "guests", "size_bytes",
                              (int)((256 + (v - s->volume)) * BLOCK_SIZE));
-    if (!operator_ask(s, operator_choose_code(s, v, body), "POST /v1/volumes")) {
+    if (!operator_ask(s, operator_complete_body(s, v, body), "POST /v1/volumes")) {
         managed_fail(s, "the volume of the guests cannot be created");
         return;
     }
@@ -130,7 +130,7 @@ static void start_guests(struct managed *s)
 
 static void found_cluster(struct managed *s)
 {
-    bool has_guests = s->options->seed % 4 == 1 && !s->options->beyond;
+    bool has_guests = s->options->seed % 4 == 1 && !s->options->beyond && !s->options->writers;
     daemons_start(s, has_guests);
     /* The request times out if the manager hears of the disks late. It may have taken effect. */
     if (!operator_ask(s, json_object(), "POST /v1/catalog")) {
@@ -140,8 +140,10 @@ static void found_cluster(struct managed *s)
             managed_fail(s, "the catalog cannot be founded");
     }
     operator_configure(s);
-    if (has_guests || s->has_witness_host || chance(s, 2))
+    if (has_guests || s->has_witness_host || s->options->writers || chance(s, 2))
         await_disks(s);
+    if (s->options->writers)
+        return;
     if (has_guests)
         start_guests(s);
     else
@@ -348,7 +350,9 @@ static void finish(struct managed *s)
     if (s->family)
         family_check_end(s);
     checks_audit(s->trial.checks);
-    if (s->has_lasting_faults && !s->cluster->broken) {
+    if (s->race) {
+        writers_check_end(s);
+    } else if (s->has_lasting_faults && !s->cluster->broken) {
         lasting_play(s);
         verify_volumes(s);
     } else if (s->options->seed % 11 < 2 && !s->has_code && !s->cluster->broken) {
@@ -377,11 +381,13 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
     draw_scale(s);
     faults_draw(&s->trial);
     clients_start(s);
-    if (o->seed % 2 == 0 && !o->beyond)
+    if (o->seed % 2 == 0 && !o->beyond && !o->writers)
         family_start(s);
     found_cluster(s);
     managed_faults_start(s);
-    if (!s->tight)
+    if (o->writers)
+        writers_play(s);
+    else if (!s->tight)
         (o->beyond && o->seed % 2 == 0 ? last_copy_play : run_actions)(s);
     finish(s);
     faults_fill_result(&s->trial, ret);

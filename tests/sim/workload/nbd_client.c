@@ -134,7 +134,7 @@ static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t fla
                         (c->extended && c->has_context ? NBD_FLAG_BLOCK_STATUS_PAYLOAD : 0);
     if (strstr(c->options.export_name, "+single"))
         expected &= ~NBD_FLAG_CAN_MULTI_CONN;
-    if (c->options.read_only)
+    if (c->options.read_only || (c->options.may_be_read_only && (flags & NBD_FLAG_READ_ONLY)))
         expected = (expected | NBD_FLAG_READ_ONLY) &
                    ~(NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_SEND_FAST_ZERO);
     if (c->options.size_bytes && size_bytes != c->options.size_bytes)

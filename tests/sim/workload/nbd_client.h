@@ -27,6 +27,7 @@ struct nbd_client_options {
     const char *export_name;
     const char *context; /* The metadata context to ask for. NULL selects base:allocation. */
     bool read_only;      /* The export must be read-only. */
+    bool may_be_read_only;
     uint64_t size_bytes; /* The expected size, or 0 for any. */
     bool no_zeroes;
     struct nbd_io *first_request; /* If not NULL, it is submitted right after the handshake. */

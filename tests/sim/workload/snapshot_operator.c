@@ -436,18 +436,19 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
     uint64_t group = SIM_GROUP + 16 * n; /* With two shards, it is in the first volume's. */
     struct tended t = {.all = all, .model = &(struct model){.group = group}};
     struct membership *m = &t.founders;
-    *m = (struct membership){
-        .size_blocks = all->models->end_block,
-        .label = {.token = 1, .state = LABEL_CREATING, .n_replicas = SIM_REPLICAS, .level = 1}};
+    *m = (struct membership){.size_blocks = all->models->end_block,
+                             .label = {.token = 1,
+                                       .state = LABEL_CREATING,
+                                       .n_replicas = SIM_REPLICAS,
+                                       .flags = LABEL_MULTI_WRITER,
+                                       .level = WRITER_LOCK_LEVEL}};
     snprintf(m->label.name, sizeof m->label.name, "vol%u", n);
-    if (c->sizes.codes_others && !fault_chance(&all->g, 3)) {
+    if (c->sizes.codes_others && !fault_chance(&all->g, 3))
         m->label.n_data_fragments = STRIPE_BLOCKS;
-        m->label.level = ERASURE_LEVEL;
-    }
     if (!place_founders(&t, first))
         return;
     if (base) {
-        m->label.flags = LABEL_CLONE;
+        m->label.flags |= LABEL_CLONE;
         m->label.base = (struct clone_base){
             base->volume->group, {base->id, {base->slot, base->e}}, base->size_blocks};
         if (base->size_blocks > all->models->first_block && fault_chance(&all->g, 2))

@@ -49,7 +49,7 @@ static void parse_command_line(struct detach_arguments *a, int argc, char **argv
         {"force", NULL,
          "Detach the device or socket even if it is in use or cannot be flushed. Unflushed writes "
          "are lost, and programs that use the device get errors. If another host has attached the "
-         "volume, end its attachment",
+         "volume, end its attachment. If a client has the writer's lock, end that lock",
          .flag = &a->force},
         {"host", "HOST", "End only the attachment of HOST. For another host, this needs --force",
          .valid_name = &a->host},
@@ -298,6 +298,17 @@ static int disconnect(const struct cluster_handle *c, uint32_t index, bool force
     return err;
 }
 
+/* Returns false if the request has ended no writer's lock. */
+static bool print_ended_lock(const char *volume, json_t *reply)
+{
+    const char *client = json_text_or(reply, "barred_client", NULL);
+    if (client)
+        printf("ended the writer's lock of %s on %s. That machine cannot write until you have "
+               "stopped its old users of the volume, and run: qbd volume allow %s %s\n",
+               json_text(reply, "host"), volume, volume, client);
+    return client;
+}
+
 /* Ends an attachment of which this host has no file: that of another host, or one whose qbd attach
  * was interrupted. */
 static int detach_unrecorded(struct cluster_handle *c, const struct attachment *attachment,
@@ -311,7 +322,10 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
                             attachment->id, force ? "force=true" : "host=", force ? "" : c->host)
              : NULL;
     int err = reply ? 0 : -1;
+    if (print_ended_lock(attachment->volume, reply))
+        return 0;
 
+    const char *writer = json_text_or(json_array_get(list, 0), "writer", NULL);
     const char *sharing_host = json_string_value(
         json_array_get(json_object_get(json_array_get(list, 0), "attached_hosts"), 0));
     host = json_text_or(reply, "host", host);
@@ -322,6 +336,10 @@ static int detach_unrecorded(struct cluster_handle *c, const struct attachment *
                       "%s is shared and not attached to this host, so nothing was changed; to "
                       "fence one of its hosts, add an option such as --host %s",
                       attachment->volume, sharing_host);
+    else if (reply && writer && !force)
+        printf("%s is not attached to this host; nothing was changed. %s has the writer's lock, "
+               "which --force ends\n",
+               attachment->volume, writer);
     else if (reply)
         printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
                "changed\n",
@@ -347,7 +365,7 @@ static int detach_other_host(struct cluster_handle *c, const struct detach_argum
         attachment.id, a->host, a->attachment_id ? "&attachment_id=" : "",
         a->attachment_id ? a->attachment_id : "");
 
-    if (reply)
+    if (reply && !print_ended_lock(a->volume, reply))
         printf("ended the attachment of %s to %s\n", a->volume, a->host);
     return reply ? 0 : -1;
 }

@@ -63,9 +63,18 @@ static int upgrade(struct invocation *in)
 
     json_t *reply = verb_call(in, "POST", json_object(), "/v1/upgrade");
     int64_t level = json_number_or(reply, "level", 0);
-    return output_result(in, reply, "the cluster is %s at format level %" PRId64,
-                         level == json_number_or(reply, "previous_level", 0) ? "already" : "now",
-                         level);
+    bool has_risen = level != json_number_or(reply, "previous_level", 0);
+    int err = output_result(in, reply, "the cluster is %s at format level %" PRId64,
+                            has_risen ? "now" : "already", level);
+
+    json_t *name;
+    size_t i;
+    json_array_foreach(json_object_get(reply, "multi_writer_volumes"), i, name)
+        if (!in->option[VERB_JSON])
+            printf("volume %s gets the property multi-writer, because it has two writers or a very "
+                   "long list of clients; see qbd volume set --help\n",
+                   json_string_value(name));
+    return err;
 }
 
 static int create_token(struct invocation *in)

@@ -220,8 +220,9 @@ static void take_properties(struct invocation *in)
     json_array_append_new(in->replies, in->properties);
     for_each_property(p) {
         const char *text = in->property_text[p - property_table];
-        if (text)
-            json_object_set_new(in->properties, p->member, verb_parse_property(p, text));
+        if (text) /* The option of a switch takes no value. */
+            json_object_set_new(in->properties, p->member,
+                                p->option_value ? verb_parse_property(p, text) : json_true());
     }
 }
 

@@ -127,6 +127,11 @@ static void add_texts(json_t *volume)
     json_t *base = json_object_get(volume, "base");
     const char *rewrite = json_text_or(volume, "job", NULL);
     json_object_set_new(volume, "attached_text", attachment_texts(volume));
+    if (json_text_or(volume, "writer", NULL))
+        json_object_set_new(
+            volume, "writer_text",
+            json_sprintf("%s%s", json_text(volume, "writer"),
+                         json_flag(volume, "writer_connected") ? "" : "(not_connected)"));
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
 
@@ -180,6 +185,7 @@ static int list_volumes(struct invocation *in)
                                {"BASE", "base_text", COLUMN_LOW},
                                {"DISKS", "disks", COLUMN_LOW},
                                {0}, /* For the erasure code, if a volume has one. */
+                               {0}, /* For the writer, likewise. */
                                {0}};
     const char *name = in->argument[0];
     if (name && (in->option[VERB_TRASH] || in->option[VERB_ALL]))
@@ -200,12 +206,19 @@ static int list_volumes(struct invocation *in)
         return 0;
     }
 
+    bool has_erasure = false, has_writer = false;
     json_array_foreach(all, i, volume) {
         add_texts(volume);
-        if (json_text_or(volume, "erasure", NULL))
-            columns[ARRAY_LEN(columns) - 2] = (struct column){"ERASURE", "erasure", COLUMN_MEDIUM};
+        has_erasure |= json_text_or(volume, "erasure", NULL) != NULL;
+        has_writer |= json_text_or(volume, "writer", NULL) != NULL;
         json_object_set_new(volume, "disks", disks_text(volume));
     }
+
+    struct column *optional = &columns[ARRAY_LEN(columns) - 3];
+    if (has_erasure)
+        *optional++ = (struct column){"ERASURE", "erasure", COLUMN_MEDIUM};
+    if (has_writer)
+        *optional = (struct column){"WRITER", "writer_text", COLUMN_HIGH};
     output_table(all, columns);
     return 0;
 }
@@ -283,6 +296,8 @@ static void drop_internal_fields(json_t *volume)
         json_object_del(volume, "secondary");
     if (!json_flag(volume, "csi"))
         json_object_del(volume, "csi");
+    if (!json_flag(volume, "multi_writer"))
+        json_object_del(volume, "multi_writer");
 }
 
 static void print_members(json_t *volume, bool shows_all)
@@ -352,6 +367,7 @@ static int show_volume(struct invocation *in)
                                                  {"redundancy:", "redundancy"},
                                                  {"parts:", "part_count"},
                                                  {"attached to:", "attached_text"},
+                                                 {"writer:", "writer_text"},
                                                  {"local share:", "local_text"},
                                                  {"locality:", "locality_text"},
                                                  {"holder:", "holder"},

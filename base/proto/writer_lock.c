@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See writer_lock.h. The rules L1 to L7 are in docs/internals/writer-lock.md. */
+#include "base/proto/writer_lock.h"
+
+#include "base/util/crc32c.h"
+#include "base/util/text.h"
+
+#define LOCK_OFFSET (CLIENT_LIST_MAX + 1)
+
+/* ---- writers ---- */
+
+struct writer writer_of_element(const char *element)
+{
+    struct writer w = {.id = crc32c(element, strlen(element))};
+    w.id += w.id == 0;
+
+    /* People know a client without credentials by its address alone. */
+    const char *name = element;
+    size_t len = strlen(element);
+    if (client_element_kind(element) == ELEMENT_PLAIN) {
+        name += strlen(CLIENT_PLAIN);
+        len = strcspn(name, "/");
+    }
+
+    /* A certificate may have any name, but a label has only ASCII. */
+    for (size_t i = 0; i < len && i < sizeof w.name - 1; i++)
+        w.name[i] = (char)(name[i] >= ' ' && name[i] <= '~' ? name[i] : '?');
+    return w;
+}
+
+bool writer_equal(const struct writer *a, const struct writer *b)
+{
+    return memcmp(a, b, sizeof *a) == 0;
+}
+
+bool writer_is_listed(const struct writer *writer, const char *list)
+{
+    struct in6_addr address;
+    if (client_ip_parse(writer->name, &address))
+        return client_list_has_address(list, &address);
+
+    json_auto_t *elements = client_list_split(list);
+    bool is_listed = client_list_has(list, CLIENT_ALL);
+    for (size_t i = 0; i < json_array_size(elements); i++) {
+        const char *element = json_string_value(json_array_get(elements, i));
+        is_listed |= element && writer_of_element(element).id == writer->id;
+    }
+    return is_listed;
+}
+
+/* ---- the place in the label ---- */
+
+bool label_has_room_for_lock(const struct label *label)
+{
+    return label->clients[CLIENT_LIST_MAX] == '\0';
+}
+
+struct writer_lock label_writer_lock(const struct label *label)
+{
+    struct writer_lock lock = {0};
+    if (label_has_room_for_lock(label))
+        memcpy(&lock, label->clients + LOCK_OFFSET, sizeof lock);
+    return lock;
+}
+
+static void store_lock(struct label *label, const struct writer_lock *lock)
+{
+    assert(label_has_room_for_lock(label));
+    memcpy(label->clients + LOCK_OFFSET, lock, sizeof *lock);
+    label->level = (uint8_t)max_u64(label->level, WRITER_LOCK_LEVEL);
+}
+
+bool label_clients_are_valid(const struct label *label)
+{
+    if (label->level < WRITER_LOCK_LEVEL || !label_has_room_for_lock(label))
+        return TEXT_IS_ASCII(label->clients);
+
+    struct writer_lock lock = label_writer_lock(label);
+    return text_is_ascii(label->clients, LOCK_OFFSET) && TEXT_IS_ASCII(lock.writer.name);
+}
+
+/* ---- questions ---- */
+
+bool writer_lock_bars(const struct writer_lock *lock, const struct writer *writer)
+{
+    for (unsigned i = 0; i < WRITERS_BARRED_MAX; i++)
+        if (lock->barred[i] == writer->id)
+            return true;
+    return false;
+}
+
+/* L3: the client may have cached blocks that another writer has changed since. */
+static bool has_missed_writer(const struct writer_lock *lock, const struct writer_claim *claim)
+{
+    uint32_t n_locks_since = lock->serial - claim->serial;
+    uint32_t n_own_locks =
+        lock->writer.id == claim->writer.id ? lock->serial - lock->first_serial + 1 : 0;
+    return n_locks_since > n_own_locks;
+}
+
+enum writer_verdict writer_lock_judge(const struct label *label, const struct writer_claim *claim)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    assert(claim->writer.id != 0);
+
+    if (writer_lock_bars(&lock, &claim->writer))
+        return WRITER_REFUSED;
+    if (label->flags & LABEL_MULTI_WRITER)
+        return WRITER_MAY_WRITE;
+    if (has_missed_writer(&lock, claim))
+        return WRITER_REFUSED;
+
+    if (!writer_lock_is_held(&lock))
+        return WRITER_NEEDS_LOCK;
+    return writer_equal(&lock.writer, &claim->writer) ? WRITER_MAY_WRITE : WRITER_REFUSED;
+}
+
+bool writer_lock_may_exclude(const struct label *from, const struct label *to)
+{
+    struct writer_lock a = label_writer_lock(from), b = label_writer_lock(to);
+    bool has_ended = writer_lock_is_held(&a) && !writer_lock_is_held(&b);
+    return has_ended || a.barred[0] != b.barred[0];
+}
+
+/* ---- changes ---- */
+
+void writer_lock_take(struct label *label, const struct writer *writer)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    assert(!writer_lock_is_held(&lock) && writer->id != 0 && writer->name[0]);
+
+    lock.serial++;
+    if (lock.writer.id != writer->id)
+        lock.first_serial = lock.serial;
+    lock.writer = *writer;
+    store_lock(label, &lock);
+}
+
+void writer_lock_release(struct label *label)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    if (!writer_lock_is_held(&lock))
+        return;
+
+    lock.writer = (struct writer){.id = lock.writer.id};
+    store_lock(label, &lock);
+}
+
+void writer_lock_break(struct label *label)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    if (!writer_lock_is_held(&lock))
+        return;
+
+    lock.serial++;
+    lock.writer = (struct writer){0};
+    store_lock(label, &lock);
+}
+
+void writer_lock_bar(struct label *label, const struct writer *writer)
+{
+    if (label_writer_lock(label).writer.id == writer->id)
+        writer_lock_break(label);
+
+    struct writer_lock lock = label_writer_lock(label);
+    if (writer_lock_bars(&lock, writer))
+        return;
+
+    memmove(lock.barred + 1, lock.barred, sizeof lock.barred - sizeof lock.barred[0]);
+    lock.barred[0] = writer->id;
+    store_lock(label, &lock);
+}
+
+bool writer_lock_unbar(struct label *label, const struct writer *writer)
+{
+    struct writer_lock lock = label_writer_lock(label);
+    if (!writer_lock_bars(&lock, writer))
+        return false;
+
+    unsigned n = 0;
+    for (unsigned i = 0; i < WRITERS_BARRED_MAX; i++)
+        if (lock.barred[i] != writer->id)
+            lock.barred[n++] = lock.barred[i];
+    memset(lock.barred + n, 0, (WRITERS_BARRED_MAX - n) * sizeof lock.barred[0]);
+
+    store_lock(label, &lock);
+    return true;
+}
+
+void writer_lock_follow_flag(struct label *label)
+{
+    if (!(label->flags & LABEL_MULTI_WRITER))
+        return;
+
+    writer_lock_release(label);
+    label->level = (uint8_t)max_u64(label->level, WRITER_LOCK_LEVEL);
+}
