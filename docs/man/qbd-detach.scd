@@ -10,6 +10,9 @@ You can give the name or the path that *qbd attach --list* shows, or the present
 volume. If another volume has taken the listed name, *--force* needs the path. A path never ends the
 attachment of another host.
 
+If a client without an attachment has the writer's lock, *--force* ends that lock. The client
+cannot write again until *qbd volume allow* names it.
+
 With *--attachment*, the command fails if the host has attached the volume again since you read the
 _attachment_id_ from *qbd volume show --json*. It only ends the token, even on that host itself.
 

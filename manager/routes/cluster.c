@@ -204,6 +204,12 @@ static int level_max_of(const struct manager *m, const struct node *n)
     return n->level_max;
 }
 
+struct upgrade {
+    struct operation op;
+    int level, previous;
+    bool has_polled;
+};
+
 /* L7: the holders set the property, because only they can do so before the next write. */
 static json_t *list_multi_writer_volumes(const struct manager *m)
 {
@@ -217,13 +223,30 @@ static json_t *list_multi_writer_volumes(const struct manager *m)
     return names;
 }
 
-/* M19: the level rises only to one that every registered daemon supports, even one that is away. */
-static void raise_level(struct operation *op)
+static void reply_upgraded(struct operation *op)
 {
-    struct api_request *rq = op->rq;
+    const struct upgrade *u = container_of(op, struct upgrade, op);
+    api_reply(op->rq, 200,
+              json_pack("{si si so*}", "level", u->level, "previous_level", u->previous,
+                        "multi_writer_volumes",
+                        u->has_polled ? list_multi_writer_volumes(op->manager) : NULL));
+}
+
+static void poll_frontends(struct operation *op)
+{
+    container_of(op, struct upgrade, op)->has_polled = true;
+    operation_refresh(op, COLLECT_PROBLEMS, reply_upgraded);
+}
+
+/* M19: the level rises only to one that every registered daemon supports, even one that is away. */
+void route_upgrade(struct api_request *rq)
+{
     struct manager *m = rq->manager;
     int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
     struct node oldest = m->self, n;
+
+    if (!request_unpack(rq, "{}"))
+        return;
 
     /* `level` becomes the highest level that all daemons support, and `highest` the highest that
      * any of them supports. */
@@ -248,17 +271,13 @@ static void raise_level(struct operation *op)
     }
 
     level = level > previous ? level : previous;
-    bool adds_lock = previous < (int)WRITER_LOCK_LEVEL && level >= (int)WRITER_LOCK_LEVEL;
-    if (request_check_stored(rq, settings_set_level(m, (unsigned)level)))
-        api_reply_when_durable(rq, 200,
-                               json_pack("{si si so*}", "level", level, "previous_level", previous,
-                                         "multi_writer_volumes",
-                                         adds_lock ? list_multi_writer_volumes(m) : NULL));
-}
+    if (!request_check_stored(rq, settings_set_level(m, (unsigned)level)))
+        return;
 
-void route_upgrade(struct api_request *rq)
-{
-    if (request_unpack(rq, "{}"))
-        operation_refresh(operation_start(rq, sizeof(struct operation), "raise the format level"),
-                          COLLECT_ROWS, raise_level);
+    struct upgrade *u = operation_start(rq, sizeof *u, "raise the format level");
+    u->op.changed = true;
+    u->level = level;
+    u->previous = previous;
+    bool adds_lock = previous < (int)WRITER_LOCK_LEVEL && level >= (int)WRITER_LOCK_LEVEL;
+    operation_sync(&u->op, adds_lock ? poll_frontends : reply_upgraded);
 }

@@ -479,7 +479,8 @@ static bool has_closed_on_purpose(const struct nbd_conn *c, int err)
     bool may_reconnect = c->client.asked.single || c->client.asked.relay;
     if (may_reconnect || c->state >= NBD_DISC_SEEN)
         return false;
-    return client_address_is_loopback(c->conn->peer) || (err == 0 && c->in_flight == 0);
+    bool is_on_this_host = c->is_unix || client_address_is_loopback(c->conn->peer);
+    return is_on_this_host || (err == 0 && c->in_flight == 0);
 }
 
 static void on_closed(struct conn *conn, int err)

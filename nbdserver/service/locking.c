@@ -122,9 +122,14 @@ static bool have_two_writers(const struct served_volume *sv, bool only_from_befo
     return false;
 }
 
-bool locking_needs_multi_writer(const struct served_volume *sv)
+static bool needs_multi_writer(const struct served_volume *sv)
 {
     return label_of(sv)->level < WRITER_LOCK_LEVEL && have_two_writers(sv, true);
+}
+
+bool locking_is_off(const struct served_volume *sv)
+{
+    return (label_of(sv)->flags & LABEL_MULTI_WRITER) || needs_multi_writer(sv);
 }
 
 /* ---- admission ---- */
@@ -272,7 +277,7 @@ bool locking_edit(void *served_volume, const struct writer *waiter, struct label
         writer = waiter;
 
     /* L7: the upgrade must not stop a cluster file system, or a volume that can have no lock. */
-    if (locking_needs_multi_writer(sv) || (writer && !label_has_room_for_lock(next))) {
+    if (needs_multi_writer(sv) || (writer && !label_has_room_for_lock(next))) {
         log_warning("volume %s gets the property multi-writer, because %s", next->name,
                     label_has_room_for_lock(next)
                         ? "two machines have it open for writing"
@@ -290,8 +295,7 @@ bool locking_edit(void *served_volume, const struct writer *waiter, struct label
 
 void locking_review(struct served_volume *sv)
 {
-    bool has_work =
-        locking_is_releasing(sv) || locking_needs_multi_writer(sv) || find_unlocked_writer(sv);
+    bool has_work = locking_is_releasing(sv) || needs_multi_writer(sv) || find_unlocked_writer(sv);
     if (has_work && has_level(sv) && sv->relay.own)
         volume_review_lock(sv->volume);
 }

@@ -165,8 +165,8 @@ void locking_leave(struct admission *a);
 bool locking_has_connection(const struct served_volume *sv);
 /* Returns true if the lock is about to be released. The volume must stay open until then. */
 bool locking_is_releasing(const struct served_volume *sv);
-/* Returns true if the volume gets the property multi-writer with WRITER_LOCK_LEVEL. */
-bool locking_needs_multi_writer(const struct served_volume *sv);
+/* Returns true if the volume has the property multi-writer, or gets it with WRITER_LOCK_LEVEL. */
+bool locking_is_off(const struct served_volume *sv);
 /* Has the lock taken or released if that is due. Call it about once a second. */
 void locking_review(struct served_volume *sv);
 /* See edit_lock and allows_change in struct volume_callbacks. */

@@ -291,7 +291,7 @@ static bool writers_are_local(const struct served_volume *sv)
  * Returns an array with the interval in milliseconds, the counters of struct traffic, the names of
  * the clients, the token and the kind of each attachment that writes, the names of the clients
  * that use no attachment, and the results of writers_are_local(), locking_has_connection() and
- * locking_needs_multi_writer().
+ * locking_is_off().
  */
 static json_t *describe_usage(const struct served_volume *sv)
 {
@@ -322,7 +322,7 @@ static json_t *describe_usage(const struct served_volume *sv)
 
     return json_pack("[I o o o o b b b]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names,
                      writers, direct, writers_are_local(sv), locking_has_connection(sv),
-                     locking_needs_multi_writer(sv));
+                     locking_is_off(sv));
 }
 
 struct ranked_volume {

@@ -161,6 +161,11 @@ class Qbd(System):
         self.connections[name].connect_unix(socket)
         return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}", "size": f"{size_mib}M"}
 
+    def create_unattached(self, name, size_mib):
+        self.qbd("volume", "create", name, f"{size_mib}M", "--clients", "plain:127.0.0.0/8")
+        uri = f"nbd://{self.machines['host1'].address}/{name}"
+        return {"ioengine": "nbd", "uri": uri, "size": f"{size_mib}M"}
+
     def delete(self, name, host="host1"):
         self.connections.pop(name).shutdown()
         self.qbd("detach", name, host=host)

@@ -231,6 +231,24 @@ static void detach(void)
     db_try("DELETE " DB "/attachment?host=h2");
 }
 
+/* Without DISC, a client with +single keeps the lock. */
+static void lock(void)
+{
+    char export[2 * NAME_MAX_BYTES];
+    snprintf(export, sizeof export, "%s+single", db_membership()->label.name);
+    if (!(db_conditions() & CONDITION(IS_READ_ONLY)) && try_client("fe1", export))
+        write_bytes(0, BLOCK_SIZE);
+    disconnect_client();
+    pass_s(3);
+}
+
+static void end_lock(void)
+{
+    json_t *reply = db_try("DELETE " DB "/attachment?force");
+    operator_set("barred", json_text_or(reply, "barred_client", "all"));
+    db_try("PATCH " DB " {'add_clients':['$barred']}");
+}
+
 static void protect(void)
 {
     db_try("PATCH " DB " {'read_only':true}");
@@ -255,6 +273,7 @@ const struct condition_steps condition_steps[N_VOLUME_CONDITIONS] = {
     [IS_FLATTENING] = {begin_flatten, cancel_flatten, "run `qbd volume flatten db --cancel`"},
     [IS_ATTACHED] = {attach, detach, "attached to h2; run `qbd detach db`"},
     [IS_SHARED] = {share, detach, "`qbd detach db --host h2 --force`"},
+    [IS_LOCKED] = {lock, end_lock, "which has the writer's lock"},
     [IS_READ_ONLY] = {protect, unprotect, "run `qbd volume set db read-only off`"},
     [IS_DELETED_CLAIM] = {delete_claim, keep_claim, "its claim was deleted"},
 };

@@ -98,7 +98,7 @@ struct host_name health_user_host(const struct inventory *inv, const struct inve
 
 /* Returns a ROLLBACK (openapi.json), or JSON null if the label records none. */
 json_t *health_rollback(const struct label *label);
-/* Returns true if the volume's holder will turn the writer's lock off when the level rises. */
+/* Returns true if the volume has the property multi-writer, or its holder is about to set it. */
 bool health_needs_multi_writer(const struct inventory *inv, const struct inventory_group *lead);
 
 /* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size

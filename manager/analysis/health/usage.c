@@ -17,7 +17,7 @@ enum {
     AT_DIRECT,
     AT_WRITERS_ARE_LOCAL,
     AT_LOCK_HAS_CONNECTION,
-    AT_NEEDS_MULTI_WRITER
+    AT_LOCK_IS_OFF
 };
 
 struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
@@ -84,8 +84,9 @@ bool health_writer_is_connected(const struct inventory *inv, const struct invent
 
 bool health_needs_multi_writer(const struct inventory *inv, const struct inventory_group *lead)
 {
-    return !label_has_room_for_lock(&lead->membership.label) ||
-           any_frontend_says(inv, lead->id, AT_NEEDS_MULTI_WRITER);
+    const struct label *label = &lead->membership.label;
+    return (label->flags & LABEL_MULTI_WRITER) || !label_has_room_for_lock(label) ||
+           any_frontend_says(inv, lead->id, AT_LOCK_IS_OFF);
 }
 
 /* Returns the holder's host if all writers of the volume are there, or NULL. The holder sees all

@@ -74,7 +74,7 @@ def remote_clients_are_named(t, a, b, c):
     found = [(client["volume"], client.get("name"), client["writes"]) for client in listed]
     require(found == [("db", "app", True), ("db@s", None, False)], listed)
     a_relayed_writer_counts_for_the_holder(a, b, c)
-    require("db (on " in note(a) and "`qbd attach`" in note(a), note(a))
+    require("db (app through " in note(a) and "`qbd attach`" in note(a), note(a))
 
     warning = f"volume db: the remote client app at {listed[0]['address']} gets I/O errors"
     result = a.qbd("host", "ok-to-stop", "a")

@@ -502,16 +502,22 @@ void connect_reader(const char *frontend, const char *export)
     connect_to(daemon_named(frontend)->frontend->local_address, export, true);
 }
 
+void turn_lock_off(void)
+{
+    ask("PATCH /v1/volumes/%" PRIu64 " {'multi_writer':true}", db);
+}
+
 void attach_client(const char *frontend)
 {
-    attach_client_with_token(frontend, "");
+    json_t *reply = ask("POST /v1/volumes/%" PRIu64 "/attachment {'shared':true}", db);
+    attach_client_with_token(frontend, json_text(reply, "token"));
 }
 
 void attach_client_with_token(const char *frontend, const char *token)
 {
     struct frontend *f = daemon_named(frontend)->frontend;
     struct export_name name = {
-        .volume = "db", .group = db, .has_token = *token, .token = strtoull(token, NULL, 16)};
+        .volume = "db", .group = db, .has_token = true, .token = strtoull(token, NULL, 16)};
     struct attachment_socket *socket;
     f->service->options.host = daemon_named(frontend)->node.host;
     assert_int_equal(attachment_socket_open(f->service, f->guests_address, &name, &socket), 0);
@@ -614,7 +620,7 @@ void rig_start(uint32_t group_chunks, uint16_t level, struct launcher *launcher)
         if (i == 1)
             ask_manager("m1", "POST /v1/catalog {}");
     }
-    rig.tool = sim_reactor_io(sim_reactor_new(world, "tool", 16 * SIM_MIB));
+    rig.tool = sim_reactor_io(sim_reactor_new(world, RIG_TOOL, 16 * SIM_MIB));
     rig.rpc = rpc_new(rig.tool, rig.daemon[0].book, &command, NULL);
     nbd_client_init(&rig.client, rig.tool, &handler, NULL);
     ask("PATCH /v1/settings {'rebalance':'off'}");

@@ -11,6 +11,7 @@
 #include "tests/sim/peek.h"
 
 #define RIG_DISK_BYTES (64 * SIM_MIB)
+#define RIG_TOOL "192.0.2.9" /* The host of the tools and of the client. */
 
 struct rig_daemon {
     struct node node;
@@ -92,6 +93,8 @@ void expect_service_for(unsigned seconds);
 /* Returns the messages of the events with this code. */
 json_t *events(const char *code);
 
+/* Sets multi-writer on db, for a test whose client stands for an attachment but has no token. */
+void turn_lock_off(void);
 /* There is one client. It closes its earlier connection. */
 void connect_client(const char *frontend, const char *volume);
 void connect_reader(const char *frontend, const char *export); /* For a read-only export. */

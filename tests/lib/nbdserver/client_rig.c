@@ -15,7 +15,11 @@ struct rig_client {
 };
 
 static const char *const frontends[] = {"fe1", "fe2", "fe3"};
-static struct sim_reactor *client_host;
+static struct {
+    const char *name;
+    struct sim_reactor *process;
+} machines[3];
+static struct sim_reactor *client_host; /* The machine of new clients. */
 static struct rig_client *clients;
 static struct command_reply reply;
 static bool has_reply;
@@ -27,7 +31,8 @@ static bool is_set(void *flag)
 
 static void await_flag(bool *flag)
 {
-    sim_wake(client_host);
+    for (unsigned i = 0; i < ARRAY_LEN(machines) && machines[i].name; i++)
+        sim_wake(machines[i].process);
     assert_true(sim_run_until(cluster->world, is_set, flag, 60 * NS_PER_S));
 }
 
@@ -117,17 +122,47 @@ int run_change(const struct group_command *command)
     return await_change();
 }
 
-int clients_setup(void **state)
+void use_machine(const char *name)
 {
-    rig_start(0, LEVEL_MAX, NULL);
+    unsigned i = 0;
+    while (machines[i].name && strcmp(machines[i].name, name) != 0)
+        assert_true(++i < ARRAY_LEN(machines));
+
+    if (!machines[i].name)
+        machines[i].process = sim_reactor_new(cluster->world, name, 256 * MIB);
+    machines[i].name = name;
+    client_host = machines[i].process;
+}
+
+static int set_up(uint16_t level, bool has_lock)
+{
+    rig_start(0, level, NULL);
     db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':%" PRIu64 "}", DB_BYTES));
-    client_host = sim_reactor_new(cluster->world, "client", 256 * MIB);
+    if (!has_lock)
+        turn_lock_off();
+    memset(machines, 0, sizeof machines);
+    use_machine("client");
     /* The simulated cluster may have drawn small limits. */
     cluster->limits.in_flight = 1024;
     for (unsigned i = 0; i < ARRAY_LEN(frontends); i++)
         service_of(frontends[i])->nbd.in_flight_max = cluster->limits.in_flight;
     pass_s(15);
     return 0;
+}
+
+int clients_setup(void **state)
+{
+    return set_up(LEVEL_MAX, false);
+}
+
+int clients_setup_with_lock(void **state)
+{
+    return set_up(LEVEL_MAX, true);
+}
+
+int clients_setup_before_upgrade(void **state)
+{
+    return set_up(LEVEL_MIN, true);
 }
 
 int clients_teardown(void **state)
@@ -195,6 +230,7 @@ struct nbd_client *dial(const char *where, const char *export)
         .address = strchr(where, ':') ? where : daemon_named(where)->frontend->nbd_address,
         .export_name = export,
         .read_only = strchr(export, '@') || strstr(export, "+ro"),
+        .may_be_read_only = client_host != machines[0].process,
         .option = {NBD_OPT_STRUCTURED_REPLY, NBD_OPT_SET_META_CONTEXT, NBD_OPT_GO},
         .n_options = 3};
     struct rig_client *c = must_calloc(1, sizeof *c);

@@ -23,8 +23,10 @@ struct request {
     uint64_t sent_ns, took_ns;
 };
 
-/* No front end has db open at first. */
+/* No front end has db open at first. It has the property multi-writer only with the first. */
 int clients_setup(void **state);
+int clients_setup_with_lock(void **state);
+int clients_setup_before_upgrade(void **state); /* The cluster has the lowest format level. */
 /* Ends all faults and clients. The front ends must then release all volumes and requests. */
 int clients_teardown(void **state);
 
@@ -43,6 +45,8 @@ const struct command_reply *begin_change(const struct group_command *command);
 int await_change(void); /* Returns the errno of the reply. */
 int run_change(const struct group_command *command);
 
+/* Later clients run on the machine with this address, and may get a read-only export. */
+void use_machine(const char *name);
 /* `where` is the name of a front end for TCP, or any address. dial() does not wait. */
 struct nbd_client *dial(const char *where, const char *export);
 bool is_admitted(struct nbd_client *c); /* Waits for the end of the handshake. */

@@ -85,8 +85,9 @@ struct race {
 
 static struct racer *owner_of(struct race *r, const struct label *label)
 {
-    for_each_machine(m,
-                     r) if (strcmp(label_writer_lock(label).writer.name, m->address) == 0) return m;
+    for_each_machine(m, r)
+        if (strcmp(label_writer_lock(label).writer.name, m->address) == 0)
+            return m;
     return NULL;
 }
 
@@ -100,8 +101,7 @@ static bool is_locked_out(struct racer *m)
 
 static void outdate(struct racer *m)
 {
-    for_each_slot(c, m)
-    {
+    for_each_slot(c, m) {
         if (!c->visit)
             continue;
         c->visit->may_be_refused = true;
@@ -128,7 +128,9 @@ static void follow_label(struct race *r, const struct label *label, uint64_t tic
         old->unlocked_tick = tick;
 
     r->label = *label;
-    for_each_machine(m, r) if (is_locked_out(m) || is_broken || has_new_token) outdate(m);
+    for_each_machine(m, r)
+        if (is_locked_out(m) || is_broken || has_new_token)
+            outdate(m);
 }
 
 /* A further group may choose an entry after the lead group has ended the lock, but it keeps the
@@ -319,13 +321,22 @@ static void start_machine(struct race *r, struct racer *m)
     m->is_single = fault_chance(&r->rng, 3);
 
     struct reactor *reactor = sim_reactor_io(sim_reactor_new(r->sim->world, m->address, 4 << 20));
-    for_each_slot(c, m)
-    {
+    for_each_slot(c, m) {
         c->machine = m;
         c->timer.fn = on_timer;
         nbd_client_init(&c->nbd, reactor, &handler, c);
         if (c == m->slot || (!m->is_single && fault_chance(&r->rng, 2)))
             think(c);
+    }
+}
+
+static void stop_machine(struct racer *m)
+{
+    for_each_slot(c, m) {
+        if (c->nbd.state == NBD_CLIENT_READY)
+            hang_up(c, false);
+        else
+            nbd_client_abort(&c->nbd);
     }
 }
 
@@ -397,7 +408,8 @@ void writers_play(struct managed *s)
 
     checks_models(s->trial.checks)->on_chosen = on_chosen;
     checks_models(s->trial.checks)->user = r;
-    for_each_machine(m, r) start_machine(r, m);
+    for_each_machine(m, r)
+        start_machine(r, m);
 
     for (uint64_t n = pick(s, 20, 60); n > 0 && !s->cluster->broken; n--) {
         /* Half of the steps meet a lock that is being taken or released. */
@@ -417,9 +429,8 @@ void writers_play(struct managed *s)
     }
 
     r->is_stopped = true;
-    for_each_machine(m, r) for_each_slot(c, m) if (c->nbd.state == NBD_CLIENT_READY)
-        hang_up(c, false);
-    else nbd_client_abort(&c->nbd);
+    for_each_machine(m, r)
+        stop_machine(m);
 }
 
 /* ---- the end ---- */
@@ -455,6 +466,7 @@ void writers_check_end(struct managed *s)
         return;
     }
 
-    for_each_machine(m, r) if (!s->cluster->broken && !write_once(m->slot))
-        fail_machine(m, "it cannot write after the other has left");
+    for_each_machine(m, r)
+        if (!s->cluster->broken && !write_once(m->slot))
+            fail_machine(m, "it cannot write after the other has left");
 }

@@ -491,6 +491,7 @@ TEST(a_volume_that_grows_fast_is_deleted)
 {
     struct sim_reactor *manager = daemon_named("m1")->frontend->reactor;
     fill("db", 8 * SIM_MIB);
+    disconnect_client();
     /* The hours pass much faster while no daemon runs. */
     power_off("d1 fe1 h2 h3");
     sim_pause(manager);

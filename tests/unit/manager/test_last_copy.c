@@ -382,6 +382,7 @@ TEST(repairs_are_durable_before_the_former_members_go)
  */
 TEST(a_copy_that_is_behind_the_former_member_proves_nothing)
 {
+    turn_lock_off(); /* d4 would otherwise miss a membership, and not count as a copy. */
     drop(NULL, NULL, MSG_VERIFY);
     power_off("d3");
     write_blocks();

@@ -32,6 +32,7 @@ static uint64_t size_mib(void)
 
 static void write_each_mib(void)
 {
+    turn_lock_off();
     connect_client("fe1", "db");
     for (unsigned mib = 0; mib < 8; mib++)
         assert_int_equal(write_bytes(mib * SIM_MIB, BLOCK_SIZE), 0);

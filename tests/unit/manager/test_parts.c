@@ -403,9 +403,9 @@ TEST(a_tool_that_is_cut_off_believes_the_holder)
     start("fe1");
     spread_and_attach();
     power_off("m1 m2 m3");
-    sim_cut(cluster->world, "tool", "d2");
-    sim_cut(cluster->world, "tool", "d3");
-    sim_cut(cluster->world, "tool", "d4");
+    sim_cut(cluster->world, RIG_TOOL, "d2");
+    sim_cut(cluster->world, RIG_TOOL, "d3");
+    sim_cut(cluster->world, RIG_TOOL, "d4");
     for (unsigned i = 0; i < 20; i++, pass_s(1))
         assert_int_equal(write_bytes(FAR_BYTES, BLOCK_SIZE), 0);
     assert_int_equal(volume_at("fe1")->further_groups.n_open, 1);

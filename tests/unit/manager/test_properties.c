@@ -170,7 +170,9 @@ TEST(each_row_has_what_its_type_and_its_traits_need)
         assert_true(p->noun && property_value_rule(p));
         assert_true(!is_number || p->choices[0] || (p->unit > 0 && p->least <= p->most));
         assert_true(p->type != PROPERTY_TEXT || p->is_valid_text);
-        assert_true(!(p->traits & as_option) || (p->option_value && p->option_help));
+        bool takes_value = p->type != PROPERTY_SWITCH;
+        assert_true(!(p->traits & as_option) ||
+                    (p->option_help && !p->option_value != takes_value));
         assert_true(!(p->traits & PROPERTY_AT_CLONE) || (p->traits & PROPERTY_AT_CREATION));
         assert_true(!(p->traits & PROPERTY_CHANGES) || p->key_help);
         assert_true(!(p->traits & PROPERTY_IN_PAGE) || (p->traits & PROPERTY_CHANGES));
