@@ -9,6 +9,7 @@
 #include "tests/failures/conditions.h"
 
 #define DB "/v1/volumes/$db"
+#define ALLOW_CLIENT "PATCH " DB " {'add_clients':['plain:" RIG_TOOL "/32']}"
 #define SECONDARY (CONDITIONS_OF_MIRROR & ~CONDITION(IS_MIRRORED))
 
 static struct manager *leading_manager(void)
@@ -175,6 +176,7 @@ static void promote(void)
 {
     release_messages();
     db_try("POST /v1/mirrors/promote {'volumes':['db'],'force':true}");
+    db_try(ALLOW_CLIENT); /* The forced demotion may have barred it. */
 }
 
 /* ---- rewrites, which cannot finish without the status of the blocks ---- */
@@ -244,9 +246,8 @@ static void lock(void)
 
 static void end_lock(void)
 {
-    json_t *reply = db_try("DELETE " DB "/attachment?force");
-    operator_set("barred", json_text_or(reply, "barred_client", "all"));
-    db_try("PATCH " DB " {'add_clients':['$barred']}");
+    db_try("DELETE " DB "/attachment?force");
+    db_try(ALLOW_CLIENT);
 }
 
 static void protect(void)
