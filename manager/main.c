@@ -9,6 +9,7 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/uring/uring.h"
+#include "base/uring/clock.h"
 #include "manager/manager.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
@@ -149,6 +150,7 @@ static int start(struct daemon *d, struct why *why)
 
     struct sizing_host host = sizing_examine(NULL);
     struct uring_options uo = {.arena_limit_bytes = sizing_manager_bytes(&host)};
+    clock_count_pauses();
     if (uring_reactor_new(&uo, &d->reactor, &cause) < 0)
         return why_set(why, "%s", cause);
 

@@ -17,6 +17,7 @@
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/log/log.h"
+#include "base/uring/clock.h"
 #include "base/util/units.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -288,6 +289,7 @@ static int run(struct frontend_arguments *a)
                               .polling = !a->no_polling,
                               .io_threads = frontend.size.io_threads,
                               .acts_saturated = a->acts_saturated};
+    clock_count_pauses();
     if (uring_pool_new(frontend.size.threads, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;

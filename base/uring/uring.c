@@ -27,6 +27,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/uring/clock.h"
 
 #define SQ_ENTRIES 1024u
 #define MIN_SQ_ENTRIES 128u /* Each queue then fits in 32 KiB, which Linux can always provide. */
@@ -35,21 +36,16 @@
 
 /* ---- time and randomness ---- */
 
-static uint64_t clock_ns(clockid_t id)
-{
-    struct timespec ts;
-    clock_gettime(id, &ts);
-    return (uint64_t)ts.tv_sec * NS_PER_S + (uint64_t)ts.tv_nsec;
-}
-
 uint64_t uring_now(struct reactor *r)
 {
-    return clock_ns(CLOCK_BOOTTIME);
+    return clock_process_ns();
 }
 
 static uint64_t uring_wall_clock(struct reactor *r)
 {
-    return clock_ns(CLOCK_REALTIME);
+    struct timespec ts;
+    clock_gettime(CLOCK_REALTIME, &ts);
+    return (uint64_t)ts.tv_sec * NS_PER_S + (uint64_t)ts.tv_nsec;
 }
 
 static void uring_random(struct reactor *r, void *p, size_t n)

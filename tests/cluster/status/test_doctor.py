@@ -10,7 +10,6 @@ import sys
 from hosts import expect_finding, forbid_io_uring
 from qbdtest import BIN, MIB, QBD, SCALE, SKIPPED, main, require, run, say
 
-CLOCK_SOURCE = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
 PATIENT = ("--timeout", f"{120 * SCALE:.0f}s")
 
 
@@ -47,9 +46,6 @@ def healthy_host(t, good):
 
 
 def faulty_host(t):
-    with open(t.path("clock"), "w") as f:
-        f.write("kvm-clock\n")
-    run(["mount", "--bind", t.path("clock"), CLOCK_SOURCE])
     os.mkdir(t.path("sysctl"))
     with open(t.path("sysctl/wmem_max"), "w") as f:
         f.write("212992\n")
@@ -66,7 +62,6 @@ def faulty_host(t):
     )
     expect_finding(checks, "kernel", "warning", "Linux 2.6")
     expect_finding(checks, "io_uring", "error", "seccomp")
-    expect_finding(checks, "clock_source", "warning", "clocksource=tsc")
     expect_finding(checks, "socket_buffers", "warning", "208")
     expect_finding(checks, "limits", "warning", "500 for open files")
     expect_finding(checks, "limits", "warning", "ulimit -f")

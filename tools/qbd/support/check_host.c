@@ -249,14 +249,7 @@ void doctor_check_clock(const struct examination *e, const char *subject)
 
     if (!file_read_text(source, sizeof source,
                         "/sys/devices/system/clocksource/clocksource0/current_clocksource"))
-        finding_add(t, SEVERITY_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
-                    "the clock source is unknown");
-    else if (strcmp(source, "kvm-clock") == 0 && !is_client(e))
-        finding_add(
-            t, SEVERITY_WARNING,
-            "Add clocksource=tsc to the kernel's command line, or never pause this machine.",
-            "the clock source kvm-clock stops while this virtual machine is paused, so a front "
-            "end could return old data after a pause");
+        finding_add(t, SEVERITY_WARNING, "Mount /sys.", "the clock source is unknown");
     else
         finding_ok(t, "the clock source is %s", source);
 
