@@ -71,6 +71,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     json_put_count(o, "sector_size_bytes", label_sector_bytes(l));
     json_put_count(o, "replicas", l->n_replicas);
     property_describe_all(l, true, o);
+    json_put_count(o, "snapshots_version", l->table_version);
     json_put_count(o, "clones", count_clones(v));
     json_put_count(o, "snapshots",
                    managed_knows_snapshots(v) ? table_count_snapshots(v->snapshots)

@@ -325,7 +325,8 @@ export async function prepareDeletion({ id, trash }) {
 export async function sendDeletion({ id, name, trash }, { volume, keep, clones }) {
     const url = path`/v1/volumes/${id}`;
     const shown = {
-        ...pick(volume, "size_bytes", "snapshots"), name: trash ? volume.name : name,
+        ...pick(volume, "size_bytes", "snapshots", "snapshots_version"),
+        name: trash ? volume.name : name,
         "keep-trash": keep,
     };
     const { body } = await requestIf(url, shown, "DELETE",

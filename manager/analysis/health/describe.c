@@ -288,6 +288,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                      label->rewrite < ARRAY_LEN(job) ? job[label->rewrite] : NULL,
                                      "hidden", label->flags & LABEL_HIDDEN));
 
+    health_count(o, "snapshots_version", label->table_version);
     health_count(o, "hidden_snapshots", health_count_hidden_snapshots(in, g));
     if (in->last_backup)
         json_object_set_new(o, "last_backup", in->last_backup(in->user, g->id));

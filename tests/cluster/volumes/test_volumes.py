@@ -107,11 +107,12 @@ def changes_during_a_command(c):
     def start(*words, **options):
         return subprocess.Popen([os.path.join(BIN, "qbd"), *words, "--dir", c.dir], **options)
 
-    def is_refused(question, change):
+    def is_refused(question, *changes):
         master, terminal = pty.openpty()
         command = start(*question.split(), stdin=terminal, stderr=subprocess.PIPE)
         require(b"Continue?" in os.read(command.stderr.fileno(), 4096), f"{question} did not ask")
-        c.tool(*change.split())
+        for change in changes:
+            c.tool(*change.split())
         os.write(master, b"y\n")
         error = str(command.communicate()[1])
         require(command.returncode == 1 and "changed meanwhile" in error, f"{question}: {error}")
@@ -121,6 +122,7 @@ def changes_during_a_command(c):
     c.tool("volume", "create", "a", "4M")
     is_refused("volume resize a 1M --shrink", "volume resize a +4M")
     is_refused("volume delete a --force", "snapshot create a@s")
+    is_refused("volume delete a --now", "snapshot delete a@s --yes", "snapshot create a@s")
     is_refused("volume rollback a@s", "volume rename a b")
     c.tool("volume", "delete", "b", "--yes")
     is_refused("volume delete b --now", "volume undelete b")

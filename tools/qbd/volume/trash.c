@@ -10,6 +10,8 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/snapshot.h"
 
+/* The count would not show that one snapshot has replaced another, but the version does. */
+#define SHOWN_MEMBERS "name size_bytes snapshots snapshots_version"
 #define TRASH_PATH "/v1/volumes?trash=true"
 
 static bool had_name(json_t *entry, const char *name)
@@ -124,8 +126,8 @@ static int delete_one(struct invocation *in, const char *name, json_t *volume)
      * when a volume leaves the trash, so it is checked even with --yes. */
     bool is_in_trash = json_object_get(volume, "trash");
     const char *shown = in->option[VERB_YES]     ? (is_in_trash ? "name" : "")
-                        : in->option[VERB_FORCE] ? "name size_bytes snapshots clones"
-                                                 : "name size_bytes snapshots";
+                        : in->option[VERB_FORCE] ? SHOWN_MEMBERS " clones"
+                                                 : SHOWN_MEMBERS;
     struct basis basis = verb_basis(in, volume, shown, "/v1/volumes/%s", output_text(volume, "id"));
 
     json_t *reply = verb_call_if(in, basis, "DELETE", NULL, "/v1/volumes/%s?now=%s%s",
