@@ -76,6 +76,14 @@ bool rule_awaits_fence(const struct managed_group *g)
            layout_count_groups(managed_label(g->volume)) > 1;
 }
 
+const struct managed_group *rule_find_recovered_further(const struct managed_volume *v)
+{
+    const struct managed_group *g = v->first.next;
+    while (g && (g->index == LAYOUT_NO_INDEX || !rule_awaits_fence(g)))
+        g = g->next;
+    return g;
+}
+
 bool rule_is_durable(const struct managed_group *g)
 {
     const struct inventory_group *reports = group_reports(g);

@@ -16,6 +16,8 @@ bool rule_is_working_copy(const struct managed_group *g, const struct inventory_
 unsigned rule_count_copies(const struct managed_group *g);
 /* Returns a listed further group without a majority, or NULL. */
 const struct managed_group *rule_find_stalled_further(const struct managed_volume *v);
+/* Returns a listed further group whose recovery no holder has acted upon yet, or NULL. */
+const struct managed_group *rule_find_recovered_further(const struct managed_volume *v);
 /* M19: returns false if the group or its volume has a newer format, which a change could damage. */
 bool rule_knows_format(const struct managed_group *g);
 /* W16: returns true if a holder has yet to act upon a recovery of the group. */

@@ -173,6 +173,17 @@ static int check_resize(struct change *c, const struct membership *m, uint64_t s
                              "a shrink needs all its parts, and a majority of the replicas of part "
                              "%u does not answer; start their disks (see `qbd status`)",
                              stalled->index);
+
+    /* S6: the survivor of a recovery may still have data that a shrink has discarded. */
+    bool uses_old_range = size_blocks > m->size_blocks &&
+                          m->size_blocks < layout_of(c->group->volume->id, &m->label).n_blocks;
+    const struct managed_group *unsure =
+        stalled ? stalled : rule_find_recovered_further(c->group->volume);
+    if (uses_old_range && unsure)
+        return change_refuse(c, -EINVAL,
+                             "this growth needs all its parts, and part %u does not serve; start "
+                             "its disks, or try again after its recovery (see `qbd status`)",
+                             unsure->index);
     return 0;
 }
 

@@ -16,6 +16,9 @@
 MUST_USE bool shrink_pump(struct volume *v);
 /* Returns true if the command must wait, because it would expose or keep data beyond the end. */
 bool shrink_delays(const struct volume *v, const struct group_command *command);
+/* Has everything beyond the end trimmed again, because a recovered further group may have missed a
+ * trim. The next change of the lead group puts that range into the label. */
+void shrink_repeat(struct volume *v);
 /* Sets the untrimmed range in the next membership of the lead group. */
 void shrink_complete(const struct volume *v, struct membership *to);
 

@@ -111,11 +111,11 @@ static void copy_change_number(const struct further_group *f, struct label *to)
 
 /* Returns true if a recovered further group may be used again. W16: that needs a new token, because
  * earlier clients must not see the group go back in time. It also needs the deletion of the pending
- * snapshots, which would no longer show one instant. */
+ * snapshots, which would no longer show one instant, and the trim of S6 in the label. */
 static bool recovery_is_fenced(const struct further_group *f)
 {
     return lead_label(f->volume)->token != f->token_at_recovery && !find_pending(f->volume) &&
-           !f->volume->lead->proposer->has_uncommitted;
+           !f->volume->lead->proposer->has_uncommitted && !f->volume->shrink.must_repeat;
 }
 
 /* Submits the next command that brings a further group up to the lead group's change number. */
@@ -160,6 +160,7 @@ static void compare_with_lead_group(struct further_group *f)
         f->noticed_recoveries = own->recoveries;
         f->token_at_recovery = lead->token;
         f->durable_change_number = 0;
+        shrink_repeat(v);
         v->further_groups.settle_is_due = true;
     }
 

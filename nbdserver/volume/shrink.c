@@ -28,9 +28,34 @@ static uint64_t untrimmed_bytes(const struct volume *v)
 static bool is_trimmed(const struct volume *v)
 {
     const struct volume_shrink *s = &v->shrink;
+    if (s->must_repeat)
+        return false;
+
     return untrimmed_bytes(v) == 0 ||
            (s->state == SHRINK_TRIMMED &&
             s->trim.offset == v->lead->membership.size_blocks * BLOCK_SIZE);
+}
+
+/* A lead group that was recovered may have forgotten a growth, whose data must stay. */
+void shrink_repeat(struct volume *v)
+{
+    v->shrink.must_repeat = v->lead->membership.label.recoveries == 0;
+}
+
+/* Ends shrink_repeat() when the label has the whole range, and no change can take it out again. */
+static void begin_repetition(struct volume *v)
+{
+    struct volume_shrink *s = &v->shrink;
+    const struct membership *m = &v->lead->membership;
+    bool is_changing = v->lead->change.state != CHANGE_NONE || v->lead->proposer->has_uncommitted;
+    if (is_changing || max_u64(m->size_blocks, label_untrimmed_end(&m->label)) < v->layout.n_blocks)
+        return;
+
+    MARK("volume: a trim is repeated after a recovery");
+    s->must_repeat = false;
+    bool is_running = s->state == SHRINK_TRIMMING || s->state == SHRINK_OUTDATED;
+    s->state = is_running ? SHRINK_OUTDATED : SHRINK_IDLE;
+    v->env.pump_again = true;
 }
 
 bool shrink_delays(const struct volume *v, const struct group_command *command)
@@ -43,6 +68,9 @@ void shrink_complete(const struct volume *v, struct membership *to)
 {
     const struct membership *from = &v->lead->membership;
     uint64_t end = is_trimmed(v) ? 0 : label_untrimmed_end(&from->label);
+    if (v->shrink.must_repeat && from->size_blocks < v->layout.n_blocks)
+        end = v->layout.n_blocks;
+
     label_set_untrimmed_end(&to->label,
                             to->size_blocks < from->size_blocks ? from->size_blocks : end);
 }
@@ -51,7 +79,8 @@ static void on_trimmed(struct export_request *r)
 {
     struct volume *v = r->user;
     MARK_IF(r->error, "volume: the trim after a shrink is interrupted");
-    v->shrink.state = r->error ? SHRINK_IDLE : SHRINK_TRIMMED;
+    bool is_complete = !r->error && v->shrink.state == SHRINK_TRIMMING;
+    v->shrink.state = is_complete ? SHRINK_TRIMMED : SHRINK_IDLE;
     v->shrink.retry_ns = r->error ? io_now(v->reactor) + RETRY_NS : 0;
     v->env.pump_again = true;
 }
@@ -60,7 +89,9 @@ bool shrink_pump(struct volume *v)
 {
     struct volume_shrink *s = &v->shrink;
     const struct membership *m = &v->lead->membership;
-    if (s->state == SHRINK_TRIMMING)
+    if (s->must_repeat)
+        begin_repetition(v);
+    if (s->must_repeat || s->state == SHRINK_TRIMMING || s->state == SHRINK_OUTDATED)
         return false;
 
     if (label_untrimmed_end(&m->label) == 0) {

@@ -108,7 +108,9 @@ struct volume_pause {
 
 /* The trim of the range beyond the end, in the present session. */
 struct volume_shrink {
-    enum { SHRINK_IDLE, SHRINK_TRIMMING, SHRINK_TRIMMED } state;
+    /* In SHRINK_OUTDATED, the running trim has begun before a recovery, and does not count. */
+    enum { SHRINK_IDLE, SHRINK_TRIMMING, SHRINK_OUTDATED, SHRINK_TRIMMED } state;
+    bool must_repeat; /* From shrink_repeat() until the label has the range. */
     struct export_request trim;
     uint64_t retry_ns;
 };

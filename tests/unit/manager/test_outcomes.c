@@ -8,6 +8,7 @@
 #include "base/proto/nbd.h"
 #include "manager/routes/routes.h"
 #include "nbdserver/volume/volume.h"
+#include "replica/group/group.h"
 
 #define SHRINK " {'size_bytes':1048576,'shrink':true}"
 #define OLD_SIZE " {'size_bytes':8388608}"
@@ -216,6 +217,41 @@ TEST(another_holder_finishes_the_trim)
     start("d4 d5");
     pass_s(20);
     assert_int_equal(label_untrimmed_end(managed_label(managed_peek(rq->manager, db))), 0);
+    ask("%s", about_db("PATCH", OLD_SIZE));
+    expect_data_up_to(1);
+}
+
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+/* S6: d4 misses the trim, and then becomes the only survivor of its part. */
+TEST(a_growth_after_a_recovery_shows_no_discarded_data)
+{
+    spread_db();
+    write_each_mib();
+    disconnect_client();
+    pass_s(5);
+    power_off("d4");
+    ask("%s", about_db("PATCH", SHRINK));
+    pass_s(10);
+
+    power_off("d5 d1");
+    start("d4");
+    pass_s(10);
+    assert_true(*code_of(ask_manager("m1", about_db("PATCH", OLD_SIZE))));
+
+    const struct replica *survivor = daemon_named("d4")->machine->replica;
+    list_for_each(l, &survivor->groups->live) {
+        const struct replica_group *g = container_of(l, struct replica_group, link);
+        struct msg m = {.type = MSG_RECOVER,
+                        .group = g->id,
+                        .ballot.proposer = {{1}},
+                        .u.recover.recoveries = 1};
+        rpc_call(rig_rpc(), &g->acceptor.identity, &m, NS_PER_S, ignore_reply, NULL);
+    }
+
+    pass_s(20);
     ask("%s", about_db("PATCH", OLD_SIZE));
     expect_data_up_to(1);
 }
