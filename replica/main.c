@@ -27,6 +27,7 @@
 
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
 #define FAILURE_RECORD_WAIT_MS 2000u
+#define ORIGIN_LEVEL 3u /* At this format level, all disks record the origin of their files. */
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
@@ -39,7 +40,7 @@ struct arguments {
     char **words; /* The arguments after the verb. NULL follows them. */
     const char *dir, *name;
     struct uuid cluster, identity;
-    bool have_cluster, have_identity, keep_space, no_polling;
+    bool have_cluster, have_identity, keep_space, no_polling, allows_volatile;
     struct datadir_geometry geometry;
     struct replica_size size; /* A field is 0 unless its option was given. */
     uint64_t scrub_bytes_per_s;
@@ -130,6 +131,8 @@ static const struct option_row options[] = {
      "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
      "full, up to twice its present size and 64T per shard (for format and grow; default: 0)",
      .size_bytes = &given.geometry.capacity_bytes},
+    {"allow-volatile", NULL, "Accept a directory that cannot keep data, such as tmpfs (for format)",
+     .flag = &given.allows_volatile},
     {0},
 };
 
@@ -172,6 +175,8 @@ static struct arguments parse_command_line(int argc, char **argv)
         options_fail("--dir and --name are required for format");
     if (given.verb == VERB_FORMAT && !given.have_cluster)
         options_fail("--cluster is required for format");
+    if (given.verb != VERB_FORMAT && given.allows_volatile)
+        options_fail("--allow-volatile is only for format");
     if (verb && !given.dir)
         options_fail("--dir is required for %s", verb);
     if (!verb && (given.dir || given.name))
@@ -295,6 +300,7 @@ struct daemon {
     struct daemon_node node;
     struct datadir data;
     struct drive drive;
+    struct volatility volatility;
     struct shards shards;
     bool open, stopping;
     bool restarting; /* The process executes its program again after it has stopped. */
@@ -465,6 +471,7 @@ static int open_shards(void *user, unsigned thread)
         .listen_address = d->node.listen,
         .tls = d->node.tls.tls,
         .drive = d->drive,
+        .volatility = d->volatility,
         .save_class = save_class,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
@@ -480,6 +487,7 @@ static int open_shards(void *user, unsigned thread)
 
     for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {
         o.devices = d->data.shard[i];
+        o.devices.origin.expects_record = book_settings(d->node.book).level >= ORIGIN_LEVEL;
         int err = shards_open_one(&d->shards, d->reactor[thread], &o);
         if (err)
             return err;
@@ -506,9 +514,10 @@ static int open_data(struct daemon *d)
         return err;
     }
 
-    const char *warning = check_volatile_dir(a->dir);
-    if (warning)
-        log_warning("%s %s", a->dir, warning);
+    d->volatility = (struct volatility){check_volatile(a->dir), d->node.config.allows_volatile ||
+                                                                    check_volatile_is_allowed()};
+    if (d->volatility.reason)
+        log_warning("%s %s", a->dir, d->volatility.reason);
     if (d->size.threads < a->size.threads)
         log_warning("--threads %u: using only %u, because a shard is served by one thread (see "
                     "--shards of qbd disk add)",
@@ -644,6 +653,11 @@ static int run_format(struct arguments *a, struct reactor *r)
 {
     struct why why;
     char id[37];
+    if (check_new_disk(a->dir, a->allows_volatile, &why) < 0) {
+        fprintf(stderr, "qbd-replica: %s\n", why.text);
+        return 1;
+    }
+
     if (!a->have_identity) {
         io_random(r, a->identity.b, sizeof a->identity.b);
         a->identity.b[6] = (uint8_t)((a->identity.b[6] & 0x0f) | 0x40); /* RFC 4122, version 4 */
@@ -654,10 +668,6 @@ static int run_format(struct arguments *a, struct reactor *r)
         fprintf(stderr, "qbd-replica: %s\n", why.text);
         return 1;
     }
-
-    const char *warning = check_volatile_dir(a->dir);
-    if (warning)
-        fprintf(stderr, "qbd-replica: warning: %s %s\n", a->dir, warning);
 
     if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {
         fprintf(stderr,

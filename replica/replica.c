@@ -15,6 +15,7 @@
 #include "replica/scrub/verify.h"
 #include "replica/server/activity.h"
 #include "replica/server/level.h"
+#include "replica/server/proof.h"
 #include "replica/server/read.h"
 #include "replica/server/stamps.h"
 #include "replica/server/storage_watch.h"
@@ -102,6 +103,7 @@ void replica_begin(struct replica *r)
         return;
     activity_start(r);
     stamps_start(r);
+    proof_start(r);
     scrub_start(r);
     storage_watch_start(r);
 
@@ -225,6 +227,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->cb = *cb;
     r->pid = o->pid;
     r->drive = o->drive;
+    r->volatility = o->volatility;
     r->save_class = o->save_class;
     r->started_ns = io_now(reactor);
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
@@ -241,6 +244,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns);
     storage_watch_init(r, o->devices.dir, o->devices.meta);
     stamps_init(r);
+    proof_init(r);
     level_init(r);
     reads_init(r);
     replica_take_settings(r, book_settings(r->book));
@@ -292,6 +296,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     verify_close(r);
     storage_watch_stop(r);
     stamps_stop(r);
+    proof_stop(r);
 
     list_for_each(p, &r->groups->live)
         replica_stop_group(container_of(p, struct replica_group, link));
@@ -321,6 +326,7 @@ void replica_free(struct replica *r)
     free(r->backlogs);
     free(r->transfers);
     free(r->stamps);
+    free(r->proof);
     level_free(r);
     free(r);
 }

@@ -25,6 +25,7 @@ struct replica_options {
     struct tls *tls; /* Used for all connections. NULL means plain text. */
     int pid;         /* The process ID that the status reports. */
     struct drive drive;
+    struct volatility volatility;
     /* Optional. It is called when an operator has changed the class, and must not block. */
     void (*save_class)(const char *name);
     struct store_devices devices;

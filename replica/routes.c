@@ -19,6 +19,7 @@
 #include "replica/admin/inventory.h"
 #include "replica/scrub/verify.h"
 #include "replica/server/chain_source.h"
+#include "replica/server/proof.h"
 #include "replica/server/read.h"
 #include "replica/server/snapshots.h"
 #include "replica/server/source.h"
@@ -122,6 +123,7 @@ static uint64_t key_of(const struct msg *m)
     case MSG_PROBE:
     case MSG_RECOVER:
     case MSG_RECOVER_PAIR:
+    case MSG_TRUST:
     case MSG_STATUS:
     case MSG_SCRUB:
     case MSG_INVENTORY:
@@ -225,12 +227,14 @@ static const struct server_route routes[] = {
     [MSG_DIGESTS] = {FROM_REPLICA, source_serve_digests},
     [MSG_CRCS] = {FROM_REPLICA, source_serve_crcs},
     [MSG_HISTORY] = {FROM_REPLICA, on_history},
+    [MSG_PROOF] = {FROM_REPLICA, proof_serve},
     [MSG_PULL] = {FROM_REPLICA, chain_source_serve},
     [MSG_CREATE] = {FROM_MANAGER | FROM_TOOL, replica_create_group},
     [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
     [MSG_VERIFY] = {FROM_MANAGER, on_verify},
     [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
     [MSG_RECOVER_PAIR] = {FROM_TOOL, replica_recover_pair},
+    [MSG_TRUST] = {FROM_TOOL, proof_serve_trust},
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_status},
     [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, all_shards_serve_scrub},
     [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, inventory_serve},

@@ -12,37 +12,128 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/util/text.h"
 
 #define EXPIRY_WARNING_DAYS 30
+#define LOOP_DEVICES_MAX 4u /* A longer chain of loop devices is not followed. */
 
-/* zram has no fixed device number, so the name in sysfs decides. */
-static bool is_on_ram_disk(const char *path)
+/* Takes the mount with the longest path. The table lists a mount after those that it covers, so the
+ * last of equal ones counts. */
+void check_mount(const char *path, struct mount_facts *ret)
+{
+    FILE *mounts = setmntent("/proc/self/mounts", "re");
+    *ret = (struct mount_facts){0};
+
+    for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
+        size_t len = m->mnt_dir[1] ? strlen(m->mnt_dir) : 0;
+        bool is_above_path =
+            strncmp(path, m->mnt_dir, len) == 0 && (!path[len] || path[len] == '/');
+        if (!is_above_path || strlen(m->mnt_dir) < strlen(ret->point))
+            continue;
+
+        TEXT_SET(ret->point, m->mnt_dir);
+        TEXT_SET(ret->source, m->mnt_fsname);
+        TEXT_SET(ret->type, m->mnt_type);
+        ret->skips_flushes = hasmntopt(m, "nobarrier") || hasmntopt(m, "barrier=0");
+    }
+
+    if (mounts)
+        endmntent(mounts);
+}
+
+/* Finds the directory in sysfs of a block device, or of the one that holds a resolved path. */
+static bool find_device(const char *path, char ret[PATH_MAX])
 {
     struct stat st;
-    char link[64], target[256] = "";
+    char link[PATH_MAX];
     if (stat(path, &st) < 0)
         return false;
 
-    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
-    return readlink(link, target, sizeof target - 1) > 0 &&
-           (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
+    dev_t device = S_ISBLK(st.st_mode) ? st.st_rdev : st.st_dev;
+    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(device), minor(device));
+
+    /* btrfs has the major number 0, so only the table of mounts names its device. */
+    if (major(device) == 0) {
+        struct mount_facts mount;
+        check_mount(path, &mount);
+        snprintf(link, sizeof link, "/sys/class/block/%.64s",
+                 basename(realpath(mount.source, ret) ? ret : mount.source));
+    }
+
+    return realpath(link, ret);
 }
 
-const char *check_volatile_dir(const char *path)
+static const char *judge_file_system(const char *path)
 {
+    struct stat st;
     struct statfs fs;
-    if (statfs(path, &fs) < 0)
+    struct mount_facts mount;
+    if (stat(path, &st) < 0 || S_ISBLK(st.st_mode) || statfs(path, &fs) < 0)
         return NULL;
 
     uint32_t type = (uint32_t)fs.f_type;
-    if (type == TMPFS_MAGIC || type == RAMFS_MAGIC || is_on_ram_disk(path))
-        return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a "
-               "reboot; use ext4 or xfs on a disk, except for tests";
+    if (type == TMPFS_MAGIC || type == RAMFS_MAGIC)
+        return "is in memory (tmpfs or ramfs), so its data does not survive a reboot";
     if (type == OVERLAYFS_SUPER_MAGIC)
-        return "is on an overlay file system: in a container or a live system the replica's data "
-               "is deleted with it; use ext4 or xfs on a disk, except for tests";
+        return "is on an overlay file system, so its data ends with its container or live system";
+
+    check_mount(path, &mount);
+    return mount.skips_flushes
+               ? "is on a mount with nobarrier, so a power cut can lose acknowledged writes"
+               : NULL;
+}
+
+/* Resolves the path, or else its nearest parent that exists. */
+static bool resolve_existing(const char *path, char ret[PATH_MAX])
+{
+    char rest[PATH_MAX];
+    snprintf(rest, sizeof rest, "%s%s", path[0] == '/' ? "/" : "./", path);
+    for (char *slash; !realpath(rest, ret); *slash = '\0')
+        if (!(slash = strrchr(rest + 1, '/')))
+            return false;
+    return true;
+}
+
+const char *check_volatile(const char *path)
+{
+    char real[PATH_MAX], device[PATH_MAX], file[PATH_MAX];
+    if (!resolve_existing(path, real))
+        return NULL;
+
+    for (unsigned i = 0; i < LOOP_DEVICES_MAX; i++) {
+        const char *reason = judge_file_system(real);
+        if (reason || !find_device(real, device))
+            return reason;
+
+        /* zram has no fixed device number, so the name in sysfs decides. */
+        if (strstr(device, "/virtual/block/zram") || strstr(device, "/virtual/block/ram"))
+            return "is on a RAM disk, so its data does not survive a reboot";
+
+        /* A loop device keeps its data only as well as its file does. */
+        bool is_loop = file_read_text(file, sizeof file, "%s/loop/backing_file", device) ||
+                       file_read_text(file, sizeof file, "%s/../loop/backing_file", device);
+        if (!is_loop || !realpath(file, real))
+            break;
+    }
     return NULL;
+}
+
+bool check_volatile_is_allowed(void)
+{
+    const char *value = getenv("QBD_ALLOW_VOLATILE");
+    return value && strcmp(value, "1") == 0;
+}
+
+int check_new_disk(const char *path, bool allows_volatile, struct why *why)
+{
+    const char *reason = check_volatile(path);
+    if (!reason || allows_volatile || check_volatile_is_allowed())
+        return 0;
+    return why_set(why,
+                   "%s %s; use a drive, or ext4 or xfs with its default options, or add "
+                   "--allow-volatile for a test",
+                   path, reason);
 }
 
 struct expiry check_expiry(struct tls *t, enum tls_part part)
@@ -57,37 +148,6 @@ struct expiry check_expiry(struct tls *t, enum tls_part part)
     };
     int64_t days = tls_days_left(t, part);
     return (struct expiry){parts[part].name, parts[part].remedy, days, days < EXPIRY_WARNING_DAYS};
-}
-
-/* Finds the device's directory in sysfs. For btrfs, only the table of mounts names the device. */
-static bool find_device(const char *path, char ret[PATH_MAX])
-{
-    struct stat st;
-    char link[PATH_MAX];
-    size_t longest = 0;
-    if (stat(path, &st) < 0)
-        return false;
-
-    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
-
-    /* btrfs has the major number 0. Take the longest mount point above the path. */
-    FILE *mounts = major(st.st_dev) == 0 ? setmntent("/proc/self/mounts", "re") : NULL;
-    for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
-        size_t len = strlen(m->mnt_dir);
-        bool is_above_path =
-            strncmp(path, m->mnt_dir, len) == 0 && (len <= 1 || !path[len] || path[len] == '/');
-        if (len < longest || !is_above_path)
-            continue;
-
-        longest = len;
-        snprintf(link, sizeof link, "/sys/class/block/%.64s",
-                 basename(realpath(m->mnt_fsname, ret) ? ret : m->mnt_fsname));
-    }
-
-    if (mounts)
-        endmntent(mounts);
-
-    return realpath(link, ret);
 }
 
 /* Reads an attribute of a device in sysfs. A partition has the attributes of the drive above it. */

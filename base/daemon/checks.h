@@ -3,12 +3,27 @@
 #ifndef QBD_BASE_DAEMON_CHECKS_H
 #define QBD_BASE_DAEMON_CHECKS_H
 
+#include <limits.h>
+
 #include "base/proto/cluster.h"
 #include "base/tls/tls.h"
+#include "base/util/why.h"
 
-/* Returns NULL, or a warning that the directory's file system does not keep its data, as tmpfs does
- * not across a reboot. The text continues a sentence that begins with the path. */
-const char *check_volatile_dir(const char *path);
+struct mount_facts {
+    char point[PATH_MAX], source[PATH_MAX], type[64]; /* They are empty if they are unknown. */
+    bool skips_flushes;
+};
+/* Describes the mount that holds a resolved, absolute path. */
+void check_mount(const char *path, struct mount_facts *ret);
+
+/* Returns NULL, or the reason why a drive or a directory can lose data that it has reported as
+ * durable. The static text continues a sentence that begins with the path. A directory that does
+ * not exist is judged by its nearest parent. */
+const char *check_volatile(const char *path);
+/* Returns true if the environment has QBD_ALLOW_VOLATILE=1. */
+bool check_volatile_is_allowed(void);
+/* Fails with -1 if the path is volatile, unless the caller or the environment allows that. */
+MUST_USE int check_new_disk(const char *path, bool allows_volatile, struct why *why);
 
 struct expiry {
     const char *name, *remedy; /* Static texts. */

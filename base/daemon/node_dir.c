@@ -90,6 +90,7 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
                     "admits_local", &local, "threads", &threads, "tls", &tls, "data", &data,
                     "sockets", &sockets, "class", &disk_class) < 0)
         return invalid;
+    c->allows_volatile = json_is_true(json_object_get(json, "allows_volatile"));
     if (!class_is_valid(disk_class) || uuid_parse(cluster, &c->cluster) < 0)
         return invalid;
     if (threads < 0 || threads > REACTORS_MAX)
@@ -157,6 +158,8 @@ int node_config_save(const char *dir, const struct node_config *c, struct why *w
                   "data", c->data, "sockets", c->sockets, "class", c->disk_class);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
+    if (c->allows_volatile)
+        json_object_set_new(json, "allows_volatile", json_true());
     return node_json_save(dir, "node.json", json, why);
 }
 

@@ -22,9 +22,10 @@ struct node_config {
     /* If set, the daemon listens on all addresses of the host, and publishes another address when
      * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
     bool follow_address;
-    bool loopback_page; /* A manager also serves its web page over HTTP on a loopback port. */
-    bool admits_local;  /* See struct service_options in nbdserver/service/service.h. */
-    uint32_t threads;   /* 0 selects the daemon's default. */
+    bool loopback_page;   /* A manager also serves its web page over HTTP on a loopback port. */
+    bool admits_local;    /* See struct service_options in nbdserver/service/service.h. */
+    bool allows_volatile; /* An operator has accepted that the replica's disk cannot keep data. */
+    uint32_t threads;     /* 0 selects the daemon's default. */
     char disk_class[DISK_CLASS_BYTES]; /* With "", a replica detects the class of its disk. */
     char tls[PATH_MAX];                /* The directory with the host's credentials. */
     char data[PATH_MAX];               /* A replica's data directory, or "". */

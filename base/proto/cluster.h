@@ -129,6 +129,8 @@ enum member_flag {
     MEMBER_CAN_BECOME_COPY = 1 << 13,
     /* It has applied its whole log, and no block has changed since a mirror's newest snapshot. */
     MEMBER_UNCHANGED = 1 << 14,
+    /* With MEMBER_BEHIND: its files are copies, so it does not vote until it is proven current. */
+    MEMBER_UNPROVEN = 1 << 15,
 };
 
 struct member_row {

@@ -377,6 +377,13 @@ struct wire_checked {
 };
 static_assert(sizeof(struct wire_checked) == 48, "wire_checked has no padding");
 
+struct wire_proof_reply {
+    struct stamp stamp;          /* what the sender has saved of the requester, or zero */
+    struct log_pos last, commit; /* of the sender's log */
+    uint64_t is_unproven;        /* not 0 if the sender waits for proof itself */
+};
+static_assert(sizeof(struct wire_proof_reply) == 96, "wire_proof_reply has no padding");
+
 /* The body of READ, CACHE and BLOCK_STATUS. */
 struct wire_read {
     uint64_t block;

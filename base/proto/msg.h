@@ -39,6 +39,8 @@ enum msg_type {
     MSG_CHECK = 40, /* a disk that fails the check answers nothing more */
     MSG_CHECKED,
     MSG_STAMPS, /* between a holder and a member, in both directions; it is not answered */
+    MSG_PROOF,  /* a member on copied files asks another voter whether it is current; level 3 */
+    MSG_PROOF_REPLY,
     /* reads */
     MSG_READ = 48,
     MSG_DATA,
@@ -81,6 +83,7 @@ enum msg_type {
      * ballot.proposer is any fresh ID. The reply is DONE. */
     MSG_RECOVER,
     MSG_RECOVER_PAIR, /* the same for a coded group (base/proto/pair_recovery.h) */
+    MSG_TRUST,        /* the shard's copied files need no proof; the reply is DONE; level 3 */
     /* cluster management (base/proto/cluster.h) */
     MSG_BOOK = 96,
     MSG_BOOK_REPLY,
@@ -203,6 +206,7 @@ struct msg {
         struct wire_check check;
         struct wire_checked checked;
         const struct peer_stamps *stamps;
+        struct wire_proof_reply proof_reply;
         struct wire_read read;
         struct wire_table table;
         const struct table_reply *table_reply;

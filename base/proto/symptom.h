@@ -18,6 +18,8 @@ enum symptom {
     SYMPTOM_DAMAGED = 1 << 20, /* Further blocks were damaged, or the drive had an error. */
     /* Its address book has encrypt-data off. This says nothing about the disk's health. */
     SYMPTOM_UNENCRYPTED = 1 << 21,
+    /* Its file system cannot keep data, and an operator has allowed that. It is no fault either. */
+    SYMPTOM_VOLATILE = 1 << 22,
 };
 #define SYMPTOM_MASK 0xffff0000u
 

@@ -91,6 +91,7 @@ static void on_hello(struct dialer *d, const struct msg *m)
     } else {
         timer_cancel(d->self->reactor, &d->timer);
         d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
+        d->level_max = m->u.hello.level_max;
 
         /* The peer agrees to leave TLS by repeating the offer (plain.h). */
         if (d->offer != PLAIN_OFFER_NONE && m->group == d->offer)

@@ -57,8 +57,9 @@ struct dialer {
     struct uuid identity; /* The expected daemon. */
     enum node_role role;
     enum dialer_use use;
-    uint64_t offer;    /* The offer to leave TLS that this dialer has sent in its HELLO. */
-    uint32_t n_shards; /* From its HELLO: 1 to REACTORS_MAX. */
+    uint64_t offer;     /* The offer to leave TLS that this dialer has sent in its HELLO. */
+    uint32_t n_shards;  /* From its HELLO: 1 to REACTORS_MAX. */
+    uint16_t level_max; /* From its HELLO: the highest format level of its build. */
     uint64_t opened_ns;
     uint64_t heard_ns;    /* When its last message arrived. */
     uint64_t book_digest; /* For principal_recheck(). */

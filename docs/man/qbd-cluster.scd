@@ -38,6 +38,9 @@ used.
 *QBD_REPLICA_OPTIONS*, *QBD_NBDSERVER_OPTIONS*, *QBD_MANAGER_OPTIONS*
 	Further options for the daemons of a host that was set up with *--no-systemd*.
 
+*QBD_ALLOW_VOLATILE*
+	With the value 1, it has the effect of *--allow-volatile*, also for *qbd-disk*(8).
+
 # FILES
 
 _/var/lib/qbd/host.json_, _/var/lib/qbd/book.json_

@@ -15,8 +15,8 @@ manager trust an unreliable disk again.
 its removal. It also accepts a drive whose WWN and serial number have changed. *grow* raises the
 capacity after you have enlarged the file system.
 
-*Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has
-forgotten writes that it acknowledged.
+A disk whose files were copied votes only when the other disks have confirmed that it is current.
+*Never restore an image or a snapshot of its drive,* because the disk cannot notice that.
 
 # EXAMPLES
 

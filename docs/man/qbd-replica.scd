@@ -7,8 +7,8 @@ host listen on the TCP ports from 7410 up.
 The replica makes each write durable in its write-ahead log before it acknowledges the write. It
 verifies a checksum for every block that it reads, and repairs a damaged block from its peers.
 
-*Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has
-forgotten writes that it acknowledged.
+A disk whose files were copied votes only when the other disks have confirmed that it is current.
+*Never restore an image or a snapshot of its drive,* because the disk cannot notice that.
 
 # EXPORT
 

@@ -101,7 +101,8 @@ static struct plan_member describe_member(struct moves_state *s, const struct ma
     if (inventory_member_works(member)) {
         /* A learner is complete only when it also receives the new entries. */
         uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
-        if ((member->row.flags & needed) == needed && !inventory_disk_hangs(member->disk))
+        if ((member->row.flags & needed) == needed && inventory_member_answers(member) &&
+            !inventory_disk_hangs(member->disk))
             p.state = PLAN_MEMBER_COMPLETE;
     } else if (up && votes && member && awaits_operator(g, member)) {
         MARK("manager: a diverged voter is kept");

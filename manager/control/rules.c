@@ -17,7 +17,7 @@ static const struct inventory_member *find_member(const struct managed_group *g,
 /* A hung disk answers from memory, and its data may never be readable again. */
 static bool is_usable(const struct inventory_member *m, uint32_t flags)
 {
-    return inventory_member_works(m) && !inventory_disk_hangs(m->disk) &&
+    return inventory_member_answers(m) && !inventory_disk_hangs(m->disk) &&
            (m->row.flags & flags) == flags;
 }
 

@@ -170,7 +170,7 @@ static void add_gain_of_base(const struct need *need, const struct entries *e, u
 static bool shards_share_space(const struct inventory_shard *full)
 {
     return (full->summary.flags & SHARD_HAS_PROBLEM) &&
-           !(full->symptoms & ~(uint32_t)SYMPTOM_UNENCRYPTED);
+           !(full->symptoms & ~(uint32_t)(SYMPTOM_UNENCRYPTED | SYMPTOM_VOLATILE));
 }
 
 /* Returns true if this gain would end the shortage. */

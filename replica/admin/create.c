@@ -235,6 +235,7 @@ static const char *try_recovery(struct replica_group *g, const struct msg *m)
         record_quarantine(g, true);
 
     g->acceptor.identity = identity;
+    g->is_unproven = false; /* The operator has chosen this log. */
     behind_tell(g, BEHIND_STOP);
     recover(g, m);
 
@@ -380,6 +381,7 @@ static const char *try_as_partner(struct replica_group *g, const struct membersh
         drop_into_quarantine(g);
     behind_tell(g, BEHIND_STOP);
     g->acceptor.identity = own.identity;
+    g->is_unproven = false;
     g->chosen = g->stable = 0; /* They may name slots that the recovery uses again. */
     replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_JOIN, .membership = m});
 

@@ -45,6 +45,7 @@ static uint32_t flags_of(struct replica_group *g)
 
     return (!a->needs_resync && !is_volatile ? MEMBER_COMPLETE : 0) |
            (g->state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
+           (g->is_unproven ? MEMBER_UNPROVEN | MEMBER_BEHIND : 0) |
            (a->stream != ACCEPTOR_NO_LINK ? MEMBER_IN_STREAM : 0) |
            (a->has_uncommitted ? MEMBER_CHANGING : 0) |
            (g->life == GROUP_QUARANTINED ? MEMBER_QUARANTINED : 0) |
@@ -182,6 +183,7 @@ static struct shard_summary summarize_shard(const struct replica *r)
                  (r->storage_lost ? SHARD_STORAGE_LOST : 0) |
                  (drop_is_pending(r) ? SHARD_DROPPING : 0) |
                  (book_encrypts_data(r->book) ? 0 : SYMPTOM_UNENCRYPTED) |
+                 (r->volatility.reason && r->volatility.is_allowed ? SYMPTOM_VOLATILE : 0) |
                  (abandoned ? SHARD_LOG_ABANDONED : 0) | symptoms_flags(r->storage->symptoms),
         .n_shards = n_shards,
         .resynced_bytes = r->stats.bytes_resynced,

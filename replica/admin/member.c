@@ -9,6 +9,7 @@
 #include "replica/resync/behind.h"
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/verify.h"
+#include "replica/server/proof.h"
 #include "replica/server/read.h"
 
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s)
@@ -54,6 +55,7 @@ static void on_peer_up(struct peer *p)
     struct replica *r = container_of(p->peers, struct replica, peers);
     list_for_each(l, &r->groups->live)
         divergence_peer_is_up(container_of(l, struct replica_group, link), p);
+    proof_peer_is_up(r);
 }
 
 /* Is asked before a peer's reply is used. It refuses the replies of a peer whose log contradicts
@@ -63,6 +65,11 @@ static bool admits_reply(struct peer *p, const struct msg *m)
     struct replica *r = container_of(p->peers, struct replica, peers);
     if (m->type == MSG_FOUND) {
         contacts_on_found(r, m->u.found);
+        return true;
+    }
+
+    if (m->type == MSG_PROOF_REPLY) {
+        proof_on_reply(r, p, m);
         return true;
     }
 

@@ -20,6 +20,7 @@
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
+#include "replica/server/proof.h"
 #include "replica/server/stamps.h"
 #include "replica/server/storage_watch.h"
 #include "replica/shard/problem.h"
@@ -277,18 +278,32 @@ static json_t *group_problems(const struct replica_group *g)
     return problems;
 }
 
+/* Adds the reasons why the disk may lack writes that it has acknowledged. */
+static void add_trust_problems(const struct replica *r, json_t *problems)
+{
+    proof_report(r, problems);
+
+    if (stamps_has_former_members(r))
+        problem_add(problems, "went_back",
+                    "The manager replaces its replicas. If a volume stays without a majority, "
+                    "start its other disks or run qbd recover. Never restore a drive's image.",
+                    "its disk went back in time, so its replicas are quarantined; if it voted "
+                    "before that was noticed, acknowledged writes may be lost");
+
+    if (r->volatility.reason && !r->volatility.is_allowed)
+        problem_add(problems, "disk_volatile",
+                    "Correct the mount and run `qbd host restart`, or add another disk and drain "
+                    "this one. To accept the risk, run `qbd disk adopt --allow-volatile DIRECTORY` "
+                    "and `qbd host restart` on its host.",
+                    "%s %s", r->drive.directory, r->volatility.reason);
+}
+
 /* The faults that concern every volume on this replica. */
 static json_t *replica_problems(const struct replica *r)
 {
     json_t *problems = json_array();
     storage_watch_add_problem(r, problems);
-
-    if (stamps_has_former_members(r))
-        problem_add(problems, "went_back",
-                    "The manager replaces its replicas. If a volume stays without a majority, "
-                    "start its other disks or run qbd recover. Never restore or copy a disk.",
-                    "its disk went back in time, so its replicas are quarantined; if it voted "
-                    "before that was noticed, acknowledged writes may be lost");
+    add_trust_problems(r, problems);
 
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)

@@ -24,6 +24,11 @@ struct contact {
     bool incomplete;        /* Its last reply to BLOCKS has said that it needs a resync. */
     bool owes_history;      /* Its HISTORY is still to come. */
     const char *obstacle;   /* Why its last reply did not help, or NULL. */
+    /* Its answer to PROOF. The positions are those of its first answer. */
+    struct contact_proof {
+        bool has_answered, is_unproven;
+        struct log_pos last, commit;
+    } proof;
     /* The member as a source of the running resync. */
     struct resync_source {
         uint64_t asked_bytes;

@@ -46,6 +46,7 @@ struct replica_group {
     struct contacts contacts;
     uint64_t peer_helped_ns; /* When a peer last sent a useful reply. */
     struct divergence divergence;
+    bool is_unproven;       /* It answers no holder (replica/server/proof.h). */
     enum group_state state; /* The state at the last behind_note_state(). */
     uint64_t state_since_ns;
     struct accept_trace trace;

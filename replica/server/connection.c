@@ -109,13 +109,28 @@ static bool may_be_given_up(const struct caller *from, const struct acceptor *a)
     return !is_listed;
 }
 
+/* A holder repeats a refused OPEN only if the refusal has the flag `full`. */
+static void refuse_for_now(struct connection *s, const struct msg *m)
+{
+    struct msg nack = {.type = MSG_NACK,
+                       .target = m->ballot.proposer,
+                       .ballot = m->ballot,
+                       .u.holder.full = m->type == MSG_OPEN};
+    caller_reply(&s->caller, m, nack);
+}
+
 struct replica_group *connection_admit(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = connection_find_member(s, m);
     assert(!g || g->life == GROUP_LIVE);
 
+    /* Peers get only committed data, which is valid in a copy too. */
+    bool awaits_proof = g && g->is_unproven && s->caller.role != ROLE_REPLICA;
+
     if (!g || (s->caller.role == ROLE_REPLICA && may_be_given_up(&s->caller, &g->acceptor)))
         connection_send_unknown(s, m);
+    else if (awaits_proof)
+        refuse_for_now(s, m);
     else if (!divergence_admits_request(&s->caller, g, m))
         caller_reply(
             &s->caller, m,

@@ -61,9 +61,9 @@ static void on_failed_elsewhere(struct reactor_msg *m)
 
 /* Reports that the disk went back in time, and makes the first shard write a new identity. Only the
  * first failure of any shard does that. */
-static void fail_check(struct connection *s, const struct stamp *stamp)
+static void fail_check(struct replica *r, const char *observer, const struct stamp *stamp)
 {
-    struct replica *r = s->replica, *first = first_shard(r);
+    struct replica *first = first_shard(r);
     if (atomic_exchange(&first->stamps->failed, true))
         return;
 
@@ -71,7 +71,7 @@ static void fail_check(struct connection *s, const struct stamp *stamp)
               " in start %" PRIu64 ", and the disk does not. It was restored or copied, or its "
               "drive lost writes. It now quarantines its replicas and takes a new identity. "
               "If it has voted since, writes may be lost; see qbd status",
-              s->caller.name, r->shard, stamp->batch, stamp->incarnation);
+              observer, r->shard, stamp->batch, stamp->incarnation);
 
     if (first->reactor == r->reactor) {
         write_identity(first);
@@ -81,6 +81,13 @@ static void fail_check(struct connection *s, const struct stamp *stamp)
     atomic_fetch_add(&r->shards->moving, 1);
     first->stamps->msg.fn = on_failed_elsewhere;
     reactor_post(r->reactor, first->reactor, &first->stamps->msg);
+}
+
+bool stamps_check(struct replica *r, const char *observer, const struct stamp *stamp)
+{
+    if (!store_check_stamp(r->store, stamp))
+        fail_check(r, observer, stamp);
+    return !stamps_have_failed(r);
 }
 
 /* Returns true if the caller is a daemon of this host that connects from another machine. */
@@ -106,7 +113,7 @@ static bool passes_check(struct connection *s, const struct stamp *stamp)
     if (stamp->batch == 0 && is_on_clone_of_this_host(s))
         return true;
 
-    fail_check(s, stamp);
+    fail_check(s->replica, s->caller.name, stamp);
     wire_peer_refuse(&s->caller.connection->peer,
                      "%s went back in time and gives up its replicas; see qbd status",
                      s->replica->superblock.name);

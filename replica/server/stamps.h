@@ -23,6 +23,8 @@ void stamps_stop(struct replica *r);
 /* Returns true if the disk has failed a check since the daemon started. */
 bool stamps_have_failed(struct replica *r);
 
+/* Checks a stamp that this shard has asked for. Returns false if the disk has failed a check. */
+MUST_USE bool stamps_check(struct replica *r, const char *observer, const struct stamp *stamp);
 /* Answers CHECK. `g` is NULL if the shard does not have the member. */
 void stamps_on_check(struct connection *s, const struct replica_group *g, const struct msg *m);
 /* Checks the stamp of an INVENTORY. Returns false if the request must not be answered. */

@@ -38,6 +38,12 @@ struct replica_callbacks {
     void *user;
 };
 
+/* Says whether the disk's file system can lose data that it has reported as durable. */
+struct volatility {
+    const char *reason; /* A static text that follows the directory's name, or NULL if it cannot. */
+    bool is_allowed;    /* An operator has accepted that. */
+};
+
 /* The result of a shard's recovery. */
 struct shard_start {
     struct reactor_call call;
@@ -88,6 +94,7 @@ struct replica {
     uint64_t started_ns;
     int pid;
     struct drive drive;
+    struct volatility volatility;
     void (*save_class)(const char *name);
     struct replica_callbacks cb;
     struct store *store;
@@ -117,6 +124,7 @@ struct replica {
     struct transfers *transfers;
     struct storage_watch *storage;
     struct stamp_checks *stamps;
+    struct proof_rounds *proof;
     struct level_note *level;
 };
 

@@ -23,6 +23,7 @@
 #include "replica/store/disk/meta_grow.h"
 #include "replica/store/disk/tolerant_read.h"
 #include "replica/store/disk/superblock.h"
+#include "replica/store/file_origin.h"
 
 /* The I/O of a killed daemon may still be in flight. The lock is released when it has ended. */
 #define LOCK_WAIT_MS 10000u
@@ -744,6 +745,10 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, st
         err = open_dev(d->dir, path, shard_name("meta", shard, n, meta), &d->meta, why);
     if (err)
         return err;
+
+    char file[PATH_MAX];
+    snprintf(file, sizeof file, "%s/%s", path, wal);
+    d->origin = file_origin_of(file);
 
     if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_file_bytes(&sb.meta)) {
         why_set(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);

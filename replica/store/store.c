@@ -222,6 +222,7 @@ static struct store_options with_defaults(struct store_options o)
 /* `sb` comes from superblock_of_shard(). */
 static void init_disk(struct store *s, const struct store_devices *d, const struct superblock *sb)
 {
+    s->starts.origin = d->origin;
     meta_init(&s->meta, &s->env, d->meta, sb, d->shard,
               &(struct meta_callbacks){.load_page = opening_load_page,
                                        .skip_pages = opening_skip_pages,
@@ -426,6 +427,22 @@ const struct stamp *store_stamp(const struct store *s)
 bool store_check_stamp(const struct store *s, const struct stamp *stamp)
 {
     return starts_check(&s->starts, stamp);
+}
+
+bool store_is_unproven(const struct store *s)
+{
+    return starts_is_unproven(&s->starts);
+}
+
+static void on_proof_saved(struct starts *starts, int err)
+{
+    env_end_operation(&container_of(starts, struct store, starts)->env);
+}
+
+void store_set_proven(struct store *s)
+{
+    env_begin_operation(&s->env);
+    starts_set_proven(&s->starts, on_proof_saved);
 }
 
 void store_note_client(struct store *s)

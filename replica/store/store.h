@@ -21,6 +21,7 @@
 #define QBD_REPLICA_STORE_STORE_H
 
 #include "consensus/paxos.h"
+#include "replica/store/disk/starts.h"
 #include "replica/store/common/env.h"
 #include "replica/store/common/requests.h"
 #include "replica/store/wal/wal.h"
@@ -39,6 +40,7 @@ struct store_devices {
     /* If superblock is NULL: the store_superblock_writer() of that other store. */
     struct superblock_writer *superblock_writer;
     struct dev *wal, *meta;
+    struct file_origin origin; /* Of the WAL. */
     /* As many devices as the superblock counts for this shard. The store copies the array. */
     struct dev **extents;
     uint32_t n_extents;
@@ -467,6 +469,10 @@ void store_set_divergence(struct store *s, uint64_t group, const struct divergen
 const struct stamp *store_stamp(const struct store *s);
 /* Returns false if the stamp proves that the shard has gone back in time. */
 bool store_check_stamp(const struct store *s, const struct stamp *stamp);
+/* Returns true if the shard's files are copies that may not be current. */
+bool store_is_unproven(const struct store *s);
+/* Ends that state. After a crash or a write error, the next start may find it again. */
+void store_set_proven(struct store *s);
 /* Gets or sets the stamps of an existing group's other voters. The next checkpoint saves them. */
 const struct peer_stamps *store_peer_stamps(const struct store *s, uint64_t group);
 void store_set_peer_stamps(struct store *s, uint64_t group, const struct peer_stamps *stamps);

@@ -59,6 +59,7 @@ class Container:
     def sh(self, script, status=0):
         say(f"{self.name}$ {script.strip()}")
         env = ["env", "-i", f"PATH={PATH}", "DEBIAN_FRONTEND=noninteractive"]
+        env += ["QBD_ALLOW_VOLATILE=1"]
         shell = [*self.enter, *env, "bash", "-ec"]
         r = run([*shell, f"cd /root; exec 2>&1; {script}"], 900, check=False)
         if r.returncode != status:

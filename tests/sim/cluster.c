@@ -686,7 +686,8 @@ static void init_machine(struct cluster *c, unsigned i)
     }
     for (unsigned k = 0; k < SIM_SHARDS; k++)
         n->shard_at[k] = (struct sim_shard){c, n, k, k == n->shard ? n->dir : n->other_dir};
-    n->dirs = (struct daemon_dirs){n->dir, {n->shard_at[0].dir, n->shard_at[1].dir}};
+    n->dirs =
+        (struct daemon_dirs){.top = n->dir, .shard = {n->shard_at[0].dir, n->shard_at[1].dir}};
 }
 
 static void init_frontend(struct cluster *c, unsigned i)

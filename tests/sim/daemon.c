@@ -67,6 +67,7 @@ int daemon_open_shards(struct shards *shards, struct sim_reactor *const r[],
     shards_init(shards, o.superblock->shard_count, cb);
     for (unsigned i = 0; i < shards->n && !err; i++) {
         o.devices = daemon_open_devices(r[i], dirs, i, o.superblock);
+        o.devices.origin.id = dirs->n_copies + 1;
         err = shards_open_one(shards, sim_reactor_io(r[i]), &o);
     }
     return err;

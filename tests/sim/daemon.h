@@ -9,6 +9,7 @@
 struct daemon_dirs {
     struct sim_dir *top; /* It has the superblock, and is one of the shards' directories. */
     struct sim_dir *shard[SHARDS_MAX];
+    uint64_t n_copies; /* How often the files were replaced by copies that the host can notice. */
 };
 
 /* Creates the empty WAL, `meta` and first extent of one shard. */

@@ -136,6 +136,8 @@ set(rows
   "cluster/mirror_trial         full     -        -      5"
   "cluster/mirror_*             nightly  -        -     120"
   "cluster/adopt                nightly  -        -     40"
+  "cluster/copied_disk          nightly  -        -     70"
+  "cluster/volatile_disk        nightly  -        -     15"
   "cluster/client_host          nightly  -        -     100"
   "cluster/remote_clients       nightly  -        -     30"
   "cluster/cut_off_writers      nightly  -        -     95"

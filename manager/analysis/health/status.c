@@ -628,6 +628,25 @@ static json_t *describe_unfenced(const struct totals *t)
         t->unfenced, t->n_unfenced > UNFENCED_NAMED ? " and more (see `qbd volume list`)" : "");
 }
 
+static void note_volatile_disks(json_t *notes, const struct inventory *inv)
+{
+    const char *example = NULL;
+    unsigned n = 0;
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        const struct inventory_node *disk = inv->disks.at[i];
+        if (inventory_is_removed(disk) || !(disk->shard[0].symptoms & SYMPTOM_VOLATILE))
+            continue;
+        example = example ? example : disk->node.name;
+        n++;
+    }
+
+    if (example)
+        add_note(notes, "volatile_disks",
+                 json_sprintf("disks that can lose acknowledged writes in a reboot or a power "
+                              "cut: %u, such as %s; use them only for tests",
+                              n, example));
+}
+
 /* Each plain connection leads to a disk, which ends it once it knows that encrypt-data is on. The
  * disks therefore show whether any data is still unencrypted. */
 static void note_unencrypted_data(json_t *notes, const struct inventory *inv)
@@ -679,6 +698,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
     note_unencrypted_data(notes, in->inventory);
+    note_volatile_disks(notes, in->inventory);
 
     /* The capacity lacks the disks that do not answer. */
     bool knows_capacity = capacity > 0 && json_count(disks, "up") == json_count(disks, "total");

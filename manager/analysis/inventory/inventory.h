@@ -190,7 +190,9 @@ static inline bool inventory_disk_hangs(const struct inventory_node *disk)
 /* Returns true if the member's row is fresh, and the member is not quarantined, diverged, without
  * its storage, or from before a recovery. Accepts NULL. */
 bool inventory_member_works(const struct inventory_member *m);
-/* Returns the number of voters for which inventory_member_works() is true. */
+/* Returns true if the member works, and does not wait for proof that its files are current. */
+bool inventory_member_answers(const struct inventory_member *m);
+/* Returns the number of voters for which inventory_member_answers() is true. */
 unsigned inventory_working_voters(const struct inventory_group *g);
 /* Returns true if a majority of the voters has reported that it durably knows g->membership. */
 bool inventory_is_durable(const struct inventory_group *g);

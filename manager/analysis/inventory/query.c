@@ -99,9 +99,14 @@ bool inventory_member_works(const struct inventory_member *m)
     return shares_the_log(m) && m->shard->up;
 }
 
+bool inventory_member_answers(const struct inventory_member *m)
+{
+    return inventory_member_works(m) && !(m->row.flags & MEMBER_UNPROVEN);
+}
+
 static bool is_working_voter(const struct inventory_member *m)
 {
-    return inventory_member_works(m) &&
+    return inventory_member_answers(m) &&
            membership_has_voter(&m->group->membership, &m->row.identity);
 }
 
@@ -109,7 +114,7 @@ unsigned inventory_working_voters(const struct inventory_group *g)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++)
-        n += inventory_member_works(inventory_find_member(g, &g->membership.voter[i]));
+        n += inventory_member_answers(inventory_find_member(g, &g->membership.voter[i]));
     return n;
 }
 

@@ -193,7 +193,10 @@ struct starts_page {
     uint32_t n;   /* 1..STARTS_KEPT */
     /* `batch` is the last batch that the next start recovered, and 0 in the newest start. */
     struct stamp start[STARTS_KEPT];
-    uint8_t pad[1008];
+    /* Version 0.4 keeps these two as they are, and writes zeroes into a new list. */
+    uint64_t wal_id;      /* The file_origin.id of the WAL at the newest start, or 0. */
+    uint64_t is_unproven; /* 1 if the files are copies, and may not be current. */
+    uint8_t pad[992];
 };
 static_assert(sizeof(struct starts_page) == BLOCK_SIZE, "starts_page is one page");
 

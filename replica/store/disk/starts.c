@@ -22,6 +22,15 @@ static uint64_t newest_incarnation(const struct starts_page *p)
     return p->start[p->n - 1].incarnation;
 }
 
+static bool files_are_copies(const struct starts_page *p, const struct file_origin *origin)
+{
+    if (origin->id == 0)
+        return false;
+    if (p->wal_id == 0)
+        return origin->expects_record;
+    return p->wal_id != origin->id || origin->was_touched;
+}
+
 /* Adds the current start to the list in memory, and records how far the previous start came. */
 static void append_start(struct starts *s)
 {
@@ -31,6 +40,10 @@ static void append_start(struct starts *s)
         *p = (struct starts_page){.magic = STARTS_MAGIC};
     else
         p->start[p->n - 1].batch = s->recovered_batch;
+
+    /* The mark stays until the proof, because the next start finds the id that this one saves. */
+    p->is_unproven |= previous != 0 && files_are_copies(p, &s->origin);
+    p->wal_id = s->origin.id;
 
     /* A full list forgets its oldest start. */
     if (p->n == STARTS_KEPT)
@@ -84,6 +97,7 @@ void starts_add(struct starts *s, struct dev *dev, uint64_t offset, uint64_t inc
                 uint64_t recovered_batch, void (*done)(struct starts *s, int err))
 {
     *s = (struct starts){.now.incarnation = incarnation,
+                         .origin = s->origin,
                          .copy = store_alloc_pages(STARTS_COPIES),
                          .dev = dev,
                          .offset = offset,
@@ -113,6 +127,21 @@ bool starts_check(const struct starts *s, const struct stamp *stamp)
     /* The shard has forgotten a start that another daemon saw. */
     MARK("stamps: the start is not in the list");
     return false;
+}
+
+bool starts_is_unproven(const struct starts *s)
+{
+    return s->copy && s->copy->is_unproven;
+}
+
+void starts_set_proven(struct starts *s, void (*done)(struct starts *s, int err))
+{
+    assert(starts_is_unproven(s) && s->n_written == STARTS_COPIES);
+    s->copy->is_unproven = 0;
+    s->copy->crc = page_crc(s->copy);
+    s->n_written = 0;
+    s->done = done;
+    write_next_copy(s);
 }
 
 void starts_free(struct starts *s)

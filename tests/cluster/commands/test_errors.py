@@ -98,8 +98,7 @@ PRIVATE_COMMANDS = [
     (f"{FRONTEND} --listen name.invalid:7000", "host name cannot be resolved"),
 ]
 
-# tmpfs has direct I/O since Linux 6.6.
-TMPFS_COMMAND = f"mount -t tmpfs none mnt && {FORMAT} --dir mnt/r"
+TMPFS_COMMAND = f"mount -t tmpfs none mnt && QBD_ALLOW_VOLATILE= {FORMAT} --dir mnt/r"
 
 
 def shell(t, command, prefix=()):
@@ -130,11 +129,7 @@ def check_file_systems(t):
         )
         return
     check_failures(t, PRIVATE_COMMANDS, prefix)
-    r = shell(t, TMPFS_COMMAND, prefix)
-    require(
-        ("does not survive a reboot" if r.returncode == 0 else "O_DIRECT") in r.stderr,
-        f"format on tmpfs: {r.stderr}",
-    )
+    check_failures(t, [(TMPFS_COMMAND, "does not survive a reboot", "--allow-volatile")], prefix)
 
 
 def write_state(t, role, name, identity, **addresses):

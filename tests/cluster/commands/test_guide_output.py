@@ -45,7 +45,7 @@ VARYING = [
 REPORT = re.compile(r"qbd (status|\w+ list|.* --dry-run)")
 PLAN_ROWS = re.compile(r"(?<=BLOCKED_BY\n)(.* - *\n)+")
 # A terminal erases the progress. The other lines appear only on a slow machine, or on tmpfs.
-NOISE = re.compile(r"^.*\r\033\[K|^qbd.*(waiting up to \d+ s|is in memory \(tmpfs).*\n", re.M)
+NOISE = re.compile(r"^.*\r\033\[K|^(qbd.*waiting up to \d+ s|note: +disks that can lose).*\n", re.M)
 
 
 def pattern_of(shown):

@@ -6,6 +6,7 @@ The observer is the holder, then another member, and then the manager. Each time
 new identity and gets new replicas without an operator, and no acknowledged write is lost.
 A copy that starts beside the original is refused, and the original goes on.
 """
+import glob
 import json
 import os
 import shutil
@@ -26,9 +27,12 @@ def take_image(t, c):
 
 
 def restore(t, c):
+    """The WALs stay the same files, as after a rollback of the drive."""
     directory = os.path.join(c.dir, "data", DISK)
-    shutil.rmtree(directory)
-    os.rename(t.path("image"), directory)
+    for extents in glob.glob(f"{directory}/extents*"):
+        shutil.rmtree(extents)
+    run(["cp", "-r", "--sparse=always", t.path("image/."), directory])
+    shutil.rmtree(t.path("image"))
 
 
 def expect_caught(c, observer, times):

@@ -55,8 +55,8 @@ def deleted_majority(t, c, uri):
         )
         wait_until(f"{name} has ended", lambda: c.pid(name) is None)
         c.restart(name)
+    c.restart("replica-3")  # The rescued files are copies, which need its answer.
     t.compare(uri, "data")
-    c.restart("replica-3")
     c.wait_up_to_date()
 
 

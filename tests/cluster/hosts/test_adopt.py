@@ -3,6 +3,7 @@
 """The only replica of a volume survives a reinstallation, a move to another host, the removal of
 its disk, and the loss of every host. An old copy of the disk is not used."""
 import os
+import signal
 
 from hosts import Api, Host, refused
 from qbdtest import main, require, run, wait_until
@@ -61,6 +62,8 @@ def add_after_removal(a, b):
 
     a.qbd("disk", "remove", "b-disk2")
     refused_as_removed(b, b.disk(3))
+    require("stays out" in b.join(a.token(), b.disk(), b.disk(3)).stdout, "the join is silent")
+    require("b-disk2" not in [d["name"] for d in a.json("disk", "list")], "the disk is back")
 
     b.end()
     a.qbd("disk", "remove", "b-disk3", "--force", "--yes")
@@ -86,6 +89,8 @@ def scenario(t):
     add_after_removal(a, b)
 
     refused(a.qbd("disk", "adopt", b.disk(), check=False), "is running at")
+    b.kill("b-disk1", signal.SIGSTOP)
+    refused(a.qbd("disk", "adopt", b.disk(), check=False), "seems to be running")
     stop_disk(b)
     run(["cp", "-a", "--sparse=always", b.disk(), b.disk(2)])
     require("shares its file system" in a.qbd("disk", "adopt", b.disk()).stdout, "no warning")

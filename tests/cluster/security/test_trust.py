@@ -94,9 +94,9 @@ MESSAGES = [
     ("disk1", "frontend manager", "QUERY PREPARE FETCH OPEN ACCEPT BEAT RELEASE FORCE"),
     ("disk1", "frontend manager", "CHAINED CHECK STAMPS READ CACHE BLOCK_STATUS REPORT"),
     ("disk1", "frontend manager tool", "PROBE TABLE"),
-    ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY PULL"),
+    ("disk1", "replica", "CATCHUP REGIONS CHUNKS BLOCKS DIGESTS CRCS HISTORY PULL PROOF"),
     ("disk1", "manager", "MEMBER_COMMAND VERIFY"),
-    ("disk1", "tool", "RECOVER RECOVER_PAIR"),
+    ("disk1", "tool", "RECOVER RECOVER_PAIR TRUST"),
     ("disk1", "manager tool", "CREATE SCRUB INVENTORY"),
     ("frontend", "manager", "COMMAND"),
     ("disk1 manager", ANY, "FIND"),
@@ -106,6 +106,7 @@ MESSAGES = [
     ("", "", "CHECKED DATA BLOCK_STATUS_REPLY TABLE_REPLY PROBE_ACK CATCHUP_ENTRY CATCHUP_END"),
     ("", "", "REGIONS_REPLY CHUNKS_REPLY BLOCKS_REPLY DIGESTS_REPLY CRCS_REPLY CREATED DONE"),
     ("", "", "STATUS_REPLY BOOK_REPLY INVENTORY_REPLY FOUND COMMAND_REPLY VERIFY_REPLY PULLED"),
+    ("", "", "PROOF_REPLY"),
     ("", "", "RESET"),  # It needs a link, which only a CHECK opens.
 ]
 

@@ -681,6 +681,14 @@ static void make_erasure_samples(void)
     sample(MSG_RECOVER_PAIR)->u.recover_pair = &pair;
 }
 
+static void make_proof_samples(void)
+{
+    sample(MSG_PROOF);
+    sample(MSG_PROOF_REPLY)->u.proof_reply =
+        (struct wire_proof_reply){{1, 2, 3}, {.slot = 5}, {.slot = 4}, 1};
+    sample(MSG_TRUST);
+}
+
 static void make_chain_samples(void)
 {
     struct msg *m = sample(MSG_CHAINED);
@@ -729,6 +737,7 @@ int samples_setup(void **state)
     make_verify_samples();
     make_erasure_samples();
     make_chain_samples();
+    make_proof_samples();
     record_samples();
     return 0;
 }

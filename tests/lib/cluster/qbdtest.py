@@ -42,6 +42,7 @@ MIB = 1 << 20
 BLOCK = 4096
 REPLICAS = ("replica-1", "replica-2", "replica-3")  # of a cluster that is started as it comes
 SKIPPED = 77
+os.environ["QBD_ALLOW_VOLATILE"] = "1"  # The test's directory may be on tmpfs or overlayfs.
 WAIT_SCALE = 4 * SCALE  # Multiplies the limits of waits. Only a test that fails reaches them.
 LONGEST_PAUSE_S = 0.4
 # qbd says this about a daemon that has not replied within 1.5 s.

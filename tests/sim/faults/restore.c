@@ -6,6 +6,9 @@
  * In the scenario `stamps`, an observer survives (docs/internals/stamps.md). The restored disk must
  * fail its check before it counts, and the clients' history must show no loss.
  *
+ * The same scenario also copies files, which the disk notices. It must then not vote until the
+ * others have proven it current, even without a newer stamp. An honest move needs no operator.
+ *
  * In the scenario `restore`, no stamp survives, and the disk chooses other entries with the third
  * replica. Acknowledged writes are lost by then, so the usual checkers are switched off. This must
  * still hold when the replica with the lost writes returns (protocol.md D1 to D3):
@@ -338,7 +341,7 @@ static bool overtake(struct trial *r, struct machine *n, uint64_t batch)
     return true;
 }
 
-bool restore_play_observed(struct trial *r)
+static bool play_image(struct trial *r)
 {
     struct cluster *c = r->cluster;
     struct restore s = draw_roles(r);
@@ -363,4 +366,115 @@ bool restore_play_observed(struct trial *r)
     if (!by_holder && last_slot(s.keeper) > kept)
         fail_with_positions(c, "a session began with the promise of the restored disk");
     return !c->broken;
+}
+
+/* ---- copied files ---- */
+
+static bool is_proven(const struct machine *n)
+{
+    return n->ready && !replica_find_group(n->replica, SIM_GROUP)->is_unproven;
+}
+
+/* Some or all machines get current copies of their files. All checkers stay on. */
+static bool play_move(struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    uint64_t moved = draw(r, 1, (1u << SIM_REPLICAS) - 1);
+    if (!AWAIT(r, cluster_serving(c, 0), "the volume is not served"))
+        return false;
+    sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
+
+    for (unsigned i = 0; i < SIM_REPLICAS; i++) {
+        if (!(moved >> i & 1))
+            continue;
+        fault_tell(r, "the files of %s are moved", c->node[i].host);
+        cluster_crash_node(&c->node[i], SIM_POWER);
+        c->node[i].dirs.n_copies++;
+    }
+
+    sim_run_for(r->world, draw(r, 0, 1000) * NS_PER_MS);
+    for (unsigned i = 0; i < SIM_REPLICAS; i++)
+        if (moved >> i & 1)
+            cluster_start_node(&c->node[i]);
+
+    for (unsigned i = 0; i < SIM_REPLICAS; i++)
+        if (!AWAIT(r, is_proven(&c->node[i]), "a current copy is not proven"))
+            return false;
+    return true;
+}
+
+/* Leaves the keeper running, but cut off, and no front end that has seen the restored disk. */
+static bool hide_keeper(struct restore *s, bool keeps_stamps)
+{
+    struct trial *r = s->run;
+    if (!leave_only_a_member(s))
+        return false;
+
+    set_isolated(r->cluster, s->keeper, true);
+    cluster_crash_node(s->restored, SIM_POWER);
+    restart_frontends(r->cluster);
+    if (!AWAIT(r, s->keeper->ready, "a replica does not start"))
+        return false;
+
+    /* A crash before its next checkpoint can have this effect. */
+    if (!keeps_stamps)
+        store_set_peer_stamps(s->keeper->replica->store, SIM_GROUP, &(struct peer_stamps){0});
+    return true;
+}
+
+/* Checks that the restored disk and the replica that was away begin no session. */
+static bool check_no_session(struct restore *s)
+{
+    struct trial *r = s->run;
+    for (unsigned i = 0; i < 2; i++) {
+        /* The second start finds the same files, and must remember that they are copies. */
+        cluster_crash_node(s->restored, SIM_POWER);
+        cluster_start_node(s->restored);
+        if (!AWAIT(r, s->restored->ready && s->absent->ready, "a replica does not start"))
+            return false;
+
+        sim_run_for(r->world, 3 * r->cluster->lease_ms * NS_PER_MS);
+        if (is_proven(s->restored) || last_slot(s->restored) > s->common_last)
+            fail_with_positions(r->cluster, "an old copy votes while the keeper is away");
+    }
+    return !r->cluster->broken;
+}
+
+static bool play_old_copy(struct trial *r)
+{
+    struct restore s = draw_roles(r);
+    bool keeps_stamps = sim_chance(r->world, 2);
+    if (!commit_first_log(&s) || !hide_keeper(&s, keeps_stamps))
+        return false;
+
+    uint64_t kept = last_slot(s.keeper);
+    go_back(&s);
+    s.restored->dirs.n_copies++;
+    if (keeps_stamps)
+        faults_note_lost_state(r->faults, s.restored);
+    cluster_start_node(s.absent);
+    if (!check_no_session(&s))
+        return false;
+
+    set_isolated(r->cluster, s.keeper, false);
+    if (!AWAIT(r, s.restored->went_back || is_proven(s.restored), "an old copy waits forever"))
+        return false;
+
+    if (!s.restored->went_back && keeps_stamps)
+        fail_with_positions(r->cluster, "an old copy has passed the keeper's stamp");
+    else if (!s.restored->went_back && last_slot(s.restored) < kept)
+        fail_with_positions(r->cluster, "an old copy votes before it has the keeper's log");
+    return !r->cluster->broken;
+}
+
+bool restore_play_observed(struct trial *r)
+{
+    switch (draw(r, 0, 3)) {
+    case 0:
+        return play_move(r);
+    case 1:
+        return play_old_copy(r);
+    default:
+        return play_image(r);
+    }
 }

@@ -208,7 +208,7 @@ void load_play_restored(struct load *l)
     load_settle(l);
 
     load_kill_disk(restored);
-    restored->dirs = (struct daemon_dirs){image, {image}};
+    restored->dirs = (struct daemon_dirs){.top = image, .shard = {image}};
     restored->is_restored = true;
     if (stays_open) {
         load_kill_disk(away);

@@ -238,7 +238,7 @@ static bool run_export(const char *name, unsigned disks)
     struct stored_volume volume;
     memset(&result, 0, sizeof result);
     for (unsigned i = 0; i < DISKS; i++) {
-        struct daemon_dirs dirs = {copies[i], {copies[i]}};
+        struct daemon_dirs dirs = {.top = copies[i], .shard = {copies[i]}};
         if (!(disks >> i & 1))
             continue;
         assert_null(daemon_read_superblock(r, &dirs, &superblock[i]));

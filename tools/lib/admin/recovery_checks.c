@@ -39,7 +39,7 @@ json_t *recovery_ask_member(const struct recovery *r, const struct inventory_mem
 static bool can_vote(const struct recovery *r, const struct uuid *identity)
 {
     const struct inventory_member *m = inventory_find_member(r->group, identity);
-    return inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE);
+    return inventory_member_answers(m) && (m->row.flags & MEMBER_COMPLETE);
 }
 
 bool recovery_has_all_data(const struct inventory_member *m)

@@ -81,6 +81,14 @@ static const struct option_row host_options[] = {
     {0},
 };
 
+#define VOLATILE_OPTION                                                                    \
+    {                                                                                      \
+        "allow-volatile", NULL,                                                            \
+            "Accept a disk that cannot keep data, as on tmpfs, overlayfs or a mount with " \
+            "nobarrier",                                                                   \
+            .flag = &args.disks.format.allows_volatile                                     \
+    }
+
 static const struct option_row format_options[] = {
     {"capacity", "SIZE",
      "Limit the data of each new disk to SIZE bytes (default: its whole file system)",
@@ -96,6 +104,7 @@ static const struct option_row format_options[] = {
     {"shards", "N",
      "Give each new disk N shards and threads (default: 1 to 4, by the host and the disk)",
      .u64 = &args.disks.format.shards, .min = 1, .max = REACTORS_MAX},
+    VOLATILE_OPTION,
     {"yes", NULL, "Erase the empty drives without a question", .flag = &args.disks.confirmed,
      .letter = 'y'},
     {0},
@@ -209,7 +218,16 @@ int command_disk_add(int argc, char **argv)
 
 int command_disk_adopt(int argc, char **argv)
 {
+    const struct option_row options[] = {
+        {"trust-copy", NULL,
+         "Let a copied disk vote without proof that it is current. With an older copy, this loses "
+         "acknowledged writes",
+         .flag = &args.disks.trusts_copies},
+        VOLATILE_OPTION,
+        {0},
+    };
     struct command_line line = {
+        .options = options,
         .arguments = "DRIVE...",
         .help = "Run the disk of each DRIVE on this host, with its data and its name.\vA DRIVE is "
                 "a block device that qbd has formatted, or the directory of a disk. Use the "

@@ -65,6 +65,16 @@ int data_dir_change(const struct host *h, const char *dir, const char *verb,
     return service_run(h, "qbd-replica", argv, why);
 }
 
+/* A replica takes its files for restored if their attributes have changed after their last write.
+ * A new owner must neither cause that nor hide it. */
+static int give_entry(int fd, const struct stat *st, const struct stat *owner)
+{
+    bool was_written_last = memcmp(&st->st_ctim, &st->st_mtim, sizeof st->st_ctim) == 0;
+    if (fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0)
+        return -errno;
+    return was_written_last && utimensat(fd, "", NULL, AT_EMPTY_PATH) < 0 ? -errno : 0;
+}
+
 /* Gives the entries of a directory to `owner`, and with `descends` also those one level below. The
  * former owner may have planted links, so it leaves out symbolic and hard links. */
 /* NOLINTNEXTLINE(misc-no-recursion) */
@@ -87,9 +97,9 @@ static int give_entries(int dir_fd, const struct stat *owner, bool descends)
         }
 
         bool is_no_link = S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1);
-        if (is_no_link && fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0)
-            err = -errno;
-        else if (S_ISDIR(st.st_mode) && descends)
+        if (is_no_link)
+            err = give_entry(fd, &st, owner);
+        if (!err && S_ISDIR(st.st_mode) && descends)
             err = give_entries(fd, owner, false);
     }
 

@@ -14,20 +14,20 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/daemon/checks.h"
 #include "base/daemon/sizing.h"
 #include "base/proto/disk_class.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "base/util/uuid.h"
 #include "base/util/version.h"
-#include "tools/lib/admin/client.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/program.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/data_dir.h"
+#include "tools/qbd/setup/replica_calls.h"
 #include "tools/qbd/setup/service.h"
 
-#define ANSWER_MS 3000u
 #define WAL_MIN_MIB 64u
 #define WAL_DEFAULT_MIB 1024u
 #define SHARD_ROOM_MIB 448u /* For the file system, the metadata and the first data. */
@@ -300,23 +300,12 @@ static int check_disk(const struct host *h, const struct book *book, const struc
 static int check_not_running(const struct host *h, const struct book *book, const struct disk *d,
                              struct why *why)
 {
-    static struct host_path tls;
-    struct client client;
     struct node n;
-
-    tls = host_path(h, "tls");
-    stream_use_tls(tls.s);
-    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
-        if (strcmp(n.name, d->label.name) != 0 ||
-            client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
-            continue;
-
-        client_close(&client);
-        return why_set(why,
-                       "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
-                       "that daemon first",
-                       n.name, n.address, name_of(d));
-    }
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);)
+        if (strcmp(n.name, d->label.name) == 0 && replica_calls_check_stopped(h, book, &n, why) < 0)
+            return why_append(why,
+                              "%s may be a copy; to adopt it all the same, stop that daemon first",
+                              name_of(d));
     return 0;
 }
 
@@ -359,6 +348,20 @@ static int inspect_unmounted(const struct host *h, const struct book *book,
                    drive->path);
 }
 
+/* A disk that exists keeps serving on any file system, and the status reports it. */
+static int check_durable(const struct host *h, const struct disk_format *f, const struct disk *d,
+                         struct why *why)
+{
+    bool is_new = !d->formatted || d->interrupted.name[0];
+    return is_new ? check_new_disk(name_of(d), h->local || f->allows_volatile, why) : 0;
+}
+
+/* Returns true if the directory cannot keep data, and the operator has accepted that. */
+static bool accepts_volatile(const struct host *h, const struct disk_format *f, const char *dir)
+{
+    return (h->local || f->allows_volatile || check_volatile_is_allowed()) && check_volatile(dir);
+}
+
 /* Inspects and checks the drive or directory with the index `i`, and describes it in *disk. */
 static int check_argument(const struct host *h, const struct book *book, const struct new_disks *d,
                           unsigned i, struct disk *disk, struct why *why)
@@ -375,7 +378,19 @@ static int check_argument(const struct host *h, const struct book *book, const s
         return -1;
     if (drive->state == DRIVE_UNMOUNTED && inspect_unmounted(h, book, drive, disk, why) < 0)
         return -1;
-    return check_disk(h, book, disk, d->use, d->replace, why);
+    if (check_disk(h, book, disk, d->use, d->replace, why) < 0)
+        return -1;
+    return check_durable(h, &d->format, disk, why);
+}
+
+/* Takes the argument with the index `i` out of the list. */
+static void skip_removed(struct new_disks *d, unsigned i, const struct disk *disk)
+{
+    printf("%s stays out of the cluster, because its disk %s was removed. To bring it back, run: "
+           "qbd disk adopt %s\n",
+           name_of(disk), disk->label.name, name_of(disk));
+    d->n--;
+    memmove(&d->dir[i], &d->dir[i + 1], (d->n - i) * sizeof d->dir[0]);
 }
 
 int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why)
@@ -390,12 +405,19 @@ int nodes_check_disks(const struct host *h, struct new_disks *d, struct why *why
     struct disk disk;
     int err = 0;
     d->n_unknown = 0;
-    for (unsigned i = 0; i < d->n && !err; i++) {
-        err = drive_examine(h, d->dir[i], &d->drive[i], why) < 0 ? -1 : 0;
-        if (!err)
-            err = check_argument(h, book, d, i, &disk, why);
-        if (!err && !disk.present.name[0])
-            d->n_unknown++;
+    for (unsigned i = 0; i < d->n;) {
+        if (drive_examine(h, d->dir[i], &d->drive[i], why) < 0 ||
+            check_argument(h, book, d, i, &disk, why) < 0) {
+            err = -1;
+            break;
+        }
+
+        if (d->skips_removed && disk.label.name[0] && is_removed(book, &disk.label.identity)) {
+            skip_removed(d, i, &disk);
+            continue;
+        }
+        d->n_unknown += !disk.present.name[0];
+        i++;
     }
 
     book_free(book);
@@ -459,7 +481,7 @@ static int format(const struct host *h, const struct node_config *c, const struc
 
     uuid_format(&c->cluster, cluster);
     uuid_format(&c->node.identity, identity);
-    const char *argv[13 + ARRAY_LEN(sizes)] = {program,      "format",     "--dir",     c->data,
+    const char *argv[14 + ARRAY_LEN(sizes)] = {program,      "format",     "--dir",     c->data,
                                                "--name",     c->node.name, "--cluster", cluster,
                                                "--identity", identity,     "--user",    h->user};
     unsigned argc = h->user[0] ? 12 : 10; /* Without a user, the last two words are dropped. */
@@ -470,6 +492,8 @@ static int format(const struct host *h, const struct node_config *c, const struc
         if (sizes[i].value)
             argv[argc++] = sizes[i].text;
     }
+    if (c->allows_volatile)
+        argv[argc++] = "--allow-volatile";
     argv[argc] = NULL;
 
     if (!h->local)
@@ -522,6 +546,7 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
 
     TEXT_SET(c->data, disk.path.s);
     c->threads = (uint32_t)f->shards;
+    c->allows_volatile = accepts_volatile(h, f, c->data);
     if (f->disk_class[0])
         TEXT_SET(c->disk_class, f->disk_class);
 
@@ -539,14 +564,15 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
 
 /* The disk keeps its name and its identity, so the observers check its stamps as after any start.
  * A removal is final, so a removed disk gets a new identity, which quarantines its replicas. */
-static int adopt_disk(const struct host *h, struct book *book, struct disk *d, struct node *ret,
-                      struct why *why)
+static int adopt_disk(const struct host *h, struct book *book, struct disk *d,
+                      const struct disk_format *f, struct node *ret, struct why *why)
 {
     struct node_config c = nodes_new_config(h, ROLE_REPLICA);
     bool removed = is_removed(book, &d->label.identity);
     TEXT_SET(c.node.name, d->label.name);
     TEXT_SET(c.data, d->path.s);
     c.node.version = VERSION_ADOPTED;
+    c.allows_volatile = accepts_volatile(h, f, c.data);
     if (check_not_running(h, book, d, why) < 0)
         return -1;
 
@@ -576,6 +602,29 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d, s
     return 0;
 }
 
+/* Applies --allow-volatile to a disk that this host already runs. */
+static int update_disk(const struct host *h, const struct disk_format *f, const struct node *disk,
+                       struct why *why)
+{
+    struct host_path dir = host_path(h, "nodes/%s", disk->name);
+    struct node_config c;
+    json_auto_t *json = NULL;
+    if (node_config_load(dir.s, &c, why) < 0)
+        return -1;
+    if (c.allows_volatile || !accepts_volatile(h, f, c.data))
+        return 0;
+
+    /* The loaded configuration has resolved paths, so only this member is changed. */
+    if (node_json_load(dir.s, "node.json", &json, why) < 0)
+        return -1;
+    json_object_set_new(json, "allows_volatile", json_true());
+    if (node_json_save(dir.s, "node.json", json, why) < 0)
+        return -1;
+
+    printf("%s may now be volatile. The status shows that after qbd host restart.\n", disk->name);
+    return 0;
+}
+
 static int add_disk(const struct host *h, struct book *book, struct new_disks *d, unsigned i,
                     struct why *why)
 {
@@ -593,12 +642,12 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
     }
 
     if (needs_adoption(book, &disk))
-        return adopt_disk(h, book, &disk, &d->node[i], why);
+        return adopt_disk(h, book, &disk, &d->format, &d->node[i], why);
 
     /* The host may already run this disk, as when the command is repeated. */
     d->node[i] = disk.present;
     if (disk.present.name[0] && !disk.empty)
-        return 0;
+        return update_disk(h, &d->format, &disk.present, why);
 
     struct node_config c = new_disk_config(h, book);
     d->format.n_following = d->n - i - 1;

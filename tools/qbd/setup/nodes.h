@@ -14,6 +14,7 @@ struct disk_format {
     uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
     unsigned n_following; /* The same command adds this many further disks. */
     char disk_class[DISK_CLASS_BYTES];
+    bool allows_volatile; /* A disk may be on a file system that cannot keep data. */
 };
 
 /* What a command does with a directory that is not a disk of this host yet. */
@@ -25,6 +26,8 @@ struct new_disks {
     unsigned n;
     struct disk_format format;
     bool replace;       /* An empty directory may replace a disk that the cluster still has. */
+    bool skips_removed; /* nodes_check_disks() takes the removed disks out of this list. */
+    bool trusts_copies; /* The operator declares that copied files are current. */
     bool confirmed;     /* Empty drives may be erased without a question. */
     unsigned n_unknown; /* nodes_check_disks() counts the disks that have no daemon here yet. */
     struct given_drive drive[NEW_DISKS_MAX]; /* nodes_check_disks() sets them. */

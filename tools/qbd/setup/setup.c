@@ -16,6 +16,7 @@
 #include "tools/qbd/setup/credentials.h"
 #include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/operator_key.h"
+#include "tools/qbd/setup/replica_calls.h"
 #include "tools/qbd/setup/service.h"
 #include "tools/qbd/setup/system_check.h"
 
@@ -293,7 +294,8 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
                             "cluster token --role storage");
 
     bool joined = host_has_joined(h), had_dir = access(h->dir, F_OK) == 0;
-    TEXT_SET(h->role, disks->n || t.reinstalls ? "storage" : "client");
+    bool has_disks = disks->n > 0;
+    TEXT_SET(h->role, has_disks || t.reinstalls ? "storage" : "client");
     h->cluster = t.cluster;
     if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
         return -1;
@@ -304,6 +306,10 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
                        "docs/guide/maintenance.md#remove-a-host",
                        h->dir);
 
+    /* A tool may repeat the first command of a host forever. That must not undo a removal. */
+    disks->skips_removed = joined;
+    if (joined && disks->n)
+        service_await_removals(h);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
 
@@ -324,7 +330,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
            host_is(h, "client") ? "client" : storage_kind,
            host_is(h, "manager") ? ", and runs a manager" : "");
 
-    if (t.reinstalls && !disks->n)
+    if (t.reinstalls && !has_disks)
         printf("To use its disks again, run qbd disk adopt with their drives or directories.\n");
     else if (t.storage && host_is(h, "client"))
         printf("It cannot have disks, because no drive was given. To change that, see "
@@ -348,6 +354,10 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
         err = service_start_node(h, &disks->node[i], why);
+
+    /* No manager may be able to lead until these disks vote. */
+    for (unsigned i = 0; disks->trusts_copies && i < disks->n && !err; i++)
+        err = replica_calls_trust(h, &disks->node[i], why);
     if (err)
         return why_append(why, SETUP_REPEAT);
 

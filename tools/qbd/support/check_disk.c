@@ -5,7 +5,6 @@
 #include <fcntl.h>
 #include <glob.h>
 #include <libgen.h>
-#include <mntent.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -37,34 +36,8 @@ struct place {
     bool is_formatted;
     struct stat st;
     struct statvfs space;
-    char mount_point[PATH_MAX], type[64];
-    bool skips_flushes;
+    struct mount_facts mount;
 };
-
-static bool contains(const char *dir, const char *path)
-{
-    size_t n = dir[1] ? strlen(dir) : 0;
-    return strncmp(dir, path, n) == 0 && (path[n] == '/' || !path[n]);
-}
-
-/* Finds the mount that holds the directory: the one with the longest path. The table lists a mount
- * after those that it covers, so the last of equal ones counts. */
-static void find_mount(struct place *p)
-{
-    FILE *mounts = setmntent("/proc/self/mounts", "re");
-    TEXT_SET(p->type, "unknown");
-
-    for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
-        if (!contains(m->mnt_dir, p->dir.s) || strlen(m->mnt_dir) < strlen(p->mount_point))
-            continue;
-
-        TEXT_SET(p->mount_point, m->mnt_dir);
-        TEXT_SET(p->type, m->mnt_type);
-        p->skips_flushes = hasmntopt(m, "nobarrier") || hasmntopt(m, "barrier=0");
-    }
-    if (mounts)
-        endmntent(mounts);
-}
 
 static int locate(struct place *p, const char *path, struct why *why)
 {
@@ -89,7 +62,7 @@ static int locate(struct place *p, const char *path, struct why *why)
             path);
     if (statvfs(p->dir.s, &p->space) < 0)
         return why_set(why, "cannot use %s: %s", p->dir.s, strerror(errno));
-    find_mount(p);
+    check_mount(p->dir.s, &p->mount);
     return 0;
 }
 
@@ -104,8 +77,8 @@ static void check_space(const struct place *p)
     const char *advice = "";
     enum severity level = SEVERITY_OK;
     struct why text;
-    why_set(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
-            p->mount_point, units_size(left).s, units_size(total).s);
+    why_set(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->mount.type,
+            p->mount.point, units_size(left).s, units_size(total).s);
 
     if (total > 0 && !p->is_formatted && left < NEW_DISK_BYTES) {
         level = left < SMALLEST_DISK_BYTES ? SEVERITY_ERROR : SEVERITY_WARNING;
@@ -126,20 +99,19 @@ static void check_space(const struct place *p)
 
 static void check_file_system(const struct place *p, bool is_local)
 {
-    const char *path = p->topic.subject, *is_volatile = check_volatile_dir(p->dir.s);
-    if (is_volatile)
+    const char *path = p->topic.subject, *is_volatile = check_volatile(p->dir.s);
+    if (p->mount.skips_flushes)
+        finding_add(p->topic, SEVERITY_ERROR,
+                    "Remove the option from /etc/fstab, and mount it again.", "%s %s", path,
+                    is_volatile);
+    else if (is_volatile)
         finding_add(p->topic, SEVERITY_WARNING, USE_EXT4, "%s %s", path, is_volatile);
-    else if (strcmp(p->type, "ext4") != 0 && strcmp(p->type, "xfs") != 0)
+    else if (strcmp(p->mount.type, "ext4") != 0 && strcmp(p->mount.type, "xfs") != 0)
         finding_add(p->topic, SEVERITY_WARNING, USE_EXT4,
-                    "%s is on %s, with which qbd is not tested", path, p->type);
-    else if (strcmp(p->mount_point, "/") == 0 && !is_local)
+                    "%s is on %s, with which qbd is not tested", path, p->mount.type);
+    else if (strcmp(p->mount.point, "/") == 0 && !is_local)
         finding_add(p->topic, SEVERITY_WARNING, "Mount a file system of its own there.",
                     "%s is on the root file system, which a growing disk can fill", path);
-
-    if (p->skips_flushes)
-        finding_add(
-            p->topic, SEVERITY_ERROR, "Remove the option from /etc/fstab, and mount it again.",
-            "%s is mounted with nobarrier, so a power cut can lose acknowledged writes", path);
 }
 
 /* Tries a durable direct write, an allocation and a hole, and reports the first that fails. */
@@ -255,7 +227,7 @@ void doctor_check_encryption(const struct examination *e, const char *subject)
 
     snprintf(device, sizeof device, "/sys/dev/block/%u:%u", major(p.st.st_dev), minor(p.st.st_dev));
     if (access(device, F_OK) < 0)
-        finding_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.type);
+        finding_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.mount.type);
     else if (is_encrypted(device))
         finding_ok(p.topic, "%s is encrypted with dm-crypt", subject);
     else

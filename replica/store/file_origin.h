@@ -1,0 +1,11 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Reads the attributes of a file that tell it from its copies. */
+#ifndef QBD_REPLICA_STORE_FILE_ORIGIN_H
+#define QBD_REPLICA_STORE_FILE_ORIGIN_H
+
+#include "replica/store/disk/starts.h"
+
+/* Call it before the first write to the file. The result is all zero after an error. */
+struct file_origin file_origin_of(const char *path);
+
+#endif
