@@ -10,19 +10,47 @@
 
 #include "base/rpc/principal.h"
 #include "base/tls/pki_dir.h"
+#include "base/util/name_cache.h"
+#include "base/util/parse.h"
 
 /* It must live as long as the transfer. */
 struct manager_route {
     char text[ADDRESS_MAX_BYTES + 2];
-    struct curl_slist list;
+    char ips[ADDRESS_MAX_BYTES + NAME_IPS_MAX * (NAME_IP_BYTES + 3)];
+    struct curl_slist list, ips_list;
 };
 
-/* Connects directly to the address, and trusts none of the system's authorities. */
+/* Gives libcurl the addresses of a host name, so that it asks no name server itself. Returns NULL
+ * if there are none. libcurl then reports the failure. */
+static inline struct curl_slist *manager_curl_resolve(const char *address, struct manager_route *r)
+{
+    struct host_port parts;
+    struct name_ips found;
+    if (parse_host_port(address, &parts) < 0 || name_cache_resolve(parts.host, &found) < 0)
+        return NULL;
+
+    size_t len = (size_t)snprintf(r->ips, sizeof r->ips, "%s", address);
+    unsigned n = 0;
+    for (unsigned i = 0; i < found.n; i++) {
+        /* An IP address needs no entry, and libcurl refuses one with an interface. */
+        const char *ip = found.ip[i];
+        if (strcmp(ip, parts.host) != 0 && !strchr(ip, '%'))
+            len += (size_t)snprintf(r->ips + len, sizeof r->ips - len,
+                                    strchr(ip, ':') ? "%c[%s]" : "%c%s", n++ ? ',' : ':', ip);
+    }
+
+    r->ips_list = (struct curl_slist){.data = r->ips};
+    return n > 0 ? &r->ips_list : NULL;
+}
+
+/* Connects directly to the address, and trusts none of the system's authorities. It blocks like
+ * name_cache_resolve(), so the lookup does not count against the time limits of the transfer. */
 static inline void manager_curl_route(CURL *curl, const char *address, struct manager_route *r)
 {
     snprintf(r->text, sizeof r->text, "::%s", address);
     r->list = (struct curl_slist){.data = r->text};
     curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &r->list);
+    curl_easy_setopt(curl, CURLOPT_RESOLVE, manager_curl_resolve(address, r));
     curl_easy_setopt(curl, CURLOPT_PROXY, "");
     curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);

@@ -15,6 +15,7 @@
 #include "base/uring/uring.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
+#include "base/util/name_cache.h"
 #include "base/util/text.h"
 
 #define WATCH_INTERVAL_NS NS_PER_S
@@ -43,7 +44,7 @@ struct node_watch {
     bool has_news; /* Discovery should act at once. */
     bool renewed, save_failed, write_failed;
     uint64_t n_inspections;
-    json_t *saved_findings;
+    json_t *saved_findings, *saved_names;
 };
 
 /* Files are replaced by rename, which changes the time of their directory. */
@@ -161,15 +162,15 @@ static void check_state_dir_is_writable(struct node_watch *w)
         note_write(w, write_check(w->node->dir, &why), &why);
 }
 
-static void save_findings(struct node_watch *w)
+/* Takes the reference to `value`. *saved is the last value that was written to this file. */
+static void save_if_changed(const struct node_watch *w, const char *file, json_t *value,
+                            json_t **saved)
 {
-    json_auto_t *findings = findings_copy(book_findings(w->node->book));
-    if (json_equal(findings, w->saved_findings) ||
-        node_json_save(w->node->dir, FINDINGS_FILE, findings, &(struct why){0}) < 0)
-        return;
-
-    json_decref(w->saved_findings);
-    w->saved_findings = json_incref(findings);
+    bool is_written = !json_equal(value, *saved) &&
+                      node_json_save(w->node->dir, file, value, &(struct why){0}) == 0;
+    json_decref(is_written ? *saved : value);
+    if (is_written)
+        *saved = value;
 }
 
 /* The periodic work that may block. It runs in a helper thread, and on_inspected() follows. */
@@ -186,11 +187,13 @@ static void inspect_host(void *arg)
         w->minority_ended = 0;
 
     save_book(w);
+    save_if_changed(w, NODE_NAMES_FILE, name_cache_export(), &w->saved_names);
     check_state_dir_is_writable(w);
 
     /* A client host listens on no port, so other processes read its findings from a file. */
     if (node_only_forwards(&w->configured))
-        save_findings(w);
+        save_if_changed(w, FINDINGS_FILE, findings_copy(book_findings(w->node->book)),
+ &w->saved_findings);
 }
 
 /* Returns true if the addresses have changed. */
@@ -364,7 +367,12 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
                              .timer.fn = on_timer,
                              .configured = n->config.node,
                              .found = n->config.node,
-                             .saved_digest = book_digest(n->book)};
+                             .saved_digest = book_digest(n->book),
+ .saved_names = json_object()};
+
+    char host_dir[PATH_MAX];
+    snprintf(host_dir, sizeof host_dir, "%s/%s", dir, host_books[0]);
+    node_names_load(host_dir);
 
     TEXT_SET(n->listen, n->config.node.address);
     TEXT_SET(n->client_listen, n->config.node.client_address);
@@ -418,7 +426,9 @@ void daemon_node_close(struct daemon_node *n)
 {
     if (n->watch) {
         save_book(n->watch);
+        save_if_changed(n->watch, NODE_NAMES_FILE, name_cache_export(), &n->watch->saved_names);
         json_decref(n->watch->saved_findings);
+        json_decref(n->watch->saved_names);
     }
 
     tls_free(n->tls.tls);

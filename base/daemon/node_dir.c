@@ -13,6 +13,7 @@
 #include "base/proto/disk_class.h"
 #include "base/rpc/book_json.h"
 #include "base/util/file.h"
+#include "base/util/name_cache.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 
@@ -187,6 +188,16 @@ int node_book_save(const char *dir, const struct book *b, struct why *why)
 {
     json_auto_t *json = book_to_json(b);
     return node_json_save(dir, "book.json", json, why);
+}
+
+void node_names_load(const char *host_dir)
+{
+    FILE_WALK w = file_walk("%s/nodes", host_dir);
+    while (file_walk_next(&w)) {
+        json_auto_t *answers = NULL;
+        if (node_json_load(w.path, NODE_NAMES_FILE, &answers, &(struct why){0}) == 0)
+            name_cache_import(answers);
+    }
 }
 
 bool node_runs_in_pod(void)

@@ -3,6 +3,7 @@
  *
  *   node.json   who the daemon is; the qbd command writes it
  *   book.json   the address book; the qbd command writes the first, and the daemon updates it
+ *   names.json  the last addresses of the host names that the daemon has looked up, if any
  *
  * These functions block. They return 0, or -errno with a sentence in `why`. */
 #ifndef QBD_BASE_DAEMON_NODE_DIR_H
@@ -73,6 +74,10 @@ MUST_USE int node_config_save(const char *dir, const struct node_config *c, stru
 /* Merges dir/book.json into the book. Returns -ENOENT if the file is missing. */
 MUST_USE int node_book_load(const char *dir, struct book *b, struct why *why);
 MUST_USE int node_book_save(const char *dir, const struct book *b, struct why *why);
+
+#define NODE_NAMES_FILE "names.json"
+/* Gives this process the answers that the host's daemons have saved (base/util/name_cache.h). */
+void node_names_load(const char *host_dir);
 
 /* Reads dir/name. The caller owns *ret. */
 MUST_USE int node_json_load(const char *dir, const char *name, json_t **ret, struct why *why);

@@ -11,6 +11,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 
 static int parse_unix(const char *path, struct addresses *ret)
@@ -39,21 +40,35 @@ static int parse_local(const char *address, struct addresses *ret)
     return err;
 }
 
-/* The codes differ from those of connect(), so that a failed lookup is never reported as a fault of
- * the network. */
-static int lookup_error(int gai_error, int system_error)
+/* Returns 0, -ENOMEM, or -EINVAL if `ip` is no IP address. */
+static int append_ip(struct addresses *to, const char *ip, unsigned port)
 {
-    /* glibc reports an unknown name when it had no descriptor to read /etc/hosts or to ask a name
-     * server. */
-    bool lacks_descriptor = system_error == EMFILE || system_error == ENFILE;
-    bool has_system_error = gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN;
-    if (lacks_descriptor || has_system_error)
-        return -system_error;
-    if (gai_error == EAI_MEMORY)
-        return -ENOMEM;
+    char service[8];
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                             .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV};
+    struct addrinfo *found;
 
-    bool has_no_answer = gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM;
-    return has_no_answer ? -EREMOTEIO : -ENXIO;
+    snprintf(service, sizeof service, "%u", port);
+    int r = getaddrinfo(ip, service, &hints, &found);
+    if (r != 0)
+        return r == EAI_MEMORY ? -ENOMEM : -EINVAL;
+
+    memcpy(&to->a[to->n], found->ai_addr, found->ai_addrlen);
+    to->len[to->n++] = found->ai_addrlen;
+    freeaddrinfo(found);
+    return 0;
+}
+
+static int append_name(struct addresses *to, const struct host_port *name)
+{
+    struct name_ips ips;
+    int err = name_cache_resolve(name->host, &ips);
+    if (err)
+        return err;
+
+    for (unsigned i = 0; i < ips.n && to->n < ADDRESSES_MAX; i++)
+        err = append_ip(to, ips.ip[i], name->port);
+    return to->n > 0 ? 0 : err;
 }
 
 bool address_is_unusable(int err)
@@ -66,7 +81,6 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
 {
     const char *path = parse_unix_path(s);
     struct host_port parts;
-    char port[8];
 
     if (path)
         return parse_unix(path, ret);
@@ -76,39 +90,11 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     if (parse_host_port(s, &parts) < 0 || (parts.port == 0 && use != ADDRESS_LISTEN))
         return -EINVAL;
 
-    snprintf(port, sizeof port, "%u", parts.port);
-
-    /* Try a numeric address first. A name lookup waits for a name server, which should happen
-     * only if the operator wrote a name. */
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                             .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV |
-                                         (use == ADDRESS_LISTEN ? AI_PASSIVE : 0)};
-    struct addrinfo *found;
-    int r = getaddrinfo(parts.host, port, &hints, &found);
-    if (r == EAI_NONAME && !parts.is_v6) {
-        if (use == ADDRESS_AT_ONCE)
-            return -EAGAIN;
-
-        hints.ai_flags &= ~AI_NUMERICHOST;
-        errno = 0;
-        r = getaddrinfo(parts.host, port, &hints, &found);
-        if (r != 0)
-            return lookup_error(r, errno);
-    }
-    if (r != 0)
-        return r == EAI_MEMORY ? -ENOMEM : -EINVAL;
-
     ret->n = 0;
-    for (struct addrinfo *a = found; a && ret->n < ADDRESSES_MAX; a = a->ai_next) {
-        if (a->ai_addrlen > sizeof ret->a[0] ||
-            (a->ai_family != AF_INET && a->ai_family != AF_INET6))
-            continue;
-        memcpy(&ret->a[ret->n], a->ai_addr, a->ai_addrlen);
-        ret->len[ret->n++] = a->ai_addrlen;
-    }
-
-    freeaddrinfo(found);
-    return ret->n ? 0 : -EINVAL;
+    int err = append_ip(ret, parts.host, parts.port);
+    if (err != -EINVAL || parts.is_v6)
+        return err;
+    return use == ADDRESS_AT_ONCE ? -EAGAIN : append_name(ret, &parts);
 }
 
 void address_format(const struct sockaddr *sa, char to[112])

@@ -11,6 +11,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/util/name_cache.h"
+#include "base/util/parse.h"
+
 #include "base/io/error.h"
 #include "base/log/log.h"
 
@@ -264,6 +267,14 @@ static int bind_address(struct ulistener *ul, const char *address)
 
     ul->is_local = io_is_local_address(address);
     err = bind_any(ul, &as);
+
+    /* The saved address of this host's name may be outdated, so wait for the name server. */
+    struct host_port parts;
+    if (err == -EADDRNOTAVAIL && parse_host_port(address, &parts) == 0) {
+        name_cache_refresh(parts.host);
+        if (address_parse(address, ADDRESS_LISTEN, &as) == 0)
+            err = bind_any(ul, &as);
+    }
 
     /* See IN_USE_WAIT_MS. */
     for (unsigned ms = 0; err == -EADDRINUSE && ms < IN_USE_WAIT_MS; ms += IN_USE_LOOK_MS) {

@@ -112,6 +112,8 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *opti
 int cluster_load_books(const char *host_dir, struct book *book, struct why *why)
 {
     struct why ignored;
+    node_names_load(host_dir);
+
     bool loaded = node_book_load(host_dir, book, why) == 0;
     FILE_WALK w = file_walk("%s/nodes", host_dir);
     while (file_walk_next(&w))

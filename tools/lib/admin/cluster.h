@@ -41,8 +41,8 @@ struct cluster_handle {
 MUST_USE int cluster_open(struct cluster_handle *c, const struct cluster_option *option,
                           struct why *why);
 void cluster_close(struct cluster_handle *c); /* It is safe after a failed cluster_open(). */
-/* Merges the address books below a host directory. They hold only hints, so it fails only if none
- * is readable. */
+/* Merges the address books below a host directory, and loads the saved addresses of host names.
+ * The books hold only hints, so it fails only if none is readable. */
 int cluster_load_books(const char *host_dir, struct book *book, struct why *why);
 /* Updates the book from this host's files and from the managers. Only a client host saves it. */
 void cluster_refresh(struct cluster_handle *c);

@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #include "base/util/file.h"
+#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 
 #define CHECK_MS 100u
@@ -96,39 +97,43 @@ static int connect_address(int fd, const struct addrinfo *ai, uint64_t until_ms)
     return error;
 }
 
+/* Returns the socket, or -errno. */
+static int connect_ip(const char *ip, unsigned port, unsigned mtu, uint64_t until_ms)
+{
+    char service[8];
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST}, *ai;
+    snprintf(service, sizeof service, "%u", port);
+    if (getaddrinfo(ip, service, &hints, &ai) != 0)
+        return -EINVAL;
+
+    int fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    bool is_ready = fd >= 0 && limit_packets(fd, ai->ai_family, mtu) == 0;
+    int error = is_ready ? connect_address(fd, ai, until_ms) : errno;
+    freeaddrinfo(ai);
+    if (error) {
+        file_close(&fd);
+        return -error;
+    }
+
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
+    return fd;
+}
+
 static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
 {
     struct host_port parts;
-    char port[8];
+    struct name_ips ips;
     if (parse_host_port(address, &parts) < 0)
         return why_set(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
 
-    snprintf(port, sizeof port, "%u", parts.port);
-    struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
-    int err = getaddrinfo(parts.host, port, &hints, &found);
-    if (err)
-        return why_set(why, "cannot resolve %s: %s", address,
-                       err == EAI_SYSTEM ? strerror(errno) : gai_strerror(err));
+    int fd = name_cache_resolve(parts.host, &ips);
+    if (fd < 0)
+        return why_set(why, "cannot connect to %s: %s", address, error_text_connect(fd));
 
-    int fd = -1, last_error = 0;
-    for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
-        fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        if (fd < 0) {
-            last_error = errno;
-            continue;
-        }
-
-        setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
-        last_error =
-            limit_packets(fd, ai->ai_family, mtu) < 0 ? errno : connect_address(fd, ai, until_ms);
-        if (last_error) {
-            close(fd);
-            fd = -1;
-        }
-    }
-
-    freeaddrinfo(found);
-    return fd >= 0 ? fd : why_set(why, "cannot connect to %s: %s", address, strerror(last_error));
+    for (unsigned i = 0; i < ips.n; i++)
+        if ((fd = connect_ip(ips.ip[i], parts.port, mtu, until_ms)) >= 0)
+            return fd;
+    return why_set(why, "cannot connect to %s: %s", address, strerror(-fd));
 }
 
 /* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */

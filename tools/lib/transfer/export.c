@@ -11,6 +11,7 @@
 #include "tools/lib/admin/client.h"
 #include "tools/lib/admin/pinned_tls.h"
 #include "tools/lib/transfer/task.h"
+#include "tools/lib/transfer/tunnel.h"
 
 #define POLL_MS 100
 #define CONNECT_MS 5000u
@@ -106,7 +107,7 @@ static char *fetch_certificate(const struct cluster_handle *c, const struct node
 static int handshake(struct export_link *link, const struct node *frontend, struct why *why)
 {
     const struct export_spec *s = link->spec;
-    char name[4 * NAME_MAX_BYTES], uri[4 * PATH_MAX];
+    char name[4 * NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES], uri[4 * PATH_MAX];
     format_export_name(s, name, sizeof name);
 
     char *server = fetch_certificate(s->cluster, frontend, why);
@@ -116,10 +117,10 @@ static int handshake(struct export_link *link, const struct node *frontend, stru
     __attribute__((cleanup(pinned_tls_close))) struct pinned_tls pinned;
     const char *tls = pinned_tls_open(&pinned, s->cluster->tls, server, why);
     pki_text_free(server);
-    if (!tls)
+    if (!tls || tunnel_route(frontend->client_address, address, why) < 0)
         return -1;
 
-    client_nbd_uri(frontend->client_address, name, tls, uri, sizeof uri);
+    client_nbd_uri(address, name, tls, uri, sizeof uri);
     link->nbd = nbd_create();
     if (!link->nbd || nbd_set_uri_allow_local_file(link->nbd, true) < 0 ||
         nbd_set_pread_initialize(link->nbd, false) < 0 ||

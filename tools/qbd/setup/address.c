@@ -9,6 +9,7 @@
 
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
+#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/lib/common/process.h"
@@ -28,15 +29,28 @@ static const char *wildcard(bool v6)
     return v6 ? "::" : "0.0.0.0";
 }
 
-/* Returns 0 or an error of io_listen(). */
-static int try_bind(const char *ip, unsigned port)
+/* Gives an IP address itself, or the first IPv4 address of a name. Returns false without one. */
+static bool find_ip(const char *host, char ret[NAME_IP_BYTES])
 {
-    char service[16];
-    struct addrinfo hints = {.ai_family = strchr(ip, ':') ? AF_INET6 : AF_INET,
-                             .ai_socktype = SOCK_STREAM},
-                    *found;
+    struct name_ips ips;
+    if (name_cache_resolve(host, &ips) < 0)
+        return false;
+
+    for (unsigned i = 0; i < ips.n; i++) {
+        text_set(ret, ips.ip[i], NAME_IP_BYTES);
+        if (strchr(host, ':') || !strchr(ret, ':'))
+            return true;
+    }
+    return false;
+}
+
+/* Returns 0 or an error of io_listen(). */
+static int try_bind(const char *host, unsigned port)
+{
+    char ip[NAME_IP_BYTES], service[16];
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST}, *found;
     snprintf(service, sizeof service, "%u", port);
-    if (getaddrinfo(ip, service, &hints, &found) != 0)
+    if (!find_ip(host, ip) || getaddrinfo(ip, service, &hints, &found) != 0)
         return -ENXIO;
 
     int on = 1, fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -80,13 +94,8 @@ static bool is_loopback(const char *ip)
 /* Debian gives a host's own name the address 127.0.1.1. */
 static bool resolves_to_loopback(const char *name)
 {
-    char ip[HOST_IP_MAX] = "";
-    struct addrinfo *found;
-    if (getaddrinfo(name, NULL, &(struct addrinfo){.ai_family = AF_INET}, &found) != 0)
-        return false;
-    getnameinfo(found->ai_addr, found->ai_addrlen, ip, sizeof ip, NULL, 0, NI_NUMERICHOST);
-    freeaddrinfo(found);
-    return is_loopback(ip);
+    char ip[NAME_IP_BYTES];
+    return find_ip(name, ip) && is_loopback(ip);
 }
 
 /* Returns true if the other hosts would be given an address that is a loopback address here. */

@@ -212,6 +212,7 @@ int host_load(struct host *h, struct why *why)
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->dir);
 
+    node_names_load(h->dir);
     bool is_loaded =
         /* Only the file of a local cluster has the member "directory". */
         !err && h->local == !!json_object_get(json, "directory") && host_from_json(h, json);
