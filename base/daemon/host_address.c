@@ -4,9 +4,13 @@
 
 #include <arpa/inet.h>
 #include <ifaddrs.h>
+#include <linux/if_addr.h>
 #include <net/if.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
+#include "base/uring/uring.h"
 #include "base/util/parse.h"
 
 union ip {
@@ -93,6 +97,7 @@ static bool source_of_route(const union ip *to, union ip *ret)
     if (fd < 0)
         return false;
 
+    uring_prefer_stable_source(fd);
     bool found = connect(fd, &to->any, sizeof *to) == 0 && getsockname(fd, &ret->any, &len) == 0;
     close(fd);
     return found;
@@ -113,16 +118,43 @@ static bool find_by_route(const struct book *book, const char *host, int family,
     return false;
 }
 
+/* Returns true for an IPv6 address that will soon expire. getifaddrs() does not tell that. */
+static bool is_short_lived(const struct in6_addr *ip)
+{
+    char wanted[2 * sizeof *ip + 1], listed[sizeof wanted], flags[9];
+    for (size_t i = 0; i < sizeof *ip; i++)
+        snprintf(wanted + 2 * i, 3, "%02x", ip->s6_addr[i]);
+
+    FILE *f = fopen("/proc/net/if_inet6", "re");
+    if (!f)
+        return false;
+
+    bool is_listed = false;
+    while (!is_listed && fscanf(f, "%32s %*s %*s %*s %8s %*s", listed, flags) == 2)
+        is_listed = strcmp(listed, wanted) == 0;
+    fclose(f);
+    return is_listed && (strtoul(flags, NULL, 16) & (IFA_F_TEMPORARY | IFA_F_DEPRECATED));
+}
+
+/* Takes a short-lived address only if the host has no other. */
 static bool find_any(const struct ifaddrs *interfaces, int family, union ip *ret)
 {
+    bool is_found = false;
+    union ip ip;
+
     for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next) {
         bool is_usable = (i->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING;
-        if (!is_usable || !interface_ip(i, family, ret))
+        if (!is_usable || !interface_ip(i, family, &ip))
             continue;
-        if (is_v4(ret) || !IN6_IS_ADDR_LINKLOCAL(&ret->v6.sin6_addr))
-            return true;
+        if (!is_v4(&ip) && IN6_IS_ADDR_LINKLOCAL(&ip.v6.sin6_addr))
+            continue;
+
+        *ret = ip;
+        is_found = true;
+        if (is_v4(&ip) || !is_short_lived(&ip.v6.sin6_addr))
+            break;
     }
-    return false;
+    return is_found;
 }
 
 void host_address_follow(const struct book *book, const struct node *configured, struct node *self)

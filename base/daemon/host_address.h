@@ -13,8 +13,9 @@ void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES]);
 
 /* Updates the addresses in *self, and keeps their ports. It takes the first of these that the host
  * has: the address in `configured`, the source address of the route to another host of the
- * book, the address in *self, and any address except a loopback or link-local one. It never
- * replaces a host name. It may block briefly. */
+ * book, the address in *self, and any address except a loopback or link-local one. It prefers
+ * a stable IPv6 address to a temporary one, and never replaces a host name. It may block briefly.
+ */
 void host_address_follow(const struct book *book, const struct node *configured, struct node *self);
 /* Replaces the host in the TCP addresses of a daemon, and keeps their ports. */
 void host_address_set(struct node *n, const char *ip);

@@ -193,7 +193,7 @@ static void inspect_host(void *arg)
     /* A client host listens on no port, so other processes read its findings from a file. */
     if (node_only_forwards(&w->configured))
         save_if_changed(w, FINDINGS_FILE, findings_copy(book_findings(w->node->book)),
- &w->saved_findings);
+                        &w->saved_findings);
 }
 
 /* Returns true if the addresses have changed. */
@@ -368,7 +368,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
                              .configured = n->config.node,
                              .found = n->config.node,
                              .saved_digest = book_digest(n->book),
- .saved_names = json_object()};
+                             .saved_names = json_object()};
 
     char host_dir[PATH_MAX];
     snprintf(host_dir, sizeof host_dir, "%s/%s", dir, host_books[0]);

@@ -121,10 +121,21 @@ void address_format(const struct sockaddr *sa, char to[112])
     }
 }
 
+void uring_prefer_stable_source(int fd)
+{
+    enum { PREFER_PUBLIC = 2 }; /* RFC 5014. The C library's headers lack this constant. */
+    (void)setsockopt(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, &(int){PREFER_PUBLIC}, sizeof(int));
+}
+
 /* Creates a blocking socket. The ring polls such a socket, but reports EAGAIN at once for a
  * non-blocking socket. */
 int address_socket(const struct sockaddr *sa)
 {
     int fd = socket(sa->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    return fd < 0 ? -errno : fd;
+    if (fd < 0)
+        return -errno;
+
+    if (sa->sa_family == AF_INET6)
+        uring_prefer_stable_source(fd);
+    return fd;
 }

@@ -48,6 +48,9 @@ int uring_conn_fd(const struct conn *conn);
 /* Returns a duplicate of that socket, or -errno. The connection then never shuts the socket down,
  * so the peer sees no end until the caller does that, or closes the duplicate. */
 MUST_USE int uring_conn_share(struct conn *conn);
+/* Makes an IPv6 socket avoid a temporary source address, which expires within days. Call it before
+ * connect(). It does nothing to other sockets. */
+void uring_prefer_stable_source(int fd);
 /* Returns a listening socket for a library that does its own I/O, or an error of io_listen(). */
 MUST_USE int uring_listen_socket(const char *address);
 /* Removes the file of a Unix socket on which nothing listens. Returns 0 if the file is gone,
