@@ -40,13 +40,10 @@ static void set_problem(struct peer *p, const char *text)
     log_warning("peer %s (%s): %s", p->node.name, p->node.address, p->problem);
 }
 
-void peer_timed_out(struct peer *p)
+void peer_note_delay(struct peer *p)
 {
     if (!peer_is_up(p))
         return;
-
-    p->unresponsive = true;
-    set_problem(p, PEER_UNRESPONSIVE_TEXT);
 
     /* If its host has lost power, TCP would notice that only after many minutes. */
     uint64_t now = io_now(p->peers->self->reactor);
@@ -56,6 +53,16 @@ void peer_timed_out(struct peer *p)
         p->timed_out_ns = now;
     else if (now - p->timed_out_ns >= PEER_SILENT_NS)
         dialer_close(&p->dialer);
+}
+
+void peer_timed_out(struct peer *p)
+{
+    if (!peer_is_up(p))
+        return;
+
+    p->unresponsive = true;
+    set_problem(p, PEER_UNRESPONSIVE_TEXT);
+    peer_note_delay(p);
 }
 
 static void clear_problem(struct peer *p)

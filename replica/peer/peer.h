@@ -127,5 +127,7 @@ void peers_free(struct peers *all);
 const struct peer *peer_find(const struct peer *first, uint64_t group);
 /* Records that a request got no reply in time, and closes the connection if it stays silent. */
 void peer_timed_out(struct peer *p);
+/* The same for a limit that a working peer may miss too. It reports no problem. */
+void peer_note_delay(struct peer *p);
 
 #endif

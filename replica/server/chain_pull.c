@@ -59,8 +59,12 @@ static void fail(struct pull *p)
 
 static void on_late(struct timer *t)
 {
+    struct pull *p = first_pull(container_of(t, struct connection, pulls.timer));
     MARK("chain: the blocks are late");
-    fail(first_pull(container_of(t, struct connection, pulls.timer)));
+
+    /* A firewall may have forgotten the connection. Every later chain would then break too. */
+    peer_note_delay(p->request.peer);
+    fail(p);
 }
 
 /* Call it whenever another pull has become the first, or the last one has ended. */
