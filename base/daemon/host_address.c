@@ -125,7 +125,7 @@ static bool is_short_lived(const struct in6_addr *ip)
     for (size_t i = 0; i < sizeof *ip; i++)
         snprintf(wanted + 2 * i, 3, "%02x", ip->s6_addr[i]);
 
-    FILE *f = fopen("/proc/net/if_inet6", "re");
+    FILE *f = fopen("/proc/self/net/if_inet6", "re");
     if (!f)
         return false;
 
