@@ -55,7 +55,8 @@ void lookup_start(struct lookup *l);
 /* Cancels the lookup, frees its result and zeroes it. Accepts a zeroed lookup. */
 void lookup_end(struct lookup *l);
 
-/* Returns true if enough daemons have answered to tell a client that there is no other volume. */
+/* Returns true if enough daemons have answered to make a list of volumes. Without a manager,
+ * a further volume may still exist on the silent disks. */
 static inline bool lookup_is_conclusive(const struct lookup *l)
 {
     return l->manager_answered || 2 * l->n_disks_answered > l->n_disks;

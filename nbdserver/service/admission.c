@@ -104,12 +104,14 @@ static void wait_for_lookup(struct service *s, struct admission *a, struct expor
 }
 
 /*
- * A name may be misspelled, but an id has belonged to a volume, whose disks may all be among the
- * silent ones. A refusal would disconnect the clients of a client host.
+ * All disks of a volume may be among the silent ones, so only a manager can speak for them. Not
+ * even that is enough for an id, because a refusal would disconnect the clients of a client host.
  */
 static bool proves_absence(const struct lookup *l)
 {
-    return lookup_is_conclusive(l) && (l->request.group == 0 || l->n_disks_answered == l->n_disks);
+    bool all_disks_answered = l->n_disks_answered == l->n_disks;
+    bool manager_decides = l->manager_answered && l->request.group == 0;
+    return lookup_is_conclusive(l) && (all_disks_answered || manager_decides);
 }
 
 static bool may_see(const struct access_policy *p, const struct export_client *c,
@@ -147,8 +149,8 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
     const char *name = a->client->asked.volume;
     uint64_t group = a->client->asked.group, now = io_now(s->reactor);
 
-    /* A match is enough for one volume. A list is complete only if enough daemons have answered. */
-    bool has_match = (name[0] || group != 0) && l->n_candidates > 0;
+    /* A match is enough for one volume. A list needs the answers of enough daemons. */
+    bool has_match = l->n_candidates > 0 && (name[0] || group != 0 || lookup_is_conclusive(l));
     if (l->is_done && (proves_absence(l) || has_match))
         return true;
 
@@ -158,6 +160,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
         if (a->next_lookup_ns == 0 && l->failure[0])
             nbd_client_log(a->client, LOG_WARNING, " waits: %s; %s", a->cause, l->failure);
         a->next_lookup_ns = now + LOOKUP_RETRY_NS;
+        a->needs_manager = group == 0;
         lookup_end(l);
     }
 
@@ -166,7 +169,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
         *l = (struct lookup){.reactor = s->reactor,
                              .rpc = s->rpc,
                              .book = s->options.book,
-                             .skips_managers = a->was_misled,
+                             .skips_managers = a->was_misled && !a->needs_manager,
                              .accepts = may_see_found,
                              .done = on_lookup};
         l->request.group = group;
@@ -198,15 +201,10 @@ static void refuse_name(const struct lookup *l, struct export_answer *ret)
             "the volumes with the ids %llu and %llu are both named %s; see qbd status",
             (unsigned long long)l->candidate[0].found.group,
             (unsigned long long)l->candidate[1].found.group, name);
-    else if (l->manager_answered || l->n_disks_answered == l->n_disks)
+    else
         export_answer_set(ret, EXPORT_UNKNOWN,
                           "no such export: the cluster has no volume %s; see qbd volume list",
                           name);
-    else
-        export_answer_set(
-            ret, EXPORT_UNKNOWN,
-            "no such export: %u of %u disks answer, and they have no volume %s; see qbd status",
-            l->n_disks_answered, l->n_disks, name);
 }
 
 /* Takes the hint from an open volume of this name, if there is exactly one. */
@@ -453,6 +451,7 @@ static void look_up_again(struct service *s, struct admission *a, struct export_
     leave_volume(a);
     snapshots_forget_tables(a);
     a->was_misled |= ret->verdict == EXPORT_UNKNOWN;
+    a->needs_manager = false;
     a->found.group = 0;
     look_up(s, a, ret);
 }

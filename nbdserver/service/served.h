@@ -80,6 +80,7 @@ struct admission {
     uint64_t next_lookup_ns;
     char cause[120];          /* The reason why the client waits, for messages. */
     bool was_misled;          /* A hint was wrong, so the disks are asked once more. */
+    bool needs_manager;       /* Too few disks have answered to tell that the name is unused. */
     struct found_group found; /* Its group is 0 until the volume is found. */
     struct served_volume *volume;
     uint64_t joined_ns;

@@ -107,8 +107,25 @@ TEST(silent_daemons_delay_a_lookup_only_briefly)
     manager.is_mute = stray_disk.is_mute = true;
     enter(&a, 0, "vol0");
     assert_true(sim_now(rig->world) - began_ns < NS_PER_S);
-    expect_refusal(0, "other", NBD_REP_ERR_UNKNOWN, "3 of 4 disks answer");
     client_close(&a);
+}
+
+TEST(a_name_may_be_on_a_silent_disk_until_a_manager_denies_it)
+{
+    fake_finder_open(&stray_disk, rig->world, rig->book, ROLE_REPLICA, "stray");
+    manager.is_mute = stray_disk.is_mute = true;
+    client_greet(&a, &front[0].h, 3);
+    send_go(&a, NBD_OPT_GO, "other");
+    run_s(8);
+    assert_int_equal(unread(&a), 0);
+
+    manager.is_mute = false;
+    expect_option_error(&a, NBD_OPT_GO, NBD_REP_ERR_UNKNOWN, "has no volume other");
+    client_close(&a);
+
+    /* After a wrong hint, the disks are asked first. The manager still speaks for the rest. */
+    fake_finder_add(&manager, GROUP, "old", &rig->members);
+    expect_refusal(1, "old", NBD_REP_ERR_UNKNOWN, NULL);
 }
 
 TEST(two_claims_are_refused_unless_one_is_outvoted)
