@@ -8,7 +8,7 @@ from qbdtest import main, require, say
 
 RECORDS = "/var/lib/qbd/attach"
 COPIES = "$(find /run /var/lib/qbd -name .records)"
-PROGRAMS = ["cryptsetup", "dmsetup"]
+PROGRAMS = ["cryptsetup", "dmsetup", "flock"]
 MODULES = ["ecb", "xts", "aesni_intel", "algif_skcipher", "dm_crypt", "loop"]
 
 
@@ -76,10 +76,10 @@ def service_restores_lost_fallback(vm, storage):
 
 def shutdown_flushes_all_devices_first(vm, storage):
     vm.sh("qbd attach a /dev/nbd4 && qbd attach vault /dev/nbd5")
-    # Any user can take the lock of a freeze. It delays the flush of one device by 10 s.
-    lock = r"qbd/freeze-$(sed 's/:/\\:/' /sys/block/nbd5/dev)"
-    vm.spawn("lock", f'socat -u "ABSTRACT-LISTEN:{lock},unix-tightsocklen=0" -')
-    vm.expect("grep -q @qbd/freeze /proc/net/unix")
+    # The lock of a freeze delays the flush of one device by 10 s.
+    lock = "/run/qbd-freeze-$(cat /sys/block/nbd5/dev)"
+    vm.spawn("lock", f"flock {lock} sh -c 'touch /run/locked; exec sleep 100000'")
+    vm.expect("test -e /run/locked")
     start = int(vm.sh("date +%s").stdout)
     vm.spawn("shutdown", "qbd devices --shutdown")
     vm.expect("test ! -e /sys/block/nbd4/pid")

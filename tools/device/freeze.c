@@ -10,6 +10,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -20,7 +21,6 @@
 #include "base/util/must.h"
 #include "tools/device/disk_user.h"
 #include "tools/lib/common/outcome.h"
-#include "tools/lib/common/process.h"
 
 #define LOCK_POLL_MS 5u
 
@@ -218,14 +218,23 @@ void freeze_free(struct freeze *f)
 }
 
 /* The freeze of another qbd command may end at any moment, so this command waits for its own turn.
- * Returns the lock, or -errno. A freeze without the lock still reports an early thaw. */
+ * Returns the lock, or -1. A freeze without the lock still reports an early thaw. */
 static int await_turn(dev_t disk, unsigned limit_ms)
 {
-    for (uint64_t until_ms = clock_now_ms() + limit_ms;; clock_sleep_ms(LOCK_POLL_MS)) {
-        int lock = process_lock("qbd/freeze-%u:%u", major(disk), minor(disk));
-        if (lock != -EADDRINUSE || clock_now_ms() >= until_ms)
-            return lock;
+    char path[64];
+    snprintf(path, sizeof path, "/run/qbd-freeze-%u:%u", major(disk), minor(disk));
+
+    /* The file is private, because any user who can open it can hold the lock. */
+    int lock = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    uint64_t until_ms = clock_now_ms() + limit_ms;
+    while (lock >= 0 && flock(lock, LOCK_EX | LOCK_NB) < 0) {
+        if (clock_now_ms() >= until_ms) {
+            close(lock);
+            return -1;
+        }
+        clock_sleep_ms(LOCK_POLL_MS);
     }
+    return lock;
 }
 
 int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *why)

@@ -288,22 +288,3 @@ bool process_wait_gone(const struct process *p, unsigned timeout_ms)
     close(fd);
     return n == 1;
 }
-
-int process_lock(const char *name_format, ...)
-{
-    struct sockaddr_un address = {.sun_family = AF_UNIX};
-    va_list ap;
-    va_start(ap, name_format);
-    /* The leading NUL makes the address abstract. */
-    vsnprintf(address.sun_path + 1, sizeof address.sun_path - 1, name_format, ap);
-    va_end(ap);
-
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (fd >= 0 && bind(fd, (struct sockaddr *)&address, sizeof address) == 0)
-        return fd;
-
-    int err = -errno;
-    if (fd >= 0)
-        close(fd);
-    return err;
-}

@@ -64,11 +64,4 @@ MUST_USE int process_signal(const struct process *p, int signal);
 /* Returns true if the process is gone within timeout_ms. */
 MUST_USE bool process_wait_gone(const struct process *p, unsigned timeout_ms);
 
-/*
- * Takes a lock that all processes of this host's network namespace share. It needs no file, and
- * ends when the last copy of the descriptor is closed. Returns the descriptor, -EADDRINUSE if the
- * lock is taken, or another -errno.
- */
-MUST_USE int process_lock(const char *name_format, ...) PRINTF_LIKE(1, 2);
-
 #endif

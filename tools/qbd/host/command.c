@@ -194,6 +194,11 @@ int command_cluster_join(int argc, char **argv)
     if (strcmp(args.first, "-") == 0 && fgets(token, sizeof token, stdin)) {
         token[strcspn(token, "\r\n")] = 0;
         args.first = token;
+    } else if (strlen(args.first) < sizeof token) {
+        /* Other users can read the command line, and formatting the drives takes a while. */
+        strcpy(token, args.first);
+        memset((char *)args.first, 'x', strlen(token));
+        args.first = token;
     }
 
     return command_end(argv[0], setup_join(&args.host, args.first, &args.disks, &why), &why);

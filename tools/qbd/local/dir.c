@@ -177,9 +177,12 @@ void local_dir_unlink_run(const struct local_dir *d)
 int local_dir_lock(const struct local_dir *d, struct why *why)
 {
     struct host_path p = host_path(&d->host, "lock");
-    int fd = open(p.s, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
+    int fd = open(p.s, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
         return why_set(why, "cannot open %s: %s", p.s, strerror(errno));
+
+    /* Any user who can open the file can hold the lock, and qbd 0.4 made it readable for all. */
+    (void)fchmod(fd, 0600);
 
     uint64_t until = clock_now_ms() + LOCK_WAIT_MS;
     while (flock(fd, LOCK_EX | LOCK_NB) < 0) {

@@ -5,14 +5,15 @@
 #include <errno.h>
 #include <netdb.h>
 #include <stdlib.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
+#include "base/util/file.h"
 #include "base/util/name_cache.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/lib/common/process.h"
 
 /* The first ports that are tried. All ports are below the ephemeral range, so that no outgoing
  * connection takes the port of a stopped daemon. */
@@ -195,14 +196,29 @@ static int choose_port(const struct host *h, const struct book *book, const stru
                : 0;
 }
 
-/* The lock keeps other commands from choosing the port until this command has ended. */
+/* Keeps the commands of all users from choosing the port until this command has ended. Any user can
+ * take such a name, but that only leads to another port. Returns 0 or -errno. */
+static int reserve_port(unsigned port)
+{
+    /* The leading NUL makes the address abstract. */
+    struct sockaddr_un name = {.sun_family = AF_UNIX};
+    snprintf(name.sun_path + 1, sizeof name.sun_path - 1, "qbd-port-%u", port);
+
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    int err = fd < 0 || bind(fd, (struct sockaddr *)&name, sizeof name) < 0 ? -errno : 0;
+    if (err)
+        file_close(&fd);
+    return err;
+}
+
 static int choose_random_port(const char *ip, char ret[ADDRESS_MAX_BYTES], struct why *why)
 {
     int err = -EADDRINUSE;
     for (unsigned i = 0; i < PORTS_TRIED && err == -EADDRINUSE; i++) {
         unsigned port = PORT_NBD + arc4random_uniform(PORTS_RANDOM);
-        int lock = process_lock("qbd-port-%u", port);
-        err = lock < 0 ? lock : try_bind(ip, port);
+        err = reserve_port(port);
+        if (!err)
+            err = try_bind(ip, port);
         parse_join_host_port(ret, ip, port);
     }
     return err ? why_set(why, "cannot listen on %s: %s", ip, error_text_listen(err)) : 0;

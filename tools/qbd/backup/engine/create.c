@@ -21,7 +21,7 @@
 #include "tools/qbd/backup/engine/lock.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
-#include "tools/lib/common/process.h"
+#include "tools/lib/transfer/host_lock.h"
 #include "tools/qbd/manage/snapshot.h"
 
 #define PARENTS_TRIED 4u
@@ -143,9 +143,9 @@ static bool is_for_this_target(const struct creation *c, union own_id u)
     return is_temporary(u) && memcmp(u.target, c->own.target, sizeof u.target) == 0;
 }
 
-static int lock_snapshot(const struct uuid *id)
+static int lock_snapshot(const struct creation *c, const struct uuid *id)
 {
-    return process_lock("qbd/backup-%s", HEX(*id).s);
+    return host_lock_take(c->cluster->tls, "backup-%s", HEX(*id).s);
 }
 
 /* Chooses the id for the snapshot, and takes the lock that shows that its command still runs. */
@@ -155,7 +155,7 @@ static int choose_id(struct creation *c, struct why *why)
     put_hash(c->own.target, sizeof c->own.target, c->rq->target, strlen(c->rq->target));
     put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
     c->own = with_check(c->own);
-    c->own_lock_fd = lock_snapshot(&c->own.id);
+    c->own_lock_fd = lock_snapshot(c, &c->own.id);
     if (c->own_lock_fd < 0)
         return why_set(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
     return 0;
@@ -251,7 +251,7 @@ static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct 
     }
 
     /* The lock is free only if the command that took the snapshot has ended. */
-    int fd = lock_snapshot(&u.id);
+    int fd = lock_snapshot(c, &u.id);
     if (fd < 0)
         return 0;
     close(fd);

@@ -26,7 +26,7 @@
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/engine/lock.h"
 #include "tools/lib/transfer/task.h"
-#include "tools/lib/common/process.h"
+#include "tools/lib/transfer/host_lock.h"
 
 #define RETRY_TIMEOUT_MS 600000u /* It outlasts the reboot of a host. */
 #define PAUSE_MS 500u
@@ -472,8 +472,8 @@ void restore_name_draft(struct restore *r)
 
 int restore_lock(struct restore *r, struct why *why)
 {
-    int fd = process_lock("qbd/%s", r->draft.volume);
-    if (fd == -EADDRINUSE)
+    int fd = host_lock_take(r->cluster->tls, "%s", r->draft.volume);
+    if (fd == -EWOULDBLOCK)
         return why_set(why,
                        "another %s to %s is running on this host; wait for it, or choose "
                        "another name",

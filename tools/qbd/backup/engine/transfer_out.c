@@ -13,7 +13,7 @@
 #include "tools/qbd/backup/engine/copy.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
-#include "tools/lib/common/process.h"
+#include "tools/lib/transfer/host_lock.h"
 #include "tools/qbd/manage/output.h"
 
 struct exporting {
@@ -123,7 +123,9 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
     struct why why;
 
     snprintf(name, sizeof name, SNAPSHOT_EXPORT_PREFIX "%.8s", HEX(host).s);
-    FILE_FD lock = process_lock("qbd/%s@%s", volume_id, name);
+    FILE_FD lock = host_lock_take(c->tls, "%s@%s", volume_id, name);
+    if (lock < 0 && lock != -EWOULDBLOCK)
+        return why_set(&in->why, "cannot take a lock: %s", strerror(-lock));
     if (lock < 0)
         return why_set(
             &in->why,
