@@ -11,6 +11,7 @@
 #include "base/rpc/book_json.h"
 #include "base/daemon/host_address.h"
 #include "base/rpc/findings.h"
+#include "base/discovery/path_check.h"
 #include "base/discovery/port_check.h"
 #include "base/uring/uring.h"
 #include "base/util/json.h"
@@ -30,6 +31,7 @@ struct node_watch {
     struct reactor *reactor;
     struct discovery *discovery; /* NULL on a client host. */
     struct port_check *ports;    /* NULL unless the daemon is a front end. */
+    struct path_check *paths;    /* NULL unless it is that of a storage host. */
     uint64_t moved_until_ns;
     bool is_started, is_inspecting, is_overdue;
     struct timer timer;
@@ -403,6 +405,8 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
 
     if (n->config.node.role == ROLE_FRONTEND)
         n->watch->ports = port_check_start(r, n->book, &n->config.node);
+    if (n->config.node.role == ROLE_FRONTEND && !node_only_forwards(&n->config.node))
+        n->watch->paths = path_check_start(r, n->book, &n->config.node, n->tls.tls);
 
     daemon_tls_watch(&n->tls, r);
     schedule(n->watch);
@@ -419,6 +423,8 @@ void daemon_node_stop(struct daemon_node *n)
     w->discovery = NULL;
     port_check_free(w->ports);
     w->ports = NULL;
+    path_check_free(w->paths);
+    w->paths = NULL;
     w->is_started = false;
 }
 

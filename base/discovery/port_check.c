@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See port_check.h. An attempt sends no data, so it costs no TLS handshake, and succeeds even if
- * the daemon is busy. */
+ * the daemon is busy. A client host may use no disk's port, and so cannot run the path check. It
+ * sends a large request to each NBD port instead. */
 #include "base/discovery/port_check.h"
 
+#include <endian.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/proto/nbd.h"
+#include "base/proto/report.h"
 #include "base/rpc/findings.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
@@ -18,9 +22,12 @@
 #define ATTEMPTS_PER_TICK 64u
 #define HANDSHAKE_FAILURES_MIN 3u
 #define PORTS_PER_NODE 2u
+#define NO_DATA_TEXT "it connects, but a large request gets no answer, which points to a wrong MTU"
 
 struct checked_port {
     char address[ADDRESS_MAX_BYTES]; /* Empty if this host does not need the port. */
+    bool sends_data;
+    bool is_connected; /* The present attempt waits for the answer to its data. */
     struct conn *conn;
     uint64_t due_ns; /* The end of the attempt, or the start of the next one. */
     uint64_t began_ns, failing_since_ns;
@@ -51,6 +58,7 @@ static void abandon_attempt(struct checked_port *p)
 static void end_attempt(struct checked_port *p, uint64_t now_ns, int error)
 {
     abandon_attempt(p);
+    p->is_connected = false;
 
     if (p->n_failures == 0)
         p->failing_since_ns = p->began_ns;
@@ -63,9 +71,41 @@ static void end_attempt(struct checked_port *p, uint64_t now_ns, int error)
     p->due_ns = error ? now_ns : now_ns + PORT_INTERVAL_NS;
 }
 
+/* An NBD server reads the padding of this option, acknowledges it, and closes the connection. */
+static void send_large_request(struct conn *conn)
+{
+    const struct {
+        uint32_t client_flags;
+        struct nbd_option_header option;
+    } NBD_PACKED start = {
+        htobe32(NBD_FLAG_C_FIXED_NEWSTYLE),
+        {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), htobe32(PROBE_BYTES)}};
+    struct segment request = {.len = sizeof start + PROBE_BYTES};
+
+    request.buf = buf_alloc_must(conn->reactor->arena, request.len);
+    memset(request.buf->data, 0, request.len);
+    memcpy(request.buf->data, &start, sizeof start);
+    request.ptr = request.buf->data;
+    conn_send(conn, &request, 1);
+    buf_unref(request.buf);
+}
+
 static void on_port_open(struct conn *conn)
 {
-    end_attempt(conn->user, io_now(conn->reactor), 0);
+    struct checked_port *p = conn->user;
+    p->is_connected = true;
+    if (p->sends_data)
+        send_large_request(conn);
+    else
+        end_attempt(p, io_now(conn->reactor), 0);
+}
+
+/* The server's greeting does not count, because it does not depend on the request. */
+static size_t on_port_data(struct conn *conn, const uint8_t *data, size_t len)
+{
+    if (len > sizeof(struct nbd_greeting))
+        end_attempt(conn->user, io_now(conn->reactor), 0);
+    return 0;
 }
 
 static void on_port_closed(struct conn *conn, int err)
@@ -74,13 +114,13 @@ static void on_port_closed(struct conn *conn, int err)
     if (!p)
         return;
     p->conn = NULL;
-    end_attempt(p, io_now(conn->reactor), err);
+    end_attempt(p, io_now(conn->reactor), p->is_connected ? 0 : err);
 }
 
 static void begin_attempt(struct reactor *r, struct checked_port *p)
 {
-    static const struct conn_handler handler = {.on_open = on_port_open,
-                                                .on_closed = on_port_closed};
+    static const struct conn_handler handler = {
+        .on_open = on_port_open, .on_data = on_port_data, .on_closed = on_port_closed};
 
     p->began_ns = io_now(r);
     p->due_ns = p->began_ns + PORT_TIMEOUT_NS;
@@ -117,6 +157,8 @@ static void list_needed_ports(struct port_check *c)
         /* A client host has no address of its own, and needs only the NBD and API ports. */
         set_port(c, PORTS_PER_NODE * i, is_peer && c->self.address[0] ? n.address : "");
         set_port(c, PORTS_PER_NODE * i + 1, is_peer ? n.client_address : "");
+        c->ports[PORTS_PER_NODE * i + 1]->sends_data =
+            !c->self.address[0] && n.role == ROLE_FRONTEND;
     }
 }
 
@@ -129,7 +171,7 @@ static void take_handshakes(struct port_check *c)
         bool has_probe =
             accepts_tcp && book_gate_get_probe(book_gate(c->book), i / PORTS_PER_NODE, h);
 
-        /* The timeouts of discovery are too short to count on a busy link. */
+        /* Discovery's timeouts are too short for a busy link. The path check finds silence. */
         if (!has_probe || h->n_failures < HANDSHAKE_FAILURES_MIN || h->error == -ETIMEDOUT)
             h->error = 0;
     }
@@ -145,6 +187,13 @@ static int compare_failures(const void *a, const void *b)
     return strcmp(x->address, y->address);
 }
 
+static const char *describe_failure(const struct checked_port *p)
+{
+    if (p->lasting_error == -EMSGSIZE)
+        return NO_DATA_TEXT;
+    return p->lasting_error ? error_text(p->lasting_error) : p->handshake.why;
+}
+
 static void publish_failures(const struct port_check *c)
 {
     struct checked_port **failed = must_calloc(c->n_ports + 1, sizeof(struct checked_port *));
@@ -156,9 +205,7 @@ static void publish_failures(const struct port_check *c)
 
     json_t *causes = n > 0 ? json_object() : NULL;
     for (uint32_t i = 0; i < n && i < FINDING_PORTS_MAX; i++)
-        json_put_text(causes, failed[i]->address,
-                      failed[i]->lasting_error ? error_text(failed[i]->lasting_error)
-                                               : failed[i]->handshake.why);
+        json_put_text(causes, failed[i]->address, describe_failure(failed[i]));
 
     findings_set(book_findings(c->book), FINDING_PORTS, causes);
     free(failed);
@@ -189,7 +236,7 @@ static void on_port_tick(struct timer *t)
 
     for (uint32_t i = 0; i < c->n_ports; i++)
         if (c->ports[i]->conn && now >= c->ports[i]->due_ns)
-            end_attempt(c->ports[i], now, -ETIMEDOUT);
+            end_attempt(c->ports[i], now, c->ports[i]->is_connected ? -EMSGSIZE : -ETIMEDOUT);
     begin_attempts(c, true);
     begin_attempts(c, false);
 

@@ -14,12 +14,17 @@
 #define FINDING_BOOK "book"        /* Why a client host cannot confirm its address book. */
 #define FINDING_ADDRESS "address"  /* The configured address, while the daemon uses another one. */
 #define FINDING_MOVED "moved"      /* True for FINDING_MOVED_S after its address has changed. */
+/* An object whose keys are the addresses of the disks that accept a connection, and then do not
+ * answer a PROBE. A value is true if that has lasted. */
+#define FINDING_PATHS "paths"
+#define FINDING_TESTING "testing" /* True until the path to each disk has been tried. */
 /* These objects map the name of a disk to a text about its drive. */
 #define FINDING_UNMOUNTED "unmounted_drives"
 #define FINDING_FAILED "failed_drives"
 #define FINDING_CLONED "cloned_drives"
 #define FINDING_MOVED_S 60u
 #define FINDING_PORTS_MAX 80u
+#define FINDING_PATHS_MAX 256u
 /* No manager polls the front end of a client host. It leaves this file for the host's reporter. */
 #define FINDINGS_FILE "findings.json"
 

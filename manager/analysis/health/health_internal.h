@@ -186,6 +186,10 @@ void health_count(json_t *o, const char *key, uint64_t n);
 /* ---- hosts.c ---- */
 
 void health_check_certificates(const struct health_input *in, struct problems *p);
+/* If the certificate of either host has expired, this adds that problem and returns true. The
+ * network is then not the reason why they cannot connect. */
+bool health_blame_certificate(const struct health_input *in, const char *host,
+                              const char *other_host, struct problems *p);
 
 /* ---- versions.c ---- */
 

@@ -31,7 +31,7 @@ static json_t *finding_of(const struct inventory_node *n, const char *key)
     return json_object_get(json_object_get(n->status.json, "findings"), key);
 }
 
-/* ---- ports ---- */
+/* ---- ports and paths ---- */
 
 /* Returns an address of the daemon that is among the failed `ports`, or NULL. A failure counts only
  * if the daemon was running at that time. */
@@ -48,12 +48,12 @@ static const char *find_blocked(const struct inventory_node *n, json_t *ports, u
                : NULL;
 }
 
-/* Returns the addresses to which the daemon could not connect, or NULL. A front end that has just
- * returned is ignored, because it still has the findings from the time when it was cut off. */
-static json_t *failed_ports(const struct inventory_node *n)
+/* Returns a finding about the daemon's connections, or NULL. A front end that has just returned is
+ * ignored, because it still has the findings from the time when it was cut off. */
+static json_t *settled_finding(const struct inventory_node *n, const char *key)
 {
     bool is_settled = n->up && n->status_ns >= n->changed_ns + PORT_CHECK_SETTLE_NS;
-    return is_settled && !inventory_is_removed(n) ? finding_of(n, FINDING_PORTS) : NULL;
+    return is_settled && !inventory_is_removed(n) ? finding_of(n, key) : NULL;
 }
 
 bool host_checks_path_is_blocked(const struct health_input *in, const char *from_host,
@@ -62,7 +62,14 @@ bool host_checks_path_is_blocked(const struct health_input *in, const char *from
     const struct inventory *inv = in->inventory;
     for (uint32_t i = 0; i < inv->frontends.n; i++) {
         const struct inventory_node *from = inv->frontends.at[i], *n;
-        json_t *ports = strcmp(from->node.host, from_host) == 0 ? failed_ports(from) : NULL;
+        if (!from->up || inventory_is_removed(from) || strcmp(from->node.host, from_host) != 0)
+            continue;
+
+        /* A doubt is enough here, because the path may have broken with the last reboot. */
+        if (json_object_get(finding_of(from, FINDING_PATHS), disk->node.address))
+            return true;
+
+        json_t *ports = settled_finding(from, FINDING_PORTS);
         if (!ports)
             continue;
 
@@ -75,6 +82,15 @@ bool host_checks_path_is_blocked(const struct health_input *in, const char *from
                 find_blocked(n, ports, from->status_ns))
                 return true;
     }
+    return false;
+}
+
+bool host_checks_is_testing(const struct health_input *in, const char *host)
+{
+    const struct inventory_node *n;
+    for (uint32_t i = 0; (n = next_running(in->inventory, &i));)
+        if (strcmp(n->node.host, host) == 0 && finding_of(n, FINDING_TESTING))
+            return true;
     return false;
 }
 
@@ -104,13 +120,39 @@ static void check_failed_ports(const struct health_input *in, const char *from, 
     const struct inventory_node *n;
     for (uint32_t i = 0; json_object_size(ports) > 0 && (n = next_running(in->inventory, &i));) {
         const char *address = find_blocked(n, ports, found_ns);
-        if (address && !problems_have(p, "path_broken", n->node.host) &&
+        if (!address || health_blame_certificate(in, from, n->node.host, p))
+            continue;
+
+        if (!problems_have(p, "path_broken", n->node.host) &&
             !problems_have(p, "path_broken", health_path_name(from, n->node.host).s))
             problems_add(p, HEALTH_WARNING, "path_broken", n->node.host,
                          advice_to_open(in->inventory, from, n->node.host, ports).s,
                          "%s runs, but %s cannot open a new connection to it at %s (%s), so the "
                          "next restart or failover can stop volumes",
                          n->node.name, from, address, json_text_or(ports, address, ""));
+    }
+}
+
+static void check_silent_paths(const struct health_input *in, const struct inventory_node *from,
+                               struct problems *p)
+{
+    json_t *paths = settled_finding(from, FINDING_PATHS);
+    const struct inventory_node *n;
+
+    for (uint32_t i = 0; paths && (n = next_running(in->inventory, &i));) {
+        if (!json_flag(paths, n->node.address) || !find_blocked(n, paths, from->status_ns))
+            continue;
+
+        struct advice advice = advice_format(
+            "Set the same MTU on both hosts and on all switches between them. `qbd doctor` on %s "
+            "shows which packets arrive.",
+            from->node.host);
+        problems_add(p, HEALTH_WARNING, "path_broken",
+                     health_path_name(from->node.host, n->node.host).s, advice.s,
+                     "the path between these hosts does not carry data: %s connects to %s at %s, "
+                     "but a large message gets no answer, so the next restart or failover can stop "
+                     "volumes",
+                     from->node.name, n->node.name, n->node.address);
     }
 }
 
@@ -252,7 +294,8 @@ void host_checks_check(const struct health_input *in, struct problems *p)
         check_drive_is_unique(in, in->inventory->disks.at[i], p);
 
     for (uint32_t i = 0; (n = next_running(in->inventory, &i));) {
-        check_failed_ports(in, n->node.host, failed_ports(n), n->status_ns, p);
+        check_silent_paths(in, n, p);
+        check_failed_ports(in, n->node.host, settled_finding(n, FINDING_PORTS), n->status_ns, p);
         add_state_error(n->node.host, state_error_of(n), p);
         check_configured_address(n, p);
         check_renewer_runs(in, n, p);

@@ -123,28 +123,51 @@ json_t *health_hosts(const struct health_input *in)
     return health_sort(array);
 }
 
+static int64_t seconds_left(const struct health_input *in, const struct node *key)
+{
+    return (int64_t)key->principal.expires_s - (int64_t)in->wall_clock_s;
+}
+
 /* A host renews its certificate when two thirds of the life are left. */
+static void check_certificate(const struct health_input *in, const struct node *key,
+                              struct problems *p)
+{
+    int64_t left_s = seconds_left(in, key);
+    if (!key->host[0] || left_s > (int64_t)key->principal.life_s / 3)
+        return;
+
+    struct advice advice =
+        advice_format("Run `qbd cluster renew` on %s, and check its service qbd-renew and the "
+                      "clocks. If the host is gone, run `qbd host remove %s`.",
+                      key->host, key->host);
+    if (left_s < 0)
+        problems_add(p, HEALTH_WARNING, "certificate_expired", key->host, advice.s,
+                     "its certificate has expired, so its new connections are refused");
+    else
+        problems_add(p, HEALTH_WARNING, "certificate_expiring", key->host, advice.s,
+                     "its certificate was not renewed in time, and expires within %" PRId64
+                     " day%s",
+                     left_s / PKI_DAY_S + 1, left_s < PKI_DAY_S ? "" : "s");
+}
+
 void health_check_certificates(const struct health_input *in, struct problems *p)
 {
-    struct node n;
-    for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &n);) {
-        int64_t left_s = (int64_t)n.principal.expires_s - (int64_t)in->wall_clock_s;
-        if (!n.host[0] || left_s > (int64_t)n.principal.life_s / 3)
-            continue;
+    struct node key;
+    for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &key);)
+        check_certificate(in, &key, p);
+}
 
-        struct advice advice =
-            advice_format("Run `qbd cluster renew` on %s, and check its service qbd-renew and the "
-                          "clocks. If the host is gone, run `qbd host remove %s`.",
-                          n.host, n.host);
-        if (left_s < 0)
-            problems_add(p, HEALTH_WARNING, "certificate_expired", n.host, advice.s,
-                         "its certificate has expired, so its new connections are refused");
-        else
-            problems_add(p, HEALTH_WARNING, "certificate_expiring", n.host, advice.s,
-                         "its certificate was not renewed in time, and expires within %" PRId64
-                         " day%s",
-                         left_s / PKI_DAY_S + 1, left_s < PKI_DAY_S ? "" : "s");
+bool health_blame_certificate(const struct health_input *in, const char *host,
+                              const char *other_host, struct problems *p)
+{
+    uint64_t before = p->n_added;
+    struct node key;
+    for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &key);) {
+        bool is_of_an_end = strcmp(key.host, host) == 0 || strcmp(key.host, other_host) == 0;
+        if (is_of_an_end && seconds_left(in, &key) < 0)
+            check_certificate(in, &key, p);
     }
+    return p->n_added > before;
 }
 
 static bool is_on_host(const struct inventory_group *g, const char *host)
@@ -419,6 +442,10 @@ json_t *health_host_lag(const struct health_input *in, const char *host, const c
         if (n)
             return json_sprintf("%s is not up; see `qbd status`", n->node.name);
     }
+
+    /* The next host must not stop before the paths that would replace it are known. */
+    if (host_checks_is_testing(in, host))
+        return json_sprintf("%s is testing its paths to the other hosts", host);
 
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     uint32_t n_volumes = 0;

@@ -140,6 +140,8 @@ bool health_check_paths(const struct health_input *in, const struct inventory_no
         if ((from_host && strcmp(a, from_host) != 0) ||
             !reach_is_broken(in->inventory, manager, n, in->now_ns))
             continue;
+        if (health_blame_certificate(in, a, b, p))
+            continue;
 
         problems_add(p, HEALTH_WARNING, "path_broken", health_path_name(a, b).s,
                      advice_format("Repair the network or the firewall between them. `qbd doctor` "

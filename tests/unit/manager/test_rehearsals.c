@@ -7,10 +7,20 @@
 
 #include "base/discovery/discovery.h"
 #include "base/rpc/findings.h"
+#include "base/discovery/path_check.h"
 #include "base/discovery/port_check.h"
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
 
 #define BLOCKED_PORT "cannot open a new connection"
+#define SILENT_PATH "does not carry data"
+
+static void check_paths_from(const char *frontend)
+{
+    struct rig_daemon *d = daemon_named(frontend);
+    path_check_start(sim_reactor_io(d->frontend->reactor), d->book, &d->node, NULL);
+    sim_wake(d->frontend->reactor);
+}
 
 static void check_ports_from(const char *frontend)
 {
@@ -23,7 +33,7 @@ static void check_ports_from(const char *frontend)
     }
     struct rig_daemon *d = daemon_named(frontend);
     port_check_start(sim_reactor_io(d->frontend->reactor), d->book, &d->node);
-    sim_wake(d->frontend->reactor);
+    check_paths_from(frontend);
     pass_s(40);
 }
 
@@ -34,8 +44,11 @@ static bool may_stop(const char *host)
 
 static void expect_never(const char *text, unsigned seconds)
 {
-    for (unsigned i = 0; i < seconds; i++, pass_s(1))
-        assert_null(strstr(json_dumps(json_object_get(status(), "problems"), 0), text));
+    for (unsigned i = 0; i < seconds; i++, pass_s(1)) {
+        const char *problems = json_dumps(json_object_get(status(), "problems"), 0);
+        assert_null(strstr(problems, text));
+        assert_null(strstr(problems, SILENT_PATH));
+    }
 }
 
 static void block_and_open(const char *daemon, const char *address)
@@ -69,6 +82,71 @@ TEST(a_refused_handshake_counts_although_the_port_is_open)
         book_gate_note_probe(book_gate(d->book), i / 3, 1, -EPROTO, "unknown CA");
     json_t *p = expect_problem("path_broken", "h3", "`qbd doctor` on h2");
     assert_non_null(strstr(json_text_or(p, "message", ""), "unknown CA"));
+}
+
+static void narrow_and_repair(const char *from, const char *to)
+{
+    lower_mtu(from, to);
+    pass_s(30);
+    assert_false(may_stop("h1"));
+    assert_true(may_stop("h3"));
+    expect_problem("path_broken", "h2 and h3", "same MTU");
+    expect_only("path_broken");
+
+    repair_network();
+    expect_healthy();
+    assert_true(may_stop("h1"));
+}
+
+/* Advice: path_broken */
+TEST(a_path_must_carry_large_packets_in_both_directions)
+{
+    check_ports_from("fe2");
+    narrow_and_repair("fe2", "d3");
+    narrow_and_repair("d3", "fe2");
+}
+
+TEST(one_probe_stands_for_all_disks_of_a_host_until_it_is_late)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    check_ports_from("fe2");
+    const unsigned *n_probes = count_messages("fe2", "d3 d4", MSG_PROBE);
+    pass_s(100);
+    assert_in_range(*n_probes, 4, 5);
+
+    lower_mtu("fe2", "d3 d4");
+    pass_s(30);
+    json_auto_t *findings = findings_copy(book_findings(daemon_named("fe2")->book));
+    assert_int_equal(json_object_size(json_object_get(findings, FINDING_PATHS)), 2);
+}
+
+TEST(a_restart_ends_only_when_the_paths_of_its_host_are_known)
+{
+    ask("POST /v1/hosts/h2/restart {}");
+    lower_mtu("fe2", "d3");
+    check_paths_from("fe2");
+    const char *end = "DELETE /v1/hosts/h2/restart";
+    assert_non_null(strstr(json_dumps(ask_manager(leader(), end), 0), "testing its paths"));
+
+    pass_s(6);
+    ask("%s", end);
+    assert_false(may_stop("h1"));
+}
+
+TEST(an_expired_certificate_is_no_broken_path)
+{
+    struct rig_daemon *m = daemon_named("m1");
+    struct node key = principal_make("h3", PRINCIPAL_CLIENT, &(struct pki_digest){{1}});
+    TEXT_SET(key.host, "h3");
+    key.principal.life_s = key.principal.expires_s = 1;
+    check_ports_from("fe2");
+    book_publish(m->book, &key);
+
+    /* The simulator has no TLS, so a firewall refuses the new connections. */
+    sim_link(cluster->world, "fe2", "d3")->blocked = daemon_named("d3")->node.address;
+    pass_s(60);
+    expect_only("certificate_expired");
+    assert_false(may_stop("h1"));
 }
 
 TEST(a_reboot_blocks_no_port)
