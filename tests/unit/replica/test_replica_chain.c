@@ -111,6 +111,21 @@ TEST(a_front_end_without_the_stream_causes_no_pull)
     end_refused(other);
 }
 
+TEST(a_connection_that_stays_silent_is_replaced)
+{
+    struct rr_probe *holder = begin();
+    struct rr *rr = holder->rr;
+    for (unsigned i = 0; i < 2; i++) {
+        chain(holder, 1, rr->member[1]);
+        assert_int_equal(pulls.n, i + 1);
+        rr_run(rr, 5 * NS_PER_S);
+        rr_take(holder, MSG_NACK);
+        assert_int_equal(pulls.connection->closed, i == 1);
+        rr_open(holder, COUNTER, (struct log_pos){0});
+    }
+    rr_free(rr);
+}
+
 TEST(only_a_voter_is_asked)
 {
     struct rr_probe *holder = begin();

@@ -1,0 +1,56 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The locks that the commands of one host share. */
+#include "tools/lib/transfer/host_lock.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "tests/lib/test.h"
+
+#define OTHER_USER 65534
+
+static char dir[64];
+
+static int make_dir(void **state)
+{
+    strcpy(dir, "/tmp/qbd-lock-XXXXXX");
+    return mkdtemp(dir) ? 0 : -1;
+}
+
+/* This also shows that no file is left. */
+static int remove_dir(void **state)
+{
+    return rmdir(dir);
+}
+
+TEST(each_name_has_one_holder)
+{
+    int a = host_lock_take(dir, "a"), b = host_lock_take(dir, "%c", 'b');
+    assert_true(a >= 0 && b >= 0);
+    assert_int_equal(host_lock_take(dir, "a"), -EWOULDBLOCK);
+    assert_int_equal(host_lock_take(dir, "a"), -EWOULDBLOCK);
+
+    close(a);
+    assert_int_equal(host_lock_take(dir, "b"), -EWOULDBLOCK);
+    a = host_lock_take(dir, "a");
+    assert_true(a >= 0);
+    close(a);
+    close(b);
+}
+
+TEST(a_user_without_the_credentials_gets_no_lock)
+{
+    int status;
+    if (geteuid() != 0)
+        skip();
+
+    pid_t child = fork();
+    if (child == 0)
+        _exit(setuid(OTHER_USER) == 0 && host_lock_take(dir, "a") == -EACCES ? 0 : 1);
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_int_equal(status, 0);
+}
+
+EACH_TEST(WITH(make_dir, remove_dir));
