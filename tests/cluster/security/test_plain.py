@@ -53,7 +53,10 @@ def receive(s):
 
 def greet(replica, s, offer, role=ROLE_FRONTEND):
     """Returns true if the replica agrees to leave TLS."""
-    hello = struct.pack("<IIHHI16s16s64s", wire.VERSION, role, 2, 2, 0, replica.cluster, b"", b"x")
+    levels = wire.LEVEL, wire.LEVEL
+    hello = struct.pack(
+        "<IIHHI16s16s64s", wire.VERSION, role, *levels, 0, replica.cluster, b"", b"x"
+    )
     s.sendall(replica.frame(wire.HELLO, offer, hello))
     kind, answer, _ = receive(s)
     require(kind == wire.HELLO, "the replica refuses the HELLO")
