@@ -10,7 +10,7 @@
 
 #include "base/rpc/principal.h"
 #include "base/tls/pki_dir.h"
-#include "base/util/name_cache.h"
+#include "base/uring/name_cache.h"
 #include "base/util/parse.h"
 
 /* It must live as long as the transfer. */

@@ -14,9 +14,9 @@
 #include "base/discovery/path_check.h"
 #include "base/discovery/port_check.h"
 #include "base/uring/uring.h"
+#include "base/uring/name_cache.h"
 #include "base/util/json.h"
 #include "base/util/must.h"
-#include "base/util/name_cache.h"
 #include "base/util/text.h"
 
 #define WATCH_INTERVAL_NS NS_PER_S

@@ -12,8 +12,8 @@
 #include "base/io/io.h"
 #include "base/proto/disk_class.h"
 #include "base/rpc/book_json.h"
+#include "base/uring/name_cache.h"
 #include "base/util/file.h"
-#include "base/util/name_cache.h"
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 

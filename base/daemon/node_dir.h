@@ -76,7 +76,7 @@ MUST_USE int node_book_load(const char *dir, struct book *b, struct why *why);
 MUST_USE int node_book_save(const char *dir, const struct book *b, struct why *why);
 
 #define NODE_NAMES_FILE "names.json"
-/* Gives this process the answers that the host's daemons have saved (base/util/name_cache.h). */
+/* Gives this process the answers that the host's daemons have saved (base/uring/name_cache.h). */
 void node_names_load(const char *host_dir);
 
 /* Reads dir/name. The caller owns *ret. */

@@ -11,7 +11,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/util/name_cache.h"
+#include "base/uring/name_cache.h"
 #include "base/util/parse.h"
 
 static int parse_unix(const char *path, struct addresses *ret)

@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/util/name_cache.h"
+#include "base/uring/name_cache.h"
 #include "base/util/parse.h"
 
 #include "base/io/error.h"

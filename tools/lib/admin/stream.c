@@ -22,8 +22,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/uring/name_cache.h"
 #include "base/util/file.h"
-#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 
 #define CHECK_MS 100u

@@ -38,8 +38,11 @@ int host_lock_take(const char *tls_dir, const char *name_format, ...)
     memcpy(&hash, &digest, sizeof hash);
 
     int dir = file_open(tls_dir, O_RDONLY | O_DIRECTORY);
-    int err = dir < 0 ? -errno : lock_byte(dir, (off_t)(hash >> 2));
+    if (dir < 0)
+        return -errno;
+
+    int err = lock_byte(dir, (off_t)(hash >> 2));
     if (err)
-        file_close(&dir);
+        close(dir);
     return err ? err : dir;
 }

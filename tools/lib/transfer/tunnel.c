@@ -11,9 +11,9 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/uring/name_cache.h"
 #include "base/util/file.h"
 #include "base/util/must.h"
-#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 #include "base/util/thread.h"
 #include "tools/lib/admin/stream.h"

@@ -10,8 +10,8 @@
 
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
+#include "base/uring/name_cache.h"
 #include "base/util/file.h"
-#include "base/util/name_cache.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 

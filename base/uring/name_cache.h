@@ -6,8 +6,8 @@
  * returns the saved one. An outdated address does no harm, because a peer must prove its key.
  *
  * A process has one cache, and all its threads may use it. */
-#ifndef QBD_BASE_UTIL_NAME_CACHE_H
-#define QBD_BASE_UTIL_NAME_CACHE_H
+#ifndef QBD_BASE_URING_NAME_CACHE_H
+#define QBD_BASE_URING_NAME_CACHE_H
 
 #include <jansson.h>
 

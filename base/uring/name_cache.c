@@ -5,7 +5,7 @@
  * - There is at most one lookup of a name at a time.
  * - Only a newer answer replaces a saved one. A failure never does, because a fallback name server
  *   often denies that an internal name exists. */
-#include "base/util/name_cache.h"
+#include "base/uring/name_cache.h"
 
 #include <arpa/inet.h>
 #include <errno.h>

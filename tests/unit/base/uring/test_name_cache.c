@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The cache of host names, with a scripted name server. Each test uses a name of its own. */
-#include "base/util/name_cache.h"
+#include "base/uring/name_cache.h"
 
 #include <dlfcn.h>
 #include <errno.h>
