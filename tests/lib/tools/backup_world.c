@@ -240,6 +240,7 @@ const struct uuid *fake_book_cluster(const struct book *b)
 int fake_cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
     TEXT_SET(c->host_dir, "/dev/null");
+    TEXT_SET(c->tls, "."); /* Only the locks use it. */
     return 0;
 }
 
