@@ -25,15 +25,20 @@ static int remove_dir(void **state)
     return rmdir(dir);
 }
 
+static bool is_refused(const char *name, int error)
+{
+    return host_lock_take(dir, "%s", name) < 0 && errno == error;
+}
+
 TEST(each_name_has_one_holder)
 {
     int a = host_lock_take(dir, "a"), b = host_lock_take(dir, "%c", 'b');
     assert_true(a >= 0 && b >= 0);
-    assert_int_equal(host_lock_take(dir, "a"), -EWOULDBLOCK);
-    assert_int_equal(host_lock_take(dir, "a"), -EWOULDBLOCK);
+    assert_true(is_refused("a", EWOULDBLOCK));
+    assert_true(is_refused("a", EWOULDBLOCK));
 
     close(a);
-    assert_int_equal(host_lock_take(dir, "b"), -EWOULDBLOCK);
+    assert_true(is_refused("b", EWOULDBLOCK));
     a = host_lock_take(dir, "a");
     assert_true(a >= 0);
     close(a);
@@ -48,7 +53,7 @@ TEST(a_user_without_the_credentials_gets_no_lock)
 
     pid_t child = fork();
     if (child == 0)
-        _exit(setuid(OTHER_USER) == 0 && host_lock_take(dir, "a") == -EACCES ? 0 : 1);
+        _exit(setuid(OTHER_USER) == 0 && is_refused("a", EACCES) ? 0 : 1);
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
 }

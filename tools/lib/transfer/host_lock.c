@@ -25,12 +25,6 @@ static int lock_byte(int dir, off_t offset)
     return fcntl(dir, F_OFD_SETLK, &own) < 0 || flock(dir, LOCK_UN) < 0 ? -errno : 0;
 }
 
-static int open_dir(const char *path)
-{
-    int fd = file_open(path, O_RDONLY | O_DIRECTORY);
-    return fd < 0 ? -errno : fd;
-}
-
 int host_lock_take(const char *tls_dir, const char *name_format, ...)
 {
     char name[4 * NAME_MAX_BYTES];
@@ -43,12 +37,15 @@ int host_lock_take(const char *tls_dir, const char *name_format, ...)
     struct digest digest = digest_sha256(name, strlen(name));
     memcpy(&hash, &digest, sizeof hash);
 
-    int dir = open_dir(tls_dir);
+    int dir = file_open(tls_dir, O_RDONLY | O_DIRECTORY);
     if (dir < 0)
-        return dir;
+        return -1;
 
     int err = lock_byte(dir, (off_t)(hash >> 2));
-    if (err)
-        close(dir);
-    return err ? err : dir;
+    if (!err)
+        return dir;
+
+    close(dir);
+    errno = -err;
+    return -1;
 }

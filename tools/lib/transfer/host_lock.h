@@ -9,8 +9,8 @@
 
 #include "base/util/types.h"
 
-/* Returns a descriptor, -EWOULDBLOCK if the lock is taken, or another -errno. The lock ends when
- * the last copy of the descriptor is closed. */
+/* Returns a descriptor, or -1 with errno, which is EWOULDBLOCK if the lock is taken. The lock ends
+ * when the last copy of the descriptor is closed. */
 MUST_USE int host_lock_take(const char *tls_dir, const char *name_format, ...) PRINTF_LIKE(2, 3);
 
 #endif

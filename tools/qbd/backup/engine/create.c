@@ -157,7 +157,7 @@ static int choose_id(struct creation *c, struct why *why)
     c->own = with_check(c->own);
     c->own_lock_fd = lock_snapshot(c, &c->own.id);
     if (c->own_lock_fd < 0)
-        return why_set(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
+        return why_set(why, "cannot take a lock: %s", strerror(errno));
     return 0;
 }
 

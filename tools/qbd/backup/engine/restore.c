@@ -473,12 +473,12 @@ void restore_name_draft(struct restore *r)
 int restore_lock(struct restore *r, struct why *why)
 {
     int fd = host_lock_take(r->cluster->tls, "%s", r->draft.volume);
-    if (fd == -EWOULDBLOCK)
+    if (fd < 0 && errno == EWOULDBLOCK)
         return why_set(why,
                        "another %s to %s is running on this host; wait for it, or choose "
                        "another name",
                        r->rq->backup ? "restore" : "import", r->rq->name);
-    return fd < 0 ? why_set(why, "cannot take a lock: %s", strerror(-fd)) : fd;
+    return fd < 0 ? why_set(why, "cannot take a lock: %s", strerror(errno)) : fd;
 }
 
 /* The reservations of the earlier drafts count against the later ones. */

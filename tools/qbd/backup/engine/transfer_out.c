@@ -124,8 +124,8 @@ static int export_present(struct invocation *in, const char *volume_id, struct i
 
     snprintf(name, sizeof name, SNAPSHOT_EXPORT_PREFIX "%.8s", HEX(host).s);
     FILE_FD lock = host_lock_take(c->tls, "%s@%s", volume_id, name);
-    if (lock < 0 && lock != -EWOULDBLOCK)
-        return why_set(&in->why, "cannot take a lock: %s", strerror(-lock));
+    if (lock < 0 && errno != EWOULDBLOCK)
+        return why_set(&in->why, "cannot take a lock: %s", strerror(errno));
     if (lock < 0)
         return why_set(
             &in->why,
