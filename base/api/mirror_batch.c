@@ -4,7 +4,7 @@
 
 #include <zstd.h>
 
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/tls/pki.h"
 #include "base/util/must.h"
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/api/mirror_batch.h"
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/util/must.h"
 #include "base/util/uuid.h"
 #include "manager/routes/routes.h"

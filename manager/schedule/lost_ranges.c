@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/util/must.h"
 #include "manager/control/mirror.h"
 #include "manager/control/rules.h"

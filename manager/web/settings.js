@@ -20,7 +20,7 @@ const SETTING_HINTS = {
     "default-clients": "The clients that a new volume admits, such as all.",
 };
 
-/* The values of base/proto/resync_rate.h, in bytes per second. */
+/* The values of base/api/resync_rate.h, in bytes per second. */
 const DEFAULT_RATES = { "resync-floor": 4 * 2 ** 20, "resync-ceiling": 2 ** 30 };
 
 function settingValue({ name, value }) {

@@ -74,7 +74,7 @@ struct nbd_server {
      * host of this cluster.
      */
     bool tls_is_cluster;
-    struct uuid cluster; /* For base/proto/lost_sector.h. */
+    struct uuid cluster; /* For base/api/lost_sector.h. */
     /* Limits. nbd_server_init() sets defaults, which may be changed before the first connection. */
     /*
      * The limit for the payloads and replies in memory, over all connections. Above it, sockets are

@@ -10,7 +10,7 @@
  * - An admitted request has all its memory before its first payload byte is received. So requests
  *   never wait for each other while each holds part of its memory.
  */
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "nbdserver/nbd/option.h"
 
 struct command_rules {

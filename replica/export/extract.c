@@ -8,7 +8,7 @@
 
 #include "base/proto/erasure.h"
 #include "base/proto/layout.h"
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/proto/mirror.h"
 #include "base/proto/permit.h"
 #include "base/util/must.h"

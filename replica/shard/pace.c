@@ -2,7 +2,7 @@
 /* See pace.h. In any interval, the bytes taken are at most ceiling * time plus one burst. */
 #include "replica/shard/pace.h"
 
-#include "base/proto/resync_rate.h"
+#include "base/api/resync_rate.h"
 
 #define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */
 

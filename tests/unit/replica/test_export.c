@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "base/proto/draft.h"
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/proto/nbd.h"
 #include "base/util/must.h"
 #include "replica/export/extract.h"

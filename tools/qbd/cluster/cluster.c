@@ -4,7 +4,7 @@
 #include <inttypes.h>
 #include <unistd.h>
 
-#include "base/proto/resync_rate.h"
+#include "base/api/resync_rate.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/host/command.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The bounds of a resync's rate to one disk while their settings are "default". The web page names
  * the same values in manager/web/settings.js. */
-#ifndef QBD_BASE_PROTO_RESYNC_RATE_H
-#define QBD_BASE_PROTO_RESYNC_RATE_H
+#ifndef QBD_BASE_API_RESYNC_RATE_H
+#define QBD_BASE_API_RESYNC_RATE_H
 
 #include <stdint.h>
 

@@ -4,8 +4,8 @@
  * The secondary stores a mark as the sector's contents, so snapshots, clones and rollbacks keep it,
  * and a write replaces it. Each reader that hands data to a user must treat the mark as a read
  * error. The mark has the cluster's random id and its own offset, so no other data equals it. */
-#ifndef QBD_BASE_PROTO_LOST_SECTOR_H
-#define QBD_BASE_PROTO_LOST_SECTOR_H
+#ifndef QBD_BASE_API_LOST_SECTOR_H
+#define QBD_BASE_API_LOST_SECTOR_H
 
 #include <endian.h>
 #include <string.h>
