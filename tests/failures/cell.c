@@ -84,6 +84,8 @@ void cell_build_layout(void)
             "POST /v1/volumes {'name':'db','from':{'volume_id':'$db','snapshot':'base'}}");
         operator_set("db", operator_expand("$id"));
     }
+    /* The client stands for an attachment, which permits a shrink and leaves no lock behind. */
+    operator_must("PATCH /v1/volumes/$db {'multi_writer':true}");
     operator_must("POST /v1/volumes/$db/snapshots {'name':'old'}");
     disconnect_client();
     pass_s(15); /* fe1 releases the volumes, so that fe2 becomes the holder. */

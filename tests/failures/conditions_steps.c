@@ -238,6 +238,7 @@ static void lock(void)
 {
     char export[2 * NAME_MAX_BYTES];
     snprintf(export, sizeof export, "%s+single", db_membership()->label.name);
+    db_try("PATCH " DB " {'multi_writer':false}");
     if (!(db_conditions() & CONDITION(IS_READ_ONLY)) && try_client("fe1", export))
         write_bytes(0, BLOCK_SIZE);
     disconnect_client();

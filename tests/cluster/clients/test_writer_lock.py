@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Machines without qbd take turns on one volume with stock tools, but never write to it together."""
+"""Machines without qbd take turns on one volume with stock tools, but never write together."""
 import os
 import sys
 

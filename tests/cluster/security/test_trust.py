@@ -117,7 +117,7 @@ EXPORTS = [
     (LISTED, "x+id={id} db+token={token} db+snapshot={snapshot}"),
     (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound={token}"),
     (LISTED, "db+relay+watch+session=1+serial=1"),
-    (STORAGE, f"db{STANDBY} db{STANDBY}+via=62+psk=62+from=62"),
+    (STORAGE, f"db{STANDBY} db{STANDBY}+via=62+psk=62+from=62+lock=1+written"),
     (STORAGE, "db+id={id}+standby+watch+operator other other+ro other@s"),
     (STORAGE, f"db{STANDBY}+candidate"),  # The holder may change after it.
     (NOBODY, ".catalog"),

@@ -309,13 +309,24 @@ static void add_instant(unsigned site)
     rig.instant[rig.n_instants++] = last_written[site];
 }
 
+/* A forced demotion bars the client if it has the writer's lock. */
+static void connect_writer(unsigned site, const char *volume)
+{
+    if (try_client("fe1", volume))
+        return;
+
+    ask("PATCH /v1/volumes/%" PRIu64 " {'add_clients':['plain:" RIG_TOOL "/32']}",
+        volume_id(site, volume));
+    connect_client("fe1", volume);
+}
+
 static void set_cell(unsigned site, unsigned volume, unsigned cell, uint64_t value)
 {
     uint64_t block[BLOCK_SIZE / 8] = {value};
     if (cell * CELL_BYTES >= last_written[site].size_bytes[volume])
         return;
     rig_select(site);
-    connect_client("fe1", volumes[volume]);
+    connect_writer(site, volumes[volume]);
     assert_int_equal(transfer(value ? NBD_CMD_WRITE : NBD_CMD_TRIM, cell * CELL_BYTES,
                               value ? block : NULL, BLOCK_SIZE, WAIT_S),
                      0);
