@@ -68,8 +68,8 @@ static void begin_with_data(void)
     for (unsigned site = A; site <= B; site++) {
         rig_select(site);
         daemon_named(leader())->frontend->manager->span_bounds = SPAN_BOUNDS_DEFAULT;
+        tamper(NULL, NULL, MSG_INVENTORY_REPLY, ignore_credits_of_open_parts);
     }
-    tamper(NULL, NULL, MSG_INVENTORY_REPLY, ignore_credits_of_open_parts);
 
     hour = 0;
     resize_volume(A, 0, 64 * SIM_MIB);
