@@ -14,6 +14,7 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
+#include "base/proto/lost_sector.h"
 #include "base/util/mark.h"
 
 #define RANGE_OPS_MAX 64u  /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
@@ -92,6 +93,15 @@ static bool leaves_hole(const struct volume_op *op, const struct buf *unit)
            bytes_are_zero(unit->data, (size_t)op->to.nblocks * BLOCK_SIZE);
 }
 
+/* Returns true if the byte `at` of the op's unit is inside a lost sector, and not at its start. */
+static bool splits_lost_sector(const struct volume_op *op, const struct buf *unit, uint32_t at)
+{
+    uint32_t start = at - at % LOST_SECTOR_BYTES;
+    return at != start && lost_sector_is_among(unit->data + start, LOST_SECTOR_BYTES,
+                                               book_cluster(op->volume->options.book),
+                                               op->block * BLOCK_SIZE + start);
+}
+
 /* Merges the op's bytes into the unit that it has read, and queues the result. */
 static void sub_block_read_done(struct volume_read *read, int error)
 {
@@ -103,6 +113,15 @@ static void sub_block_read_done(struct volume_read *read, int error)
 
     MARK("volume: part of a block written");
     struct buf *block = take_old_unit(op);
+
+    /* The rest of such a sector would become readable, or the written bytes would not. */
+    if (splits_lost_sector(op, block, op->sub_off) ||
+        splits_lost_sector(op, block, op->sub_off + op->sub_len)) {
+        buf_unref(block);
+        volume_op_finish(op, EIO);
+        return;
+    }
+
     if (op->sub_data)
         memcpy(block->data + op->sub_off, op->sub_data, op->sub_len);
     else

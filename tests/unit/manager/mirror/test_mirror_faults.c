@@ -355,6 +355,12 @@ TEST(a_lost_block_stays_unreadable_after_a_promotion_and_on_the_way_back)
     assert_non_null(unreadable_at(A));
     rig_select(B);
     connect_client("fe1", "db");
+
+    /* A write to a part of a sector would destroy its mark, and make the rest readable. */
+    assert_int_equal(write_bytes(2 * BLOCK_SIZE, 100), NBD_EIO);
+    assert_int_equal(write_bytes(2 * BLOCK_SIZE + 100, 412), NBD_EIO);
+    assert_int_equal(write_bytes(2 * BLOCK_SIZE, 512), 0);
+
     write_data(2 * BLOCK_SIZE, BLOCK_SIZE);
     catch_up(A);
     expect_block_2_of_newest(A, 0);
