@@ -67,6 +67,13 @@ static json_t *note(struct scan *s, const char *key, enum leftover_kind kind, co
     return entry;
 }
 
+/* Viewers read the status and its events, and must not learn the names of users. */
+static void put_owner(json_t *entry, const char *party)
+{
+    bool is_host = strncmp(party, "host ", strlen("host ")) == 0;
+    json_put_text(entry, "owner", is_host ? party : "an operator");
+}
+
 static bool has_daemon(const struct inventory_nodes *all, const char *host)
 {
     for (uint32_t i = 0; i < all->n; i++)
@@ -176,7 +183,7 @@ static void scan_join(struct scan *s, const struct node *host)
     const char *owner = node_record(m, &host->identity).created_by.name;
     json_t *entry =
         note(s, uuid_format(&host->identity, id), LEFTOVER_JOIN, host->host, JOIN_DEADLINE_S);
-    json_put_text(entry, "owner", *owner ? owner : "an operator");
+    put_owner(entry, owner);
     json_put_flag(entry, "manages", manages);
 }
 
@@ -193,7 +200,7 @@ static void scan_mark(struct scan *s, const struct host_record *host, const stru
     uint64_t now_s = record_now_s(s->manager->reactor);
     struct why key = key_of(kind == LEFTOVER_RESTART ? "restarting" : "maintenance", host->name);
     json_t *entry = note(s, key.text, kind, host->name, deadline_s);
-    json_put_text(entry, "owner", *mark->by ? mark->by : "an operator");
+    put_owner(entry, mark->by);
     if (mark->since_s && mark->since_s <= now_s)
         json_put_count(entry, "age_s", now_s - mark->since_s);
 }

@@ -197,6 +197,17 @@ TEST(a_forgotten_turn_is_named)
     expect_healthy();
 }
 
+TEST(the_status_names_no_user)
+{
+    ask("PATCH /v1/hosts/h2 {'maintenance':true}");
+    json_t *author = json_pack("{ss}", "maintenance_by", "user annabel");
+    assert_int_equal(catalog_update(leading()->term.catalog, "host", "h2", author), 0);
+    backdate("maintenance_s", 86400);
+
+    json_t *problem = expect_problem("operation_unfinished", "h2", "");
+    assert_non_null(strstr(json_text(problem, "message"), "(by an operator)"));
+}
+
 static void expect_problem_to_outlast_the_leader(const char *code)
 {
     pass_s(35);
