@@ -164,6 +164,7 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
                        struct problems *p)
 {
     const char *name = report->name, *cause = report->cause;
+    enum health_level level = p->volume_level;
     if (report->waiting_ms >= STALL_MS)
         problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_or_limit,
                      "requests have waited for %" PRId64 " s: %s", report->waiting_ms / 1000,
@@ -174,6 +175,9 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
     else if (report->role == REPORT_WAITING && !is_opening(v, report))
         problems_add(p, v->serving || voters_heard(v) ? HEALTH_WARNING : HEALTH_ERROR,
                      "frontend_waiting", name, fix_others, "it cannot serve: %s", cause);
+
+    if (report->error == ENOSPC && report->waiting_ms < STALL_MS)
+        problems_keep_available(p, level);
 
     check_accepting(name, report->accept_error, p);
 }

@@ -148,6 +148,11 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
     p->volume_level = level > p->volume_level ? level : p->volume_level;
 }
 
+void problems_keep_available(struct problems *p, enum health_level before)
+{
+    p->volume_level = before == HEALTH_ERROR ? before : HEALTH_WARNING;
+}
+
 void problems_add_reported(struct problems *p, const char *subject,
                            const struct reported_problem *reported, size_t n)
 {

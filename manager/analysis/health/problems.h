@@ -36,6 +36,8 @@ void problems_select(struct problems *p, uint64_t id, const char *name);
 /* `subject` is the name of a daemon or a host, or "". */
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
+/* Says that the problems since the volume had the level `before` leave it available. */
+void problems_keep_available(struct problems *p, enum health_level before);
 bool problems_have(const struct problems *p, const char *code, const char *subject);
 /* Records that a problem only follows from another one, if the set has both. Returns true then. */
 bool problems_set_cause(struct problems *p, const char *code, const char *subject,

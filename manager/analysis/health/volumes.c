@@ -121,6 +121,18 @@ static void add_catalog_unavailable(const struct health_input *in, const struct 
         health_blame_silence(in, &v->group->membership, "no_manager", "", p);
 }
 
+/* This error leaves the volume available, because reads, overwrites and trims work. */
+static void add_no_space(struct problems *p)
+{
+    enum health_level level = p->volume_level;
+    problems_add(p, HEALTH_ERROR, "no_space", "",
+                 "Make room on the disks that the other problems name: delete snapshots, or "
+                 "run `qbd volume delete NAME --now`. Or add a disk with `qbd disk add DRIVE`.",
+                 "no space: writes that need space fail with ENOSPC, or wait if they are a "
+                 "guest's");
+    problems_keep_available(p, level);
+}
+
 /* Adds the problem of a part that cannot take writes, for lack of space or of a majority. */
 static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
 {
@@ -129,11 +141,7 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     bool is_full = v->n_full > 0 && (v->may_fail < 0 || has_full_copy_beside_witness(v));
 
     if (has_majority && is_full && !health_check_witness_full(v, p))
-        problems_add(p, HEALTH_ERROR, "no_space", "",
-                     "Make room on the disks that the other problems name: delete snapshots, or "
-                     "run `qbd volume delete NAME --now`. Or add a disk with `qbd disk add DRIVE`.",
-                     "no space: writes that need space fail with ENOSPC, or wait if they are a "
-                     "guest's");
+        add_no_space(p);
     else if (has_majority)
         return;
     else if (membership_has_quorum(&v->group->membership,
@@ -214,8 +222,7 @@ static void check_divergence(const struct verdict *v, const struct copy *c, stru
                  "Keep its data, and run `qbd volume show NAME` to see the next step.",
                  "its log contradicts that of another replica");
 
-    /* This error leaves the volume available. */
-    p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
+    problems_keep_available(p, level);
 }
 
 static void check_copy(const struct health_input *in, const struct verdict *v, const struct copy *c,
@@ -312,7 +319,7 @@ static void check_failed_reads(const struct verdict *v, struct problems *p)
                          "no replica can read the block at byte %" PRId64 " of %s%s%s",
                          read->offset, v->lead->membership.label.name, *read->snapshot ? "@" : "",
                          read->snapshot);
-            p->volume_level = level == HEALTH_ERROR ? level : HEALTH_WARNING;
+            problems_keep_available(p, level);
             return;
         }
     }
