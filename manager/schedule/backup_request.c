@@ -142,9 +142,10 @@ static void add(struct launch *l, const char *word)
     l->arguments[n] = *word ? word : NULL;
 }
 
-static void add_number(struct launch *l, char text[32], const char *option, uint64_t value)
+static void add_number(struct launch *l, char text[32], const char *option, uint64_t value,
+                       const char *unit)
 {
-    snprintf(text, 32, "--%.8s=%llu", option, (unsigned long long)value);
+    snprintf(text, 32, "--%.8s=%llu%s", option, (unsigned long long)value, unit);
     add(l, value ? text : "");
 }
 
@@ -163,9 +164,9 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         snprintf(c->key_file, sizeof c->key_file, "--key-file=%s", l->key_file);
         add(l, c->key_file);
     }
-    add_number(l, c->keep, "keep", json_count(request, "keep"));
-    add_number(l, c->rate, "rate", json_count(request, "rate_bytes"));
-    add_number(l, c->replicas, "replicas", json_count(request, "replicas"));
+    add_number(l, c->keep, "keep", json_count(request, "keep"), "");
+    add_number(l, c->rate, "rate", json_count(request, "rate_bytes"), "B");
+    add_number(l, c->replicas, "replicas", json_count(request, "replicas"), "");
     if (json_object_get(request, "part")) {
         snprintf(c->part, sizeof c->part, "--part=%s", json_text(request, "part"));
         add(l, c->part);

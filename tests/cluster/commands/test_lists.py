@@ -76,6 +76,8 @@ def restored_classes(t, a):
 
     a.qbd("volume", "create", "kept", "1M", *ONE, "--class", "tape")
     a.qbd("backup", "create", "kept", t.path("backups"))
+    bare_rate = a.qbd("backup", "create", "kept", t.path("backups"), "--rate", 50, check=False)
+    refused(bare_rate, "--rate 50M", status=2)
     require(restore("same") == ("tape", False), "the restore has not inherited the class")
     require(restore("free", "--class", "any") == ("", False), "--class has no effect")
     a.qbd("disk", "set", "a-disk1", "class", "slow")

@@ -74,7 +74,7 @@ def roll_back(t, c):
 def back_up(t, c):
     target, before = t.path("backups"), snapshots(c)
     refuses(c, f"backup create db,wal@apart {target}", "not taken together")
-    slow = t.popen([QBD, "backup", "create", "db,wal", target, "--rate=1", f"--dir={c.dir}"])
+    slow = t.popen([QBD, "backup", "create", "db,wal", target, "--rate=1B", f"--dir={c.dir}"])
     wait_until("the backup has its snapshots", lambda: len(snapshots(c)) == len(before) + 2)
     slow.kill()
     slow.wait()

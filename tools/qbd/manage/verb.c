@@ -13,7 +13,17 @@
 #include "tools/lib/common/terminal.h"
 #include "tools/qbd/manage/output.h"
 
+/* A user who writes a lower rate without a unit does not mean bytes. */
+#define BARE_RATE_MIN_BYTES (64u << 10)
+
 static struct verb_numbers numbers;
+
+static void check_rate(const char *text)
+{
+    uint64_t n;
+    if (parse_decimal(text, 0, BARE_RATE_MIN_BYTES - 1, &n) == 0)
+        options_fail("--rate needs a unit, as in --rate %sM", text);
+}
 
 /* list_options() adds invocation.option as a destination to each row. */
 static const struct option_row all_options[VERB_OPTIONS] = {
@@ -36,7 +46,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_KEY_FILE] = {"key-file", "FILE",
                        .help = "The backups are encrypted with the key in FILE"},
     [VERB_RATE] = {"rate", "SIZE", .help = "Copy at most SIZE bytes per second",
-                   .size_bytes = &numbers.rate_bytes, .min = 1},
+                   .size_bytes = &numbers.rate_bytes, .min = 1, .take = check_rate},
     [VERB_TO_SITE] = {"to", "SITE", .help = "Let SITE read these volumes"},
     [VERB_FROM_SITE] = {"from", "SITE", .help = "Fetch the volumes from SITE"},
     [VERB_ALL_MIRRORS] = {"all",
