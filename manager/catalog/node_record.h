@@ -27,7 +27,7 @@ struct node_record {
     bool is_draining, is_lost;
     const char *disk_class; /* It overrides the drive's class, unless it is NULL. */
 
-    /* For a disk: the leader's observations (manager/control/disk_watch.c). */
+    /* For a disk: the leader's observations (manager/control/disk.c). */
     bool is_replaced;        /* M18: a disk that has gone back in time has taken its place. */
     bool has_checked_former; /* M18: the leader has judged the identity that the disk had before. */
     json_t *stamps;          /* M17: an array with a catalog_stamp_encode() for each shard. */
