@@ -64,8 +64,14 @@ const struct property property_table[] = {
      .rule = "up to 15 letters, digits, '-', '_' and '.', and not witness, because such disks "
              "store no volumes",
      .is_valid_text = is_class_for_volumes, .option_value = "CLASS",
-     .option_help = "Use only disks of this class, such as ssd",
+     .option_help = "Use only disks of this class, such as ssd, or any (default: the setting "
+                    "default-class)",
      .key_help = "The class of its disks, such as ssd, or any", .heading = "class"},
+
+    {"heal-on-any-class", "heal_on_any_class", PROPERTY_SWITCH,
+     .traits = PROPERTY_CHANGES | PROPERTY_IN_STORAGE_CLASS | PROPERTY_IN_PAGE,
+     .noun = "healing on any class",
+     .key_help = "Let a lost replica heal on another class: on or off", .heading = "heal on any"},
 
     {"locality", "locality", PROPERTY_SWITCH,
      .traits = PROPERTY_CHANGES | PROPERTY_IN_STORAGE_CLASS | PROPERTY_IN_PAGE, .noun = "locality",

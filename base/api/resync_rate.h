@@ -9,4 +9,7 @@
 #define RESYNC_FLOOR_DEFAULT_BYTES_PER_S (UINT64_C(4) << 20)
 #define RESYNC_CEILING_DEFAULT_BYTES_PER_S (UINT64_C(1) << 30)
 
+/* The lowest value of either setting. */
+#define RESYNC_RATE_MIN_BYTES_PER_S (UINT64_C(64) << 10)
+
 #endif

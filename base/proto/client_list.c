@@ -195,6 +195,21 @@ static bool is_valid(const char *element)
     return !begins_with(element, CLIENT_PLAIN) || parse_network(element, &ignored);
 }
 
+int client_element_check(const char *element, struct why *why)
+{
+    struct in6_addr ignored;
+    size_t n = strcspn(element, "/");
+    bool is_network = element[n] == '/' && parse_ip(element, n, &ignored);
+
+    /* label_admits_name() admits no name with a colon. */
+    if (client_element_kind(element) != ELEMENT_NAME || (!strchr(element, ':') && !is_network))
+        return 0;
+    return why_set(why,
+                   "'%.80s' cannot be the name of a client; write plain:NETWORK/BITS or psk:NAME, "
+                   "with the prefix in small letters",
+                   element);
+}
+
 int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why *why)
 {
     if (!json_is_array(elements))

@@ -59,6 +59,9 @@ json_t *client_list_split(const char *list);
 void client_list_join(char list[LABEL_CLIENTS_BYTES], json_t *elements);
 /* Adds the missing elements of an untrusted array. Returns 0, or -1 after it has added some. */
 MUST_USE int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why *why);
+/* Returns -1 for an element that can admit no client, such as "Plain:10.0.0.0/8". A stored list may
+ * have one, so client_list_add() accepts it. */
+MUST_USE int client_element_check(const char *element, struct why *why);
 void client_list_remove(char list[LABEL_CLIENTS_BYTES], json_t *elements);
 
 /* Takes the address from the peer of a connection. IPv4 is mapped into IPv6, and a unix socket

@@ -11,6 +11,10 @@ With *--erasure 2+1*, a volume takes 1.5 times its data on three hosts, and surv
 disk. Its size is rounded up to a multiple of 8K. A clone inherits the code unless *--replicas* is
 given. To convert a volume, clone it and flatten the clone. See _guide/erasure.md_.
 
+A volume stays on the disks of one class, by default that of the setting *default-class*. *set NAME
+class* moves it if it fits. With *heal-on-any-class on*, a lost replica may use another class until
+its own has room again. See _guide/volumes.md_.
+
 When one storage host has used a volume for the time of the setting *heal-after*, the manager moves
 one replica to that host. *set NAME locality off* prevents that. See _guide/locality.md_.
 

@@ -136,7 +136,11 @@ int allocation_plan(struct operation *op, const struct membership *lead)
             count_unreported(other, &s);
     }
 
-    int err = plan_span(&s.input, m->span_bounds, &lead->label, lead->size_blocks, &span);
+    /* A growth lists only the span, so this class does not reach the volume's label. */
+    if (op->volume)
+        TEXT_SET(a->lead.label.disk_class, classes_of_volume(op->volume));
+
+    int err = plan_span(&s.input, m->span_bounds, &a->lead.label, lead->size_blocks, &span);
     if (err == 0) {
         /* Append the new span to those of the label. */
         struct span *last = a->lead.label.span;
@@ -183,7 +187,7 @@ void allocation_refuse(struct operation *op, int err)
         operation_fail(
             op, 409, "too_few_hosts",
             "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
-            "`qbd disk list`",
+            "`qbd disk list`, and add disks or choose another class",
             label->disk_class, n, n == 1 ? "" : "s");
     else if (err == -ENODEV)
         operation_fail(
@@ -199,8 +203,9 @@ void allocation_refuse(struct operation *op, int err)
     else
         operation_fail(
             op, 507, "no_space",
-            "too few disks have room (a disk takes no new volume when it is %u %% full); add "
+            "too few disks%s%s have room (a disk takes no new volume when it is %u %% full); add "
             "a disk or delete volumes",
+            *label->disk_class ? " of the class " : "", label->disk_class,
             space_limit_percent(plan_purpose_of_new(label->flags & LABEL_CLONE)));
 }
 

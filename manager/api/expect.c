@@ -66,6 +66,7 @@ json_t *expect_describe_volume(const struct managed_volume *v, const struct memb
     json_put_text(o, "name", l->name);
     json_put_text(o, "class", l->disk_class);
     json_object_set_new(o, "writer", json_text_or_null(label_writer_lock(l).writer.name));
+    json_put_flag(o, "heal_on_any_class", v->record.heals_on_any_class);
     json_put_flag(o, "locality", user_wants_locality(v));
     json_put_count(o, "size_bytes", m->size_blocks * BLOCK_SIZE);
     json_put_count(o, "sector_size_bytes", label_sector_bytes(l));

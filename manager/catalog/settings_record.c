@@ -14,6 +14,8 @@ const struct field settings_record_fields[] = {
     {FIELD("lease", settings_record, text[SETTING_LEASE])},
     {FIELD("keep-trash", settings_record, text[SETTING_KEEP_TRASH])},
     {FIELD("default-clients", settings_record, default_clients)},
+    {FIELD("default-class", settings_record, default_class)},
+    {FIELD("chosen_class", settings_record, chosen_class)},
     {0},
 };
 

@@ -27,7 +27,8 @@ struct settings_record {
     uint64_t level;   /* The format level, or 0 if no upgrade has set it. */
     /* The settings as the operator wrote them. One that was never changed is "". */
     const char *text[N_SETTINGS];
-    const char *default_clients;
+    const char *default_clients, *default_class;
+    const char *chosen_class; /* The default class that the manager has chosen, or "". */
 };
 
 extern const struct field settings_record_fields[];

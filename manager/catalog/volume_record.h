@@ -56,7 +56,9 @@ struct volume_record {
     json_t *members;  /* An array with the identities of the first voters, during the creation. */
     const char *base; /* The key of the volume that may have a pin for this one. */
 
-    bool locality; /* The operator's setting. It is true if the member is missing. */
+    bool locality;           /* The operator's setting. It is true if the member is missing. */
+    bool heals_on_any_class; /* Likewise, but it is false then. */
+    bool spans_classes;      /* The operator has asked for the class "any". */
     struct requested_move move;
     uint64_t disks_at_move; /* The number of the cluster's disks at the last requested move. */
 

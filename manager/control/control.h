@@ -9,7 +9,7 @@
  * asks moves_shard_space() how much room a disk has for healing.
  *
  *   leader                                      begins and ends a term, and runs the timers
- *   reconcile, moves, disk_watch                decide the next step
+ *   reconcile, moves, disk                      decide the next step
  *   clones, trash, shortage, founders, user     take the steps of one feature
  *   change, permission, snapshots               check and send commands, and fetch tables
  *   rules, evidence, given_up, mirror           say what is safe
@@ -150,6 +150,7 @@ struct managed_volume {
         uint64_t opened_ns;  /* When it last answered a command, or 0. */
         unsigned n_failures; /* Selects another front end after each failed attempt to open. */
     } holder;
+    char derived_class[DISK_CLASS_BYTES]; /* Only for classes.c. */
     struct volume_user user;
     struct volume_job job;
 
@@ -370,7 +371,7 @@ void node_remove(struct manager *m, const struct uuid *identity);
 /* Removes a host's key, and adds the consequences to `removal` (revocation.h). */
 void node_revoke(struct manager *m, const struct node *key, json_t *removal);
 
-/* ---- disk.c and disk_watch.c ---- */
+/* ---- disk.c ---- */
 
 /* Registers new nodes, saves stamps, and notices disks that are gone, restored or copied. */
 void disk_watch_tick(struct manager *m);
@@ -650,6 +651,33 @@ const char *user_locality_state(const struct managed_volume *v);
 /* Call it for each step that the manager carries out for a group of the volume. */
 void user_note_step(struct managed_volume *v, const struct plan_input *in,
                     const struct plan_step *step);
+
+/* ---- classes.c: only the leader may call these functions ---- */
+
+#define DEFAULT_CLASS_AUTO "auto" /* The value of the setting with which the manager chooses. */
+
+struct class_name {
+    char s[DISK_CLASS_BYTES];
+};
+
+/* Returns true if the disks that take copies have several classes. */
+bool classes_are_mixed(const struct manager *m);
+/* Returns true if a disk that takes copies has this class. */
+bool classes_have(const struct manager *m, const char *name);
+
+/* Returns the class of a new volume whose request names none, or "" if it may use all disks. */
+struct class_name classes_default(const struct manager *m);
+/* Makes the manager's own choice last. The caller syncs the catalog. */
+void classes_remember_default(struct manager *m);
+/* Returns true if the cluster has several classes, and the manager finds no default among them. */
+bool classes_lack_default(const struct manager *m);
+
+/* Updates the results of classes_of_volume(). moves_collect_state() calls it. */
+void classes_review(struct manager *m);
+/* Returns the class that the volume's copies keep, or "" if they may use all disks. */
+const char *classes_of_volume(const struct managed_volume *v);
+/* Returns the class that a volume without one keeps now, or would keep beside a second class. */
+struct class_name classes_home(const struct managed_volume *v);
 
 /* ---- moves.c ---- */
 

@@ -144,7 +144,6 @@ static void describe_group(struct moves_state *s, const struct managed_group *g,
     };
 
     plan_describe(p, g->id, ms);
-    p->class_id = plan_class_id(label->disk_class);
 
     for (unsigned i = 0; i < ms->n_voters; i++)
         p->voter[i] = describe_member(s, g, reports, &ms->voter[i]);
@@ -305,6 +304,8 @@ static void add_group(struct moves_state *s, struct managed_group *g, uint64_t n
     g->memory.rebalances &= g->described.n_learners > 0 || group_is_busy(g);
     g->memory.localizes &= g->memory.rebalances;
     g->described.memory = g->memory;
+    g->described.class_id = plan_class_id(classes_of_volume(g->volume));
+    g->described.heals_on_any_class = g->volume->record.heals_on_any_class;
     g->described.is_deleted = managed_is_hidden(g->volume) && trash_can_free(g->volume);
 
     const struct volume_user *user = &g->volume->user;
@@ -332,6 +333,7 @@ void moves_collect_state(struct manager *m, struct moves_state *s)
 
     describe_disks(m, s);
     shortage_count_trash(m, s->disks);
+    classes_review(m);
 
     uint64_t now_ns = manager_now(m);
     struct managed_group *g;

@@ -7,13 +7,19 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/disk_class.h"
+#include "base/proto/resync_rate.h"
 #include "base/util/parse.h"
+#include "base/util/units.h"
 #include "manager/control/control.h"
 
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
 #define DAY_NS (86400 * NS_PER_S)
-#define DEFAULT_CLIENTS "default-clients" /* The only setting that is not a number. */
-#define RATE_RULE "bytes per second, such as 50M, or \"default\""
+#define RATE_RULE "bytes per second with a unit, such as 50M, from 64K to 1T, or \"default\""
+
+/* These settings are not numbers. */
+#define DEFAULT_CLIENTS "default-clients"
+#define DEFAULT_CLASS "default-class"
 
 static const struct setting {
     const char *name;
@@ -32,6 +38,12 @@ static const struct setting {
     [SETTING_KEEP_TRASH] = {"keep-trash", DURATION, 0, 366 * DAY_NS, "from 0s to 366d"},
 };
 
+/* A lower rate stalls every resync, and usually lacks its unit. 0 stands for the default. */
+static bool is_too_slow(const struct setting *s, uint64_t value)
+{
+    return s->type == RATE && value > 0 && value < RESYNC_RATE_MIN_BYTES_PER_S;
+}
+
 static bool parse(const struct setting *s, const char *text, uint64_t *ret)
 {
     uint64_t value = strcmp(text, "on") == 0;
@@ -42,7 +54,9 @@ static bool parse(const struct setting *s, const char *text, uint64_t *ret)
         valid = strcmp(text, "default") == 0 || parse_size(text, &value) == 0;
     else
         valid = value || strcmp(text, "off") == 0;
-    if (!valid || value < s->min || value > s->max || strlen(text) >= NAME_MAX_BYTES)
+
+    bool is_in_range = value >= s->min && value <= s->max && !is_too_slow(s, value);
+    if (!valid || !is_in_range || strlen(text) >= NAME_MAX_BYTES)
         return false;
 
     *ret = value;
@@ -84,7 +98,7 @@ static uint64_t value_of(const struct manager *m, enum setting_id id)
 
     /* If the catalog has no valid text, the default or the value from the address book stays. */
     parse(&settings[id], record_of(m).text[id], &values[id]);
-    return values[id];
+    return is_too_slow(&settings[id], values[id]) ? 0 : values[id];
 }
 
 uint64_t settings_heal_after_ns(const struct manager *m)
@@ -112,6 +126,10 @@ int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CL
 {
     if (client_list_add(list, clients, why) < 0)
         return -1;
+    for (size_t i = 0; i < json_array_size(clients); i++)
+        if (client_element_check(json_string_value(json_array_get(clients, i)), why) < 0)
+            return -1;
+
     if (require_tls && client_list_count(list, ELEMENT_PLAIN) > 0)
         return why_set(why, "the setting require-tls forbids plain clients; give the client a "
                             "certificate with `qbd client add`");
@@ -131,16 +149,29 @@ static int check_default_clients(const struct manager *m, json_t *value, struct 
     return err ? err : json_string_set(value, list);
 }
 
+static int check_default_class(const struct manager *m, const char *name, struct why *why)
+{
+    bool is_word = strcmp(name, DEFAULT_CLASS_AUTO) == 0 || strcmp(name, CLASS_ANY) == 0;
+    if (is_word || classes_have(m, name))
+        return 0;
+    return why_set(why, "the value of " DEFAULT_CLASS " must be the class of a disk for data (see "
+                        "`qbd disk list`), " CLASS_ANY " or " DEFAULT_CLASS_AUTO);
+}
+
 json_t *settings_describe(const struct manager *m)
 {
     json_t *all = json_object();
     for (enum setting_id id = 0; id < N_SETTINGS; id++) {
         const char *text = record_of(m).text[id];
+        bool is_in_effect = parse(&settings[id], text, &(uint64_t){0});
         json_object_set_new(all, settings[id].name,
-                            *text ? json_string(text) : format(&settings[id], value_of(m, id)));
+                            is_in_effect ? json_string(text)
+                                         : format(&settings[id], value_of(m, id)));
     }
 
-    json_object_set_new(all, DEFAULT_CLIENTS, json_string(settings_default_clients(m)));
+    const char *default_class = record_of(m).default_class;
+    json_put_text(all, DEFAULT_CLIENTS, settings_default_clients(m));
+    json_put_text(all, DEFAULT_CLASS, *default_class ? default_class : DEFAULT_CLASS_AUTO);
     return all;
 }
 
@@ -159,6 +190,12 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
             continue;
         }
 
+        if (strcmp(key, DEFAULT_CLASS) == 0) {
+            if (check_default_class(m, json_text(changes, key), why) < 0)
+                return -EINVAL;
+            continue;
+        }
+
         enum setting_id id = 0;
         while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
             id++;
@@ -171,8 +208,15 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
         return -EINVAL;
     }
 
-    if (values[SETTING_CEILING] && values[SETTING_FLOOR] > values[SETTING_CEILING])
-        why_set(why, "resync-floor must not be above resync-ceiling");
+    /* The default floor yields to a lower ceiling. */
+    uint64_t ceiling =
+        values[SETTING_CEILING] ? values[SETTING_CEILING] : RESYNC_CEILING_DEFAULT_BYTES_PER_S;
+    bool changes_rate = json_object_get(changes, settings[SETTING_FLOOR].name) ||
+                        json_object_get(changes, settings[SETTING_CEILING].name);
+
+    if (changes_rate && values[SETTING_FLOOR] > ceiling)
+        why_set(why, "resync-floor (%s) must not be above resync-ceiling (%s)",
+                units_size(values[SETTING_FLOOR]).s, units_size(ceiling).s);
     else if (values[SETTING_REQUIRE_TLS] && !m->tls)
         why_set(why, "require-tls would refuse all clients: this cluster has no TLS");
     else
@@ -192,6 +236,7 @@ int settings_update(struct manager *m, json_t *changes)
     for (enum setting_id id = 0; id < N_SETTINGS; id++)
         record.text[id] = json_text_or(changes, settings[id].name, record.text[id]);
     record.default_clients = json_text_or(changes, DEFAULT_CLIENTS, record.default_clients);
+    record.default_class = json_text_or(changes, DEFAULT_CLASS, record.default_class);
     return save(m, &record);
 }
 

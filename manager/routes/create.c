@@ -9,6 +9,7 @@
 
 #include "base/api/property.h"
 #include "base/proto/client_list.h"
+#include "base/proto/disk_class.h"
 #include "base/proto/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -19,6 +20,8 @@ struct creation {
     struct membership first;
     bool has_polled;      /* All disks have reported since the request began. */
     const char *template; /* The name of its schedule's template, or NULL. */
+    bool spans_classes;   /* The request or the origin has the class "any". */
+    bool has_default_class;
 
     /* Only for a clone: */
     uint64_t origin;
@@ -46,6 +49,12 @@ static void reply(struct operation *op, const struct managed_volume *v, unsigned
     json_array_foreach(warnings, i, warning)
         json_array_append_new(texts, json_sprintf("%s; %s", json_text(warning, "message"),
                                                   json_text(warning, "advice")));
+
+    bool has_default_class = container_of(op, struct creation, op)->has_default_class;
+    if (status == 201 && has_default_class && classes_lack_default(op->manager))
+        json_array_append_new(
+            texts, json_string("no class of disks is on enough hosts, so the volume may use "
+                               "several; check the classes with `qbd disk list`"));
 
     uint64_t n_voters = v->first.membership.n_voters;
 
@@ -196,10 +205,14 @@ static void write_record(struct creation *c)
     record.name = c->first.label.name;
     record.state = RECORD_CREATING;
     record.members = members;
+    record.spans_classes = c->spans_classes;
     if (c->origin)
         record.base = origin_key.text;
     if (!request_check_stored(c->op.rq, managed_update_record(v, &record)))
         return;
+
+    if (c->has_default_class)
+        classes_remember_default(m);
 
     group_learn(&v->first, &c->first);
     operation_bind_volume(&c->op, v);
@@ -223,10 +236,14 @@ static void poll_and_begin(struct creation *c)
 
 /* Returns true if the existing volume has the base, the class, the mirror role and the flags
  * that the request asks for. */
-static bool is_same_kind(const struct label *existing, const struct label *wanted)
+static bool is_same_kind(const struct creation *c, const struct label *existing)
 {
-    return memcmp(&existing->base, &wanted->base, sizeof existing->base) == 0 &&
-           strcmp(existing->disk_class, wanted->disk_class) == 0 &&
+    /* The default class may have changed since the first request. */
+    const struct label *wanted = &c->first.label;
+    bool has_class = !*json_text(c->op.rq->body, "class") ||
+                     strcmp(existing->disk_class, wanted->disk_class) == 0;
+
+    return memcmp(&existing->base, &wanted->base, sizeof existing->base) == 0 && has_class &&
            existing->mirror_role == wanted->mirror_role &&
            !((existing->flags ^ wanted->flags) & LABEL_SETTABLE_FLAGS);
 }
@@ -251,7 +268,7 @@ static void answer_for_existing(struct creation *c, const struct managed_volume 
     else if (ms->n_voters == 0)
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name exists, but no disk reports it; see `qbd status`");
-    else if (!is_same_kind(&ms->label, &c->first.label))
+    else if (!is_same_kind(c, &ms->label))
         operation_fail(&c->op, 409, "name_taken",
                        "a volume with this name already exists; choose another name");
     else if (c->template && !catalog_get(v->manager->term.catalog, SCHEDULE_KIND,
@@ -283,6 +300,10 @@ static void begin(struct operation *op)
     struct creation *c = container_of(op, struct creation, op);
     struct manager *m = op->manager;
     const struct managed_volume *existing = managed_name_user(m, c->first.label.name);
+
+    c->has_default_class |= !c->first.label.disk_class[0] && !c->spans_classes;
+    if (c->has_default_class)
+        TEXT_SET(c->first.label.disk_class, classes_default(m).s);
     if (c->first.label.n_replicas == 0)
         c->first.label.n_replicas = moves_default_copies(m, c->first.label.disk_class);
 
@@ -350,7 +371,9 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
         TEXT_SET(label->clients, label_clients(from));
 
     property_inherit_all(from, label);
-    TEXT_SET(label->disk_class, from->disk_class);
+    TEXT_SET(label->disk_class, classes_of_volume(origin));
+    if (!json_object_get(c->op.rq->body, "class"))
+        c->spans_classes = origin->record.spans_classes && !from->disk_class[0];
     volumes_set_properties(c->op.rq, label);
 
     if (c->first.size_blocks == 0)
@@ -466,6 +489,7 @@ void route_create_volume(struct api_request *rq)
     if (json_object_get(rq->body, "erasure"))
         use_code(&c->first.label);
     c->template = template;
+    c->spans_classes = json_text_is(rq->body, "class", CLASS_ANY);
     c->op.ignores_fill = json_flag(rq->body, "force") && draft_has_name(name);
     c->asked_sector_bytes = (uint32_t)sector_bytes;
 

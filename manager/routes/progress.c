@@ -280,7 +280,7 @@ bool progress_move_excludes(const struct managed_volume *v, const struct uuid *f
     const struct inventory_node *source = inventory_find_node(v->manager->inventory, from);
     struct plan_group g = {.id = v->id,
                            .n_wanted = (uint8_t)n_copies,
-                           .class_id = plan_class_id(managed_label(v)->disk_class),
+                           .class_id = plan_class_id(classes_of_volume(v)),
                            .ignores_data = true};
     uint32_t disks[MEMBERS_MAX];
     struct moves_state s;

@@ -15,6 +15,7 @@
 #include "manager/control/evidence.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
+#include "manager/space/admission.h"
 
 static struct managed_volume *find_argument(struct api_request *rq)
 {
@@ -116,7 +117,9 @@ struct alteration {
     struct operation op;
     const char *name;
     json_int_t size_bytes, replicas, sector_bytes;
-    int shrink, locality, restore;
+    int shrink, restore;
+    /* The class that a volume without one gets, so that a healed copy can return to it. */
+    struct class_name home;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
@@ -126,6 +129,12 @@ struct alteration {
 static bool asks_for(const struct alteration *a, const char *key)
 {
     return json_object_get(a->op.rq->body, key);
+}
+
+/* Counts the properties of the request that are in the volume's record, and not in its label. */
+static size_t count_recorded(const struct alteration *a)
+{
+    return (size_t)asks_for(a, "locality") + (size_t)asks_for(a, "heal_on_any_class");
 }
 
 static bool lifts_storage_limit(const struct alteration *a)
@@ -204,7 +213,8 @@ static int alter(struct change *c, struct membership *m)
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
 
     const struct membership before = *m;
-    size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class");
+    size_t n_placing = (size_t)asks_for(a, "replicas") + (size_t)asks_for(a, "class") +
+                       (size_t)asks_for(a, "heal_on_any_class");
     bool only_places = n_placing > 0 && n_placing == json_object_size(a->op.rq->body);
 
     /* A volume that is only hidden gets the code `refused` here, for compatibility. */
@@ -247,6 +257,8 @@ static int alter(struct change *c, struct membership *m)
         return err;
 
     volumes_set_properties(a->op.rq, &m->label);
+    if (!m->label.disk_class[0])
+        TEXT_SET(m->label.disk_class, a->home.s);
 
     /* A growth that is refused must create no groups. */
     err = permission_check_edit(c, &before, m);
@@ -379,22 +391,31 @@ static int record_rename(struct managed_volume *v, const char *name)
     return managed_update_record(v, &record);
 }
 
-static int record_locality(struct managed_volume *v, bool locality)
+/* The record has these properties, because only the manager reads them. */
+static int record_properties(const struct alteration *a)
 {
-    struct volume_record record = v->record;
-    record.locality = locality;
-    return managed_update_record(v, &record);
+    const json_t *body = a->op.rq->body;
+    struct volume_record record = a->op.volume->record;
+
+    if (asks_for(a, "locality"))
+        record.locality = json_flag(body, "locality");
+    if (asks_for(a, "heal_on_any_class"))
+        record.heals_on_any_class = json_flag(body, "heal_on_any_class");
+    if (asks_for(a, "class"))
+        record.spans_classes = !*class_of_volume(json_text(body, "class"));
+
+    moves_wake(a->op.manager);
+    return managed_update_record(a->op.volume, &record);
 }
 
-/* The record has the setting locality, because the label has no room for it. */
 static void on_altered(struct operation *op)
 {
     const struct alteration *a = container_of(op, struct alteration, op);
     if (a->name && record_rename(op->volume, a->name))
         operation_fail(op, 507, "no_space", "its record is too long");
-    else if (!asks_for(a, "locality"))
+    else if (count_recorded(a) == 0 && !asks_for(a, "class"))
         refresh_and_reply(op);
-    else if (request_check_stored(op->rq, record_locality(op->volume, a->locality)))
+    else if (request_check_stored(op->rq, record_properties(a)))
         operation_sync(op, refresh_and_reply);
 }
 
@@ -431,6 +452,16 @@ static bool check_clients(struct alteration *a)
         return false;
     }
 
+    /* A stored element can always be removed. Any other mistake would leave the client admitted. */
+    const char *present = label_clients(managed_label(a->op.volume));
+    for (size_t i = 0; i < json_array_size(a->remove_clients); i++) {
+        const char *element = json_string_value(json_array_get(a->remove_clients, i));
+        if (!client_list_has(present, element) && client_element_check(element, &why) < 0) {
+            operation_fail(&a->op, 400, "invalid", "%s", why.text);
+            return false;
+        }
+    }
+
     return volumes_take_clients(&a->op, a->clients, a->client_list) &&
            volumes_take_clients(&a->op, a->add_clients, a->client_list);
 }
@@ -450,6 +481,7 @@ static bool check_hosts(struct alteration *a)
 {
     const struct managed_volume *v = a->op.volume;
     struct label wanted = *managed_label(v);
+    TEXT_SET(wanted.disk_class, classes_of_volume(v));
     volumes_set_properties(a->op.rq, &wanted);
 
     struct plan_group g = {.id = v->id,
@@ -487,9 +519,36 @@ static bool check_hosts(struct alteration *a)
         allocation_refuse_two_copies(&a->op, wanted.disk_class);
     else if (err == -ENODEV)
         operation_fail(&a->op, 409, "too_few_hosts",
-                       "it needs a usable disk%s%s on each of %u hosts; add or start hosts",
-                       g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted);
+                       "it needs a usable disk%s%s on each of %u hosts; add or start hosts%s",
+                       g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted,
+                       g.class_id ? ", or choose another class" : "");
     return err != -ENODEV;
+}
+
+/* Refuses a class whose disks lack the room for the volume. It ends the request then. */
+static bool check_room_in_class(struct alteration *a)
+{
+    struct managed_volume *v = a->op.volume;
+    const char *name = class_of_volume(json_text(a->op.rq->body, "class"));
+    if (!*name || strcmp(name, managed_label(v)->disk_class) == 0)
+        return true;
+
+    const struct inventory_node *disk = admission_check_class(v, name, (unsigned)a->replicas);
+    if (disk)
+        operation_fail(&a->op, 507, "no_space",
+                       "its %s of data do not fit on the disks of the class %s: together with the "
+                       "jobs that are running, disk %s would become at least %u %% full; add disks "
+                       "of that class, or free space on them",
+                       units_size(admission_stored_bytes(v)).s, name, disk->node.name,
+                       space_limit_percent(SPACE_FOR_BALANCE));
+    return !disk;
+}
+
+/* A derived class would end with the first copy that heals onto another one. */
+static void find_home(struct alteration *a)
+{
+    if (json_flag(a->op.rq->body, "heal_on_any_class") && !asks_for(a, "class"))
+        a->home = classes_home(a->op.volume);
 }
 
 static bool check_proposal(struct alteration *a)
@@ -523,21 +582,20 @@ static bool read_alteration(struct alteration *a)
     a->replicas = json_number_or(rq->body, "replicas", 0);
     a->sector_bytes = json_number_or(rq->body, "sector_size_bytes", 0);
     a->clients = json_object_get(rq->body, "clients");
-    a->locality = json_flag(rq->body, "locality");
     return volumes_check_properties(rq);
 }
 
-void route_change_volume(struct api_request *rq)
+static void begin_alteration(struct operation *op)
 {
-    struct managed_volume *v = request_volume(rq);
-    if (!v)
+    struct alteration *a = container_of(op, struct alteration, op);
+    struct managed_volume *v = op->volume;
+    struct api_request *rq = op->rq;
+    if (!check_hosts(a) || !check_room_in_class(a) || !check_proposal(a))
         return;
 
-    struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
-    operation_bind_volume(&a->op, v);
-    if (!check_code(a) || !read_alteration(a) || !check_clients(a) || !check_hosts(a) ||
-        !check_proposal(a))
-        return;
+    find_home(a);
+    bool keeps_label =
+        count_recorded(a) > 0 && count_recorded(a) == json_object_size(rq->body) && !*a->home.s;
 
     /* An import resizes its draft. */
     if (a->restore)
@@ -551,12 +609,30 @@ void route_change_volume(struct api_request *rq)
         reserve_name(a);
     else if (a->shrink)
         operation_refresh_members(&a->op, send_alteration);
-    else if (!asks_for(a, "locality") || json_object_size(rq->body) > 1)
+    else if (!keeps_label)
         send_alteration(&a->op);
     else if (permission_check(v, 0, ACTION_SET, &a->op.why) < 0)
         operation_fail(&a->op, 409, "refused", "%s", a->op.why.text);
     else if (expect_verify(rq, expect_describe_volume(v, &v->first.membership)))
         on_altered(&a->op); /* The label stays as it is, so the volume needs no majority. */
+}
+
+void route_change_volume(struct api_request *rq)
+{
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
+        return;
+
+    struct alteration *a = operation_start(rq, sizeof *a, "change volume %s", managed_name(v));
+    operation_bind_volume(&a->op, v);
+    if (!check_code(a) || !read_alteration(a) || !check_clients(a))
+        return;
+
+    /* The room for another class depends on the present fill of the disks. */
+    if (asks_for(a, "class"))
+        operation_refresh(&a->op, COLLECT_ROWS, begin_alteration);
+    else
+        begin_alteration(&a->op);
 }
 
 void route_undelete_volume(struct api_request *rq)

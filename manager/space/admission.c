@@ -279,7 +279,8 @@ static void summarize_disk(struct space_summary *s, const struct inventory_node 
     }
 }
 
-struct space_summary *admission_summarize(struct manager *m)
+/* The summary lacks the changes of class. */
+static struct space_summary *summarize_reservations(struct manager *m)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
     struct space_summary *s = must_calloc(1, sizeof *s);
@@ -294,6 +295,29 @@ struct space_summary *admission_summarize(struct manager *m)
         if (v->job.kind != JOB_NONE)
             distribute(s->reserved, v, v->job.kind, (double)reserved_bytes(v));
     }
+    return s;
+}
+
+static void reserve_class_changes(struct space_summary *s)
+{
+    struct moves_state state;
+    moves_collect_state(s->manager, &state);
+    struct plan_arrivals *arrivals = must_calloc(state.input.n_disks, sizeof *arrivals);
+    plan_foresee_class_changes(&state.input, 0, arrivals);
+
+    for (uint32_t i = 0; i < state.input.n_disks; i++)
+        for (uint32_t k = 0; k < state.disks[i].n_shards; k++)
+            s->reserved[i].shard[k] += (double)arrivals[i].bytes[k];
+
+    free(arrivals);
+    moves_free_state(&state);
+}
+
+struct space_summary *admission_summarize(struct manager *m)
+{
+    struct space_summary *s = summarize_reservations(m);
+    if (classes_are_mixed(m))
+        reserve_class_changes(s);
     return s;
 }
 
@@ -526,6 +550,36 @@ struct shortfall admission_request(struct manager *m, const struct job *job)
     return lack;
 }
 
+/* The data goes to other disks than the present ones, so only the planner can tell if it fits. */
+const struct inventory_node *admission_check_class(struct managed_volume *v, const char *disk_class,
+                                                   unsigned n_replicas)
+{
+    struct manager *m = v->manager;
+    struct space_summary *s = summarize_reservations(m);
+    struct moves_state state;
+    moves_collect_state(m, &state);
+
+    for (uint32_t i = 0; i < state.input.n_disks; i++)
+        for (uint32_t k = 0; k < state.disks[i].n_shards; k++)
+            state.disks[i].shard[k] = with_load(state.disks[i].shard[k], &s->reserved[i], k);
+
+    for (struct plan_group *g = state.groups; g < state.groups + state.input.n_groups; g++) {
+        if (g->volume != v->id)
+            continue;
+        g->class_id = plan_class_id(disk_class);
+        g->n_wanted = n_replicas ? (uint8_t)n_replicas : g->n_wanted;
+    }
+
+    struct plan_arrivals *arrivals = must_calloc(state.input.n_disks, sizeof *arrivals);
+    uint32_t full_disk = plan_foresee_class_changes(&state.input, v->id, arrivals);
+    MARK_IF(full_disk != PLAN_NONE, "manager: a change of class does not fit");
+
+    free(arrivals);
+    moves_free_state(&state);
+    admission_summary_free(s);
+    return full_disk == PLAN_NONE ? NULL : m->inventory->disks.at[full_disk];
+}
+
 /* Returns how many bytes a job may write until the member's shard reaches the limit. `share` has
  * the fraction of the job's data that each shard of the disk gets. */
 static double room_on_shard(struct plan_shard space, const struct disk_load *share, uint32_t shard,
@@ -742,7 +796,7 @@ void admission_tick(struct manager *m)
         if (!may_stop(v))
             continue;
 
-        s = s ? s : admission_summarize(m);
+        s = s ? s : summarize_reservations(m);
         v->job.stopping_disk = find_stopping_disk(s, v);
         if (v->job.stopping_disk)
             stop_job(v);

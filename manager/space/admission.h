@@ -3,7 +3,8 @@
  * rollbacks (docs/internals/full-volume.md#jobs).
  *
  * A job states its needs before it writes. An admitted job has a reservation, which counts against
- * later jobs and shrinks while the job writes. Clients and healing ignore the reservations.
+ * later jobs and shrinks while the job writes. Clients and healing ignore the reservations. A
+ * change of class is a job too. Its reservation is the copies that are not yet on their class.
  *
  * Amounts are bytes of a volume, as for one replica, unless a comment says otherwise. */
 #ifndef QBD_MANAGER_SPACE_ADMISSION_H
@@ -47,6 +48,10 @@ struct shortfall admission_check(struct manager *m, const struct job *job);
 /* Like admission_check(). If the job fits, this replaces the reservations of its volumes. Except
  * for a round, they become durable with the next catalog_sync(). */
 struct shortfall admission_request(struct manager *m, const struct job *job);
+/* Returns a disk that lacks the room for the volume's copies if it gets this class, or NULL. With
+ * `n_replicas` 0, their number stays. */
+const struct inventory_node *admission_check_class(struct managed_volume *v, const char *disk_class,
+                                                   unsigned n_replicas);
 /* Reserves space without a check. */
 void admission_reserve(const struct job *job);
 /* Returns the largest peak that a job may have, if it changes these volumes in proportion to their

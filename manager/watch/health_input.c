@@ -48,6 +48,16 @@ static const char *locality_state(void *user, uint64_t group)
     return v ? user_locality_state(v) : NULL;
 }
 
+static void add_class(void *user, uint64_t group, json_t *volume)
+{
+    const struct managed_volume *v = managed_peek(user, group);
+    if (!v)
+        return;
+
+    json_put_text(volume, "effective_class", classes_of_volume(v));
+    json_put_flag(volume, "heal_on_any_class", v->record.heals_on_any_class);
+}
+
 static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
 {
     const struct manager *m = user;
@@ -164,6 +174,7 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.heal_after_ns = settings_heal_after_ns(m);
     overview->in.heal_pause = m->term.heal_pause;
     overview->in.restarting = nodes_restarting_host(m->term.catalog);
+    TEXT_SET(overview->in.default_class, classes_default(m).s);
     overview->in.leftovers = m->leftovers;
     overview->in.host_reports = m->host_reports;
     overview->in.host_records = catalog_all(m->term.catalog, HOST_KIND);
@@ -175,6 +186,7 @@ void overview_take(struct manager *m, struct overview *overview)
     overview->in.rewrite_obstacle = rewrite_obstacle;
     overview->in.trash_entry = describe_trash_entry;
     overview->in.locality_state = locality_state;
+    overview->in.add_class = add_class;
     overview->in.last_backup = describe_last_backup;
     overview->in.user = m;
     overview->in.leading_since_ns = m->term.started_ns;

@@ -28,7 +28,8 @@ function usage({ capacity, disks }) {
         h("p", h("span.value", format.size(first.available_bytes)), muted(leftFor(first))),
         others.map((one) => h("p", `or ${format.size(one.available_bytes)}`, muted(leftFor(one)))),
         classes.length > 1 && h("ul.legend", classes.map((one) =>
-            h("li", h("strong", one.name), format.size(one.available_bytes), muted(leftFor(one))))),
+            h("li", h("strong", one.name), one.name === capacity.default_class && muted("default"),
+                format.size(one.available_bytes), muted(leftFor(one))))),
         bar(total, [data, "data"], [snapshots, "snapshots"], [trash, "trash"]),
         h("ul.legend",
             entry("write", "Volumes", data),

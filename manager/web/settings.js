@@ -18,6 +18,7 @@ const SETTING_HINTS = {
     "lease": "How long a front end keeps a volume after it fails, before another one takes over.",
     "keep-trash": "How long a deleted volume can be undeleted.",
     "default-clients": "The clients that a new volume admits, such as all.",
+    "default-class": "The class of disks of a new volume, such as ssd, or any or auto.",
 };
 
 /* The values of base/api/resync_rate.h, in bytes per second. */
@@ -30,7 +31,7 @@ function settingValue({ name, value }) {
 }
 
 function settingField([name, value]) {
-    return ["on", "off"].includes(value) && name !== "default-clients"
+    return ["on", "off"].includes(value) && !name.startsWith("default-")
         ? choice(name, name, value, [["on", "on"], ["off", "off"]], SETTING_HINTS[name])
         : optionalField(name, { name, value }, SETTING_HINTS[name]);
 }

@@ -62,6 +62,13 @@ function classField(chosen) {
     return choice("Class of disks", "class", chosen, classChoices(chosen));
 }
 
+function newClassField() {
+    const usual = state.status.value?.capacity.default_class;
+    const others = classChoices("").map(([name, text]) => [name || "any", text]);
+    return choice("Class of disks", "class", "",
+        [["", usual ? `Default (${usual})` : "Default"], ...others]);
+}
+
 export function clientsField(attributes) {
     return optionalField("Admitted clients", { name: "clients", ...attributes },
         "Hosts, clients, all or plain:NETWORK/BITS, separated by commas.");
@@ -86,7 +93,7 @@ export function createVolume() {
         body: (templates) => [
             field("Name", { name: "name" }, NAME_HINT),
             h("div.pair", field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
-                classField("")),
+                newClassField()),
             replicasField(),
             sectorField(),
             templateField(templates),
@@ -136,6 +143,7 @@ export async function patch(volume, changes, acceptedKinds) {
 export function changeVolume(volume) {
     /* The leader may not know the locality yet, which is on by default. */
     const old = { name: volume.name, ...propertyTexts({ locality: true, ...volume }) };
+    old.class = volume.effective_class ?? old.class;
     ask({
         title: `Properties of ${volume.name}`,
         confirm: "Save",

@@ -257,7 +257,12 @@ def classes(lab):
     csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", volume_id=v, mutable_parameters=tape)
     csi.ControllerModifyVolume(volume_id=v, mutable_parameters={"class": "any"})
     require(not lab.volume(v)["class"], "the volume has kept its class")
-    csi.delete(clone, v)
+
+    lab.api("PATCH", "settings", {"default-class": "fast"})
+    usual, anywhere = csi.create("usual"), csi.create("anywhere", parameters={"class": "any"})
+    require([lab.volume(i)["class"] for i in (usual, anywhere)] == ["fast", ""], "wrong defaults")
+    lab.api("PATCH", "settings", {"default-class": "auto"})
+    csi.delete(clone, v, usual, anywhere)
 
 
 def witnesses(lab):

@@ -46,7 +46,7 @@ const struct expectation expectations[] = {
     {"rename",              "n R R n . R . . . . . . . R . ."},
     {"read-only",           "n R R n R . R R R R . . . . . R"},
     {"sector-size",         "n R R n R R . . . R . R R R . R"},
-    {"limit locality allow",
+    {"limit locality heal-any allow",
                             "n R R n . . . . . . . . . . . ."},
     {"replicas-1 replicas-2 replicas-3 move move-cancel",
                             "n . . n . . . . . . . . . . . ."},

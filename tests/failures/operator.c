@@ -219,11 +219,23 @@ json_t *operator_read_state(void)
                                         "GET /v1/tokens",
                                         "GET /v1/clients",
                                         "GET /v1/users"};
-    static const char *const keys[] = {
-        "id",          "name",       "size_bytes", "replicas",
-        "attached_to", "read_only",  "clients",    "iops_limit",
-        "class",       "base",       "rollback",   "part_count",
-        "maintenance", "restarting", "locality",   "sector_size_bytes"};
+    static const char *const keys[] = {"id",
+                                       "name",
+                                       "size_bytes",
+                                       "replicas",
+                                       "attached_to",
+                                       "read_only",
+                                       "clients",
+                                       "iops_limit",
+                                       "class",
+                                       "base",
+                                       "rollback",
+                                       "part_count",
+                                       "maintenance",
+                                       "restarting",
+                                       "locality",
+                                       "sector_size_bytes",
+                                       "heal_on_any_class"};
     json_t *state = json_array(), *item;
     for (size_t i = 0, n; i < ARRAY_LEN(lists); i++) {
         json_t *list = operator_must(lists[i]);

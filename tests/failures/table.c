@@ -56,6 +56,8 @@ const struct command commands[] = {
         {DB, "'iops_limit':5000"}},
     {"locality", "PATCH " DB " {'locality':false}",
         {DB, "'locality':false"}},
+    {"heal-any", "PATCH " DB " {'heal_on_any_class':true}",
+        {DB, "'heal_on_any_class':true"}},
     {"allow", "PATCH " DB " {'clients':[]}",
         {DB, "!'app'"}, .before = {"PATCH " DB " {'clients':['app']}"}, .closes_db = true},
     {"replicas-1", "PATCH " DB " {'replicas':1}",

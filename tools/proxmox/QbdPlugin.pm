@@ -630,7 +630,8 @@ sub status {
     my $status = qbd({ limit_s => $LIMIT_S{status} }, qw(status --json));
     die "no manager of qbd leads; see qbd status\n" if !$status->{leader};
 
-    my ($space, $wanted) = ($status->{capacity}, $scfg->{'qbd-class'} // 'any');
+    my $space = $status->{capacity};
+    my $wanted = $scfg->{'qbd-class'} // $space->{default_class} // 'any';
     $space = first { $_->{name} eq $wanted } $space->{classes}->@* if $wanted ne 'any';
     die "qbd has no disk of the class $wanted; see qbd disk list\n" if !$space;
 

@@ -296,6 +296,8 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     json_object_set_new(o, "erasure", json_text_or_null(label_is_coded(label) ? ERASURE_NAME : ""));
     json_put_text(o, "class", label->disk_class);
+    if (in->add_class)
+        in->add_class(in->user, g->id, o);
     json_put_flag(o, "csi_deleted", claim_is_deleted(label, g->id));
     json_put_flag(o, "csi_luks", claim_has_luks_header(label->name));
     json_put_flag(o, "secondary", label->mirror_role != MIRROR_PRIMARY);

@@ -50,7 +50,8 @@ struct health_input {
     /* The remaining fields are optional. They are zero if no manager leads. */
     const char *leader;              /* The name of the leading manager. */
     const struct health_disk *disks; /* One for each of inventory->disks. */
-    const char *restarting;          /* The host that has the turn to restart its daemons. */
+    char default_class[DISK_CLASS_BYTES];
+    const char *restarting; /* The host that has the turn to restart its daemons. */
     uint64_t heal_after_ns, leading_since_ns;
     const struct plan_outlook *outlooks; /* One for each disk. NULL if no disk needs healing. */
     enum plan_pause heal_pause;
@@ -85,6 +86,8 @@ struct health_input {
     /* Returns the `locality_state` of a VOLUME that lacks a local copy, or NULL if it is unknown.
      */
     const char *(*locality_state)(void *user, uint64_t group);
+    /* Adds the members `effective_class` and `heal_on_any_class` to a VOLUME. */
+    void (*add_class)(void *user, uint64_t group, json_t *volume);
     /* Returns the member `last_backup` of a VOLUME. */
     json_t *(*last_backup)(void *user, uint64_t group);
     void *user;

@@ -121,6 +121,8 @@ struct obstacle_text {
     const char *cause, *remedy;
 };
 struct obstacle_text health_obstacle_text(enum fit fit);
+/* Returns the obstacle's remedy, and the ways around the volume's class that would help. */
+struct advice health_obstacle_remedy(struct plan_obstacle o);
 const char *health_pause_text(enum plan_pause heal_pause);
 
 /* ---- layout.c ---- */

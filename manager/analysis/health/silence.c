@@ -15,8 +15,9 @@ struct obstacle_text health_obstacle_text(enum fit fit)
     static const struct obstacle_text texts[] = {
         [FIT_SAME_HOST] = {"every host with a usable disk already has a replica of the volume",
                            "Add a disk on a host that has no working replica of the volume."},
-        [FIT_OTHER_CLASS] = {"no other host has a usable disk of the volume's class",
-                             "Add a disk of that class, or run `qbd volume set NAME class any`."},
+        [FIT_OTHER_CLASS] =
+            {"no other host has a usable disk of the volume's class",
+             "Add a disk of that class on a host that has no working replica of the volume."},
         [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
                            "Add a disk in a rack that has no replica of the volume."},
         [FIT_DRAINING] = {"it is drained",
@@ -32,6 +33,30 @@ struct obstacle_text health_obstacle_text(enum fit fit)
     return texts[fit < FIT_SAME_HOST || fit > FIT_NO_ROOM ? FIT_SAME_HOST : fit];
 }
 
+/* Returns "" or a sentence that follows the remedy. */
+static const char *advice_for_class(struct plan_obstacle o)
+{
+    static const char *const texts[] = {
+        [PLAN_CLASS_NONE] = "",
+        [PLAN_CLASS_INNOCENT] = "",
+        [PLAN_CLASS_STOPS_HEALING] =
+            " Or run `qbd volume set NAME heal-on-any-class on`, so that only the lost replica "
+            "uses another class until its own has room.",
+        [PLAN_CLASS_STOPS_DRAIN] =
+            " Or move the whole volume with `qbd volume set NAME class CLASS`.",
+        [PLAN_CLASS_AWAITS_COPY] =
+            " A replica that is on another class meanwhile then moves by itself."};
+    return texts[o.class_part];
+}
+
+struct advice health_obstacle_remedy(struct plan_obstacle o)
+{
+    bool names_class = o.class_part == PLAN_CLASS_NONE || o.fit == FIT_OTHER_CLASS;
+    return advice_format("%s%s%s", health_obstacle_text(o.fit).remedy,
+                         names_class ? "" : " A new disk must have the volume's class.",
+                         advice_for_class(o));
+}
+
 const char *health_pause_text(enum plan_pause heal_pause)
 {
     return heal_pause == PLAN_PAUSE_RACK_AWAY ? "a whole rack is unreachable"
@@ -45,15 +70,20 @@ static struct advice describe_obstacle(const struct health_input *in, struct pla
     const struct node *disk =
         o.fit >= FIT_SAME_RACK ? &in->inventory->disks.at[o.disk]->node : NULL;
 
-    if (o.fit == FIT_OTHER_CLASS)
-        return advice_format("%s. %s", health_obstacle_text(o.fit).cause,
-                             health_obstacle_text(o.fit).remedy);
-    if (!disk || (o.fit == FIT_DOWN && strcmp(disk->host, host) == 0))
-        return advice_format("no other host can take them. Add a disk on %s with `qbd disk add "
-                             "DRIVE`, or add a host.",
-                             host);
-    struct obstacle_text text = health_obstacle_text(o.fit);
-    return advice_format("they need %s, but %s. %s", disk->name, text.cause, text.remedy);
+    if (disk && (o.fit != FIT_DOWN || strcmp(disk->host, host) != 0))
+        return advice_format("they need %s, but %s. %s", disk->name,
+                             health_obstacle_text(o.fit).cause, health_obstacle_remedy(o).s);
+
+    const char *of_class = o.class_part == PLAN_CLASS_NONE ? "" : " of their class";
+    const char *cause = o.class_part == PLAN_CLASS_STOPS_HEALING
+                            ? health_obstacle_text(FIT_OTHER_CLASS).cause
+                            : "no other host can take them";
+
+    if (health_host_is_down(in, host))
+        return advice_format("%s. Bring the host back, or add a host with a disk%s.%s", cause,
+                             of_class, advice_for_class(o));
+    return advice_format("%s. Add a disk%s on %s with `qbd disk add DRIVE`, or add a host.%s",
+                         cause, of_class, host, advice_for_class(o));
 }
 
 static struct advice describe_unplaced(const struct health_input *in, struct plan_outlook o,

@@ -490,6 +490,8 @@ void health_add_available(const struct health_input *in, struct layout_counts la
     json_object_set_new(capacity, "layouts", json_array());
     set_available(in, "", layouts, capacity);
     json_object_set_new(capacity, "classes", health_sort(classes));
+    if (in->default_class[0])
+        json_put_text(capacity, "default_class", in->default_class);
 }
 
 /* ---- the hosts that a new volume needs ---- */

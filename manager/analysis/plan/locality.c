@@ -72,6 +72,7 @@ static bool fits_with_margin(const struct planner *p, struct search s, uint32_t 
 static bool can_replace_witness(struct planner *p, const struct plan_group *g, uint32_t to)
 {
     struct search s = place_search(g, planner_witness_mask(g), 3);
+    s.predecessor = &g->voter[g->voter[0].is_witness]; /* A copy, whose class the new one keeps. */
     bool can = fits_with_margin(p, s, to);
 
     for (unsigned i = 0; can && i < s.kept.n; i++) {

@@ -58,6 +58,7 @@ struct search place_successor(const struct plan_group *g, unsigned voter,
 {
     struct search s = place_search(g, 1u << voter, planner_copies(g));
     s.for_witness = g->voter[voter].is_witness;
+    s.predecessor = &g->voter[voter];
     s.purpose = purpose;
 
     /* The temporary fragments are kept for a voter that is away, so its successor needs none. */
@@ -148,6 +149,35 @@ bool place_suits_member(const struct planner *p, const struct plan_group *g, uin
     return is_witness || g->is_catalog || place_suits_class(p, g->class_id, disk);
 }
 
+bool place_is_stray(const struct planner *p, const struct plan_group *g,
+                    const struct plan_member *m)
+{
+    return m->disk != PLAN_NONE && !place_suits_member(p, g, m->disk, m->is_witness);
+}
+
+bool place_only_changes_class(const struct planner *p, const struct plan_group *g,
+                              const struct plan_member *m)
+{
+    if (!place_is_stray(p, g, m) || m->state != PLAN_MEMBER_COMPLETE)
+        return false;
+
+    const struct plan_disk *d = &p->in->disks[m->disk];
+    return !d->only_witnesses && !d->draining && d->condition != PLAN_DISK_FAILING;
+}
+
+static bool suits_search(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    if (s->for_witness || s->group->is_catalog)
+        return true;
+    if (s->crosses_classes)
+        return place_suits_class(p, 0, disk);
+
+    uint32_t class_id = s->group->class_id;
+    if (class_id == 0 && p->has_classes && s->predecessor && s->predecessor->disk != PLAN_NONE)
+        class_id = p->in->disks[s->predecessor->disk].class_id;
+    return place_suits_class(p, class_id, disk);
+}
+
 /* T20: a disk may have one copy and one witness of a group. */
 static bool has_blocking_member(const struct search *s, uint32_t disk)
 {
@@ -184,11 +214,22 @@ static uint64_t overhead_of_source(const struct planner *p, const struct plan_gr
     return 0;
 }
 
+/* Whatever moves a working copy to its class, it must leave room for the volumes that are there.
+ * A copy that returns after healing had its space there before, and may therefore take more. */
+static enum space_purpose purpose_of(const struct planner *p, const struct search *s)
+{
+    if (!s->predecessor || !place_only_changes_class(p, s->group, s->predecessor))
+        return s->purpose;
+
+    enum space_purpose limit = s->group->heals_on_any_class ? SPACE_FOR_VOLUME : SPACE_FOR_BALANCE;
+    return s->purpose > limit ? s->purpose : limit;
+}
+
 static struct space_demand demand_of(const struct planner *p, const struct search *s)
 {
     uint64_t bytes = planner_bytes(s->group, s->for_witness) + s->extra_bytes;
     return (struct space_demand){
-        .purpose = s->purpose,
+        .purpose = purpose_of(p, s),
         .bytes = bytes,
         .map_bytes = space_map_bytes(bytes, s->group->size_bytes, overhead_of_source(p, s->group)),
         .adds_member = true,
@@ -273,7 +314,7 @@ static enum fit fit_without_drain(const struct planner *p, const struct search *
     if (d->state == PLAN_DISK_LOST && (d->is_removed || s->tolerated < TOLERATE_LOST))
         return FIT_LEAVING;
 
-    bool suits = place_suits_member(p, s->group, disk, s->for_witness);
+    bool suits = suits_search(p, s, disk);
     if (!suits && d->only_witnesses)
         return FIT_LEAVING;
 
@@ -346,7 +387,7 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
         if (fit == FIT_OK)
             s->kept.disk[s->kept.n++] = disk;
         else if (s->n_avoided == 0 && fit > p->obstacle.fit)
-            p->obstacle = (struct plan_obstacle){fit, disk};
+            p->obstacle = (struct plan_obstacle){fit, .disk = disk};
     }
 
     /* Then replace them with the best disks, which may be busy with other moves. */
@@ -511,13 +552,13 @@ int plan_place_span(const struct plan_input *in, const struct membership *lead,
     }
 
     for (uint32_t i = 0; i < span->n_groups && err == 0; i++) {
-        p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+        p.obstacle = NO_OBSTACLE;
         err = place_group(&p, &added[i].group, ret_disk[i]);
 
         /* Growing stores no data, and the volume's other parts are on such disks too. */
         if (err < 0 && (l.n_spans > 1 || in->ignores_fill)) {
             added[i].group.ignores_data = true;
-            p.obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+            p.obstacle = NO_OBSTACLE;
             err = place_group(&p, &added[i].group, ret_disk[i]);
         }
 

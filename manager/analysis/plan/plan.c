@@ -6,6 +6,7 @@
  * - A copy leaves only for a complete copy, or because fewer copies are wanted.
  * - A voter of a coded group leaves only for a learner at its position (E13), unless it is lost
  *   and healing needs the space of the temporary fragments (E15).
+ * - A group with a class gets a copy on another class only for a lost one, if it allows that.
  * - All learners of a group are promoted in one step.
  * - A group is left with two voters only if the third one is lost, and no disk can replace it. */
 #include <stdlib.h>
@@ -15,9 +16,17 @@
 
 #define CATALOG_VOTERS_MAX 5u
 
-/* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. DEAD includes a
- * silent voter that blocks writes (T7), and DRAINING a disk that is failing or unsuitable. */
-enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
+/* How strongly a voter should leave. From LEAVE_STRAY on, it needs a successor. DEAD includes a
+ * silent voter that blocks writes (T7), and DRAINING a disk that is failing. */
+enum leave {
+    LEAVE_NO,
+    LEAVE_FOR_ROOM,
+    LEAVE_INCOMPLETE,
+    LEAVE_STRAY,
+    LEAVE_DRAINING,
+    LEAVE_MOVED,
+    LEAVE_DEAD
+};
 
 /* Returns true if healing should replace the member. A maintenance, or a pause after a mass
  * failure, delays that for a disk that is only silent. */
@@ -42,7 +51,7 @@ static bool is_losing_disk(const struct planner *p, const struct plan_member *m)
 static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
                             const struct plan_member *m)
 {
-    return is_losing_disk(p, m) || !place_suits_member(p, g, m->disk, m->is_witness);
+    return is_losing_disk(p, m) || place_is_stray(p, g, m);
 }
 
 /* T7: with a full witness, the volume takes no writes until it has its second copy again. The copy
@@ -68,8 +77,10 @@ static enum leave leave_of(const struct planner *p, const struct plan_group *g, 
         return LEAVE_DEAD;
     if (g->has_move && g->move_from == m->disk)
         return LEAVE_MOVED;
-    if (must_leave_disk(p, g, m))
+    if (is_losing_disk(p, m))
         return LEAVE_DRAINING;
+    if (place_is_stray(p, g, m))
+        return LEAVE_STRAY;
 
     if (m->state != PLAN_MEMBER_COMPLETE)
         return LEAVE_INCOMPLETE;
@@ -124,9 +135,33 @@ static enum space_purpose purpose_of_successor(const struct planner *p, const st
 static bool needs_successor(const struct planner *p, const struct plan_group *g)
 {
     for (unsigned i = 0; i < g->n_voters; i++)
-        if (leave_of(p, g, i) >= LEAVE_DRAINING)
+        if (leave_of(p, g, i) >= LEAVE_STRAY)
             return true;
     return false;
+}
+
+/* Returns the copies whose successors may be on another class, if the group allows that. A copy
+ * that has healed onto another class must also be able to leave a disk there. */
+static unsigned copies_to_heal(const struct planner *p, const struct plan_group *g)
+{
+    unsigned mask = 0;
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        enum leave leave = leave_of(p, g, i);
+        bool loses_refuge = leave == LEAVE_DRAINING && place_is_stray(p, g, &g->voter[i]);
+        mask |= (unsigned)(leave == LEAVE_DEAD || loses_refuge) << i;
+    }
+    return mask & ~planner_witness_mask(g);
+}
+
+/* Only the loss of a voter leaves a group with two. */
+static bool needs_healing(const struct planner *p, const struct plan_group *g)
+{
+    return g->n_voters == 2 || copies_to_heal(p, g) != 0;
+}
+
+static bool successor_may_cross(const struct planner *p, const struct plan_group *g, unsigned voter)
+{
+    return g->class_id == 0 || (g->heals_on_any_class && (copies_to_heal(p, g) >> voter & 1));
 }
 
 /* Counts the broken placement rules among the voters that are not in `without`. */
@@ -304,6 +339,7 @@ static bool has_place_without_move(const struct planner *p, const struct plan_gr
     settled.n_learners = 0;
     struct search s = place_successor(&settled, voter, purpose_of_successor(p, g, voter));
     s.is_required = s.counts_freed = true;
+    s.crosses_classes = successor_may_cross(p, g, voter);
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++)
         if (place_fit(p, &s, disk) == FIT_OK)
             return true;
@@ -358,6 +394,7 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
     case LEAVE_MOVED:
         return PLAN_MOVE;
     case LEAVE_DRAINING:
+    case LEAVE_STRAY:
         return PLAN_DRAIN;
     case LEAVE_FOR_ROOM:
         return PLAN_ROOM;
@@ -384,8 +421,13 @@ static bool yields_to_writes(const struct planner *p, const struct plan_group *g
 static bool learner_cannot_finish(const struct planner *p, const struct plan_group *g,
                                   const struct plan_member *m)
 {
-    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || must_leave_disk(p, g, m))
+    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || is_losing_disk(p, m))
         return true;
+
+    bool may_stray = g->heals_on_any_class && needs_healing(p, g);
+    if (place_is_stray(p, g, m) && !(may_stray && place_suits_class(p, 0, m->disk)))
+        return true;
+
     return m->state != PLAN_MEMBER_COMPLETE && planner_is_up(p, m->disk) &&
            (g->memory.is_stalled || yields_to_writes(p, g, m));
 }
@@ -460,7 +502,11 @@ static enum fit choose_learners(struct planner *p, struct search *s, enum space_
                                 struct plan_step *step)
 {
     s->is_required = true;
-    enum fit fit = choose_avoiding(p, s, step);
+    enum fit fit = classes_choose_own(p, s, step);
+    if (fit >= FIT_BUSY)
+        return fit;
+
+    fit = choose_avoiding(p, s, step);
     if (fit == FIT_NO_ROOM && purpose != SPACE_FOR_BALANCE) {
         s->purpose = purpose;
         s->counts_freed = true;
@@ -470,7 +516,9 @@ static enum fit choose_learners(struct planner *p, struct search *s, enum space_
     if (fit < FIT_BUSY && s->group->awaits_drop && planner_copies(s->group) == 2)
         return FIT_BUSY; /* A disk may be changing its role. */
 
-    return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
+    /* A change of class must not push other volumes onto fuller disks. */
+    bool may_evict = !s->predecessor || !place_only_changes_class(p, s->group, s->predecessor);
+    return fit == FIT_NO_ROOM && may_evict && room_make(p, s) ? FIT_BUSY : fit;
 }
 
 /* Finds a disk for the learner that will replace this voter, and adds it to the step. A copy is
@@ -486,21 +534,24 @@ static enum fit find_successor(struct planner *p, const struct plan_group *g, un
     struct search s = place_successor(g, voter, SPACE_FOR_HEALING);
     step->position = m->position;
 
+    /* The outlook of a silent disk is that of the time when its healing begins. */
+    bool will_fail = p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
+    s.crosses_classes = successor_may_cross(p, g, voter) || (will_fail && g->heals_on_any_class);
+
     /* The operator has named the target, so no other disk is considered. */
     if (step->reason == PLAN_MOVE && g->move_to != PLAN_NONE) {
         step->add[step->n_add++] = g->move_to;
         step->adds_witness = s.for_witness;
-        p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
+        p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), .disk = g->move_to};
         return p->obstacle.fit;
     }
 
     enum fit fit = choose_learners(p, &s, is_optional ? SPACE_FOR_BALANCE : purpose, step);
-    has_failed |= p->only_checks && step->reason == PLAN_HEAL && !planner_is_up(p, m->disk);
     if (fit >= FIT_BUSY || step->reason == PLAN_SPREAD)
         return fit;
 
     /* A copy's successor may fit only on the witness's host or rack. */
-    enum plan_reason reason = has_failed                 ? PLAN_HEAL
+    enum plan_reason reason = has_failed || will_fail    ? PLAN_HEAL
                               : must_leave_disk(p, g, m) ? PLAN_DRAIN
                                                          : PLAN_MOVE;
     /* An accepted move must remain possible when its source returns, or its drain is canceled. */
@@ -521,6 +572,7 @@ static enum fit find_learners(struct planner *p, const struct plan_group *g, uns
 {
     struct search s = place_search(g, without, n_copies);
     bool lacks_voter = g->n_voters == 2;
+    s.crosses_classes = g->heals_on_any_class && lacks_voter && plan_count_voters(n_copies) == 3;
     enum fit fit = choose_learners(
         p, &s, lacks_voter || g->is_catalog ? SPACE_FOR_REDUNDANCY : SPACE_FOR_HEALING, step);
 
@@ -685,6 +737,32 @@ static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
     return wanted > 2 && start_step(p, g, witness_give_disk(p, g, &step), &step);
 }
 
+/* Returns the present obstacle, and says what the group's class has to do with it. `lost` is a
+ * mask of the copies that healing has to replace. */
+static struct plan_obstacle explain_obstacle(const struct planner *p, const struct plan_group *g,
+                                             unsigned lost)
+{
+    struct plan_obstacle o = p->obstacle;
+    if (g->class_id == 0)
+        return o;
+
+    o.class_part = PLAN_CLASS_INNOCENT;
+    if (lost != 0 || g->n_voters == 2) {
+        if (!g->heals_on_any_class && classes_other_would_fit(p, g, lost))
+            o.class_part = PLAN_CLASS_STOPS_HEALING;
+        return o;
+    }
+
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        enum leave leave = g->voter[i].is_witness ? LEAVE_NO : leave_of(p, g, i);
+        if (leave == LEAVE_STRAY)
+            o.class_part = PLAN_CLASS_AWAITS_COPY;
+        else if (leave == LEAVE_DRAINING && classes_other_would_fit(p, g, 1u << i))
+            o.class_part = PLAN_CLASS_STOPS_DRAIN;
+    }
+    return o;
+}
+
 /* Plans the next step of one group. Returns true if the group has work that rebalancing must wait
  * for. */
 static bool plan_group(struct planner *p, const struct plan_group *g)
@@ -693,7 +771,7 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
     if (g->n_learners > 0)
         return continue_move(p, g) < PLAN_ROOM;
 
-    p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+    p->obstacle = NO_OBSTACLE;
     if (g->busy || p->has_step[g - p->in->groups])
         return needs_successor(p, g);
 
@@ -712,8 +790,8 @@ static bool plan_group(struct planner *p, const struct plan_group *g)
 
     /* No step is possible. The status reports the obstacle. */
     if (!has_wanted_shape(g) || needs_successor(p, g))
-        p->out.unplaced[p->out.n_unplaced++] =
-            (struct plan_unplaced){(uint32_t)(g - p->in->groups), p->obstacle};
+        p->out.unplaced[p->out.n_unplaced++] = (struct plan_unplaced){
+            (uint32_t)(g - p->in->groups), explain_obstacle(p, g, copies_to_heal(p, g))};
     return false;
 }
 
@@ -842,7 +920,7 @@ static void foresee_voter(struct planner *p, const struct plan_group *g, unsigne
         g = &settled;
     }
 
-    p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+    p->obstacle = NO_OBSTACLE;
     if (!planner_has_majority(g)) {
         o->n_without_majority++;
     } else if (g->n_learners > 0 || (g->is_catalog && g->n_voters > 3) ||
@@ -850,7 +928,8 @@ static void foresee_voter(struct planner *p, const struct plan_group *g, unsigne
         o->n_placeable += !g->is_catalog;
     } else {
         o->n_unplaced++;
-        o->obstacle = p->obstacle;
+        bool loses_copy = !g->voter[voter].is_witness && !planner_is_up(p, g->voter[voter].disk);
+        o->obstacle = explain_obstacle(p, g, loses_copy ? 1u << voter : copies_to_heal(p, g));
     }
 }
 
@@ -885,7 +964,8 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
         [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
         [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
-                             "no other host has a disk of the volume's class"},
+                             "no other host has a disk of the volume's class; add one, or see "
+                             "class and heal-on-any-class in `qbd volume set --help`"},
         [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
         [FIT_DRAINING] = {"the target disk is draining",
                           "the disks that could take it are drained; add a disk, or run `qbd disk "

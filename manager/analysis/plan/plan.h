@@ -88,11 +88,13 @@ struct plan_group {
     uint64_t witness_bytes; /* What its witness holds, or a member's temporary fragments. */
     uint32_t stripe_set;    /* The index of the first group of its stripe set. */
     uint32_t class_id;      /* The class of the disks that it may use, or 0 for all. */
-    bool is_catalog;        /* The planner chooses its number of voters: 1, 3 or 5. */
-    bool is_coded;          /* Its members count as three copies, but each has a position (E13). */
-    bool is_deleted;        /* It is part of the trash, so no purge makes room for it. */
-    bool busy;              /* A command is under way, or the reports are stale. It gets no step. */
-    uint8_t n_wanted;       /* The copies that the operator wants, or 0 to keep the present ones. */
+    /* A lost copy may be replaced on another class. The new copy returns when it can. */
+    bool heals_on_any_class;
+    bool is_catalog;  /* The planner chooses its number of voters: 1, 3 or 5. */
+    bool is_coded;    /* Its members count as three copies, but each has a position (E13). */
+    bool is_deleted;  /* It is part of the trash, so no purge makes room for it. */
+    bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
+    uint8_t n_wanted; /* The copies that the operator wants, or 0 to keep the present ones. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. */
@@ -166,10 +168,20 @@ enum fit {
     FIT_OK
 };
 
+/* What the class of a group has to do with its lack of a place. */
+enum plan_class_part {
+    PLAN_CLASS_NONE,     /* The group may use all classes. */
+    PLAN_CLASS_INNOCENT, /* No disk of another class could take the copy either. */
+    PLAN_CLASS_STOPS_HEALING,
+    PLAN_CLASS_STOPS_DRAIN,
+    PLAN_CLASS_AWAITS_COPY, /* A working copy is on another class. */
+};
+
 /* The disk that comes closest to taking a member. */
 struct plan_obstacle {
     enum fit fit;
-    uint32_t disk; /* It is valid from FIT_SAME_RACK on. */
+    uint32_t disk;                   /* It is valid from FIT_SAME_RACK on. */
+    enum plan_class_part class_part; /* Only the planner's results have it. */
 };
 
 struct plan_unplaced {
@@ -294,6 +306,16 @@ struct plan_outlook {
 /* Fills in the outlook of each disk that is not up and sound. `ret` has a zeroed element for every
  * disk. Returns the pause of healing that applies. */
 enum plan_pause plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
+
+/* The bytes that each shard of a disk is going to receive. */
+struct plan_arrivals {
+    uint64_t bytes[PLAN_SHARDS_MAX];
+};
+/* Finds a place for each working copy that is on another class than its group, and has no move
+ * yet. The copies of `last_volume` come last. `ret` has a zeroed element for every disk. Returns a
+ * disk that lacks the room for a copy of that volume, or PLAN_NONE. */
+uint32_t plan_foresee_class_changes(const struct plan_input *in, uint64_t last_volume,
+                                    struct plan_arrivals *ret);
 
 /* Returns 0 for NULL and for "". */
 uint32_t plan_class_id(const char *name);

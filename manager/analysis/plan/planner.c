@@ -278,6 +278,19 @@ static void count_racks(struct planner *p)
     free(racks);
 }
 
+static bool has_several_classes(const struct plan_input *in)
+{
+    uint32_t first = 0;
+    for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
+        if (d->class_id == 0 || d->only_witnesses)
+            continue;
+        if (first != 0 && d->class_id != first)
+            return true;
+        first = d->class_id;
+    }
+    return false;
+}
+
 void planner_init(struct planner *p, const struct plan_input *in)
 {
     *p = (struct planner){
@@ -290,6 +303,7 @@ void planner_init(struct planner *p, const struct plan_input *in)
     if (many_disks_are_away(p))
         p->out.heal_pause = PLAN_PAUSE_MANY_DISKS;
     count_racks(p);
+    p->has_classes = has_several_classes(in);
 
     p->shuffled = must_calloc(in->n_disks, sizeof *p->shuffled);
     p->targets_in_domain = must_calloc(in->n_disks, 2 * sizeof *p->targets_in_domain);

@@ -9,6 +9,8 @@
 /* Rebalancing starts at this distance from the mean fill, in percentage points. */
 #define REBALANCE_START_POINTS 10
 
+#define NO_OBSTACLE ((struct plan_obstacle){.fit = FIT_LEAVING, .disk = PLAN_NONE})
+
 struct shard_load {
     /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
     uint64_t weight_bytes;
@@ -42,6 +44,7 @@ struct planner {
     uint64_t random;
     uint32_t n_racks;      /* Racks with a disk that stays in the cluster. */
     uint32_t n_data_racks; /* Those of them that take copies. */
+    bool has_classes;      /* The disks that take copies have several classes. */
     struct plan_output out;
     uint32_t steps_cap;
     bool *has_step;                /* One for each group. */
@@ -178,6 +181,10 @@ struct search {
     unsigned n_copies; /* After the change. */
     bool for_witness;  /* The search is for one witness instead of the missing copies. */
     unsigned vacated;  /* These voters would leave first, so their disks can take the member. */
+    /* The voter that the member replaces, or NULL. In a group without a class, the new copy keeps
+     * the class of this voter's disk. */
+    const struct plan_member *predecessor;
+    bool crosses_classes; /* A disk of any class will do. */
     enum space_purpose purpose;
     bool counts_freed;    /* As in space_demand. */
     bool accepts_purge;   /* A disk fits even if the trash must first give up space. */
@@ -202,6 +209,12 @@ uint32_t place_domain(const struct planner *p, uint32_t disk);
 bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk);
 bool place_suits_member(const struct planner *p, const struct plan_group *g, uint32_t disk,
                         bool is_witness);
+/* Returns true for a copy on a disk that does not suit its group. */
+bool place_is_stray(const struct planner *p, const struct plan_group *g,
+                    const struct plan_member *m);
+/* Returns true for a stray copy that is in no danger where it is. */
+bool place_only_changes_class(const struct planner *p, const struct plan_group *g,
+                              const struct plan_member *m);
 bool place_has_room(const struct planner *p, const struct search *s, struct plan_shard shard);
 /* Returns the purge after which the disk has room for the search. */
 struct plan_purge place_purge(const struct planner *p, const struct search *s, uint32_t disk);
@@ -217,6 +230,15 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
 /* Chooses a witness, or disks until s->kept has s->n_copies, and appends them to step->add. Returns
  * FIT_OK, or the best fit of any disk for the member that found no place. */
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step);
+
+/* ---- classes.c ---- */
+
+/* Returns true if a disk of another class could take the copy that the group lacks without these
+ * voters. */
+bool classes_other_would_fit(const struct planner *p, const struct plan_group *g, unsigned without);
+/* Like place_choose(), for a search that may cross classes. It tries only the disks that need no
+ * crossing, and a failure changes nothing. */
+enum fit classes_choose_own(struct planner *p, struct search *s, struct plan_step *step);
 
 /* ---- choose.c ---- */
 

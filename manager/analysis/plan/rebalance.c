@@ -17,7 +17,7 @@
 
 struct balance {
     struct planner *planner;
-    uint32_t class_id; /* Only the groups with this class move, among the disks that suit them. */
+    uint32_t class_id; /* Copies move only among the disks of this class. */
     double mean, lowest, highest;
     uint32_t *targets; /* The disks that have a shard below the mean and may start a resync. */
     uint32_t n_targets;
@@ -185,6 +185,8 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     struct planner *p = b->planner;
     uint32_t from = g->voter[voter].disk;
     const struct plan_shard *source = planner_shard(p, g, from);
+    if (p->in->disks[from].class_id != b->class_id || place_is_stray(p, g, &g->voter[voter]))
+        return false;
 
     /* Moving a group that is far smaller than its neighbors changes too little. */
     if (future_fill(source, planner_load(p, g, from)) <= source_fill_min(b) ||
@@ -219,7 +221,7 @@ static void move_groups(struct balance *b, move_fn *move, uint32_t n_max)
     for (uint32_t i = 0; i < min_u64(p->in->n_groups, n_max) && b->highest > source_fill_min(b);
          i++) {
         const struct plan_group *g = &p->in->groups[(first + i) % p->in->n_groups];
-        bool done = g->class_id != b->class_id || !rebalance_may_move(p, g) || choose_packs(p, g);
+        bool done = !rebalance_may_move(p, g) || choose_packs(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
             done = !g->voter[voter].is_witness && move_voter(b, g, voter, move);
     }
@@ -353,14 +355,13 @@ bool rebalance(struct planner *p, bool moves_under_way)
 {
     const struct plan_input *in = p->in;
     uint32_t n_steps = p->out.n_steps;
-    rebalance_class(p, 0);
 
     /* Each class is rebalanced once, at its first disk. */
     for (uint32_t d = 0; d < in->n_disks; d++) {
         uint32_t first = 0;
         while (in->disks[first].class_id != in->disks[d].class_id)
             first++;
-        if (first == d && in->disks[d].class_id)
+        if (first == d)
             rebalance_class(p, in->disks[d].class_id);
     }
 

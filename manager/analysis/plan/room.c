@@ -95,6 +95,7 @@ static uint32_t find_target(const struct planner *p, const struct search *needy,
 
         struct search s = place_successor(g, i, SPACE_FOR_HEALING);
         s.resyncs = false;
+        s.crosses_classes = g->class_id == 0;
         for (uint32_t to = 0; to < p->in->n_disks; to++)
             if (place_fit(p, &s, to) == FIT_OK && !takes_needed_room(p, needy, g, to))
                 return to;
@@ -291,6 +292,16 @@ static bool suits_stripe_set(struct planner *p, const struct search *s, uint32_t
            choose_keeps_stripe_set_spread(p, s->group, from, to);
 }
 
+/* The short list of targets is checked first, because the full choice examines all disks. */
+static bool has_target(struct planner *p, const struct relief *r, const struct search *s,
+                       uint32_t from)
+{
+    for (uint32_t i = 0; i < r->n_targets; i++)
+        if (place_fit(p, s, r->targets[i]) == FIT_OK && suits_stripe_set(p, s, from, r->targets[i]))
+            return true;
+    return false;
+}
+
 /* Adds a move of the voter if its shard is above the limit, and another shard can take it. */
 static void relieve_voter(struct planner *p, struct relief *r, const struct plan_group *g,
                           unsigned voter)
@@ -323,15 +334,15 @@ static void relieve_voter(struct planner *p, struct relief *r, const struct plan
     if (space_admits_fill(fill - RELIEF_MARGIN_POINTS, r->purpose))
         s.extra_bytes += shard->capacity_bytes / 100 * RELIEF_MARGIN_POINTS;
 
-    /* The short list of targets is checked first, because the full choice examines all disks. */
-    struct plan_step step = {0};
-    bool has_target = false;
-    for (uint32_t i = 0; i < r->n_targets && !has_target; i++)
-        has_target = place_fit(p, &s, r->targets[i]) == FIT_OK &&
-                     suits_stripe_set(p, &s, from, r->targets[i]);
+    /* A volume that may use all classes changes the class of a copy only on a nearly full disk. */
+    if (!has_target(p, r, &s, from)) {
+        s.crosses_classes = p->has_classes && g->class_id == 0 && r->purpose != SPACE_FOR_BALANCE;
+        if (!s.crosses_classes || !has_target(p, r, &s, from))
+            return;
+    }
 
-    if (!has_target || place_choose(p, &s, &step) != FIT_OK ||
-        !suits_stripe_set(p, &s, from, step.add[0]))
+    struct plan_step step = {0};
+    if (place_choose(p, &s, &step) != FIT_OK || !suits_stripe_set(p, &s, from, step.add[0]))
         return;
 
     planner_add_move(p, g, PLAN_ROOM, from, step.add[0]);

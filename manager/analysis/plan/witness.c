@@ -32,9 +32,9 @@ static bool is_better(const struct planner *p, const struct search *s, struct pl
 
 enum fit witness_choose(struct planner *p, const struct search *s, struct plan_step *step)
 {
-    struct plan_obstacle best = {FIT_LEAVING, PLAN_NONE};
+    struct plan_obstacle best = NO_OBSTACLE;
     for (uint32_t disk = 0; disk < p->in->n_disks; disk++) {
-        struct plan_obstacle o = {place_fit(p, s, disk), disk};
+        struct plan_obstacle o = {place_fit(p, s, disk), .disk = disk};
         if (is_better(p, s, o, best))
             best = o;
     }
@@ -98,8 +98,11 @@ enum fit witness_make_way(struct planner *p, const struct plan_group *g, unsigne
     struct plan_step target = {0};
     later.vacated = witness;
     later.resyncs = false;
-    if (try_search(p, later, &target) != FIT_OK)
-        return FIT_LEAVING;
+    if (try_search(p, later, &target) != FIT_OK) {
+        copy.crosses_classes = later.crosses_classes = reason == PLAN_HEAL && g->heals_on_any_class;
+        if (!later.crosses_classes || try_search(p, later, &target) != FIT_OK)
+            return FIT_LEAVING;
+    }
 
     /* If the witness can move to a further host, no third copy is needed. It may share the
      * host of a copy that will never return. */

@@ -149,7 +149,7 @@ def create_volume(call, a, target):
     call("POST", "/v1/volumes", body)
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
-    call("PATCH", VOLUME, {"locality": True})
+    call("PATCH", VOLUME, {"locality": True, "heal_on_any_class": False})
     call("PATCH", VOLUME, {"restore": False})
     call("PATCH", VOLUME, {"add_clients": ["unknown"], "remove_clients": ["other"]})
     for _ in range(2):
@@ -342,6 +342,9 @@ def use_hosts(call, b):
     call("POST", "/v1/hosts/{name}/restart", {"force": True, "life_seconds": 3600})
     call("DELETE", "/v1/hosts/{name}/restart")
     call("PATCH", "/v1/disks/{disk}", {"class": "fast"})
+    call("PATCH", "/v1/settings", {"default-class": "fast"})
+    call("GET", "/v1/status")
+    call("PATCH", "/v1/settings", {"default-class": "auto"})
     b.kill("*-disk1")
     wait_until("the disk is down", lambda: call("GET", "/v1/disks/{disk}")["state"] == "down")
     wait_until("a problem has a cause", lambda: "'cause'" in str(call("GET", "/v1/status")))

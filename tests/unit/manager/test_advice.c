@@ -147,7 +147,7 @@ static void expect_new_disk_before_rebuild(json_t *problem)
 TEST(a_lost_disk_without_a_spare_is_one_problem)
 {
     power_off("h3");
-    expect_new_disk_before_rebuild(expect_problem("host_down", "h3", "Add a disk"));
+    expect_problem("host_down", "h3", "add a host with a disk. If the host is lost, then run");
     start("fe3 m3");
     expect_new_disk_before_rebuild(expect_problem("disk_down", "d3", "Add a disk"));
     ask("POST /v1/disks/d3/lost"); /* The command is interrupted after its first step. */
@@ -464,6 +464,7 @@ TEST(space_is_freed_on_full_file_systems)
     }
     expect_problem("requests_fail", "fe1", "Fix the other problems");
     expect_problem("no_space", "", "Make room on the disks");
+    assert_string_equal(json_text(ask("GET /v1/volumes/%" PRIu64, db), "health"), "degraded");
     expect_problem("disk_full", NULL, "Free space on its file system");
     expect_problem("cannot_grow", NULL, "free space on its file system");
     for (unsigned i = 0; i < 3; i++)

@@ -7,6 +7,7 @@
 
 #include "base/api/claim.h"
 #include "base/api/property.h"
+#include "base/proto/disk_class.h"
 #include "base/proto/table.h"
 #include "base/log/log.h"
 #include "base/util/units.h"
@@ -177,7 +178,8 @@ static bool is_set_after_creation(const struct property *p)
 /* Returns the body of the request. It takes the reference to `from`, which may be NULL. */
 static json_t *creation_body(const struct creation *c, int64_t size_bytes, json_t *from)
 {
-    /* Neither the cluster's defaults nor the origin of a clone decide about these properties. */
+    /* The origin of a clone does not decide about these properties. An empty class selects the
+     * cluster's default. */
     json_t *body =
         json_pack("{ss sI so* s[] ss sI}", "name", c->name, "size_bytes", (json_int_t)size_bytes,
                   "from", from, "clients", "class", "", "replicas", (json_int_t)c->replicas);
@@ -188,6 +190,8 @@ static json_t *creation_body(const struct creation *c, int64_t size_bytes, json_
             json_object_set(body, p->member, value);
     }
 
+    if (json_object_get(c->settings, "class") && !*c->disk_class)
+        json_put_text(body, "class", CLASS_ANY);
     if (c->erasure)
         json_object_del(body, "replicas");
     return body;

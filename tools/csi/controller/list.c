@@ -262,6 +262,16 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *d
     return hosts;
 }
 
+/* Returns the class that a new volume with these settings gets, or NULL after an error. */
+static const char *find_class(struct grpc_call *call, json_t *settings)
+{
+    if (json_object_get(settings, "class"))
+        return answer_text(settings, "class");
+
+    json_t *status = managers_ask(call, "GET", NULL, "/v1/status").json;
+    return status ? answer_text(json_object_get(status, "capacity"), "default_class") : NULL;
+}
+
 int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRequest *request,
                             Csi__V1__GetCapacityResponse *response)
 {
@@ -277,10 +287,11 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
             return 0;
     }
 
-    json_t *disks = managers_ask(call, "GET", NULL, "/v1/disks").json;
+    const char *disk_class = find_class(call, settings);
+    json_t *disks = disk_class ? managers_ask(call, "GET", NULL, "/v1/disks").json : NULL;
     if (!disks)
         return -1;
-    json_t *hosts = room_by_host(call, disks, answer_text(settings, "class"));
+    json_t *hosts = room_by_host(call, disks, disk_class);
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
 
     /* A volume with two replicas also needs a third host for its witness. */

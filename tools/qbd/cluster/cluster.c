@@ -162,6 +162,7 @@ int command_cluster(int argc, char **argv)
                     "  resync-floor     The fewest bytes per second of a resync, such as 50M\n"
                     "  resync-ceiling   The most bytes per second of a resync\n"
                     "  default-clients  The client list of new volumes, such as all\n"
+                    "  default-class    The class of new volumes, such as ssd, or any or auto\n"
                     "  keep-trash       How long a deleted volume can be undeleted, such as 7d\n"
                     "  require-tls      Refuse NBD clients without TLS: on or off\n"
                     "  encrypt-data     Encrypt the volumes' data between hosts: on or off\n"

@@ -139,8 +139,10 @@ static void print_space(FILE *f, json_t *o)
     }
 
     json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
-        fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
-                number(one, "disks"), plural(number(one, "disks")));
+        const char *name = json_text(one, "name");
+        fprintf(f, "class:     %s%s has %" PRIu64 " disk%s and ", name,
+                json_text_is(o, "default_class", name) ? " (default)" : "", number(one, "disks"),
+                plural(number(one, "disks")));
         print_available(f, one);
     }
 

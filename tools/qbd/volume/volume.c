@@ -390,6 +390,7 @@ static int show_volume(struct invocation *in)
     add_texts(volume);
     add_locality_texts(in, volume);
     add_backup_text(volume);
+    json_object_set(volume, "class", json_object_get(volume, "effective_class"));
     if (!in->option[VERB_WIDE])
         drop_internal_fields(volume);
 

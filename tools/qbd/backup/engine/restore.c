@@ -225,8 +225,8 @@ static json_t *list_differences(const struct restore_request *rq, json_t *volume
 
     if ((all & LIKE_CLASS) && !json_text_is(volume, "class", m->disk_class))
         json_array_append_new(
-            texts, json_sprintf("too few hosts had a disk of the class %s, so %s may use every "
-                                "disk; qbd volume set %s class CLASS changes that",
+            texts, json_sprintf("too few hosts had a disk of the class %s, so %s has the default "
+                                "class; qbd volume set %s class CLASS changes that",
                                 m->disk_class, rq->name, rq->name));
     return texts;
 }
