@@ -8,7 +8,7 @@
 
 #include "base/proto/client_list.h"
 #include "base/proto/disk_class.h"
-#include "base/proto/resync_rate.h"
+#include "base/api/resync_rate.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "manager/control/control.h"

@@ -14,7 +14,7 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
-#include "base/proto/lost_sector.h"
+#include "base/api/lost_sector.h"
 #include "base/util/mark.h"
 
 #define RANGE_OPS_MAX 64u  /* The most ops of one TRIM or ZERO at a time: 4 GiB. */

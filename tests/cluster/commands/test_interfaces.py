@@ -27,11 +27,12 @@ sys.path.insert(0, str(SOURCE / "tools/packaging"))
 
 import manual  # noqa: E402
 
-# These need lost data or a full disk. Each also stands for the fields below it.
+# These need lost data, a full disk or an older release. Each also stands for the fields below it.
 NOT_PROVOKED = (
     "POST /v1/catalog",
     "DELETE /v1/orphans/{id}",
     "DELETE /v1/volumes/{id} 200.warnings",
+    "POST /v1/upgrade 200.multi_writer_volumes",
     "POST /v1/run-steps",  # These two have only internal fields.
     "POST /v1/site-steps",
     "Orphan",
@@ -145,7 +146,7 @@ class Caller:
 
 def create_volume(call, a, target):
     body = {"name": "db", "size_bytes": 8 * MIB, "replicas": 2, "clients": ["plain:0.0.0.0/0"]}
-    body |= {"class": "any", "sector_size_bytes": 512, **LIMITS}
+    body |= {"class": "any", "sector_size_bytes": 512, "multi_writer": True, **LIMITS}
     call("POST", "/v1/volumes", body)
     call.arguments["id"] = call("POST", "/v1/volumes", body)["id"]
     call("PATCH", VOLUME, body | {"shrink": False, "read_only": False, "csi": False})
@@ -459,6 +460,15 @@ def use_remote_client(call, a):
     client.shutdown()
 
 
+def use_writers_lock(call, a):
+    body = {"name": "locked", "size_bytes": MIB, "clients": ["plain:0.0.0.0/0"]}
+    volume = call("POST", "/v1/volumes", body)["id"]
+    client = nbd.NBD()
+    client.connect_uri(a.uri("locked"))
+    client.pwrite(bytes(4096), 0)
+    call("DELETE", VOLUME + "/attachment?force=true", id=volume)
+
+
 def use_local_client(call, a):
     a.qbd("volume", "create", "local", "4M")
     client = nbd.NBD()
@@ -492,6 +502,7 @@ def scenario(t):
     t.load(a.uri("db"), "--rate", 100, "--offset", 4 * MIB, "--size", MIB).wait_progress(100)
     use_remote_client(call, a)
     use_local_client(call, a)
+    use_writers_lock(call, a)
     a.qbd("scrub", "--now")
     keep_promise("json.txt", outputs(t, call.description, a))
     wait_until("the catalog has three voters", lambda: call("GET", "/v1/catalog")["voters"] == 3)

@@ -66,6 +66,7 @@ def strangers(a, b, guest):
 
 
 def one_command(a, b, guest):
+    a.qbd("volume", "set", "vol1", "multi-writer", "on")
     own = writer(secure(a, "vol1", a))
     command = refusal(b, "vol1").split("`")[1].split()[1:]
     a.qbd(*command)

@@ -58,6 +58,7 @@ def trouble(t, c, uri):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "128M", "--wal-size", "64M", "--extent-size", "64M")
+    c.tool("volume", "set", "vol0", "multi-writer", "on")  # The writer's lock forbids a shrink.
     load = t.load(uri, "--depth", 4, "--rate", 300, "--size", 64 * MIB)
     load.wait_progress(100)
 
