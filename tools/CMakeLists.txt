@@ -13,13 +13,14 @@ endif()
 pkg_check_modules(CURL REQUIRED IMPORTED_TARGET libcurl>=7.77)
 pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 pkg_check_modules(SECCOMP REQUIRED IMPORTED_TARGET libseccomp)
+pkg_check_modules(MAGIC REQUIRED IMPORTED_TARGET libmagic)
 pkg_check_modules(UTIL_LINUX REQUIRED IMPORTED_TARGET blkid mount)
 find_package(Threads REQUIRED)
 
 # qbd and qbd-csi share these folders.
 library(qbd_tools_lib lib/* device/* device USES qbd_analysis
   PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
-  PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX Threads::Threads m)
+  PkgConfig::EXPAT PkgConfig::SECCOMP PkgConfig::UTIL_LINUX PkgConfig::MAGIC Threads::Threads m)
 library(qbd_tools qbd/* qbd/*/engine USES qbd_tools_lib)
 
 # qbd client add writes this unit for machines without qbd, so its text is part of the program.

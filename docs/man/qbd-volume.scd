@@ -51,6 +51,12 @@ qbd volume import debian.qcow2 vm1 --class ssd
 qbd volume export vm1 vm1.qcow2
 ```
 
+Copy a disk from an NBD server. _guide/images.md_ also moves disks that are in use.
+
+```
+qbd volume import nbd://192.0.2.7/disk vm2
+```
+
 Admit only two hosts, which must use TLS:
 
 ```

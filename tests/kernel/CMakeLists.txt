@@ -21,6 +21,10 @@ kernel_test(device_races test_device_races.py)
 kernel_test(image test_image.py)
 kernel_test(libvirt test_libvirt.py)
 kernel_test(libvirt_hook test_libvirt_hook.py)
+kernel_test(move_qemu test_move_guest.py qemu)
+kernel_test(move_libvirt test_move_guest.py libvirt)
+kernel_test(move_lvm test_move_lvm.py)
+kernel_test(compose test_compose.py)
 
 # These tests run with the distribution's default kernel, and with Linux 6.12.
 foreach(name attach client_host device_users exclusive mixed_load outage stock_client)

@@ -10,7 +10,6 @@ test_libvirt_hook.py covers devices.
 """
 import ctypes
 import os
-import re
 import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -20,59 +19,13 @@ import disk_image  # noqa: E402
 from guide import guide  # noqa: E402
 from hosts import Host  # noqa: E402
 from hypervisor import Hypervisor  # noqa: E402
-from qbdtest import SKIPPED, main, require, run, say, wait_until  # noqa: E402
-from vm import Kernel, skip_without  # noqa: E402
+from qbdtest import main, require, run, say, wait_until  # noqa: E402
+from vm import Kernel  # noqa: E402
+from writing_guest import DOMAIN, Guest, skip_without_libvirt  # noqa: E402
 
 PAGE = "virtual-machines"
 CLONE_NEWNET = 0x40000000
 PAUSED = "paused (I/O error)"
-DOMAIN = """
-<domain type='qemu'>
-  <name>vm1</name>
-  <memory unit='MiB'>192</memory>
-  <os><type arch='x86_64' machine='pc'>hvm</type><boot dev='hd'/></os>
-  <features><acpi/></features>
-  <cpu check='none'><model>Westmere</model><feature policy='require' name='rdrand'/></cpu>
-  <on_reboot>destroy</on_reboot>
-  <devices>
-    {disk}
-    <serial type='file'><source path='/run/shared/console' append='on'/></serial>
-    <channel type='file'>
-      <source path='/run/shared/guest.log' append='on'/>
-      <target type='virtio' name='log'/>
-    </channel>
-    <controller type='usb' model='none'/>
-    <memballoon model='none'/>
-  </devices>
-</domain>
-"""
-
-
-class Guest:
-    """The reports of test_libvirt.sh."""
-
-    def __init__(self, t):
-        self.test = t
-
-    def read(self, name):
-        with open(self.test.path(f"shared/{name}"), errors="replace") as f:
-            return f.read()
-
-    def log(self):
-        log, console = self.read("guest.log"), self.read("console")
-        require(
-            "FAILED" not in log and not re.search("I/O error|panic", console),
-            f"the guest has seen an error:\n{log[-1000:]}\n{console[-3000:]}",
-        )
-        return log
-
-    def files(self, verb):
-        return set(re.findall(rf"{verb} (\w{{32}}) (\w+)\.", self.log()))
-
-    def wait_for_writes(self, when):
-        enough = len(self.files("wrote")) + 10
-        wait_until(f"the guest writes {when}", lambda: len(self.files("wrote")) >= enough, 600, 0.5)
-        say(f"the guest writes {when} ({enough} files)")
 
 
 def socket_command(comment):
@@ -170,11 +123,5 @@ def scenario(t):
     check_data(t, first, guest)
 
 
-skip_without("libvirtd", "virsh", "syslinux", "mformat", "mkfs.ext4", "nbdcopy", "qemu-img", "ip")
-if not os.path.exists(disk_image.MBR):
-    print("SKIP: syslinux-common is not installed")
-    sys.exit(SKIPPED)
-if run(["unshare", "--mount", "--net", "--pid", "--fork", "true"], check=False).returncode:
-    print("SKIP: this test needs root, and the permission to create namespaces")
-    sys.exit(SKIPPED)
+skip_without_libvirt()
 main(scenario)

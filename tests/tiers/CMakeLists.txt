@@ -108,6 +108,8 @@ set(rows
   "cluster/backup_history       full     nightly  -     5"
   "cluster/backup_open_guide    nightly  -        -     120"
   "cluster/backup_restore       nightly  nightly  -     25"
+  "cluster/import_*             nightly  -        -     90"
+  "cluster/moving_guide         nightly  -        -     60"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/snapshot_postgres    nightly  -        -     100"

@@ -929,6 +929,9 @@ sub volume_import {
 
     my $disk = new_disk($storeid, $scfg, $wanted->{owner}, $is_taken ? undef : $name);
     my @options = (qw(--quiet --format=raw --sector-size=512), creation_options($scfg, $disk));
+
+    # The stream states its length. A guest's wrong partition table must not prevent its move.
+    push @options, '--allow-short';
     push @options, '--size=' . read_size($stream);
     qbd({ stdin => $stream, limit_s => 0 }, qw(volume import -), $disk->{volume}, @options);
 

@@ -3,21 +3,12 @@
 """Images enter and leave a closed cluster unchanged. A bad image leaves no volume behind."""
 import glob
 import os
-import re
 import signal
 
 from gpt_image import make_image
 from hosts import Host, refused
-from qbdtest import BIN, MIB, SCALE, main, require, run, say, wait_until
-
-IMPORT = "qbd volume import --replicas 1"
-
-
-def shell(host, command, **options):
-    env = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "QBD_ROOT": host.dir}
-    r = run(["bash", "-eo", "pipefail", "-c", command], env=env, cwd=f"{host.dir}/..", **options)
-    r.stderr = re.sub(r"(?m)^(im|ex)ported \d.*\n", "", r.stderr)  # A slow machine shows progress.
-    return r
+from qbdtest import MIB, SCALE, main, require, say, wait_until
+from transfers import IMPORT, shell
 
 
 def bad_images(a):
@@ -26,8 +17,8 @@ def bad_images(a):
     shell(a, "qemu-img create -f qcow2 -b disk.raw -F raw overlay.qcow2")
     shell(a, "qemu-img create -f qcow2 -o data_file=secret split.qcow2 1M")
     shell(a, "qemu-img create -f vmdk -o subformat=monolithicFlat flat.vmdk 1M")
-    shell(a, "qemu-img create -f vpc base.vpc 1M")
-    shell(a, "qemu-img create -f qcow2 -b base.vpc -F vpc on-vpc.qcow2")
+    shell(a, "qemu-img create -f qcow base.qcow 1M")
+    shell(a, "qemu-img create -f qcow2 -b base.qcow -F qcow on-qcow.qcow2")
     shell(a, "cp disk.qcow2 misnamed.raw")
     for source, text in (
         ("misnamed.raw", "has the format qcow2"),
@@ -39,7 +30,7 @@ def bad_images(a):
         ("- </dev/null", "empty"),
         ("disk.gz", "gzip"),
         ("overlay.qcow2", "backing file"),
-        ("on-vpc.qcow2 --follow-backing", "which qemu-img cannot check"),
+        ("on-qcow.qcow2 --follow-backing", "which qemu-img cannot check"),
         ("split.qcow2", "data file"),
         ("flat.vmdk", "--follow-backing"),
         ("flat.vmdk", "refers to another file"),  # The sandbox keeps qemu-img from opening it.
@@ -96,7 +87,8 @@ def partial_files(t, a):
 
 def long_stream(a):
     """The draft must grow, and the data does not end with a whole block."""
-    shell(a, f"echo a >long; truncate -s 1100M long; echo z >>long; {IMPORT} - long <long")
+    shell(a, "echo a >long; truncate -s 1100M long; echo z >>long")
+    shell(a, f"{IMPORT} - long --format raw <long")
     shell(a, "qbd snapshot create long@s; qbd volume export long@s copy")
     shell(a, "qemu-img compare long copy")
 

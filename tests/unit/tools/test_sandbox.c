@@ -42,6 +42,15 @@ TEST(the_program_reaches_only_its_file)
     close(s.file);
 }
 
+TEST(the_program_cannot_raise_its_limits)
+{
+    struct sandbox s = {.file = STDOUT_FILENO, .memory_bytes = 64u << 20, .cpu_s = 7};
+    assert_true(succeeds(s, "ulimit -d 65536 -t 7 && printf -v x %1000000s"));
+    assert_false(succeeds(s, "ulimit -d 65537"));
+    assert_false(succeeds(s, "ulimit -t 9"));
+    assert_false(succeeds(s, "printf -v x %99000000s"));
+}
+
 TEST(the_caller_need_not_be_root)
 {
     int status;

@@ -9,8 +9,10 @@
 #include <linux/capability.h>
 #include <linux/landlock.h>
 #include <seccomp.h>
+#include <signal.h>
 #include <stdio.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -78,6 +80,29 @@ static bool drop_rights(const struct sandbox *s)
     return syscall(SYS_capset, &header, kept) == 0;
 }
 
+static bool lower_limit(int resource, uint64_t soft, uint64_t hard)
+{
+    struct rlimit had;
+    return getrlimit(resource, &had) == 0 &&
+           setrlimit(resource, &(struct rlimit){min_u64(had.rlim_cur, soft),
+                                                min_u64(had.rlim_max, hard)}) == 0;
+}
+
+/* The caller keeps the output in memory, and a damaged image can cause a message for each cluster.
+ * RLIMIT_DATA ignores the addresses that the libraries and malloc() only reserve. */
+static bool limit_resources(const struct sandbox *s)
+{
+    if (!s->writes &&
+        (signal(SIGXFSZ, SIG_IGN) == SIG_ERR ||
+         !lower_limit(RLIMIT_FSIZE, SANDBOX_OUTPUT_MAX_BYTES, SANDBOX_OUTPUT_MAX_BYTES)))
+        return false;
+    if (s->memory_bytes && !lower_limit(RLIMIT_DATA, s->memory_bytes, s->memory_bytes))
+        return false;
+    if (s->cpu_s && !lower_limit(RLIMIT_CPU, s->cpu_s, s->cpu_s + 1))
+        return false;
+    return lower_limit(RLIMIT_CORE, 0, 0);
+}
+
 /* A rule that cannot be added leaves its call forbidden. */
 static void allow_call_if(scmp_filter_ctx filter, int call, unsigned argument, uint32_t mask,
                           uint32_t value)
@@ -128,7 +153,8 @@ static _Noreturn void become_program(const struct sandbox *s, const char *progra
     /* Without PR_SET_NO_NEW_PRIVS, root would get its capabilities back from execve(). */
     bool is_in_dir = !s->dir || chdir(s->dir) == 0;
     bool is_prepared = is_in_dir && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0;
-    if (is_prepared && limit_files(s, program) && drop_rights(s) && limit_calls())
+    if (is_prepared && limit_resources(s) && limit_files(s, program) && drop_rights(s) &&
+        limit_calls())
         execve(program, (char **)argv, (char **)environment);
 
     dprintf(STDERR_FILENO, "cannot run %s in a sandbox: %s\n", program, strerror(errno));

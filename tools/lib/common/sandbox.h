@@ -15,6 +15,9 @@
 /* The exit status if the program could not be started. */
 #define SANDBOX_FAILED CHILD_NOT_STARTED
 
+/* Unless the program may write, its output to a file is cut at this length. */
+#define SANDBOX_OUTPUT_MAX_BYTES (4u << 20)
+
 /* The caller keeps its descriptors. */
 struct sandbox {
     int file;
@@ -23,6 +26,9 @@ struct sandbox {
     const char *dir; /* Its working directory, or NULL. */
     int output, errors;
     int listener; /* A socket that it gets as from systemd's socket activation, or 0. */
+    /* Its limits, or 0 for none. An allocation beyond the first fails, and the second ends the
+     * program with SIGXCPU. A lower limit of the caller stays. */
+    uint64_t memory_bytes, cpu_s;
 };
 
 /* Returns false if the kernel has no Landlock. The program can then open all files of its user. */

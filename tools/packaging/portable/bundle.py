@@ -88,6 +88,14 @@ def add_nbdkit(unpacked):
     return package
 
 
+def add_file_types():
+    """libmagic reads only the database of its own version."""
+    shutil.copy("/usr/lib/file/magic.mgc", PRIVATE)
+    package = installed_package("libmagic-mgc")
+    package.files.append("magic.mgc")
+    return package
+
+
 def add_libraries(names):
     """Adds these libraries, and all that they need. Returns their packages."""
     packages = {}
@@ -155,7 +163,7 @@ def main():
 
         chart = installed_package("libjs-chart.js")
         chart.files.append("chart.min.js, as a part of qbd-manager")
-        write_notice([nbdkit, chart, *libraries])
+        write_notice([nbdkit, chart, add_file_types(), *libraries])
 
 
 main()

@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/lib/common/terminal.h"
+#include "tools/lib/image/image_format.h"
 #include "tools/qbd/manage/output.h"
 
 /* A user who writes a lower rate without a unit does not mean bytes. */
@@ -92,8 +93,12 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_TRASH] = {"trash", .help = "List the deleted volumes that can be undeleted"},
     [VERB_FOLLOW] = {"follow", .help = "Wait for new events, and print one on each line",
                      .letter = 'f'},
-    [VERB_FORMAT] = {"format", "raw|qcow2|vmdk", .help = "The format of FILE (default: its suffix)",
-                     .choices = "raw|qcow2|vmdk"},
+    [VERB_FORMAT] = {"format", "FORMAT",
+                     .help = "raw, qcow2, vmdk, vhdx, vpc, vdi, qed or parallels (default: the "
+                             "suffix of FILE)",
+                     .choices = IMAGE_FORMATS},
+    [VERB_ALLOW_SHORT] = {"allow-short",
+                          .help = "Accept an image that is shorter than its contents say"},
     [VERB_FOLLOW_BACKING] = {"follow-backing",
                              .help = "Also read the other files that the image names"},
     [VERB_ACCESS_MODE] =

@@ -60,6 +60,7 @@ enum verb_option {
     VERB_FOLLOW,
     VERB_FORMAT,
     VERB_FOLLOW_BACKING,
+    VERB_ALLOW_SHORT,
     VERB_ACCESS_MODE,
     VERB_BLOCK,
     VERB_SECRET,

@@ -601,10 +601,12 @@ static int import_volume(struct invocation *in)
     json_t *volume = NULL;
     struct image image = begin_transfer(in, in->argument[0]);
     image.expected_bytes = in->number.size_bytes;
+    image.follows = in->option[VERB_FOLLOW_BACKING];
+    image.allows_short = in->option[VERB_ALLOW_SHORT];
 
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
-    if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
+    if (image_open(&image, &in->why) < 0)
         why_append(&in->why, "no volume was created");
     else
         volume = transfer_import(&in->cluster, &image, in->argument[1], in->properties, &in->why);
@@ -820,10 +822,13 @@ static const struct verb volume_verbs[] = {
      .details = "The clients that the list no longer admits are disconnected."},
     {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
      .property_trait = PROPERTY_AT_CREATION,
-     .options = {VERB_FORMAT, VERB_FOLLOW_BACKING, VERB_SIZE, VERB_QUIET, VERB_JSON},
+     .options = {VERB_FORMAT, VERB_FOLLOW_BACKING, VERB_ALLOW_SHORT, VERB_SIZE, VERB_QUIET,
+                 VERB_JSON},
      .details =
-         "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
-         "contents decide. The default sector size is that of the image's GPT, or 512."},
+         "FILE is an image, a block device, an NBD URI such as nbd://HOST/EXPORT, or - for raw "
+         "data from standard input. If the suffix names no format, the contents decide. A source "
+         "that is in use, incomplete or no disk is refused. The default sector size is that of "
+         "the image's GPT, or 512."},
     {"export", "VOLUME[@NAME] FILE", "Write a volume or a snapshot to a new disk image",
      export_volume, .options = {VERB_FORMAT, VERB_NO_FREEZE, VERB_QUIET},
      .details =

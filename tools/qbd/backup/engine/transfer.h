@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_BACKUP_ENGINE_TRANSFER_H
 #define QBD_TOOLS_QBD_BACKUP_ENGINE_TRANSFER_H
 
-#include "tools/lib/transfer/image.h"
+#include "tools/lib/image/image.h"
 #include "tools/qbd/manage/snapshot.h"
 
 /* Creates a volume from an open image. `properties` has members for POST /v1/volumes, and gets the

@@ -3,22 +3,19 @@
  * draft's token has never changed. Unlike a restore, it deletes the draft after a failure. */
 #include "tools/qbd/backup/engine/transfer.h"
 
-#include <inttypes.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "base/util/must.h"
 #include "base/util/text.h"
-#include "base/util/units.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/engine/restore_internal.h"
 
 /* An import from a stream reserves at most this much beyond the data that it has read. */
 #define RESERVE_AHEAD_MAX_BYTES (UINT64_C(1) << 30)
-static_assert(IMAGE_COUNT_BYTES <= PACK_BYTES, "the count uses a buffer of the import");
-#define GPT_SIGNATURE "EFI PART"
-#define GPT_LAST_SECTOR_OFFSET 32
+static_assert(IMAGE_BUFFER_BYTES <= PACK_BYTES && CONTENTS_HEAD_BYTES <= PACK_BYTES,
+              "the image uses the buffers of the import");
 
 /* One thread reads the image while the other one writes to the volume. */
 struct import {
@@ -26,7 +23,7 @@ struct import {
     struct image *image;
     pthread_mutex_t image_lock, link_lock;
     uint8_t *buffer[2];
-    uint64_t table_bytes;                   /* The size of the disk according to its GPT, or 0. */
+    bool has_failed_read;                   /* image_lock protects it. */
     uint64_t reserved_bytes, written_bytes; /* link_lock protects them. */
 };
 
@@ -55,52 +52,15 @@ static int delete_draft(struct restore *r, struct why *why)
     return err;
 }
 
-/* Returns the image's sector size, and sets table_bytes if the image has a GPT. A GPT's header is
- * in the second sector. Only a GPT proves large sectors: an MBR and many file systems fail with
- * them. */
-static uint32_t read_partition_table(struct import *i)
-{
-    static const uint32_t sizes[] = {SMALL_SECTOR_BYTES, BLOCK_SIZE};
-    for (size_t k = 0; k < ARRAY_LEN(sizes); k++) {
-        const uint8_t *header = i->buffer[0] + sizes[k];
-        uint64_t last;
-        if (memcmp(header, GPT_SIGNATURE, strlen(GPT_SIGNATURE)) != 0)
-            continue;
-
-        memcpy(&last, header + GPT_LAST_SECTOR_OFFSET, sizeof last);
-        i->table_bytes = (last + 1) * sizes[k];
-        return sizes[k];
-    }
-    return SMALL_SECTOR_BYTES;
-}
-
-/* The image's size is UINT64_MAX until the end of a stream has been read. */
-static int check_size(const struct import *i, struct why *why)
-{
-    uint64_t bytes = i->image->size_bytes, expected = i->image->expected_bytes;
-    if (expected && bytes != UINT64_MAX && bytes != expected)
-        return why_set(why, "the image has %" PRIu64 " bytes instead of %" PRIu64 "; get it again",
-                       bytes, expected);
-    if (i->image->size_bytes == 0)
-        return why_set(why, "the image is empty");
-    if (i->image->size_bytes < i->table_bytes)
-        return why_set(why,
-                       "the image is incomplete: it has %s, but its partition table describes %s; "
-                       "get it again, or give --sector-size to ignore that table",
-                       units_size(i->image->size_bytes).s, units_size(i->table_bytes).s);
-    return 0;
-}
-
 static int create_draft(struct import *i, json_t *properties, struct why *why)
 {
     struct restore *r = &i->r;
-    if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0)
+    if (image_read(i->image, i->buffer[0], PACK_BYTES, why) < 0 ||
+        image_check_start(i->image, i->buffer[0], why) < 0)
         return -1;
 
     if (!json_object_get(properties, "sector_size_bytes"))
-        json_put_count(properties, "sector_size_bytes", read_partition_table(i));
-    if (check_size(i, why) < 0)
-        return -1;
+        json_put_count(properties, "sector_size_bytes", i->image->contents.sector_bytes);
 
     /* The draft for a stream of unknown size begins with one region, and grows. */
     uint64_t bytes = i->image->expected_bytes ? i->image->expected_bytes : i->image->size_bytes;
@@ -182,11 +142,17 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
     struct image *im = i->image;
     for (bool more = true; more;) {
         pthread_mutex_lock(&i->image_lock);
+        if (i->has_failed_read) {
+            pthread_mutex_unlock(&i->image_lock);
+            return 0; /* The other thread reports the failure. */
+        }
+
         uint64_t before = im->position;
         int err = task_check(why) < 0 ? -1 : image_skip_hole(im, why);
         uint64_t offset = im->position;
         err = err ? err : image_read(im, i->buffer[index], PACK_BYTES, why);
         task_advance(im->position - before);
+        i->has_failed_read = err;
         more = im->position < im->size_bytes;
         pthread_mutex_unlock(&i->image_lock);
 
@@ -194,6 +160,20 @@ static int copy_chunks(void *user, uint64_t index, unsigned thread, struct why *
             return -1;
     }
     return 0;
+}
+
+static int read_end(void *user, uint64_t index, unsigned thread, struct why *why)
+{
+    struct import *i = user;
+    return image_check_end(i->image, i->buffer[0], why);
+}
+
+/* The draft keeps its link meanwhile, and with it the reservation. */
+static int check_image(struct import *i, struct why *why)
+{
+    if (i->image->is_read_twice)
+        task_expect("compared", i->image->size_bytes);
+    return task_run(1, read_end, i, why);
 }
 
 static int check_token(struct restore *r, struct why *why)
@@ -206,14 +186,14 @@ static int check_token(struct restore *r, struct why *why)
 static int fill_draft(struct import *i, struct why *why)
 {
     struct restore *r = &i->r;
-    if (image_is_file(i->image) && reserve_for_file(i, why) < 0)
+    if (image_has_map(i->image) && reserve_for_file(i, why) < 0)
         return -1;
 
     task_expect("imported", i->image->size_bytes);
     task_advance(i->image->position);
 
     if (write_chunk(i, 0, i->buffer[0], why) < 0 ||
-        task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_size(i, why) < 0 ||
+        task_run(ARRAY_LEN(i->buffer), copy_chunks, i, why) < 0 || check_image(i, why) < 0 ||
         resize_draft(r, restore_size_bytes(r->rq, i->image->size_bytes), why) < 0)
         return -1;
 

@@ -1,0 +1,119 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Writes a disk image: see image.h. */
+#include <fcntl.h>
+#include <inttypes.h>
+#include <libnbd.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "tools/lib/common/sandbox.h"
+#include "tools/lib/image/image_format.h"
+#include "tools/lib/image/image_internal.h"
+#include "tools/lib/transfer/partial.h"
+
+static int format_file(const struct image *im, const char *path, struct why *why)
+{
+    char options[64];
+
+    /* Without force_size, qemu rounds a vpc image up to a geometry. */
+    snprintf(options, sizeof options, "size=%" PRIu64 "%s", im->size_bytes,
+             strcmp(im->format, "vpc") == 0 ? ",force_size=on" : "");
+    const char *argv[] = {"qemu-img", "create", "-f", im->format, "-o", options, path, NULL};
+    return image_run_qemu(im, argv, NULL, NULL, why) == 0 ? 0 : -1;
+}
+
+int image_create(struct image *im, uint64_t size_bytes, struct why *why)
+{
+    char path[PATH_MAX];
+    struct stat st;
+
+    int is_stream = image_open_stream(im, true, why);
+    im->size_bytes = size_bytes;
+    if (is_stream)
+        return is_stream < 0 ? -1 : 0;
+
+    if (stat(im->name, &st) == 0 && (S_ISBLK(st.st_mode) || S_ISCHR(st.st_mode)))
+        return why_set(why, "%s is a device; to overwrite it, give - as the file and add >%s",
+                       im->name, im->name);
+    if (lstat(im->name, &st) == 0)
+        return why_set(why, "%s already exists; remove it, or choose another name", im->name);
+
+    im->format = image_format_of_export(im->name, im->format, why);
+    if (!im->format)
+        return -1;
+
+    /* A vmdk image contains the name of its file, so only the directory is temporary. */
+    snprintf(path, sizeof path, "%s%s.partial-XXXXXX", im->name[0] == '/' ? "" : "./", im->name);
+    if (!mkdtemp(path))
+        return image_fail(im, "create", errno, why);
+    im->lock_fd = partial_lock(path);
+
+    const char *slash = strrchr(im->name, '/');
+    if (snprintf(im->temporary, PATH_MAX, "%s/%s", path, slash ? slash + 1 : im->name) >=
+            PATH_MAX ||
+        (im->fd = open(im->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)) < 0)
+        return image_fail(im, "create", errno, why);
+
+    snprintf(path, sizeof path, ".%s", strrchr(im->temporary, '/'));
+    if (format_file(im, path, why) < 0 || image_start_server(im, SANDBOX_FILE, why) < 0)
+        return -1;
+
+    if (im->source.size_bytes != size_bytes)
+        return why_set(why, "the format %s cannot have the size of this volume; choose qcow2",
+                       im->format);
+    return 0;
+}
+
+/* With NULL as `data`, it writes zeroes. */
+static int write_stream(struct image *im, const uint8_t *data, uint64_t len, struct why *why)
+{
+    static const uint8_t zeroes[64 << 10];
+    for (uint64_t done = 0; done < len;) {
+        if (image_await_stream(im, POLLOUT, why) < 0)
+            return -1;
+        ssize_t n = write(im->fd, data ? data + done : zeroes, min_u64(len - done, sizeof zeroes));
+        if (n < 0)
+            return image_fail(im, "write to", errno, why);
+        done += (uint64_t)n;
+    }
+
+    im->position += len;
+    return 0;
+}
+
+int image_write(struct image *im, uint64_t offset, const uint8_t *data, size_t len, struct why *why)
+{
+    assert(offset >= im->position);
+    if (im->source.nbd)
+        return nbd_pwrite(im->source.nbd, data, len, offset, 0) < 0
+                   ? image_fail(im, "write to", nbd_get_errno(), why)
+                   : 0;
+    return write_stream(im, NULL, offset - im->position, why) < 0
+               ? -1
+               : write_stream(im, data, len, why);
+}
+
+/* The stream may lead to a file or a device, which reports a failed write only in a sync. */
+static int finish_stream(struct image *im, struct why *why)
+{
+    if (write_stream(im, NULL, im->size_bytes - im->position, why) < 0)
+        return -1;
+    return fsync(im->fd) == 0 || errno == EINVAL ? 0 : image_fail(im, "write to", errno, why);
+}
+
+int image_finish(struct image *im, struct why *why)
+{
+    if (!im->source.nbd)
+        return finish_stream(im, why);
+
+    if (nbd_flush(im->source.nbd, 0) < 0)
+        return image_fail(im, "write to", nbd_get_errno(), why);
+    image_stop_server(im);
+
+    /* NFS cannot rename without replacing. */
+    bool is_named = renameat2(AT_FDCWD, im->temporary, AT_FDCWD, im->name, RENAME_NOREPLACE) == 0 ||
+                    (errno == EINVAL && rename(im->temporary, im->name) == 0);
+    return is_named && fsync(im->fd) == 0 ? 0 : image_fail(im, "create", errno, why);
+}
