@@ -14,15 +14,21 @@ verb can be interrupted and repeated. A repeated *restore* on the same host cont
 prints the URI, and runs until it gets a signal. A read of damaged data fails with EIO. Writes go to
 a temporary file, and are then lost.
 
-The first backup decides whether a target is encrypted. Keep a copy of the key outside the cluster.
-*Without the key, nothing can be restored.*
+*create* makes no new directory whose name looks like the address of a server or ends with a space,
+whose file system is not mounted, or that would vanish with its pod. It needs *--force* to start
+anew in a directory that has lost its backups.
+
+The first backup decides whether a target is encrypted. In S3, it needs *--key-file* or
+*--no-encryption*. Without *--key-file*, later commands use the key file of a schedule with the same
+target. Keep a copy of the key outside the cluster. *Without the key, nothing can be restored.*
 
 # JSON
 
 A backup has _id_, _name_, _cluster_, _volume_, _volume_id_, _snapshot_, _created_at_, _size_bytes_
 and _data_bytes_. One that cannot be restored completely has _damage_, and may lack all other
-members except _id_. If *--salvage* has skipped data, the backup or the volume has _lost_, an array
-of _offset_ and _length_ in bytes.
+members except _id_. It also has _archived_ if its data only has to come back from an archive. If
+*--salvage* has skipped data, the backup or the volume has _lost_, an array of _offset_ and _length_
+in bytes.
 
 With *--json*, the verbs print these results:
 
@@ -37,8 +43,9 @@ With *--json*, the verbs print these results:
 	_ok_, _verified_bytes_, _backups_ and _problems_.
 
 *prune*
-	_deleted_ (names), _kept_ (a count), _damaged_ (kept backups), _newest_good_ (a backup or
-	null), _verified_bytes_, _swept_, _sweep_error_ (a text or null) and _freed_bytes_.
+	_deleted_ (names), _kept_ (a count), _damaged_ (kept backups), _archived_ (a count),
+	_newest_good_ (a backup or null), _verified_bytes_, _swept_, _sweep_error_ (a text or null),
+	_freed_bytes_ and _noncurrent_bytes_ (removed data that the bucket keeps as old versions).
 
 *restore*
 	The new volume. Its _warnings_ say if it lacks the layout or the class of the original.
@@ -80,6 +87,12 @@ backup, or if *--salvage* has skipped data.
 
 *SSL_CERT_FILE*, *SSL_CERT_DIR*
 	A file and a directory that replace the certificate authorities of the system.
+
+# FILES
+
+_/etc/qbd/backup.env_
+	The managers' variables for S3, one NAME=VALUE on each line. The command uses them if it may
+	read the file, and its environment names neither credentials nor a server.
 
 # EXAMPLES
 

@@ -7,6 +7,8 @@ its own old ones. Each run also verifies a part of the backups, so that all thei
 The first run begins at once, so *list* shows
 within seconds whether the schedule works. *qbd-status*(8) warns if a later run fails or is overdue.
 
+A target in S3 that has no backups yet needs *--key-file* or *--no-encryption*.
+
 A schedule freezes no file system. Its snapshots hold what a disk would hold after a power cut.
 
 # FILES

@@ -7,6 +7,7 @@
 #include "base/api/claim.h"
 #include "base/util/must.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/encryption.h"
 #include "manager/schedule/restore_job.h"
 #include "manager/schedule/template.h"
 
@@ -233,6 +234,30 @@ static int check_scheduled(const struct managed_volume *v, const struct schedule
     return schedule_check_room(v->manager->term.catalog, key->text, id.text, keep, why);
 }
 
+static bool has_last_backup_in(const struct manager *m, const char *target)
+{
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        if (v->record.last_backup.exists && strcmp(v->record.last_backup.target, target) == 0)
+            return true;
+    return false;
+}
+
+/* Removes no_encryption from the settings of a schedule or a template. Returns false after it has
+ * ended the request. */
+static bool take_encryption_choice(struct api_request *rq, json_t *settings)
+{
+    struct why why;
+    bool has_backups = has_last_backup_in(rq->manager, json_text(settings, "target"));
+    enum encryption_choice choice =
+        encryption_take_choice(rq->catalog, settings, has_backups, &why);
+
+    if (choice != ENCRYPTION_CHOSEN)
+        api_fail(rq, 400, choice == ENCRYPTION_INVALID ? "invalid" : "encryption_not_chosen", "%s",
+                 why.text);
+    return choice == ENCRYPTION_CHOSEN;
+}
+
 /* Returns the changes of the record, or NULL after it has ended the request. */
 static json_t *follow_template(struct api_request *rq, const struct managed_volume *v,
                                const struct schedule *old)
@@ -264,7 +289,7 @@ static json_t *take_settings(struct api_request *rq, const struct managed_volume
     struct manager *m = rq->manager;
     struct why why;
     json_auto_t *request = add_paused_volumes(rq, old);
-    if (!request)
+    if (!request || !take_encryption_choice(rq, request))
         return NULL;
 
     json_t *changes =
@@ -409,7 +434,10 @@ void route_set_template(struct api_request *rq)
         !expect_verify(rq, template_describe(rq->catalog, name)))
         return;
 
-    json_auto_t *request = rq->body ? json_incref(rq->body) : json_object();
+    json_auto_t *request = rq->body ? json_copy(rq->body) : json_object();
+    if (!take_encryption_choice(rq, request))
+        return;
+
     json_auto_t *changes =
         template_configure(rq->catalog, name, request, manager_random(rq->manager), &why);
     if (!changes)

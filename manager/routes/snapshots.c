@@ -407,7 +407,7 @@ static json_t *append_rows(json_t *list, const struct operation *op, const struc
 {
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
-        if (snapshot_has_data(row))
+        if (snapshot_has_data(row) || request_has_flag(op->rq, "bookmark"))
             json_array_append_new(list, snapshots_describe(v, row, frees_of(op, v, row)));
     }
     return list;

@@ -29,14 +29,15 @@ enum member {
     CLIENTS = 256,
     ERASURE = 512,
     FORCE = 1024,
-    SCHEDULE = 2048
+    SCHEDULE = 2048,
+    NO_ENCRYPTION = 4096
 };
 
 static const struct action {
     const char *name;
     unsigned required, optional;
 } actions[] = {
-    {"create", BACKUP, RATE | FULL | SALVAGE},
+    {"create", BACKUP, RATE | FULL | SALVAGE | FORCE | NO_ENCRYPTION},
     {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS | ERASURE | FORCE | SCHEDULE},
     {"verify", 0, BACKUP | RATE | PART},
     {"prune", 0, BACKUP | KEEP | RATE | PART},
@@ -46,9 +47,9 @@ static const struct action {
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
     /* The names are in the order of the bits of enum member. */
-    static const char *const names[] = {"backup",  "name",     "keep",  "rate_bytes",
-                                        "full",    "replicas", "part",  "salvage",
-                                        "clients", "erasure",  "force", "schedule"};
+    static const char *const names[] = {
+        "backup",  "name",    "keep",    "rate_bytes", "full",     "replicas",     "part",
+        "salvage", "clients", "erasure", "force",      "schedule", "no_encryption"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -88,6 +89,8 @@ static int check_values(json_t *request, struct why *why)
         (!is_printable(key, KEY_FILE_MAX_BYTES) || key[0] != '/'))
         return why_set(why, "the key file must be an absolute path of at most %u ASCII characters",
                        KEY_FILE_MAX_BYTES);
+    if (*key && json_flag(request, "no_encryption"))
+        return why_set(why, "the members key_file and no_encryption exclude each other");
 
     size_t backup_max_bytes =
         json_text_is(request, "action", "create") ? LIST_MAX_BYTES : BACKUP_MAX_BYTES;
@@ -120,10 +123,10 @@ int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b s?s}", "action",
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o s?s s?b s?s s?b}", "action",
                        "target", "key_file", "backup", "name", "keep", "rate_bytes", "full",
-                       "replicas", "part", "salvage", "clients", "erasure", "force",
-                       "schedule") < 0)
+                       "replicas", "part", "salvage", "clients", "erasure", "force", "schedule",
+                       "no_encryption") < 0)
         return why_set(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
 
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
@@ -185,6 +188,7 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
     add(l, json_flag(request, "salvage") ? "--salvage" : "");
     add(l, json_flag(request, "force") ? "--force" : "");
     add(l, json_flag(request, "full") ? "--full" : "");
+    add(l, json_flag(request, "no_encryption") ? "--no-encryption" : "");
 
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");

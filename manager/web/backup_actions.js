@@ -17,13 +17,18 @@ export function lastPlace() {
     return JSON.parse(localStorage.getItem("place")) ?? {};
 }
 
-function placeOf({ target, key_file: keyFile }) {
-    return { target: target || undefined, key_file: keyFile || undefined };
+/* A pasted path often ends with a space. One that the form has proposed stays as it is, because an
+ * existing target may have such a name. */
+function placeOf(values, proposed) {
+    const read = (name) =>
+        (values[name] === proposed?.[name] ? values[name] : values[name]?.trim()) || undefined;
+    return { target: read("target"), key_file: read("key_file") };
 }
 
-function remember(values) {
-    localStorage.setItem("place", JSON.stringify(placeOf(values)));
-    return placeOf(values);
+function remember(values, proposed) {
+    const place = placeOf(values, proposed);
+    localStorage.setItem("place", JSON.stringify(place));
+    return place;
 }
 
 function placeFields({ target, key_file: keyFile }, required) {
@@ -34,6 +39,13 @@ function placeFields({ target, key_file: keyFile }, required) {
             "For encrypted backups, its path on the managers' hosts."),
     ];
 }
+
+function encryptionField() {
+    return h("label", h("input", { type: "checkbox", name: "no_encryption" }),
+        " No encryption. A new target in S3 needs this choice or a key file.");
+}
+
+const encryptionOf = (values) => values.no_encryption && { no_encryption: true };
 
 async function startJob(body) {
     return (await request("POST", "/v1/backup-jobs", body)).body;
@@ -57,7 +69,7 @@ export function chooseTarget(place = lastPlace()) {
         body: () => placeFields(place, true),
         submit(values) {
             location.hash = "#/backups";
-            return `The backups in ${remember(values).target} are being listed.`;
+            return `The backups in ${remember(values, place).target} are being listed.`;
         },
     });
 }
@@ -70,9 +82,11 @@ export function backUp(backup) {
         body: () => [
             h("p", "The volume stays in use. Only the data that the target lacks is copied."),
             placeFields(lastPlace(), true),
+            encryptionField(),
         ],
         async submit(values) {
-            await startJob({ action: "create", backup, ...remember(values) });
+            const place = remember(values, lastPlace());
+            await startJob({ action: "create", backup, ...place, ...encryptionOf(values) });
             location.hash = "#/backups";
             return `The backup of ${backup} has begun.`;
         },
@@ -102,7 +116,7 @@ export function restore(backup) {
                 action: "restore", name, ...parseRedundancy(replicas),
                 schedule: schedule || undefined,
                 backup: backup.sharesId ? `${backup.volume_id}@${backup.id}` : backup.id,
-                clients: splitClients(clients), ...remember(backup.place),
+                clients: splitClients(clients), ...remember(backup.place, backup.place),
                 ...space === "all" && { force: true },
             });
             location.hash = "#/backups";
@@ -138,6 +152,7 @@ function scheduleFields(s, isNew) {
             field("Snapshots to keep", count("keep")),
             optionalField("Backups to keep", count("keep_backups"), "It needs a target.")),
         placeFields(s, false),
+        encryptionField(),
     ];
 }
 
@@ -145,7 +160,8 @@ function scheduleRequest({ every, at, keep, keep_backups: backups, ...place }, o
     return {
         every, at: at || undefined, keep: Number(keep),
         ...place.target && {
-            ...placeOf(place), keep_backups: Number(backups) || undefined,
+            ...placeOf(place, old), ...encryptionOf(place),
+            keep_backups: Number(backups) || undefined,
             rate_bytes: old?.rate_bytes ?? undefined,
         },
     };

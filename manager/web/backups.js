@@ -13,7 +13,8 @@ import { Source, mayChange } from "./state.js";
 const BACKUPS_SHOWN = 5;
 
 function name(backup) {
-    return [backup.name ?? backup.id, backup.damage && [" ", badge("damaged"),
+    const state = backup.archived ? "archived" : "damaged";
+    return [backup.name ?? backup.id, backup.damage && [" ", badge(state),
         h("p.remark", backup.damage)]];
 }
 
@@ -28,7 +29,8 @@ const COLUMNS = [
     { title: "Taken", kind: "number", sort: "created_at",
         cell: (b) => b.created_at && time(b.created_at) },
     { title: "Actions", kind: "buttons",
-        cell: (b) => !b.damage && quietAction("Restore", () => restore(b), b.name) },
+        cell: (b) => (!b.damage || b.archived) && b.name &&
+            quietAction("Restore", () => restore(b), b.name) },
 ];
 
 /* The backups of several volumes at one instant share their id. */

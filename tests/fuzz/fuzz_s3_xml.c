@@ -6,15 +6,18 @@
 
 static void visit(void *user, const struct target_entry *e)
 {
-    MUST(e->name[0] && !strchr(e->name, '/'));
+    MUST(!strchr(e->name, '/'));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     const struct blob xml = {(uint8_t *)data, size};
-    char token[S3_TEXT_BYTES];
-    if (s3_xml_page(&xml, "p/objects/", visit, NULL, token))
-        MUST(text_is_canonical(token, sizeof token));
+    struct s3_page page;
+    if (s3_xml_page(&xml, "p/objects/", visit, NULL, &page)) {
+        MUST(text_is_canonical(page.token, sizeof page.token));
+        MUST(text_is_canonical(page.last_key, sizeof page.last_key));
+        MUST(page.is_last || page.token[0] || page.last_key[0]);
+    }
     struct s3_error e = s3_xml_error(&xml);
     MUST(text_is_canonical(e.code, sizeof e.code) &&
          text_is_canonical(e.message, sizeof e.message));

@@ -86,7 +86,7 @@ def start_s3(t):
 
 def back_up(t, host, other):
     variables, certificate = start_s3(t)
-    create = f"env {variables} qbd backup create db@night s3://bucket/backups"
+    create = f"env {variables} qbd backup create db@night s3://bucket/backups --no-encryption"
     host.sh("qbd snapshot create db@night")
     require("certificate" in host.sh(create, status=1), "an unknown server is not refused")
 

@@ -12,7 +12,7 @@ set(shared
   tools/lib/common/clock tools/lib/common/command tools/lib/common/distro
   tools/lib/transfer/digest tools/lib/transfer/region tools/lib/transfer/s3_xml
   tools/lib/transfer/target_dir tools/lib/transfer/target_s3 tools/lib/transfer/target_timeout
-  tools/lib/transfer/task
+  tools/lib/transfer/s3_request tools/lib/transfer/task
   tools/qbd/backup/engine/manifest tools/qbd/backup/engine/ranges tools/qbd/backup/engine/repo
   tools/qbd/backup/engine/seal)
 list(TRANSFORM shared REPLACE "(.+)" "${CMAKE_SOURCE_DIR}/\\1.c")

@@ -26,16 +26,11 @@ class Proxy(http.server.BaseHTTPRequestHandler):
     def relay(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         minio = http.client.HTTPConnection(self.server.minio)
-        token = re.search(r"continuation-token=page%2F(\d+)%3D&", self.path)
-        if token:  # MinIO does not know this token, and the signature covers it.
-            status, data = 200, self.server.listing
-        else:
-            minio.request(self.command, self.path, body, dict(self.headers))
-            reply = minio.getresponse()
-            status, data = reply.status, reply.read()
+        minio.request(self.command, self.path, body, dict(self.headers))
+        reply = minio.getresponse()
+        status, data = reply.status, reply.read()
         if "list-type" in self.path and "objects" in self.path:
-            self.server.listing = data
-            data = self.page(data, int(token[1]) if token else 0)
+            data = self.first_page(data)
         self.server.requests.append((self.command, self.path))
         n = len(self.server.requests)
         self.send_response(503 if n % 7 == 3 else status)
@@ -43,14 +38,11 @@ class Proxy(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data[: len(data) // 2] if n % 7 == 6 else data)
 
-    def page(self, listing, first):
+    def first_page(self, listing):
         rows = re.findall(rb"<Contents>.*?</Contents>", listing)
-        more = b"true" if first + 10 < len(rows) else b"false"
-        return b"<ListBucketResult><IsTruncated>%s</IsTruncated>%s%s</ListBucketResult>" % (
-            more,
-            b"<NextContinuationToken>page/%d=</NextContinuationToken>" % (first + 10),
-            b"".join(rows[first : first + 10]),
-        )
+        more = b"true" if len(rows) > 10 else b"false"
+        page = b"<ListBucketResult><IsTruncated>%s</IsTruncated>%s</ListBucketResult>"
+        return page % (more, b"".join(rows[:10]))
 
     do_GET = do_PUT = do_DELETE = relay
 
@@ -99,7 +91,7 @@ def prune_over_a_bad_link(t, minio):
     refused(without_cluster("list", TARGET, **variables | {"AWS_CA_BUNDLE": ""}), "AWS_CA_BUNDLE")
     result = without_cluster("prune", TARGET, "--keep=1", "-y", "--json", check=True, **variables)
     require(json.loads(result.stdout)["freed_bytes"] > 0, result)
-    require(any("continuation-token" in path for _, path in server.requests), "there was one page")
+    require(any("start-after" in path for _, path in server.requests), "there was one page")
     again = without_cluster("prune", TARGET, "--keep=1", "--json", check=True)
     require(json.loads(again.stdout)["freed_bytes"] == 0, f"a page was lost: {again}")
     without_cluster("verify", TARGET, check=True)
@@ -135,7 +127,7 @@ def scenario(t):
     volume = Volume(t, old.create("db", SIZE, "--replicas", 1))
     for i in range(6):
         changed = volume.change()
-        made = old.json("backup", "create", "db", TARGET)
+        made = old.json("backup", "create", "db", TARGET, "--no-encryption")
         require(i == 0 or (made["parent"] and made["read_bytes"] <= changed), made)
         images[made["name"]] = dict(volume.image)
     volume.nbd.shutdown()

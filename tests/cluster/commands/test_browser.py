@@ -218,6 +218,14 @@ def test_properties(c, b):
     reduce(b, "Change: gold", {"Snapshots to keep": "3"}, "Save", words)
     c.tool("schedule", "delete", "db", "--name", "gold")
     require(c.json("schedule", "list", "--templates")[0]["keep"] == 3, "the template is unchanged")
+    b.press("Change: gold")
+    b.fill("Target", "s3://bucket/new ")
+    b.press("Save")
+    b.see("choose whether its backups are encrypted", "dialog")
+    b.require_quiet_console("gold.* 400")
+    b.script("document.querySelector('dialog[open] [name=no_encryption]').click()")
+    confirm(b, "Save")
+    require(c.json("schedule", "list", "--templates")[0]["target"] == "s3://bucket/new", "target")
     change(b, "Delete: gold", {}, "Delete template")
     b.press("Mirrors")
     b.see("No mirror", "main")
@@ -290,7 +298,7 @@ def test_mishap(t, c, b):
     """A deleted volume comes back from the trash, and also from its backup."""
     t.write_random(c.create("mail", "4M"), "data", 4)
     open_volume(b, "mail")
-    change(b, "Back up", {"Target": t.path("backups")}, "Back up")
+    change(b, "Back up", {"Target": t.path("backups ")}, "Back up")  # The page trims it.
     b.see("Restore", "tbody button")
     b.press("Volumes")
     b.see(":", "tbody time")

@@ -161,6 +161,7 @@ def create_volume(call, a, target):
     call.arguments["snapshot"] = call("POST", VOLUME + "/snapshots", {"name": "t"})["id"]
     call("PUT", VOLUME + "/snapshots/{snapshot}/use")
     schedule = {"every": "1d", "at": "02:00", "keep": 1, "keep_backups": 1, "rate_bytes": 1 << 30}
+    schedule["no_encryption"] = False
     call("PUT", VOLUME + "/schedule", schedule | target)
     call.arguments["template"] = "gold"
     call("PUT", "/v1/schedule-templates/{template}", schedule | target)
@@ -173,6 +174,7 @@ def use_backup_jobs(call, target):
             "action": "create",
             "backup": "db@s",
             "full": True,
+            "no_encryption": False,
             "salvage": True,
             "rate_bytes": 1 << 30,
         },

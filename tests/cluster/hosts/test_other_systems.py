@@ -89,7 +89,7 @@ def trust_store(t):
     c = t.cluster()
     c.start(*SMALL)
     t.write_random(c.create("db", 1 << 20, "--replicas", 1), "image", 1)
-    c.tool("backup", "create", "db", TARGET)
+    c.tool("backup", "create", "db", TARGET, "--no-encryption")
     c.end()
     with Opened(t, TARGET, "db") as opened:  # The plugin of nbdkit has its own connections.
         t.compare(opened.uri, "image")

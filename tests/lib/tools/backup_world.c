@@ -146,7 +146,8 @@ static size_t copy_data(uint8_t *to, const uint8_t *from, size_t len, enum fault
     return fault == FAULT_TRUNCATE ? len / 2 : len;
 }
 
-static int memory_get(struct target *t, const char *key, struct blob *ret, struct why *why)
+static int memory_get(struct target *t, const char *key, size_t max_bytes, struct blob *ret,
+                      struct why *why)
 {
     enum fault fault = begin(OP_GET, why);
     const struct file *f = find_file(key);
@@ -186,22 +187,22 @@ static int memory_remove(struct target *t, const char *key, struct why *why)
     return result_of(fault);
 }
 
-static int memory_list(struct target *t, const char *prefix, target_visit *visit, void *user,
-                       struct why *why)
+static int memory_list(struct target *t, const char *prefix, size_t max_files, target_visit *visit,
+                       void *user, struct why *why)
 {
     enum fault fault = begin(OP_LIST, why);
     const struct world *w = fault == FAULT_DELAY && !strstr(prefix, "locks/") ? &at_fault : &world;
     size_t len = strlen(prefix), n = 0;
     for (const struct file *f = w->file; f < w->file + WORLD_FILES; f++) {
         char name[TARGET_KEY_BYTES];
-        struct target_entry e = {name, f->len, f->modified_s};
+        struct target_entry e = {name, f->len, f->modified_s, false};
         if (strncmp(f->key, prefix, len) != 0 || fault == FAULT_OMIT || fault == FAULT_REFUSE ||
             (fault == FAULT_TRUNCATE && n++ > 0) ||
             (fault == FAULT_HIDE && strstr(f->key, w->snapshot[w->n_snapshots - 1].id)))
             continue;
         TEXT_SET(name, f->key + len);
         if (fault == FAULT_LIE) {
-            visit(user, &(struct target_entry){name, f->len + 1, INT32_MAX});
+            visit(user, &(struct target_entry){name, f->len + 1, INT32_MAX, false});
             name[17] = 'f'; /* In the name of a manifest, this digit makes it the newest. */
         }
         visit(user, &e);
@@ -222,7 +223,7 @@ struct target *fake_target_dir_open(const char *path, struct why *why)
 {
     static const struct target_ops ops = {memory_get,  memory_put,  memory_remove,
                                           memory_list, memory_sync, memory_close};
-    static struct target target = {&ops, "T"};
+    static struct target target = {.ops = &ops, .name = "T"};
     return &target;
 }
 

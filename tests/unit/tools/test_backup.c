@@ -160,15 +160,16 @@ TEST(a_doubtful_listing_is_refused)
         PAGE(LAST "<Contents><Key>p/x</Key></Contents>"),
         "<!DOCTYPE x [<!ENTITY e 'f'>]>" PAGE(LAST),
     };
-    char token[S3_TEXT_BYTES];
+    struct s3_page page;
     int n = 0;
     const char *good = PAGE("<IsTruncated>true</IsTruncated>" FILE_AT("p/a&amp;b")
                                 FILE_AT("p/deeper/c") "<NextContinuationToken>t="
                                                       "</NextContinuationToken>");
-    assert_true(s3_xml_page(TEXT(good), "p/", note_entry, &n, token));
-    assert_string_equal(token, "t=");
+    assert_true(s3_xml_page(TEXT(good), "p/", note_entry, &n, &page));
+    assert_string_equal(page.token, "t=");
+    assert_string_equal(page.last_key, "p/deeper/c");
     for (size_t i = 0; i < ARRAY_LEN(bad); i++)
-        assert_false(s3_xml_page(TEXT(bad[i]), "p/", note_entry, &n, token));
+        assert_false(s3_xml_page(TEXT(bad[i]), "p/", note_entry, &n, &page));
     assert_int_equal(n, 1);
 }
 
@@ -178,11 +179,17 @@ static char dir[32];
 static struct repo repo;
 static struct lineage lineage = {.repo = &repo};
 
+static int accept_new(const struct repo_creator *self, struct why *unused)
+{
+    return 0;
+}
+
 static int open_repo(void **state)
 {
     snprintf(dir, sizeof dir, "backup-XXXXXX");
     lineage.tag = repo_lineage(&repo, "c", "1");
-    return mkdtemp(dir) ? repo_open(&repo, dir, NULL, true, &why) : -1;
+    return mkdtemp(dir) ? repo_open(&repo, dir, NULL, &(struct repo_creator){accept_new}, &why)
+                        : -1;
 }
 
 static int remove_repo(void **state)
@@ -333,14 +340,14 @@ TEST(files_are_private_and_links_are_not_followed, WITH(open_repo, remove_repo))
     assert_true(stat(path_of("outside"), &st) == 0 && (st.st_mode & 077) == 0);
 
     assert_int_equal(symlink("outside", path_of("backups")), 0);
-    assert_true(t->ops->get(t, "backups/secret", &got, &why) < 0);
+    assert_true(t->ops->get(t, "backups/secret", 100, &got, &why) < 0);
     assert_true(t->ops->put(t, "backups/secret", TEXT("x"), PUT_REPLACE, &why) < 0);
     assert_true(t->ops->remove(t, "backups/secret", &why) < 0);
-    assert_true(t->ops->list(t, "backups/", note_entry, NULL, &why) < 0);
+    assert_true(t->ops->list(t, "backups/", 100, note_entry, NULL, &why) < 0);
 
     assert_int_equal(symlink("../outside/secret", path_of("objects/soft")), 0);
     assert_int_equal(link(secret, path_of("objects/hard")), 0);
-    assert_true(t->ops->get(t, "objects/soft", &got, &why) < 0);
+    assert_true(t->ops->get(t, "objects/soft", 100, &got, &why) < 0);
     assert_int_equal(t->ops->put(t, "objects/soft", TEXT("x"), PUT_REPLACE, &why), 0);
     assert_int_equal(t->ops->put(t, "objects/hard", TEXT(""), PUT_REPLACE, &why), 0);
     assert_true(stat(secret, &st) == 0 && st.st_size == 6 && (st.st_mode & 077) == 0);
@@ -348,11 +355,11 @@ TEST(files_are_private_and_links_are_not_followed, WITH(open_repo, remove_repo))
 
 static sem_t may_answer, is_closed;
 
-static int list_late(struct target *t, const char *prefix, target_visit *visit, void *user,
-                     struct why *unused)
+static int list_late(struct target *t, const char *prefix, size_t max_files, target_visit *visit,
+                     void *user, struct why *unused)
 {
     sem_wait(&may_answer);
-    visit(user, &(struct target_entry){"a&b", 12, 86401});
+    visit(user, &(struct target_entry){"a&b", 12, 86401, false});
     return 0;
 }
 
@@ -371,11 +378,11 @@ TEST(a_target_works_again_when_the_hung_call_has_ended)
 {
     static const struct target_ops ops = {
         .list = list_late, .remove = remove_nothing, .close = note_closing};
-    static struct target hung = {&ops, "hung"};
+    static struct target hung = {.ops = &ops, .name = "hung"};
     struct target *t = target_with_timeout(&hung, 1);
     sem_init(&may_answer, 0, 0);
     sem_init(&is_closed, 0, 0);
-    assert_int_equal(t->ops->list(t, "locks/", note_entry, NULL, &why), -ETIMEDOUT);
+    assert_int_equal(t->ops->list(t, "locks/", 100, note_entry, NULL, &why), -ETIMEDOUT);
     assert_int_equal(t->ops->remove(t, "locks/own", &why), -ETIMEDOUT);
 
     sem_post(&may_answer);
@@ -389,12 +396,12 @@ TEST(a_target_works_again_when_the_hung_call_has_ended)
 TEST(a_call_that_hangs_is_abandoned)
 {
     static const struct target_ops ops = {.list = list_late, .close = note_closing};
-    static struct target hung = {&ops, "hung"};
+    static struct target hung = {.ops = &ops, .name = "hung"};
     struct target *t = target_with_timeout(&hung, 1);
     int n = 0;
     sem_init(&may_answer, 0, 0);
     sem_init(&is_closed, 0, 0);
-    assert_int_equal(t->ops->list(t, "locks/", note_entry, &n, &why), -ETIMEDOUT);
+    assert_int_equal(t->ops->list(t, "locks/", 100, note_entry, &n, &why), -ETIMEDOUT);
     assert_int_equal(t->ops->remove(t, "locks/own", &why), -ETIMEDOUT);
     t->ops->close(t);
     sem_post(&may_answer);
@@ -419,7 +426,7 @@ TEST(an_interrupted_command_tries_only_briefly_to_remove_its_lock)
     if (child == 0) {
         task_begin(PROGRESS_NONE, 0);
         raise(SIGTERM);
-        lock_release(&(struct lock){.target = &(struct target){&ops, "hung"}});
+        lock_release(&(struct lock){.target = &(struct target){.ops = &ops, .name = "hung"}});
         _exit(0);
     }
 

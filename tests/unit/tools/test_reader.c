@@ -42,7 +42,8 @@ static struct object *find_object(const char *key)
     return NULL;
 }
 
-static int get_object(struct target *t, const char *key, struct blob *ret, struct why *unused)
+static int get_object(struct target *t, const char *key, size_t max_bytes, struct blob *ret,
+                      struct why *unused)
 {
     struct object *o = find_object(key);
     if (!o)
@@ -116,7 +117,7 @@ static struct region_ref store_region(uint64_t region)
 static int set_up_with_cache(size_t cache_bytes)
 {
     static const struct target_ops ops = {.get = get_object, .put = put_flag, .sync = sync_nothing};
-    static struct target target = {&ops, "memory"};
+    static struct target target = {.ops = &ops, .name = "memory"};
 
     repo = (struct repo){.target = &target};
     n_objects = 0;

@@ -4,6 +4,7 @@
 
 #include <openssl/sha.h>
 #include <stdlib.h>
+#include <sys/random.h>
 
 #include "base/util/must.h"
 
@@ -36,11 +37,30 @@ bool hex_parse(const char *text, void *ret, size_t n)
     return true;
 }
 
+/* A target can list names that differ only in a few bits. With a plain hash, they would share a
+ * slot, and each insertion would search all of them. So all bits are mixed with a random seed. */
+static uint64_t seed;
+
+__attribute__((constructor)) static void choose_seed(void)
+{
+    (void)!getrandom(&seed, sizeof seed, GRND_NONBLOCK);
+}
+
+static uint64_t hash_of(const struct digest *key)
+{
+    uint64_t hash = seed, words[sizeof *key / sizeof hash];
+    memcpy(words, key, sizeof words);
+
+    for (size_t i = 0; i < ARRAY_LEN(words); i++) {
+        __uint128_t product = (__uint128_t)(hash ^ words[i]) * UINT64_C(0x9e3779b97f4a7c15);
+        hash = (uint64_t)product ^ (uint64_t)(product >> 64);
+    }
+    return hash;
+}
+
 static struct digest_slot *find_slot(const struct digest_set *s, const struct digest *key)
 {
-    /* A digest is evenly distributed, so its first bytes serve as the hash. */
-    size_t i;
-    memcpy(&i, key->b, sizeof i);
+    size_t i = hash_of(key) % s->n_slots;
     while (s->slot[i % s->n_slots].value && !digest_equal(&s->slot[i % s->n_slots].key, key))
         i++;
     return &s->slot[i % s->n_slots];

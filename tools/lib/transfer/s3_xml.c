@@ -125,10 +125,11 @@ struct page {
     const char *prefix;
     target_visit *visit;
     void *user;
-    char key[S3_TEXT_BYTES], token[S3_TEXT_BYTES];
+    char key[S3_TEXT_BYTES];
     struct target_entry entry;
     unsigned fields;
-    bool is_last, is_truncated;
+    bool is_truncated;
+    struct s3_page result;
 };
 
 static bool take_size(const char *text, uint64_t *ret)
@@ -152,10 +153,15 @@ static bool take_entry(struct page *p)
     if (p->fields != (HAS_KEY | HAS_SIZE | HAS_TIME) || strncmp(p->key, p->prefix, len) != 0)
         return false;
 
-    p->fields = 0;
+    p->result.n_keys++;
+    TEXT_SET(p->result.last_key, p->key);
+
     p->entry.name = p->key + len;
-    if (*p->entry.name && !strchr(p->entry.name, '/'))
+    if (!strchr(p->entry.name, '/'))
         p->visit(p->user, &p->entry);
+
+    p->fields = 0;
+    p->entry = (struct target_entry){0};
     return true;
 }
 
@@ -169,9 +175,11 @@ static bool take_listing(void *user, const char *path, const char *text)
     path += strlen(top);
     if (strcmp(path, "/IsTruncated") == 0) {
         p->is_truncated = strcmp(text, "true") == 0;
-        p->is_last = strcmp(text, "false") == 0;
+        p->result.is_last = strcmp(text, "false") == 0;
     } else if (strcmp(path, "/NextContinuationToken") == 0) {
-        TEXT_SET(p->token, text);
+        TEXT_SET(p->result.token, text);
+    } else if (strcmp(path, "/NextMarker") == 0) {
+        TEXT_SET(p->result.last_key, text);
     } else if (strcmp(path, "/Contents/Key") == 0) {
         p->fields |= HAS_KEY;
         TEXT_SET(p->key, text);
@@ -181,6 +189,9 @@ static bool take_listing(void *user, const char *path, const char *text)
     } else if (strcmp(path, "/Contents/LastModified") == 0) {
         p->fields |= HAS_TIME;
         return take_time(text, &p->entry.modified_s);
+    } else if (strcmp(path, "/Contents/StorageClass") == 0) {
+        /* The class GLACIER_IR can be read at once. */
+        p->entry.is_archived = strcmp(text, "GLACIER") == 0 || strcmp(text, "DEEP_ARCHIVE") == 0;
     } else if (strcmp(path, "/Contents") == 0) {
         return take_entry(p);
     }
@@ -188,12 +199,16 @@ static bool take_listing(void *user, const char *path, const char *text)
 }
 
 bool s3_xml_page(const struct blob *xml, const char *prefix, target_visit *visit, void *user,
-                 char ret_token[S3_TEXT_BYTES])
+                 struct s3_page *ret)
 {
     struct page p = {.prefix = prefix, .visit = visit, .user = user};
-    if (!read_elements(xml, take_listing, &p) || !(p.is_last || (p.is_truncated && p.token[0])))
+    if (!read_elements(xml, take_listing, &p))
         return false;
 
-    text_set(ret_token, p.is_last ? "" : p.token, S3_TEXT_BYTES);
+    bool has_next_page = p.is_truncated && (p.result.last_key[0] || p.result.token[0]);
+    if (!p.result.is_last && !has_next_page)
+        return false;
+
+    *ret = p.result;
     return true;
 }

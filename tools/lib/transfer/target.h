@@ -17,6 +17,10 @@
 /* A directory holds an unfinished file in the folder "objects". Its name consists of the first 16
  * characters of the final name, a dot, this text and 32 hex digits. */
 #define TARGET_UNFINISHED "unfinished-"
+/* The errno for a file that is whole, but that the server must first fetch from its archive. */
+#define TARGET_ARCHIVED ENOMEDIUM
+/* The variables for S3 of the managers' unit. */
+#define TARGET_ENV_PATH "/etc/qbd/backup.env"
 
 struct blob {
     uint8_t *p; /* From malloc(). */
@@ -27,6 +31,7 @@ struct target_entry {
     const char *name; /* Without the prefix. */
     uint64_t size_bytes;
     int64_t modified_s; /* Since 1970, on the clock of the server. */
+    bool is_archived;   /* It can be read only for a while, if at all. */
 };
 typedef void target_visit(void *user, const struct target_entry *e);
 
@@ -35,24 +40,53 @@ enum put_mode { PUT_REPLACE, PUT_NEW };
 struct target {
     const struct target_ops *ops;
     char name[PATH_MAX]; /* As the user has written it. */
+    /* A removal has shown that the server keeps the data as an old version. */
+    _Atomic bool keeps_versions;
 };
 
 struct target_ops {
-    /* The caller frees ret->p. -ENOENT: there is no such file. -EBADMSG: it cannot be intact. */
-    int (*get)(struct target *t, const char *key, struct blob *ret, struct why *why);
+    /* The caller frees ret->p. -ENOENT: there is no such file. -EBADMSG: it cannot be intact, such
+     * as with more than max_bytes. -TARGET_ARCHIVED: see above. */
+    int (*get)(struct target *t, const char *key, size_t max_bytes, struct blob *ret,
+               struct why *why);
     /* The file appears whole or not at all. -EEXIST: the mode is PUT_NEW, and the file exists. */
     int (*put)(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
                struct why *why);
     /* A missing file is not an error. */
     int (*remove)(struct target *t, const char *key, struct why *why);
     /* Visits the files whose keys begin with `prefix`, in any order. The prefix includes a folder
-     * and its slash. A missing folder is empty. */
-    int (*list)(struct target *t, const char *prefix, target_visit *visit, void *user,
-                struct why *why);
+     * and its slash. A missing folder is empty. It fails if there are more than max_files, because
+     * a server could continue a listing forever. */
+    int (*list)(struct target *t, const char *prefix, size_t max_files, target_visit *visit,
+                void *user, struct why *why);
     /* Makes all finished puts and removals in the folder durable. The top folder is "". */
     int (*sync)(struct target *t, const char *folder, struct why *why);
     void (*close)(struct target *t);
 };
+
+static inline bool target_is_s3(const char *name)
+{
+    return strncmp(name, "s3://", 5) == 0;
+}
+
+/* These two functions set the reason for an input beyond its limit, and return the errno. */
+static inline int target_refuse_size(const struct target *t, const char *key, size_t max_bytes,
+                                     struct why *why)
+{
+    why_set(why, "%s/%s is damaged: it has more than the %zu bytes that such a file can have",
+            t->name, key, max_bytes);
+    return -EBADMSG;
+}
+
+static inline int target_refuse_count(const struct target *t, const char *prefix, size_t max_files,
+                                      struct why *why)
+{
+    why_set(why,
+            "%s/%s* has more than the %zu files that qbd accepts there; check the server, or use "
+            "another target",
+            t->name, prefix, max_files);
+    return -E2BIG;
+}
 
 /* These functions return NULL on failure. They do not touch the target. */
 struct target *target_dir_open(const char *path, struct why *why);

@@ -75,13 +75,15 @@ static int make_folder(const struct target *t, const char *key, int objects)
     return fd;
 }
 
-static int read_file(int fd, struct blob *ret)
+static int read_file(int fd, size_t max_bytes, struct blob *ret)
 {
     struct stat st;
     if (fstat(fd, &st) < 0)
         return -errno;
-    if (!S_ISREG(st.st_mode) || (uint64_t)st.st_size > TARGET_FILE_MAX_BYTES)
+    if (!S_ISREG(st.st_mode))
         return -EBADMSG;
+    if ((uint64_t)st.st_size > max_bytes)
+        return -EFBIG;
 
     /* With the extra byte, an empty file also gets a buffer. must_realloc() returns NULL for 0
      * bytes. */
@@ -102,14 +104,17 @@ static int read_file(int fd, struct blob *ret)
     return 0;
 }
 
-static int dir_get(struct target *t, const char *key, struct blob *ret, struct why *why)
+static int dir_get(struct target *t, const char *key, size_t max_bytes, struct blob *ret,
+                   struct why *why)
 {
     FILE_FD folder = open_folder(t, key);
     if (folder < 0)
         return failed(folder, "read", t, key, why);
     FILE_FD fd =
         openat(folder, name_of(key), O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_NOCTTY | O_CLOEXEC);
-    int err = fd < 0 ? -errno : read_file(fd, ret);
+    int err = fd < 0 ? -errno : read_file(fd, max_bytes, ret);
+    if (err == -EFBIG)
+        return target_refuse_size(t, key, max_bytes, why);
     return err ? failed(err, "read", t, key, why) : 0;
 }
 
@@ -218,20 +223,28 @@ static int dir_remove(struct target *t, const char *key, struct why *why)
 }
 
 /* Closes the folder. */
-static int list_folder(int folder, const char *start, target_visit *visit, void *user)
+static int list_folder(int folder, const char *start, size_t max_files, target_visit *visit,
+                       void *user)
 {
-    size_t len = strlen(start);
+    size_t len = strlen(start), n = 0;
     struct stat st;
     DIR *dir = fdopendir(folder);
 
     for (const struct dirent *e; dir && (errno = 0, e = readdir(dir));) {
         if (strncmp(e->d_name, start, len) != 0)
             continue;
+        if (++n > max_files) {
+            errno = E2BIG;
+            break;
+        }
+
         if (fstatat(folder, e->d_name, &st, AT_SYMLINK_NOFOLLOW) < 0) {
             if (errno != ENOENT)
                 break;
         } else if (!S_ISDIR(st.st_mode)) {
-            visit(user, &(struct target_entry){e->d_name + len, (uint64_t)st.st_size, st.st_mtime});
+            visit(user, &(struct target_entry){.name = e->d_name + len,
+                                               .size_bytes = (uint64_t)st.st_size,
+                                               .modified_s = st.st_mtime});
         }
     }
 
@@ -243,13 +256,15 @@ static int list_folder(int folder, const char *start, target_visit *visit, void 
     return err;
 }
 
-static int dir_list(struct target *t, const char *prefix, target_visit *visit, void *user,
-                    struct why *why)
+static int dir_list(struct target *t, const char *prefix, size_t max_files, target_visit *visit,
+                    void *user, struct why *why)
 {
     int folder = open_folder(t, prefix);
     if (folder == -ENOENT)
         return 0;
-    int err = folder < 0 ? folder : list_folder(folder, name_of(prefix), visit, user);
+    int err = folder < 0 ? folder : list_folder(folder, name_of(prefix), max_files, visit, user);
+    if (err == -E2BIG)
+        return target_refuse_count(t, prefix, max_files, why);
     return err ? failed(err, "list", t, prefix, why) : 0;
 }
 

@@ -29,6 +29,7 @@ struct call {
     char key[TARGET_KEY_BYTES];
     struct blob data;
     enum put_mode mode;
+    size_t limit; /* The bytes of a file to read, or the files of a listing. */
     int err;
     struct why why;
     bool has_timed_out;
@@ -103,7 +104,7 @@ static void *run_call(void *user)
 
     switch (c->kind) {
     case CALL_GET:
-        c->err = t->ops->get(t, c->key, &c->data, &c->why);
+        c->err = t->ops->get(t, c->key, c->limit, &c->data, &c->why);
         break;
     case CALL_PUT:
         c->err = t->ops->put(t, c->key, &c->data, c->mode, &c->why);
@@ -112,7 +113,7 @@ static void *run_call(void *user)
         c->err = t->ops->remove(t, c->key, &c->why);
         break;
     case CALL_LIST:
-        c->err = t->ops->list(t, c->key, pass_entry, c, &c->why);
+        c->err = t->ops->list(t, c->key, c->limit, pass_entry, c, &c->why);
         break;
     case CALL_SYNC:
         c->err = t->ops->sync(t, c->key, &c->why);
@@ -191,9 +192,10 @@ static int perform(struct call *c, struct blob *ret, struct why *why)
     return err;
 }
 
-static int timed_get(struct target *t, const char *key, struct blob *ret, struct why *why)
+static int timed_get(struct target *t, const char *key, size_t max_bytes, struct blob *ret,
+                     struct why *why)
 {
-    return perform(call_new(t, key, (struct call){.kind = CALL_GET}), ret, why);
+    return perform(call_new(t, key, (struct call){.kind = CALL_GET, .limit = max_bytes}), ret, why);
 }
 
 static int timed_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
@@ -211,10 +213,10 @@ static int timed_remove(struct target *t, const char *key, struct why *why)
     return perform(call_new(t, key, (struct call){.kind = CALL_REMOVE}), NULL, why);
 }
 
-static int timed_list(struct target *t, const char *prefix, target_visit *visit, void *user,
-                      struct why *why)
+static int timed_list(struct target *t, const char *prefix, size_t max_files, target_visit *visit,
+                      void *user, struct why *why)
 {
-    struct call arguments = {.kind = CALL_LIST, .visit = visit, .user = user};
+    struct call arguments = {.kind = CALL_LIST, .limit = max_files, .visit = visit, .user = user};
     return perform(call_new(t, prefix, arguments), NULL, why);
 }
 

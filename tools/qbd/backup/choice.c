@@ -6,6 +6,7 @@
 #include "base/util/text.h"
 #include "tools/lib/common/outcome.h"
 #include "tools/qbd/backup/command_internal.h"
+#include "tools/qbd/backup/engine/known_targets.h"
 #include "tools/qbd/backup/engine/prune.h"
 
 /* The pattern is the id of a backup, or [CLUSTER/]VOLUME[@SNAPSHOT]. NULL matches every backup. */
@@ -100,15 +101,28 @@ static int load_backups(struct invocation *in, struct choice *c)
     return repo_load_backups(&c->repo, NULL, &c->list, &in->why);
 }
 
+/* Only the search for a missing key uses the cluster, so the verbs also work without one. */
+static int open_repo(struct invocation *in, struct repo *r)
+{
+    const char *key_file = in->option[VERB_KEY_FILE];
+    int err = repo_open(r, in->argument[0], key_file, NULL, &in->why);
+    if (err != -EKEYREJECTED || key_file || backup_is_scheduled())
+        return err;
+
+    struct why ignored;
+    if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &ignored) < 0)
+        return err;
+    return known_targets_reopen(&in->cluster, r, NULL, &in->why);
+}
+
 int choice_run(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
 {
     struct choice c = {.verification.parts = parts_option(in)};
+    known_targets_load_credentials(in->argument[0]);
     backup_begin_task(in);
     c.verification.problems = invocation_keep(in, json_array());
 
-    bool is_open =
-        repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why) == 0 &&
-        load_backups(in, &c) == 0;
+    bool is_open = open_repo(in, &c.repo) == 0 && load_backups(in, &c) == 0;
     choice_make(&c, in->argument[1]);
 
     int err = is_open ? act(in, &c) : -1;

@@ -16,10 +16,13 @@ int command_backup(int argc, char **argv)
     static const struct verb verbs[] = {
         {"create", "VOLUME[@NAME] TARGET", "Back up a snapshot", verb_create_backup,
          .run_list = verb_create_backup,
-         .options = {COPYING, VERB_FULL, VERB_SALVAGE, VERB_NO_FREEZE},
+         .options = {COPYING, VERB_FULL, VERB_SALVAGE, VERB_NO_ENCRYPTION, VERB_NO_FREEZE,
+                     VERB_FORCE},
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup. "
-                                "A list, as in db,wal, backs up several volumes at one instant."},
+                                "A list, as in db,wal, backs up several volumes at one instant. "
+                                "A new target in S3 needs --key-file or --no-encryption. "
+                                "--force starts anew in a directory whose backups are gone."},
         {"list", "[TARGET] [PATTERN]", "List the backups", verb_list_backups,
          .options = {COMMON, VERB_WIDE},
          .details = TARGET_HELP "Without it, the command reads the targets of the schedules and of "

@@ -23,6 +23,8 @@ struct choice {
 /* Call it after all checks of the usage. */
 void backup_begin_task(struct invocation *in);
 int backup_open_cluster(struct invocation *in);
+/* Returns true if a manager runs this command with the settings of a schedule. */
+bool backup_is_scheduled(void);
 /* The invocation releases the value. */
 json_t *invocation_keep(struct invocation *in, json_t *value);
 const char *backup_plural(size_t n);

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The steps and the descriptions that all verbs of qbd backup use. */
+#include <stdlib.h>
+
 #include "base/util/text.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/backup/command_internal.h"
@@ -15,13 +17,18 @@ void backup_begin_task(struct invocation *in)
 
 int backup_open_cluster(struct invocation *in)
 {
-    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+    if (!in->cluster.book && cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
 
     if (!in->option[VERB_JSON] && !in->option[VERB_QUIET])
         in->cluster.api.command = in->name;
     cluster_refresh(&in->cluster); /* This host may not know all front ends yet. */
     return 0;
+}
+
+bool backup_is_scheduled(void)
+{
+    return getenv("QBD_BACKUP_SCHEDULED");
 }
 
 json_t *invocation_keep(struct invocation *in, json_t *value)
@@ -50,6 +57,8 @@ json_t *backup_describe(const struct backup *b)
         json_object_set_new(o, "lost", ranges_to_json(&m->lost));
     if (b->damage)
         json_object_set_new(o, "damage", json_lossy_string(b->damage));
+    if (b->is_archived)
+        json_put_flag(o, "archived", true);
     return o;
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup create. */
 #include "tools/qbd/backup/command_internal.h"
+#include "tools/qbd/backup/engine/known_targets.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/volume_list.h"
 
@@ -33,6 +34,8 @@ int verb_create_backup(struct invocation *in)
     if (strchr(in->argument[0], '/'))
         options_fail("the volume comes before the target; expected %s %s", in->name,
                      in->verb->arguments);
+    if (in->option[VERB_KEY_FILE] && in->option[VERB_NO_ENCRYPTION])
+        options_fail("--key-file and --no-encryption exclude each other");
 
     struct volume_list list = volume_list_argument(in, in->argument[0], LIST_MAY_HAVE_SNAPSHOT);
     struct backup_request rq[SNAPSHOT_VOLUMES_MAX];
@@ -44,8 +47,12 @@ int verb_create_backup(struct invocation *in)
                                         .key_file = in->option[VERB_KEY_FILE],
                                         .freeze = !in->option[VERB_NO_FREEZE],
                                         .full = in->option[VERB_FULL],
-                                        .salvage = in->option[VERB_SALVAGE]};
+                                        .salvage = in->option[VERB_SALVAGE],
+                                        .no_encryption = in->option[VERB_NO_ENCRYPTION],
+                                        .starts_anew = in->option[VERB_FORCE],
+                                        .is_scheduled = backup_is_scheduled()};
 
+    known_targets_load_credentials(in->argument[1]);
     backup_begin_task(in);
     int err = backup_open_cluster(in) < 0
                   ? -1

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "tools/qbd/backup/command_internal.h"
+#include "tools/qbd/backup/engine/known_targets.h"
 #include "tools/qbd/manage/output.h"
 
 #define PROBLEMS_SHOWN 20u
@@ -27,7 +28,8 @@ static void print_backups(json_t *rows)
     json_array_foreach(rows, i, o) {
         json_object_set_new(o, "cluster", json_sprintf("%.8s", json_text_or(o, "cluster", "-")));
         if (json_object_get(o, "damage"))
-            json_object_set_new(o, "damage", json_string("yes"));
+            json_object_set_new(o, "damage",
+                                json_string(json_flag(o, "archived") ? "archived" : "yes"));
     }
 
     output_table(rows, columns);
@@ -38,7 +40,8 @@ static int find_recorded_damage(struct invocation *in, struct choice *c)
 {
     struct tags flagged = {0};
     c->verification.is_passive = true;
-    int err = repo_list_lineages(&c->repo, REPO_FLAGS, &flagged, &in->why) < 0
+    size_t max_flags = backups_max_objects(&c->list, NULL, 0);
+    int err = repo_list_lineages(&c->repo, REPO_FLAGS, max_flags, &flagged, &in->why) < 0
                   ? -1
                   : choice_find_damage(in, c, &flagged);
     free(flagged.tag);
@@ -77,32 +80,14 @@ static int list_chosen(struct invocation *in, struct choice *c)
     return 0;
 }
 
-/* Returns an object that maps each target that the cluster knows to its key file or to null. Only
- * a schedule names a key file. */
-static json_t *find_targets(struct invocation *in)
-{
-    json_t *volumes = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
-    json_t *schedules = volumes ? verb_call(in, "GET", NULL, "/v1/schedules") : NULL;
-    if (!schedules)
-        return NULL;
-
-    json_t *targets = invocation_keep(in, json_object()), *item;
-    size_t i;
-    json_array_foreach(volumes, i, item) {
-        const char *target = json_text(json_object_get(item, "last_backup"), "target");
-        if (*target)
-            json_object_set_new(targets, target, json_null());
-    }
-    json_array_foreach(schedules, i, item)
-        if (*json_text(item, "target") && *json_text(item, "last_backup"))
-            json_object_set(targets, json_text(item, "target"), json_object_get(item, "key_file"));
-    return targets;
-}
-
 /* A target that cannot be read does not hide the others. */
 static int list_known_targets(struct invocation *in)
 {
-    json_t *targets = find_targets(in), *key_file;
+    json_t *key_file, *targets = NULL;
+    if (cluster_open(&in->cluster, &in->where, &in->why) == 0) {
+        in->cluster.api.command = in->name;
+        targets = invocation_keep(in, known_targets_list(&in->cluster, &in->why));
+    }
     if (!targets)
         return why_append(&in->why, "with a TARGET, the command needs no cluster");
 
@@ -154,7 +139,9 @@ static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems
 
     json_array_foreach(rows, i, o)
         printf("%s: %s\n", json_text_or(o, "name", json_text_or(o, "id", "")),
-               json_object_get(o, "damage") ? "cannot be restored" : "ok");
+               json_flag(o, "archived")       ? "archived"
+               : json_object_get(o, "damage") ? "cannot be restored"
+                                              : "ok");
 }
 
 static int verify_chosen(struct invocation *in, struct choice *c)
@@ -176,12 +163,15 @@ static int verify_chosen(struct invocation *in, struct choice *c)
         const struct backup *b = &c->list.backup[i];
         if (!backup_is_shown(b))
             continue;
-        if (b->damage && n_bad++ == 0)
+
+        /* The error names a damaged backup rather than an archived one. */
+        n_bad += b->damage != NULL;
+        if (b->damage && (!first_bad || (first_bad->is_archived && !b->is_archived)))
             first_bad = b;
 
         /* A manifest is stored twice. One bad copy is reported, but does not prevent a restore. */
         int err = repo_check_backup(&c->repo, b, &in->why);
-        if (err && !repo_is_damage(err))
+        if (err && !repo_is_unreadable(err))
             return -1;
         if (err && backup_is_loaded(b))
             why_append(&in->why, "the other copy of this manifest is used");
@@ -200,6 +190,9 @@ static int verify_chosen(struct invocation *in, struct choice *c)
         print_verdicts(in, rows, problems);
     fflush(stdout); /* In a log of both streams, the conclusion comes last. */
 
+    if (first_bad && first_bad->is_archived)
+        return why_set(&in->why, "%zu of %zu backup%s cannot be read at present (%s: %s)", n_bad, n,
+                       backup_plural(n), backup_label(first_bad).s, first_bad->damage);
     if (first_bad)
         return why_set(&in->why,
                        "%zu of %zu backup%s cannot be restored (%s: %s); the next backup stores "

@@ -8,6 +8,8 @@
 #include "tools/qbd/backup/engine/prune.h"
 #include "tools/qbd/manage/output.h"
 
+#define ALL_OBJECTS_MAX (2 * REPO_OBJECTS_MAX) /* Of all lineages together. */
+
 /* Without --keep, every chosen backup expires. */
 static bool has_expired(struct invocation *in, const struct choice *c, size_t i)
 {
@@ -123,7 +125,8 @@ static enum gc_result collect_garbage(struct invocation *in, struct choice *c,
     struct why why;
 
     /* Without a pattern, the lineages that have objects but no backup are included. */
-    if (!in->argument[1] && repo_list_lineages(&c->repo, REPO_OBJECTS, &c->lineages, &in->why) < 0)
+    if (!in->argument[1] &&
+        repo_list_lineages(&c->repo, REPO_OBJECTS, ALL_OBJECTS_MAX, &c->lineages, &in->why) < 0)
         return GC_FAILED;
 
     for (size_t i = 0; i < c->lineages.n; i++) {
@@ -144,30 +147,37 @@ static json_t *describe_kept(const struct choice *c)
 {
     json_t *damaged = json_array();
     const struct backup *good = NULL;
-    json_int_t n = (json_int_t)c->n_unrelated;
+    json_int_t n = (json_int_t)c->n_unrelated, n_archived = 0;
 
     for (size_t i = 0; i < c->list.n; i++) {
         const struct backup *b = &c->list.backup[i];
         n += !b->is_deleted;
         if (!backup_is_shown(b) || !tags_have(&c->lineages, &b->lineage))
             continue;
-        if (b->damage)
+        if (b->is_archived)
+            n_archived++;
+        else if (b->damage)
             json_array_append_new(damaged, backup_describe(b));
         else
             good = b;
     }
 
-    return json_pack("{s:I, s:o, s:o?, s:I}", "kept", n, "damaged", damaged, "newest_good",
-                     good ? backup_describe(good) : NULL, "verified_bytes",
-                     (json_int_t)c->verification.read_bytes);
+    return json_pack("{s:I, s:o, s:I, s:o?, s:I}", "kept", n, "damaged", damaged, "archived",
+                     n_archived, "newest_good", good ? backup_describe(good) : NULL,
+                     "verified_bytes", (json_int_t)c->verification.read_bytes);
 }
 
 static int collect_and_report(struct invocation *in, struct choice *c, json_t *deleted)
 {
-    uint64_t freed_bytes = 0;
+    uint64_t removed_bytes = 0;
     json_t *o = invocation_keep(in, describe_kept(c));
-    enum gc_result result = collect_garbage(in, c, &freed_bytes);
+    enum gc_result result = collect_garbage(in, c, &removed_bytes);
     size_t n = json_array_size(deleted), n_damaged = json_array_size(json_object_get(o, "damaged"));
+
+    /* A bucket with versions keeps what is removed, so that frees no space yet. */
+    uint64_t noncurrent_bytes = c->repo.target->keeps_versions ? removed_bytes : 0;
+    uint64_t freed_bytes = removed_bytes - noncurrent_bytes;
+    json_put_count(o, "noncurrent_bytes", noncurrent_bytes);
 
     json_t *error = result == GC_DONE ? json_null() : json_lossy_string(in->why.text);
     json_object_update_new(o, json_pack("{s:O, s:b, s:o, s:I}", "deleted", deleted, "swept",
@@ -188,7 +198,19 @@ static int collect_and_report(struct invocation *in, struct choice *c, json_t *d
     if (n_damaged > 0)
         fprintf(stderr, "%s: warning: %zu kept backup%s damaged; see qbd backup verify\n", in->name,
                 n_damaged, n_damaged == 1 ? " is" : "s are");
+    if (json_count(o, "archived") > 0)
+        fprintf(
+            stderr,
+            "%s: warning: the bucket has archived data of kept backups; see qbd backup verify\n",
+            in->name);
 
+    if (noncurrent_bytes > 0)
+        return output_result(in, o,
+                             "deleted %zu backup%s, and kept %lld; the bucket keeps %s as old "
+                             "versions, until a lifecycle rule with NoncurrentVersionExpiration "
+                             "frees them",
+                             n, backup_plural(n), (long long)json_number_or(o, "kept", 0),
+                             units_size(noncurrent_bytes).s);
     return output_result(in, o, "deleted %zu backup%s, kept %lld, and freed %s", n,
                          backup_plural(n), (long long)json_number_or(o, "kept", 0),
                          units_size(freed_bytes).s);

@@ -46,6 +46,7 @@ static const struct option_row all_options[VERB_OPTIONS] = {
     [VERB_QUIET] = {"quiet", .help = "Do not show progress", .letter = 'q'},
     [VERB_KEY_FILE] = {"key-file", "FILE",
                        .help = "The backups are encrypted with the key in FILE"},
+    [VERB_NO_ENCRYPTION] = {"no-encryption", .help = "Store the backups without a key"},
     [VERB_RATE] = {"rate", "SIZE", .help = "Copy at most SIZE bytes per second",
                    .size_bytes = &numbers.rate_bytes, .min = 1, .take = check_rate},
     [VERB_TO_SITE] = {"to", "SITE", .help = "Let SITE read these volumes"},

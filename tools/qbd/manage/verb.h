@@ -26,6 +26,7 @@ enum verb_option {
     VERB_CANCEL,
     VERB_QUIET,
     VERB_KEY_FILE,
+    VERB_NO_ENCRYPTION,
     VERB_RATE,
     VERB_TO_SITE,
     VERB_FROM_SITE,

@@ -139,10 +139,15 @@ static struct host_path resolve_mount_point(const char *dir)
     return resolved;
 }
 
+struct mount_point {
+    struct host_path path;
+    bool is_bind;
+};
+
 /* Gets the longest mount point of a table that contains the path. */
-static struct host_path find_mount_point(const char *table, bool resolve, const char *path)
+static struct mount_point find_mount_point(const char *table, bool resolve, const char *path)
 {
-    struct host_path best = {"/"};
+    struct mount_point best = {.path = {"/"}};
     FILE *f = setmntent(table, "re");
 
     for (const struct mntent *m; f && (m = getmntent(f));) {
@@ -160,8 +165,10 @@ static struct host_path find_mount_point(const char *table, bool resolve, const 
         size_t n = strlen(point.s);
         n -= n > 1 && point.s[n - 1] == '/'; /* A final slash does not count. */
         bool contains_path = strncmp(point.s, path, n) == 0 && (path[n] == '/' || !path[n]);
-        if (contains_path && n > strlen(best.s))
-            snprintf(best.s, sizeof best.s, "%.*s", (int)n, path);
+        if (contains_path && n > strlen(best.path.s)) {
+            snprintf(best.path.s, sizeof best.path.s, "%.*s", (int)n, path);
+            best.is_bind = hasmntopt(m, "bind") || hasmntopt(m, "rbind");
+        }
     }
 
     if (f)
@@ -169,14 +176,28 @@ static struct host_path find_mount_point(const char *table, bool resolve, const 
     return best;
 }
 
+static bool shares_file_system_with_parent(const char *dir)
+{
+    char parent[PATH_MAX + 4];
+    struct stat own, above;
+    snprintf(parent, sizeof parent, "%s/..", dir);
+    return strcmp(dir, "/") != 0 && stat(dir, &own) == 0 && stat(parent, &above) == 0 &&
+           own.st_dev == above.st_dev;
+}
+
 int data_dir_check_mounted(const char *dir, struct why *why)
 {
-    struct host_path wanted = find_mount_point("/etc/fstab", true, dir);
-    struct host_path mounted = find_mount_point("/proc/self/mounts", false, dir);
+    struct mount_point entry = find_mount_point("/etc/fstab", true, dir);
+    struct host_path wanted = entry.path;
+    struct host_path mounted = find_mount_point("/proc/self/mounts", false, dir).path;
+
+    /* systemd mounts the ReadWritePaths= of a unit onto themselves. In a unit, the table of mounts
+     * therefore also has a directory on which the wanted file system is missing. */
+    bool is_stand_in = !entry.is_bind && shares_file_system_with_parent(wanted.s);
 
     if (strcmp(mounted.s, "/dev") == 0)
         return why_set(why, "this host has no drive %s; check the name with lsblk", dir);
-    if (strlen(wanted.s) > strlen(mounted.s))
+    if (strlen(wanted.s) > strlen(mounted.s) || is_stand_in)
         return why_set(why,
                        "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
                        dir, wanted.s);

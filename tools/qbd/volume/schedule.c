@@ -7,6 +7,8 @@
 #include <unistd.h>
 
 #include "base/util/parse.h"
+#include "tools/qbd/backup/engine/known_targets.h"
+#include "tools/qbd/backup/engine/new_target.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/reduction.h"
 #include "tools/qbd/manage/volume_list.h"
@@ -37,6 +39,19 @@ static json_t *absolute_path(const char *path)
     return json_lossy_string(joined);
 }
 
+/* A wrong name would become a valid, absolute path. A target that exists keeps its name. */
+static void check_target_name(const char *target)
+{
+    char config[PATH_MAX + sizeof REPO_CONFIG_KEY];
+    struct why why;
+    if (!target || strstr(target, "://") || new_target_check_name(target, &why) == 0)
+        return;
+
+    snprintf(config, sizeof config, "%s/" REPO_CONFIG_KEY, target);
+    if (access(config, F_OK) < 0)
+        options_fail("%s", why.text);
+}
+
 static const char *schedule_name(struct invocation *in)
 {
     const char *template = in->option[VERB_TEMPLATE], *name = in->option[VERB_SCHEDULE];
@@ -62,15 +77,21 @@ static json_t *request_of(struct invocation *in)
             "\"%s\" is not a valid interval: use a whole number with s, m, h or d, such as 1h",
             every);
     json_int_t n_keep = (json_int_t)options_number("keep", keep, 1, INT64_MAX);
-    if (!in->option[VERB_BACKUP] && (rate_bytes || n_backups || in->option[VERB_KEY_FILE]))
-        options_fail("--keep-backups, --key-file and --rate need --backup");
+
+    bool has_key = in->option[VERB_KEY_FILE], no_encryption = in->option[VERB_NO_ENCRYPTION];
+    if (!in->option[VERB_BACKUP] && (rate_bytes || n_backups || has_key || no_encryption))
+        options_fail("--keep-backups, --key-file, --no-encryption and --rate need --backup");
+    if (has_key && no_encryption)
+        options_fail("--key-file and --no-encryption exclude each other");
+    check_target_name(in->option[VERB_BACKUP]);
 
     json_t *target = absolute_path(in->option[VERB_BACKUP]);
     json_t *key_file = absolute_path(in->option[VERB_KEY_FILE]);
-    return json_pack("{ss sI so* so* sI so* so*}", "every", every, "keep", n_keep, "target", target,
-                     "key_file", key_file, "rate_bytes", (json_int_t)min_u64(rate_bytes, INT64_MAX),
-                     "keep_backups", n_backups ? json_integer(n_backups) : NULL, "at",
-                     at ? json_lossy_string(at) : NULL);
+    return json_pack(
+        "{ss sI so* so* sI so* so* so*}", "every", every, "keep", n_keep, "target", target,
+        "key_file", key_file, "rate_bytes", (json_int_t)min_u64(rate_bytes, INT64_MAX),
+        "keep_backups", n_backups ? json_integer(n_backups) : NULL, "at",
+        at ? json_lossy_string(at) : NULL, "no_encryption", no_encryption ? json_true() : NULL);
 }
 
 static json_t *find_named(json_t *all, const char *name)
@@ -83,10 +104,34 @@ static json_t *find_named(json_t *all, const char *name)
     return NULL;
 }
 
+static bool exists_without_encryption(const char *target)
+{
+    struct repo repo;
+    struct why ignored;
+    known_targets_load_credentials(target);
+    bool is_open = repo_open(&repo, target, NULL, NULL, &ignored) == 0;
+    repo_close(&repo);
+    return is_open;
+}
+
+/* Sets a schedule or a template. The manager takes a target in S3 for a new one if the cluster has
+ * not used it. If it exists all the same, its first backup has already made the choice. */
+static json_t *put_settings(struct invocation *in, json_t *request, const char *path)
+{
+    json_t *reply = reduction_call(in, NULL, "PUT", json_incref(request), "%s", path);
+    bool needs_choice = !reply && strcmp(in->cluster.api.code, "encryption_not_chosen") == 0;
+    if (!needs_choice || !exists_without_encryption(json_text(request, "target")))
+        return reply;
+
+    json_put_flag(request, "no_encryption", true);
+    return reduction_call(in, NULL, "PUT", json_incref(request), "%s", path);
+}
+
 static int set_template(struct invocation *in, const char *name, json_t *request)
 {
-    json_t *reply =
-        reduction_call(in, NULL, "PUT", json_incref(request), "/v1/schedule-templates/%s", name);
+    char path[API_PATH_BYTES];
+    snprintf(path, sizeof path, "/v1/schedule-templates/%s", name);
+    json_t *reply = put_settings(in, request, path);
     int n = (int)json_number_or(reply, "volumes", 0);
     return output_result(in, reply,
                          "set the template %s, which %d volume%s; a new volume gets it with qbd "
@@ -113,8 +158,9 @@ static int set_schedule(struct invocation *in)
     if (json_array_size(ids) > 1 || json_object_get(old, "volume_ids"))
         json_object_set(request, "volume_ids", ids);
 
-    json_t *reply = reduction_call(in, NULL, "PUT", json_incref(request),
-                                   "/v1/volumes/%s/schedule?name=%s", id, name);
+    char path[API_PATH_BYTES];
+    snprintf(path, sizeof path, "/v1/volumes/%s/schedule?name=%s", id, name);
+    json_t *reply = put_settings(in, request, path);
 
     if (reply && json_object_get(old, "template"))
         fprintf(stderr, "%s: warning: the schedule no longer follows the template %s\n", in->name,
@@ -235,8 +281,9 @@ int command_schedule(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"set", "[VOLUME]", "Take snapshots and backups of a volume regularly", set_schedule,
-         .options = {VERB_JSON, VERB_EVERY, VERB_KEEP, VERB_BACKUP, VERB_KEY_FILE, VERB_RATE,
-                     VERB_SCHEDULE, VERB_AT, VERB_KEEP_BACKUPS, VERB_YES, VERB_TEMPLATE},
+         .options = {VERB_JSON, VERB_EVERY, VERB_KEEP, VERB_BACKUP, VERB_KEY_FILE,
+                     VERB_NO_ENCRYPTION, VERB_RATE, VERB_SCHEDULE, VERB_AT, VERB_KEEP_BACKUPS,
+                     VERB_YES, VERB_TEMPLATE},
          .details =
              "The command replaces all options of the schedule with the same --name. After each "
              "new snapshot "
@@ -246,7 +293,8 @@ int command_schedule(int argc, char **argv)
              "it.\n\n"
              "The leading manager makes the backups. The directory and the key file must therefore "
              "be available on the host of each manager. For S3, the managers read the AWS_* "
-             "variables from /etc/qbd/backup.env."},
+             "variables from /etc/qbd/backup.env, and a new target needs --key-file or "
+             "--no-encryption."},
         {"list", "", "List the schedules and their last results", list_schedules,
          .options = {VERB_JSON, VERB_WIDE, VERB_TEMPLATES}},
         {"delete", "[VOLUME]", "End a schedule, and keep its snapshots and backups",

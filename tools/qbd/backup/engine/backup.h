@@ -14,6 +14,9 @@ struct backup_request {
     const char *snapshot; /* With NULL, a snapshot is taken, and is a bookmark afterward. */
     const char *target, *key_file;
     bool freeze, full, salvage;
+    bool no_encryption; /* The user has chosen that. It excludes key_file. */
+    bool starts_anew;   /* An empty directory may take the place of a target that had backups. */
+    bool is_scheduled;
 };
 
 /* The caller zeroes it, and afterward clears the manifest and releases the warnings. */

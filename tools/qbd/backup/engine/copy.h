@@ -15,13 +15,15 @@ struct copy_out {
     /* NULL, or a backup of the snapshot that the links' bitmap names. Without a bitmap, it is a
      * backup of the same snapshot. */
     const struct manifest *parent;
-    uint32_t salt; /* That of the lock. */
-    bool rewrites; /* Writes objects even if the target has them. */
+    size_t max_objects; /* See repo_list_objects(). */
+    uint32_t salt;      /* That of the lock. */
+    bool rewrites;      /* Writes objects even if the target has them. */
     bool salvages;
     /* The results. The caller clears `needed`, which has the stored size of each object. */
     struct digest_set needed;
     _Atomic uint64_t read_bytes, written_bytes;
-    _Atomic uint64_t n_lost; /* The parent's objects that were missing or damaged. */
+    _Atomic uint64_t n_lost;     /* The parent's objects that were missing or damaged. */
+    _Atomic uint64_t n_archived; /* Those that were archived. */
 };
 
 /* Writes the objects, and sets the regions, data_bytes and lost ranges of `m`, whose size_bytes

@@ -151,6 +151,23 @@ static bool is_unchanged(const struct region_work *w, const struct pack *p,
     return true;
 }
 
+/* Returns 0 if the new backup can use the pack of its parent, and otherwise a negative errno. The
+ * pack is read only if the listings raise a doubt about it. */
+static int check_pack(const struct backing_up *b, const struct pack *p, struct why *why)
+{
+    if (object_is_archived(&b->listed, &p->name))
+        return -TARGET_ARCHIVED;
+    if (object_looks_sound(&b->listed, &p->name, p->stored_bytes))
+        return 0;
+    return repo_check_object(b->c->lineage, &p->name, why);
+}
+
+static void count_unreadable(struct copy_out *c, int err)
+{
+    c->n_lost += repo_is_damage(err);
+    c->n_archived += err == -TARGET_ARCHIVED;
+}
+
 /* Collects the packs of the map that the target has. If the snapshot still holds all blocks of a
  * bad pack, the pack is written again under its name, which also repairs the older backups. */
 static int find_sound_packs(struct region_work *w, const uint64_t *allocated,
@@ -160,15 +177,11 @@ static int find_sound_packs(struct region_work *w, const uint64_t *allocated,
     struct why ignored;
     for (uint32_t k = 0; k < w->map.n_packs; k++) {
         struct pack *p = &w->map.pack[k];
-
-        /* A pack is read only if the listings raise a doubt about it. */
-        int err = object_looks_sound(&w->b->listed, &p->name, p->stored_bytes)
-                      ? 0
-                      : repo_check_object(c->lineage, &p->name, why);
-        if (err && !repo_is_damage(err))
+        int err = check_pack(w->b, p, why);
+        if (err && !repo_is_unreadable(err))
             return -1;
 
-        c->n_lost += err != 0;
+        count_unreadable(c, err);
         if (err && !is_unchanged(w, p, allocated))
             repo_flag_object(c->lineage, &p->name, true, &ignored);
         else if (err && save_pack(w, p, why) < 0)
@@ -202,14 +215,14 @@ static int plan_region(struct region_work *w, struct why *why)
     if (export_status(w->link, w->index, w->n_blocks, allocated, w->wanted, why) < 0)
         return -1;
 
-    /* If the parent's map is damaged, nothing is inherited, and the whole region is read again. */
+    /* If the parent's map is unreadable, nothing is inherited, and the region is read again. */
     int err = old ? repo_get_map(c->lineage, old, n_inherited, &w->map, why) : 0;
-    if (err && !repo_is_damage(err))
+    if (err && !repo_is_unreadable(err))
         return -1;
-    if (err) {
-        c->n_lost++;
+
+    count_unreadable(c, err);
+    if (err)
         n_inherited = 0;
-    }
     w->sound_map = err ? NULL : old;
 
     /* Besides the changed blocks, read those beyond the parent's end and those that it has lost. */
@@ -261,9 +274,10 @@ static int store_map(struct region_work *w, const struct digest *name, const str
                      struct why *why)
 {
     struct copy_out *c = w->b->c;
-    if (w->sound_map && digest_equal(name, w->sound_map))
+    bool may_reuse = !c->rewrites && !object_is_archived(&w->b->listed, name);
+    if (may_reuse && w->sound_map && digest_equal(name, w->sound_map))
         return 0;
-    if (!c->rewrites && digest_set_get(&w->b->listed.sizes, name) &&
+    if (may_reuse && digest_set_get(&w->b->listed.sizes, name) &&
         repo_check_object(c->lineage, name, why) == 0)
         return 0;
 
@@ -337,7 +351,7 @@ static int save_region(void *user, uint64_t index, unsigned thread, struct why *
 int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
 {
     struct backing_up b = {.c = c, .lock = PTHREAD_MUTEX_INITIALIZER, .manifest = m};
-    int err = repo_list_objects(c->lineage, &b.listed, why) < 0 ? -1 : 0;
+    int err = repo_list_objects(c->lineage, c->max_objects, &b.listed, why) < 0 ? -1 : 0;
 
     task_expect("backed up", m->size_bytes);
     uint64_t n_regions = (m->size_bytes - 1) / MAP_BYTES + 1;
@@ -395,7 +409,7 @@ static int confirm_object(void *user, uint64_t i, unsigned thread, struct why *w
 int copy_out_confirm(const struct copy_out *c, struct why *why)
 {
     struct confirming f = {.c = c};
-    int err = repo_list_objects(c->lineage, &f.listed, why) < 0
+    int err = repo_list_objects(c->lineage, c->max_objects, &f.listed, why) < 0
                   ? -1
                   : task_run(c->needed.n_slots, confirm_object, &f, why);
     object_list_clear(&f.listed);

@@ -18,7 +18,9 @@
 #include "base/util/text.h"
 #include "base/util/uuid.h"
 #include "tools/qbd/backup/engine/copy.h"
+#include "tools/qbd/backup/engine/known_targets.h"
 #include "tools/qbd/backup/engine/lock.h"
+#include "tools/qbd/backup/engine/new_target.h"
 #include "tools/lib/transfer/task.h"
 #include "tools/qbd/manage/snapshot_use.h"
 #include "tools/lib/transfer/host_lock.h"
@@ -42,6 +44,7 @@ struct creation {
     struct backup_result *result;
     struct manifest *m;
     struct repo repo;
+    struct repo_creator creator;
     struct lineage lineage;
     struct lock lock;
     union own_id own;
@@ -140,7 +143,9 @@ static union own_id own_id_of(const char *name, const struct uuid *id)
 
 static bool is_for_this_target(const struct creation *c, union own_id u)
 {
-    return is_temporary(u) && memcmp(u.target, c->own.target, sizeof u.target) == 0;
+    uint8_t hash[sizeof u.target];
+    put_hash(hash, sizeof hash, c->rq->target, strlen(c->rq->target));
+    return is_temporary(u) && memcmp(u.target, hash, sizeof hash) == 0;
 }
 
 static int lock_snapshot(const struct creation *c, const struct uuid *id)
@@ -477,12 +482,14 @@ static int copy_data(struct creation *c, struct why *why)
         c->link[i].spec = &c->spec;
 
     int err = c->rq->full ? 0 : choose_parent(c, why);
-    c->copy = (struct copy_out){.lineage = &c->lineage,
-                                .link = c->link,
-                                .parent = c->parent ? &c->parent->manifest : NULL,
-                                .salt = c->lock.salt,
-                                .rewrites = c->rq->full,
-                                .salvages = c->rq->salvage};
+    c->copy =
+        (struct copy_out){.lineage = &c->lineage,
+                          .link = c->link,
+                          .parent = c->parent ? &c->parent->manifest : NULL,
+                          .max_objects = backups_max_objects(&c->earlier, NULL, m->size_bytes),
+                          .salt = c->lock.salt,
+                          .rewrites = c->rq->full,
+                          .salvages = c->rq->salvage};
 
     if (!err)
         err = copy_out(&c->copy, c->m, why);
@@ -499,6 +506,11 @@ static int copy_data(struct creation *c, struct why *why)
              "%llu of the objects of %s are missing or damaged, so their data was read again; run "
              "qbd backup verify to check the older backups",
              (unsigned long long)c->copy.n_lost, c->result->parent.s);
+    if (c->copy.n_archived > 0)
+        warn(c,
+             "%llu of the objects of %s are archived, so their data was stored again; end the "
+             "bucket's lifecycle rule that archives them",
+             (unsigned long long)c->copy.n_archived, c->result->parent.s);
     return err;
 }
 
@@ -561,9 +573,45 @@ static int store(struct creation *c, struct why *why)
     return 0;
 }
 
+/* The cluster records only the last target of a volume, but each target has left a bookmark. A
+ * relative path may have meant another directory, and a manager of version 0.4 lists none. */
+static bool has_bookmark_for_target(const struct creation *c)
+{
+    struct why ignored;
+    if (c->rq->target[0] != '/')
+        return false;
+
+    json_auto_t *rows = cluster_call(c->cluster, "GET", NULL, &ignored,
+                                     "/v1/volumes/%s/snapshots?bookmark=true", c->m->volume_id);
+    json_t *row;
+    size_t i;
+    json_array_foreach(rows, i, row) {
+        struct uuid id;
+        if (hex_parse(json_text(row, "id"), &id, sizeof id) &&
+            is_for_this_target(c, own_id_of(json_text(row, "name"), &id)))
+            return true;
+    }
+    return false;
+}
+
+static int check_new_target(const struct repo_creator *creator, struct why *why)
+{
+    const struct creation *c = container_of(creator, struct creation, creator);
+    return new_target_check(c->cluster, c->rq, has_bookmark_for_target(c), why);
+}
+
 static int open_target(struct creation *c, struct why *why)
 {
-    if (repo_open(&c->repo, c->rq->target, c->rq->key_file, true, why) < 0)
+    const struct backup_request *rq = c->rq;
+    c->creator.check_new = check_new_target;
+    int err = repo_open(&c->repo, rq->target, rq->key_file, &c->creator, why);
+
+    if (err == -EKEYREJECTED && rq->no_encryption)
+        return why_set(why, "%s is encrypted; leave out --no-encryption, or use another target",
+                       rq->target);
+    if (err == -EKEYREJECTED && !rq->key_file && !rq->is_scheduled)
+        err = known_targets_reopen(c->cluster, &c->repo, &c->creator, why);
+    if (err)
         return -1;
 
     c->lineage = (struct lineage){&c->repo, repo_lineage(&c->repo, c->m->cluster, c->m->volume_id)};
@@ -613,13 +661,10 @@ static void report_backup(struct creation *c)
     if (c->m->lost.n > 0) /* An incomplete backup must not look like a protection. */
         return;
 
-    /* Later commands run in other directories. The address of a bucket is no path, and stays. */
-    char *path = realpath(c->rq->target, NULL);
-    json_t *body =
-        json_pack("{ss so sI sb}", "snapshot", c->m->snapshot, "target",
-                  json_lossy_string(path ? path : c->rq->target), "created_s",
-                  (json_int_t)c->created_s, "scheduled", getenv("QBD_BACKUP_SCHEDULED") != NULL);
-    free(path);
+    /* Later commands run in other directories. */
+    json_t *body = json_pack("{ss so sI sb}", "snapshot", c->m->snapshot, "target",
+                             json_lossy_string(known_targets_name(c->rq->target).s), "created_s",
+                             (json_int_t)c->created_s, "scheduled", c->rq->is_scheduled);
 
     struct why why;
     json_auto_t *reply =

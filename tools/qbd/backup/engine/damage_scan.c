@@ -19,9 +19,12 @@ struct damage_scan {
     pthread_mutex_t lock; /* It protects the following fields, and the results in `v`. */
     struct digest_set packs;
     /* The objects that are bad, and the maps that need them. A value is a position in `problems`,
-     * counted from 1. */
+     * counted from 1, with IS_DAMAGE unless the object is only archived. */
     struct digest_set bad;
 };
+
+/* Of two problems, the larger value thus is the worse one. */
+#define IS_DAMAGE (UINT32_C(1) << 31)
 
 static void damage_scan_clear(struct damage_scan *s)
 {
@@ -45,12 +48,12 @@ static bool parts_have(const struct parts *p, const struct digest *name)
 }
 
 /* Takes the result of reading an object, and updates the object's flag in the target. It returns 0
- * for damage, because the scan then continues. */
+ * for an unreadable object, because the scan then continues. */
 static int note_result(struct damage_scan *s, const struct digest *name, int err,
                        const struct why *why)
 {
     struct why flag_failure;
-    if (err && !repo_is_damage(err))
+    if (err && !repo_is_unreadable(err))
         return -1;
 
     /* The flag is set for a bad object, and removed from one that has proved to be intact. */
@@ -64,7 +67,9 @@ static int note_result(struct damage_scan *s, const struct digest *name, int err
     if (!is_recorded)
         s->v->unrecorded = flag_failure;
     json_array_append_new(s->v->problems, json_lossy_string(why->text));
-    digest_set_put(&s->bad, name, (uint32_t)json_array_size(s->v->problems));
+    digest_set_put(&s->bad, name,
+                   (uint32_t)json_array_size(s->v->problems) |
+                       (repo_is_damage(err) ? IS_DAMAGE : 0));
     pthread_mutex_unlock(&s->lock);
     return 0;
 }
@@ -93,7 +98,7 @@ static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
                             (s->v->also && digest_set_get(s->v->also, &p->name));
         if (is_requested || !object_looks_sound(&s->listed, &p->name, p->stored_bytes))
             digest_set_put(&s->packs, &p->name, p->n_blocks);
-        if (problem)
+        if (problem > digest_set_get(&s->bad, &slot->key))
             digest_set_put(&s->bad, &slot->key, problem);
     }
     pthread_mutex_unlock(&s->lock);
@@ -126,7 +131,9 @@ static void mark_damaged_backups(const struct damage_scan *s, struct backups *li
             uint32_t problem = digest_set_get(&s->bad, &b->manifest.region[k].map);
             if (!problem)
                 continue;
-            backup_set_damage(b, json_string_value(json_array_get(s->v->problems, problem - 1)));
+
+            json_t *text = json_array_get(s->v->problems, (problem & ~IS_DAMAGE) - 1);
+            backup_set_damage(b, json_string_value(text), !(problem & IS_DAMAGE));
             b->has_bad_object = true;
         }
     }
@@ -180,9 +187,10 @@ int damage_scan_find_needed(const struct lineage *l, struct backups *list, int64
     s.now_s = now_s;
 
     find_maps(&s, list);
-    int err = t->ops->list(t, repo_key(l, REPO_FLAGS, "").s, note_flag, &s, why) < 0
-                  ? -1
-                  : read_maps(&s, why);
+    int err =
+        t->ops->list(t, repo_key(l, REPO_FLAGS, "").s, REPO_OBJECTS_MAX, note_flag, &s, why) < 0
+            ? -1
+            : read_maps(&s, why);
 
     mark_damaged_backups(&s, list);
     give_up_corrupt_maps(&s, list);
@@ -241,7 +249,8 @@ static int verify(struct damage_scan *s, struct backups *list, struct why *why)
 {
     uint64_t bytes = 0;
     find_maps(s, list);
-    if (repo_list_objects(s->lineage, &s->listed, why) < 0 || read_maps(s, why) < 0)
+    size_t max_objects = backups_max_objects(list, &s->lineage->tag, 0);
+    if (repo_list_objects(s->lineage, max_objects, &s->listed, why) < 0 || read_maps(s, why) < 0)
         return -1;
 
     for (size_t i = 0; i < s->packs.n_slots; i++)

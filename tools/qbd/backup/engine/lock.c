@@ -24,7 +24,7 @@
 /* How often to wait for a listing that shows the command's own lock. */
 #define UNLISTED_WAITS 10u
 #define GC_WAITS 3600u
-#define HOLDERS_MAX 1000000u
+#define FILES_MAX 1000000u /* Of locks, and of salts. */
 
 static const struct blob empty;
 
@@ -95,7 +95,7 @@ static int read_salt(const struct lock *l, uint32_t *salt, struct why *why)
     *salt = 0;
     if (l->mode != LOCK_WRITER)
         return 0;
-    return l->target->ops->list(l->target, salt_key(l, "").s, note_salt, salt, why);
+    return l->target->ops->list(l->target, salt_key(l, "").s, FILES_MAX, note_salt, salt, why);
 }
 
 /* ---- the locks of all commands ---- */
@@ -132,7 +132,7 @@ static void note_holder(void *user, const struct target_entry *e)
     if (strcmp(h.key, all->own->key) == 0) {
         all->has_own = true;
         all->now_s = e->modified_s;
-    } else if (all->n < HOLDERS_MAX) {
+    } else {
         all->holder = must_realloc(all->holder, (all->n + 1) * sizeof h);
         all->holder[all->n++] = h;
     }
@@ -159,7 +159,7 @@ static int find_conflict(struct lock *l, struct why *why)
     struct target *t = l->target;
     struct holders all = {.own = l, .now_s = time(NULL), .space = pid_space()};
     struct why ignored;
-    int err = t->ops->list(t, "locks/", note_holder, &all, why) < 0 ? -EIO : 0;
+    int err = t->ops->list(t, "locks/", FILES_MAX, note_holder, &all, why) < 0 ? -EIO : 0;
     if (!err && l->is_written && !all.has_own) {
         why_set(why, "%s does not list the lock that was just written; check its server", t->name);
         err = -EAGAIN;
@@ -317,7 +317,7 @@ int lock_find_open_backups(const struct lineage *lineage, struct backups *list, 
     struct holders all = {.own = &own, .now_s = time(NULL), .space = pid_space()};
     int err = lock_take(&own, lineage, LOCK_READER, why);
     if (!err)
-        err = t->ops->list(t, "locks/", note_holder, &all, why);
+        err = t->ops->list(t, "locks/", FILES_MAX, note_holder, &all, why);
 
     for (struct backup *b = list->backup; !err && b < list->backup + list->n; b++)
         if (tag_equal(&b->lineage, &lineage->tag))

@@ -13,14 +13,14 @@
 /* A garbage collection removes this many files, and then asks again for locks and new backups. */
 #define BATCH_FILES 512u
 #define UNLOCKED_BATCH_FILES 32u
-#define GARBAGE_MAX 10000000u /* The next garbage collection removes the rest. */
+#define GARBAGE_MAX 4000000u /* The next garbage collection removes the rest. */
 
 /* ---- retention ---- */
 
 /* If all backups of a volume look damaged, the target is more likely at fault than the files. */
 static bool is_surely_damaged(const struct backups *list, const struct backup *b)
 {
-    if (!b->damage || !backup_is_loaded(b))
+    if (!b->damage || b->is_archived || !backup_is_loaded(b))
         return false;
 
     for (const struct backup *o = list->backup; o < list->backup + list->n; o++)
@@ -281,7 +281,11 @@ static int find_needed(struct gc *gc, struct why *why)
 
     for (size_t i = 0; i < gc->kept.n; i++) {
         const struct backup *b = &gc->kept.backup[i];
-        if (b->is_chosen && (b->has_bad_object || !backup_is_loaded(b)))
+        bool is_unknown = b->is_chosen && (b->has_bad_object || !backup_is_loaded(b));
+        if (is_unknown && b->is_archived)
+            return why_set(why, "it is unknown which objects the backup %s needs, because %s",
+                           HEX(b->id).s, b->damage);
+        if (is_unknown)
             return why_set(why,
                            "it is unknown which objects the backup %s needs, because %s; repair "
                            "that backup, or delete it with qbd backup prune TARGET %s",
@@ -318,7 +322,8 @@ static int find_garbage(struct gc *gc, const char *folder, struct why *why)
 {
     struct target *t = gc->lineage->repo->target;
     gc->folder = folder;
-    return t->ops->list(t, repo_key(gc->lineage, folder, "").s, note_garbage, gc, why);
+    return t->ops->list(t, repo_key(gc->lineage, folder, "").s, REPO_OBJECTS_MAX, note_garbage, gc,
+                        why);
 }
 
 /* Checks that no other command runs, and that no backup has appeared since find_kept(). A backup
@@ -353,7 +358,7 @@ static int remove_one(void *user, uint64_t i, unsigned thread, struct why *why)
 
 static enum gc_result remove_garbage(struct gc *gc, struct why *why)
 {
-    task_expect("freed", gc->bytes);
+    task_expect("removed", gc->bytes);
     for (size_t n; gc->n_removed < gc->n; gc->n_removed += n) {
         /* A backup may begin at any time, so that is checked before each batch. */
         enum gc_result result = confirm_alone(gc, why);

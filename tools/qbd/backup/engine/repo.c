@@ -3,6 +3,7 @@
 #include "tools/qbd/backup/engine/repo.h"
 
 #include <inttypes.h>
+#include <pthread.h>
 #include <stdlib.h>
 
 #include "base/util/json.h"
@@ -10,13 +11,19 @@
 #include "base/util/units.h"
 #include "tools/lib/transfer/task.h"
 
-#define CONFIG_KEY "qbd-backup.json"
-#define FORMAT 3
 #define INDEX_NONE "none\n"
-/* These limits bound the memory that a target can make a command use. */
-#define BACKUPS_MAX 500000u
-#define OBJECTS_MAX 50000000u
+/* These limits bound the memory and the time that a target can make a command use
+ * (docs/internals/backup-format.md#limits). */
+#define CONFIG_MAX_BYTES 4096u
+#define INDEX_MAX_BYTES (32u << 20)
+#define SMALL_MANIFEST_BYTES (1u << 20)
+#define BACKUPS_MAX 250000u
 #define LINEAGES_MAX 100000u
+#define SPARE_OBJECTS 1000000u /* For the objects of failed or deleted backups. */
+/* A full region has 64 packs, and a map can name 16 times as many. */
+#define REGION_OBJECTS_MAX 1025u
+
+#define SIZE_OF_ARCHIVED UINT32_MAX /* In object_list.sizes. No object is that large. */
 
 static const char *const manifest_folders[] = {"backups", "copies"};
 
@@ -26,37 +33,49 @@ static int write_config(struct repo *r, enum put_mode mode, struct why *why)
 {
     struct target *t = r->target;
     char text[256];
-    int len = snprintf(text, sizeof text, "{\"format\": %d, \"key_check\": \"%s\"}\n", FORMAT,
+    int len = snprintf(text, sizeof text, "{\"format\": %d, \"key_check\": \"%s\"}\n", REPO_FORMAT,
                        r->keys.is_keyed ? HEX(r->keys.check).s : "");
-    int err = t->ops->put(t, CONFIG_KEY, &(struct blob){(uint8_t *)text, (size_t)len}, mode, why);
+    int err =
+        t->ops->put(t, REPO_CONFIG_KEY, &(struct blob){(uint8_t *)text, (size_t)len}, mode, why);
     return err && err != -EEXIST ? err : t->ops->sync(t, "", why);
 }
 
-static int check_config(struct repo *r, json_t *config, const char *key_file, struct why *why)
+bool repo_decode_config(const struct blob *text, struct repo_config *ret)
 {
-    const char *name = r->target->name, *text = json_text_or(config, "key_check", "?");
-    int64_t format = json_number_or(config, "format", 0);
-    struct digest check = {0};
+    json_auto_t *json = text->len > 0 && text->len <= CONFIG_MAX_BYTES
+                            ? json_loadb((const char *)text->p, text->len, 0, NULL)
+                            : NULL;
+    const char *check = json_text_or(json, "key_check", "?");
+    struct repo_config config = {.format = json_number_or(json, "format", 0),
+                                 .is_encrypted = *check};
 
-    if (format > 0 && format != FORMAT) {
+    bool has_valid_check = !*check || hex_parse(check, &config.key_check, sizeof config.key_check);
+    if (config.format <= 0 || (config.format == REPO_FORMAT && !has_valid_check))
+        return false;
+
+    *ret = config;
+    return true;
+}
+
+static int check_config(struct repo *r, const struct repo_config *config, const char *key_file,
+                        struct why *why)
+{
+    const char *name = r->target->name;
+    if (config->format != REPO_FORMAT) {
         why_set(why, "%s has the backup format %lld; use %s version of qbd, or another target",
-                name, (long long)format, format > FORMAT ? "a newer" : "an older");
+                name, (long long)config->format,
+                config->format > REPO_FORMAT ? "a newer" : "an older");
         return -EPROTO;
     }
-    if (format != FORMAT || (*text && !hex_parse(text, &check, sizeof check))) {
-        why_set(why, "%s/" CONFIG_KEY " is damaged", name);
-        return -EBADMSG;
-    }
 
-    /* `text` is empty if the target is not encrypted. */
-    if (*text && !key_file)
+    if (config->is_encrypted && !key_file)
         why_set(why, "%s is encrypted; give its key with --key-file", name);
-    else if (!*text && key_file)
+    else if (!config->is_encrypted && key_file)
         why_set(why,
                 "%s is not encrypted; use a new target for encrypted backups. If it was encrypted "
                 "before, its files were replaced, and you must not trust them",
                 name);
-    else if (key_file && !digest_equal(&check, &r->keys.check))
+    else if (key_file && !digest_equal(&config->key_check, &r->keys.check))
         why_set(why, "%s is the wrong key for %s", key_file, name);
     else
         return 0;
@@ -66,19 +85,24 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
 static int read_config(struct repo *r, const char *key_file, struct why *why)
 {
     struct blob text;
-    int err = r->target->ops->get(r->target, CONFIG_KEY, &text, why);
+    int err = r->target->ops->get(r->target, REPO_CONFIG_KEY, CONFIG_MAX_BYTES, &text, why);
     if (err)
         return err;
 
-    json_auto_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
-    err = check_config(r, config, key_file, why);
+    struct repo_config config;
+    bool is_valid = repo_decode_config(&text, &config);
     free(text.p);
-    return err;
+    if (is_valid)
+        return check_config(r, &config, key_file, why);
+
+    why_set(why, "%s/" REPO_CONFIG_KEY " is damaged", r->target->name);
+    return -EBADMSG;
 }
 
 /* A manifest that can be read proves the key and the format, so a bad configuration never prevents
  * a restore. `problem` and `why` are the result of read_config(). */
-static int open_without_config(struct repo *r, int problem, bool may_create, struct why *why)
+static int open_without_config(struct repo *r, int problem, const struct repo_creator *creator,
+                               struct why *why)
 {
     struct backups list = {0};
     struct why cause = *why;
@@ -94,17 +118,19 @@ static int open_without_config(struct repo *r, int problem, bool may_create, str
     }
     backups_clear(&list);
 
-    if (err || (is_proven && !may_create))
+    if (err || (is_proven && !creator))
         return err;
 
-    /* Write the configuration if a manifest has proved the key, or if the target is new. */
-    if (is_proven || (may_create && n == 0 && repo_is_damage(problem)))
+    bool is_new = creator && n == 0 && repo_is_damage(problem);
+    if (is_new && creator->check_new(creator, why) < 0)
+        return -ECANCELED;
+    if (is_proven || is_new)
         return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);
 
     *why = cause;
     if (problem == -ENOENT && n == 0)
         why_set(why,
-                "%s has no backups: it has no file " CONFIG_KEY
+                "%s has no backups: it has no file " REPO_CONFIG_KEY
                 "; check the target's name, and that a share is mounted",
                 r->target->name);
     else if (repo_is_damage(problem))
@@ -114,11 +140,11 @@ static int open_without_config(struct repo *r, int problem, bool may_create, str
 
 struct target *repo_open_target(const char *name, struct why *why)
 {
-    return strncmp(name, "s3://", 5) == 0 ? target_s3_open(name, why) : target_dir_open(name, why);
+    return target_is_s3(name) ? target_s3_open(name, why) : target_dir_open(name, why);
 }
 
-int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
-              struct why *why)
+int repo_open(struct repo *r, const char *target, const char *key_file,
+              const struct repo_creator *creator, struct why *why)
 {
     *r = (struct repo){0};
     if (key_file && seal_keys_load(key_file, &r->keys, why) < 0)
@@ -130,12 +156,12 @@ int repo_open(struct repo *r, const char *target, const char *key_file, bool may
 
     int err = read_config(r, key_file, why);
     r->had_config = err != -ENOENT;
-    if (!repo_is_damage(err) && err != -EKEYREJECTED)
+    if (!repo_is_unreadable(err) && err != -EKEYREJECTED)
         return err;
 
-    err = open_without_config(r, err, may_create, why);
+    err = open_without_config(r, err, creator, why);
     /* Another command may have written the file first, with another key. */
-    return err || !may_create ? err : read_config(r, key_file, why);
+    return err || !creator ? err : read_config(r, key_file, why);
 }
 
 void repo_close(struct repo *r)
@@ -154,17 +180,17 @@ static int damaged(const struct repo *r, const char *key, const char *problem, s
 }
 
 static int get_once(struct repo *r, const char *key, enum seal_kind kind, const struct digest *name,
-                    struct blob *ret, struct why *why)
+                    size_t max_bytes, struct blob *ret, struct why *why)
 {
+    /* Compression and encryption can make a file slightly larger than its content. */
     struct blob stored;
-    int err = r->target->ops->get(r->target, key, &stored, why);
+    int err = r->target->ops->get(r->target, key, max_bytes + max_bytes / 64, &stored, why);
     if (err == -ENOENT)
         why_set(why, "%s/%s is missing", r->target->name, key);
     if (err)
         return err;
 
-    const char *problem = seal_unwrap(&r->keys, kind, name, &stored,
-                                      kind == SEAL_OBJECT ? PACK_BYTES : MANIFEST_MAX_BYTES, ret);
+    const char *problem = seal_unwrap(&r->keys, kind, name, &stored, max_bytes, ret);
     free(stored.p);
     return problem ? damaged(r, key, problem, why) : 0;
 }
@@ -173,9 +199,10 @@ static bool target_answers(struct target *t)
 {
     struct blob text = {0};
     struct why ignored;
-    int err = t->ops->get(t, CONFIG_KEY, &text, &ignored);
+    int err = t->ops->get(t, REPO_CONFIG_KEY, CONFIG_MAX_BYTES, &text, &ignored);
     free(text.p);
-    return !err && task_check(&ignored) == 0;
+    bool has_config = !err || err == -EBADMSG || err == -TARGET_ARCHIVED;
+    return has_config && task_check(&ignored) == 0;
 }
 
 int repo_check_present(struct repo *r, struct why *why)
@@ -190,12 +217,13 @@ int repo_check_present(struct repo *r, struct why *why)
 /* Reads, decrypts and checks a file, and tries twice before it reports damage. A file also counts
  * as damaged if the target refuses it while it serves another one, as after a bad sector. */
 static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
-                      const struct digest *name, struct blob *ret, struct why *why)
+                      const struct digest *name, size_t max_bytes, struct blob *ret,
+                      struct why *why)
 {
     int err = -ENOENT;
     for (unsigned attempt = 0; attempt < 2 && repo_is_damage(err); attempt++) {
-        err = get_once(r, key, kind, name, ret, why);
-        if (err && !repo_is_damage(err) && target_answers(r->target))
+        err = get_once(r, key, kind, name, max_bytes, ret, why);
+        if (err && !repo_is_unreadable(err) && target_answers(r->target))
             err = -EBADMSG;
     }
     task_advance(0);
@@ -248,9 +276,10 @@ static void note_lineage(void *user, const struct target_entry *e)
         tags_add(set, &tag);
 }
 
-int repo_list_lineages(struct repo *r, const char *folder, struct tags *set, struct why *why)
+int repo_list_lineages(struct repo *r, const char *folder, size_t max_files, struct tags *set,
+                       struct why *why)
 {
-    int err = r->target->ops->list(r->target, folder, note_lineage, set, why);
+    int err = r->target->ops->list(r->target, folder, max_files, note_lineage, set, why);
     return set->n >= LINEAGES_MAX ? too_many(r, "volumes", why) : err;
 }
 
@@ -268,25 +297,31 @@ static void note_object(void *user, const struct target_entry *e)
     struct digest_set *set = user;
     struct digest name;
     task_advance(0);
-    if (set->n < OBJECTS_MAX && hex_parse(e->name, &name, sizeof name))
-        digest_set_put(set, &name, (uint32_t)min_u64(max_u64(e->size_bytes, 1), UINT32_MAX));
+    uint32_t size = (uint32_t)min_u64(max_u64(e->size_bytes, 1), SIZE_OF_ARCHIVED - 1);
+    if (hex_parse(e->name, &name, sizeof name))
+        digest_set_put(set, &name, e->is_archived ? SIZE_OF_ARCHIVED : size);
 }
 
-static int list_names(const struct lineage *l, const char *folder, struct digest_set *set,
-                      struct why *why)
+static int list_names(const struct lineage *l, const char *folder, size_t max_objects,
+                      struct digest_set *set, struct why *why)
 {
     struct target *t = l->repo->target;
-    int err = t->ops->list(t, repo_key(l, folder, "").s, note_object, set, why);
-    return set->n == OBJECTS_MAX ? too_many(l->repo, "objects", why) : err;
+    return t->ops->list(t, repo_key(l, folder, "").s, max_objects, note_object, set, why);
 }
 
 /* Retention relies on the flags, so they are listed twice. One faulty listing then hides none. */
-int repo_list_objects(const struct lineage *l, struct object_list *list, struct why *why)
+int repo_list_objects(const struct lineage *l, size_t max_objects, struct object_list *list,
+                      struct why *why)
 {
-    int err = list_names(l, REPO_FLAGS, &list->flagged, why);
+    int err = list_names(l, REPO_FLAGS, max_objects, &list->flagged, why);
     if (!err)
-        err = list_names(l, REPO_OBJECTS, &list->sizes, why);
-    return err ? err : list_names(l, REPO_FLAGS, &list->flagged, why);
+        err = list_names(l, REPO_OBJECTS, max_objects, &list->sizes, why);
+    return err ? err : list_names(l, REPO_FLAGS, max_objects, &list->flagged, why);
+}
+
+bool object_is_archived(const struct object_list *list, const struct digest *name)
+{
+    return digest_set_get(&list->sizes, name) == SIZE_OF_ARCHIVED;
 }
 
 bool object_looks_sound(const struct object_list *list, const struct digest *name,
@@ -328,7 +363,8 @@ int repo_put_object(const struct lineage *l, const struct digest *name, const st
 int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why)
 {
     struct blob content = {0};
-    int err = get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, why);
+    int err =
+        get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
     free(content.p);
     return err;
 }
@@ -337,7 +373,8 @@ bool repo_object_is_corrupt(const struct lineage *l, const struct digest *name)
 {
     struct blob content = {0};
     struct why ignored;
-    int err = get_once(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, &ignored);
+    int err =
+        get_once(l->repo, object_key(l, name).s, SEAL_OBJECT, name, PACK_BYTES, &content, &ignored);
     free(content.p);
     return err == -EBADMSG;
 }
@@ -347,7 +384,7 @@ int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_
 {
     struct repo_key key = object_key(l, name);
     struct blob content;
-    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
     if (err)
         return err;
 
@@ -361,7 +398,7 @@ int repo_get_pack(const struct lineage *l, const struct digest *name, uint32_t n
 {
     struct repo_key key = object_key(l, name);
     struct blob content;
-    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, PACK_BYTES, &content, why);
     if (err)
         return err;
 
@@ -405,7 +442,7 @@ static void add_backup(struct listing *l, const char *name, bool is_listed)
     if (!hex_parse(lineage, &b.lineage, sizeof b.lineage) || !hex_parse(id, &b.id, sizeof b.id) ||
         !hex_parse(digest, &b.digest, sizeof b.digest))
         return;
-    if ((l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
+    if ((l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == 2 * BACKUPS_MAX)
         return;
 
     b.sequence = strtoull(sequence, NULL, 16);
@@ -421,7 +458,8 @@ static void note_backup(void *user, const struct target_entry *e)
 static int add_indexed(struct repo *r, struct listing *l, struct why *why)
 {
     struct blob b;
-    int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s, &b, why);
+    int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s,
+                                  INDEX_MAX_BYTES, &b, why);
     if (err) /* The next backup replaces an index that cannot be read. */
         return repo_is_damage(err) || target_answers(r->target) ? 0 : err;
 
@@ -448,10 +486,10 @@ int repo_list_backups(struct repo *r, const struct tag *only, struct backups *re
     for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
         char prefix[TARGET_KEY_BYTES];
         snprintf(prefix, sizeof prefix, "%s/", manifest_folders[i]);
-        err = r->target->ops->list(r->target, prefix, note_backup, &l, why);
+        err = r->target->ops->list(r->target, prefix, BACKUPS_MAX, note_backup, &l, why);
     }
 
-    if (l.list.n == BACKUPS_MAX)
+    if (l.list.n == 2 * BACKUPS_MAX) /* Each backup has two files. */
         err = too_many(r, "backups", why);
     if (err) {
         backups_clear(&l.list);
@@ -478,6 +516,21 @@ struct backup *backups_find(const struct backups *list, const struct backup *b)
     return list->n ? bsearch(b, list->backup, list->n, sizeof *b, compare_age) : NULL;
 }
 
+size_t backups_max_objects(const struct backups *list, const struct tag *only, uint64_t new_bytes)
+{
+    /* The size in a manifest is unknown until it is loaded, so each backup gets the largest one. */
+    uint64_t n_backups = new_bytes > 0, largest_bytes = new_bytes;
+    for (const struct backup *b = list->backup; b < list->backup + list->n; b++) {
+        if (only && !tag_equal(only, &b->lineage))
+            continue;
+        n_backups++;
+        largest_bytes = max_u64(largest_bytes, b->manifest.size_bytes);
+    }
+
+    uint64_t n_regions = min_u64(largest_bytes / MAP_BYTES + 1, REPO_OBJECTS_MAX);
+    return min_u64(SPARE_OBJECTS + n_backups * n_regions * REGION_OBJECTS_MAX, REPO_OBJECTS_MAX);
+}
+
 void backups_clear(struct backups *list)
 {
     for (size_t i = 0; i < list->n; i++) {
@@ -490,19 +543,25 @@ void backups_clear(struct backups *list)
 
 /* ---- reading manifests ---- */
 
-void backup_set_damage(struct backup *b, const char *text)
+void backup_set_damage(struct backup *b, const char *text, bool is_archived)
 {
-    if (!b->damage && !(b->damage = strdup(text)))
+    bool is_worse = b->is_archived && !is_archived;
+    if (b->damage && !is_worse)
+        return;
+
+    free(b->damage);
+    b->is_archived = is_archived;
+    if (!(b->damage = strdup(text)))
         must_fail();
 }
 
-static int get_manifest(struct repo *r, const char *folder, const struct backup *b,
-                        struct manifest *ret, struct why *why)
+static int get_manifest_up_to(struct repo *r, const char *folder, const struct backup *b,
+                              size_t max_bytes, struct manifest *ret, struct why *why)
 {
     struct repo_key key = backup_key(folder, b);
     struct manifest m;
     struct blob content;
-    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, &content, why);
+    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, max_bytes, &content, why);
     if (err)
         return err;
 
@@ -523,21 +582,37 @@ static int get_manifest(struct repo *r, const char *folder, const struct backup 
     return 0;
 }
 
+/* Many threads read manifests, and most are small. The large ones take turns, so that the limit of
+ * their memory counts only once. */
+static int get_manifest(struct repo *r, const char *folder, const struct backup *b,
+                        struct manifest *ret, struct why *why)
+{
+    static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+    int err = get_manifest_up_to(r, folder, b, SMALL_MANIFEST_BYTES, ret, why);
+    if (err != -EBADMSG)
+        return err;
+
+    pthread_mutex_lock(&turn);
+    err = get_manifest_up_to(r, folder, b, MANIFEST_MAX_BYTES, ret, why);
+    pthread_mutex_unlock(&turn);
+    return err;
+}
+
 int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
 {
     struct why problem;
     if (backup_is_loaded(b) || b->damage)
         return 0;
 
-    /* The second copy is read only if the first one fails. The backup counts as damaged only if
-     * both copies are missing or damaged, and not after another error. */
+    /* The second copy is read only if the first one fails. The backup gets `damage` only if
+     * both copies are unreadable, and not after another error. */
     int first_err = get_manifest(r, manifest_folders[0], b, &b->manifest, &problem);
     int err = first_err ? get_manifest(r, manifest_folders[1], b, &b->manifest, why) : 0;
-    if (err && !repo_is_damage(first_err)) {
+    if (err && !repo_is_unreadable(first_err)) {
         *why = problem;
         return first_err;
     }
-    if (err && !repo_is_damage(err))
+    if (err && !repo_is_unreadable(err))
         return err;
 
     b->is_missing = first_err == -ENOENT && err == -ENOENT;
@@ -545,7 +620,7 @@ int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
         why_set(&problem, "it was made with --salvage, and lacks %s",
                 units_size(ranges_bytes(&b->manifest.lost)).s);
     if (err || b->manifest.lost.n > 0)
-        backup_set_damage(b, problem.text);
+        backup_set_damage(b, problem.text, err && first_err == -TARGET_ARCHIVED);
     return 0;
 }
 
@@ -699,7 +774,7 @@ bool repo_index_says_none(const struct lineage *l)
     struct target *t = l->repo->target;
     struct blob text = {0};
     struct why ignored;
-    bool says_none = t->ops->get(t, index_key(l).s, &text, &ignored) == 0 &&
+    bool says_none = t->ops->get(t, index_key(l).s, strlen(INDEX_NONE), &text, &ignored) == 0 &&
                      text.len == strlen(INDEX_NONE) && memcmp(text.p, INDEX_NONE, text.len) == 0;
     free(text.p);
     return says_none;

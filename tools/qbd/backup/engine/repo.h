@@ -4,7 +4,7 @@
  *
  * The functions return 0, or a negative errno with the reason in `why`. Those that read a file
  * return -ENOENT if it is missing and -EBADMSG if it is damaged, in each case after two attempts.
- * They never return wrong data. */
+ * They return -TARGET_ARCHIVED if it is in an archive, and never return wrong data. */
 #ifndef QBD_TOOLS_QBD_BACKUP_ENGINE_REPO_H
 #define QBD_TOOLS_QBD_BACKUP_ENGINE_REPO_H
 
@@ -40,12 +40,30 @@ struct tags {
 bool tags_have(const struct tags *set, const struct tag *tag);
 void tags_add(struct tags *set, const struct tag *tag);
 
+#define REPO_CONFIG_KEY "qbd-backup.json"
+#define REPO_FORMAT 3
+
+struct repo_config {
+    int64_t format; /* Above 0. The other fields are valid only with REPO_FORMAT. */
+    bool is_encrypted;
+    struct digest key_check;
+};
+/* Returns false if the text of the file REPO_CONFIG_KEY is damaged. */
+MUST_USE bool repo_decode_config(const struct blob *text, struct repo_config *ret);
+
 /* Opens a directory or a prefix in S3, and reads nothing. Returns NULL on failure. */
 struct target *repo_open_target(const char *name, struct why *why);
 
-/* `key_file` may be NULL. With may_create, it prepares a target that has no backups yet. */
-MUST_USE int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
-                       struct why *why);
+/* Decides whether a place without backups may become a target. */
+struct repo_creator {
+    int (*check_new)(const struct repo_creator *self, struct why *why); /* Returns 0 or -1. */
+};
+
+/* `key_file` may be NULL. A command that only uses existing backups has no creator. With one, this
+ * function also prepares a new target, and repairs a configuration. -EKEYREJECTED: the key is
+ * wrong, missing or not wanted. */
+MUST_USE int repo_open(struct repo *r, const char *target, const char *key_file,
+                       const struct repo_creator *creator, struct why *why);
 void repo_close(struct repo *r); /* It is safe after a failed repo_open(). */
 
 /* Fails if the whole target has disappeared, as a share does when it is unmounted. */
@@ -56,15 +74,22 @@ static inline bool repo_is_damage(int err)
     return err == -ENOENT || err == -EBADMSG;
 }
 
+/* Returns true if the file cannot be read, although the target works. */
+static inline bool repo_is_unreadable(int err)
+{
+    return repo_is_damage(err) || err == -TARGET_ARCHIVED;
+}
+
 struct tag repo_lineage(const struct repo *r, const char *cluster, const char *volume_id);
 /* Adds the lineages that have a file in the folder, which ends with a slash. */
-MUST_USE int repo_list_lineages(struct repo *r, const char *folder, struct tags *set,
-                                struct why *why);
+MUST_USE int repo_list_lineages(struct repo *r, const char *folder, size_t max_files,
+                                struct tags *set, struct why *why);
 
 /* ---- objects ---- */
 
 #define REPO_OBJECTS "objects/"
-#define REPO_FLAGS "damaged/" /* An empty file in it flags the object of its name. */
+#define REPO_FLAGS "damaged/"      /* An empty file in it flags the object of its name. */
+#define REPO_OBJECTS_MAX 50000000u /* Of one lineage. */
 
 struct repo_key {
     char s[TARGET_KEY_BYTES];
@@ -76,8 +101,12 @@ struct repo_key repo_key(const struct lineage *l, const char *folder, const char
 struct object_list {
     struct digest_set sizes, flagged;
 };
-/* The caller clears the list, also after a failure. */
-MUST_USE int repo_list_objects(const struct lineage *l, struct object_list *list, struct why *why);
+/* max_objects comes from backups_max_objects(). The caller clears the list, also after a failure.
+ */
+MUST_USE int repo_list_objects(const struct lineage *l, size_t max_objects,
+                               struct object_list *list, struct why *why);
+/* An archived object may be readable for a while, but a new backup must not depend on it. */
+bool object_is_archived(const struct object_list *list, const struct digest *name);
 bool object_looks_sound(const struct object_list *list, const struct digest *name,
                         uint32_t stored_bytes);
 void object_list_clear(struct object_list *list);
@@ -107,6 +136,7 @@ struct backup {
 
     struct manifest manifest; /* Zeroed until it is loaded. */
     char *damage;             /* NULL, or why the backup cannot be restored completely. */
+    bool is_archived;         /* The only known reason for that is a file in an archive. */
     bool is_listed;           /* Otherwise only the index names it. */
     bool is_missing;          /* Neither file of its manifest was found. */
     bool is_open;             /* qbd backup open serves it, so it must not be deleted. */
@@ -123,8 +153,11 @@ static inline bool backup_is_loaded(const struct backup *b)
     return b->manifest.size_bytes > 0;
 }
 
-/* It keeps an earlier text. */
-void backup_set_damage(struct backup *b, const char *text);
+/* It keeps an earlier text, unless that is only about an archive and this one is not. */
+void backup_set_damage(struct backup *b, const char *text, bool is_archived);
+/* Returns more objects than the backups of a lineage, or with NULL of all lineages, can have in an
+ * honest target. new_bytes is the size of the volume if a backup is being made, and otherwise 0. */
+size_t backups_max_objects(const struct backups *list, const struct tag *only, uint64_t new_bytes);
 /* Returns the element that has the same manifest as `b`, or NULL. */
 struct backup *backups_find(const struct backups *list, const struct backup *b);
 void backups_clear(struct backups *list);
@@ -133,7 +166,7 @@ void backups_clear(struct backups *list);
  * that lineage, and adds those of the lineage's index, which may have been deleted. */
 MUST_USE int repo_list_backups(struct repo *r, const struct tag *only, struct backups *ret,
                                struct why *why);
-/* A manifest that is missing or damaged is no failure. It stays unloaded, and sets `damage`. */
+/* An unreadable manifest is no failure. It stays unloaded, and sets `damage`. */
 MUST_USE int repo_load_backup(struct repo *r, struct backup *b, struct why *why);
 /* Lists and loads the backups, and leaves out those that were deleted. */
 MUST_USE int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret,

@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides whether a place without backups may become a target (docs/guide/backup.md#targets). A
+ * backup would also succeed in a wrong place, and its owner would notice that only at the restore.
+ * A target that already exists is never checked.
+ *
+ * The functions return 0, or -1 with the reason in `why`. */
+#ifndef QBD_TOOLS_QBD_BACKUP_ENGINE_NEW_TARGET_H
+#define QBD_TOOLS_QBD_BACKUP_ENGINE_NEW_TARGET_H
+
+#include "tools/qbd/backup/engine/backup.h"
+
+/* `was_used` says that the caller knows of an earlier backup in this place. */
+MUST_USE int new_target_check(struct cluster_handle *c, const struct backup_request *rq,
+                              bool was_used, struct why *why);
+/* Does only the checks of a directory's name, which hold on every host. */
+MUST_USE int new_target_check_name(const char *path, struct why *why);
+
+#endif
